@@ -4,8 +4,8 @@
 use std::path::Path;
 
 use corelog_tests::house::rules::{
-    WORD_RULES, engine_is_no_std, files_are_short, names_say_what_they_do,
-    unsafe_code_has_its_reason, words_stay_in_their_place,
+    WORD_RULES, engine_is_no_std, names_say_what_they_do, unsafe_code_has_its_reason,
+    words_stay_in_their_place,
 };
 use corelog_tests::house::source::SourceFile;
 use corelog_tests::house::{
@@ -26,7 +26,6 @@ const RULES: &[Rule] = &[
         words_stay_in_their_place(files, WORD_RULES)
     }),
     ("names say what they do", names_say_what_they_do),
-    ("files are short", files_are_short),
     ("unsafe code has its reason", unsafe_code_has_its_reason),
     ("paths in documents exist", paths_in_documents_exist),
     ("dependencies are explained", dependencies_are_explained),

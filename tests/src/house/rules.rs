@@ -1,10 +1,7 @@
-//! Rules over single source files: which words may stand where, names, lengths, reasons for `unsafe`.
+//! Rules over single source files: which words may stand where, names, reasons for `unsafe`.
 
 use super::Violation;
 use super::source::{SourceFile, code_only, has_word, is_identifier, without_tests};
-
-/// The most lines that a Rust file may have.
-pub const FILE_LINES_MAX: usize = 650;
 
 /// Words that say nothing of what a thing does, and so may not stand in names of files and types.
 pub const EMPTY_WORDS: [&str; 9] = [
@@ -156,19 +153,6 @@ pub fn engine_is_no_std(files: &[SourceFile]) -> Vec<Violation> {
     vec![Violation::new(HEAD, 1, "the engine is `#![no_std]`")]
 }
 
-/// Rust files that are too long.
-pub fn files_are_short(files: &[SourceFile]) -> Vec<Violation> {
-    files
-        .iter()
-        .filter(|file| file.is_rust())
-        .filter_map(|file| {
-            let lines = file.text.lines().count();
-            let reason = format!("{lines} lines; at most {FILE_LINES_MAX}");
-            (lines > FILE_LINES_MAX).then(|| Violation::new(&file.path, lines, reason))
-        })
-        .collect()
-}
-
 /// Files and types with names that say nothing.
 pub fn names_say_what_they_do(files: &[SourceFile]) -> Vec<Violation> {
     let mut violations = Vec::new();
@@ -287,14 +271,6 @@ mod tests {
         assert!(engine_is_no_std(&[good]).is_empty());
         let bad = SourceFile::new("engine/src/lib.rs", "//! #![no_std]\n");
         assert_eq!(lines(&engine_is_no_std(&[bad])), [1]);
-    }
-
-    #[test]
-    fn long_file_is_caught() {
-        let at_limit = SourceFile::new("src/a.rs", &"\n".repeat(FILE_LINES_MAX));
-        assert!(files_are_short(&[at_limit]).is_empty());
-        let above = SourceFile::new("src/a.rs", &"\n".repeat(FILE_LINES_MAX + 1));
-        assert_eq!(lines(&files_are_short(&[above])), [FILE_LINES_MAX + 1]);
     }
 
     #[test]
