@@ -134,6 +134,7 @@ mod tests {
             "corelog cluster move-leader t 0 --to 2 --http h:1",
             "corelog cluster move-replica t 0 --from 1 --to 2",
             "corelog cluster add-replica t 0 --to 2",
+            "corelog cluster reassign t 0 --replicas 2,1",
             "corelog cluster cancel-moves t 0",
             "corelog cluster cordon 2",
             "corelog cluster uncordon 2",

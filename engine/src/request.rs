@@ -97,6 +97,14 @@ pub enum Durability {
 }
 
 impl Durability {
+    /// The number of voting replicas that a partition needs to acknowledge a publish.
+    pub const fn min_replicas(self) -> usize {
+        match self {
+            Self::OneDisk => 1,
+            Self::TwoZones => 2,
+        }
+    }
+
     /// The name in topic configuration and in answers.
     pub const fn name(self) -> &'static str {
         match self {

@@ -32,6 +32,8 @@ pub enum ClusterCommand {
     MoveReplica(MoveReplicaArguments),
     /// Give a partition one copy more.
     AddReplica(MoveLeaderArguments),
+    /// Set the replicas of a partition: add, move, remove or reorder them.
+    Reassign(ReassignArguments),
     /// Call off copies of a partition that are on their way to other brokers.
     CancelMoves(PartitionArguments),
     /// Give a broker no new copies and no leaders while others can take them.
@@ -88,6 +90,16 @@ pub struct MoveReplicaArguments {
     to: u32,
     #[command(flatten)]
     reach: Reach,
+}
+
+/// Arguments of `reassign`.
+#[derive(Args, Debug)]
+pub struct ReassignArguments {
+    /// The target brokers, separated by commas. The first is the preferred leader.
+    #[arg(long, value_delimiter = ',', required = true, value_name = "BROKERS")]
+    replicas: Vec<u32>,
+    #[command(flatten)]
+    target: PartitionArguments,
 }
 
 /// Arguments of `cancel-moves`.
@@ -180,6 +192,10 @@ pub fn run(command: &ClusterCommand, output: &Output) -> Result<(), Failure> {
         ClusterCommand::AddReplica(one) => {
             let change = json!({ "change": "add_replica", "topic": one.topic, "partition": one.partition, "to": one.to });
             wish(&one.reach, change, output)
+        }
+        ClusterCommand::Reassign(ReassignArguments { replicas, target }) => {
+            let change = json!({ "change": "reassign", "topic": target.topic, "partition": target.partition, "replicas": replicas });
+            wish(&target.reach, change, output)
         }
         ClusterCommand::CancelMoves(one) => {
             let change =

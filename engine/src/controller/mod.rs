@@ -21,6 +21,7 @@ mod balance;
 mod decisions;
 mod elections;
 mod open_partition;
+mod reassignment;
 mod replica_sets;
 mod sessions;
 mod settings;
@@ -33,6 +34,7 @@ mod wishes;
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
+pub use reassignment::validate_reassignment;
 pub use settings::ControllerSettings;
 pub use status::{BrokerStatus, ControllerStatus};
 
@@ -114,6 +116,13 @@ pub enum Wish {
         partition: PartitionId,
         /// Where the new one goes: to a zone that has none.
         to: BrokerId,
+    },
+    /// Adds, moves, removes and reorders replicas until the partition has exactly these.
+    Reassign {
+        /// The partition.
+        partition: PartitionId,
+        /// The target brokers, the preferred leader first.
+        replicas: Vec<BrokerId>,
     },
     /// Replicas that are on their way to other brokers, and do not vote yet, go no further.
     CancelMoves {

@@ -8,6 +8,7 @@
 //! Invariants:
 //! 1. A set changes by one voter, and only while no other change is pending.
 //! 2. Replicas go to the zone of the one whose place they take, or to a zone that has none of the partition.
+//! 3. A retiring voter is removed last, and only while every remaining voter is available.
 
 use alloc::vec;
 use alloc::vec::Vec;
@@ -54,7 +55,8 @@ impl OpenPartition {
         voters(VoterSet::Established)
     }
 
-    /// The established set with a learner that has caught up: beside the others, or in the place of one.
+    /// The established set with a learner that has caught up: beside the others, or in the place of one. Otherwise
+    /// the established set without a retiring voter.
     fn changed_voters(
         &self,
         id: PartitionId,
@@ -81,6 +83,7 @@ impl OpenPartition {
         let is_mending = replicas.any(|one| replaces_lost(one) && self.is_there(one, view));
         let learners = partition.replicas.iter().filter(|one| {
             self.caught_up.contains(&one.log_id)
+                && !one.retiring
                 && !one.votes.any()
                 && self.is_there(one, view)
                 && (!is_mending || replaces_lost(one))
@@ -108,7 +111,35 @@ impl OpenPartition {
                     voters: voters.clone(),
                 })
         };
-        learners.filter_map(with).find(may_vote)
+        let shrunk = self.without_retiring_voter(id, partition, view);
+        learners.filter_map(with).chain(shrunk).find(may_vote)
+    }
+
+    /// The established set without one retiring voter, if invariant 3 allows its removal.
+    fn without_retiring_voter(
+        &self,
+        id: PartitionId,
+        partition: &Partition,
+        view: &View<'_>,
+    ) -> Option<Vec<LogId>> {
+        let voters = partition.voters(VoterSet::Established);
+        // Unavailable voters are removed first, so that each intermediate set can commit.
+        let retiring = voters.clone().filter(|one| one.retiring);
+        let retiring = retiring.min_by_key(|one| self.is_there(one, view))?;
+        let mut remaining = partition.replicas.iter().filter(|one| !one.retiring);
+        let required = view
+            .image
+            .topic(id.topic)?
+            .settings
+            .durability
+            .min_replicas();
+        let is_safe = view.leader(partition).is_some()
+            && remaining.clone().count() >= required
+            && remaining.all(|one| one.votes.established && self.is_there(one, view));
+        let others = voters
+            .map(|one| one.log_id)
+            .filter(|log| *log != retiring.log_id);
+        is_safe.then(|| others.collect())
     }
 
     /// Gives a learner that has caught up its vote. If the leader is the one that goes, somebody is to take over
@@ -150,6 +181,7 @@ impl OpenPartition {
         let to_replace = partition.replicas.iter().filter(|one| {
             let mut others = partition.replicas.iter();
             view.needs_successor(one)
+                && !one.retiring
                 && !others.any(|other| other.replaces == Some(one.log_id) && !other.struck)
         });
         for replica in to_replace {
@@ -163,7 +195,7 @@ impl OpenPartition {
     }
 }
 
-/// Whether a replica without a vote can never get one: its place is taken.
+/// Whether a replica without a vote can never get one: it has retired, or its place is taken.
 pub(super) fn has_no_place(partition: &Partition, replica: &Replica, view: &View<'_>) -> bool {
     let zone = |broker| view.image.broker(broker).map(|known| &known.zone);
     let is_taken_by = |voter: &Replica| {
@@ -172,7 +204,7 @@ pub(super) fn has_no_place(partition: &Partition, replica: &Replica, view: &View
         is_successor || (is_in_zone && replica.replaces != Some(voter.log_id))
     };
     let mut voters = partition.replicas.iter().filter(|one| one.votes.any());
-    !replica.votes.any() && voters.any(is_taken_by)
+    !replica.votes.any() && (replica.retiring || voters.any(is_taken_by))
 }
 
 /// Another replica in the place of one that is to go. A learner goes at once, a voter when its successor votes.
@@ -239,7 +271,7 @@ pub(super) fn may_succeed(
         && others.all(|other| zone(other.broker) != zone(broker))
 }
 
-fn removed(id: PartitionId, replica: &Replica) -> MetadataRecord {
+pub(super) fn removed(id: PartitionId, replica: &Replica) -> MetadataRecord {
     MetadataRecord::ReplicaRemoved {
         partition: id,
         log_id: replica.log_id,

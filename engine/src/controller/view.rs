@@ -75,7 +75,10 @@ impl<'a> View<'a> {
     /// Whether there is nothing to do about a partition.
     pub(super) fn is_settled(&self, partition: &'a Partition) -> bool {
         let is_settled = |replica: &Replica| {
-            replica.votes == Votes::ALL && !replica.struck && !self.needs_successor(replica)
+            replica.votes == Votes::ALL
+                && !replica.struck
+                && !replica.retiring
+                && !self.needs_successor(replica)
         };
         self.leader(partition).is_some()
             && partition.established_epoch == partition.leader_epoch

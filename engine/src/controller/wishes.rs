@@ -13,7 +13,7 @@ use super::agenda::Agenda;
 use super::decisions::Decisions;
 use super::replica_sets::{has_no_place, may_succeed, place_successor};
 use super::view::{LeadCounts, View};
-use super::{ControllerEffect, ControllerSettings, Wish};
+use super::{ControllerEffect, ControllerSettings, Wish, reassignment};
 use crate::identity::{BrokerId, LeaderEpoch, LogId, Offset, PartitionId};
 use crate::metadata::{
     Image, LossAccepted, MetadataRecord, Partition, REPLICAS_MAX, Refusal, Replica,
@@ -178,9 +178,18 @@ impl Waiting {
                     there.is_some_and(|there| !has_no_place(known, there, view))
                 })
             }
+            Wish::Reassign {
+                partition,
+                replicas,
+            } => {
+                let known = view.image.partition(*partition);
+                known.is_some_and(|known| known.target_brokers() == *replicas)
+            }
             Wish::CancelMoves { partition } => {
                 let known = view.image.partition(*partition);
-                known.is_some_and(|known| moved(known, view).next().is_none())
+                known.is_some_and(|known| {
+                    moved(known, view).next().is_none() && !known.is_shrinking()
+                })
             }
             Wish::Cordon { broker, cordoned } => {
                 let known = view.image.broker(*broker);
@@ -211,13 +220,24 @@ impl Wish {
                 to,
             } => move_replica(*partition, *from, *to, view, out),
             Self::AddReplica { partition, to } => add_replica(*partition, *to, view, out),
+            Self::Reassign {
+                partition,
+                replicas,
+            } => reassignment::plan(*partition, replicas, view, out),
             Self::CancelMoves { partition: id } => {
                 let partition = known_partition(*id, view)?;
                 let gone = moved(partition, view).map(|learner| MetadataRecord::ReplicaRemoved {
                     partition: *id,
                     log_id: learner.log_id,
                 });
-                Ok(gone.collect())
+                let kept = partition
+                    .is_shrinking()
+                    .then(|| MetadataRecord::ReplicasReassigned {
+                        partition: *id,
+                        order: Vec::new(),
+                        retiring: Vec::new(),
+                    });
+                Ok(kept.into_iter().chain(gone).collect())
             }
             Self::Cordon { broker, cordoned } => cordon(*broker, *cordoned, view),
             Self::Decommission(broker) => decommission(*broker, view),
@@ -392,7 +412,7 @@ fn decommission(broker: BrokerId, view: &View<'_>) -> Result<Vec<MetadataRecord>
         };
         let here = here.filter(move |one| {
             let has_to_go = !one.struck || (one.votes.any() && !is_succeeded(one.log_id));
-            one.broker == broker && has_to_go
+            one.broker == broker && has_to_go && !one.retiring
         });
         here.map(move |one| (id, partition, one))
     });

@@ -196,6 +196,11 @@ impl Image {
             MetadataRecord::ReplicaRemoved { partition, log_id } => {
                 self.remove_replica(*partition, *log_id)
             }
+            MetadataRecord::ReplicasReassigned {
+                partition,
+                order,
+                retiring,
+            } => self.reassign(*partition, order, retiring),
             MetadataRecord::LogStruck { partition, log_id } => self.strike_log(*partition, *log_id),
             MetadataRecord::LossAccepted(loss) => self.accept_loss(loss),
             MetadataRecord::BrokerCordoned {
@@ -576,6 +581,7 @@ impl Replica {
             maker: ProcessId::ZERO,
             votes: Votes::ALL,
             struck: false,
+            retiring: false,
             replaces: None,
         }
     }

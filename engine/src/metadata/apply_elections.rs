@@ -10,6 +10,7 @@
 //! 3. A set that has had a leader stays pending until a later epoch is established, whatever was elected since.
 //! 4. No set has two voters in a zone.
 //! 5. A log that is struck is never appointed, nor is a leader whose election may have counted its answer.
+//! 6. A retiring replica has no successor.
 
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
@@ -213,12 +214,52 @@ impl Image {
                 ..Replica::voter(added)
             };
             let mut replicas = core::mem::take(&mut partition.replicas).into_vec();
+            for replica in &mut replicas {
+                replica.retiring &= Some(replica.log_id) != replaces;
+            }
             replicas.push(learner);
             partition.replicas = replicas.into_boxed_slice();
         }
         if let Some(count) = self.core_count_mut(added.broker, added.core) {
             *count += 1;
         }
+        Ok(Applied::Replicas(id))
+    }
+
+    /// Sets the replica order and the retiring voters. The durability is checked again here because the topic or the
+    /// replica set may have changed since the record was planned.
+    pub(super) fn reassign(
+        &mut self,
+        id: PartitionId,
+        order: &[BrokerId],
+        retiring: &[LogId],
+    ) -> Result<Applied, ApplyError> {
+        let required = self
+            .topic(id.topic)
+            .map(|topic| topic.settings.durability.min_replicas());
+        let found = self.partition_mut(id).zip(required);
+        let (partition, required) = found.ok_or(ApplyError::PartitionUnknown(id))?;
+        let may_retire = |log: &LogId| {
+            let is_settled = |one: &Replica| one.votes == Votes::ALL && one.replaces.is_none();
+            partition.replica_of(*log).is_some_and(is_settled)
+                && partition
+                    .replicas
+                    .iter()
+                    .all(|other| other.replaces != Some(*log))
+        };
+        let mut changed = partition.clone();
+        for voter in changed.replicas.iter_mut().filter(|one| one.votes.any()) {
+            voter.retiring = retiring.contains(&voter.log_id);
+        }
+        if !retiring.iter().all(may_retire) || (!retiring.is_empty() && changed.places() < required)
+        {
+            return Err(ApplyError::AssignmentImpossible(id.topic));
+        }
+        let rank = |one: &Replica| order.iter().position(|broker| *broker == one.broker);
+        changed
+            .replicas
+            .sort_by_key(|one| rank(one).unwrap_or(usize::MAX));
+        *partition = changed;
         Ok(Applied::Replicas(id))
     }
 
@@ -320,6 +361,7 @@ impl Image {
             for replica in &mut partition.replicas {
                 let votes = wanted.contains(&replica.log_id);
                 replica.votes = if votes { Votes::ALL } else { Votes::default() };
+                replica.retiring &= !votes;
                 // Whoever votes beside its former self has a place of its own.
                 replica.replaces = replica.replaces.filter(|log| !wanted.contains(log));
             }

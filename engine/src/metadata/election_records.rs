@@ -54,7 +54,7 @@ pub struct LossAccepted {
     pub lost_from: Offset,
 }
 
-fn encode_log_ids(logs: &[LogId], out: &mut Writer) {
+pub(super) fn encode_log_ids(logs: &[LogId], out: &mut Writer) {
     assert!(
         logs.len() <= REPLICAS_MAX,
         "voters are bounded where they are chosen"
@@ -65,7 +65,7 @@ fn encode_log_ids(logs: &[LogId], out: &mut Writer) {
     }
 }
 
-fn decode_log_ids(from: &mut Reader<'_>) -> Result<Vec<LogId>, DecodeError> {
+pub(super) fn decode_log_ids(from: &mut Reader<'_>) -> Result<Vec<LogId>, DecodeError> {
     let count = usize::from(from.u8()?);
     if count > REPLICAS_MAX {
         return from.invalid();

@@ -136,6 +136,8 @@ pub struct Replica {
     /// Whether it has forgotten what it had promised: such a log counts nowhere, and its broker is to get
     /// another.
     pub struck: bool,
+    /// Whether a reassignment removes this replica without a replacement.
+    pub retiring: bool,
     /// The log whose place it takes, as long as that is on record; a learner without one becomes one voter more.
     pub replaces: Option<LogId>,
 }
@@ -240,8 +242,31 @@ impl Partition {
     /// has taken it.
     pub fn places(&self) -> usize {
         let is_on_record = |log: LogId| self.replicas.iter().any(|other| other.log_id == log);
-        let has_own = |replica: &&Replica| !replica.replaces.is_some_and(is_on_record);
+        let has_own =
+            |replica: &&Replica| !replica.retiring && !replica.replaces.is_some_and(is_on_record);
         self.replicas.iter().filter(has_own).count()
+    }
+
+    /// Whether a reassignment is removing a replica.
+    pub fn is_shrinking(&self) -> bool {
+        self.replicas.iter().any(|replica| replica.retiring)
+    }
+
+    /// Whether `replica` is being removed or replaced.
+    pub fn is_leaving(&self, replica: &Replica) -> bool {
+        let mut others = self.replicas.iter();
+        replica.retiring
+            || others.any(|other| other.replaces == Some(replica.log_id) && !other.struck)
+    }
+
+    /// The brokers that host the partition once all replica changes have finished, the preferred leader first.
+    pub fn target_brokers(&self) -> Vec<BrokerId> {
+        let stays = |one: &&Replica| !self.is_leaving(one) && (one.votes.any() || !one.struck);
+        self.replicas
+            .iter()
+            .filter(stays)
+            .map(|one| one.broker)
+            .collect()
     }
 }
 

@@ -8,12 +8,12 @@ use alloc::vec::Vec;
 
 use super::codec::{DecodeError, Reader, Writer};
 use super::election_records::{
-    ElectionBegun, LeaderAppointed, LossAccepted, decode_epoch, decode_option_log, encode_epoch,
-    encode_option_log,
+    ElectionBegun, LeaderAppointed, LossAccepted, decode_epoch, decode_log_ids, decode_option_log,
+    encode_epoch, encode_log_ids, encode_option_log,
 };
 use super::settings::TopicSettings;
 use super::topic_records::{decode_assignments, encode_assignments};
-use super::{BROKER_ADDRESSES_MAX, CORES_MAX, FEATURE_LEVEL_SUPPORTED};
+use super::{BROKER_ADDRESSES_MAX, CORES_MAX, FEATURE_LEVEL_SUPPORTED, REPLICAS_MAX};
 use crate::identity::{
     BrokerId, CoreIndex, LeaderEpoch, LogId, PartitionId, PartitionIndex, ProcessId, Producer,
     ProducerEpoch, ProducerId, TopicId,
@@ -119,6 +119,15 @@ pub enum MetadataRecord {
         /// The replica's log.
         log_id: LogId,
     },
+    /// A reassignment has reordered the replicas and chosen the voters to remove.
+    ReplicasReassigned {
+        /// The partition.
+        partition: PartitionId,
+        /// The replicas on these brokers come first, in this order.
+        order: Vec<BrokerId>,
+        /// The voters to remove without a replacement. The removal of any other voter is cancelled.
+        retiring: Vec<LogId>,
+    },
     /// A log has forgotten what it had promised, and counts nowhere from now on.
     LogStruck {
         /// The partition.
@@ -192,6 +201,7 @@ const LOG_STRUCK: u8 = 17;
 const LOSS_ACCEPTED: u8 = 18;
 const BROKER_CORDONED: u8 = 19;
 const BROKER_FENCED: u8 = 20;
+const REPLICAS_REASSIGNED: u8 = 21;
 
 /// Name and newest version of a kind.
 fn kind_known(kind: u8) -> Result<(&'static str, u8), DecodeError> {
@@ -212,6 +222,7 @@ fn kind_known(kind: u8) -> Result<(&'static str, u8), DecodeError> {
         EPOCHS_ESTABLISHED => ("metadata record EpochsEstablished", 1),
         REPLICA_ADDED => ("metadata record ReplicaAdded", 1),
         REPLICA_REMOVED => ("metadata record ReplicaRemoved", 1),
+        REPLICAS_REASSIGNED => ("metadata record ReplicasReassigned", 1),
         LOG_STRUCK => ("metadata record LogStruck", 1),
         LOSS_ACCEPTED => ("metadata record LossAccepted", 1),
         BROKER_CORDONED => ("metadata record BrokerCordoned", 1),
@@ -402,6 +413,17 @@ impl MetadataRecord {
                 out.bytes(&log_id.0);
                 (REPLICA_REMOVED, 1)
             }
+            Self::ReplicasReassigned {
+                partition,
+                order,
+                retiring,
+            } => {
+                encode_partition_id(*partition, out);
+                out.count(order.len());
+                order.iter().for_each(|broker| out.u32(broker.0));
+                encode_log_ids(retiring, out);
+                (REPLICAS_REASSIGNED, 1)
+            }
             Self::LogStruck { partition, log_id } => {
                 encode_partition_id(*partition, out);
                 out.bytes(&log_id.0);
@@ -513,6 +535,19 @@ impl MetadataRecord {
                 partition: decode_partition_id(from)?,
                 log_id: LogId(from.array()?),
             },
+            REPLICAS_REASSIGNED => {
+                let partition = decode_partition_id(from)?;
+                let count = from.count(4)?;
+                if count > REPLICAS_MAX {
+                    return from.invalid();
+                }
+                let order = (0..count).map(|_| from.u32().map(BrokerId));
+                Self::ReplicasReassigned {
+                    partition,
+                    order: order.collect::<Result<_, _>>()?,
+                    retiring: decode_log_ids(from)?,
+                }
+            }
             LOG_STRUCK => Self::LogStruck {
                 partition: decode_partition_id(from)?,
                 log_id: LogId(from.array()?),

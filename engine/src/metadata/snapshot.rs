@@ -21,6 +21,8 @@ const WHAT: &str = "the snapshot of the metadata image";
 const PARTITION_BYTES_MIN: usize = 9;
 const TOPIC_BYTES_MIN: usize = 60;
 const BROKER_BYTES_MIN: usize = 13;
+/// Set in the byte of a replica's votes while the replica is retiring.
+const RETIRING: u8 = 1 << 3;
 
 impl Image {
     /// The image as bytes, equal for equal images.
@@ -225,7 +227,7 @@ fn encode_partition(partition: &Partition, out: &mut Writer) {
         out.u16(replica.core.0);
         out.bool(replica.begun);
         out.bytes(&replica.maker.0);
-        out.u8(replica.votes.bits());
+        out.u8(replica.votes.bits() | if replica.retiring { RETIRING } else { 0 });
         out.bool(replica.struck);
         encode_option_log(replica.replaces, out);
     }
@@ -318,10 +320,13 @@ fn decode_replica(from: &mut Reader<'_>, version: u16) -> Result<Replica, Decode
         },
         votes: Votes::ALL,
         struck: false,
+        retiring: false,
         replaces: None,
     };
     if version > 1 {
-        replica.votes = match Votes::from_bits(from.u8()?) {
+        let bits = from.u8()?;
+        replica.retiring = bits & RETIRING != 0;
+        replica.votes = match Votes::from_bits(bits & !RETIRING) {
             Some(votes) => votes,
             None => return from.invalid(),
         };

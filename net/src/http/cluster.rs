@@ -123,6 +123,15 @@ pub enum ClusterChange {
         /// Where it goes.
         to: u32,
     },
+    /// Adds, moves, removes and reorders replicas until the partition has exactly these.
+    Reassign {
+        /// The partition's topic.
+        topic: String,
+        /// The partition number.
+        partition: u32,
+        /// The target brokers, the preferred leader first.
+        replicas: Vec<u32>,
+    },
     /// Replicas that are on their way, and have no vote yet, go no further.
     CancelMoves {
         /// The partition's topic.
@@ -165,6 +174,7 @@ impl ClusterChange {
             Self::MoveLeader { topic, .. }
             | Self::MoveReplica { topic, .. }
             | Self::AddReplica { topic, .. }
+            | Self::Reassign { topic, .. }
             | Self::CancelMoves { topic, .. }
             | Self::UnsafeRecover { topic, .. } => Some(topic),
             Self::Cordon { .. } | Self::Uncordon { .. } | Self::Decommission { .. } => None,
@@ -205,6 +215,14 @@ impl ClusterChange {
             Self::AddReplica { partition, to, .. } => Wish::AddReplica {
                 partition: find(*partition)?,
                 to: broker(*to),
+            },
+            Self::Reassign {
+                partition,
+                replicas,
+                ..
+            } => Wish::Reassign {
+                partition: find(*partition)?,
+                replicas: replicas.iter().copied().map(broker).collect(),
             },
             Self::CancelMoves { partition, .. } => Wish::CancelMoves {
                 partition: find(*partition)?,

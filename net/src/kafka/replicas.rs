@@ -3,7 +3,7 @@
 //! What these calls ask becomes wishes of an operator, as `/v1/cluster/changes` makes them. A reassignment is answered
 //! once it is recorded; the copying goes on by itself.
 
-use corelog_engine::controller::Wish;
+use corelog_engine::controller::{Wish, validate_reassignment};
 use corelog_engine::identity::{BrokerId, PartitionId};
 use corelog_engine::metadata::{Image, Partition, Refusal, Replica};
 use corelog_engine::rejection::Rejection;
@@ -123,116 +123,62 @@ fn told(outcome: Outcome) -> (ErrorCode, Option<WireString>) {
     }
 }
 
-/// What it takes to have a partition kept by `wanted`, one after the other; `None` ends what is under way.
+/// The admin command that assigns a partition to `wanted`, or cancels its reassignment if `wanted` is `None`.
 ///
 /// # Errors
-/// `NO_REASSIGNMENT_IN_PROGRESS` if nothing is under way that could end; `INVALID_REPLICA_ASSIGNMENT` for brokers that
-/// are not there or named twice, and `INVALID_REPLICATION_FACTOR` for fewer replicas than there are, or for any other
-/// number unless `may_resize`.
+/// Those of [`validate_reassignment`]; `NO_REASSIGNMENT_IN_PROGRESS` if there is nothing to cancel;
+/// `INVALID_REPLICATION_FACTOR` if the number of replicas changes without `may_resize` (KIP-860).
 pub fn reassignment(
     image: &Image,
     id: PartitionId,
     wanted: Option<&[i32]>,
     may_resize: bool,
-) -> Result<Vec<Wish>, (ErrorCode, String)> {
-    let partition = image.partition(id).ok_or_else(unknown)?;
-    let cancel = Wish::CancelMoves { partition: id };
+) -> Result<Wish, (ErrorCode, String)> {
     let Some(wanted) = wanted else {
-        return match learners(partition).next() {
-            Some(_) => Ok(vec![cancel]),
-            None => Err((
+        return match is_reassigning(image.partition(id).ok_or_else(unknown)?) {
+            true => Ok(Wish::CancelMoves { partition: id }),
+            false => Err((
                 ErrorCode::NO_REASSIGNMENT_IN_PROGRESS,
-                "nothing of this partition is on its way".to_owned(),
+                "the partition has no reassignment in progress".to_owned(),
             )),
         };
     };
-    let wanted = known_brokers(image, wanted)?;
-    if place_of(partition) == wanted {
-        return Ok(Vec::new());
-    }
-    // What is on its way elsewhere goes no further.
-    let has_strays = learners(partition).any(|learner| !wanted.contains(&learner.broker));
-    let mut wishes: Vec<Wish> = has_strays.then_some(cancel).into_iter().collect();
-    let here = match has_strays {
-        true => voters(partition),
-        false => place_of(partition),
+    let broker = |&node: &i32| {
+        let error = |_| {
+            (
+                ErrorCode::INVALID_REPLICA_ASSIGNMENT,
+                format!("broker id {node} is negative"),
+            )
+        };
+        u32::try_from(node).map(BrokerId).map_err(error)
     };
-    let mut leaving: Vec<BrokerId> = difference(&here, &wanted);
-    let coming = difference(&wanted, &here);
-    let is_resized = leaving.len() != coming.len();
-    if leaving.len() > coming.len() || (is_resized && !may_resize) {
+    let replicas: Vec<_> = wanted.iter().map(broker).collect::<Result<_, _>>()?;
+    let current = validate_reassignment(image, id, &replicas)
+        .map_err(refused)?
+        .places();
+    if !may_resize && current != replicas.len() {
         return Err((
             ErrorCode::INVALID_REPLICATION_FACTOR,
             format!(
-                "the partition has {} replicas and stays with as many, or gets more",
-                here.len()
+                "the request does not allow changing the replication factor from {current} to {}",
+                replicas.len()
             ),
         ));
     }
-    let zone = |broker: BrokerId| image.broker(broker).map(|known| known.zone.as_str());
-    // Within a zone first: whoever comes from another one would meet a replica there.
-    let mut in_zone = |to: BrokerId| {
-        let at = leaving.iter().position(|from| zone(*from) == zone(to))?;
-        Some(leaving.remove(at))
-    };
-    let paired: Vec<(BrokerId, Option<BrokerId>)> =
-        coming.into_iter().map(|to| (to, in_zone(to))).collect();
-    for (to, from) in paired {
-        wishes.push(match from.or_else(|| leaving.pop()) {
-            Some(from) => Wish::MoveReplica {
-                partition: id,
-                from,
-                to,
-            },
-            None => Wish::AddReplica { partition: id, to },
-        });
-    }
-    Ok(wishes)
+    Ok(Wish::Reassign {
+        partition: id,
+        replicas,
+    })
 }
 
-fn known_brokers(image: &Image, wanted: &[i32]) -> Result<Vec<BrokerId>, (ErrorCode, String)> {
-    let refuse = |what: String| (ErrorCode::INVALID_REPLICA_ASSIGNMENT, what);
-    let mut brokers = Vec::with_capacity(wanted.len().min(image.brokers().count()));
-    for &id in wanted {
-        let broker = u32::try_from(id).ok().map(BrokerId);
-        let broker = broker.filter(|broker| image.broker(*broker).is_some());
-        let broker = broker.ok_or_else(|| refuse(format!("there is no broker {id}")))?;
-        if brokers.contains(&broker) {
-            return Err(refuse(format!("broker {broker} is named twice")));
-        }
-        brokers.push(broker);
-    }
-    match brokers.is_empty() {
-        true => Err(refuse("a partition needs a replica".to_owned())),
-        false => {
-            brokers.sort_unstable();
-            Ok(brokers)
-        }
-    }
-}
-
-/// Replicas that do not vote yet; one that votes no more has its successor.
-fn learners(partition: &Partition) -> impl Iterator<Item = &Replica> {
-    let replicas = partition.replicas.iter();
-    replicas.filter(|one| !one.votes.any() && !one.struck && !is_leaving(partition, one))
-}
-
-fn is_leaving(partition: &Partition, replica: &Replica) -> bool {
-    let mut others = partition.replicas.iter();
-    others.any(|other| other.replaces == Some(replica.log_id) && !other.struck)
+fn is_reassigning(partition: &Partition) -> bool {
+    let mut replicas = partition.replicas.iter();
+    replicas.any(|one| partition.is_leaving(one) || (!one.votes.any() && !one.struck))
 }
 
 fn voters(partition: &Partition) -> Vec<BrokerId> {
     let replicas = partition.replicas.iter().filter(|one| one.votes.any());
     sorted(replicas.map(|one| one.broker))
-}
-
-/// Who keeps a partition once nothing of it is on its way any more.
-fn place_of(partition: &Partition) -> Vec<BrokerId> {
-    let replicas = partition.replicas.iter();
-    let stay =
-        replicas.filter(|one| !is_leaving(partition, one) && (one.votes.any() || !one.struck));
-    sorted(stay.map(|one| one.broker))
 }
 
 fn sorted(brokers: impl Iterator<Item = BrokerId>) -> Vec<BrokerId> {
@@ -252,12 +198,10 @@ pub fn ongoing(
     partition: &Partition,
     partition_index: i32,
 ) -> Option<OngoingPartitionReassignment> {
-    let mut replicas = partition.replicas.iter();
-    let is_moving = replicas.any(|one| is_leaving(partition, one));
-    if !is_moving && learners(partition).next().is_none() {
+    if !is_reassigning(partition) {
         return None;
     }
-    let (now, then) = (voters(partition), place_of(partition));
+    let (now, then) = (voters(partition), partition.target_brokers());
     let ids = |brokers: Vec<BrokerId>| brokers.into_iter().map(node_id).collect();
     Some(OngoingPartitionReassignment {
         partition_index,

@@ -66,6 +66,7 @@ enum WishParts {
     Decommission(u32),
     UnsafeRecover(PartitionParts, Vec<u32>, u64),
     CancelMoves(PartitionParts),
+    Reassign(PartitionParts, Vec<u32>),
 }
 
 #[derive(Archive, Serialize, Deserialize)]
@@ -209,6 +210,13 @@ fn wish_parts(wish: &Wish) -> WishParts {
         Wish::AddReplica { partition, to } => {
             WishParts::AddReplica(partition_parts(*partition), to.0)
         }
+        Wish::Reassign {
+            partition,
+            replicas,
+        } => WishParts::Reassign(
+            partition_parts(*partition),
+            replicas.iter().map(|broker| broker.0).collect(),
+        ),
         Wish::CancelMoves { partition } => WishParts::CancelMoves(partition_parts(*partition)),
         Wish::Cordon { broker, cordoned } => WishParts::Cordon(broker.0, *cordoned),
         Wish::Decommission(broker) => WishParts::Decommission(broker.0),
@@ -238,6 +246,10 @@ fn wish(parts: WishParts) -> Wish {
         WishParts::AddReplica(id, to) => Wish::AddReplica {
             partition: partition(id),
             to: BrokerId(to),
+        },
+        WishParts::Reassign(id, replicas) => Wish::Reassign {
+            partition: partition(id),
+            replicas: replicas.into_iter().map(BrokerId).collect(),
         },
         WishParts::CancelMoves(id) => Wish::CancelMoves {
             partition: partition(id),
@@ -306,6 +318,10 @@ pub(super) mod tests {
                 partition,
                 survivors: vec![from, to],
                 lost_from: Offset(9),
+            },
+            Wish::Reassign {
+                partition,
+                replicas: vec![to, from],
             },
         ];
         let request = ControlRequest::HandOver { epoch, to: LOG };

@@ -23,7 +23,7 @@ use crate::uring::spawn_local;
 const WISHES_AT_ONCE_MAX: usize = 64;
 
 /// One partition of a request, and what it asks of the control plane or why it does not.
-type Wished = (i32, Result<Vec<Wish>, (ErrorCode, String)>);
+type Wished = (i32, Result<Wish, (ErrorCode, String)>);
 
 impl Call {
     fn may_change_cluster(&self) -> Result<(), Rejection> {
@@ -44,13 +44,16 @@ impl Call {
         let mut wished = wished.into_iter();
         loop {
             let some = wished.by_ref().take(WISHES_AT_ONCE_MAX);
-            let under_way = some.map(|(index, wishes)| {
+            let under_way = some.map(|(index, command)| {
                 let shard = std::rc::Rc::clone(&self.shard);
                 let task = spawn_local(async move {
-                    for wish in wishes? {
-                        shard.change_cluster(wish).await.map_err(refused)?;
+                    let command = command?;
+                    // A standalone broker has no controller, and its only valid assignment is the current one.
+                    if shard.settings().peers.is_none() && matches!(command, Wish::Reassign { .. })
+                    {
+                        return Ok(());
                     }
-                    Ok(())
+                    shard.change_cluster(command).await.map_err(refused)
                 });
                 (index, task)
             });
@@ -82,7 +85,7 @@ pub(super) fn elect_leaders(call: Call, request: ElectLeadersRequest) -> Pending
         let wish = |topic: &str, index: i32| -> Wished {
             let found = call.find(image, topic, index).map_err(refused);
             let wish = found.and_then(|id| election(image, id, kind));
-            (index, wish.map(|wish| vec![wish]))
+            (index, wish)
         };
         match &request.topic_partitions {
             Some(topics) => {

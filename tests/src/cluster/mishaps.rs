@@ -48,6 +48,8 @@ pub enum Mishap {
     MoveReplica,
     /// An operator gives a partition one replica more.
     AddReplica,
+    /// An operator assigns a partition to a random list of brokers.
+    Reassign,
     /// An operator cordons a broker, or opens it again.
     Cordon,
     /// An operator lets everything on a broker go elsewhere.
@@ -60,7 +62,7 @@ pub enum Mishap {
 
 impl Mishap {
     /// Every kind.
-    pub const ALL: [Self; 22] = [
+    pub const ALL: [Self; 23] = [
         Self::Kill,
         Self::PowerCut,
         Self::Pause,
@@ -79,6 +81,7 @@ impl Mishap {
         Self::MoveLeader,
         Self::MoveReplica,
         Self::AddReplica,
+        Self::Reassign,
         Self::Cordon,
         Self::Decommission,
         Self::Cores,
@@ -180,6 +183,7 @@ impl World {
                 let partition = self.any_partition_id();
                 self.wish(Wish::AddReplica { partition, to: id })?;
             }
+            Mishap::Reassign => self.reassign_randomly(id)?,
             Mishap::Cordon => {
                 let cordoned = self.chance.one_in(2);
                 self.wish(Wish::Cordon {
@@ -268,6 +272,23 @@ impl World {
         let partitions = self.consensus.image.partitions();
         let partitions: Vec<PartitionId> = partitions.map(|(id, _)| id).collect();
         self.chance.pick(&partitions)
+    }
+
+    fn reassign_randomly(&mut self, first: BrokerId) -> Checked {
+        let partition = self.any_partition_id();
+        let mut replicas = vec![first];
+        for id in self.broker_ids() {
+            let is_free = replicas
+                .iter()
+                .all(|other| self.broker(*other).zone != self.broker(id).zone);
+            if is_free && !self.chance.one_in(3) {
+                replicas.push(id);
+            }
+        }
+        self.wish(Wish::Reassign {
+            partition,
+            replicas,
+        })
     }
 
     fn wish_for_leader(&mut self, to: BrokerId) -> Checked {

@@ -3,6 +3,7 @@
 mod balancing;
 mod electing;
 mod random;
+mod reassignment;
 mod replacing;
 mod replicas;
 mod wishing;

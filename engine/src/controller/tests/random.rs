@@ -60,7 +60,14 @@ fn disturb(world: &mut World, ill: &mut Option<Ill>) {
             let (partition, known) = world.image.partitions().nth(chosen).unwrap();
             let from = known.replicas[0].broker;
             let to = BrokerId(broker);
-            let wish = if world.random(3) > 0 {
+            let wish = if world.random(3) == 0 {
+                let count = 2 + world.random(2);
+                let replicas = (0..count).map(|_| BrokerId(1 + world.random(BROKERS) as u32));
+                Wish::Reassign {
+                    partition,
+                    replicas: replicas.collect(),
+                }
+            } else if world.random(3) > 0 {
                 Wish::MoveReplica {
                     partition,
                     from,
@@ -175,7 +182,7 @@ fn check_settled(world: &World, seed: u64) {
             && partition
                 .replicas
                 .iter()
-                .all(|one| one.votes.any() && !one.struck);
+                .all(|one| one.votes.any() && !one.struck && !one.retiring);
         if !is_settled {
             std::eprintln!("{}", world.describe(0));
         }

@@ -149,7 +149,13 @@ fn fixed<T>(key: &str) -> Result<T, Refusal> {
 
 /// Whether acknowledgements of a topic can mean two zones from now on.
 fn check_raised(topic: &Topic) -> Result<(), Refusal> {
-    let has_two = |partition: &&Partition| partition.voters(VoterSet::Established).count() >= 2;
+    let has_two = |partition: &&Partition| {
+        partition
+            .voters(VoterSet::Established)
+            .count()
+            .min(partition.places())
+            >= 2
+    };
     match topic
         .partitions
         .iter()

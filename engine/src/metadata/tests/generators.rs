@@ -154,6 +154,9 @@ fn replica_record() -> impl Strategy<Value = MetadataRecord> {
         ),
         2 => log().prop_map(|(partition, log_id)| MetadataRecord::ReplicaRemoved { partition, log_id }),
         1 => log().prop_map(|(partition, log_id)| MetadataRecord::LogStruck { partition, log_id }),
+        2 => (log(), broker()).prop_map(|((partition, log_id), first)| {
+            MetadataRecord::ReplicasReassigned { partition, order: [first].into(), retiring: [log_id].into() }
+        }),
         1 => loss.prop_map(MetadataRecord::LossAccepted),
         1 => (broker(), any::<bool>(), any::<bool>()).prop_map(|(broker, cordoned, draining)| {
             MetadataRecord::BrokerCordoned { broker, cordoned, draining }

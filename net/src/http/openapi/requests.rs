@@ -302,6 +302,7 @@ fn cluster_change() -> Value {
     json!({ "anyOf": [
         variant(&["move_leader", "add_replica"], &[topic(), number("partition"), number("to")]),
         variant(&["move_replica"], &[topic(), number("partition"), number("from"), number("to")]),
+        variant(&["reassign"], &[topic(), number("partition"), ("replicas", bounded_list(small(), 0, 100))]),
         variant(&["cancel_moves"], &[topic(), number("partition")]),
         variant(&["cordon", "uncordon", "decommission"], &[number("broker")]),
         variant(&["unsafe_recover"], &[

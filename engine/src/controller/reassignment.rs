@@ -1,0 +1,147 @@
+//! Plans the reassignment of a partition to an ordered list of brokers (KIP-455).
+//!
+//! The plan is one metadata entry that adds the learners, marks surplus voters as retiring and sets the replica
+//! order. `replica_sets` then changes one voter at a time, so a new controller continues from the image alone.
+//!
+//! Invariants:
+//! 1. The whole target is validated before any record is proposed.
+//! 2. A reassignment never leaves fewer replicas than the topic's durability requires.
+
+use alloc::format;
+use alloc::string::String;
+use alloc::vec::Vec;
+
+use super::decisions::Decisions;
+use super::replica_sets::{has_no_place, removed};
+use super::view::View;
+use crate::identity::{BrokerId, PartitionId};
+use crate::metadata::{Image, MetadataRecord, Partition, REPLICAS_MAX, Refusal, Replica, Votes};
+use crate::rejection::Rejection;
+
+/// Validates `target` as the replica list of a partition, and returns the partition.
+///
+/// # Errors
+/// - [`Rejection::UnknownTopicOrPartition`];
+/// - [`Rejection::InvalidReplicaAssignment`] if the list is empty or too long, names an unknown broker, or has two
+///   replicas in one zone;
+/// - [`Rejection::InvalidReplicationFactor`] if the topic needs more replicas.
+pub fn validate_reassignment<'a>(
+    image: &'a Image,
+    id: PartitionId,
+    target: &[BrokerId],
+) -> Result<&'a Partition, Refusal> {
+    let found = image.topic(id.topic).zip(image.partition(id));
+    let (topic, partition) = found.ok_or(Rejection::UnknownTopicOrPartition)?;
+    let count = target.len();
+    if !(1..=REPLICAS_MAX).contains(&count) {
+        return Err(invalid(format!(
+            "a partition has 1 to {REPLICAS_MAX} replicas, but {count} brokers are listed"
+        )));
+    }
+    for (index, &broker) in target.iter().enumerate() {
+        let own = zone(image, broker)
+            .ok_or_else(|| invalid(format!("broker {broker} does not exist")))?;
+        match target
+            .iter()
+            .take(index)
+            .find(|other| zone(image, **other) == Some(own))
+        {
+            Some(other) if *other == broker => {
+                return Err(invalid(format!("broker {broker} is listed twice")));
+            }
+            Some(other) => {
+                return Err(invalid(format!(
+                    "brokers {other} and {broker} are both in zone {own}; list one broker per zone"
+                )));
+            }
+            None => {}
+        }
+    }
+    let durability = topic.settings.durability;
+    let detail = if topic.internal && count < partition.places() {
+        format!(
+            "cannot reduce the replication factor of internal topic {} from {} to {count}",
+            topic.name,
+            partition.places()
+        )
+    } else if count < durability.min_replicas() {
+        format!(
+            "topic {} has corelog.durability={}, which requires {} replicas, but {count} is listed; list more brokers \
+             or set corelog.durability=one-disk first",
+            topic.name,
+            durability.name(),
+            durability.min_replicas()
+        )
+    } else {
+        return Ok(partition);
+    };
+    Err(Refusal::new(Rejection::InvalidReplicationFactor, detail))
+}
+
+/// The records that start the reassignment, replacing any earlier one. Empty while a voter change must finish first.
+pub(super) fn plan<'a>(
+    id: PartitionId,
+    target: &[BrokerId],
+    view: &View<'a>,
+    out: &mut Decisions<'a>,
+) -> Result<Vec<MetadataRecord>, Refusal> {
+    let partition = validate_reassignment(view.image, id, target)?;
+    let replicas = || partition.replicas.iter();
+    let is_changing = |one: &Replica| one.votes.any() && one.votes != Votes::ALL;
+    if replicas().any(|one| is_changing(one) || has_no_place(partition, one, view)) {
+        return Ok(Vec::new());
+    }
+    let same_zone = |one, other| zone(view.image, one) == zone(view.image, other);
+    // A zone has one voter at a time, so a target broker in a voter's zone is the only one that can replace it.
+    let is_useful = |learner: &&Replica| {
+        let replaced = learner.replaces.and_then(|log| partition.replica_of(log));
+        let mut others = target.iter().filter(|other| **other != learner.broker);
+        !learner.struck
+            && target.contains(&learner.broker)
+            && !replaced.is_some_and(|voter| others.any(|other| same_zone(*other, voter.broker)))
+    };
+    let (kept, dropped): (Vec<_>, Vec<_>) =
+        replicas().partition(|one| one.votes.any() || is_useful(one));
+    let mut records: Vec<_> = dropped.iter().map(|one| removed(id, one)).collect();
+
+    let mut leaving = kept.clone();
+    leaving.retain(|one| {
+        !target.contains(&one.broker) && kept.iter().all(|other| other.replaces != Some(one.log_id))
+    });
+    let joining = target
+        .iter()
+        .filter(|broker| kept.iter().all(|one| one.broker != **broker));
+    let pair_in_zone = |&broker| {
+        let at = leaving.iter().position(|one| same_zone(one.broker, broker));
+        (broker, at.map(|at| leaving.remove(at)))
+    };
+    for (broker, replaced) in joining.map(pair_in_zone).collect::<Vec<_>>() {
+        if !view.takes_replicas(broker) {
+            return Err(invalid(format!(
+                "broker {broker} is down or cordoned and cannot take a new replica"
+            )));
+        }
+        let replica = out.assign(view, partition, broker);
+        records.push(MetadataRecord::ReplicaAdded {
+            partition: id,
+            replica: replica.ok_or_else(|| {
+                invalid(format!("broker {broker} has reached its partition limit"))
+            })?,
+            replaces: replaced.or_else(|| leaving.pop()).map(|one| one.log_id),
+        });
+    }
+    records.push(MetadataRecord::ReplicasReassigned {
+        partition: id,
+        order: target.to_vec(),
+        retiring: leaving.iter().map(|one| one.log_id).collect(),
+    });
+    Ok(records)
+}
+
+fn zone(image: &Image, broker: BrokerId) -> Option<&str> {
+    image.broker(broker).map(|known| known.zone.as_str())
+}
+
+fn invalid(detail: String) -> Refusal {
+    Refusal::new(Rejection::InvalidReplicaAssignment, detail)
+}

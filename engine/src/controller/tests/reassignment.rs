@@ -1,0 +1,96 @@
+//! Reassignments that add, move, remove and reorder replicas.
+
+use alloc::vec::Vec;
+
+use super::three;
+use super::world::World;
+use crate::controller::Wish;
+use crate::identity::{BrokerId, PartitionId};
+use crate::metadata::{MetadataRecord, Votes};
+use crate::rejection::Rejection;
+
+fn reassign(world: &mut World, partition: PartitionId, target: &[u32]) -> Result<(), Rejection> {
+    let replicas = target.iter().copied().map(BrokerId).collect();
+    let id = world.wish(Wish::Reassign {
+        partition,
+        replicas,
+    });
+    world.run_until(60_000, |world| world.answers.contains_key(&id));
+    world.answers[&id].clone().map_err(|error| error.rejection)
+}
+
+#[track_caller]
+fn assert_settles_on(world: &mut World, id: PartitionId, expected: &[u32]) {
+    world.run(3_000);
+    let replicas = &world.partition(id).replicas;
+    let brokers: Vec<u32> = replicas.iter().map(|one| one.broker.0).collect();
+    assert_eq!(brokers, expected);
+    assert!(replicas.iter().all(|one| one.votes == Votes::ALL));
+    assert!(world.leader(id).is_some());
+}
+
+#[test]
+fn every_assignment_is_reachable_from_every_other_even_while_in_progress() {
+    let targets: [&[u32]; 7] = [
+        &[3, 2, 1],
+        &[2, 3],
+        &[4, 5],
+        &[5, 1],
+        &[5, 4, 2, 1],
+        &[6, 4],
+        &[6, 5, 3],
+    ];
+    for first in targets {
+        for second in targets {
+            for delay_ms in [0, 20, 3_000] {
+                let mut world = World::new(&["a", "b", "c", "c", "d", "a"]);
+                let id = world.create_topic("orders", &[&[1, 2, 3]])[0];
+                world.run(200);
+                reassign(&mut world, id, first).unwrap();
+                world.run(delay_ms);
+                reassign(&mut world, id, second).unwrap();
+                assert_settles_on(&mut world, id, second);
+            }
+        }
+    }
+}
+
+#[test]
+fn reassignment_does_not_lower_durability() {
+    let (mut world, id) = three();
+    assert_eq!(
+        reassign(&mut world, id, &[1]),
+        Err(Rejection::InvalidReplicationFactor)
+    );
+    // A record planned before the durability was raised is rejected when it is applied.
+    let stale = MetadataRecord::ReplicasReassigned {
+        partition: id,
+        order: Vec::new(),
+        retiring: [2, 3].map(|broker| world.log_on(id, broker)).to_vec(),
+    };
+    assert!(world.image.clone().apply(&stale).is_err());
+}
+
+#[test]
+fn replica_on_a_dead_broker_is_removed() {
+    let (mut world, id) = three();
+    world.kill(1, true);
+    reassign(&mut world, id, &[3, 2]).unwrap();
+    assert_settles_on(&mut world, id, &[3, 2]);
+}
+
+#[test]
+fn removal_waits_for_the_remaining_replicas_and_can_be_cancelled() {
+    for (cancels, expected) in [(false, &[1, 2][..]), (true, &[1, 2, 3])] {
+        let (mut world, id) = three();
+        world.kill(2, true);
+        reassign(&mut world, id, &[1, 2]).unwrap();
+        assert_settles_on(&mut world, id, &[1, 2, 3]);
+        if cancels {
+            world.wish(Wish::CancelMoves { partition: id });
+            world.run(100);
+        }
+        world.start(2);
+        assert_settles_on(&mut world, id, expected);
+    }
+}
