@@ -24,6 +24,7 @@ use crate::log_storage::LogStorage;
 use crate::members::{Candidate, Members};
 use crate::network::Network;
 use crate::proposer::{Proposer, Wish};
+use crate::quorum::{self, QuorumDescription};
 use crate::server::{Inbound, Server};
 use crate::state_machine::{AppliedIndex, Following, Shared, StateMachine};
 use crate::types::Group;
@@ -268,6 +269,14 @@ impl Control {
     /// told once.
     pub fn take_deleted_topics(&self) -> Vec<TopicId> {
         self.shared.take_gone()
+    }
+
+    /// The replication progress of the metadata log, from the leader.
+    ///
+    /// # Errors
+    /// [`ControlError::Unreachable`] if no leader has a quorum.
+    pub fn describe_quorum(&self) -> Work<'_, Result<QuorumDescription, ControlError>> {
+        Box::pin(quorum::describe(&self.raft, &self.network))
     }
 
     /// Reads the image as it is applied now.

@@ -12,6 +12,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::io::{self, AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
+use crate::quorum::QuorumDescription;
 use crate::types::Group;
 
 /// Longest body of a frame, in bytes: several of the largest entries, or a piece of a snapshot.
@@ -45,6 +46,8 @@ pub(crate) enum Question {
     },
     /// Something that the group only carries.
     Letter(Vec<u8>),
+    /// Requests the leader's view of the quorum.
+    DescribeQuorum,
 }
 
 /// What comes back.
@@ -68,6 +71,8 @@ pub(crate) enum Reply {
     ElsewhereLed(Option<String>),
     /// It could not be done.
     Failed(String),
+    /// `None` unless the responding member leads a quorum.
+    Quorum(Option<QuorumDescription>),
 }
 
 pub(crate) fn encode(message: &impl Serialize) -> io::Result<Vec<u8>> {

@@ -199,6 +199,9 @@ impl Server {
             Question::Join { broker, address } => {
                 self.members.join(u64::from(broker), address).await
             }
+            Question::DescribeQuorum => {
+                Reply::Quorum(crate::quorum::describe_as_leader(&self.raft).await)
+            }
             Question::Letter(content) => {
                 self.callers.hear(from.broker, from.process, Instant::now());
                 let (answer, answered) = oneshot::channel();

@@ -15,6 +15,8 @@ pub enum Count {
     HttpEnded(EndReason),
     /// A Kafka request that can be read, by the name of its API.
     KafkaRequest(&'static str),
+    /// A Kafka request with an unsupported API or version, by API key; `None` for keys outside 0 to 127.
+    KafkaUnsupported(Option<u8>),
     /// An HTTP request: the label of its route, and the hundreds of its status.
     Answered(&'static str, u8),
     /// Something that the shard refused before any state was asked.

@@ -3,6 +3,7 @@
 
 use std::collections::HashMap;
 
+use corelog_control::QuorumDescription;
 use corelog_engine::controller::Wish;
 use corelog_engine::core_state::Counters;
 use corelog_engine::disk::DiskLevel;
@@ -116,6 +117,8 @@ pub enum ToSupport {
     Report(PartitionId, LogId, ReplicaReport),
     /// An operator wishes something of whoever leads the control plane.
     Wish(Wish, Reply<Result<(), Refusal>>),
+    /// Describe the metadata quorum.
+    DescribeQuorum(Reply<Result<QuorumDescription, Refusal>>),
     /// Make a topic. Answered once every core knows it.
     CreateTopic(TopicRequest, Reply<TopicAnswer>),
     /// Change a topic. Answered once every core knows it.

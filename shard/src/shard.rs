@@ -13,6 +13,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use corelog_control::QuorumDescription;
 use corelog_engine::admission::{Load, admit};
 use corelog_engine::controller::Wish;
 use corelog_engine::core_state::{CoreSettings, CoreState};
@@ -452,6 +453,14 @@ impl Shard {
     /// The refusal.
     pub async fn change_cluster(&self, wish: Wish) -> Result<(), Refusal> {
         self.wish(|answer| ToSupport::Wish(wish, answer)).await?
+    }
+
+    /// The replication progress of the metadata log.
+    ///
+    /// # Errors
+    /// [`Rejection::RequestTimedOut`] if no controller has a quorum.
+    pub async fn describe_quorum(&self) -> Result<QuorumDescription, Refusal> {
+        self.wish(ToSupport::DescribeQuorum).await?
     }
 
     /// A producer identity: a new one, or the next epoch of `previous`.

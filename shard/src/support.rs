@@ -383,6 +383,9 @@ impl Support {
                 log_id,
                 maker,
             } => self.begin_log(partition, log_id, maker).await,
+            ToSupport::DescribeQuorum(reply) => {
+                let _ = reply.send(self.control.describe_quorum().await.map_err(refusal));
+            }
             ToSupport::CreateTopic(request, reply) => {
                 let _ = reply.send(self.create_topic(request).await);
             }

@@ -13,5 +13,6 @@ pub mod package_index;
 pub mod power_cut;
 pub mod scratch;
 pub mod sim;
+pub mod wait;
 pub mod zones;
 pub mod model;

@@ -17,6 +17,7 @@ const EARLIEST: i64 = -2;
 const MAX_TIMESTAMP: i64 = -3;
 const EARLIEST_LOCAL: i64 = -4;
 const LATEST_TIERED: i64 = -5;
+const EARLIEST_PENDING_UPLOAD: i64 = -6;
 
 /// What one partition of a ListOffsets request asks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -37,7 +38,7 @@ impl OffsetWish {
             LATEST => OffsetQuery::Latest,
             EARLIEST | EARLIEST_LOCAL => OffsetQuery::Earliest,
             MAX_TIMESTAMP => OffsetQuery::MaxTimestamp,
-            LATEST_TIERED => return Ok(Self::Nothing),
+            LATEST_TIERED | EARLIEST_PENDING_UPLOAD => return Ok(Self::Nothing),
             time_ms => match u64::try_from(time_ms) {
                 Ok(time_ms) => OffsetQuery::AtOrAfterMs(time_ms),
                 Err(_) => return Err(Rejection::UnsupportedVersion),

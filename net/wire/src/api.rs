@@ -255,7 +255,7 @@ apis! {
     Fetch = 1, advertised 4 to 18, built from 4, flexible from 12:
         FetchRequest => FetchResponse;
     /// Finds offsets by time.
-    ListOffsets = 2, advertised 1 to 10, built from 1, flexible from 6:
+    ListOffsets = 2, advertised 1 to 11, built from 1, flexible from 6:
         ListOffsetsRequest => ListOffsetsResponse;
     /// Describes brokers and topics.
     Metadata = 3, advertised 0 to 13, built from 0, flexible from 9:
@@ -323,6 +323,9 @@ apis! {
     /// Replaces settings.
     AlterConfigs = 33, advertised 0 to 2, built from 0, flexible from 2:
         AlterConfigsRequest => AlterConfigsResponse;
+    /// Moves replicas between log directories.
+    AlterReplicaLogDirs = 34, advertised 1 to 2, built from 1, flexible from 2:
+        AlterReplicaLogDirsRequest => AlterReplicaLogDirsResponse;
     /// Describes what the broker keeps.
     DescribeLogDirs = 35, advertised 1 to 5, built from 1, flexible from 2:
         DescribeLogDirsRequest => DescribeLogDirsResponse;
@@ -353,12 +356,18 @@ apis! {
     /// Lists quotas.
     DescribeClientQuotas = 48, advertised 0 to 1, built from 0, flexible from 1:
         DescribeClientQuotasRequest => DescribeClientQuotasResponse;
+    /// Describes the metadata quorum.
+    DescribeQuorum = 55, advertised 0 to 2, built from 0, flexible from 0:
+        DescribeQuorumRequest => DescribeQuorumResponse;
     /// Describes brokers.
     DescribeCluster = 60, advertised 0 to 2, built from 0, flexible from 0:
         DescribeClusterRequest => DescribeClusterResponse;
     /// Lists who publishes to partitions.
     DescribeProducers = 61, advertised 0 to 0, built from 0, flexible from 0:
         DescribeProducersRequest => DescribeProducersResponse;
+    /// Lists the resources that have settings.
+    ListConfigResources = 74, advertised 0 to 1, built from 0, flexible from 0:
+        ListConfigResourcesRequest => ListConfigResourcesResponse;
     /// Describes topics, part by part.
     DescribeTopicPartitions = 75, advertised 0 to 0, built from 0, flexible from 0:
         DescribeTopicPartitionsRequest => DescribeTopicPartitionsResponse;

@@ -12,7 +12,7 @@ use corelog_engine::rejection::Rejection;
 use corelog_engine::request::{Answer, Request, Response};
 use corelog_net::kafka::Addressing;
 use corelog_wire::frame::{FrameError, HeaderError, encode_response};
-use corelog_wire::{DecodeError, EncodedBytes};
+use corelog_wire::{ApiKey, DecodeError, EncodedBytes};
 
 use crate::counts::EndReason;
 use crate::reservation::Reservation;
@@ -79,7 +79,7 @@ pub(super) enum End {
     /// A body that is not what its header says.
     Body(DecodeError),
     /// An API that is not served.
-    NotServed(&'static str),
+    NotServed(ApiKey),
     /// A frame larger than all memory that the core may use.
     TooLarge(usize),
     /// A publish without acknowledgement was refused: Kafka's only way to tell.
@@ -91,6 +91,17 @@ pub(super) enum End {
 }
 
 impl End {
+    /// The API key of the request, if the broker does not support that API or its version.
+    pub fn unsupported_api_key(&self) -> Option<i16> {
+        match self {
+            Self::Header(HeaderError::UnknownApiKey { api_key, .. }) => Some(*api_key),
+            Self::Header(HeaderError::UnsupportedVersion { api, .. }) | Self::NotServed(api) => {
+                Some(api.code())
+            }
+            _ => None,
+        }
+    }
+
     /// Under which reason it is counted, if the client is to blame.
     pub fn reason(&self) -> Option<EndReason> {
         Some(match self {
@@ -132,7 +143,7 @@ impl fmt::Display for End {
             Self::Frame(error) => write!(f, "malformed: {error}"),
             Self::Header(error) => write!(f, "malformed or not supported: {error}"),
             Self::Body(error) => write!(f, "malformed: {error}"),
-            Self::NotServed(api) => write!(f, "{api} is not served"),
+            Self::NotServed(api) => write!(f, "{} is not supported", api.name()),
             Self::TooLarge(bytes) => {
                 write!(f, "a frame of {bytes} bytes is more than a core may hold")
             }

@@ -1,4 +1,4 @@
-//! Settings: DescribeConfigs, AlterConfigs, IncrementalAlterConfigs.
+//! Settings: DescribeConfigs, AlterConfigs, IncrementalAlterConfigs, ListConfigResources.
 
 use corelog_engine::admission::{Action, INTERNAL_PREFIX};
 use corelog_engine::limits::INLINE_BYTES_MAX;
@@ -9,12 +9,13 @@ use corelog_net::kafka::configs::{
     ConfigDetail, RESOURCE_BROKER, RESOURCE_TOPIC, altered, broker_configs, broker_setting,
     check_alterable, increments, not_described, replacement, topic_configs,
 };
-use corelog_net::kafka::{TopicKey, distinct, each_once};
+use corelog_net::kafka::{TopicKey, distinct, each_once, error_code};
 use corelog_wire::{
     AlterConfigsRequest, AlterConfigsResource, AlterConfigsResourceResponse, AlterConfigsResponse,
     DescribeConfigsRequest, DescribeConfigsResource, DescribeConfigsResponse,
     DescribeConfigsResult, IncrementalAlterConfigsRequest, IncrementalAlterConfigsResource,
-    IncrementalAlterConfigsResponse, WireString,
+    IncrementalAlterConfigsResponse, ListConfigResourcesRequest, ListConfigResourcesResponse,
+    ListedConfigResource, WireString,
 };
 
 use super::call::{Call, Pending};
@@ -213,4 +214,40 @@ async fn alter(
         ..change?
     };
     call.shard.change_topic(change).await.map(drop)
+}
+
+/// ListConfigResources (KIP-1142): the tenant's topics and the live brokers.
+pub(super) fn list_resources(call: Call, request: ListConfigResourcesRequest) -> Pending {
+    let mut response = ListConfigResourcesResponse::default();
+    match resources(&call, &request.resource_types) {
+        Ok(resources) => response.config_resources = resources,
+        Err(rejection) => response.error_code = error_code(rejection),
+    }
+    call.ready(&response)
+}
+
+fn resources(call: &Call, types: &[i8]) -> Result<Vec<ListedConfigResource>, Rejection> {
+    /// Broker loggers (8), client metrics (16) and groups (32) are valid types that have no settings here.
+    const VALID_TYPES: [i8; 5] = [RESOURCE_TOPIC, RESOURCE_BROKER, 8, 16, 32];
+    call.authorize(Action::UseCluster)?;
+    if !types.iter().all(|kind| VALID_TYPES.contains(kind)) {
+        return Err(Rejection::UnsupportedVersion);
+    }
+    let lists_all = types.is_empty() && call.version > 0;
+    let resource = |resource_type, name: &str| ListedConfigResource {
+        resource_name: name.into(),
+        resource_type,
+    };
+    let mut listed = Vec::new();
+    call.shard.image(|image| {
+        if lists_all || types.contains(&RESOURCE_TOPIC) {
+            let topics = image.topics_of(call.tenant());
+            listed.extend(topics.map(|topic| resource(RESOURCE_TOPIC, &topic.name)));
+        }
+        if lists_all || types.contains(&RESOURCE_BROKER) {
+            let nodes = call.addressing().nodes(image).into_iter();
+            listed.extend(nodes.map(|node| resource(RESOURCE_BROKER, &node.id.to_string())));
+        }
+    });
+    Ok(listed)
 }

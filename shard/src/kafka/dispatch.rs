@@ -11,50 +11,12 @@ use super::call::{Call, End, Pending};
 use super::connection::Connection;
 use super::{
     api_versions, cluster, configs, fetch, group_offsets, groups, logs, offsets, partitions,
-    produce, replicas, topics,
+    produce, quorum, replicas, topics,
 };
 
 /// What is served, and so advertised.
 pub(super) const fn is_served(api: ApiKey) -> bool {
-    match api {
-        ApiKey::Produce
-        | ApiKey::Fetch
-        | ApiKey::ListOffsets
-        | ApiKey::Metadata
-        | ApiKey::OffsetCommit
-        | ApiKey::OffsetFetch
-        | ApiKey::FindCoordinator
-        | ApiKey::JoinGroup
-        | ApiKey::Heartbeat
-        | ApiKey::LeaveGroup
-        | ApiKey::SyncGroup
-        | ApiKey::DescribeGroups
-        | ApiKey::ListGroups
-        | ApiKey::ApiVersions
-        | ApiKey::CreateTopics
-        | ApiKey::DeleteTopics
-        | ApiKey::InitProducerId
-        | ApiKey::OffsetForLeaderEpoch
-        | ApiKey::DeleteRecords
-        | ApiKey::DescribeConfigs
-        | ApiKey::AlterConfigs
-        | ApiKey::IncrementalAlterConfigs
-        | ApiKey::CreatePartitions
-        | ApiKey::DeleteGroups
-        | ApiKey::ElectLeaders
-        | ApiKey::AlterPartitionReassignments
-        | ApiKey::ListPartitionReassignments
-        | ApiKey::DescribeCluster
-        | ApiKey::DescribeAcls
-        | ApiKey::CreateAcls
-        | ApiKey::DeleteAcls
-        | ApiKey::DescribeClientQuotas
-        | ApiKey::DescribeLogDirs
-        | ApiKey::DescribeProducers
-        | ApiKey::DescribeTopicPartitions
-        | ApiKey::OffsetDelete => true,
-        ApiKey::SaslHandshake | ApiKey::SaslAuthenticate => false,
-    }
+    !matches!(api, ApiKey::SaslHandshake | ApiKey::SaslAuthenticate)
 }
 
 /// Begins a request.
@@ -105,6 +67,9 @@ pub(super) async fn begin(
         ApiKey::DescribeTopicPartitions => {
             cluster::describe_topic_partitions(call, decode(body, version)?)
         }
+        ApiKey::DescribeQuorum => quorum::describe(call, decode(body, version)?),
+        ApiKey::ListConfigResources => configs::list_resources(call, decode(body, version)?),
+        ApiKey::AlterReplicaLogDirs => logs::alter_directories(call, decode(body, version)?),
         ApiKey::DescribeLogDirs => logs::describe(call, decode(body, version)?),
         ApiKey::DescribeProducers => logs::producers(call, decode(body, version)?),
         ApiKey::OffsetDelete => group_offsets::delete(call, decode(body, version)?),
@@ -119,7 +84,7 @@ pub(super) async fn begin(
             call.ready(&access::quotas())
         }
         ApiKey::SaslHandshake | ApiKey::SaslAuthenticate => {
-            return Err(End::NotServed(api.name()));
+            return Err(End::NotServed(api));
         }
     })
 }

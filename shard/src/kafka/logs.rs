@@ -1,14 +1,19 @@
-//! What the logs of this broker hold: DescribeLogDirs, DescribeProducers.
+//! What the logs of this broker hold: DescribeLogDirs, AlterReplicaLogDirs, DescribeProducers.
+
+use std::path::Path;
 
 use corelog_engine::admission::Action;
+use corelog_engine::identity::PartitionId;
 use corelog_engine::metadata::Refusal;
 use corelog_engine::rejection::Rejection;
 use corelog_engine::request::{ActiveProducer, Request, Response};
 use corelog_net::kafka::logs::{log_folder, producers as described_producers};
 use corelog_net::kafka::{TopicKey, error_code, partition_of};
 use corelog_wire::{
-    DescribeLogDirsRequest, DescribeLogDirsResponse, DescribeProducersRequest,
-    DescribeProducersResponse, DescribeProducersResponseTopic, WireString,
+    AlterReplicaLogDirPartitionResult, AlterReplicaLogDirTopicResult, AlterReplicaLogDirsRequest,
+    AlterReplicaLogDirsResponse, DescribeLogDirsRequest, DescribeLogDirsResponse,
+    DescribeProducersRequest, DescribeProducersResponse, DescribeProducersResponseTopic, ErrorCode,
+    WireString,
 };
 
 use super::call::{Call, Pending, expect};
@@ -57,6 +62,36 @@ pub(super) fn describe(call: Call, request: DescribeLogDirsRequest) -> Pending {
     })
 }
 
+/// AlterReplicaLogDirs (KIP-113). A broker has one log directory, so a valid request changes nothing.
+pub(super) fn alter_directories(call: Call, request: AlterReplicaLogDirsRequest) -> Pending {
+    let check = |path: &str, topic: &WireString, index| {
+        call.authorize(Action::UseCluster).map_err(error_code)?;
+        if Path::new(path) != call.shard.settings().data_dir {
+            return Err(ErrorCode::LOG_DIR_NOT_FOUND);
+        }
+        let id = partition_id(&call, topic, index).map_err(error_code)?;
+        call.shard
+            .owner_of(id)
+            .ok_or(ErrorCode::REPLICA_NOT_AVAILABLE)
+    };
+    let mut response = AlterReplicaLogDirsResponse::default();
+    for directory in &request.dirs {
+        for topic in &directory.topics {
+            let result = |&partition_index| AlterReplicaLogDirPartitionResult {
+                partition_index,
+                error_code: check(&directory.path, &topic.topic, partition_index)
+                    .err()
+                    .unwrap_or(ErrorCode::NONE),
+            };
+            response.results.push(AlterReplicaLogDirTopicResult {
+                topic_name: topic.topic.clone(),
+                partitions: topic.partitions.iter().map(result).collect(),
+            });
+        }
+    }
+    call.ready(&response)
+}
+
 /// DescribeProducers: one partition after the other, so that what is gathered stays bounded.
 pub(super) fn producers(call: Call, request: DescribeProducersRequest) -> Pending {
     Pending::later(async move {
@@ -93,13 +128,17 @@ async fn find(
     index: i32,
 ) -> Result<Vec<ActiveProducer>, Rejection> {
     call.authorize(Action::ReadTopic(name))?;
-    let id = call.shard.image(|image| {
-        let topic = TopicKey::Name(name.clone()).find(image, call.tenant())?;
-        partition_of(topic, index)
-    })?;
+    let id = partition_id(call, name, index)?;
     let answer = call.ask(id, Request::DescribeProducers(id)).await;
     expect(answer, |response| match response {
         Response::Producers(producers) => Some(producers),
         _ => None,
+    })
+}
+
+fn partition_id(call: &Call, name: &WireString, index: i32) -> Result<PartitionId, Rejection> {
+    call.shard.image(|image| {
+        let topic = TopicKey::Name(name.clone()).find(image, call.tenant())?;
+        partition_of(topic, index)
     })
 }

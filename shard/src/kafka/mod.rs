@@ -25,6 +25,7 @@ mod logs;
 mod offsets;
 mod partitions;
 mod produce;
+mod quorum;
 mod replicas;
 mod topics;
 
@@ -41,6 +42,11 @@ pub async fn serve(shard: &Rc<Shard>, stream: Stream, node: Option<u16>) {
     let end = connection::serve(shard, stream, node).await;
     if let Some(reason) = end.reason() {
         shard.counts.count(Count::KafkaEnded(reason));
+    }
+    if let Some(api_key) = end.unsupported_api_key() {
+        let label = u8::try_from(api_key).ok().filter(|key| *key < 128);
+        shard.counts.count(Count::KafkaUnsupported(label));
+        tracing::warn!(%peer, api_key, reason = %end, "unsupported Kafka request; closing the connection (see docs/KAFKA.md)");
     }
     tracing::debug!(%peer, %end, "a Kafka connection ended");
 }

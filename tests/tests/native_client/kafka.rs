@@ -102,6 +102,7 @@ fn logged_in(mechanism: Mechanism, password: &str) -> ClientSettings {
 #[ignore = "needs Apache Kafka: ./test --only client"]
 fn apache_kafka_is_served_like_corelog_on_both_runtimes() {
     let Some(kafka) = Kafka::start() else { return };
+    crate::admin_requests::check(kafka.told("plaintext"));
     on_tokio(every_way_in_is_taken::<Tokio>(&kafka, "tokio"));
     on_monoio(every_way_in_is_taken::<Monoio>(&kafka, "monoio"));
     on_tokio(nobody_gets_in_without_a_password::<Tokio>(&kafka));

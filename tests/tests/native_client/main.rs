@@ -1,6 +1,7 @@
 //! The native client against a real broker. Each test is written once and runs on both of the client's runtimes.
 #![allow(clippy::unwrap_used, clippy::panic)]
 
+mod admin_requests;
 mod examples;
 mod groups;
 mod kafka;

@@ -1,6 +1,7 @@
 //! Records of every kind, and histories in which most records fit.
 
 use alloc::string::String;
+use alloc::vec;
 use alloc::vec::Vec;
 
 use proptest::collection::vec;

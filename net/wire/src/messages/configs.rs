@@ -115,4 +115,23 @@ structures! {
         throttle_time_ms: i32 [0..];
         responses: Vec<AlterConfigsResourceResponse> [0..];
     }
+
+    /// Lists the resources that have settings (KIP-1142). Version 0 lists only client metrics subscriptions (KIP-1000).
+    ListConfigResourcesRequest {
+        /// An empty list requests all types.
+        resource_types: Vec<i8> [1..] or refuse;
+    }
+
+    /// The resources of the requested types.
+    ListConfigResourcesResponse {
+        throttle_time_ms: i32 [0..];
+        error_code: ErrorCode [0..];
+        config_resources: Vec<ListedConfigResource> [0..];
+    }
+
+    /// One resource.
+    ListedConfigResource {
+        resource_name: WireString [0..];
+        resource_type: i8 [1..] default [16];
+    }
 }

@@ -143,4 +143,33 @@ structures! {
         coordinator_epoch: i32 [0..];
         current_txn_start_offset: i64 [0..] default [-1];
     }
+
+    /// Moves replicas between the log directories of one broker (KIP-113).
+    AlterReplicaLogDirsRequest {
+        dirs: Vec<AlterReplicaLogDir> [0..];
+    }
+
+    /// A target directory and the replicas to move into it.
+    AlterReplicaLogDir {
+        path: WireString [0..];
+        topics: Vec<DescribableLogDirTopic> [0..];
+    }
+
+    /// The result for each replica.
+    AlterReplicaLogDirsResponse {
+        throttle_time_ms: i32 [0..];
+        results: Vec<AlterReplicaLogDirTopicResult> [0..];
+    }
+
+    /// The results for one topic.
+    AlterReplicaLogDirTopicResult {
+        topic_name: WireString [0..];
+        partitions: Vec<AlterReplicaLogDirPartitionResult> [0..];
+    }
+
+    /// The result for one replica.
+    AlterReplicaLogDirPartitionResult {
+        partition_index: i32 [0..];
+        error_code: ErrorCode [0..];
+    }
 }

@@ -20,7 +20,8 @@ structures! {
     }
 
     /// One partition. Below zero the time has a meaning of its own: -1 the end, -2 the start, -3
-    /// the largest timestamp (version 7), -4 the local start (8), -5 the end of the tiered part (9).
+    /// the largest timestamp (version 7), -4 the local start (8), -5 the end of the tiered part (9),
+    /// -6 the first offset that is waiting for upload (11).
     ListOffsetsPartition {
         partition_index: i32 [0..];
         current_leader_epoch: i32 [4..] default [-1];

@@ -129,6 +129,15 @@ impl Snapshot {
             }),
         )?;
         out.counters(
+            "corelog_kafka_unsupported_requests",
+            "Kafka requests with an unsupported API or version",
+            self.counted(|what| match what {
+                Count::KafkaUnsupported(Some(key)) => Some(vec![("api_key", key.to_string())]),
+                Count::KafkaUnsupported(None) => Some(vec![label("api_key", "other")]),
+                _ => None,
+            }),
+        )?;
+        out.counters(
             "corelog_connections_ended",
             "Connections that were ended for what their client did",
             self.counted(|what| {

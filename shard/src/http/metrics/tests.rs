@@ -20,6 +20,7 @@ fn snapshot() -> Snapshot {
             (Count::KafkaEnded(EndReason::Body), 4),
             (Count::HttpEnded(EndReason::Header), 1),
             (Count::Answered("publish", 2), 6),
+            (Count::KafkaUnsupported(Some(24)), 1),
             (Count::KafkaRequest("Fetch"), 5),
             (Count::Refused(ShardRefusal::AboveBudget), 1),
             (Count::BudgetWait, 3),
