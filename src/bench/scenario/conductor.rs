@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
+use corelog_client::tokio::Client;
 use corelog_tuning::scenario::{
     BrokerAction, LatencySummary, Phase, PhaseReading, PhaseResult, Scenario,
 };
@@ -32,6 +33,10 @@ const GB: f64 = 1e9;
 pub struct Conductor<'a> {
     pub scenario: &'a Scenario,
     pub load: SharedLoad,
+    pub client: Client,
+    pub topic: &'a str,
+    /// Expired records that were still stored at the last check.
+    pub retention_overdue: u64,
     // Dropped before the brokers, whose folder and processes it uses.
     pub slow_disks: BTreeMap<u32, SlowDisk>,
     /// Those that were started for this.
@@ -250,26 +255,42 @@ impl Conductor<'_> {
         self.stop.is_requested() || self.load.borrow().readers_at_work >= readers
     }
 
-    /// Waits until every group has everything that was acknowledged, or nothing comes any more.
+    /// Waits until every group has read all retained records and the brokers have deleted the expired ones, or until
+    /// progress stops.
     async fn wait_until_read(&mut self) -> Result<(), Failure> {
-        let groups = 0..self.scenario.groups.len();
-        let (mut read_before, mut since) = (0, Instant::now());
+        let (mut least, mut since) = (u64::MAX, Instant::now());
+        let load_ended_s = self.load.borrow().since_begun_s(since);
         while !self.stop.is_requested() && since.elapsed() < READ_PATIENCE {
-            let (read, unread): (u64, u64) = {
-                let delivery = &self.load.borrow().delivery;
-                let read = groups.clone().map(|group| delivery.records_read(group));
-                let unread = groups.clone().map(|group| delivery.judge(group).unread);
-                (read.sum(), unread.sum())
-            };
-            if unread == 0 {
-                return Ok(());
-            }
-            if read > read_before {
-                (read_before, since) = (read, Instant::now());
+            self.check_retention(load_ended_s).await;
+            let groups = 0..self.scenario.groups.len();
+            let unread: u64 = groups
+                .map(|group| self.load.borrow().reading(group).unread)
+                .sum();
+            match unread + self.retention_overdue {
+                0 => break,
+                left if left < least => (least, since) = (left, Instant::now()),
+                _ => {}
             }
             self.look().await?;
         }
         Ok(())
+    }
+
+    /// Fetches the log start offsets and counts the stored records that had expired by `at_s`.
+    async fn check_retention(&mut self, at_s: f64) {
+        if self.load.borrow().retention.is_none() {
+            return;
+        }
+        let offsets = self.client.partition_offsets(self.topic).await;
+        let mut load = self.load.borrow_mut();
+        let now_s = load.since_begun_s(Instant::now());
+        if let Some(retention) = &mut load.retention {
+            // After a failed request the records still count as stored, and the caller retries.
+            for one in offsets.into_iter().flatten() {
+                retention.observe(one.partition as usize, one.earliest, now_s);
+            }
+            self.retention_overdue = retention.overdue(at_s);
+        }
     }
 
     /// Lets producers send what is due and get its outcome, and groups read it all.

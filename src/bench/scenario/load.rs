@@ -2,12 +2,15 @@
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use corelog_client::core::{ConsumedRecords, PublishError, Receipt};
 use corelog_tuning::Latencies;
-use corelog_tuning::scenario::{Delivery, LatencySummary, RecordForm, Scenario, Schedule, Seen};
+use corelog_tuning::scenario::{
+    Delivery, LatencySummary, ReadingResult, RecordForm, Retention, Scenario, Schedule, Seen,
+};
 use tokio::sync::Notify;
 
 /// Kinds of trouble that are told apart in a phase; what comes after them counts as others.
@@ -21,6 +24,8 @@ pub type SharedLoad = Rc<RefCell<Load>>;
 pub struct Load {
     pub form: RecordForm,
     pub delivery: Delivery,
+    pub retention: Option<Retention>,
+    gaps: Vec<Gap>,
     pub phases: Vec<PhaseFigures>,
     /// Wakes producers when a phase begins: they may have had nothing to do before.
     pub phase_begins: Rc<Notify>,
@@ -35,6 +40,15 @@ pub struct Load {
     pub is_published: bool,
     /// Readers end.
     pub is_read: bool,
+}
+
+/// Offsets that a group skipped, and when it did.
+#[derive(Debug)]
+struct Gap {
+    group: usize,
+    partition: usize,
+    offsets: Range<i64>,
+    at_s: f64,
 }
 
 /// How much a group may read.
@@ -92,6 +106,8 @@ impl Load {
                 scenario.topic.partitions as usize,
                 groups,
             ),
+            retention: Retention::of(&scenario.topic),
+            gaps: Vec::new(),
             phases: Vec::new(),
             phase_begins: Rc::default(),
             begun: Instant::now(),
@@ -178,8 +194,18 @@ impl Load {
         now: Instant,
     ) {
         self.settled += 1;
-        if let Err(error) = outcome {
-            return self.error(error.to_string(), 1);
+        let receipt = match outcome {
+            Ok(receipt) => receipt,
+            Err(error) => return self.error(error.to_string(), 1),
+        };
+        let now_s = self.since_begun_s(now);
+        if let (Some(retention), Some(offset)) = (&mut self.retention, receipt.offset) {
+            let due = self
+                .schedules
+                .get(producer)
+                .and_then(|one| one.due(sequence));
+            let scheduled_s = due.map_or(0.0, |due| due.at_s);
+            retention.acknowledge(receipt.partition as usize, offset, scheduled_s, now_s);
         }
         self.delivery.acknowledge(producer, sequence);
         self.record_latency(producer, sequence, now, |phase| {
@@ -201,6 +227,16 @@ impl Load {
                 key.as_ref().map(<[u8; 8]>::as_slice) == record.key.as_deref()
             });
             let place = (partition, record.offset(&batch.header));
+            let offsets = self.delivery.position(group, partition).unwrap_or(0)..place.1;
+            if !offsets.is_empty() {
+                let at_s = self.since_begun_s(now);
+                self.gaps.push(Gap {
+                    group,
+                    partition,
+                    offsets,
+                    at_s,
+                });
+            }
             let seen = self.delivery.read(group, place, known);
             if let (Seen::New | Seen::OutOfOrder, Some((producer, sequence))) = (seen, known) {
                 new += 1;
@@ -213,6 +249,23 @@ impl Load {
         if let Some(own) = phase.and_then(|phase| phase.groups.get_mut(group)) {
             own.records += new;
         }
+    }
+
+    /// The result of a group, with the records that expired before it read them counted apart from missing ones.
+    pub fn reading(&self, group: usize) -> ReadingResult {
+        let mut result = self.delivery.judge(group);
+        if let Some(retention) = &self.retention {
+            let gaps = self.gaps.iter().filter(|gap| gap.group == group);
+            let skipped =
+                gaps.map(|gap| retention.expired(gap.partition, gap.offsets.clone(), gap.at_s));
+            let not_reached = (0..).map_while(|partition| {
+                let position = self.delivery.position(group, partition)?;
+                Some(retention.expired(partition, position..i64::MAX, f64::INFINITY))
+            });
+            result.expired = result.unread.min(skipped.chain(not_reached).sum());
+            result.unread -= result.expired;
+        }
+        result
     }
 
     /// Takes note of trouble in this phase.
@@ -244,7 +297,8 @@ impl Load {
         })
     }
 
-    fn since_begun_s(&self, now: Instant) -> f64 {
+    /// Seconds from the start of the run until `now`.
+    pub fn since_begun_s(&self, now: Instant) -> f64 {
         now.saturating_duration_since(self.begun).as_secs_f64()
     }
 

@@ -22,7 +22,7 @@ use clap::Args;
 use corelog_client::tokio::Client;
 use corelog_client::transport::{ClientSettings, NewTopic};
 use corelog_tuning::plan::quantity::parse_count;
-use corelog_tuning::scenario::{GroupResult, SCENARIO_FORMAT, Scenario, ScenarioResult};
+use corelog_tuning::scenario::{GroupResult, Retention, SCENARIO_FORMAT, Scenario, ScenarioResult};
 use rustix::process::{Resource, getrlimit, setrlimit};
 use tokio::task::LocalSet;
 
@@ -155,6 +155,9 @@ async fn measure(
     let mut conductor = Conductor {
         scenario,
         load: Rc::clone(&load),
+        client,
+        topic: &topic,
+        retention_overdue: 0,
         brokers,
         broker_pids: arguments.broker_pid.clone(),
         producers,
@@ -175,6 +178,7 @@ async fn measure(
             Ok::<_, Failure>(found)
         })
         .await;
+    let client = &mut conductor.client;
     if found.is_err() {
         let _ = client.delete_topic(&topic).await;
     }
@@ -201,11 +205,17 @@ async fn measure(
         groups: groups
             .map(|(index, group)| GroupResult {
                 name: group.name.clone(),
-                reading: load.delivery.judge(index),
+                reading: load.reading(index),
             })
             .collect(),
         acknowledged: load.delivery.acknowledged(),
         removed_by_retention: offsets.iter().map(|one| one.earliest.max(0) as u64).sum(),
+        retention_overdue: if stop.is_requested() {
+            0
+        } else {
+            conductor.retention_overdue
+        },
+        deleted_early: load.retention.as_ref().map_or(0, Retention::deleted_early),
         events: std::mem::take(&mut conductor.events),
         is_cut_short: stop.is_requested(),
         faults: Vec::new(),

@@ -138,13 +138,18 @@ fn verdict(result: &ScenarioResult) -> String {
         if reading.read_again > 0 {
             text += &format!(", and {} once more", reading.read_again);
         }
+        if reading.expired > 0 {
+            text += &format!("; {} expired before it read them", reading.expired);
+        }
         if reading.unread > 0 {
             text += &format!("; {} did not come", reading.unread);
         }
     }
     text += match (result.faults.is_empty(), result.is_cut_short) {
         (true, true) => "\nended before its time; what was read is in order and unchanged",
-        (true, false) => "\nall that was acknowledged was read, in order and unchanged",
+        (true, false) => {
+            "\nevery acknowledged record that had not expired was read, in order and unchanged"
+        }
         (false, _) => "\nTHE DATA IS NOT WHOLE:",
     };
     for fault in &result.faults {

@@ -199,6 +199,11 @@ impl Delivery {
         self.acknowledged
     }
 
+    /// The offset after the last record that a group has read from a partition.
+    pub fn position(&self, group: usize, partition: usize) -> Option<i64> {
+        self.groups.get(group)?.reached.get(partition).copied()
+    }
+
     /// How many records a group has read, each counted once.
     pub fn records_read(&self, group: usize) -> u64 {
         self.groups.get(group).map_or(0, |one| one.new)
@@ -221,6 +226,7 @@ impl Delivery {
             records: reading.new,
             read_again: reading.again,
             unread: unread.sum(),
+            expired: 0,
             stored_twice: reading.stored_twice,
             out_of_order: reading.out_of_order,
             changed: reading.changed,

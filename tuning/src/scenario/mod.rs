@@ -7,6 +7,7 @@
 mod delivery;
 mod record;
 mod result;
+mod retention;
 mod schedule;
 
 use std::collections::BTreeMap;
@@ -20,6 +21,7 @@ pub use result::{
     GroupResult, LatencySummary, PhaseReading, PhaseResult, ReadingResult, SCENARIO_FORMAT,
     ScenarioResult,
 };
+pub use retention::Retention;
 pub use schedule::{Due, Schedule};
 
 /// Most producers of a scenario: each has connections of its own.
@@ -63,15 +65,6 @@ pub struct TopicForm {
     /// Settings by their Kafka names.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub settings: BTreeMap<String, String>,
-}
-
-impl TopicForm {
-    /// How long the topic keeps a record at most, in seconds: its retention, and the time of the segment that holds it.
-    /// `None` if it is not set here.
-    fn kept_s(&self) -> Option<f64> {
-        let ms = TIME_SETTINGS.map(|name| self.settings.get(name)?.parse::<f64>().ok());
-        ms.into_iter().sum::<Option<f64>>().map(|ms| ms / 1e3)
-    }
 }
 
 /// What is published, and by how many.
@@ -288,10 +281,10 @@ impl Scenario {
         }
         for name in TIME_SETTINGS {
             if let Some(value) = self.topic.settings.get_mut(name)
-                && let Ok(ms) = value.parse::<f64>()
+                && let Ok(ms) = value.parse::<u64>()
             {
                 // Below a second there is nothing to keep apart.
-                *value = format!("{:.0}", (ms * times).max(1_000.0));
+                *value = format!("{:.0}", (ms as f64 * times).max(1_000.0));
             }
         }
         self

@@ -10,8 +10,6 @@ use crate::latency::Latencies;
 
 /// Version of the result's form; a newer one is refused by name.
 pub const SCENARIO_FORMAT: u32 = 1;
-/// How long brokers may take to remove what is past its retention, in seconds.
-const UPKEEP_S: f64 = 10.0;
 
 /// One run of a scenario.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -47,6 +45,12 @@ pub struct ScenarioResult {
     pub acknowledged: u64,
     /// Records that retention had removed by the end.
     pub removed_by_retention: u64,
+    /// Records whose segment had expired when the load ended and that the brokers did not delete.
+    #[serde(default)]
+    pub retention_overdue: u64,
+    /// Records that the brokers deleted before their retention had ended.
+    #[serde(default)]
+    pub deleted_early: u64,
     /// What happened to brokers, and when, in seconds from the beginning.
     pub events: Vec<(f64, String)>,
     /// Whether it was ended before its time.
@@ -112,8 +116,11 @@ pub struct ReadingResult {
     pub records: u64,
     /// Records that came once more, from the same offset: a group goes on from its last commit.
     pub read_again: u64,
-    /// Acknowledged records that did not come.
+    /// Acknowledged records that the group did not read and that had not expired.
     pub unread: u64,
+    /// Acknowledged records that retention deleted before the group read them.
+    #[serde(default)]
+    pub expired: u64,
     /// Records that came once more from another offset.
     pub stored_twice: u64,
     /// Records that came behind later ones of their producer and partition.
@@ -155,10 +162,16 @@ impl ScenarioResult {
         if self.acknowledged == 0 {
             faults.push("nothing was acknowledged".to_owned());
         }
-        let lasted_s: f64 = self.phases.iter().map(|phase| phase.seconds).sum();
-        let is_past = |kept_s| lasted_s > 2.0 * kept_s + UPKEEP_S;
-        if self.removed_by_retention == 0 && self.scenario.topic.kept_s().is_some_and(is_past) {
-            faults.push("records are past their retention, and none was removed".to_owned());
+        for (records, what) in [
+            (self.retention_overdue, "expired records were not deleted"),
+            (
+                self.deleted_early,
+                "records were deleted before their retention ended",
+            ),
+        ] {
+            if records > 0 {
+                faults.push(format!("{records} {what}"));
+            }
         }
         for GroupResult { name, reading } in &self.groups {
             let unread = if self.is_cut_short { 0 } else { reading.unread };

@@ -108,6 +108,7 @@ fn a_loss_a_repeat_a_swap_and_a_foreign_record_are_told_apart() {
     assert_eq!(
         judged,
         ReadingResult {
+            expired: 0,
             records: 198,
             read_again: 1,
             unread: 1,
