@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 
 use corelog_tests::broker::{Broker, Options, binary, free_ports};
 use corelog_tests::scratch::Scratch;
+use corelog_tests::wait;
 use serde_json::Value;
 
 /// A broker, and whoever types.
@@ -16,6 +17,13 @@ struct Shell {
 }
 
 impl Shell {
+    /// Waits until a running command has sent enough requests to have received a response.
+    fn wait_for_publishes(&self) {
+        let publishes = || self.broker.counter("corelog_publishes_total").unwrap();
+        let before = publishes();
+        wait::until("the command publishes", || publishes() > before + 10);
+    }
+
     fn start() -> Self {
         let broker = Broker::start(Options::default()).unwrap();
         Self { broker }
@@ -91,7 +99,7 @@ fn interrupt(mut child: Child) -> Output {
     let id = child.id().to_string();
     let sent = Command::new("kill").args(["-INT", &id]).status().unwrap();
     assert!(sent.success());
-    let given_up = Instant::now() + Duration::from_secs(15);
+    let given_up = Instant::now() + wait::TIMEOUT;
     // Its standard input stays open: only the signal can end it.
     let stdin = child.stdin.take();
     while child.try_wait().unwrap().is_none() {
@@ -267,7 +275,7 @@ fn a_file_that_is_not_published_whole_is_no_success() {
     std::fs::write(&file, "x\n".repeat(20_000_000)).unwrap();
     let words = format!("publish long --file {}", file.display());
     let publishing = shell.command(&words).spawn().unwrap();
-    std::thread::sleep(Duration::from_secs(1));
+    shell.wait_for_publishes();
     let ended = interrupt(publishing);
     std::fs::remove_file(&file).unwrap();
     assert_eq!(ended.status.code(), Some(130), "{ended:?}");
@@ -283,7 +291,7 @@ fn one_signal_ends_a_benchmark_with_its_figures() {
         let words =
             format!("bench {kind} --topic load --rate 100 --warm-up-seconds 0 --seconds 60 --json");
         let running = shell.command(&words).spawn().unwrap();
-        std::thread::sleep(Duration::from_secs(3));
+        shell.wait_for_publishes();
         let ended = interrupt(running);
         assert!(ended.status.success(), "{kind}: {ended:?}");
         let figures: Value = serde_json::from_slice(&ended.stdout).unwrap();

@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use corelog_batch::{BatchBuilder, BatchOptions};
 use corelog_tests::broker::{Broker, Options};
+use corelog_tests::wait;
 use corelog_tests::{http, kafka, message_api};
 use corelog_wire::frame::{decode_response, encode_request};
 use corelog_wire::{
@@ -151,7 +152,7 @@ fn five_in_flight_whose_answers_are_lost_keep_their_offsets_over_a_kill() {
         };
         send_only(&mut deaf, &request, 9);
     }
-    let until = Instant::now() + Duration::from_secs(20);
+    let until = Instant::now() + wait::TIMEOUT;
     while watermark(&mut kafka) < 6 {
         assert!(Instant::now() < until, "five publishes are never kept");
     }
@@ -422,7 +423,7 @@ fn a_broker_whose_folder_is_removed_ends_before_it_acknowledges_much_more() {
     let mut broker = start(1);
     publish(&mut over_kafka(&broker), 0, batch(None, 0, b"kept"));
     std::fs::remove_dir_all(broker.data_directory()).unwrap();
-    let end = Instant::now() + Duration::from_secs(20);
+    let end = Instant::now() + wait::TIMEOUT;
     while TcpStream::connect(broker.kafka_address()).is_ok() {
         assert!(Instant::now() < end, "it goes on");
         std::thread::sleep(Duration::from_millis(50));

@@ -17,6 +17,7 @@ use corelog_tests::broker::{Broker, binary};
 use corelog_tests::http;
 use corelog_tests::kafka::Connection;
 use corelog_tests::message_api;
+use corelog_tests::wait;
 use corelog_tests::zones::load::{Load, Published, batch};
 use corelog_tests::zones::{Zones, leader, metadata, states_at};
 use corelog_wire::{
@@ -45,7 +46,7 @@ fn patiently<T>(ask: impl Fn() -> T, code: impl Fn(&T) -> ErrorCode) -> T {
     let begun = Instant::now();
     loop {
         let answer = ask();
-        if !code(&answer).is_retriable() || begun.elapsed() > Duration::from_secs(20) {
+        if !code(&answer).is_retriable() || begun.elapsed() > wait::TIMEOUT {
             return answer;
         }
         pass(0.05);
@@ -268,7 +269,7 @@ fn deleted_records_stay_deleted_when_their_leader_dies() {
         let leads = leader(&addresses, &topic, 0).unwrap();
         let at = addresses.iter().position(|one| *one == leads).unwrap();
         let mut http = http::Connection::open(&zones.brokers[at].http_address()).unwrap();
-        let until = Instant::now() + Duration::from_secs(20);
+        let until = Instant::now() + wait::TIMEOUT;
         // The core that serves this connection hears of the topic on its own way.
         while let Err(error) = message_api::publish(&mut http, &topic, &[("key", "text"); 100]) {
             assert!(Instant::now() < until, "{error}");
@@ -283,7 +284,7 @@ fn deleted_records_stay_deleted_when_their_leader_dies() {
 
         zones.brokers[at].kill9().unwrap();
         let others = [&addresses[..at], &addresses[at + 1..]].concat();
-        let until = Instant::now() + Duration::from_secs(20);
+        let until = Instant::now() + wait::TIMEOUT;
         while leader(&others, &topic, 0).is_none_or(|next| next == leads) {
             assert!(Instant::now() < until, "nobody leads");
             pass(0.05);
@@ -301,8 +302,8 @@ fn deleted_records_stay_deleted_when_their_leader_dies() {
 fn a_consumer_reads_from_the_broker_in_its_own_zone() {
     let zones = started();
     let load = Load::start(&zones.addresses(), TOPIC, PARTITIONS);
-    pass(1.0);
     load.check();
+    zones.wait_agreed(TOPIC).unwrap();
     let fetched = || -> Vec<u64> {
         let brokers = zones.brokers.iter();
         let counted = brokers.map(|broker| broker.counter("corelog_fetched_bytes_total"));
@@ -355,9 +356,14 @@ fn leaders_are_elected_and_replicas_reassigned_over_the_wire() {
         "change": "move_leader", "topic": TOPIC, "partition": 0, "to": replicas[1],
     }));
     assert_eq!(moved.unwrap(), 204);
+    wait::until("the leader moves", || {
+        partition(TOPIC).leader_id == replicas[1]
+    });
     assert_eq!(election(), ErrorCode::NONE);
     zones.wait_whole().unwrap();
-    assert_eq!(partition(TOPIC).leader_id, replicas[0]);
+    wait::until("the preferred replica leads", || {
+        partition(TOPIC).leader_id == replicas[0]
+    });
 
     zones.create_topic_with("single", 1, 1).unwrap();
     let load = Load::start(&zones.addresses(), "single", 1);
@@ -380,21 +386,30 @@ fn leaders_are_elected_and_replicas_reassigned_over_the_wire() {
     let unknown = reassign(Some(vec![9]));
     assert_eq!(unknown, ErrorCode::INVALID_REPLICA_ASSIGNMENT);
     let other = partition("single").replica_nodes[0] % 3 + 1;
-    for wanted in [vec![other], vec![1, 2, 3]] {
+    for wanted in [
+        vec![other],
+        vec![1, 2, 3],
+        vec![3, 1, 2],
+        vec![2, 3],
+        vec![1],
+    ] {
         assert_eq!(reassign(Some(wanted.clone())), ErrorCode::NONE);
-        let begun = Instant::now();
-        let keepers = || -> Vec<i32> {
-            let mut keepers = partition("single").isr_nodes;
-            keepers.sort_unstable();
-            keepers
-        };
-        while keepers() != wanted {
-            assert!(begun.elapsed() < Duration::from_secs(20), "{wanted:?}");
-            pass(0.05);
-        }
+        wait::until("the reassignment finishes", || {
+            let known = partition("single");
+            known.replica_nodes == wanted && known.isr_nodes == wanted
+        });
+        load.wait_taken();
     }
     let list = ListPartitionReassignmentsRequest::default();
     assert_eq!(connection.ask(&list, 0).unwrap().topics, []);
+    for (replicas, status) in [(&[2][..], 400), (&[3, 2], 204)] {
+        let change =
+            json!({"change": "reassign", "topic": TOPIC, "partition": 0, "replicas": replicas});
+        assert_eq!(zones.change(&change).unwrap(), status);
+    }
+    wait::until("a replica is removed", || {
+        partition(TOPIC).replica_nodes == [3, 2]
+    });
     load.check();
 }
 
@@ -437,7 +452,7 @@ fn every_copy_finds_records_by_the_time_of_their_append() {
         let begun = Instant::now();
         // A copy that has not heard of everything yet is not taken.
         while leader(&zones.addresses(), TOPIC, 0) != Some(broker.kafka_address()) {
-            assert!(begun.elapsed() < Duration::from_secs(20), "{index}");
+            assert!(begun.elapsed() < wait::TIMEOUT, "{index}");
             zones.change(&change).unwrap();
             pass(0.05);
         }
@@ -481,7 +496,7 @@ fn a_topic_deleted_while_a_broker_was_down_leaves_nothing_there() {
     let topics = zones.brokers[1].data_directory().join("topics");
     let folder = topics.join(described["id"].as_str().unwrap());
     let begun = Instant::now();
-    while folder.exists() && begun.elapsed() < Duration::from_secs(20) {
+    while folder.exists() && begun.elapsed() < wait::TIMEOUT {
         pass(0.05);
     }
     assert!(topics.exists() && !folder.exists());
@@ -568,20 +583,23 @@ fn with_two_zones_gone_nothing_is_taken_and_nothing_forgotten() {
 fn a_broker_with_an_emptied_disk_is_filled_again() {
     let mut zones = started();
     let load = Load::start(&zones.addresses(), TOPIC, PARTITIONS);
-    pass(2.0);
+    load.wait_taken();
+    zones.wait_agreed(TOPIC).unwrap();
     let victim = &mut zones.brokers[2];
     victim.kill9().unwrap();
     std::fs::remove_dir_all(victim.data_directory()).unwrap();
     pass(1.0);
     victim.restart().unwrap();
     // What is gone is noticed first, and then filled again.
-    let forgotten = zones.brokers[2].counter("corelog_logs_forgotten_total");
-    assert!(forgotten.unwrap() >= PARTITIONS as u64);
-    pass(1.0);
-    zones.wait_whole().unwrap();
+    wait::until("the broker reports its lost replicas", || {
+        zones.brokers[2]
+            .counter("corelog_logs_forgotten_total")
+            .unwrap()
+            >= PARTITIONS as u64
+    });
+    zones.wait_agreed(TOPIC).unwrap();
     // Whoever had the records before goes, and the new copies have to do.
     zones.brokers[0].kill9().unwrap();
-    pass(3.0);
-    assert!(leader(&zones.addresses(), TOPIC, 0).is_some());
+    load.wait_taken();
     load.check();
 }

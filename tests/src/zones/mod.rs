@@ -220,12 +220,15 @@ impl Zones {
             let told: Vec<Option<Value>> = self.brokers.iter().map(status_at).collect();
             let states = states_at(&self.brokers[0], topic).unwrap_or_default();
             if told[0].as_ref().is_some_and(is_whole) && told.iter().all(|one| *one == told[0]) {
-                if committed.is_none() {
+                if committed.is_none() && !states.is_empty() {
                     let watermarks = states.iter().map(|state| state["watermark"].as_u64());
                     committed = watermarks.collect();
                 }
                 let mut pairs = states.iter().zip(committed.iter().flatten());
-                if !states.is_empty() && pairs.all(|(state, end)| is_everywhere(state, *end)) {
+                if committed.is_some()
+                    && !states.is_empty()
+                    && pairs.all(|(state, end)| is_everywhere(state, *end))
+                {
                     return Ok(());
                 }
             }

@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 use corelog_tests::broker::{Broker, Options};
 use corelog_tests::http::Connection;
 use corelog_tests::message_api;
+use corelog_tests::wait;
 
 use super::read_some;
 
@@ -66,7 +67,7 @@ fn a_topic_deleted_just_before_a_kill_leaves_nothing_on_the_disk() {
             broker.kill9().unwrap();
             broker.restart().unwrap();
         }
-        let until = Instant::now() + Duration::from_secs(20);
+        let until = Instant::now() + wait::TIMEOUT;
         while entries(&topics) + entries(&deleting) > before {
             assert!(Instant::now() < until, "something of the topic is left");
             thread::sleep(Duration::from_millis(20));

@@ -92,7 +92,7 @@ impl Face {
     /// A fetch from `offset` on by somebody whose last record is of epoch `last`.
     fn fetch(&mut self, offset: i64, last: i32, current: i32) -> FetchPartitionData {
         let request = FetchRequest {
-            max_wait_ms: 10_000,
+            max_wait_ms: i32::MAX,
             min_bytes: 1,
             topics: vec![FetchTopic {
                 topic: TOPIC.into(),
@@ -155,11 +155,9 @@ fn ends_of_epochs_and_diverging_readers_are_told_over_restarts() {
     assert_eq!(told(face.end_of(second, -1)), (ErrorCode::NONE, second, 5));
     assert_eq!(told(face.end_of(second + 1, -1)), (ErrorCode::NONE, -1, -1));
 
-    // Offset 4 lies behind the end of the first epoch; 3 does not. The wait is ten seconds: a reader that diverges is
-    // answered before.
-    let asked = std::time::Instant::now();
+    // Offset 4 lies behind the end of the first epoch; 3 does not. The fetch may wait longer than the connection does, so
+    // the test fails unless a diverging reader gets its response without waiting.
     let diverging = face.fetch(5, first, second);
-    assert!(asked.elapsed().as_secs() < 8);
     assert!(diverging.records.is_empty());
     let end = &diverging.diverging_epoch;
     assert_eq!((end.epoch, end.end_offset), (first, 3));

@@ -8,6 +8,7 @@ use corelog_batch::{BatchBuilder, BatchOptions};
 use corelog_engine::limits::INLINE_BYTES_MAX;
 use corelog_tests::clients::{Client, Load};
 use corelog_tests::kafka;
+use corelog_tests::wait;
 use corelog_tests::zones::leader;
 use corelog_wire::ErrorCode;
 use serde_json::{Value, json};
@@ -33,7 +34,7 @@ pub fn publish_at_their_times(stand: &Stand) {
         let (key, value) = (Some(&b"k"[..]), Some(&b"v"[..]));
         builder.append(time_ms, key, value, &[]).unwrap();
         let batch: Bytes = builder.build().unwrap().freeze();
-        let deadline = Instant::now() + Duration::from_secs(10);
+        let deadline = Instant::now() + wait::TIMEOUT;
         loop {
             let address = leader(&addresses, TIMED, 0).unwrap();
             let mut connection = kafka::Connection::open(&address).unwrap();
