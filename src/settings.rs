@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 use clap::Args;
 use serde::Deserialize;
 
-use corelog_shard::{ClusterOptions, FlowOptions, NodesOptions, Secret};
+use corelog_shard::{ClusterOptions, FlowOptions, NodesOptions, ProducerLimits, Secret};
 use corelog_tuning::calibration::ServeSettings;
 
 use self::reference::SettingRow;
@@ -138,6 +138,11 @@ settings! {
     auto_create_topics: bool = true, "CORELOG_AUTO_CREATE_TOPICS", "start";
     /// Partitions of a topic that does not say how many.
     partitions_default: u32 = 1, "CORELOG_PARTITIONS_DEFAULT", "start";
+    /// Retries of an idempotent producer are deduplicated for at least this long after its last append, in milliseconds.
+    producer_horizon_ms: u64 = ProducerLimits::default().horizon_ms, "CORELOG_PRODUCER_HORIZON_MS", "start";
+    /// Memory for the state of idempotent producers on each core, in bytes, in addition to `memory_bytes_per_core`; 0 for an
+    /// eighth of that, and at least 8 MiB. New producers are throttled when active ones fill it.
+    producer_state_bytes_per_core: usize = 0, "CORELOG_PRODUCER_STATE_BYTES_PER_CORE", "start";
     /// How long a core looks for work before it sleeps, in microseconds.
     spin_us: u64 = 0, "CORELOG_SPIN_US", "start";
     /// Durable writes of one partition that may be under way: 1 to 64.
@@ -180,6 +185,17 @@ impl Settings {
         let settings = Self::merge(flags, file, calibration);
         settings.check()?;
         Ok(settings)
+    }
+
+    /// Limits on the producer state of each core.
+    pub fn producers(&self) -> ProducerLimits {
+        ProducerLimits {
+            horizon_ms: self.producer_horizon_ms,
+            memory_bytes: match self.producer_state_bytes_per_core {
+                0 => (self.memory_bytes_per_core / 8).max(8 << 20),
+                bytes => bytes,
+            },
+        }
     }
 
     /// How much flows at a time.

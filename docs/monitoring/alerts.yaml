@@ -87,7 +87,7 @@ groups:
 
       - alert: CorelogOverloaded
         expr: >
-          sum by (instance) (rate(corelog_refusals_total{reason="throttling_quota_exceeded"}[5m])) > 0
+          sum by (instance) (rate(corelog_refusals_total{reason=~"throttling_quota_exceeded|too_many_producers"}[5m])) > 0
           or sum by (instance) (rate(corelog_shard_refusals_total{reason=~"core_queue_full|metadata_queue_full"}[5m])) > 0
         for: 10m
         labels: {severity: ticket}

@@ -32,8 +32,9 @@ pub const SLOTS_PER_PARTITION: u32 = 64;
 /// Partitions of the internal topic of group offsets.
 pub const OFFSETS_TOPIC_PARTITIONS: u32 = 16;
 
-/// Most producers remembered per partition; beyond it the longest idle one is forgotten.
-pub const PRODUCERS_PER_PARTITION_MAX: usize = 10_000;
+/// Most producers in one partition's table. This is a format limit: a snapshot, at up to 136 bytes per producer, must
+/// fit in one replication frame. The capacity is set by [`crate::producer::ProducerLimits`].
+pub const PRODUCERS_PER_PARTITION_MAX: usize = 100_000;
 
 /// Batches remembered per producer for recognizing repeats (Kafka: five).
 pub const PRODUCER_BATCHES: usize = 5;

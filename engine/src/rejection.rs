@@ -166,6 +166,9 @@ rejections! {
     InvalidRecord, 87, 400, "invalid_record", Never, "a record breaks the topic's rules";
     /// Too much is waiting already: the named, counted answer of every full queue.
     Overloaded, 89, 429, "throttling_quota_exceeded", Later, "too much is in work already; try again after a pause";
+    /// The memory for producer state is full of active producers. Kafka producers retry NOT_ENOUGH_REPLICAS, whereas
+    /// some fail on THROTTLING_QUOTA_EXCEEDED.
+    TooManyProducers, 19, 429, "too_many_producers", Later, "too many active producers to admit a new one; retry later, reuse producers, or raise producer_state_bytes_per_core";
     /// A newer incarnation of the producer exists.
     ProducerFenced, 90, 409, "producer_fenced", Never, "a newer incarnation of this producer exists";
     /// No topic has this id.

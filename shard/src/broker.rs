@@ -13,6 +13,7 @@ use corelog_engine::core_state::CoreSettings;
 use corelog_engine::identity::{BrokerId, CoreIndex, ProcessId};
 use corelog_engine::metadata::decisions::{BrokerStart, TopicDefaults};
 use corelog_engine::metadata::{Address, Image};
+use corelog_engine::producer::ProducerLimits;
 use corelog_engine::replication::ReplicationSettings;
 use corelog_net::kafka::{NODE_LISTENERS, NODE_STRIDE};
 
@@ -81,6 +82,8 @@ pub struct BrokerOptions {
     pub spin_us: u64,
     /// How much flows at a time.
     pub flow: FlowOptions,
+    /// Limits on the producer state of each core.
+    pub producers: ProducerLimits,
     /// How it belongs to a cluster of several brokers; `None`: it is alone.
     pub cluster: Option<ClusterOptions>,
 }
@@ -132,6 +135,7 @@ impl BrokerOptions {
             partitions_default: 1,
             spin_us: 0,
             flow: FlowOptions::default(),
+            producers: ProducerLimits::default(),
             cluster: None,
         }
     }
@@ -257,6 +261,7 @@ impl Broker {
             let setup = CoreSetup {
                 settings: CoreSettings {
                     process,
+                    producers: options.producers,
                     memory_bytes: options.memory_bytes_per_core,
                     tail_cache_bytes: options.tail_cache_bytes_per_core,
                     replication,

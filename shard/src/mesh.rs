@@ -86,6 +86,8 @@ pub struct CoreReport {
     pub budget_bytes: (usize, usize),
     /// Bytes of the tail cache.
     pub tail_cache_bytes: usize,
+    /// Memory that producer state uses, and its limit.
+    pub producer_state_bytes: (usize, usize),
     /// Connections open on each face: Kafka, HTTP.
     pub connections: (usize, usize),
     /// What each partition holds.

@@ -373,6 +373,7 @@ impl Shard {
             counted: self.counts.counted(),
             budget_bytes: budget,
             tail_cache_bytes: state.tail_cache_bytes(),
+            producer_state_bytes: state.producer_state_bytes(),
             connections: (self.connections[0].get(), self.connections[1].get()),
             partitions: state
                 .replicas()

@@ -159,6 +159,7 @@ pub fn dev(arguments: &DevArguments, output: &Output) -> Result<(), Failure> {
             tail_cache_bytes_per_core: settings.tail_cache_bytes_per_core,
             spin_us: settings.spin_us,
             flow: settings.flow(),
+            producers: settings.producers(),
             ..BrokerOptions::new(&arguments.data_dir)
         },
         output,
@@ -192,6 +193,7 @@ pub fn serve(arguments: ServeArguments, output: &Output) -> Result<(), Failure> 
             partitions_default: settings.partitions_default,
             spin_us: settings.spin_us,
             flow: settings.flow(),
+            producers: settings.producers(),
             cluster: settings.cluster()?,
             zone: settings.zone,
             ..BrokerOptions::new(&settings.data_dir)

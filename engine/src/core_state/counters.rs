@@ -24,6 +24,8 @@ pub struct Counters {
     pub repeats: u64,
     /// Publishes by producers without state here.
     pub unknown_producers: u64,
+    /// Idle producers evicted or expired from producer tables.
+    pub producers_evicted: u64,
     /// Publishes whose wait ended with an unknown outcome.
     pub timed_out: u64,
     /// Logs stopped by a fault.
@@ -70,6 +72,7 @@ impl Default for Counters {
             disk_reads: 0,
             repeats: 0,
             unknown_producers: 0,
+            producers_evicted: 0,
             timed_out: 0,
             logs_stopped: 0,
             logs_reopened: 0,

@@ -4,7 +4,7 @@
 //! 1. Only what is committed can be deleted, by whoever leads.
 //! 2. The answer leaves once the new log start is durable here, and at every voter whose broker is up and at a quorum at
 //!    least: whoever leads next does not bring these records back. A voter that was down learns of it with the first thing that it is
-//!    told; only if all others fail before that may it lead with them.
+//!    told; if it is elected before that, it serves them again (`docs/LIMITS.md`).
 
 use alloc::vec::Vec;
 

@@ -150,6 +150,7 @@ impl CoreState {
         self.refuse_waiting(id, rejection, now, effects);
         self.dismiss_coordinator(id, effects);
         let mut replica = self.replicas.remove(&id)?;
+        self.producer_budget.release(id);
         self.recovering.remove(&id);
         let bytes = replica.forget_tail(Offset(u64::MAX));
         self.forget_tail_of(id, bytes);

@@ -160,6 +160,7 @@ impl CoreState {
         match replica.recovered(recovered) {
             Ok(_) if self.is_another_log(partition) => self.forget_log(partition, now, effects),
             Ok(begins) => {
+                self.touched.insert(partition);
                 if let Some(fault) = &recovered.snapshot_lost {
                     self.counters.producer_tables_rebuilt += 1;
                     effects.push(Effect::Report(Report::ProducersRebuilt(
@@ -338,8 +339,10 @@ impl CoreState {
         let Some(replica) = self.replicas.get_mut(&partition) else {
             return;
         };
-        if replica.log.phase() == LogPhase::Ready && replica.log.checkpoint_due() {
-            let snapshot = replica.producers_snapshot(self.settings.producer_expiry_ms);
+        let has_new_producers =
+            replica.producers().is_snapshot_due() && replica.log.can_checkpoint();
+        if replica.log.checkpoint_due() || has_new_producers {
+            let snapshot = replica.producers_snapshot();
             let mut disk = queue(&mut self.operations, effects);
             replica.log.checkpoint(snapshot, &mut disk);
             self.touched.insert(partition);
@@ -367,6 +370,7 @@ impl CoreState {
         self.reopen_logs(now, effects);
         self.load_refused(now, effects);
         let (_, control) = self.control_answered;
+        let idle_before_ms = self.producer_budget.idle_before_ms(now);
         for partition in turn {
             let Some(replica) = self.replicas.get_mut(&partition) else {
                 continue;
@@ -377,6 +381,12 @@ impl CoreState {
             let mut disk = queue(&mut self.operations, effects);
             replica.log.tick(now, &mut disk);
             replica.retain(now, control, &mut disk);
+            let (log_end, log_time_ms) = (replica.log.end(), replica.log.last_append_ms());
+            let expired_before_ms = log_time_ms.saturating_sub(self.settings.producer_expiry_ms);
+            let producers = replica.producers_mut();
+            producers.tick(log_end, now.monotonic, self.settings.producers.horizon_ms);
+            self.counters.producers_evicted +=
+                producers.expire(expired_before_ms.min(idle_before_ms));
             self.touched.insert(partition);
             self.checkpoint_if_due(partition, effects);
             self.say_begun(partition, now, effects);
@@ -399,7 +409,7 @@ impl CoreState {
                 LogPhase::Ready | LogPhase::Cutting | LogPhase::Recovering
             );
             if may_stop {
-                let snapshot = replica.producers_snapshot(self.settings.producer_expiry_ms);
+                let snapshot = replica.producers_snapshot();
                 let mut disk = queue(&mut self.operations, effects);
                 replica.log.stop(snapshot, &mut disk);
                 self.touched.insert(partition);

@@ -56,7 +56,7 @@ use crate::identity::{BrokerId, CoreIndex, LogId, Offset, PartitionId, ProcessId
 use crate::limits::REFUSED_BATCHES_PER_CORE_MAX;
 use crate::log::{LogSettings, OperationIds, ReadId};
 use crate::metadata::Image;
-use crate::producer::RefusedBatches;
+use crate::producer::{ProducerBudget, ProducerLimits, RefusedBatches};
 use crate::rejection::Rejection;
 use crate::replica::{Replica, queue};
 use crate::replication::ReplicationSettings;
@@ -103,6 +103,8 @@ pub struct CoreSettings {
     pub group: group::Settings,
     /// A producer is forgotten this long after its last publish, in milliseconds of log time.
     pub producer_expiry_ms: u64,
+    /// Limits on producer state.
+    pub producers: ProducerLimits,
     /// What replicas are set to.
     pub replication: ReplicationSettings,
 }
@@ -119,6 +121,7 @@ impl CoreSettings {
             log: LogSettings::default(),
             group: group::Settings::default(),
             producer_expiry_ms: 7 * 24 * 3_600_000,
+            producers: ProducerLimits::default(),
             replication: ReplicationSettings::default(),
         }
     }
@@ -145,6 +148,7 @@ pub struct CoreState {
     deletions: BTreeMap<PartitionId, Vec<WaitingDeletion>>,
     /// Batches that later ones of the same producer must not overtake.
     refused: RefusedBatches<PartitionId>,
+    producer_budget: ProducerBudget,
     /// When something was published last.
     published_at: Monotonic,
     remembered: Remembered,
@@ -210,6 +214,7 @@ impl CoreState {
         let to_open = owned.map(|(id, ..)| id).collect();
         let mut state = Self {
             budget: ByteBudget::new(settings.memory_bytes),
+            producer_budget: ProducerBudget::new(settings.producers),
             settings,
             image,
             replicas: BTreeMap::new(),
@@ -273,6 +278,7 @@ impl CoreState {
             self.advance_replica(partition, now, effects);
             self.settle_touched(now, effects);
         }
+        self.evict_idle_producers(now);
     }
 
     /// Hears what logs have brought about without the disk: a look-up that the index alone answers,
@@ -282,6 +288,7 @@ impl CoreState {
             let Some(replica) = self.replicas.get_mut(&partition) else {
                 continue;
             };
+            self.producer_budget.track(partition, replica.producers());
             let mut progress = Vec::new();
             replica.log.drain_progress(&mut progress);
             for step in progress {
@@ -425,6 +432,11 @@ impl CoreState {
             }
         }
         self.budget.reserve(bytes)
+    }
+
+    /// Memory that producer state uses, and its limit, in bytes.
+    pub fn producer_state_bytes(&self) -> (usize, usize) {
+        self.producer_budget.bytes()
     }
 
     /// What was counted so far.

@@ -6,6 +6,7 @@ use super::CoreState;
 use crate::admission::{Load, admit};
 use crate::effect::Effects;
 use crate::identity::PartitionId;
+use crate::limits::PRODUCERS_PER_PARTITION_MAX;
 use crate::producer::BatchStart;
 use crate::publish::VerifiedBatches;
 use crate::rejection::Rejection;
@@ -47,6 +48,7 @@ impl CoreState {
         replica.check_epoch(publish.leader_epoch)?;
         self.check_control_lease(publish.partition)?;
         self.check_order(&publish, now)?;
+        self.admit_producer(&publish, now)?;
         self.place(
             publish.partition,
             publish.batches,
@@ -78,6 +80,47 @@ impl CoreState {
         }
         self.refused.forget(partition, start.producer.id);
         Ok(())
+    }
+
+    /// Throttles a producer that is new to the partition if its state does not fit.
+    fn admit_producer(&mut self, publish: &Publish, now: Now) -> Result<(), Rejection> {
+        let replicas = self.replicas.len();
+        let replica = self.replicas.get_mut(&publish.partition);
+        let (Some(start), Some(replica)) = (publish.batches.start(), replica) else {
+            return Ok(());
+        };
+        let (table, budget) = (replica.producers_mut(), &mut self.producer_budget);
+        if table.knows(start.producer.id) {
+            return Ok(());
+        }
+        if table.len() >= PRODUCERS_PER_PARTITION_MAX
+            && table.evict_idle(budget.idle_before_ms(now))
+        {
+            self.counters.producers_evicted += 1;
+            budget.track(publish.partition, table);
+        }
+        match budget.admits(table, replicas) {
+            true => Ok(()),
+            false => Err(Rejection::TooManyProducers),
+        }
+    }
+
+    /// Evicts idle producers, on leaders and followers, while memory for producer state is short.
+    pub(super) fn evict_idle_producers(&mut self, now: Now) {
+        let budget = &mut self.producer_budget;
+        let idle_before_ms = budget.idle_before_ms(now);
+        while let Some(partition) = budget.eviction_candidate(idle_before_ms) {
+            // Tracking the table again also refreshes its age, which may have been stale.
+            budget.release(partition);
+            if let Some(table) = self
+                .replicas
+                .get_mut(&partition)
+                .map(Replica::producers_mut)
+            {
+                self.counters.producers_evicted += u64::from(table.evict_idle(idle_before_ms));
+                budget.track(partition, table);
+            }
+        }
     }
 
     fn remember_refused(

@@ -38,10 +38,14 @@ enum Step {
 }
 
 impl Log {
+    /// Whether the log is ready and no checkpoint is in progress.
+    pub fn can_checkpoint(&self) -> bool {
+        self.phase == LogPhase::Ready && self.pending_checkpoint.is_none()
+    }
+
     /// Whether enough was appended since the last checkpoint, or a segment was closed.
     pub fn checkpoint_due(&self) -> bool {
-        self.phase == LogPhase::Ready
-            && self.pending_checkpoint.is_none()
+        self.can_checkpoint()
             && (self.bytes_since_checkpoint >= self.settings.checkpoint_bytes
                 || self.has_closed_since_checkpoint
                 || self.is_snapshot_lost)
@@ -51,7 +55,7 @@ impl Log {
     /// there (empty bytes: no producers). It takes hold once everything below is durable;
     /// `Checkpointed` follows. Does nothing while another one is under way, or without any append.
     pub fn checkpoint(&mut self, producers_snapshot: Bytes, queue: &mut DiskQueue<'_>) {
-        if self.phase == LogPhase::Ready && self.pending_checkpoint.is_none() {
+        if self.can_checkpoint() {
             if self.is_snapshot_lost {
                 self.keeper.begin_changes();
             }

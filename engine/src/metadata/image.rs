@@ -292,6 +292,12 @@ impl Image {
         (id < self.next_producer_id).then_some(Producer { id, epoch })
     }
 
+    /// Whether the newest epoch of a producer may have been evicted from the bounded table of epochs.
+    pub fn is_producer_epoch_evicted(&self, id: ProducerId) -> bool {
+        let oldest = self.raised_producers.keys().next();
+        self.raised_producers.len() >= super::PRODUCERS_RAISED_MAX && Some(&id) < oldest
+    }
+
     /// All brokers, by id.
     pub fn brokers(&self) -> impl Iterator<Item = (BrokerId, &Broker)> {
         self.brokers.iter().map(|(&id, broker)| (id, broker))

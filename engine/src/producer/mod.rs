@@ -6,14 +6,16 @@
 //!    been given their offsets, in order, and [`ProducerTable::cut`] when the log is cut.
 //! 2. Remembered batches of one producer are in one producer epoch, in order of sequence and of
 //!    offset.
-//! 3. Forgetting goes by append time carried in the log, so that every replica forgets alike.
+//! 3. A producer that appended within the horizon is never evicted, on any replica ([`ProducerBudget`]).
 //! 4. A cut makes no batch that is left a gap, and none that went a repeat. Where the table cannot tell where
-//!    a producer goes on it forgets it.
+//!    a producer goes on, it rejects that producer epoch.
 //! 5. A batch found in the log was rightly appended: whoever appended it had forgotten whatever a table
 //!    made from the log alone would hold against it.
 //! 6. A sequence that was never seen here is a gap, not a repeat.
 
+mod budget;
 mod describe;
+mod eviction;
 mod refused;
 mod snapshot;
 
@@ -22,11 +24,12 @@ use alloc::collections::{BTreeMap, VecDeque};
 use corelog_batch::BatchHeader;
 
 use crate::identity::{LeaderEpoch, Offset, Producer, ProducerEpoch, ProducerId, Sequence};
-use crate::limits::{PRODUCER_BATCHES, PRODUCERS_PER_PARTITION_MAX};
+use crate::limits::PRODUCER_BATCHES;
 
 /// Unbroken sequences are followed back so far: to a quarter of their range, which wraps.
 const UNBROKEN_MAX: u32 = 0x2000_0000;
 
+pub use budget::{ENTRY_BYTES, ProducerBudget, ProducerLimits};
 pub use refused::{BatchStart, REMEMBERED_MS, RefusedBatches};
 pub use snapshot::{SnapshotError, SnapshotForm};
 
@@ -82,6 +85,8 @@ pub enum Verdict {
     Next,
     /// Of a producer without state here: may start at any sequence, and is counted.
     Unknown,
+    /// A truncation removed more batches of the producer than the table tracks, so this one may be a duplicate.
+    SequenceLost,
     /// Stored before, as this.
     Repeat(RememberedBatch),
     /// Stored before, at an offset no longer remembered.
@@ -99,6 +104,9 @@ pub enum Verdict {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ProducerTable {
     producers: BTreeMap<ProducerId, ProducerState>,
+    recency: eviction::Recency,
+    /// Producers added since the last checkpoint.
+    added: usize,
 }
 
 /// The producer named by a batch, or `None` for an ordinary at-least-once publish.
@@ -148,12 +156,12 @@ impl ProducerTable {
             return Verdict::Repeat(*found);
         }
         let Some(expected) = state.expected() else {
-            return Verdict::Unknown;
+            return Verdict::SequenceLost;
         };
         let below = match (state.batches.front(), state.older) {
             (Some(oldest), _) => oldest.first_offset,
             (None, Some(older)) => older.end,
-            (None, None) => return Verdict::Unknown,
+            (None, None) => return Verdict::SequenceLost,
         };
         let ahead = (first.get().wrapping_sub(expected.get())) & 0x7fff_ffff;
         match ahead {
@@ -179,8 +187,9 @@ impl ProducerTable {
             return;
         };
         let (first_sequence, last_sequence) = sequences_of(header);
-        if !self.producers.contains_key(&producer.id) {
-            self.make_room();
+        match self.producers.get(&producer.id) {
+            Some(state) => self.recency.remove(producer.id, state),
+            None => self.added += 1,
         }
         let state = self
             .producers
@@ -189,7 +198,7 @@ impl ProducerTable {
                 epoch: producer.epoch,
                 appended_ms,
                 unbroken_from: first_sequence,
-                batches: VecDeque::new(),
+                batches: VecDeque::with_capacity(PRODUCER_BATCHES),
                 older: None,
             });
         assert!(
@@ -224,6 +233,8 @@ impl ProducerTable {
             first_offset,
         });
         state.appended_ms = appended_ms;
+        self.recency.insert(producer.id, state);
+        self.trim();
     }
 
     /// As [`ProducerTable::record`], for a batch that recovery found in the log (invariant 4).
@@ -238,39 +249,22 @@ impl ProducerTable {
             && let Some(state) = self.producers.get(&producer.id)
             && state.epoch > producer.epoch
         {
+            self.recency.remove(producer.id, state);
             self.producers.remove(&producer.id);
         }
+        self.cap_append_times(appended_ms);
         self.record(header, first_offset, leader_epoch, appended_ms);
-    }
-
-    fn make_room(&mut self) {
-        if self.producers.len() < PRODUCERS_PER_PARTITION_MAX {
-            return;
-        }
-        let idlest = self
-            .producers
-            .iter()
-            .min_by_key(|(_, state)| {
-                // What is read from the log after a start was appended at one time, as far as
-                // anybody knows; there the offset tells.
-                let newest = state.batches.back().map(|batch| batch.first_offset);
-                (state.appended_ms, newest)
-            })
-            .map(|(id, _)| *id);
-        if let Some(id) = idlest {
-            self.producers.remove(&id);
-        }
     }
 
     /// Forgets every batch at or above `end`, where the log was cut. A producer none of whose remembered
     /// batches is left goes on behind the older ones. If some of those went too nobody knows where that is:
-    /// it is forgotten whole, may start anywhere again, and is counted.
+    /// its further batches are [`Verdict::SequenceLost`].
     pub fn cut(&mut self, end: Offset) {
-        self.producers.retain(|_, state| {
+        for state in self.producers.values_mut() {
             state.cut(end);
             state.older = state.older.filter(|older| older.end <= end);
-            !state.batches.is_empty() || state.older.is_some()
-        });
+        }
+        self.reindex();
     }
 
     /// The table as it stood when the log reached `offset`, for a log that begins there: what was published
@@ -282,12 +276,14 @@ impl ProducerTable {
             state.cut(offset);
             !state.batches.is_empty()
         });
+        table.reindex();
         table
     }
 
     /// Puts what came later into this table: recovery reads the log above a snapshot before it has
     /// the snapshot.
     pub fn absorb(&mut self, later: Self) {
+        self.added += later.added;
         for (id, mut newer) in later.producers {
             match self.producers.get_mut(&id) {
                 Some(known) if known.epoch == newer.epoch => {
@@ -312,19 +308,12 @@ impl ProducerTable {
                 }
                 // Also of an older epoch (invariant 4).
                 _ => {
-                    if !self.producers.contains_key(&id) {
-                        self.make_room();
-                    }
                     self.producers.insert(id, newer);
                 }
             }
         }
-    }
-
-    /// Forgets producers that have not published for `expiry_ms` of log time.
-    pub fn expire(&mut self, log_time_ms: u64, expiry_ms: u64) {
-        self.producers
-            .retain(|_, state| state.appended_ms.saturating_add(expiry_ms) > log_time_ms);
+        self.reindex();
+        self.trim();
     }
 }
 
@@ -400,6 +389,7 @@ fn is_behind(last: Sequence, expected: Sequence) -> bool {
 #[allow(clippy::unwrap_used, clippy::panic)]
 mod tests {
     use super::*;
+    use crate::limits::PRODUCERS_PER_PARTITION_MAX;
     use corelog_batch::BatchHeader;
 
     fn batch(id: i64, epoch: i16, first: i32, count: i32) -> BatchHeader {
@@ -561,7 +551,10 @@ mod tests {
         // Batch 3 goes, too, and nobody knows any more that it was there.
         let mut table = filled(9);
         table.cut(Offset(3));
-        assert_eq!(table.check(&batch(7, 0, 3, 1)), Verdict::Unknown);
+        let table = ProducerTable::restore(&table.snapshot(SnapshotForm::Alone)).unwrap();
+        // Batch 2 is still in the log, and must not be stored again.
+        assert_eq!(table.check(&batch(7, 0, 2, 1)), Verdict::SequenceLost);
+        assert_eq!(table.check(&batch(7, 1, 0, 1)), Verdict::Next);
     }
 
     #[test]
@@ -627,12 +620,27 @@ mod tests {
     }
 
     #[test]
-    fn the_idlest_producer_makes_room() {
+    fn replicated_producers_are_newer_than_recovered_ones() {
         let mut table = ProducerTable::default();
-        for id in 0..=PRODUCERS_PER_PARTITION_MAX as i64 {
-            put(&mut table, &batch(id, 0, 0, 1), id as u64);
-        }
-        assert_eq!(table.len(), PRODUCERS_PER_PARTITION_MAX);
-        assert_eq!(table.check(&batch(0, 0, 1, 1)), Verdict::Unknown);
+        let (recovered_ms, appended_ms) = (900, 500);
+        table.replay(&batch(2, 0, 0, 1), Offset(0), LeaderEpoch(1), recovered_ms);
+        table.replay(&batch(1, 0, 0, 1), Offset(1), LeaderEpoch(1), appended_ms);
+        assert!(table.evict_idle(501));
+        assert!(table.knows(ProducerId(1)));
+    }
+
+    #[test]
+    fn producers_with_append_times_in_the_future_become_idle() {
+        let mut table = ProducerTable::default();
+        let at = |ms| crate::time::Monotonic(0).plus_ms(ms);
+        table.record(&batch(1, 0, 0, 1), Offset(0), LeaderEpoch(1), u64::MAX);
+        table.tick(Offset(1), at(0), 100);
+        table.record(&batch(2, 0, 0, 1), Offset(1), LeaderEpoch(1), u64::MAX);
+        table.tick(Offset(2), at(99), 100);
+        assert!(!table.evict_idle(5));
+        table.tick(Offset(2), at(100), 100);
+        assert!(table.evict_idle(5));
+        assert!(!table.evict_idle(5));
+        assert!(table.knows(ProducerId(2)));
     }
 }

@@ -55,6 +55,12 @@ impl fmt::Display for SnapshotError {
 impl ProducerTable {
     /// The table as bytes. Whoever stores it adds a checksum.
     pub fn snapshot(&self, form: SnapshotForm) -> Bytes {
+        // Only the longer form has the next sequence of a producer whose tracked batches were all truncated.
+        let mut states = self.producers.values();
+        let form = match states.any(|state| state.batches.is_empty()) {
+            true => SnapshotForm::Replicated,
+            false => form,
+        };
         let mut out = Vec::with_capacity(HEAD_BYTES + self.producers.len() * 64);
         out.extend_from_slice(&MAGIC);
         out.extend_from_slice(&(form as u16).to_be_bytes());
@@ -109,6 +115,7 @@ impl ProducerTable {
         if !input.rest.is_empty() {
             return Err(SnapshotError::Malformed("bytes behind the last producer"));
         }
+        table.reindex();
         Ok(table)
     }
 }
@@ -147,7 +154,7 @@ impl Input<'_> {
         if count > PRODUCER_BATCHES || count > self.rest.len() / REMEMBERED_BYTES {
             return Err(SnapshotError::Malformed("more batches than are remembered"));
         }
-        let mut batches = VecDeque::with_capacity(count);
+        let mut batches = VecDeque::with_capacity(PRODUCER_BATCHES);
         for _ in 0..count {
             batches.push_back(RememberedBatch {
                 first_sequence: Sequence(u32::from_be_bytes(self.take()?)),

@@ -191,7 +191,12 @@ impl Replica {
         };
         match follower.wants(&log, now, window_bytes, settings) {
             Wants::Nothing => Outgoing::Nothing,
-            Wants::Heartbeat => Outgoing::Say(self.append_to(to, next, Pieces::new(), now)),
+            Wants::Heartbeat => Outgoing::Say(PeerBody::Append(self.append_to(
+                to,
+                next,
+                Pieces::new(),
+                now,
+            ))),
             Wants::Restart => Outgoing::Say(self.restart_of(to, next, now)),
             Wants::Batches => {
                 let from = next.max(log.start);
@@ -226,7 +231,12 @@ impl Replica {
             return Outgoing::Nothing;
         }
         follower.sent(end, bytes);
-        Outgoing::Say(self.append_to(to, first, pieces, now))
+        let mut append = self.append_to(to, first, pieces, now);
+        // With the time of the log's last append, a follower that catches up would treat all past producers as active.
+        if let Some(bound_ms) = self.producers.append_time_bound_ms(end) {
+            append.append_time_ms = append.append_time_ms.min(bound_ms);
+        }
+        Outgoing::Say(PeerBody::Append(append))
     }
 
     fn follower_mut(
@@ -245,7 +255,7 @@ impl Replica {
         }
     }
 
-    fn append_to(&mut self, to: LogId, from: Offset, batches: Pieces, now: Monotonic) -> PeerBody {
+    fn append_to(&mut self, to: LogId, from: Offset, batches: Pieces, now: Monotonic) -> Append {
         let preceding = self.preceding(from);
         let watermark = self.watermark();
         let epoch = self.epoch;
@@ -256,7 +266,7 @@ impl Replica {
             sent_at = follower.stamp(watermark, now);
             told_from = follower.acknowledged().and(preceding.epoch);
         }
-        PeerBody::Append(Append {
+        Append {
             epoch,
             preceding,
             history: self.history_from(told_from),
@@ -265,7 +275,7 @@ impl Replica {
             watermark,
             sent_at,
             batches,
-        })
+        }
     }
 
     fn history_from(&self, epoch: Option<LeaderEpoch>) -> Vec<EpochStart> {

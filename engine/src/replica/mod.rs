@@ -328,9 +328,19 @@ impl Replica {
         self.tail.read(offset, bytes_max, up_to)
     }
 
+    /// The producer table.
+    pub fn producers(&self) -> &ProducerTable {
+        &self.producers
+    }
+
+    /// The producer table, for eviction.
+    pub(crate) fn producers_mut(&mut self) -> &mut ProducerTable {
+        &mut self.producers
+    }
+
     /// The producer table for a checkpoint at the log's end; empty bytes for an empty table.
-    pub fn producers_snapshot(&mut self, expiry_ms: u64) -> Bytes {
-        self.producers.expire(self.log.last_append_ms(), expiry_ms);
+    pub fn producers_snapshot(&mut self) -> Bytes {
+        self.producers.mark_checkpointed();
         let form = match self.is_alone() {
             true => SnapshotForm::Alone,
             false => SnapshotForm::Replicated,

@@ -158,6 +158,7 @@ impl Replica {
                 Err(Rejection::OffsetNotAvailable)
             }
             Verdict::OldRepeat { .. } => Err(Rejection::DuplicateSequence),
+            Verdict::SequenceLost => Err(Rejection::UnknownProducer),
             Verdict::Gap => Err(Rejection::OutOfOrderSequence),
             Verdict::Fenced => Err(Rejection::InvalidProducerEpoch),
         }

@@ -82,7 +82,7 @@ pub struct Append {
     /// The leader's history, from the entry of the preceding epoch on. Until the follower has acknowledged
     /// the leader's own epoch it is the whole history.
     pub history: Vec<EpochStart>,
-    /// Append time of the last batch here, or of the log's last one, in milliseconds.
+    /// Append time of the last batch here, or of a later one, in milliseconds.
     pub append_time_ms: u64,
     /// Where the leader's log begins.
     pub log_start: LogStart,

@@ -95,6 +95,7 @@ mod tests {
             counters: Default::default(),
             budget_bytes: (0, 0),
             tail_cache_bytes: 0,
+            producer_state_bytes: (0, 0),
             connections: (0, 0),
             partitions: HashMap::new(),
             follower_lag: 0,

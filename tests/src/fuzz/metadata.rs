@@ -115,7 +115,7 @@ fn producers(bytes: &[u8]) {
     let mut other = ProducerTable::default();
     other.absorb(table.clone());
     table.cut(Offset(10));
-    table.expire(1_000, 10);
+    table.expire(990);
 }
 
 fn repair_records(bytes: &mut Vec<u8>) {

@@ -147,7 +147,7 @@ pub fn grant_producer_ids(
 
 /// Raises the epoch of a producer above all that were given out, so that no two who ask get the same one. `None`
 /// if its epochs are used up; the last one is never given out: whoever asks twice with the one before it would share
-/// it with another.
+/// it with another. Also `None` if its newest epoch is no longer known.
 ///
 /// # Errors
 /// [`Rejection::UnknownProducer`] if its id was never granted.
@@ -158,6 +158,10 @@ pub fn raise_producer(image: &Image, known: Producer) -> Result<Option<Producer>
             format!("producer id {} was never given out", known.id),
         ));
     };
+    // If two instances got the same epoch, the records of one would be dropped as duplicates of the other's.
+    if image.is_producer_epoch_evicted(known.id) {
+        return Ok(None);
+    }
     let epoch = newest.epoch.max(known.epoch).get().saturating_add(1);
     let raised = Producer {
         id: known.id,

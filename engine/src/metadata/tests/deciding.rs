@@ -563,3 +563,22 @@ fn a_topic_before_the_first_broker_is_refused() {
         Rejection::InvalidReplicationFactor
     );
 }
+
+#[test]
+fn evicted_producer_epoch_is_not_granted_twice() {
+    use crate::identity::{Producer, ProducerEpoch};
+    use crate::metadata::{PRODUCERS_RAISED_MAX, decisions::raise_producer};
+
+    let mut image = image_with_broker(1);
+    image.next_producer_id = ProducerId(u64::MAX);
+    let bump = |image: &Image, id| {
+        let (id, epoch) = (ProducerId(id), ProducerEpoch::ZERO);
+        raise_producer(image, Producer { id, epoch }).unwrap()
+    };
+    for id in 0..=PRODUCERS_RAISED_MAX as u64 {
+        let record = MetadataRecord::ProducerRaised(bump(&image, id).unwrap());
+        apply_all(&mut image, &[record]);
+    }
+    assert_eq!(bump(&image, 0), None);
+    assert_eq!(bump(&image, 1).unwrap().epoch, ProducerEpoch(2));
+}

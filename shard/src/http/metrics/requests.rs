@@ -36,6 +36,21 @@ impl Snapshot {
             self.by_core(|core| core.counters.unknown_producers),
         )?;
         out.counters(
+            "corelog_producers_evicted",
+            "Idle producers removed from the producer tables",
+            self.by_core(|core| core.counters.producers_evicted),
+        )?;
+        out.gauges(
+            "corelog_producer_state_bytes",
+            "Estimated memory of the producer tables",
+            self.by_core(|core| core.producer_state_bytes.0 as u64),
+        )?;
+        out.gauges(
+            "corelog_producer_state_limit_bytes",
+            "Memory that the producer tables may use",
+            self.by_core(|core| core.producer_state_bytes.1 as u64),
+        )?;
+        out.counters(
             "corelog_timed_out_publishes",
             "Publishes answered without knowing their outcome",
             self.by_core(|core| core.counters.timed_out),

@@ -28,6 +28,7 @@ fn snapshot() -> Snapshot {
         ]),
         budget_bytes: (10, 20),
         tail_cache_bytes: 5,
+        producer_state_bytes: (0, 0),
         connections: (1, 2),
         partitions: HashMap::new(),
         follower_lag: 8,

@@ -8,6 +8,7 @@ pub mod control_rules;
 pub mod disks;
 pub mod faults;
 pub mod operators;
+pub mod producers;
 pub mod rules;
 pub mod schedules;
 mod script;
@@ -44,6 +45,7 @@ pub const SCENARIOS: &[&[Scenario]] = &[
     control_rules::SCENARIOS,
     operators::SCENARIOS,
     disks::SCENARIOS,
+    producers::SCENARIOS,
 ];
 
 /// Plays one variant of a scenario. `seed` decides what is not written down: how long things take.

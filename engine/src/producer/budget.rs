@@ -1,0 +1,154 @@
+//! Bounds the memory that the producer tables of one core use together.
+//!
+//! The budget counts entries, one for each producer and partition, on leaders and followers alike. From three
+//! quarters of the capacity on, idle entries are evicted, oldest first, and only partitions below an equal share of
+//! the capacity admit new producers. A flood on one partition therefore does not lock producers out of the others.
+//!
+//! Invariants:
+//! 1. An entry that was active within the horizon is never chosen for eviction.
+//! 2. No producer is admitted at or above the capacity. A follower cannot reject the producers that its leader
+//!    admitted, so replication can exceed it (`docs/LIMITS.md`).
+
+use alloc::collections::{BTreeMap, BTreeSet};
+
+use super::ProducerTable;
+use crate::identity::PartitionId;
+use crate::limits::PRODUCERS_PER_PARTITION_MAX;
+use crate::time::{Monotonic, Now};
+
+/// Estimated memory of one entry, in bytes: five batches, and slots in two half-full B-trees.
+pub const ENTRY_BYTES: usize = 320;
+
+/// Limits on the producer state of one core.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ProducerLimits {
+    /// A producer is not evicted for this long after its last append, in milliseconds.
+    pub horizon_ms: u64,
+    /// Memory for all producer tables, in bytes.
+    pub memory_bytes: usize,
+}
+
+impl Default for ProducerLimits {
+    fn default() -> Self {
+        Self {
+            horizon_ms: 15 * 60_000,
+            memory_bytes: 128 << 20,
+        }
+    }
+}
+
+/// Decides which producers are admitted and which are evicted.
+#[derive(Debug)]
+pub struct ProducerBudget {
+    horizon_ms: u64,
+    capacity: usize,
+    used: usize,
+    /// For each non-empty table: its length, and a lower bound of [`ProducerTable::oldest_ms`].
+    tables: BTreeMap<PartitionId, (usize, u64)>,
+    by_age: BTreeSet<(u64, PartitionId)>,
+    /// Smallest difference between the wall clock and the monotonic clock, in the previous and the current window.
+    clock_offsets_ms: [i128; 2],
+    window_end: Monotonic,
+}
+
+impl ProducerBudget {
+    /// Creates an empty budget.
+    pub fn new(limits: ProducerLimits) -> Self {
+        Self {
+            horizon_ms: limits.horizon_ms,
+            capacity: (limits.memory_bytes / ENTRY_BYTES).max(1),
+            used: 0,
+            tables: BTreeMap::new(),
+            by_age: BTreeSet::new(),
+            clock_offsets_ms: [i128::MAX; 2],
+            window_end: Monotonic::default(),
+        }
+    }
+
+    /// Memory in use and its limit, in bytes.
+    pub fn bytes(&self) -> (usize, usize) {
+        (self.used * ENTRY_BYTES, self.capacity * ENTRY_BYTES)
+    }
+
+    /// Accounts for changes to a table. Appends by known producers cost one lookup.
+    pub fn track(&mut self, partition: PartitionId, table: &ProducerTable) {
+        let Some(oldest_ms) = table.oldest_ms() else {
+            return self.release(partition);
+        };
+        let known = self.tables.get(&partition);
+        if known.is_some_and(|&(len, bound_ms)| len == table.len() && bound_ms <= oldest_ms) {
+            return;
+        }
+        self.release(partition);
+        self.tables.insert(partition, (table.len(), oldest_ms));
+        self.by_age.insert((oldest_ms, partition));
+        self.used += table.len();
+    }
+
+    /// Stops accounting for a table.
+    pub fn release(&mut self, partition: PartitionId) {
+        if let Some((len, oldest_ms)) = self.tables.remove(&partition) {
+            self.by_age.remove(&(oldest_ms, partition));
+            self.used -= len;
+        }
+    }
+
+    /// Returns the append time before which producers are idle.
+    ///
+    /// A forward step of the wall clock would make every producer look idle, so it is ignored for at least one horizon.
+    pub fn idle_before_ms(&mut self, now: Now) -> u64 {
+        let monotonic_ms = i128::from(now.monotonic.0 / 1_000);
+        let offset_ms = i128::from(now.wall.0) - monotonic_ms;
+        let [previous, current] = &mut self.clock_offsets_ms;
+        if now.monotonic >= self.window_end {
+            self.window_end = now.monotonic.plus_ms(self.horizon_ms);
+            *previous = core::mem::replace(current, offset_ms);
+        }
+        *current = offset_ms.min(*current);
+        let wall_ms = monotonic_ms + (*previous).min(*current);
+        u64::try_from(wall_ms - i128::from(self.horizon_ms)).unwrap_or(0)
+    }
+
+    /// Returns the partition to evict from, if memory is short and it may have an idle producer.
+    pub fn eviction_candidate(&self, idle_before_ms: u64) -> Option<PartitionId> {
+        let &(oldest_ms, partition) = self.by_age.first()?;
+        (self.is_short() && oldest_ms < idle_before_ms).then_some(partition)
+    }
+
+    /// Whether `table` may grow by one producer, on a core that hosts `replicas` replicas.
+    pub fn admits(&self, table: &ProducerTable, replicas: usize) -> bool {
+        let share = self.capacity.div_ceil(replicas.max(1));
+        self.used < self.capacity
+            && table.len() < PRODUCERS_PER_PARTITION_MAX
+            && (!self.is_short() || table.len() < share)
+    }
+
+    fn is_short(&self) -> bool {
+        self.used >= self.capacity - self.capacity / 4
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::time::Wall;
+
+    #[test]
+    fn forward_clock_step_is_ignored_for_one_horizon() {
+        let mut budget = ProducerBudget::new(ProducerLimits {
+            horizon_ms: 1_000,
+            ..ProducerLimits::default()
+        });
+        let mut cutoff = |elapsed_ms: u64, step_ms: u64| {
+            budget.idle_before_ms(Now {
+                monotonic: Monotonic(0).plus_ms(elapsed_ms),
+                wall: Wall(50_000 + elapsed_ms + step_ms),
+            })
+        };
+        assert_eq!(cutoff(0, 0), 49_000);
+        assert_eq!(cutoff(999, 0), 49_999);
+        assert_eq!(cutoff(1_000, 900_000), 50_000);
+        assert_eq!(cutoff(1_999, 900_000), 50_999);
+        assert_eq!(cutoff(2_000, 900_000), 951_000);
+    }
+}

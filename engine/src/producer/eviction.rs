@@ -1,0 +1,131 @@
+//! Orders the producers of a table by their last append, and evicts the idle ones.
+
+use alloc::collections::BTreeSet;
+
+use super::{ProducerState, ProducerTable, RememberedBatch};
+use crate::identity::{Offset, ProducerId};
+use crate::limits::PRODUCERS_PER_PARTITION_MAX;
+use crate::time::Monotonic;
+
+/// Fewest new producers that make a snapshot due.
+const SNAPSHOT_ADDED_MIN: usize = 64;
+
+/// The eviction order of a table. It is derived state and not part of a snapshot.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct Recency {
+    /// Append time and end offset of each producer's last batch.
+    order: BTreeSet<(u64, Offset, ProducerId)>,
+    /// Batches below this offset have been in the log for a whole horizon of monotonic time.
+    idle_below: Offset,
+    /// The next value of `idle_below`, and when it applies.
+    pending: (Offset, Monotonic),
+}
+
+impl Recency {
+    pub(super) fn insert(&mut self, id: ProducerId, state: &ProducerState) {
+        self.order.insert(key(id, state));
+    }
+
+    pub(super) fn remove(&mut self, id: ProducerId, state: &ProducerState) {
+        self.order.remove(&key(id, state));
+    }
+}
+
+fn key(id: ProducerId, state: &ProducerState) -> (u64, Offset, ProducerId) {
+    let end = state.batches.back().map(RememberedBatch::end_offset);
+    (state.appended_ms, end.unwrap_or_default(), id)
+}
+
+impl ProducerTable {
+    /// Append time of the least recently active producer, or 0 if [`ProducerTable::tick`] found it idle.
+    pub fn oldest_ms(&self) -> Option<u64> {
+        let &(appended_ms, end, _) = self.recency.order.first()?;
+        let idle_below = self.recency.idle_below;
+        let is_idle = idle_below > Offset::ZERO && end <= idle_below;
+        Some(if is_idle { 0 } else { appended_ms })
+    }
+
+    /// Measures idleness on the monotonic clock as well. Append time never decreases, so after a wall clock has been
+    /// far ahead, no producer would become idle by append time alone.
+    pub fn tick(&mut self, log_end: Offset, now: Monotonic, horizon_ms: u64) {
+        let (offset, due) = self.recency.pending;
+        if now >= due {
+            self.recency.idle_below = offset;
+            self.recency.pending = (log_end, now.plus_ms(horizon_ms));
+        }
+    }
+
+    /// Evicts the least recently active producer if it is idle. Returns whether it did.
+    pub fn evict_idle(&mut self, idle_before_ms: u64) -> bool {
+        let is_idle = self.oldest_ms().is_some_and(|ms| ms < idle_before_ms);
+        if is_idle {
+            self.evict_oldest();
+        }
+        is_idle
+    }
+
+    /// Removes the producers whose last append was before `before_ms`. Returns their number.
+    pub fn expire(&mut self, before_ms: u64) -> u64 {
+        let mut expired = 0;
+        while (self.recency.order.first()).is_some_and(|oldest| oldest.0 < before_ms) {
+            self.evict_oldest();
+            expired += 1;
+        }
+        expired
+    }
+
+    /// An upper bound of the append time of all batches below `end`, if the table has one.
+    pub fn append_time_bound_ms(&self, end: Offset) -> Option<u64> {
+        let newest_first = self.recency.order.iter().rev();
+        let earliest = newest_first.take_while(|entry| entry.1 >= end).last();
+        earliest.map(|entry| entry.0)
+    }
+
+    /// Whether enough producers were added to justify a checkpoint. Recovery treats every producer above the
+    /// checkpoint as active, and too many of them would throttle new producers after a crash.
+    pub fn is_snapshot_due(&self) -> bool {
+        self.added >= SNAPSHOT_ADDED_MIN.max(self.len() / 4)
+    }
+
+    /// Records that a checkpoint contains the current table.
+    pub fn mark_checkpointed(&mut self) {
+        self.added = 0;
+    }
+
+    /// Enforces the format limit during replication and recovery. The leader admitted the newest producer only while
+    /// fewer than this many were active, so the oldest one is idle.
+    pub(super) fn trim(&mut self) {
+        for _ in PRODUCERS_PER_PARTITION_MAX..self.len() {
+            self.evict_oldest();
+        }
+    }
+
+    /// Lowers the append times that recovery overestimated to that of a later batch, so that the eviction order
+    /// remains the order of the log.
+    pub(super) fn cap_append_times(&mut self, later_ms: u64) {
+        while let Some(&(appended_ms, _, id)) = self.recency.order.last()
+            && appended_ms > later_ms
+            && let Some(state) = self.producers.get_mut(&id)
+        {
+            self.recency.remove(id, state);
+            state.appended_ms = later_ms;
+            self.recency.insert(id, state);
+        }
+    }
+
+    /// Rebuilds the order after a bulk change.
+    pub(super) fn reindex(&mut self) {
+        let keys = self.producers.iter().map(|(id, state)| key(*id, state));
+        self.recency = Recency {
+            order: keys.collect(),
+            ..Recency::default()
+        };
+    }
+
+    fn evict_oldest(&mut self) {
+        assert_eq!(self.recency.order.len(), self.producers.len());
+        if let Some((.., id)) = self.recency.order.pop_first() {
+            self.producers.remove(&id);
+        }
+    }
+}
