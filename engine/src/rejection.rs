@@ -97,7 +97,7 @@ rejections! {
     /// A session timeout outside the limits.
     InvalidSessionTimeout, 26, 400, "invalid_session_timeout", Never, "the session timeout is outside 500 ms to 30 min";
     /// The group is between generations.
-    RebalanceInProgress, 27, 409, "rebalance_in_progress", Later, "the group is rebalancing; join again";
+    RebalanceInProgress, 27, 409, "rebalance_in_progress", Never, "the group is rebalancing; join again";
     /// The principal may not do this.
     TopicAuthorizationFailed, 29, 403, "topic_authorization_failed", Never, "the principal may not do this to the topic";
     /// The principal may not use this group.
@@ -155,7 +155,7 @@ rejections! {
     /// The follower has not caught up to this offset.
     OffsetNotAvailable, 78, 503, "offset_not_available", Later, "the offset is not committed yet; try again shortly";
     /// The joining member must come back with the id it was given.
-    MemberIdRequired, 79, 409, "member_id_required", Later, "join again with the member id given";
+    MemberIdRequired, 79, 409, "member_id_required", Never, "join again with the member id given";
     /// The group has as many members, or as much of them, as it may.
     GroupFull, 81, 409, "group_max_size_reached", Never, "the group has as many members as it may; let some leave, or use another group";
     /// Another member took this static id.

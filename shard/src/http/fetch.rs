@@ -9,6 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use corelog_engine::admission::{Action, Load};
 use corelog_engine::identity::{Offset, PartitionId, PartitionIndex};
+use corelog_engine::limits::SESSION_TIMEOUT_MS;
 use corelog_engine::rejection::Rejection;
 use corelog_engine::request::{
     self as engine, FetchPartition, FetchRefusal, Fetched, FindOffset, GroupAction, GroupResponse,
@@ -21,6 +22,7 @@ use corelog_net::http::fetch::{
 };
 use corelog_net::http::limits::PARTITIONS_MAX;
 use corelog_net::http::{Answer, Message, Problem, parse_body};
+use futures_lite::future::or;
 
 use super::body::reserve;
 use super::exchange::{Exchange, compute, next_number};
@@ -34,11 +36,17 @@ use crate::uring::sleep;
 /// A member that has no partitions waits at most this long: its assignment may come meanwhile.
 const UNASSIGNED_WAIT: Duration = Duration::from_secs(1);
 
+/// How often a waiting fetch renews its lease and checks for new partitions: three times in the shortest lease.
+const WATCH_INTERVAL: Duration = Duration::from_millis(*SESSION_TIMEOUT_MS.start() as u64 / 3);
+
 /// What was fetched takes this many times its size: as it is, and as JSON. What compressed batches open to
 /// comes on top.
 const COPIES: usize = 2;
 
 type Place = (String, PartitionIndex);
+
+/// The number of partitions of each topic when a fetch was planned, or a group's partitions were assigned.
+type PartitionCounts = BTreeMap<String, u32>;
 
 /// Reads from the group's partitions, waiting for something to read if asked.
 pub(super) async fn fetch(exchange: &mut Exchange, group: &str) -> Result<Answer, Problem> {
@@ -47,7 +55,7 @@ pub(super) async fn fetch(exchange: &mut Exchange, group: &str) -> Result<Answer
     let body = exchange.read_body(1).await?;
     let request = parse_body::<FetchBody>(&body)?.check()?;
     let wait_until = exchange.shard.now().monotonic.plus_ms(request.wait_ms);
-    let readable = match &request.fence {
+    let (mut readable, mut counts) = match &request.fence {
         Some(fence) => assigned(exchange, group, fence).await?,
         None => all_partitions(exchange, &request.topics)?,
     };
@@ -57,14 +65,69 @@ pub(super) async fn fetch(exchange: &mut Exchange, group: &str) -> Result<Answer
     }
     let committed = committed(exchange, group, &request, &readable).await?;
     let rotation = next_number() as usize;
-    let planned = plan_fetch(&request, &readable, &committed, rotation)?;
-    if planned.is_empty() {
-        sleep(Duration::from_millis(request.wait_ms).min(UNASSIGNED_WAIT)).await;
-    }
-    let read = read_planned(exchange, &request, &planned, wait_until).await?;
+    let mut planned = plan_fetch(&request, &readable, &committed, rotation)?;
+    let mut starts = Vec::new();
+    let read = loop {
+        starts.extend(resolve_starts(exchange, &planned[starts.len()..]).await);
+        let reading = async {
+            if planned.is_empty() {
+                sleep(Duration::from_millis(request.wait_ms).min(UNASSIGNED_WAIT)).await;
+            }
+            read_from(exchange, &request, &planned, &starts, wait_until)
+                .await
+                .map(Some)
+        };
+        let watching = async {
+            while !has_new_partitions(exchange, &counts) {
+                sleep(WATCH_INTERVAL).await;
+                renew_lease(exchange, group, &request).await?;
+            }
+            Ok(None)
+        };
+        if let Some(read) = or(reading, watching).await? {
+            break read;
+        }
+        if request.fence.is_some() {
+            return Err(Rejection::RebalanceInProgress.into());
+        }
+        // All records of an added partition are newer than this request, so `from` does not apply.
+        let known = readable;
+        (readable, counts) = all_partitions(exchange, &request.topics)?;
+        planned.extend(
+            readable
+                .difference(&known)
+                .map(|(topic, partition)| PlannedFetch {
+                    topic: topic.clone(),
+                    partition: *partition,
+                    start: FetchStart::Earliest,
+                }),
+        );
+    };
+    // The partitions may have moved to another member since the last renewal.
+    renew_lease(exchange, group, &request).await?;
     exchange.answer_held = Some(read.held);
     let answer = move || fetch_answer(&read.messages, &read.partitions);
     Ok(compute(read.fetched_bytes, answer).await)
+}
+
+/// Sends a heartbeat if the request is from a group member. Fails if the member must join again.
+async fn renew_lease(
+    exchange: &Exchange,
+    group: &str,
+    request: &FetchRequest,
+) -> Result<(), Rejection> {
+    if let Some(fence) = &request.fence {
+        let heartbeat = GroupAction::Heartbeat(fence.clone());
+        exchange.ask_group(group, heartbeat).await?;
+    }
+    Ok(())
+}
+
+fn has_new_partitions(exchange: &Exchange, counts: &PartitionCounts) -> bool {
+    counts.iter().any(|(topic, count)| {
+        let facts = exchange.topic(topic);
+        facts.is_ok_and(|facts| facts.partitions > *count)
+    })
 }
 
 /// What came of the planned parts.
@@ -85,9 +148,20 @@ pub(super) async fn read_planned(
     wait_until: Monotonic,
 ) -> Result<Read, Problem> {
     let starts = resolve_starts(exchange, planned).await;
+    read_from(exchange, request, planned, &starts, wait_until).await
+}
+
+/// As [`read_planned`], with the start offsets already resolved.
+async fn read_from(
+    exchange: &Exchange,
+    request: &FetchRequest,
+    planned: &[PlannedFetch],
+    starts: &[Result<(PartitionId, Offset), Rejection>],
+    wait_until: Monotonic,
+) -> Result<Read, Problem> {
     let patient_until = exchange.shard.now().monotonic.plus_ms(PATIENCE_MS);
     let parts = loop {
-        let parts = read_owners(exchange, request, planned, &starts, wait_until).await;
+        let parts = read_owners(exchange, request, planned, starts, wait_until).await;
         let is_early = |part: &Result<Fetched, FetchRefusal>| {
             part.as_ref()
                 .is_err_and(|refusal| passes(refusal.rejection))
@@ -107,7 +181,7 @@ pub(super) async fn read_planned(
         .sum::<usize>();
     let held = reserve(&exchange.shard, fetched_bytes.saturating_mul(COPIES)).await?;
     let mut reading = Reading::new(request.reader(), held);
-    let partitions = read_parts(&mut reading, planned, &starts, parts).await;
+    let partitions = read_parts(&mut reading, planned, starts, parts).await;
     let (messages, held) = reading.finish();
     Ok(Read {
         messages,
@@ -123,7 +197,7 @@ async fn assigned(
     exchange: &Exchange,
     group: &str,
     fence: &MemberFence,
-) -> Result<BTreeSet<Place>, Problem> {
+) -> Result<(BTreeSet<Place>, PartitionCounts), Problem> {
     let sync = Sync {
         fence: fence.clone(),
         protocol_type: None,
@@ -135,11 +209,8 @@ async fn assigned(
         return Err(Rejection::CoordinatorUnavailable.into());
     };
     // Topics that have got more partitions since are shared out anew: the leader joins again for that.
-    let has_more = |(topic, count): (String, u32)| {
-        let facts = exchange.topic(&topic);
-        facts.is_ok_and(|facts| facts.partitions > count)
-    };
-    if counts_when_assigned(&assignment).into_iter().any(has_more) {
+    let counts = counts_when_assigned(&assignment);
+    if has_new_partitions(exchange, &counts) {
         return Err(Rejection::RebalanceInProgress.into());
     }
     let topics =
@@ -148,15 +219,16 @@ async fn assigned(
         let place = move |partition| (topic.clone(), PartitionIndex(partition));
         partitions.into_iter().map(place)
     });
-    Ok(places.collect())
+    Ok((places.collect(), counts))
 }
 
 /// All partitions of the topics.
 fn all_partitions(
     exchange: &Exchange,
     topics: &BTreeSet<String>,
-) -> Result<BTreeSet<Place>, Problem> {
+) -> Result<(BTreeSet<Place>, PartitionCounts), Problem> {
     let mut places = BTreeSet::new();
+    let mut counts = PartitionCounts::new();
     for name in topics {
         let partitions = exchange.topic(name).map_err(|rejection| {
             Problem::rejected(rejection).with_detail(format!("there is no topic {name}"))
@@ -170,8 +242,9 @@ fn all_partitions(
         }
         let place = |partition| (name.clone(), PartitionIndex(partition));
         places.extend((0..partitions.partitions).map(place));
+        counts.insert(name.clone(), partitions.partitions);
     }
-    Ok(places)
+    Ok((places, counts))
 }
 
 /// What the group has committed for those partitions to read that have no position.

@@ -2,6 +2,7 @@
 //! request.
 #![allow(clippy::unwrap_used, clippy::panic)]
 
+mod long_polls;
 mod refusals;
 mod topics;
 
