@@ -25,6 +25,8 @@ use crate::signals::{StopRequest, runtime};
 
 /// How long one look for records lasts; signals are looked at in between.
 const LOOK_MS: u64 = 250;
+/// How often the topic is checked for added partitions, in milliseconds.
+const METADATA_MAX_AGE_MS: u64 = 2_000;
 /// Records are shown at the latest so long after they came, while more of them come.
 const FLUSH_EVERY: Duration = Duration::from_millis(100);
 /// A group's position is stored this often, in milliseconds, and at the end.
@@ -97,12 +99,17 @@ async fn consume(arguments: &ConsumeArguments, output: &Output) -> Result<(), Fa
         output.note(hint);
     }
     let from = arguments.from.unwrap_or(StartAt::Latest);
-    let mut consumer = Consumer::new(client, ConsumerSettings::default());
+    let settings = ConsumerSettings {
+        metadata_max_age_ms: METADATA_MAX_AGE_MS,
+        ..ConsumerSettings::default()
+    };
+    let mut consumer = Consumer::new(client, settings);
     match (&arguments.group, arguments.partition) {
         (Some(group), _) => {
             let settings = GroupSettings {
                 // A batch is printed before the next one is asked for.
                 commits_before_rebalance: true,
+                metadata_max_age_ms: METADATA_MAX_AGE_MS,
                 ..GroupSettings::new(group, &[&arguments.topic])
             };
             consumer.join(settings, from);

@@ -287,7 +287,7 @@ impl Connection {
         request: &R,
     ) -> Result<(RequestId, EncodedBytes), ConnectionError> {
         let versions = self.versions.as_ref().ok_or(ConnectionError::NoVersions)?;
-        let version = versions.choose(R::API)?;
+        let version = versions.choose_up_to(R::API, request.version_max())?;
         self.write(version, request)
     }
 

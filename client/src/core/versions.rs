@@ -4,12 +4,13 @@ use corelog_wire::{ApiKey, ApiVersionsResponse};
 
 use super::connection::ConnectionError;
 
-/// Highest version that this client writes. Those that name topics by id (Produce and Fetch 13,
+/// Highest version that this client writes. Those that name topics by id (Produce 13,
 /// OffsetCommit 10) and those that carry lists where one element is meant (FindCoordinator 4,
 /// OffsetFetch 8, LeaveGroup 3, DeleteTopics 6) gain it nothing.
 const fn version_max(api: ApiKey) -> i16 {
     match api {
-        ApiKey::Produce | ApiKey::Fetch => 12,
+        ApiKey::Produce => 12,
+        ApiKey::Fetch => 13,
         ApiKey::OffsetCommit => 9,
         ApiKey::OffsetFetch => 7,
         ApiKey::FindCoordinator => 3,
@@ -47,12 +48,17 @@ impl ServedVersions {
     /// # Errors
     /// [`ConnectionError::NotServed`].
     pub fn choose(&self, api: ApiKey) -> Result<i16, ConnectionError> {
+        self.choose_up_to(api, i16::MAX)
+    }
+
+    /// As [`ServedVersions::choose`], but no higher than `limit`.
+    pub(super) fn choose_up_to(&self, api: ApiKey, limit: i16) -> Result<i16, ConnectionError> {
         let range = self.ranges.iter().find(|range| range.0 == api.code());
         let served = range.map(|&(_, min, max)| (min, max));
         let Some((min, max)) = served else {
             return Err(ConnectionError::NotServed { api, served });
         };
-        let version = max.min(version_max(api));
+        let version = max.min(version_max(api)).min(limit);
         if version < min.max(api.versions().built_min) {
             return Err(ConnectionError::NotServed { api, served });
         }

@@ -81,6 +81,11 @@ pub trait Message: Value + Default {
 pub trait Request: Message {
     /// What answers it.
     type Response: Response;
+
+    /// The highest version that can express this particular request.
+    fn version_max(&self) -> i16 {
+        Self::API.versions().max
+    }
 }
 
 /// A response body.
@@ -91,7 +96,7 @@ macro_rules! apis {
         $(#[$meta:meta])*
         $name:ident = $key:literal, advertised $advertised:literal to $max:literal,
             built from $built:literal, flexible from $flexible:literal:
-            $request:ident => $response:ident;
+            $request:ident => $response:ident $(, limited by $limit:ident)?;
     )*) => {
         /// The APIs that are built, by Kafka's names.
         #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -146,6 +151,10 @@ macro_rules! apis {
 
             impl Request for $request {
                 type Response = $response;
+
+                $(fn version_max(&self) -> i16 {
+                    self.$limit().unwrap_or($max)
+                })?
             }
 
             impl Message for $response {
@@ -253,7 +262,7 @@ apis! {
         ProduceRequest => ProduceResponse;
     /// Reads record batches.
     Fetch = 1, advertised 4 to 18, built from 4, flexible from 12:
-        FetchRequest => FetchResponse;
+        FetchRequest => FetchResponse, limited by version_limit;
     /// Finds offsets by time.
     ListOffsets = 2, advertised 1 to 11, built from 1, flexible from 6:
         ListOffsetsRequest => ListOffsetsResponse;

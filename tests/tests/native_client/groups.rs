@@ -39,6 +39,19 @@ async fn reader_and_newcomer<R: Runtime>(broker: &Broker) -> (Consumer<R>, Consu
     (first, member(broker, settings).await)
 }
 
+async fn add_partitions<R: Runtime>(client: &mut Client<R>) {
+    let wider = CreatePartitionsRequest {
+        topics: vec![CreatePartitionsTopic {
+            name: TOPIC.into(),
+            count: 4 * PARTITIONS,
+            ..CreatePartitionsTopic::default()
+        }],
+        timeout_ms: 10_000,
+        ..CreatePartitionsRequest::default()
+    };
+    client.call(&wider).await.unwrap();
+}
+
 /// What a future gives within a moment. Then it is dropped.
 async fn in_a_moment<R: Runtime, F: Future>(future: F) -> Option<F::Output> {
     let mut future = pin!(future);
@@ -147,16 +160,7 @@ async fn a_group_reads_what_is_added_to_its_topics<R: Runtime>(broker: Broker) {
     assert_eq!(all(read(&mut consumer, 70).await), Vec::from_iter(0..70));
     consumer.commit().await.unwrap();
 
-    let wider = CreatePartitionsRequest {
-        topics: vec![CreatePartitionsTopic {
-            name: TOPIC.into(),
-            count: 4 * PARTITIONS,
-            ..CreatePartitionsTopic::default()
-        }],
-        timeout_ms: 10_000,
-        ..CreatePartitionsRequest::default()
-    };
-    client.call(&wider).await.unwrap();
+    add_partitions(&mut client).await;
     client
         .create_topic(&NewTopic::new("late", 1))
         .await
@@ -187,5 +191,77 @@ async fn a_reader_hears_that_its_topic_is_gone<R: Runtime>(broker: Broker) {
     while consumer.trouble() != Some("there is no topic orders") {
         assert!(began.elapsed() < PATIENCE, "{:?}", consumer.trouble());
         consumer.next(100).await.unwrap();
+    }
+}
+
+on_both_runtimes!(
+    #[ignore = "needs the built program: ./test --only client"]
+    added_partitions_are_read_from_their_beginning(crate::start())
+);
+async fn added_partitions_are_read_from_their_beginning<R: Runtime>(broker: Broker) {
+    create_topic::<R>(&broker).await;
+    let start_producer =
+        async || Producer::<R>::start(connect(&broker).await, ProducerSettings::default());
+    publish(&start_producer().await, 0..70).await;
+    let settings = ConsumerSettings {
+        metadata_max_age_ms: 200,
+        ..ConsumerSettings::default()
+    };
+    let mut standalone = Consumer::<R>::new(connect(&broker).await, settings);
+    standalone
+        .assign_topic(TOPIC, StartAt::Latest)
+        .await
+        .unwrap();
+    let mut in_group = Consumer::<R>::new(connect(&broker).await, settings);
+    let group = GroupSettings {
+        metadata_max_age_ms: 200,
+        commits_before_rebalance: true,
+        ..GroupSettings::new("billing", &[TOPIC])
+    };
+    in_group.join(group, StartAt::Latest);
+    let mut consumers = [standalone, in_group];
+    let began = Instant::now();
+    for consumer in &mut consumers {
+        while !consumer.is_at_end() {
+            assert!(consumer.next(100).await.unwrap().is_none());
+            assert!(began.elapsed() < PATIENCE);
+        }
+    }
+    add_partitions::<R>(&mut connect(&broker).await).await;
+    publish(&start_producer().await, 70..170).await;
+    for consumer in &mut consumers {
+        let numbers = read(consumer, 100).await;
+        assert!(numbers.keys().any(|partition| *partition >= PARTITIONS));
+        assert_eq!(all(numbers), Vec::from_iter(70..170));
+    }
+}
+
+on_both_runtimes!(
+    #[ignore = "needs the built program: ./test --only client"]
+    topic_recreated_between_two_fetches_is_read_from_its_beginning(crate::start())
+);
+async fn topic_recreated_between_two_fetches_is_read_from_its_beginning<R: Runtime>(
+    broker: Broker,
+) {
+    // With these settings no fetch is in flight between reads, and no timer refreshes the metadata.
+    let settings = ConsumerSettings {
+        max_wait_ms: 60_000,
+        buffered_bytes_max: 0,
+        ..ConsumerSettings::default()
+    };
+    let mut consumer = Consumer::<R>::new(connect(&broker).await, settings);
+    let mut admin: Client<R> = connect(&broker).await;
+    for numbers in [0..10, 10..50] {
+        admin.create_topic(&NewTopic::new(TOPIC, 1)).await.unwrap();
+        let producer = Producer::<R>::start(connect(&broker).await, ProducerSettings::default());
+        publish(&producer, numbers.clone()).await;
+        if numbers.start == 0 {
+            consumer.assign(TOPIC, 0, StartAt::Earliest).await.unwrap();
+        }
+        assert_eq!(
+            all(read(&mut consumer, numbers.len()).await),
+            Vec::from_iter(numbers)
+        );
+        admin.delete_topic(TOPIC).await.unwrap();
     }
 }

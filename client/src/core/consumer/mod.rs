@@ -5,8 +5,8 @@
 //!    assignment, and none below the position it started from.
 //! 2. A partition is in at most one request at a time.
 //! 3. No fetch goes out while [`ConsumerSettings::buffered_bytes_max`] bytes wait to be handed out.
-//! 4. A position is not taken for one in another topic of the same name, where brokers tell topics apart: unless that one was made within a
-//!    second of the last request for the old one, and its deletion was not heard of. Fetches name topics by name.
+//! 4. A position is never applied to a recreated topic of the same name: fetches identify topics by id (KIP-516). With
+//!    brokers that lack Fetch 13, this holds only if the consumer refreshes its metadata between the two topics.
 //!
 //! Batches that hold no records for the reader (control batches, batches emptied by compaction) move the
 //! position on all the same.
@@ -200,6 +200,7 @@ impl ConsumerCore {
         now_ms: u64,
         is_ready: impl FnMut(i32) -> bool,
     ) -> Option<FetchToSend<FetchRequest>> {
+        self.begin_renewed(metadata);
         if !self.has_room() {
             return None;
         }
@@ -218,8 +219,10 @@ impl ConsumerCore {
                 Some(last) if last.topic == *topic => last.partitions.push(asked),
                 _ => topics.push(FetchTopic {
                     topic: topic.clone(),
+                    topic_id: metadata
+                        .topic(topic.as_str())
+                        .map_or(Uuid::ZERO, |known| known.id),
                     partitions: vec![asked],
-                    ..FetchTopic::default()
                 }),
             }
         }
@@ -236,9 +239,20 @@ impl ConsumerCore {
     /// A fetch was answered.
     pub fn on_fetch(&mut self, id: FetchId, response: FetchResponse, now_ms: u64) {
         let asked = self.answered(id, now_ms);
+        self.metadata_wanted |= !response.error_code.is_none();
         for topic in response.responses {
+            let is_topic = |key: &&(WireString, i32)| match topic.topic_id {
+                Uuid::ZERO => key.0 == topic.topic,
+                id => self
+                    .positions
+                    .get(key)
+                    .is_some_and(|position| position.topic_id == id),
+            };
+            let Some((name, _)) = asked.iter().find(is_topic) else {
+                continue;
+            };
             for data in topic.partitions {
-                let key = (topic.topic.detached(), data.partition_index);
+                let key = (name.clone(), data.partition_index);
                 if asked.contains(&key) {
                     self.on_fetched(key, data, now_ms);
                 }

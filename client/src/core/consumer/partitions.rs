@@ -32,7 +32,7 @@ pub(super) struct Position {
     pub stopped: bool,
     pub paused: bool,
     /// The topic that it belongs to, once it was asked about; zero where brokers do not tell.
-    topic_id: Uuid,
+    pub topic_id: Uuid,
     /// When it was asked about last.
     asked_at_ms: Option<u64>,
     /// The broker has said that there is no such partition: whoever looked before that knows nothing.

@@ -32,6 +32,8 @@ pub struct ConsumerSettings {
     pub retry_backoff_ms: u64,
     /// The longest rest, in milliseconds.
     pub retry_backoff_ms_max: u64,
+    /// How often a consumer that reads whole topics without a group checks for added partitions, in milliseconds.
+    pub metadata_max_age_ms: u64,
 }
 
 impl Default for ConsumerSettings {
@@ -47,6 +49,7 @@ impl Default for ConsumerSettings {
             reset_to: None,
             retry_backoff_ms: 100,
             retry_backoff_ms_max: 1_000,
+            metadata_max_age_ms: 30_000,
         }
     }
 }

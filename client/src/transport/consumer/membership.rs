@@ -2,6 +2,7 @@
 //!
 //! Invariant: dropping a future loses neither an answer of the coordinator nor an assignment.
 
+use std::collections::BTreeMap;
 use std::io;
 
 use corelog_wire::{
@@ -9,10 +10,10 @@ use corelog_wire::{
     Request, SyncGroupRequest,
 };
 
-use super::Consumer;
 use super::coordinator::Coordinator;
+use super::{Consumer, start_of_added};
 use crate::core::{
-    Assignment, FetchError, GroupAction, GroupError, GroupMember, GroupSettings, StartAt,
+    Assignment, FetchError, GroupAction, GroupError, GroupMember, GroupSettings, Metadata, StartAt,
 };
 use crate::transport::client::PATIENCE_MS;
 use crate::transport::error::ClientError;
@@ -32,11 +33,36 @@ pub(super) struct Membership<R: Runtime> {
     coordinator: Coordinator<R>,
     /// Where partitions begin for which the group has stored nothing.
     start: StartAt,
+    /// The number of partitions of each topic at this member's first assignment.
+    initial_partitions: BTreeMap<String, u32>,
     /// What this member was given and has not begun to read.
     to_begin: Option<Assignment>,
 }
 
 impl<R: Runtime> Membership<R> {
+    fn record_initial_partitions(&mut self, metadata: &Metadata) {
+        for topic in &self.settings.topics {
+            // A topic that is listed without partitions has a transient error, and its size is unknown.
+            let count = match metadata.topic(topic) {
+                Some(_) => metadata.partition_count(topic).map(u32::from),
+                None => Some(0),
+            };
+            if let Some(count) = count {
+                self.initial_partitions
+                    .entry(topic.clone())
+                    .or_insert(count);
+            }
+        }
+    }
+
+    /// Where a partition without a committed offset starts.
+    fn default_start(&self, topic: &str, partition: i32) -> StartAt {
+        match self.initial_partitions.get(topic) {
+            Some(count) if i64::from(partition) >= i64::from(*count) => start_of_added(self.start),
+            _ => self.start,
+        }
+    }
+
     /// Whether this member waits for the others.
     pub fn is_joining(&self) -> bool {
         self.coordinator.is_joining()
@@ -50,13 +76,16 @@ impl<R: Runtime> Membership<R> {
 
 impl<R: Runtime> Consumer<R> {
     /// Joins a group, which gives this consumer its partitions. `start`: where partitions begin for which
-    /// the group has stored no position.
+    /// the group has stored no position. Partitions that are added while this consumer is a member are read from their
+    /// beginning, or from `start` if that is a time.
     pub fn join(&mut self, settings: GroupSettings, start: StartAt) {
+        self.whole_topics.clear();
         self.membership = Some(Membership {
             member: GroupMember::new(settings.clone(), random()),
             settings,
             coordinator: Coordinator::new(),
             start,
+            initial_partitions: BTreeMap::new(),
             to_begin: None,
         });
     }
@@ -338,16 +367,18 @@ impl<R: Runtime> Consumer<R> {
 
     /// Begins each partition where the group stopped, unless the coordinator cannot tell yet where that is.
     async fn begin(&mut self, assignment: &Assignment, give_up_ms: u64) -> Result<(), ClientError> {
-        let topics: Vec<&str> = assignment
+        let Some(membership) = &mut self.membership else {
+            return Ok(());
+        };
+        let topics: Vec<&str> = membership
+            .settings
             .topics
             .iter()
-            .map(|topic| topic.topic.as_str())
+            .map(String::as_str)
             .collect();
         self.client.refresh(Some(&topics)).await?;
-        let fetch = match &self.membership {
-            Some(membership) => membership.member.offset_fetch_request(assignment),
-            None => return Ok(()),
-        };
+        membership.record_initial_partitions(self.client.metadata());
+        let fetch = membership.member.offset_fetch_request(assignment);
         // Whoever never waits would ask for ever.
         let patience_ms = self.client.clock.now_ms().saturating_add(PATIENCE_MS);
         let until_ms = give_up_ms.max(patience_ms);
@@ -356,7 +387,8 @@ impl<R: Runtime> Consumer<R> {
         let (Some(stored), Some(membership)) = (stored, &mut self.membership) else {
             return Ok(());
         };
-        let starts = match starts(assignment, &stored, membership.start) {
+        let default_start = |topic: &str, partition| membership.default_start(topic, partition);
+        let starts = match starts(assignment, &stored, default_start) {
             Ok(starts) => starts,
             Err((_, code)) if code.is_retriable() => {
                 let now_ms = self.client.clock.now_ms();
@@ -437,7 +469,7 @@ type Start<'a> = (&'a str, i32, StartAt);
 fn starts<'a>(
     assignment: &'a Assignment,
     stored: &OffsetFetchResponse,
-    unless_stored: StartAt,
+    unless_stored: impl Fn(&str, i32) -> StartAt,
 ) -> Result<Vec<Start<'a>>, (String, ErrorCode)> {
     if !stored.error_code.is_none() {
         return Err(("any partition".to_owned(), stored.error_code));
@@ -457,7 +489,7 @@ fn starts<'a>(
         let offset = found.map(|found| found.committed_offset);
         let start = match offset.filter(|offset| *offset >= 0) {
             Some(offset) => StartAt::Offset(offset),
-            None => unless_stored,
+            None => unless_stored(topic, partition),
         };
         starts.push((topic, partition, start));
     }

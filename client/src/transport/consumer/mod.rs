@@ -3,7 +3,7 @@
 mod coordinator;
 mod membership;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::future::poll_fn;
 
 use corelog_wire::{ApiKey, ErrorCode, FetchRequest, ListOffsetsRequest};
@@ -56,6 +56,11 @@ pub struct Consumer<R: Runtime> {
     trouble: Option<String>,
     /// That a topic was not there when it was looked for last.
     missing: Option<String>,
+    /// Topics from [`Consumer::assign_topic`], and where their added partitions start.
+    whole_topics: BTreeMap<String, StartAt>,
+    metadata_max_age_ms: u64,
+    /// When `whole_topics` are next checked for added partitions.
+    refresh_at_ms: u64,
 }
 
 impl<R: Runtime> Consumer<R> {
@@ -74,10 +79,14 @@ impl<R: Runtime> Consumer<R> {
             silent: BTreeMap::new(),
             trouble: None,
             missing: None,
+            whole_topics: BTreeMap::new(),
+            metadata_max_age_ms: settings.metadata_max_age_ms,
+            refresh_at_ms: u64::MAX,
         }
     }
 
-    /// Reads all partitions of a topic from `start` on.
+    /// Reads all partitions of a topic from `start` on. Partitions that are added later are found within
+    /// [`ConsumerSettings::metadata_max_age_ms`] and read from their beginning, or from `start` if that is a time.
     ///
     /// # Errors
     /// [`ClientError::NoTopic`], [`ClientError::NoLeader`], or what the call met.
@@ -87,6 +96,9 @@ impl<R: Runtime> Consumer<R> {
         for partition in partitions {
             self.core.assign(topic, partition, start);
         }
+        self.whole_topics
+            .insert(topic.to_owned(), start_of_added(start));
+        self.schedule_refresh();
         Ok(())
     }
 
@@ -256,7 +268,7 @@ impl<R: Runtime> Consumer<R> {
     /// Queues every request that is due.
     async fn send_due(&mut self) -> Result<(), ClientError> {
         let now_ms = self.client.clock.now_ms();
-        if self.leaders.is_slow(now_ms) {
+        if self.leaders.is_slow(now_ms) || now_ms >= self.refresh_at_ms {
             self.core.want_metadata();
         }
         let mut is_wanted = self.core.take_metadata_wanted(now_ms);
@@ -343,6 +355,29 @@ impl<R: Runtime> Consumer<R> {
         let topics: Vec<String> = self.core.topics();
         let names: Vec<&str> = topics.iter().map(String::as_str).collect();
         self.look_for(&names).await;
+        self.assign_added_partitions();
+        self.schedule_refresh();
+    }
+
+    fn assign_added_partitions(&mut self) {
+        for (topic, start) in &self.whole_topics {
+            let assigned = self.core.all().filter(|(name, _)| name == topic);
+            let assigned: BTreeSet<i32> = assigned.map(|(_, partition)| partition).collect();
+            let known = self.client.metadata().topic(topic);
+            for partition in known.iter().flat_map(|known| known.partitions.keys()) {
+                if !assigned.contains(partition) {
+                    self.core.assign(topic, *partition, *start);
+                }
+            }
+        }
+    }
+
+    fn schedule_refresh(&mut self) {
+        let now_ms = self.client.clock.now_ms();
+        self.refresh_at_ms = match self.whole_topics.is_empty() {
+            true => u64::MAX,
+            false => now_ms.saturating_add(self.metadata_max_age_ms),
+        };
     }
 
     /// Asks for these topics and their leaders. A failure is not the end: the partitions wait for the broker.
@@ -355,6 +390,14 @@ impl<R: Runtime> Consumer<R> {
         let metadata = self.client.metadata();
         let missing = names.iter().find(|name| metadata.topic(name).is_none());
         self.missing = missing.map(|name| format!("there is no topic {name}"));
+    }
+}
+
+/// The start for a partition that was added after reading began at `start`. All its records are new to the consumer.
+fn start_of_added(start: StartAt) -> StartAt {
+    match start {
+        StartAt::Time(_) => start,
+        StartAt::Earliest | StartAt::Latest | StartAt::Offset(_) => StartAt::Earliest,
     }
 }
 

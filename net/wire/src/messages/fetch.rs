@@ -5,6 +5,16 @@ use crate::error_code::ErrorCode;
 use crate::messages::{LeaderIdAndEpoch, NodeEndpoint};
 use crate::primitives::{Records, Uuid, WireString};
 
+impl FetchRequest {
+    /// Versions above 12 need the id of every topic (KIP-516).
+    pub(crate) fn version_limit(&self) -> Option<i16> {
+        let mut topics = self.topics.iter();
+        topics
+            .any(|topic| topic.topic_id == Uuid::ZERO)
+            .then_some(12)
+    }
+}
+
 structures! {
     /// Asks for records from given offsets on.
     FetchRequest {
@@ -30,10 +40,10 @@ structures! {
         replica_epoch: i64 [15..] default [-1];
     }
 
-    /// The partitions of one topic.
+    /// The partitions of one topic. A client may set both name and id; the version decides which is sent.
     FetchTopic {
-        topic: WireString [0..=12] or refuse;
-        topic_id: Uuid [13..] or refuse;
+        topic: WireString [0..=12];
+        topic_id: Uuid [13..];
         partitions: Vec<FetchPartition> [0..];
     }
 
