@@ -240,6 +240,7 @@ impl Cluster {
             leader_epoch: None,
             deadline: Monotonic(u64::MAX),
             follows_refused: false,
+            ignores_min_insync: false,
         });
         let id = RequestId(id);
         self.coming

@@ -135,15 +135,16 @@ impl Shared {
             EntryPayload::Normal(proposal) => {
                 let decoded = decode(&proposal)?;
                 for (record, number) in decoded.into_iter().zip(0..) {
-                    if let (MetadataRecord::TopicDeleted { topic }, Some(gone)) =
+                    if let Err(error) = state.image.apply(&record) {
+                        outcome.refused.push((number, error.to_string()));
+                        continue;
+                    }
+                    if let (MetadataRecord::TopicDeleted { topic, .. }, Some(gone)) =
                         (&record, &mut state.gone)
                     {
                         gone.push(*topic);
                     }
-                    match state.image.apply(&record) {
-                        Ok(_) => records.push(AppliedRecord { index, record }),
-                        Err(error) => outcome.refused.push((number, error.to_string())),
-                    }
+                    records.push(AppliedRecord { index, record });
                 }
             }
         }

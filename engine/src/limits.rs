@@ -7,14 +7,19 @@ pub const BLOCK_BYTES: usize = 4096;
 /// many batches.
 pub const FRAME_BYTES_MAX: usize = 64 << 20;
 
-/// Largest single record batch, in bytes (Kafka: `max.message.bytes`, there 1 MiB).
-pub const BATCH_BYTES_MAX: usize = 8 << 20;
+/// Largest single record batch, in bytes: the upper bound of `max.message.bytes`.
+pub const BATCH_BYTES_MAX: usize = 32 << 20;
+
+/// Default of `max.message.bytes`, as in Kafka: 1 MiB plus the batch's offset and length fields.
+pub const BATCH_BYTES_DEFAULT: usize = (1 << 20) + 12;
+
+/// Longest value of a topic setting, in bytes: the longest string in non-flexible Kafka messages.
+pub const SETTING_VALUE_BYTES_MAX: usize = i16::MAX as usize;
 
 /// Largest body that one compressed batch may open to, in bytes.
 pub const BATCH_OPENED_BYTES_MAX: usize = 64 << 20;
 
-/// Largest record kept inline (key, value and headers), in bytes; larger bodies belong in object
-/// storage.
+/// Largest record published over HTTP (key, value and headers), in bytes.
 pub const INLINE_BYTES_MAX: usize = 256 << 10;
 
 /// Longest topic name, in bytes (Kafka's own limit).
@@ -85,9 +90,8 @@ pub const OFFSET_METADATA_BYTES_MAX: usize = 4096;
 /// Shortest and longest session timeouts of group members, in milliseconds.
 pub const SESSION_TIMEOUT_MS: core::ops::RangeInclusive<u32> = 500..=1_800_000;
 
-/// A producer's timestamp may lie at most this far ahead of the broker's clock, in milliseconds
-/// (one hour, as Kafka's `message.timestamp.after.max.ms` is commonly set).
-pub const TIMESTAMP_AHEAD_MS_MAX: u64 = 3_600_000;
+/// Default of `message.timestamp.after.max.ms`, as in Kafka: one hour.
+pub const TIMESTAMP_AHEAD_MS_DEFAULT: u64 = 3_600_000;
 
 /// Size to which a segment grows before it rolls, in bytes, unless its topic says otherwise.
 pub const SEGMENT_BYTES_DEFAULT: u64 = 1 << 30;
@@ -138,6 +142,9 @@ pub const PRODUCER_ID_SPREAD: u64 = 1 << 20;
 /// Most bytes on their way to one follower that it has not acknowledged.
 pub const REPLICATION_WINDOW_BYTES: usize = 16 << 20;
 
+/// A follower that has not caught up with its leader for this many milliseconds does not count for `min.insync.replicas`.
+pub const REPLICA_LAG_MS_MAX: u64 = 5_000;
+
 /// Bytes read at a time for a follower that is behind, and the most in one append of more than one batch.
 pub const CATCH_UP_READ_BYTES: usize = 1 << 20;
 
@@ -151,7 +158,7 @@ pub const CATCH_UP_READS_AT_ONCE_MAX: usize = 4;
 pub const APPENDS_WAITING_MAX: usize = 256;
 
 /// Most bytes of them. More than a leader has on its way, so that it is only met by doubled ones.
-pub const APPENDS_WAITING_BYTES_MAX: usize = 2 * REPLICATION_WINDOW_BYTES;
+pub const APPENDS_WAITING_BYTES_MAX: usize = 2 * REPLICATION_WINDOW_BYTES + BATCH_BYTES_MAX;
 
 /// Most entries of an epoch history, on disk and in a message.
 pub const HISTORY_ENTRIES_MAX: usize = 1_000;

@@ -6,18 +6,20 @@
 //! 2. Only [`Inspection`] (for clients), [`VerifiedBatches::own`] (for the broker's own records) and another broker
 //!    that has inspected them make one.
 //!
-//! A compressed batch is opened to be checked, in turns, and then passed on as the producer built
-//! it: a batch that nobody can open, or that hides a record above the limit, would otherwise stop
-//! every consumer at its offset.
+//! A compressed batch is decompressed incrementally for validation, because an unreadable batch would stop every
+//! consumer at its offset. It is stored as the producer built it unless the topic sets `compression.type`.
 
 use alloc::vec::Vec;
 
 use bytes::Bytes;
-use corelog_batch::{BatchError, BatchErrorKind, BatchHeader, BatchLimits, Codec, Opener, Turn};
+use corelog_batch::{
+    BatchError, BatchErrorKind, BatchHeader, BatchLimits, Codec, Compression, Opener, Turn,
+};
 use serde::de::Error;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use crate::limits::{BATCH_OPENED_BYTES_MAX, TIMESTAMP_AHEAD_MS_MAX};
+use crate::limits::{BATCH_BYTES_MAX, BATCH_OPENED_BYTES_MAX};
+use crate::metadata::{Setting, TimestampType, TopicSettings};
 use crate::producer::BatchStart;
 use crate::rejection::Rejection;
 use crate::time::Wall;
@@ -93,6 +95,44 @@ impl VerifiedBatches {
         }
     }
 
+    /// Whether every batch uses `codec`.
+    pub fn uses_codec(&self, codec: Codec) -> bool {
+        self.batches
+            .iter()
+            .all(|batch| batch.header.codec() == Ok(codec))
+    }
+
+    /// The same records with another compression. This can take seconds, so it must not run on a core's thread.
+    ///
+    /// # Errors
+    /// [`Rejection::MessageTooLarge`] if a batch grows beyond `batch_bytes_max`; [`Rejection::Overloaded`] if the encoder fails.
+    pub fn recompress(
+        mut self,
+        compression: Compression,
+        batch_bytes_max: usize,
+    ) -> Result<Self, PublishRefusal> {
+        let mut bytes = bytes::BytesMut::new();
+        for batch in &mut self.batches {
+            let original = self.bytes.slice(batch.start..batch.end);
+            let body = corelog_batch::open(&original, BATCH_OPENED_BYTES_MAX)?;
+            let encoded = corelog_batch::recompress(batch.header, &body, compression)
+                .map_err(|_| Rejection::Overloaded)?;
+            let batch_bytes = encoded.len();
+            if batch_bytes > batch_bytes_max {
+                return Err(BatchError::TooLarge {
+                    batch_bytes,
+                    batch_bytes_max,
+                }
+                .into());
+            }
+            batch.header = BatchHeader::parse(&encoded)?;
+            (batch.start, batch.end) = (bytes.len(), bytes.len() + batch_bytes);
+            bytes.unsplit(encoded);
+        }
+        self.bytes = bytes.freeze();
+        Ok(self)
+    }
+
     /// Takes the parts out, so that a uniquely owned buffer stays uniquely owned.
     pub fn into_parts(self) -> (Bytes, Vec<VerifiedBatch>) {
         (self.bytes, self.batches)
@@ -153,12 +193,43 @@ fn own_batch_is_bad(error: &BatchError) -> ! {
 pub struct PublishRules {
     /// Largest batch (topic setting `max.message.bytes`).
     pub batch_bytes_max: usize,
-    /// Largest record: key, value and headers.
-    pub inline_bytes_max: usize,
+    /// Largest record of a compressed batch, in bytes (`max.decompressed.message.bytes`).
+    pub decompressed_record_bytes_max: usize,
     /// Most batches; Kafka's produce request carries one for each partition.
     pub batches_max: usize,
-    /// The broker's clock, which no time stamp may be far ahead of.
-    pub wall: Wall,
+    /// Earliest and latest valid timestamp, inclusive, in milliseconds since the Unix epoch.
+    pub timestamps_ms: (i64, i64),
+    /// The compression of stored batches; `None` keeps the producer's.
+    pub compression: Option<Compression>,
+}
+
+impl PublishRules {
+    /// Accepts every publish that a log can store.
+    pub const PERMISSIVE: Self = Self {
+        batch_bytes_max: BATCH_BYTES_MAX,
+        decompressed_record_bytes_max: usize::MAX,
+        batches_max: BATCHES_PER_PUBLISH_MAX,
+        timestamps_ms: (i64::MIN, i64::MAX),
+        compression: None,
+    };
+
+    /// The rules for publishing one batch to a topic at the time `now`.
+    pub fn for_topic(settings: &TopicSettings, now: Wall) -> Self {
+        let now_ms = i64::try_from(now.0).unwrap_or(i64::MAX);
+        Self {
+            batch_bytes_max: settings.max_message_bytes as usize,
+            decompressed_record_bytes_max: settings.integer(Setting::MaxDecompressedBytes) as usize,
+            batches_max: 1,
+            timestamps_ms: match settings.timestamp_type {
+                TimestampType::CreateTime => (
+                    now_ms.saturating_sub(settings.integer(Setting::TimestampBeforeMaxMs)),
+                    now_ms.saturating_add(settings.integer(Setting::TimestampAfterMaxMs)),
+                ),
+                TimestampType::LogAppendTime => Self::PERMISSIVE.timestamps_ms,
+            },
+            compression: settings.compression(),
+        }
+    }
 }
 
 /// A refusal with what the operator of the producer needs to know.
@@ -289,11 +360,15 @@ impl Inspection {
             return Err(Rejection::InvalidRecord.into());
         };
         let scan = corelog_batch::scan_records(&batch.header, body)?;
-        if scan.largest_record_bytes > self.rules.inline_bytes_max {
-            return Err(Rejection::MessageTooLarge.into());
+        let limit = self.rules.decompressed_record_bytes_max;
+        if body.len() > limit
+            && batch.header.codec()? != Codec::None
+            && corelog_batch::record_lengths(body).any(|length| length > limit)
+        {
+            return Err(Rejection::InvalidRecord.into());
         }
-        let latest = self.rules.wall.0.saturating_add(TIMESTAMP_AHEAD_MS_MAX);
-        if u64::try_from(scan.max_timestamp_ms).is_ok_and(|stamp| stamp > latest) {
+        let (earliest_ms, latest_ms) = self.rules.timestamps_ms;
+        if scan.min_timestamp_ms < earliest_ms || scan.max_timestamp_ms > latest_ms {
             return Err(Rejection::InvalidTimestamp.into());
         }
         self.checked_end = batch.end;
@@ -348,9 +423,10 @@ mod tests {
 
     const RULES: PublishRules = PublishRules {
         batch_bytes_max: 1 << 20,
-        inline_bytes_max: 1_000,
+        decompressed_record_bytes_max: 1_000,
         batches_max: 2,
-        wall: Wall(1_000_000),
+        timestamps_ms: (0, 1_000_000),
+        compression: None,
     };
 
     fn batch(codec: Codec, stamps: &[i64], value: &[u8]) -> Vec<u8> {
@@ -380,17 +456,13 @@ mod tests {
 
     #[test]
     fn a_record_above_the_limit_is_refused_under_every_codec() {
-        for codec in Codec::ALL {
+        for codec in [Codec::Gzip, Codec::Snappy, Codec::Lz4, Codec::Zstd] {
             assert!(
                 inspect(batch(codec, &[1, 2], &[7; 900])).is_ok(),
                 "{codec:?}"
             );
             let refused = inspect(batch(codec, &[1, 2], &[7; 1_000]));
-            assert_eq!(
-                refused.unwrap_err(),
-                Rejection::MessageTooLarge,
-                "{codec:?}"
-            );
+            assert_eq!(refused.unwrap_err(), Rejection::InvalidRecord, "{codec:?}");
         }
     }
 
@@ -408,7 +480,7 @@ mod tests {
 
     #[test]
     fn stamps_far_ahead_of_the_clock_are_refused() {
-        let ahead = 1_000_000 + TIMESTAMP_AHEAD_MS_MAX as i64;
+        let ahead = 1_000_000;
         assert!(inspect(batch(Codec::None, &[ahead], b"v")).is_ok());
         assert_eq!(
             inspect(batch(Codec::None, &[1, ahead + 1], b"v")).unwrap_err(),

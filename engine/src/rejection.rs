@@ -67,7 +67,7 @@ rejections! {
     /// It was not done in time; its outcome is unknown.
     RequestTimedOut, 7, 504, "request_timed_out", Later, "no answer in time; a publish may or may not have been stored";
     /// A batch or record above the limit.
-    MessageTooLarge, 10, 413, "message_too_large", Never, "a record is above inline_bytes_max (256 KiB) or a batch above its limit; larger bodies belong in object storage";
+    MessageTooLarge, 10, 413, "message_too_large", Never, "the batch exceeds the topic's max.message.bytes, or a record published over HTTP exceeds 256 KiB";
     /// Committed metadata above its limit.
     OffsetMetadataTooLarge, 12, 413, "offset_metadata_too_large", Never, "the metadata string of a committed offset is too long";
     /// The coordinator is still reading its log.
@@ -81,9 +81,9 @@ rejections! {
     /// More in one request than allowed.
     RecordListTooLarge, 18, 413, "record_list_too_large", Never, "the request carries more than one batch limit allows; send less at a time";
     /// Fewer brokers keep the partition than its durability asks for.
-    NotEnoughReplicas, 19, 503, "not_enough_replicas", Later, "the partition has too few voting replicas for its topic's durability; publishes wait until others have caught up, or the topic's durability is lowered";
+    NotEnoughReplicas, 19, 503, "not_enough_replicas", Later, "the partition has too few in-sync replicas for the topic's min.insync.replicas or corelog.durability; retry when replicas have caught up";
     /// It was stored here and may be nowhere else: others lead now, or nobody does.
-    NotEnoughReplicasAfterAppend, 20, 503, "not_enough_replicas_after_append", Later, "the partition's leader changed before enough replicas had the records; they may be stored or not";
+    NotEnoughReplicasAfterAppend, 20, 503, "not_enough_replicas_after_append", Later, "the partition's leader changed or a replica fell out of sync before enough replicas had the records; they may be stored or not";
     /// An acks value other than -1, 0 and 1.
     InvalidRequiredAcks, 21, 400, "invalid_required_acks", Never, "acks must be -1 (all), 0 or 1";
     /// A member of an older generation.
@@ -103,7 +103,7 @@ rejections! {
     /// The principal may not use this group.
     GroupAuthorizationFailed, 30, 403, "group_authorization_failed", Never, "the principal may not use the group";
     /// A time stamp outside the bounds.
-    InvalidTimestamp, 32, 400, "invalid_timestamp", Never, "a record's time stamp is too far ahead of the broker's clock";
+    InvalidTimestamp, 32, 400, "invalid_timestamp", Never, "a record's timestamp is outside the topic's message.timestamp.before.max.ms or message.timestamp.after.max.ms";
     /// A mechanism that is not offered.
     UnsupportedSaslMechanism, 33, 400, "unsupported_sasl_mechanism", Never, "that SASL mechanism is not offered";
     /// A version that is not built.

@@ -85,6 +85,10 @@ pub struct Publish {
     /// ([`crate::producer::RefusedBatches`]).
     #[serde(skip)]
     pub follows_refused: bool,
+    /// Set for `acks=0` and `acks=1`, to which `min.insync.replicas` does not apply. A majority is still required.
+    /// Not serialized, because Kafka requests are never forwarded.
+    #[serde(skip)]
+    pub ignores_min_insync: bool,
 }
 
 /// The durability that an answered publish has reached.
@@ -557,4 +561,32 @@ pub struct GroupListing {
     pub protocol_type: String,
     /// Where it stands.
     pub state: GroupState,
+}
+
+/// Enforces the size limit of a fetch response that is assembled from several cores (KIP-74).
+#[derive(Debug)]
+pub struct ResponseLimit {
+    bytes_max: usize,
+    bytes: usize,
+}
+
+impl ResponseLimit {
+    /// A limit of `bytes_max` bytes of batches.
+    pub fn new(bytes_max: usize) -> Self {
+        Self {
+            bytes_max,
+            bytes: 0,
+        }
+    }
+
+    /// Drops a partition's batches if they do not fit. The first non-empty partition is always kept, so that a consumer
+    /// makes progress.
+    pub fn apply(&mut self, fetched: &mut Fetched) {
+        let total = self.bytes + fetched.batches.iter().map(Bytes::len).sum::<usize>();
+        if self.bytes == 0 || total <= self.bytes_max {
+            self.bytes = total;
+        } else {
+            fetched.batches.clear();
+        }
+    }
 }

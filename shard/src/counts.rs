@@ -73,6 +73,8 @@ pub enum ShardRefusal {
     LinkFull,
     /// The disk is low or full, and the request would fill it further.
     DiskLevel,
+    /// A published batch is malformed or violates its topic's size or timestamp limits.
+    BatchValidation,
 }
 
 impl ShardRefusal {
@@ -85,6 +87,7 @@ impl ShardRefusal {
             Self::Connection => "connection",
             Self::LinkFull => "link_full",
             Self::DiskLevel => "disk_level",
+            Self::BatchValidation => "batch_validation",
         }
     }
 }

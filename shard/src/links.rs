@@ -18,6 +18,7 @@ use bytes::{Buf, Bytes, BytesMut};
 use corelog_control::hello::{self, Caller, HelloError, Lane, Secret};
 use corelog_engine::effect::Event;
 use corelog_engine::identity::{BrokerId, ClusterId, CoreIndex, ProcessId};
+use corelog_engine::limits::BATCH_BYTES_MAX;
 use corelog_engine::replication::{PeerBody, PeerMessage};
 use corelog_net::peer::frames::{self, LENGTH_BYTES};
 
@@ -36,8 +37,8 @@ pub const LISTENER: &str = "peer";
 /// Most messages that wait for one link.
 const MESSAGES_WAITING_MAX: usize = 16_384;
 
-/// Most bytes of batches that wait for one link.
-const BYTES_WAITING_MAX: usize = 64 << 20;
+/// Most bytes of batches that wait for one link: two of the largest batches leave space for other messages.
+const BYTES_WAITING_MAX: usize = 3 * BATCH_BYTES_MAX;
 
 /// So many bytes are gathered for one call, where messages wait.
 const GATHERED_BYTES: usize = 1 << 20;

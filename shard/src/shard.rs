@@ -41,7 +41,7 @@ use crate::mesh::{CoreReport, CoreSenders, Face, ToCore, ToSupport, TopicAnswer}
 use crate::reservation::{BUDGET_RETRY, BUDGET_RETRY_MAX, Reservation, may_take_unfinished};
 use crate::stop_signal::{StopSignal, StopWait};
 use crate::uring::channel::{LocalReply, Reply, SendError, Sender, reply};
-use crate::uring::{clock, next_turn, sleep, spawn_background, spawn_local};
+use crate::uring::{blocking, clock, next_turn, sleep, spawn_background, spawn_local};
 
 mod asked;
 mod asking;
@@ -491,11 +491,34 @@ impl Shard {
         }
     }
 
-    /// Checks a publish, in turns.
+    /// Validates a publish and applies the topic's compression. If that enlarges the batches, the additional memory is
+    /// added to `reservations`, which the caller holds until the publish completes.
     ///
     /// # Errors
-    /// What is wrong with it.
+    /// The first rule that the publish violates, or [`Rejection::Overloaded`] if the memory is not available.
     pub async fn inspect(
+        self: &Rc<Self>,
+        bytes: Bytes,
+        rules: PublishRules,
+        reservations: &mut Vec<Reservation>,
+    ) -> Result<VerifiedBatches, PublishRefusal> {
+        let count = |_: &PublishRefusal| self.counts.refuse(ShardRefusal::BatchValidation);
+        let received_bytes = bytes.len();
+        let batches = self.validate(bytes, rules).await.inspect_err(count)?;
+        let Some(compression) = rules.compression.filter(|it| !batches.uses_codec(it.codec)) else {
+            return Ok(batches);
+        };
+        let _permit = self.opening.enter().await;
+        let batches = blocking(move || batches.recompress(compression, rules.batch_bytes_max));
+        let batches = batches.await.inspect_err(count)?;
+        if batches.bytes().len() > received_bytes {
+            let reservation = self.try_reserve(batches.bytes().len() - received_bytes);
+            reservations.push(reservation.ok_or(Rejection::Overloaded)?);
+        }
+        Ok(batches)
+    }
+
+    async fn validate(
         &self,
         bytes: Bytes,
         rules: PublishRules,

@@ -496,7 +496,7 @@ impl Support {
     async fn finish_deletions_of_others(self: Arc<Self>) {
         let mut following = self.control.follow();
         while let Some(applied) = following.records.recv().await {
-            if let MetadataRecord::TopicDeleted { topic } = applied.record {
+            if let MetadataRecord::TopicDeleted { topic, .. } = applied.record {
                 if let Err(error) = self.on_disk(topic, data_directory::mark_deletion).await {
                     tracing::warn!(%topic, %error, "a deletion could not be marked");
                 }

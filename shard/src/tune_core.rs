@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use corelog_batch::{BatchBuilder, BatchOptions};
-use corelog_engine::limits::{BATCH_BYTES_MAX, INLINE_BYTES_MAX};
+use corelog_engine::limits::BATCH_BYTES_MAX;
 use corelog_engine::publish::{Inspection, Progress, PublishRules, VerifiedBatches};
 use corelog_tuning::core_cost::{CoreCell, CoreFigure, CorePlan, Spent, Stage};
 
@@ -143,12 +143,7 @@ impl Sample {
 
 /// All that a broker checks of a publish.
 fn verify(batch: &Bytes) -> io::Result<VerifiedBatches> {
-    let rules = PublishRules {
-        batch_bytes_max: BATCH_BYTES_MAX,
-        inline_bytes_max: INLINE_BYTES_MAX,
-        batches_max: 1,
-        wall: clock::wall(),
-    };
+    let rules = PublishRules::PERMISSIVE;
     // Nothing is compressed, so one turn is enough.
     match Inspection::new(batch.clone(), rules).turn(usize::MAX) {
         Ok(Progress::Done(batches)) => Ok(batches),

@@ -27,8 +27,8 @@ const SETTLE_SILENCE: Duration = Duration::from_secs(3);
 const STOP_PATIENCE: Duration = Duration::from_secs(2);
 /// Most lines whose outcome is open or was not looked at.
 const DELIVERIES_MAX: usize = 100_000;
-/// Longest line that is looked at; the broker refuses records far below it.
-const LINE_BYTES_MAX: usize = 16 << 20;
+/// No topic accepts a longer line.
+const LINE_BYTES_MAX: usize = 32 << 20;
 
 /// Arguments of `publish`.
 #[derive(Args, Debug)]
@@ -50,7 +50,7 @@ pub struct PublishArguments {
     /// The partition; without it the key's, or any.
     #[arg(long)]
     partition: Option<i32>,
-    /// Largest batch in bytes.
+    /// Largest batch in bytes. A longer line is sent in its own batch.
     #[arg(long, default_value_t = 256 << 10)]
     batch_bytes: usize,
     /// How long a batch waits for more lines, in milliseconds.

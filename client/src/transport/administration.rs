@@ -6,8 +6,9 @@ use corelog_wire::{
     CreatableTopic, CreatableTopicConfig, CreateTopicsRequest, DeleteRecordsPartition,
     DeleteRecordsRequest, DeleteRecordsTopic, DeleteTopicsRequest, DescribeConfigsRequest,
     DescribeConfigsResource, DescribeConfigsResponse, DescribeGroupsRequest, DescribedGroup,
-    ErrorCode, FindCoordinatorRequest, ListGroupsRequest, ListOffsetsPartition, ListOffsetsRequest,
-    ListOffsetsTopic, ListedGroup, OffsetFetchRequest,
+    ErrorCode, FindCoordinatorRequest, IncrementalAlterConfigsRequest,
+    IncrementalAlterConfigsResource, IncrementalAlterableConfig, ListGroupsRequest,
+    ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic, ListedGroup, OffsetFetchRequest,
 };
 
 use super::client::Client;
@@ -242,6 +243,40 @@ impl<R: Runtime> Client<R> {
         let request = settings_request(RESOURCE_TOPIC, name);
         let response = self.call(&request).await?;
         settings(response, || format!("settings of topic {name}"))
+    }
+
+    /// Changes settings of a topic atomically (KIP-339). `None` restores the default; settings not listed keep their values.
+    ///
+    /// # Errors
+    /// [`ClientError::Refused`] for an unknown topic or an invalid setting, or a connection error.
+    pub async fn alter_topic_settings(
+        &mut self,
+        name: &str,
+        settings: &[(&str, Option<&str>)],
+    ) -> Result<(), ClientError> {
+        const SET: i8 = 0;
+        const DELETE: i8 = 1;
+        let configs = settings
+            .iter()
+            .map(|&(key, value)| IncrementalAlterableConfig {
+                name: key.into(),
+                config_operation: if value.is_some() { SET } else { DELETE },
+                value: value.map(Into::into),
+            });
+        let request = IncrementalAlterConfigsRequest {
+            resources: vec![IncrementalAlterConfigsResource {
+                resource_type: RESOURCE_TOPIC,
+                resource_name: name.into(),
+                configs: configs.collect(),
+            }],
+            validate_only: false,
+        };
+        let response = self.call(&request).await?;
+        let outcome = response.responses.first();
+        ClientError::check_outcome(
+            || format!("changing settings of topic {name}"),
+            outcome.map(|one| (one.error_code, &one.error_message)),
+        )
     }
 
     /// Settings of a broker, by name.

@@ -110,6 +110,45 @@ pub struct BatchBuilder {
     max_timestamp_ms: i64,
 }
 
+/// A codec and its level.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Compression {
+    /// The codec.
+    pub codec: Codec,
+    /// The gzip or zstd level; `None` selects the default. Other codecs ignore it.
+    pub level: Option<i32>,
+}
+
+/// Encodes a batch with another codec. `body` is the decompressed body that belongs to `header`.
+/// Only the codec, the length and the CRC of the header change.
+///
+/// # Errors
+///
+/// [`BuildError::Compress`] if the codec fails.
+pub fn recompress(
+    mut header: BatchHeader,
+    body: &[u8],
+    Compression { codec, level }: Compression,
+) -> Result<BytesMut, BuildError> {
+    let mut batch = vec![0; HEADER_BYTES];
+    compress(codec, level, body, &mut batch).map_err(|_| BuildError::Compress { codec })?;
+    batch.shrink_to_fit();
+    header.length = i32::try_from(batch.len() - LENGTH_PREFIX_BYTES)
+        .map_err(|_| BuildError::Compress { codec })?;
+    header.attributes.0 &= !Attributes::CODEC_MASK;
+    header.attributes.0 |= Attributes::with_codec(codec).0;
+    Ok(with_header(batch, header))
+}
+
+/// Writes `header` and the CRC into the space left at the start of `batch`.
+fn with_header(mut batch: Vec<u8>, mut header: BatchHeader) -> BytesMut {
+    batch[..HEADER_BYTES].copy_from_slice(&header.to_bytes());
+    header.crc = crc32c::crc32c(&batch[CRC_COVERS_FROM..]);
+    batch[..HEADER_BYTES].copy_from_slice(&header.to_bytes());
+    // The memory has one owner, so this takes it over without a copy.
+    BytesMut::from(Bytes::from(batch))
+}
+
 impl BatchBuilder {
     /// An empty batch. Memory is reserved as records come.
     pub fn new(options: BatchOptions) -> BatchBuilder {
@@ -248,11 +287,11 @@ impl BatchBuilder {
         if codec != Codec::None {
             let mut out = Vec::with_capacity(HEADER_BYTES + batch.len() / 2);
             out.resize(HEADER_BYTES, 0);
-            compress(codec, &batch[HEADER_BYTES..], &mut out)
+            compress(codec, None, &batch[HEADER_BYTES..], &mut out)
                 .map_err(|_| BuildError::Compress { codec })?;
             batch = out;
         }
-        let mut header = BatchHeader {
+        let header = BatchHeader {
             base_offset: 0,
             length: i32::try_from(batch.len() - LENGTH_PREFIX_BYTES)
                 .map_err(|_| BuildError::Compress { codec })?,
@@ -269,11 +308,7 @@ impl BatchBuilder {
             base_sequence: self.options.base_sequence,
             record_count: self.record_count,
         };
-        batch[..HEADER_BYTES].copy_from_slice(&header.to_bytes());
-        header.crc = crc32c::crc32c(&batch[CRC_COVERS_FROM..]);
-        batch[..HEADER_BYTES].copy_from_slice(&header.to_bytes());
-        // The memory has one owner, so this takes it over without a copy.
-        Ok(BytesMut::from(Bytes::from(batch)))
+        Ok(with_header(batch, header))
     }
 
     fn timestamp_delta(&self, timestamp_ms: i64) -> Option<i64> {

@@ -8,7 +8,7 @@ use crate::error::BodyFault;
 use crate::header::Codec;
 use crate::open::{Output, Step, StepFault};
 
-pub(crate) fn compress(_: Codec, _: &[u8], _: &mut Vec<u8>) -> io::Result<()> {
+pub(crate) fn compress(_: Codec, _: Option<i32>, _: &[u8], _: &mut Vec<u8>) -> io::Result<()> {
     Err(io::ErrorKind::Unsupported.into())
 }
 

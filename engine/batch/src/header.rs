@@ -109,7 +109,7 @@ impl fmt::Display for Codec {
 pub struct Attributes(pub i16);
 
 impl Attributes {
-    const CODEC_MASK: i16 = 0b111;
+    pub(crate) const CODEC_MASK: i16 = 0b111;
     pub(crate) const LOG_APPEND_TIME: i16 = 1 << 3;
     const TRANSACTIONAL: i16 = 1 << 4;
     const CONTROL: i16 = 1 << 5;

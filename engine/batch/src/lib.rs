@@ -41,7 +41,7 @@ mod varint;
 mod verify;
 mod walk;
 
-pub use build::{BatchBuilder, BatchOptions, BuildError};
+pub use build::{BatchBuilder, BatchOptions, BuildError, Compression, recompress};
 pub use checksum::CrcShift;
 pub use error::{BatchError, BatchErrorKind, BodyFault, RecordFault};
 pub use header::{
@@ -53,8 +53,8 @@ pub use open::{Opener, Turn, open, zstd_window_bytes_max};
 pub use partitioner::{murmur2, partition_for_key, to_positive};
 pub use records::{
     Header, HeaderRef, HeaderRefs, OversizeRecord, Record, RecordHeaders, RecordRef, RecordRefs,
-    RecordScan, Records, first_record_above, largest_record_bytes, record_refs, records,
-    scan_records,
+    RecordScan, Records, first_record_above, largest_record_bytes, record_lengths, record_refs,
+    records, scan_records,
 };
 pub use split::{Batches, batches};
 pub use stamp::{stamp, stamp_log_append_time};

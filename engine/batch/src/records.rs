@@ -341,6 +341,8 @@ fn timestamp_ms(header: &BatchHeader, timestamp_delta: i64) -> i64 {
 pub struct RecordScan {
     /// Content bytes of the largest record; 0 without records. See [`RecordRef::content_bytes`].
     pub largest_record_bytes: usize,
+    /// Smallest timestamp in milliseconds; `i64::MAX` if no record has a timestamp.
+    pub min_timestamp_ms: i64,
     /// Largest timestamp in milliseconds; -1 without records.
     pub max_timestamp_ms: i64,
     /// Offset delta of the first record with that timestamp.
@@ -357,6 +359,7 @@ pub struct RecordScan {
 pub fn scan_records(header: &BatchHeader, body: &[u8]) -> Result<RecordScan, BatchError> {
     let mut scan = RecordScan {
         largest_record_bytes: 0,
+        min_timestamp_ms: i64::MAX,
         max_timestamp_ms: NO_TIMESTAMP,
         max_timestamp_offset_delta: 0,
         null_keys: 0,
@@ -365,6 +368,9 @@ pub fn scan_records(header: &BatchHeader, body: &[u8]) -> Result<RecordScan, Bat
         let record = record?;
         scan.largest_record_bytes = scan.largest_record_bytes.max(record.content_bytes());
         let timestamp_ms = record.timestamp_ms(header);
+        if timestamp_ms != NO_TIMESTAMP {
+            scan.min_timestamp_ms = scan.min_timestamp_ms.min(timestamp_ms);
+        }
         if timestamp_ms > scan.max_timestamp_ms {
             scan.max_timestamp_ms = timestamp_ms;
             scan.max_timestamp_offset_delta = record.offset_delta;
@@ -381,6 +387,15 @@ pub fn scan_records(header: &BatchHeader, body: &[u8]) -> Result<RecordScan, Bat
 /// As [`scan_records`].
 pub fn largest_record_bytes(header: &BatchHeader, body: &[u8]) -> Result<usize, BatchError> {
     scan_records(header, body).map(|scan| scan.largest_record_bytes)
+}
+
+/// The length field of each record in a decompressed body, in bytes. Stops at a malformed record.
+pub fn record_lengths(body: &[u8]) -> impl Iterator<Item = usize> {
+    let mut reader = Reader::new(body);
+    std::iter::from_fn(move || {
+        let length = usize::try_from(reader.varint().ok()?).ok()?;
+        reader.take(length).ok().map(<[u8]>::len)
+    })
 }
 
 /// A record above a size limit.

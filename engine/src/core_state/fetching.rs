@@ -25,6 +25,8 @@ pub(super) struct FetchInWork {
     slots: Vec<Slot>,
     pending: usize,
     hurried: bool,
+    /// The part of the response limit that no partition has claimed.
+    spare_bytes: usize,
     /// When it was begun, or woken last.
     began_at: Monotonic,
     /// Bytes appended to its partitions since it was parked.
@@ -57,6 +59,7 @@ impl CoreState {
         let work = FetchInWork {
             slots: Vec::new(),
             pending: 0,
+            spare_bytes: 0,
             hurried: self.stopping,
             began_at: now.monotonic,
             news_bytes: 0,
@@ -82,6 +85,7 @@ impl CoreState {
             work.pending += usize::from(matches!(slot, Slot::Pending));
             work.slots.push(slot);
         }
+        work.spare_bytes = allowance.left_bytes;
         if work.pending > 0 {
             self.fetches.insert(id, work);
         } else {
@@ -159,7 +163,9 @@ impl CoreState {
         allowance: &mut Allowance,
         effects: &mut Effects,
     ) -> Slot {
-        let has_room = self.reserve(bytes_max).is_ok();
+        // A batch must stay readable even if it is larger than the whole budget.
+        let reserved_bytes = bytes_max.min(DISK_READ_BYTES_MAX.max(self.budget.limit_bytes() / 2));
+        let has_room = self.reserve(reserved_bytes).is_ok();
         let absent = self.absent(asked.partition);
         let Some(replica) = self.replicas.get_mut(&asked.partition) else {
             return Slot::Done(Err(gone(absent)));
@@ -174,10 +180,10 @@ impl CoreState {
         let mut disk = queue(&mut self.operations, effects);
         match replica
             .log
-            .read(asked.offset, bytes_max, watermark, &mut disk)
+            .read_bounded(asked.offset, bytes_max, watermark, &mut disk)
         {
             Started::Ready(pieces) => {
-                self.budget.release(bytes_max);
+                self.budget.release(reserved_bytes);
                 allowance.take(pieces.iter().map(Bytes::len).sum());
                 Slot::Done(Ok(fetched(replica, pieces)))
             }
@@ -185,7 +191,7 @@ impl CoreState {
                 allowance.take(bytes_max);
                 self.reads.insert(
                     (asked.partition, read),
-                    ReadPurpose::Fetch(id, index, bytes_max),
+                    ReadPurpose::Fetch(id, index, reserved_bytes),
                 );
                 Slot::Pending
             }
@@ -204,10 +210,25 @@ impl CoreState {
         match self.reads.remove(&(partition, read)) {
             Some(ReadPurpose::Fetch(id, index, reserved_bytes)) => {
                 self.budget.release(reserved_bytes);
-                if let Ok(pieces) = &result {
-                    self.read_ahead(partition, pieces, reserved_bytes, now, effects);
+                let slot = match result {
+                    Err(LogFault::Oversized(bytes)) => {
+                        self.serve_oversized((id, index), reserved_bytes, bytes, effects)
+                    }
+                    Ok(pieces) => {
+                        // The next fetch could not use a readahead that exceeds its limit.
+                        let asked = self.fetches.get(&id).map(|it| it.fetch.partitions[index]);
+                        if asked.is_some_and(|it| {
+                            reserved_bytes <= it.bytes_max.min(DISK_READ_BYTES_MAX)
+                        }) {
+                            self.read_ahead(partition, &pieces, reserved_bytes, now, effects);
+                        }
+                        self.completed_slot(partition, Ok(pieces))
+                    }
+                    Err(fault) => self.completed_slot(partition, Err(rejection_of(&fault))),
+                };
+                if let Slot::Done(slot) = slot {
+                    self.finish_slot(id, index, slot, now, effects);
                 }
-                self.finish_slot(partition, id, index, result, now, effects);
             }
             Some(ReadPurpose::Ahead(offset)) => self.on_read_ahead(partition, offset, result),
             Some(ReadPurpose::Load) => self.on_loaded_part(partition, result, now, effects),
@@ -219,20 +240,54 @@ impl CoreState {
         }
     }
 
+    /// Repeats a read of `claimed_bytes` that found a batch of `batch_bytes`, if the response has space for that batch
+    /// or contains no earlier one (KIP-74).
+    fn serve_oversized(
+        &mut self,
+        (id, index): (RequestId, usize),
+        claimed_bytes: usize,
+        batch_bytes: usize,
+        effects: &mut Effects,
+    ) -> Slot {
+        let Some(work) = self.fetches.get_mut(&id) else {
+            return Slot::Pending;
+        };
+        let asked = work.fetch.partitions[index];
+        let is_first = work.slots[..index].iter().all(|slot| match slot {
+            Slot::Done(Ok(fetched)) => fetched.batches.is_empty(),
+            Slot::Done(Err(_)) => true,
+            Slot::Pending => false,
+        });
+        let mut allowance = Allowance {
+            left_bytes: work.spare_bytes + claimed_bytes,
+            gathered_bytes: 0,
+        };
+        // Retention or truncation may have removed the offset during the first read.
+        let replica = self.replicas.get(&asked.partition);
+        let is_readable = replica.is_some_and(|it| matches!(check_range(it, &asked), Ok(None)));
+        if !is_readable || !(is_first || batch_bytes <= allowance.left_bytes) {
+            return self.completed_slot(asked.partition, Ok(Pieces::new()));
+        }
+        work.spare_bytes = allowance.left_bytes.saturating_sub(batch_bytes);
+        self.serve_from_disk((id, index), &asked, batch_bytes, &mut allowance, effects)
+    }
+
+    fn completed_slot(&self, partition: PartitionId, result: Result<Pieces, Rejection>) -> Slot {
+        Slot::Done(match (result, self.replicas.get(&partition)) {
+            (Ok(pieces), Some(replica)) => Ok(fetched(replica, pieces)),
+            (Err(rejection), Some(replica)) => Err(refusal(replica, rejection)),
+            (_, None) => Err(gone(self.absent(partition))),
+        })
+    }
+
     fn finish_slot(
         &mut self,
-        partition: PartitionId,
         id: RequestId,
         index: usize,
-        result: Result<Pieces, LogFault>,
+        slot: Result<Fetched, FetchRefusal>,
         now: Now,
         effects: &mut Effects,
     ) {
-        let slot = match (result, self.replicas.get(&partition)) {
-            (Ok(pieces), Some(replica)) => Ok(fetched(replica, pieces)),
-            (Err(fault), Some(replica)) => Err(refusal(replica, rejection_of(&fault))),
-            (_, None) => Err(gone(self.absent(partition))),
-        };
         let Some(work) = self.fetches.get_mut(&id) else {
             return;
         };

@@ -228,6 +228,7 @@ impl CoreState {
         match applied {
             Applied::TopicCreated(topic) => self.open_topic(topic, None, now, effects),
             Applied::PartitionsAdded(first) => {
+                self.change_settings(first.topic);
                 self.open_topic(first.topic, Some(first), now, effects)
             }
             Applied::TopicDeleted(topic) => self.remove_topic(&topic, now, effects),

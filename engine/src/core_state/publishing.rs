@@ -47,12 +47,19 @@ impl CoreState {
         replica.check_leads()?;
         replica.check_epoch(publish.leader_epoch)?;
         self.check_control_lease(publish.partition)?;
+        let waiter = if publish.ignores_min_insync {
+            Waiter::Request(id)
+        } else if replica.has_min_insync(&self.image, now.monotonic) {
+            Waiter::InSyncRequest(id)
+        } else {
+            return Err(Rejection::NotEnoughReplicas);
+        };
         self.check_order(&publish, now)?;
         self.admit_producer(&publish, now)?;
         self.place(
             publish.partition,
             publish.batches,
-            Waiter::Request(id),
+            waiter,
             publish.deadline,
             now,
             effects,
@@ -191,6 +198,23 @@ impl CoreState {
         self.wake_fetches(partition, now, effects);
     }
 
+    /// Completes publishes that waited for more replicas than the quorum, and fails those for which too few are left.
+    pub(super) fn settle_min_insync(
+        &mut self,
+        partition: PartitionId,
+        now: Now,
+        effects: &mut Effects,
+    ) {
+        self.answer_committed(partition, now, effects);
+        if let Some(replica) = self.replicas.get_mut(&partition)
+            && !replica.has_min_insync(&self.image, now.monotonic)
+        {
+            let waiting = replica.take_waiting_for_min_insync();
+            let rejection = Rejection::NotEnoughReplicasAfterAppend;
+            self.refuse_all(partition, waiting, rejection, now, effects);
+        }
+    }
+
     fn answer_committed(&mut self, partition: PartitionId, now: Now, effects: &mut Effects) {
         while let Some(replica) = self.replicas.get_mut(&partition) {
             let Some(waiting) = replica.next_committed() else {
@@ -257,7 +281,7 @@ impl CoreState {
             self.remember_refused(partition, waiting.start, rejection, now);
         }
         match waiting.waiter {
-            Waiter::Request(id) => {
+            Waiter::Request(id) | Waiter::InSyncRequest(id) => {
                 if outcome.is_ok() {
                     let latencies = &mut self.counters.publish_latencies;
                     latencies.record(waiting.taken_at, now.monotonic);

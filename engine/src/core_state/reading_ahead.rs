@@ -118,7 +118,10 @@ impl CoreState {
             return self.budget.release(bytes_max);
         };
         let mut disk = queue(&mut self.operations, effects);
-        let content = match replica.log.read(next, bytes_max, watermark, &mut disk) {
+        let content = match replica
+            .log
+            .read_bounded(next, bytes_max, watermark, &mut disk)
+        {
             Started::Ready(pieces) => Content::Read(pieces),
             Started::Pending(read) => {
                 let purpose = ReadPurpose::Ahead(next);

@@ -46,7 +46,7 @@ impl CoreState {
     ) {
         let is_final = match fault {
             LogFault::Unsupported(_) => true,
-            LogFault::Corruption(_) | LogFault::CutOff => was_recovering,
+            LogFault::Corruption(_) | LogFault::CutOff | LogFault::Oversized(_) => was_recovering,
             LogFault::Disk(_) => false,
         };
         let replica = self.replicas.get(&id);

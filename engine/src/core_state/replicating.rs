@@ -193,11 +193,15 @@ impl CoreState {
         };
         replica.end_hand_over(now.monotonic);
         let was_true = replica.check_watermark().is_ok();
+        let awaits_min_insync = replica.has_committed_waiting();
         if replica.count(now.monotonic) {
             self.on_watermark(id, now, effects);
             if !was_true {
                 self.on_open(id, now, effects);
             }
+        }
+        if awaits_min_insync {
+            self.settle_min_insync(id, now, effects);
         }
         self.settle_deletions(id, now, effects);
         self.send_to_followers(id, now, effects);

@@ -101,8 +101,22 @@ impl Log {
     }
 
     fn is_old(&self, tail: &Tail, now: Now) -> bool {
+        let age_ms = self.settings.segment_ms - self.jitter_ms(tail.base);
         tail.first_append_ms
-            .is_some_and(|first| first.saturating_add(self.settings.segment_ms) <= now.wall.0)
+            .is_some_and(|first| first.saturating_add(age_ms) <= now.wall.0)
+    }
+
+    /// Derived from the random log id, because the engine has no source of randomness.
+    fn jitter_ms(&self, base: Offset) -> u64 {
+        let range_ms = self
+            .settings
+            .segment_jitter_ms
+            .min(self.settings.segment_ms);
+        if range_ms == 0 {
+            return 0;
+        }
+        let seed = crc32c::crc32c(&self.log_id().0);
+        u64::from(crc32c::crc32c_append(seed, &base.get().to_le_bytes())) % range_ms
     }
 
     /// Rolls the last segment if its first batch is older than the settings allow.

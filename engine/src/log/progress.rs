@@ -47,6 +47,8 @@ pub enum LogFault {
     Unsupported(Corruption),
     /// What was to be read has been cut off meanwhile.
     CutOff,
+    /// A bounded read needs this many bytes for its first batch. The log is intact.
+    Oversized(usize),
     /// The device or file system refused.
     Disk(DiskError),
 }
@@ -55,6 +57,7 @@ impl fmt::Display for LogFault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Corruption(what) | Self::Unsupported(what) => write!(f, "{what}"),
+            Self::Oversized(bytes) => write!(f, "a batch of {bytes} bytes exceeds the read limit"),
             Self::CutOff => f.write_str("cut off meanwhile"),
             Self::Disk(DiskError::Missing) => f.write_str("a file is missing"),
             Self::Disk(DiskError::Full) => f.write_str("the disk is full"),

@@ -13,7 +13,7 @@ use super::segment::Index;
 use super::task::{Planned, Task};
 use crate::disk::{DiskError, DiskRequest, LogFile};
 use crate::identity::{Offset, Position};
-use crate::limits::{BLOCK_BYTES, FETCH_BYTES_MAX};
+use crate::limits::{BLOCK_BYTES, FETCH_BYTES_MAX, INDEX_INTERVAL_BYTES};
 
 /// Places where reads stopped, so that the next one goes on without an index.
 const CURSORS_MAX: usize = 4;
@@ -38,6 +38,8 @@ pub(super) struct PendingRead {
     up_to: Offset,
     /// Of a cut, which only wants to know where the batch of `offset` begins.
     is_locating: bool,
+    /// See [`Log::read_bounded`].
+    is_bounded: bool,
     step: Step,
 }
 
@@ -117,6 +119,24 @@ impl Log {
         Started::Pending(id)
     }
 
+    /// As [`Log::read`], but completes with [`LogFault::Oversized`] instead of loading a first batch larger than
+    /// `bytes_max` from disk, so that the caller can reserve memory for it first.
+    pub fn read_bounded(
+        &mut self,
+        offset: Offset,
+        bytes_max: usize,
+        up_to: Offset,
+        queue: &mut DiskQueue<'_>,
+    ) -> Started<Pieces> {
+        let started = self.read(offset, bytes_max, up_to, queue);
+        if let Started::Pending(id) = started
+            && let Some(read) = self.reads.iter_mut().rfind(|read| read.id == id)
+        {
+            read.is_bounded = true;
+        }
+        started
+    }
+
     /// A read that finds where the batch of `offset` begins, for a cut.
     pub(super) fn locate(&mut self, offset: Offset) {
         self.start_read(offset, 1, self.durable_end(), true);
@@ -138,6 +158,7 @@ impl Log {
             bytes_max: bytes_max.min(FETCH_BYTES_MAX),
             up_to,
             is_locating,
+            is_bounded: false,
             step: Step::Index,
         });
         id
@@ -224,7 +245,8 @@ impl Log {
             return Some(Place {
                 expected: stretch.offset,
                 position: stretch.position,
-                length: bytes_max.saturating_add(skipped as usize),
+                // Every batch starts within one interval of its index entry, however large the last one is.
+                length: bytes_max.saturating_add(skipped.min(INDEX_INTERVAL_BYTES) as usize),
                 is_hint: matches!(segment.index, Index::Whole { is_read: true, .. }),
             });
         }
@@ -274,6 +296,12 @@ impl Log {
                     let pieces = core::iter::once(bytes).filter(|piece| !piece.is_empty());
                     self.finish_read(read, Ok(pieces.collect()));
                 }
+            }
+            Walked::More { needed_bytes, .. }
+                if read.is_bounded && needed_bytes > read.bytes_max =>
+            {
+                let read = self.reads.swap_remove(at);
+                self.finish_read(read, Err(LogFault::Oversized(needed_bytes)));
             }
             Walked::More { from, needed_bytes } => {
                 if let Some(read) = self.reads.get_mut(at) {

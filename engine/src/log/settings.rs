@@ -12,6 +12,8 @@ pub struct LogSettings {
     pub segment_bytes_max: u64,
     /// A segment rolls when its first batch is this old by append time (`segment.ms`).
     pub segment_ms: u64,
+    /// A segment rolls up to this much earlier (`segment.jitter.ms`).
+    pub segment_jitter_ms: u64,
     /// Closed segments go when their last append is this old (`retention.ms`); `None`: never.
     pub retention_ms: Option<u64>,
     /// Closed segments go while the log is larger than this (`retention.bytes`); `None`: never.
@@ -39,6 +41,7 @@ impl Default for LogSettings {
         Self {
             segment_bytes_max: SEGMENT_BYTES_DEFAULT,
             segment_ms: 7 * 24 * 3_600_000,
+            segment_jitter_ms: 0,
             retention_ms: Some(7 * 24 * 3_600_000),
             retention_bytes: None,
             checkpoint_bytes: CHECKPOINT_INTERVAL_BYTES,

@@ -11,7 +11,7 @@ use super::record::{
     BrokerRegistered, MetadataRecord, PartitionAssignment, ReplicaAssignment, TopicCreated,
 };
 use super::votes::{Office, Votes};
-use super::{BROKERS_MAX, REPLICAS_MAX};
+use super::{BROKERS_MAX, REPLICAS_MAX, TopicSettings, TopicTag};
 use crate::identity::{
     BrokerId, CoreIndex, LeaderEpoch, LogId, PartitionId, PartitionIndex, ProcessId, Producer,
     ProducerId, TopicId,
@@ -37,7 +37,7 @@ pub enum Applied {
     TopicDeleted(Box<Topic>),
     /// A topic's settings.
     TopicSettings(TopicId),
-    /// A topic has more partitions, from this one on.
+    /// A topic has more partitions, from this one on. Its settings may have changed too.
     PartitionsAdded(PartitionId),
     /// A replica's log has begun.
     LogBegun(PartitionId),
@@ -72,6 +72,8 @@ pub enum ApplyError {
     BrokerUnknown(BrokerId),
     /// No such topic.
     TopicUnknown(TopicId),
+    /// The topic changed after the record was computed.
+    TopicChanged(TopicId),
     /// The topic's name is taken.
     TopicNameTaken(String),
     /// The topic's id is taken.
@@ -108,6 +110,7 @@ impl fmt::Display for ApplyError {
             Self::TooManyBrokers => write!(f, "a cluster has at most {BROKERS_MAX} brokers"),
             Self::BrokerUnknown(broker) => write!(f, "broker {broker} is unknown"),
             Self::TopicUnknown(topic) => write!(f, "no topic has the id {topic}"),
+            Self::TopicChanged(topic) => write!(f, "topic {topic} was changed concurrently"),
             Self::TopicNameTaken(name) => write!(f, "a topic {name} exists"),
             Self::TopicIdTaken(topic) => write!(f, "a topic with the id {topic} exists"),
             Self::PartitionUnknown(partition) => write!(f, "there is no partition {partition}"),
@@ -162,7 +165,16 @@ impl Image {
                 placements,
             } => self.change_cores(*broker, *cores, placements),
             MetadataRecord::TopicCreated(created) => self.create_topic(created),
-            MetadataRecord::TopicDeleted { topic } => self.delete_topic(*topic),
+            MetadataRecord::TopicDeleted { topic, expected } => {
+                self.topic_if(*topic, *expected)?;
+                self.delete_topic(*topic)
+            }
+            MetadataRecord::TopicChanged {
+                topic,
+                expected,
+                settings,
+                added,
+            } => self.change_topic(*topic, *expected, settings, added),
             MetadataRecord::TopicSettingsChanged { topic, settings } => {
                 let known = self.topics.get_mut(topic);
                 let known = known.ok_or(ApplyError::TopicUnknown(*topic))?;
@@ -384,6 +396,35 @@ impl Image {
         };
         self.topics.insert(id, topic);
         Ok(Applied::TopicCreated(id))
+    }
+
+    /// The topic, provided that it has the `expected` tag.
+    fn topic_if(&self, id: TopicId, expected: Option<TopicTag>) -> Result<&Topic, ApplyError> {
+        let topic = self.topics.get(&id).ok_or(ApplyError::TopicUnknown(id))?;
+        if expected.is_some_and(|tag| tag != topic.tag()) {
+            return Err(ApplyError::TopicChanged(id));
+        }
+        Ok(topic)
+    }
+
+    fn change_topic(
+        &mut self,
+        id: TopicId,
+        expected: TopicTag,
+        settings: &TopicSettings,
+        added: &[PartitionAssignment],
+    ) -> Result<Applied, ApplyError> {
+        let topic = self.topic_if(id, Some(expected))?;
+        let slots = (topic.partition_count() + added.len() as u32) * SLOTS_PER_PARTITION;
+        let applied = match added {
+            [] if topic.settings == *settings => Applied::Nothing,
+            [] => Applied::TopicSettings(id),
+            _ => self.add_partitions(id, added, slots)?,
+        };
+        if let Some(topic) = self.topics.get_mut(&id) {
+            topic.settings.clone_from(settings);
+        }
+        Ok(applied)
     }
 
     fn delete_topic(&mut self, id: TopicId) -> Result<Applied, ApplyError> {

@@ -43,7 +43,8 @@ pub use record::{
 };
 pub use refusal::Refusal;
 pub use settings::{
-    KeyOrder, Partitioner, Setting, SettingDescription, SettingKind, TimestampType, TopicSettings,
+    KeyOrder, ListEdit, Partitioner, Setting, SettingDescription, SettingKind, TimestampType,
+    TopicSettings,
 };
 
 pub use votes::{Office, VoterSet, Votes, commit_quorum, fence_quorum};

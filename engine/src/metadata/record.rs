@@ -13,7 +13,7 @@ use super::election_records::{
 };
 use super::settings::TopicSettings;
 use super::topic_records::{decode_assignments, encode_assignments};
-use super::{BROKER_ADDRESSES_MAX, CORES_MAX, FEATURE_LEVEL_SUPPORTED, REPLICAS_MAX};
+use super::{BROKER_ADDRESSES_MAX, CORES_MAX, FEATURE_LEVEL_SUPPORTED, REPLICAS_MAX, TopicTag};
 use crate::identity::{
     BrokerId, CoreIndex, LeaderEpoch, LogId, PartitionId, PartitionIndex, ProcessId, Producer,
     ProducerEpoch, ProducerId, TopicId,
@@ -58,6 +58,19 @@ pub enum MetadataRecord {
     TopicDeleted {
         /// The topic.
         topic: TopicId,
+        /// If set, the record applies only while the topic has this tag.
+        expected: Option<TopicTag>,
+    },
+    /// Replaces a topic's settings and adds partitions atomically, unless another change was committed first.
+    TopicChanged {
+        /// The topic.
+        topic: TopicId,
+        /// The tag of the state from which the change was computed.
+        expected: TopicTag,
+        /// The complete new settings.
+        settings: TopicSettings,
+        /// The new partitions, if any.
+        added: Vec<PartitionAssignment>,
     },
     /// A topic has other settings.
     TopicSettingsChanged {
@@ -202,6 +215,7 @@ const LOSS_ACCEPTED: u8 = 18;
 const BROKER_CORDONED: u8 = 19;
 const BROKER_FENCED: u8 = 20;
 const REPLICAS_REASSIGNED: u8 = 21;
+const TOPIC_CHANGED: u8 = 22;
 
 /// Name and newest version of a kind.
 fn kind_known(kind: u8) -> Result<(&'static str, u8), DecodeError> {
@@ -210,9 +224,10 @@ fn kind_known(kind: u8) -> Result<(&'static str, u8), DecodeError> {
         BROKER_REGISTERED => ("metadata record BrokerRegistered", 1),
         BROKER_STARTED => ("metadata record BrokerStarted", 1),
         CORES_CHANGED => ("metadata record CoresChanged", 1),
-        TOPIC_CREATED => ("metadata record TopicCreated", 1),
-        TOPIC_DELETED => ("metadata record TopicDeleted", 1),
-        TOPIC_SETTINGS_CHANGED => ("metadata record TopicSettingsChanged", 1),
+        TOPIC_CREATED => ("metadata record TopicCreated", 2),
+        TOPIC_DELETED => ("metadata record TopicDeleted", 2),
+        TOPIC_CHANGED => ("metadata record TopicChanged", 1),
+        TOPIC_SETTINGS_CHANGED => ("metadata record TopicSettingsChanged", 2),
         PARTITIONS_ADDED => ("metadata record PartitionsAdded", 1),
         LOG_BEGUN => ("metadata record LogBegun", 2),
         PRODUCER_ID_BLOCK_GRANTED => ("metadata record ProducerIdBlockGranted", 1),
@@ -334,16 +349,32 @@ impl MetadataRecord {
             }
             Self::TopicCreated(created) => {
                 created.encode(out);
-                (TOPIC_CREATED, 1)
+                (TOPIC_CREATED, created.settings.record_version())
             }
-            Self::TopicDeleted { topic } => {
+            Self::TopicDeleted { topic, expected } => {
                 out.bytes(&topic.0);
-                (TOPIC_DELETED, 1)
+                let Some(expected) = expected else {
+                    return (TOPIC_DELETED, 1);
+                };
+                out.u32(expected.0);
+                (TOPIC_DELETED, 2)
+            }
+            Self::TopicChanged {
+                topic,
+                expected,
+                settings,
+                added,
+            } => {
+                out.bytes(&topic.0);
+                out.u32(expected.0);
+                settings.encode(out);
+                encode_assignments(added, out);
+                (TOPIC_CHANGED, 1)
             }
             Self::TopicSettingsChanged { topic, settings } => {
                 out.bytes(&topic.0);
                 settings.encode(out);
-                (TOPIC_SETTINGS_CHANGED, 1)
+                (TOPIC_SETTINGS_CHANGED, settings.record_version())
             }
             Self::PartitionsAdded {
                 topic,
@@ -486,6 +517,16 @@ impl MetadataRecord {
             TOPIC_CREATED => Self::TopicCreated(TopicCreated::decode(from)?),
             TOPIC_DELETED => Self::TopicDeleted {
                 topic: TopicId(from.array()?),
+                expected: match version {
+                    1 => None,
+                    _ => Some(TopicTag(from.u32()?)),
+                },
+            },
+            TOPIC_CHANGED => Self::TopicChanged {
+                topic: TopicId(from.array()?),
+                expected: TopicTag(from.u32()?),
+                settings: TopicSettings::decode(from)?,
+                added: decode_assignments(from)?,
             },
             TOPIC_SETTINGS_CHANGED => Self::TopicSettingsChanged {
                 topic: TopicId(from.array()?),

@@ -14,8 +14,8 @@ use crate::limits::TOPIC_PARTITIONS_MAX;
 
 const MAGIC: [u8; 8] = *b"CLOGIMAG";
 /// Version 1 knew no elections: its partitions were led by their only voter. Version 2 knew neither fenced brokers,
-/// nor the cores of former replicas, nor who made a log.
-const VERSION: u16 = 3;
+/// nor the cores of former replicas, nor who made a log. Version 4 added topic settings that are stored by name.
+const VERSION: u16 = 4;
 const HEAD_BYTES: usize = 22;
 const WHAT: &str = "the snapshot of the metadata image";
 const PARTITION_BYTES_MIN: usize = 9;

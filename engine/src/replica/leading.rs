@@ -54,6 +54,7 @@ impl Replica {
     /// Takes what a follower acknowledges. `from` is its log, as it counts.
     pub fn on_acknowledge(&mut self, from: LogId, told: &Acknowledge, now: Monotonic) {
         let end = self.log.end();
+        let high_watermark = self.watermark();
         let Some(leading) = self.leading_mut() else {
             return;
         };
@@ -65,6 +66,7 @@ impl Replica {
         }
         if let Some(follower) = leading.follower_mut(from) {
             follower.acknowledge(told, epoch, now);
+            follower.track_lag(high_watermark, now);
         }
     }
 
@@ -156,7 +158,7 @@ impl Replica {
 
     /// What its own disk adds to the count: nothing before the epoch's entry stands there, nor before the
     /// metadata would take the loss of the log for one.
-    fn own_end(&self) -> Option<Offset> {
+    pub(super) fn own_end(&self) -> Option<Offset> {
         let has_entry =
             self.log.durable_epoch() == Some(self.epoch) || !holds(Rule::EntryBeforeCommit);
         (self.begun && has_entry).then(|| self.log.durable_end())

@@ -33,7 +33,7 @@ use crate::identity::{LeaderEpoch, Offset, PartitionId, ProcessId};
 use crate::log::{
     DiskQueue, Log, LogFault, LogPhase, LogSettings, OperationIds, Pieces, Recovered,
 };
-use crate::metadata::{TimestampType, TopicSettings};
+use crate::metadata::{Setting, TimestampType, TopicSettings};
 use crate::producer::{ProducerTable, SnapshotError, SnapshotForm};
 use crate::rejection::Rejection;
 use crate::replication::following::Following;
@@ -85,6 +85,7 @@ pub struct Replica {
     agreed: Agreed,
     timestamp_type: TimestampType,
     durability: Durability,
+    min_insync: usize,
     tail: TailCache,
     publishes: VecDeque<WaitingPublish>,
     /// When somebody read of it last.
@@ -111,19 +112,13 @@ pub struct Replica {
 
 /// The log settings that a topic's settings ask for.
 pub fn log_settings(settings: &TopicSettings, internal: bool, base: &LogSettings) -> LogSettings {
+    let expires = !internal && settings.applies_retention();
     LogSettings {
         segment_bytes_max: settings.segment_bytes,
         segment_ms: settings.segment_ms,
-        retention_ms: if internal {
-            None
-        } else {
-            settings.retention_ms
-        },
-        retention_bytes: if internal {
-            None
-        } else {
-            settings.retention_bytes
-        },
+        segment_jitter_ms: settings.integer(Setting::SegmentJitterMs) as u64,
+        retention_ms: settings.retention_ms.filter(|_| expires),
+        retention_bytes: settings.retention_bytes.filter(|_| expires),
         ..*base
     }
 }
@@ -165,6 +160,7 @@ impl Replica {
             agreed: Agreed::default(),
             timestamp_type: topic.settings.timestamp_type,
             durability: topic.settings.durability,
+            min_insync: topic.settings.integer(Setting::MinInsyncReplicas) as usize,
             tail: TailCache::default(),
             publishes: VecDeque::new(),
             read_at: None,
@@ -216,6 +212,7 @@ impl Replica {
             .set_settings(log_settings(&topic.settings, topic.internal, base));
         self.timestamp_type = topic.settings.timestamp_type;
         self.durability = topic.settings.durability;
+        self.min_insync = topic.settings.integer(Setting::MinInsyncReplicas) as usize;
     }
 
     /// The offset below which every record is committed, as far as this replica knows.

@@ -1,9 +1,8 @@
 //! Publishes of one partition: from the producer table to the wait for the watermark.
 //!
 //! Invariant: waiting publishes stand in order of their end; each is answered once, when the watermark passes
-//! its own end, or when the replica can no longer keep that promise.
+//! its own end and `min.insync.replicas` is met, or when the replica can no longer keep that promise.
 
-use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 
 use bytes::Bytes;
@@ -12,7 +11,7 @@ use super::{Replica, Role};
 use crate::identity::{Offset, ProducerId};
 use crate::limits::{PUBLISHES_WAITING_PER_PARTITION_MAX, STAGED_BYTES_PER_PARTITION_MAX};
 use crate::log::{DiskQueue, LogPhase};
-use crate::metadata::TimestampType;
+use crate::metadata::{Image, TimestampType};
 use crate::producer::{BatchStart, RememberedBatch, Verdict};
 use crate::publish::VerifiedBatches;
 use crate::rejection::Rejection;
@@ -26,6 +25,8 @@ use crate::time::{Monotonic, Now};
 pub enum Waiter {
     /// A client's request.
     Request(RequestId),
+    /// A client's request that also waits for `min.insync.replicas`.
+    InSyncRequest(RequestId),
     /// The group coordinator of this partition, which gave this token.
     Coordinator(u64),
 }
@@ -45,6 +46,12 @@ pub struct WaitingPublish {
     pub start: Option<BatchStart>,
     /// The answer.
     pub published: Published,
+}
+
+impl WaitingPublish {
+    fn needs_min_insync(&self) -> bool {
+        matches!(self.waiter, Waiter::InSyncRequest(_))
+    }
 }
 
 /// What becomes of a publish.
@@ -80,6 +87,31 @@ impl Replica {
             Durability::TwoZones if !is_shared => Err(Rejection::NotEnoughReplicas),
             _ => Ok(()),
         }
+    }
+
+    /// Whether a publish is committed but still waits, which only `min.insync.replicas` causes.
+    pub fn has_committed_waiting(&self) -> bool {
+        self.publishes
+            .front()
+            .is_some_and(|it| it.end <= self.watermark())
+    }
+
+    /// The number of replicas that `min.insync.replicas` requires, if a commit requires fewer.
+    fn required_replicas(&self) -> Option<(&Leading, usize)> {
+        let leading = self.leading()?;
+        Some((leading, leading.required_above_quorum(self.min_insync)?))
+    }
+
+    /// Whether enough replicas are in sync for `min.insync.replicas`. Replicas on fenced brokers are not.
+    pub fn has_min_insync(&self, image: &Image, now: Monotonic) -> bool {
+        let Some((leading, required)) = self.required_replicas() else {
+            return true;
+        };
+        let partition = image.partition(self.partition);
+        let brokers = leading
+            .current_followers(now)
+            .filter_map(|follower| image.broker(partition?.replica_of(follower.log_id)?.broker));
+        1 + brokers.filter(|broker| !broker.fenced).count() >= required
     }
 
     /// The leader of an epoch appends only as long as that is its own promised epoch.
@@ -275,23 +307,35 @@ impl Replica {
         let front = self.publishes.front()?;
         let is_in_office = !matches!(self.role, Role::Following(_)) || !holds(Rule::OwnBatch);
         if front.end > watermark || !is_in_office {
-            None
-        } else {
-            self.publishes.pop_front()
+            return None;
         }
+        let Some((leading, required)) = self.required_replicas() else {
+            return self.publishes.pop_front();
+        };
+        let replicated = leading.end_held_by(required, self.own_end());
+        let mut committed = self.publishes.iter().take_while(|it| it.end <= watermark);
+        let index =
+            committed.position(|it| !it.needs_min_insync() || Some(it.end) <= replicated)?;
+        self.publishes.remove(index)
     }
 
     /// Takes out the publishes whose deadline has passed.
     pub fn take_overdue(&mut self, now: Monotonic) -> Vec<WaitingPublish> {
-        if self.publishes.iter().all(|waiting| waiting.deadline > now) {
-            return Vec::new();
-        }
-        let (overdue, rest) = core::mem::take(&mut self.publishes)
-            .into_iter()
-            .partition(|waiting| waiting.deadline <= now);
-        self.publishes = rest;
-        let overdue: VecDeque<WaitingPublish> = overdue;
-        overdue.into()
+        self.take_waiting_if(|waiting| waiting.deadline <= now)
+    }
+
+    /// Removes the publishes that wait for `min.insync.replicas`.
+    pub fn take_waiting_for_min_insync(&mut self) -> Vec<WaitingPublish> {
+        self.take_waiting_if(WaitingPublish::needs_min_insync)
+    }
+
+    fn take_waiting_if(
+        &mut self,
+        matches: impl Fn(&WaitingPublish) -> bool,
+    ) -> Vec<WaitingPublish> {
+        let taken = self.publishes.iter().copied().filter(&matches).collect();
+        self.publishes.retain(|waiting| !matches(waiting));
+        taken
     }
 
     /// Takes out every waiting publish: the replica can no longer keep its promise.

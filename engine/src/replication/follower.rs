@@ -15,6 +15,7 @@ use super::message::{Acknowledge, Diverge};
 use super::rules::{Rule, holds};
 use super::settings::ReplicationSettings;
 use crate::identity::{LeaderEpoch, LogId, Offset};
+use crate::limits::REPLICA_LAG_MS_MAX;
 use crate::time::Monotonic;
 
 /// After so many questions without an answer a follower gets heartbeats as seldom as all others.
@@ -81,6 +82,10 @@ pub struct Follower {
     /// Answers to messages older than this are late.
     since: Monotonic,
     heard: Option<Monotonic>,
+    /// The follower holds every record that was committed at this time.
+    caught_up_at: Option<Monotonic>,
+    /// The high watermark at an earlier time, which the follower has not reached yet.
+    catch_up_target: Option<(Offset, Monotonic)>,
     told_watermark: Offset,
     /// A log start of the leader, and where its batch begins: the log start may lie within one.
     aligned: Option<(Offset, Offset)>,
@@ -107,6 +112,8 @@ impl Follower {
             stamp: Monotonic::default(),
             since: Monotonic::default(),
             heard: None,
+            caught_up_at: None,
+            catch_up_target: None,
             told_watermark: Offset::ZERO,
             aligned: None,
             is_reading: false,
@@ -140,6 +147,29 @@ impl Follower {
             && self.next >= log.end
             && !self.is_reading
             && self.acknowledged() >= Some(log.watermark)
+    }
+
+    /// Updates the follower's lag after an acknowledgement. Under load the slower follower is always behind the
+    /// current high watermark, so it is also compared with an earlier one.
+    pub fn track_lag(&mut self, high_watermark: Offset, now: Monotonic) {
+        let held = self.acknowledged();
+        if let Some((_, at)) = self
+            .catch_up_target
+            .take_if(|(target, _)| held >= Some(*target))
+        {
+            self.caught_up_at = Some(at);
+        }
+        if held >= Some(high_watermark) {
+            self.caught_up_at = Some(now);
+        } else {
+            self.catch_up_target.get_or_insert((high_watermark, now));
+        }
+    }
+
+    /// Whether the follower lags by at most [`REPLICA_LAG_MS_MAX`].
+    pub fn is_in_sync(&self, now: Monotonic) -> bool {
+        let is_recent = |at| now.ms_since(at) <= REPLICA_LAG_MS_MAX;
+        !self.has_forgotten() && self.caught_up_at.is_some_and(is_recent)
     }
 
     /// Whether it is within one append of the log's end.

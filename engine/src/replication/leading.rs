@@ -8,6 +8,7 @@ use alloc::vec::Vec;
 
 use super::follower::Follower;
 use crate::identity::{LeaderEpoch, LogId, Offset};
+use crate::limits::REPLICA_LAG_MS_MAX;
 use crate::metadata::{Partition, VoterSet, commit_quorum};
 use crate::time::Monotonic;
 
@@ -25,8 +26,12 @@ pub struct HandOver {
 pub struct Leading {
     /// The epoch.
     pub epoch: LeaderEpoch,
+    /// When this replica became the leader.
+    pub elected_at: Monotonic,
     /// How many voters must hold a batch.
     quorum: usize,
+    /// The number of voters, including the leader and lost replicas.
+    voters: usize,
     /// All other logs on record that are not struck, learners too.
     pub followers: Vec<Follower>,
     /// Whether a quorum holds the epoch's entry: from then on the watermark is the true one.
@@ -50,7 +55,9 @@ impl Leading {
     ) -> Self {
         let mut leading = Self {
             epoch,
+            elected_at: now,
             quorum: 0,
+            voters: 0,
             followers: Vec::new(),
             is_entry_committed: false,
             is_established: false,
@@ -63,7 +70,8 @@ impl Leading {
 
     /// Learners come and go, and logs are struck; the epoch's voters stay.
     pub fn follow_record(&mut self, log_id: LogId, partition: &Partition, end: Offset) {
-        self.quorum = commit_quorum(partition.voters(VoterSet::Elected).count());
+        self.voters = partition.voters(VoterSet::Elected).count();
+        self.quorum = commit_quorum(self.voters);
         let on_record = |log: LogId| partition.replica_of(log).filter(|replica| !replica.struck);
         self.followers
             .retain(|follower| on_record(follower.log_id).is_some());
@@ -91,12 +99,29 @@ impl Leading {
     /// Up to where a quorum holds the log durably; `None` before it holds the epoch's entry. `own` is the
     /// leader's own durable end, once that entry is durable there.
     pub fn committed_end(&self, own: Option<Offset>) -> Option<Offset> {
+        self.end_held_by(self.quorum, own)
+    }
+
+    /// The number of voters that `min_insync` requires, if that is more than a quorum. As in Kafka, the setting is capped
+    /// at the replication factor.
+    pub fn required_above_quorum(&self, min_insync: usize) -> Option<usize> {
+        Some(min_insync.min(self.voters)).filter(|required| *required > self.quorum)
+    }
+
+    /// The voting followers that lag by at most [`REPLICA_LAG_MS_MAX`]. A new leader assumes that none lags.
+    pub fn current_followers(&self, now: Monotonic) -> impl Iterator<Item = &Follower> {
+        let is_new = now.ms_since(self.elected_at) <= REPLICA_LAG_MS_MAX;
+        let voters = self.followers.iter().filter(|follower| follower.votes);
+        voters.filter(move |follower| is_new || follower.is_in_sync(now))
+    }
+
+    /// As [`Leading::committed_end`], for the given number of voters.
+    pub fn end_held_by(&self, voters: usize, own: Option<Offset>) -> Option<Offset> {
         let followers = self.followers.iter().filter(|follower| follower.votes);
         let ends = own
             .into_iter()
             .chain(followers.filter_map(Follower::acknowledged));
-        let is_held =
-            |end: &Offset| ends.clone().filter(|other| other >= end).count() >= self.quorum;
+        let is_held = |end: &Offset| ends.clone().filter(|other| other >= end).count() >= voters;
         ends.clone().filter(is_held).max()
     }
 

@@ -16,7 +16,6 @@ use std::num::NonZeroU32;
 use bytes::Bytes;
 use corelog_batch::{BatchBuilder, BatchOptions, BuildError, HeaderRef, partition_for_key};
 use corelog_engine::identity::{PartitionIndex, Producer, Sequence};
-use corelog_engine::limits::TIMESTAMP_AHEAD_MS_MAX;
 use corelog_engine::rejection::Rejection;
 
 use corelog_engine::time::Wall;
@@ -36,8 +35,10 @@ pub struct PublishContext {
     pub batch_bytes_max: usize,
     /// Largest record kept inline, in bytes: key, payload, headers and id.
     pub inline_bytes_max: usize,
-    /// The clock: creation time of messages that name none, and judge of those that do.
+    /// The clock: creation time of messages that name none.
     pub now: Wall,
+    /// Earliest and latest valid `created_at_ms`, inclusive.
+    pub timestamps_ms: (i64, i64),
     /// Chooses the partition of all messages of this request that have neither key nor partition, modulo
     /// the count. A number that rises from request to request spreads them.
     pub unkeyed: u32,
@@ -256,11 +257,15 @@ fn refuse_record(record: &Record<'_>, context: &PublishContext) -> Option<Messag
             ),
         );
     }
-    let latest_ms = context.now.0.saturating_add(TIMESTAMP_AHEAD_MS_MAX);
-    if record.created_at_ms > latest_ms || i64::try_from(record.created_at_ms).is_err() {
+    let (earliest_ms, latest_ms) = context.timestamps_ms;
+    if !i64::try_from(record.created_at_ms).is_ok_and(|ms| (earliest_ms..=latest_ms).contains(&ms))
+    {
         return refusal(
             Rejection::InvalidTimestamp,
-            format!("created_at_ms is at most {latest_ms} now"),
+            format!(
+                "created_at_ms must now be from {} to {latest_ms}",
+                earliest_ms.max(0)
+            ),
         );
     }
     None

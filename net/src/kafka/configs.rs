@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use corelog_engine::metadata::decisions::TopicChange;
-use corelog_engine::metadata::{Refusal, Setting, SettingDescription, SettingKind, Topic};
+use corelog_engine::metadata::{ListEdit, Refusal, SettingDescription, SettingKind, Topic};
 use corelog_engine::rejection::Rejection;
 use corelog_wire::{
     AlterConfigsResourceResponse, AlterableConfig, DescribeConfigsResource,
@@ -181,33 +181,35 @@ pub fn replacement(topic: &Topic, configs: &[AlterableConfig]) -> Result<TopicCh
 /// What IncrementalAlterConfigs asks of the engine: these settings, and all others as they are.
 ///
 /// # Errors
-/// As [`replacement`], and for an operation that is none; [`Rejection::InvalidConfig`] for an appendix to a setting that is
-/// no list.
+/// As [`replacement`], and for an unknown operation.
 pub fn increments(
     topic: &Topic,
     configs: &[IncrementalAlterableConfig],
 ) -> Result<TopicChange, Refusal> {
     let mut seen = BTreeSet::new();
-    let settings = configs.iter().map(|config| {
+    let mut change = TopicChange {
+        topic: topic.id,
+        ..TopicChange::default()
+    };
+    for config in configs {
         check_first(&mut seen, &config.name)?;
-        let value = || given(&config.name, config.value.as_ref());
-        let value = match config.config_operation {
-            0 => Some(value()?.to_string()),
-            1 => None,
-            2 => Some(with_list(topic, &config.name, value()?, true)?),
-            3 => Some(with_list(topic, &config.name, value()?, false)?),
+        let name = config.name.to_string();
+        let value = || given(&config.name, config.value.as_ref()).map(|value| value.to_string());
+        match config.config_operation {
+            0 => change.settings.push((name, Some(value()?))),
+            1 => change.settings.push((name, None)),
+            operation @ (2 | 3) => change.list_edits.push(ListEdit {
+                name,
+                items: value()?,
+                appends: operation == 2,
+            }),
             other => {
                 let what = format!("there is no operation {other} on settings");
                 return Err(Refusal::new(Rejection::InvalidRequest, what));
             }
-        };
-        Ok((config.name.to_string(), value))
-    });
-    Ok(TopicChange {
-        topic: topic.id,
-        settings: settings.collect::<Result<_, Refusal>>()?,
-        ..TopicChange::default()
-    })
+        }
+    }
+    Ok(change)
 }
 
 fn check_first<'a>(seen: &mut BTreeSet<&'a str>, name: &'a str) -> Result<(), Refusal> {
@@ -222,28 +224,6 @@ fn given<'a>(name: &str, value: Option<&'a WireString>) -> Result<&'a WireString
         Some(value) => Ok(value),
         None => refuse_setting(Rejection::InvalidRequest, name, "has no value"),
     }
-}
-
-/// The list that a topic has under `name`, with these elements in it or without them.
-fn with_list(topic: &Topic, name: &str, elements: &str, are_in: bool) -> Result<String, Refusal> {
-    let Some(setting) = Setting::named(name) else {
-        // The engine knows how to refuse it.
-        return Ok(elements.to_owned());
-    };
-    if setting.kind() != SettingKind::List {
-        let what = "is no list: it can only be set or deleted";
-        return refuse_setting(Rejection::InvalidConfig, name, what);
-    }
-    let settings = topic.settings.describe(topic.partitioner);
-    let current = settings.into_iter().find(|one| one.name == setting.name());
-    let current = current.map_or(String::new(), |one| one.value);
-    let elements: Vec<&str> = elements.split(',').map(str::trim).collect();
-    let others = current.split(',').filter(|one| !elements.contains(one));
-    let list: Vec<&str> = match are_in {
-        true => others.chain(elements.iter().copied()).collect(),
-        false => others.collect(),
-    };
-    Ok(list.join(","))
 }
 
 fn refuse_setting<T>(rejection: Rejection, name: &str, what: &str) -> Result<T, Refusal> {

@@ -123,6 +123,7 @@ mod tests {
             leader_epoch: None,
             deadline: Monotonic(deadline),
             follows_refused: false,
+            ignores_min_insync: false,
         };
         ToLeader::Request(RequestId(9), Box::new(Request::Publish(publish)))
     }

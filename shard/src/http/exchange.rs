@@ -77,8 +77,6 @@ pub(super) struct TopicFacts {
     pub(super) id: TopicId,
     /// How many partitions.
     pub(super) partitions: u32,
-    /// Largest batch.
-    pub(super) batch_bytes_max: usize,
 }
 
 impl Exchange {
@@ -212,7 +210,6 @@ fn facts(topic: &Topic) -> TopicFacts {
     TopicFacts {
         id: topic.id,
         partitions: topic.partition_count(),
-        batch_bytes_max: topic.settings.max_message_bytes as usize,
     }
 }
 

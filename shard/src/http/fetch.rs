@@ -13,14 +13,14 @@ use corelog_engine::limits::SESSION_TIMEOUT_MS;
 use corelog_engine::rejection::Rejection;
 use corelog_engine::request::{
     self as engine, FetchPartition, FetchRefusal, Fetched, FindOffset, GroupAction, GroupResponse,
-    MemberFence, OffsetQuery, OffsetsWanted, Request, Response, Sync,
+    MemberFence, OffsetQuery, OffsetsWanted, Request, Response, ResponseLimit, Sync,
 };
 use corelog_engine::time::Monotonic;
 use corelog_net::http::consumer_protocol::{counts_when_assigned, decode_assignment};
 use corelog_net::http::fetch::{
     FetchBody, FetchRequest, FetchStart, FetchedPartition, PlannedFetch, fetch_answer, plan_fetch,
 };
-use corelog_net::http::limits::PARTITIONS_MAX;
+use corelog_net::http::limits::{FETCH_BYTES_MAX, PARTITIONS_MAX};
 use corelog_net::http::{Answer, Message, Problem, parse_body};
 use futures_lite::future::or;
 
@@ -160,7 +160,7 @@ async fn read_from(
     wait_until: Monotonic,
 ) -> Result<Read, Problem> {
     let patient_until = exchange.shard.now().monotonic.plus_ms(PATIENCE_MS);
-    let parts = loop {
+    let mut parts = loop {
         let parts = read_owners(exchange, request, planned, starts, wait_until).await;
         let is_early = |part: &Result<Fetched, FetchRefusal>| {
             part.as_ref()
@@ -173,6 +173,12 @@ async fn read_from(
         }
         sleep(AGAIN_PAUSE).await;
     };
+    // Every core may return an oversized batch, and together they could exceed the memory budget.
+    let mut limit = ResponseLimit::new(FETCH_BYTES_MAX);
+    parts
+        .iter_mut()
+        .flatten()
+        .for_each(|part| limit.apply(part));
     let fetched_bytes = parts
         .iter()
         .flatten()

@@ -4,7 +4,7 @@ use std::num::NonZeroU32;
 
 use corelog_engine::admission::{Action, Load};
 use corelog_engine::identity::PartitionId;
-use corelog_engine::limits::INLINE_BYTES_MAX;
+use corelog_engine::limits::{BATCH_BYTES_MAX, INLINE_BYTES_MAX};
 use corelog_engine::publish::PublishRules;
 use corelog_engine::rejection::Rejection;
 use corelog_engine::request::{self as engine, Publish, Published, Request, Response};
@@ -21,6 +21,9 @@ use crate::shard::Asked;
 
 /// How long a publish may take before its messages are answered `unknown`.
 const PUBLISH_WAIT_MS: u64 = 30_000;
+
+/// Largest batch built from a request, even if the topic allows larger ones.
+const PLANNED_BATCH_BYTES_MAX: usize = 8 << 20;
 
 /// The body, and the batches built from it.
 const COPIES: usize = 2;
@@ -45,9 +48,15 @@ pub(super) async fn publish(
     let body = exchange.read_body(COPIES).await?;
     let shard = &exchange.shard;
     let now = shard.now();
+    let rules = shard.image(|image| {
+        let topic = image.topic(facts.id)?;
+        Some(PublishRules::for_topic(&topic.settings, now.wall))
+    });
+    let rules = rules.ok_or(Rejection::UnknownTopicOrPartition)?;
     let context = PublishContext {
         partitions,
-        batch_bytes_max: facts.batch_bytes_max,
+        batch_bytes_max: rules.batch_bytes_max.min(PLANNED_BATCH_BYTES_MAX),
+        timestamps_ms: rules.timestamps_ms,
         inline_bytes_max: INLINE_BYTES_MAX,
         now: now.wall,
         unkeyed: next_number(),
@@ -63,12 +72,12 @@ pub(super) async fn publish(
         plan_publish(&body, &context)
     });
     let mut plan = planned.await?;
+    // The plan filled batches up to the topic's limit. The overhead of a codec must not get them rejected.
     let rules = PublishRules {
-        batch_bytes_max: facts.batch_bytes_max,
-        inline_bytes_max: INLINE_BYTES_MAX,
-        batches_max: 1,
-        wall: now.wall,
+        batch_bytes_max: BATCH_BYTES_MAX,
+        ..rules
     };
+    let mut reservations = Vec::new();
     let deadline = now.monotonic.plus_ms(PUBLISH_WAIT_MS);
     // Whether a publish was stored is not known when its leader changes, so it is asked once, of somebody who leads.
     if shard.settings().peers.is_some() {
@@ -89,7 +98,7 @@ pub(super) async fn publish(
             topic: facts.id,
             partition: batch.partition,
         };
-        let inspected = shard.inspect(bytes, rules).await;
+        let inspected = shard.inspect(bytes, rules, &mut reservations).await;
         asked.push(match inspected {
             Ok(batches) => Ok(shard.ask_leader(
                 partition,
@@ -99,6 +108,7 @@ pub(super) async fn publish(
                     leader_epoch: None,
                     deadline,
                     follows_refused: false,
+                    ignores_min_insync: false,
                 }),
             )),
             Err(refusal) => Err(refusal.rejection),

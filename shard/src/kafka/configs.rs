@@ -124,7 +124,7 @@ fn broker_settings(call: &Call) -> Vec<SettingDescription> {
             "corelog.inline_bytes_max",
             INLINE_BYTES_MAX.to_string(),
             SettingKind::Int,
-            "Largest record, in bytes.",
+            "Largest record published over HTTP, in bytes.",
         ),
         broker_setting(
             "corelog.internal_prefix",

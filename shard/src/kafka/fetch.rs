@@ -12,7 +12,9 @@ use std::task::Poll;
 use corelog_engine::admission::Action;
 use corelog_engine::identity::{CoreIndex, PartitionId};
 use corelog_engine::rejection::Rejection;
-use corelog_engine::request::{Answer, Fetch, FetchPartition, FetchedPartition, Request, Response};
+use corelog_engine::request::{
+    Answer, Fetch, FetchPartition, FetchedPartition, Request, Response, ResponseLimit,
+};
 use corelog_engine::time::Monotonic;
 use corelog_net::kafka::fetch::{
     FetchAnswer, FetchTerms, WantedPartition, partition_data, refused, session_refused,
@@ -177,7 +179,10 @@ fn ask(call: &Call, slots: &[Slot], terms: &FetchTerms, turn: usize) -> Vec<Part
         ),
         slots: places,
     };
-    by_core.into_iter().map(part).collect()
+    let mut parts: Vec<Part> = by_core.into_iter().map(part).collect();
+    // Only the first partition may exceed the response limit, so the order of the cores rotates too.
+    parts.sort_by_key(|part| part.slots.first().map(|index| index.wrapping_sub(first)));
+    parts
 }
 
 /// Each of several cores gets its share: what is asked for as a whole can only be held in parts.
@@ -249,6 +254,7 @@ async fn finish(
     };
     let mut read: Vec<Option<FetchPartitionData>> = slots.iter().map(|_| None).collect();
     let mut record_bytes = 0;
+    let mut limit = ResponseLimit::new(terms.bytes_max);
     for (answer, places) in answers.into_iter().zip(places) {
         let fetched = expect(answer, |response| match response {
             Response::Fetched(fetched) if fetched.len() == places.len() => Some(fetched),
@@ -256,7 +262,10 @@ async fn finish(
         });
         match fetched {
             Ok(fetched) => {
-                for (part, place) in fetched.into_iter().zip(places) {
+                for (mut part, place) in fetched.into_iter().zip(places) {
+                    if let Ok(fetched) = &mut part.result {
+                        limit.apply(fetched);
+                    }
                     let nearer = nearer_node(&call, &part);
                     let mut data = data_of(part, slots[place].wanted.index, &terms, call.version);
                     data.preferred_read_replica = nearer.unwrap_or(data.preferred_read_replica);

@@ -6,13 +6,12 @@ use bytes::Bytes;
 use corelog_batch::BatchHeader;
 use corelog_engine::admission::{Action, Load};
 use corelog_engine::identity::PartitionId;
-use corelog_engine::limits::INLINE_BYTES_MAX;
-use corelog_engine::metadata::{Office, TimestampType};
+use corelog_engine::metadata::Office;
 use corelog_engine::producer::BatchStart;
 use corelog_engine::publish::{PublishRefusal, PublishRules};
 use corelog_engine::rejection::Rejection;
 use corelog_engine::request::{Publish, Request, Response};
-use corelog_engine::time::{Monotonic, Wall};
+use corelog_engine::time::Monotonic;
 use corelog_net::kafka::produce::{
     AnsweredPartition, PlannedPartition, ProducePlan, check_records, published, refused, response,
 };
@@ -20,13 +19,19 @@ use corelog_net::kafka::{Node, TopicKey, partition_of};
 
 use super::call::{Answered, Call, End, Pending, expect};
 use super::connection::Connection;
+use crate::reservation::Reservation;
 use crate::shard::Asked;
-
-/// Kafka's produce request carries one batch for each partition.
-const BATCHES_PER_PARTITION: usize = 1;
 
 /// First version that says who leads where the asker is wrong (KIP-951).
 const LEADER_TAGS_FROM: i16 = 10;
+
+/// State shared by the partitions of one request.
+struct RequestContext {
+    deadline: Monotonic,
+    acks: i16,
+    /// Memory for batches that grew when they were recompressed.
+    reservations: Vec<Reservation>,
+}
 
 struct Begun {
     topic: usize,
@@ -48,12 +53,13 @@ pub(super) async fn produce(
     let plan = ProducePlan::read(body, call.version)?;
     let allowed = admit(&call, &plan);
     let now = call.shard.now().monotonic;
-    let deadline = now.plus_ms(plan.wait_ms);
+    let mut context = RequestContext {
+        deadline: now.plus_ms(plan.wait_ms),
+        acks: plan.acks,
+        reservations: Vec::new(),
+    };
     let ProducePlan {
-        acks,
-        topics,
-        partitions,
-        ..
+        topics, partitions, ..
     } = plan;
     let mut begun = Vec::with_capacity(partitions.len());
     for planned in partitions {
@@ -63,7 +69,7 @@ pub(super) async fn produce(
         };
         let order = Order::of(connection, key, &planned, now);
         let (partition, outcome) = match allowed {
-            Ok(()) => begin(&call, key, planned, deadline, order.follows_refused()).await,
+            Ok(()) => begin(&call, key, planned, &mut context, order.follows_refused()).await,
             Err(rejection) => (None, Err(rejection.into())),
         };
         order.note(&outcome);
@@ -74,7 +80,7 @@ pub(super) async fn produce(
             outcome,
         });
     }
-    Ok(Pending::later(finish(call, acks, topics, begun)))
+    Ok(Pending::later(finish(call, context, topics, begun)))
 }
 
 /// A batch's place behind those of its producer that this connection has refused before their core heard of them.
@@ -150,7 +156,7 @@ async fn begin(
     call: &Call,
     key: &TopicKey,
     planned: PlannedPartition,
-    deadline: Monotonic,
+    context: &mut RequestContext,
     follows_refused: bool,
 ) -> (Option<PartitionId>, Result<Asked, PublishRefusal>) {
     let (partition, rules) = match find(call, key, planned.index) {
@@ -161,13 +167,18 @@ async fn begin(
     if let Err(rejection) = check_records(&records, call.version) {
         return (Some(partition), Err(rejection.into()));
     }
-    let asked = match call.shard.inspect(records, rules).await {
+    let asked = match call
+        .shard
+        .inspect(records, rules, &mut context.reservations)
+        .await
+    {
         Ok(batches) => {
             let publish = Publish {
                 partition,
                 batches,
                 leader_epoch: None,
-                deadline,
+                deadline: context.deadline,
+                ignores_min_insync: context.acks != -1,
                 follows_refused,
             };
             Ok(call.ask(partition, Request::Publish(publish)))
@@ -183,21 +194,17 @@ fn find(call: &Call, key: &TopicKey, index: i32) -> Result<(PartitionId, Publish
         let topic = key.find(image, call.tenant())?;
         call.authorize(Action::WriteTopic(&topic.name))?;
         let partition = partition_of(topic, index)?;
-        let rules = PublishRules {
-            batch_bytes_max: topic.settings.max_message_bytes as usize,
-            inline_bytes_max: INLINE_BYTES_MAX,
-            batches_max: BATCHES_PER_PARTITION,
-            // Where the broker's time takes the place of the producer's, the producer's may be any.
-            wall: match topic.settings.timestamp_type {
-                TimestampType::CreateTime => wall,
-                TimestampType::LogAppendTime => Wall(u64::MAX),
-            },
-        };
+        let rules = PublishRules::for_topic(&topic.settings, wall);
         Ok((partition, rules))
     })
 }
 
-async fn finish(call: Call, acks: i16, topics: Vec<TopicKey>, begun: Vec<Begun>) -> Answered {
+async fn finish(
+    call: Call,
+    context: RequestContext,
+    topics: Vec<TopicKey>,
+    begun: Vec<Begun>,
+) -> Answered {
     let mut answered = Vec::with_capacity(begun.len());
     let mut refusal = None;
     for Begun {
@@ -231,7 +238,7 @@ async fn finish(call: Call, acks: i16, topics: Vec<TopicKey>, begun: Vec<Begun>)
             leader,
         });
     }
-    match (acks, refusal) {
+    match (context.acks, refusal) {
         (0, None) => Answered::Nothing,
         (0, Some(rejection)) => Answered::End(End::RefusedWithoutAnswer(rejection)),
         _ => call.answer(&response(&topics, answered)),

@@ -130,6 +130,7 @@ impl World {
             leader_epoch: epoch,
             deadline: Monotonic::default(),
             follows_refused: false,
+            ignores_min_insync: false,
         });
         self.ask(asked, request)
     }

@@ -8,9 +8,8 @@ use corelog_batch::{
     HEADER_BYTES, HeaderRef, LENGTH_PREFIX_BYTES, Opener, Turn, batches, first_record_above, open,
     record_refs, records, scan_records, stamp, verify_producer_batch, verify_stored_batch, walk,
 };
-use corelog_engine::limits::{BATCH_BYTES_MAX, BATCH_OPENED_BYTES_MAX, INLINE_BYTES_MAX};
+use corelog_engine::limits::BATCH_OPENED_BYTES_MAX;
 use corelog_engine::publish::{Inspection, Progress, PublishRules};
-use corelog_engine::time::Wall;
 
 use super::{Allowance, Target, note, note_result};
 
@@ -137,10 +136,10 @@ fn open_in_turns(batch: &Bytes) -> Result<Bytes, corelog_batch::BatchError> {
 /// What a broker checks before it appends: whatever passes can be stored, opened and read by every consumer.
 fn inspect(bytes: &[u8]) {
     let rules = PublishRules {
-        batch_bytes_max: BATCH_BYTES_MAX,
-        inline_bytes_max: INLINE_BYTES_MAX,
+        decompressed_record_bytes_max: 256 << 10,
         batches_max: 16,
-        wall: Wall(1_000_000_000_000),
+        timestamps_ms: (0, 1_000_003_600_000),
+        ..PublishRules::PERMISSIVE
     };
     let mut inspection = Inspection::new(Bytes::copy_from_slice(bytes), rules);
     let accepted = loop {

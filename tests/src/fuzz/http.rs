@@ -229,6 +229,7 @@ fn publish(body: &[u8]) {
         batch_bytes_max: 1 << 20,
         inline_bytes_max: INLINE_BYTES_MAX,
         now: Wall(1_700_000_000_000),
+        timestamps_ms: (0, 1_700_003_600_000),
         unkeyed: 1,
         message_id_seed: 9,
     };

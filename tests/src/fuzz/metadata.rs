@@ -229,7 +229,10 @@ fn history() -> Vec<MetadataRecord> {
             first: ProducerId(0),
             count: 1_000,
         },
-        MetadataRecord::TopicDeleted { topic: last },
+        MetadataRecord::TopicDeleted {
+            topic: last,
+            expected: None,
+        },
     ];
     add(&mut image, further);
     history

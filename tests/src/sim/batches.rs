@@ -3,7 +3,6 @@
 use bytes::Bytes;
 use corelog_batch::{BatchBuilder, BatchOptions, Codec};
 use corelog_engine::publish::{Inspection, Progress, PublishRules, VerifiedBatches};
-use corelog_engine::time::Wall;
 
 use super::chance::Chance;
 
@@ -121,13 +120,7 @@ fn value(tag: u64, index: u64, count: u64, sizes: Sizes, chance: &mut Chance) ->
 /// # Panics
 /// If they are refused: clients here send nothing that may be.
 pub fn inspect(bytes: Bytes) -> VerifiedBatches {
-    let rules = PublishRules {
-        batch_bytes_max: 8 << 20,
-        inline_bytes_max: 256 << 10,
-        batches_max: 1_024,
-        // A clock that steps would refuse what was built before the step.
-        wall: Wall(u64::MAX),
-    };
+    let rules = PublishRules::PERMISSIVE;
     let mut inspection = Inspection::new(bytes, rules);
     loop {
         match inspection.turn(1 << 20) {

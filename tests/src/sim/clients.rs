@@ -218,7 +218,10 @@ impl World {
             Some((id, _)) if partitions < 4 && self.chance.one_in(3) => {
                 self.control.more_partitions(id, 1, &mut self.chance)
             }
-            Some((id, _)) => MetadataRecord::TopicDeleted { topic: id },
+            Some((id, _)) => MetadataRecord::TopicDeleted {
+                topic: id,
+                expected: None,
+            },
         };
         self.commit(record);
     }

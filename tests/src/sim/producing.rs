@@ -152,6 +152,7 @@ impl World {
             leader_epoch: epoch.filter(|_| says_epoch),
             deadline: Monotonic(self.now_us).plus_ms(patience_ms),
             follows_refused: false,
+            ignores_min_insync: false,
         });
         let end_before = self.log_end(target);
         self.ask(request, asked)?;

@@ -296,7 +296,7 @@ impl World {
         };
         life.heard += 1;
         let deleted = match &record {
-            MetadataRecord::TopicDeleted { topic } => Some(*topic),
+            MetadataRecord::TopicDeleted { topic, .. } => Some(*topic),
             _ => None,
         };
         self.note(&[4], || format!("hears {}", describe::record(&record)));

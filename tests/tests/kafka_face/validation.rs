@@ -60,7 +60,7 @@ fn names_of_topics_are_those_that_kafka_allows() {
 fn a_refused_setting_names_the_value_and_what_is_allowed() {
     let mut face = Face::start();
     let wrong = [
-        ("retention.ms", "soon", "-1 for never"),
+        ("retention.ms", "soon", "from -1"),
         ("segment.bytes", "12", "2147483647"),
         ("cleanup.policy", "compact", "delete"),
         ("message.timestamp.type", "Never", "LogAppendTime"),

@@ -37,7 +37,7 @@ const CODECS: [Codec; 5] = [
 ];
 
 /// One broker with a listener of each kind.
-struct Kafka {
+pub struct Kafka {
     process: Child,
     told: Value,
     _scratch: Scratch,
@@ -45,7 +45,7 @@ struct Kafka {
 
 impl Kafka {
     /// None, and a word about it, where nobody says how.
-    fn start() -> Option<Self> {
+    pub fn start() -> Option<Self> {
         let Some(starter) = std::env::var_os(STARTER_VARIABLE) else {
             eprintln!("without Apache Kafka: {STARTER_VARIABLE} does not say what starts it");
             return None;
@@ -69,7 +69,7 @@ impl Kafka {
         })
     }
 
-    fn told(&self, name: &str) -> &str {
+    pub fn told(&self, name: &str) -> &str {
         self.told[name].as_str().unwrap()
     }
 

@@ -9,6 +9,7 @@ mod publishing;
 #[path = "../../../client/tests/runtimes/mod.rs"]
 mod runtimes;
 mod secured;
+mod topic_settings;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;

@@ -5,7 +5,6 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use corelog_batch::{BatchBuilder, BatchOptions};
-use corelog_engine::limits::INLINE_BYTES_MAX;
 use corelog_tests::clients::{Client, Load};
 use corelog_tests::kafka;
 use corelog_tests::wait;
@@ -85,6 +84,7 @@ fn ask_for_topics(client: &Client, brokers: &str, asked: &mut Asked) {
     expect("config NAME retention.ms", Ok(json!("90000000")));
     expect("configure NAME retention.ms=long", Err(INVALID_CONFIG));
     expect("configure NAME no.such=1", Err(INVALID_CONFIG));
+    expect("configure NAME max.message.bytes=400000", done());
 
     let load = Load {
         topic: &topic,
@@ -107,9 +107,8 @@ fn ask_for_topics(client: &Client, brokers: &str, asked: &mut Asked) {
     expect("add-partitions NAME 2", Err(INVALID_PARTITIONS));
     expect("offsets NAME 0", Ok(json!([40, null, null])));
 
-    let too_long = format!("publish NAME {}", INLINE_BYTES_MAX + 1);
-    expect(&too_long, Err(MESSAGE_TOO_LARGE));
-    expect("publish NAME 1000", done());
+    expect("publish NAME 500000", Err(MESSAGE_TOO_LARGE));
+    expect("publish NAME 300000", done());
 
     expect("delete NAME", done());
     expect("delete NAME", Err(UNKNOWN_TOPIC));

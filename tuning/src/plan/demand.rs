@@ -4,7 +4,7 @@ use serde::Serialize;
 
 use super::quantity::{Unit, grouped};
 
-/// Larger bodies belong in object storage; the broker refuses them.
+/// The largest record that the capacity model covers.
 const RECORD_BYTES_MAX: f64 = 262_144.0;
 /// Bounds within which every figure can be counted exactly enough.
 const RECORDS_PER_S_MAX: f64 = 1e12;
@@ -96,8 +96,7 @@ impl Demand {
         }
         if !(1.0..=RECORD_BYTES_MAX).contains(&self.record_bytes) {
             return Err(format!(
-                "a record of {}: it has 1 byte to 256 KiB; larger bodies belong in object storage, with a record that \
-                 names them",
+                "a record of {}: the planner covers records of 1 byte to 256 KiB",
                 Unit::Bytes.text(self.record_bytes)
             ));
         }
@@ -146,7 +145,7 @@ mod tests {
         };
         assert_eq!(refusal(|_| ()), "");
         assert!(refusal(|demand| demand.peak_records_per_s = 1.0).contains("same rate"));
-        assert!(refusal(|demand| demand.record_bytes = 1e6).contains("object storage"));
+        assert!(refusal(|demand| demand.record_bytes = 1e6).contains("256 KiB"));
         assert!(refusal(|demand| demand.steady_records_per_s = 0.0).contains("above 0"));
         assert!(refusal(|demand| demand.steady_records_per_s = f64::NAN).contains("above 0"));
         assert!(refusal(|demand| demand.replicas = 0).contains("replicas"));

@@ -21,7 +21,7 @@ use corelog_wire::ErrorCode;
 
 use super::SendId;
 use super::outcome::{PublishId, Published};
-use super::record::{PublishRefusal, RecordToPublish};
+use super::record::{BATCH_BYTES_MAX, PublishRefusal, RecordToPublish};
 use super::settings::ProducerSettings;
 use crate::core::prepared::stamp_producer;
 
@@ -187,7 +187,17 @@ impl PartitionQueue {
         let room_bytes = self.last_bytes + self.last_bytes / 8;
         let mut builder =
             BatchBuilder::with_capacity(settings.batch(), room_bytes.min(to.room_bytes_max));
-        append_to(&mut builder, record, to.id_header).map_err(|error| match error {
+        let mut result = append_to(&mut builder, record, to.id_header);
+        if let Err(BuildError::Full { bytes_with, .. }) = result {
+            // An oversized record gets a batch that it fills exactly.
+            let options = BatchOptions {
+                batch_bytes_max: bytes_with.min(BATCH_BYTES_MAX),
+                ..settings.batch()
+            };
+            builder = BatchBuilder::with_capacity(options, bytes_with);
+            result = append_to(&mut builder, record, to.id_header);
+        }
+        result.map_err(|error| match error {
             BuildError::Full {
                 bytes_with,
                 batch_bytes_max,

@@ -7,8 +7,8 @@ use corelog_wire::WireString;
 
 use super::message_id::MESSAGE_ID_BYTES_MAX;
 
-/// What brokers take of one record, unless they are set otherwise.
-const INLINE_BYTES_MAX: usize = 256 << 10;
+/// The largest batch that a topic can be configured to accept (`max.message.bytes`).
+pub(super) const BATCH_BYTES_MAX: usize = 32 << 20;
 
 /// A record to publish. Its bytes are copied into the batch.
 ///
@@ -165,21 +165,10 @@ impl fmt::Display for PublishRefusal {
             Self::TooLarge {
                 batch_bytes,
                 batch_bytes_max,
-            } => {
-                let remedy = match *batch_bytes <= INLINE_BYTES_MAX {
-                    true => {
-                        "let it make larger ones (`batch_bytes_max`, on the command line `--batch-bytes`)"
-                    }
-                    false => {
-                        "brokers take records of up to 256 KiB, and larger bodies belong into a store of their own"
-                    }
-                };
-                write!(
-                    f,
-                    "the record needs a batch of {batch_bytes} bytes, and this producer makes batches of at most {batch_bytes_max}: \
-                 {remedy}"
-                )
-            }
+            } => write!(
+                f,
+                "the record needs a batch of {batch_bytes} bytes, but the limit is {batch_bytes_max}; split the record"
+            ),
             Self::Timestamp { timestamp_ms } => {
                 write!(
                     f,

@@ -5,7 +5,8 @@ use corelog_batch::{BatchOptions, Codec};
 /// How a producer behaves.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ProducerSettings {
-    /// Largest batch in bytes, header included and before compression.
+    /// Largest batch in bytes, header included and before compression. A larger record is sent in its own
+    /// batch, which the topic's `max.message.bytes` limits.
     pub batch_bytes_max: usize,
     /// How long a batch that is not full waits for more records, in milliseconds.
     pub linger_ms: u64,

@@ -21,15 +21,24 @@ use crate::open::{Output, Step, StepFault, zstd_window_log};
 
 /// Output of one step where the codec can stop anywhere.
 const STEP_BYTES: usize = 64 * 1024;
-/// 0 is the library's default level.
-const ZSTD_LEVEL: i32 = 0;
+/// Higher levels need hundreds of megabytes for a large batch.
+const ZSTD_LEVEL_MAX: i32 = 19;
 
-/// Appends `body` to `out` under `codec`.
-pub(crate) fn compress(codec: Codec, body: &[u8], out: &mut Vec<u8>) -> io::Result<()> {
+/// Appends `body` to `out` under `codec`, at its default level if `level` is `None`.
+pub(crate) fn compress(
+    codec: Codec,
+    level: Option<i32>,
+    body: &[u8],
+    out: &mut Vec<u8>,
+) -> io::Result<()> {
     match codec {
         Codec::None => out.extend_from_slice(body),
         Codec::Gzip => {
-            let mut encoder = GzEncoder::new(out, Compression::default());
+            let level = match level {
+                Some(level @ 1..=9) => Compression::new(level.unsigned_abs()),
+                _ => Compression::default(),
+            };
+            let mut encoder = GzEncoder::new(out, level);
             encoder.write_all(body)?;
             encoder.finish()?;
         }
@@ -43,7 +52,10 @@ pub(crate) fn compress(codec: Codec, body: &[u8], out: &mut Vec<u8>) -> io::Resu
             encoder.write_all(body)?;
             encoder.finish().map_err(io::Error::other)?;
         }
-        Codec::Zstd => out.extend_from_slice(&zstd::bulk::compress(body, ZSTD_LEVEL)?),
+        Codec::Zstd => {
+            let level = level.unwrap_or(zstd::DEFAULT_COMPRESSION_LEVEL);
+            out.extend_from_slice(&zstd::bulk::compress(body, level.min(ZSTD_LEVEL_MAX))?);
+        }
     }
     Ok(())
 }

@@ -217,12 +217,18 @@ impl Broker {
 
     /// Deletes a topic; what the disk has to do for it is left waiting.
     pub fn delete(&mut self, topic: TopicId) {
-        self.commit(MetadataRecord::TopicDeleted { topic });
+        self.commit(MetadataRecord::TopicDeleted {
+            topic,
+            expected: None,
+        });
     }
 
     /// Deletes a topic in the metadata alone, as if the core had not heard of it yet.
     pub fn delete_unheard(&mut self, topic: TopicId) {
-        let record = MetadataRecord::TopicDeleted { topic };
+        let record = MetadataRecord::TopicDeleted {
+            topic,
+            expected: None,
+        };
         self.image.apply(&record).unwrap();
     }
 
@@ -292,6 +298,7 @@ impl Broker {
             leader_epoch: None,
             deadline: Monotonic(u64::MAX),
             follows_refused: false,
+            ignores_min_insync: false,
         }));
         match answer? {
             Response::Published(published) => Ok(published),

@@ -27,6 +27,7 @@ fn send(broker: &mut Broker, to: PartitionId, producer_id: i64, sequence: i32) -
         leader_epoch: None,
         deadline: Monotonic(u64::MAX),
         follows_refused: false,
+        ignores_min_insync: false,
     }))
 }
 

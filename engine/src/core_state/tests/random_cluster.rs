@@ -23,6 +23,7 @@ fn publish(batches: VerifiedBatches) -> Request {
         leader_epoch: None,
         deadline: Monotonic(u64::MAX),
         follows_refused: false,
+        ignores_min_insync: false,
     })
 }
 

@@ -92,6 +92,31 @@ fn a_segment_rolls_by_age() {
 }
 
 #[test]
+fn jitter_rolls_segments_early_by_varying_amounts() {
+    let mut harness = Harness::new(LogSettings {
+        segment_ms: 1_000,
+        segment_jitter_ms: 500,
+        ..settings()
+    });
+    let ages = [1, 2, 3, 4].map(|segments| {
+        harness.append(&[batch(10, 1)]);
+        harness.run();
+        let started_ms = harness.now_ms;
+        while harness.segments().len() == segments {
+            harness.now_ms += 10;
+            harness.call(|log, now, queue| log.tick(now, queue));
+            harness.run();
+        }
+        harness.now_ms - started_ms
+    });
+    assert!(
+        ages.iter().all(|age| (500..=1_000).contains(age)),
+        "{ages:?}"
+    );
+    assert!(ages.iter().any(|age| *age != ages[0]), "{ages:?}");
+}
+
+#[test]
 fn recovery_reads_only_above_the_checkpoint() {
     let mut harness = Harness::new(small_segments());
     fill(&mut harness, 20);

@@ -99,12 +99,7 @@ fn batches_of_one_publish_follow_each_other() {
     let batches = [batch(50, 1), batch(60, 2), batch(70, 3)];
     let whole = batches.concat();
     // The inspection makes one publish of many batches.
-    let rules = crate::publish::PublishRules {
-        batch_bytes_max: 1 << 20,
-        inline_bytes_max: 1 << 20,
-        batches_max: 10,
-        wall: crate::time::Wall(1_000_000),
-    };
+    let rules = crate::publish::PublishRules::PERMISSIVE;
     let mut inspection = crate::publish::Inspection::new(whole.into(), rules);
     let crate::publish::Progress::Done(verified) = inspection.turn(1 << 20).unwrap() else {
         panic!("not inspected");

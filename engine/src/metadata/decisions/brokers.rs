@@ -9,7 +9,7 @@ use crate::identity::{
     BrokerId, CoreIndex, LogId, PartitionId, ProcessId, Producer, ProducerEpoch,
 };
 use crate::metadata::record::{Address, BrokerRegistered, MetadataRecord};
-use crate::metadata::settings::{SettingDescription, SettingKind, TopicSettings};
+use crate::metadata::settings::{Setting, SettingDescription, SettingKind, TopicSettings};
 use crate::metadata::{
     BROKER_ADDRESSES_MAX, CORES_MAX, FEATURE_LEVEL_SUPPORTED, Image, Partition, Refusal,
     STRING_BYTES_MAX, Topic,
@@ -294,6 +294,12 @@ pub fn describe_broker(settings: &BrokerSettings) -> Vec<SettingDescription> {
             SettingKind::Int,
             of_topic(&|topic| topic.max_message_bytes.to_string()),
             "max.message.bytes of a topic that does not say otherwise.",
+        ),
+        describe(
+            "min.insync.replicas",
+            SettingKind::Int,
+            of_topic(&|topic| topic.integer(Setting::MinInsyncReplicas).to_string()),
+            "Default min.insync.replicas of a topic.",
         ),
         describe(
             "num.partitions",

@@ -8,13 +8,13 @@ use super::RandomId;
 use super::placement::Loads;
 use super::topics::{
     TopicDefaults, TopicPlan, Wanted, check_brokers, check_disk, check_expected, durability,
-    internal, known_topic, slots,
+    internal, known_topic,
 };
 use crate::disk::DiskLevel;
 use crate::identity::TopicId;
 use crate::limits::TOPIC_PARTITIONS_MAX;
 use crate::metadata::record::{MetadataRecord, PartitionAssignment};
-use crate::metadata::settings::{KeyOrder, Setting, TopicSettings};
+use crate::metadata::settings::{KeyOrder, ListEdit, Setting, TopicSettings};
 use crate::metadata::{Image, Partition, Refusal, Topic, TopicTag, VoterSet};
 use crate::rejection::Rejection;
 use crate::request::Durability;
@@ -26,6 +26,8 @@ pub struct TopicChange {
     pub topic: TopicId,
     /// New values of settings by name; `None`: the broker's default again.
     pub settings: Vec<(String, Option<String>)>,
+    /// Edits of list settings, relative to their current values.
+    pub list_edits: Vec<ListEdit>,
     /// Whether settings that are not named get the broker's defaults again, too.
     pub replaces_settings: bool,
     /// How many partitions there are to be, if more. Keys move with it: slot s lies in partition s mod partitions.
@@ -70,21 +72,14 @@ pub fn change_topic(
     };
     let partitions = known.partition_count() + added.len() as u32;
     let mut records = Vec::new();
-    if settings != known.settings {
-        records.push(MetadataRecord::TopicSettingsChanged {
+    // Also proposed if it appears to change nothing: `image` may be stale, which only applying the record reveals.
+    if !change.validate_only {
+        records.push(MetadataRecord::TopicChanged {
             topic: change.topic,
+            expected: known.tag(),
             settings: settings.clone(),
+            added,
         });
-    }
-    if !added.is_empty() {
-        records.push(MetadataRecord::PartitionsAdded {
-            topic: change.topic,
-            partitions: added,
-            slots: slots(partitions),
-        });
-    }
-    if change.validate_only {
-        records.clear();
     }
     Ok(TopicPlan {
         records,
@@ -109,11 +104,14 @@ fn changed_settings(
             settings.reset(*setting, &defaults.topic)?;
         }
     }
-    let (values, resets): (Vec<_>, Vec<_>) = change
+    let (mut values, resets): (Vec<_>, Vec<_>) = change
         .settings
         .iter()
         .cloned()
         .partition(|(_, value)| value.is_some());
+    for edit in &change.list_edits {
+        values.push((edit.name.clone(), Some(settings.edited_list(edit)?)));
+    }
     for (key, _) in &resets {
         match Setting::named(key) {
             Some(setting) if setting.read_only() => return fixed(key),

@@ -162,7 +162,10 @@ pub fn delete_topic(
         return Err(internal(&known.name));
     }
     check_expected(known, expected)?;
-    Ok(alloc::vec![MetadataRecord::TopicDeleted { topic }])
+    Ok(alloc::vec![MetadataRecord::TopicDeleted {
+        topic,
+        expected
+    }])
 }
 
 /// Refuses what was decided over an earlier state of the topic.

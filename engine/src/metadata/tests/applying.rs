@@ -254,7 +254,10 @@ fn records_about_what_is_not_there_are_refused() {
         image.apply(&begun),
         Err(ApplyError::PartitionUnknown(partition))
     );
-    let deleted = MetadataRecord::TopicDeleted { topic };
+    let deleted = MetadataRecord::TopicDeleted {
+        topic,
+        expected: None,
+    };
     assert_eq!(image.apply(&deleted), Err(ApplyError::TopicUnknown(topic)));
     let started = MetadataRecord::BrokerStarted {
         broker: BrokerId(77),

@@ -250,8 +250,8 @@ fn settings_are_taken_and_wrong_ones_name_their_key() {
         ("segment.bytes", "1"),
         ("segment.bytes", "99999999999"),
         ("segment.ms", "0"),
-        ("max.message.bytes", "0"),
-        ("max.message.bytes", "999999999"),
+        ("max.message.bytes", "-1"),
+        ("max.message.bytes", "33554433"),
         ("message.timestamp.type", "createtime"),
         ("cleanup.policy", "compact"),
         ("cleanup.policy", "compact,delete"),
@@ -261,7 +261,10 @@ fn settings_are_taken_and_wrong_ones_name_their_key() {
         ("corelog.durability", "none"),
         ("corelog.durability", "two-zones"),
         ("corelog.key_order", "maybe"),
-        ("min.insync.replicas", "1"),
+        ("min.insync.replicas", "0"),
+        ("unclean.leader.election.enable", "true"),
+        ("remote.storage.enable", "true"),
+        ("no.such.setting", "1"),
     ];
     for (key, value) in wrong {
         wanted.configs = alloc::vec![config(key, value)];

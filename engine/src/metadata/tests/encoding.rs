@@ -108,13 +108,13 @@ fn frame(kind: u8, version: u8, body: &[u8]) -> Vec<u8> {
 
 #[test]
 fn a_record_of_a_newer_version_or_kind_is_refused_by_name() {
-    let newer = MetadataRecord::decode(&frame(6, 2, &[0; 40])).unwrap_err();
+    let newer = MetadataRecord::decode(&frame(6, 3, &[0; 40])).unwrap_err();
     assert_eq!(
         newer,
         DecodeError::Newer {
             what: "metadata record TopicDeleted",
-            version: 2,
-            supported: 1
+            version: 3,
+            supported: 2
         }
     );
     let unknown = MetadataRecord::decode(&frame(200, 1, &[])).unwrap_err();
@@ -134,9 +134,9 @@ fn a_count_beyond_the_bytes_reserves_nothing() {
 #[test]
 fn a_snapshot_of_a_newer_version_is_refused_by_name() {
     let mut bytes = Image::new().encode_snapshot();
-    bytes[8] = 4;
+    bytes[8] = 99;
     let error = Image::decode_snapshot(&bytes).unwrap_err();
-    assert!(matches!(error, DecodeError::Newer { version: 4, .. }));
+    assert!(matches!(error, DecodeError::Newer { version: 99, .. }));
 }
 
 #[test]
@@ -214,6 +214,7 @@ fn version_one_of_a_record_stays_what_it_is() {
     assert_eq!(record.encode(), expected);
     let deleted = MetadataRecord::TopicDeleted {
         topic: TopicId([5; 16]),
+        expected: None,
     };
     assert_eq!(deleted.encode().get(10..), Some([5; 16].as_slice()));
 }

@@ -54,7 +54,7 @@ fn settings() -> impl Strategy<Value = TopicSettings> {
         any::<u64>(),
         any::<u32>(),
     );
-    (numbers, any::<[bool; 3]>()).prop_map(|(numbers, choices)| TopicSettings {
+    (numbers, any::<[bool; 4]>()).prop_map(|(numbers, choices)| TopicSettings {
         retention_ms: numbers.0,
         retention_bytes: numbers.1,
         segment_bytes: numbers.2,
@@ -64,8 +64,16 @@ fn settings() -> impl Strategy<Value = TopicSettings> {
             [usize::from(choices[0])],
         durability: [Durability::OneDisk, Durability::TwoZones][usize::from(choices[1])],
         key_order: [KeyOrder::Relaxed, KeyOrder::Strict][usize::from(choices[2])],
-        ..TopicSettings::default()
+        ..base_settings(choices[3])
     })
+}
+
+fn base_settings(has_named_values: bool) -> TopicSettings {
+    let config = has_named_values.then(|| super::config("min.insync.replicas", "3"));
+    TopicSettings::default()
+        .with_configs(config.as_slice())
+        .unwrap()
+        .0
 }
 
 fn topic_created() -> impl Strategy<Value = TopicCreated> {
@@ -187,7 +195,7 @@ fn broker_or_topic_record() -> impl Strategy<Value = MetadataRecord> {
             MetadataRecord::CoresChanged { broker, cores, placements }
         }),
         6 => topic_created().prop_map(MetadataRecord::TopicCreated),
-        2 => id().prop_map(|topic| MetadataRecord::TopicDeleted { topic: TopicId(topic) }),
+        2 => id().prop_map(|topic| MetadataRecord::TopicDeleted { topic: TopicId(topic), expected: None }),
         1 => (id(), settings()).prop_map(|(topic, settings)| MetadataRecord::TopicSettingsChanged {
             topic: TopicId(topic),
             settings,

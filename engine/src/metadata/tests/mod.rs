@@ -5,6 +5,7 @@ mod deciding;
 mod electing;
 mod encoding;
 mod generators;
+mod topic_settings;
 
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;

@@ -4,8 +4,7 @@ use corelog_engine::limits::{
     FETCH_WAIT_MS_MAX, OFFSET_METADATA_BYTES_MAX, SESSION_TIMEOUT_MS, TOPIC_NAME_BYTES_MAX,
     TOPIC_PARTITIONS_MAX,
 };
-use corelog_engine::metadata::settings::{KeyOrder, Partitioner, Setting, TimestampType};
-use corelog_engine::request::Durability;
+use corelog_engine::metadata::settings::{Domain, Setting};
 use serde_json::{Map, Value, json};
 
 use super::schema::{
@@ -50,24 +49,15 @@ fn topic_name() -> Value {
 }
 
 fn setting_value(setting: Setting) -> Value {
-    let mut schema = match setting {
-        Setting::CleanupPolicy => enumeration(&["delete"]),
-        Setting::Durability => {
-            enumeration(&[Durability::OneDisk, Durability::TwoZones].map(Durability::name))
-        }
-        Setting::KeyOrder => {
-            enumeration(&[KeyOrder::Relaxed, KeyOrder::Strict].map(KeyOrder::name))
-        }
-        Setting::Partitioner => enumeration(&[Partitioner::Murmur2.name()]),
-        Setting::TimestampType => enumeration(
-            &[TimestampType::CreateTime, TimestampType::LogAppendTime].map(TimestampType::name),
-        ),
-        Setting::RetentionBytes | Setting::RetentionMs => {
-            json!({ "type": "string", "pattern": "^(-1|[0-9]{1,18})$" })
-        }
-        Setting::MaxMessageBytes | Setting::SegmentBytes | Setting::SegmentMs => {
-            json!({ "type": "string", "pattern": "^[1-9][0-9]{0,18}$" })
-        }
+    let matching = |pattern: &str| json!({ "type": "string", "pattern": pattern });
+    let mut schema = match setting.domain() {
+        Domain::Flag => enumeration(&["false", "true"]),
+        Domain::Disabled(_) => enumeration(&["false"]),
+        Domain::Choice(names) => enumeration(names),
+        Domain::Policies => enumeration(&["delete", ""]),
+        Domain::Integer { .. } => matching("^-?[0-9]{1,19}$"),
+        Domain::Ratio => matching(r"^[01](\.[0-9]+)?$"),
+        Domain::Replicas => matching(r"^(\*|[0-9]+:[0-9]+(,[0-9]+:[0-9]+)*)?$"),
     };
     schema["description"] = json!(setting.documentation());
     schema

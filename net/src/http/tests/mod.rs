@@ -13,7 +13,7 @@ use std::num::NonZeroU32;
 
 use bytes::Bytes;
 use corelog_batch::{BatchBuilder, BatchOptions, Codec, HeaderRef, stamp};
-use corelog_engine::limits::{BATCH_BYTES_MAX, INLINE_BYTES_MAX};
+use corelog_engine::limits::{BATCH_BYTES_MAX, INLINE_BYTES_MAX, TIMESTAMP_AHEAD_MS_DEFAULT};
 use corelog_engine::time::Wall;
 use serde_json::Value;
 
@@ -27,6 +27,7 @@ fn context() -> PublishContext {
         batch_bytes_max: BATCH_BYTES_MAX,
         inline_bytes_max: INLINE_BYTES_MAX,
         now: Wall(NOW_MS),
+        timestamps_ms: (0, (NOW_MS + TIMESTAMP_AHEAD_MS_DEFAULT) as i64),
         unkeyed: 2,
         message_id_seed: 0xff,
     }

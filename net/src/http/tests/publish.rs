@@ -7,7 +7,7 @@ use corelog_batch::{
     BatchHeader, BatchLimits, Record, open, partition_for_key, records, verify_producer_batch,
 };
 use corelog_engine::identity::{LeaderEpoch, Offset};
-use corelog_engine::limits::{INLINE_BYTES_MAX, TIMESTAMP_AHEAD_MS_MAX};
+use corelog_engine::limits::{INLINE_BYTES_MAX, TIMESTAMP_AHEAD_MS_DEFAULT};
 use corelog_engine::rejection::Rejection;
 use corelog_engine::request::{Durability, Published};
 use proptest::prelude::*;
@@ -226,7 +226,7 @@ fn messages_without_an_id_get_distinct_ones() {
 #[test]
 fn a_message_that_cannot_be_stored_leaves_the_others() {
     let huge = "x".repeat(INLINE_BYTES_MAX);
-    let late = NOW_MS + TIMESTAMP_AHEAD_MS_MAX + 1;
+    let late = NOW_MS + TIMESTAMP_AHEAD_MS_DEFAULT + 1;
     let plan = plan(&format!(
         "{{\"messages\":[{{\"payload\":\"a\",\"partition\":0}},{{\"payload\":\"{huge}\",\"partition\":0}},
           {{\"payload\":\"c\",\"partition\":4}},{{\"payload\":\"d\",\"created_at_ms\":{late},\"partition\":0}},

@@ -35,18 +35,12 @@ fn each_operation_on_a_setting_says_what_it_is_to_be() {
         };
         assert_eq!(change(0, Some("delete")).as_deref(), Some("delete"));
         assert_eq!(change(1, None), None);
-        assert_eq!(change(2, Some("delete")).as_deref(), Some("delete"));
-        assert_eq!(
-            change(2, Some("compact")).as_deref(),
-            Some("delete,compact")
-        );
-        assert_eq!(change(3, Some("compact")).as_deref(), Some("delete"));
-        assert_eq!(change(3, Some("delete")).as_deref(), Some(""));
+        for (operation, appends) in [(2, true), (3, false)] {
+            let changes = [increment("cleanup.policy", operation, Some("delete"))];
+            let edit = increments(topic, &changes).unwrap().list_edits.remove(0);
+            assert_eq!((edit.items.as_str(), edit.appends), ("delete", appends));
+        }
         let refused = |changes: &[_]| increments(topic, changes).unwrap_err().rejection;
-        assert_eq!(
-            refused(&[increment("retention.ms", 2, Some("5"))]),
-            Rejection::InvalidConfig
-        );
         for operation in [0, 2, 4, -1] {
             let changes = [increment("cleanup.policy", operation, None)];
             assert_eq!(refused(&changes), Rejection::InvalidRequest);

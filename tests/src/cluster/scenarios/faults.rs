@@ -291,7 +291,10 @@ fn a_topic_made_again(world: &mut World, variant: u64) -> Checked {
     world.pass_ms(50)?;
     let topic = world.consensus.image.topic_named(DEFAULT_TENANT, "orders");
     let topic = topic.map_or(old.topic, |topic| topic.id);
-    world.commit(MetadataRecord::TopicDeleted { topic });
+    world.commit(MetadataRecord::TopicDeleted {
+        topic,
+        expected: None,
+    });
     if variant == 0 {
         world.pass_ms(200)?;
     }

@@ -528,7 +528,7 @@ fn records_that_can_never_be_taken_are_refused_by_name() {
         batch_bytes_max: 100,
         ..at_once()
     });
-    let value = [0_u8; 200];
+    let value = vec![0_u8; 32 << 20];
     let record = RecordToPublish {
         partition: Some(9),
         value: Some(&value),

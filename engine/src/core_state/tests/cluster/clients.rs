@@ -152,5 +152,6 @@ pub fn publish_as(producer_id: i64, to: PartitionId, sequence: i32) -> Request {
         leader_epoch: None,
         deadline: Monotonic(u64::MAX),
         follows_refused: false,
+        ignores_min_insync: false,
     })
 }

@@ -2,13 +2,20 @@
 //!
 //! Names are Kafka's where Kafka has the setting, and start with `corelog.` where it has not.
 
+mod catalog;
+
+use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
+use corelog_batch::{Codec, Compression};
+
+use self::catalog::list_items;
+pub use self::catalog::{Domain, Setting};
 use super::codec::{DecodeError, Reader, Writer};
 use super::refusal::Refusal;
-use crate::limits::{BATCH_BYTES_MAX, SEGMENT_BYTES_DEFAULT};
+use crate::limits::{BATCH_BYTES_DEFAULT, SEGMENT_BYTES_DEFAULT, SETTING_VALUE_BYTES_MAX};
 use crate::rejection::Rejection;
 use crate::request::Durability;
 
@@ -80,8 +87,8 @@ impl KeyOrder {
     }
 }
 
-/// A topic's settings, complete: what was not asked for has the default of its day, so a later
-/// change of defaults changes no topic.
+/// A topic's settings. The fields are always stored, so a later change of their defaults affects no existing topic.
+/// All other settings are stored only when they are set explicitly.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TopicSettings {
     /// Closed segments older than this go, in milliseconds; `None`: none goes by age.
@@ -100,26 +107,93 @@ pub struct TopicSettings {
     pub durability: Durability,
     /// Whether partitions may be added.
     pub key_order: KeyOrder,
-    /// Which of them somebody asked for.
+    /// The explicitly set settings.
     pub explicit: ExplicitSettings,
 }
 
-/// The set of settings that somebody asked for; the others have defaults.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct ExplicitSettings(u16);
+/// Appends items to a list setting, or removes items from it (KIP-339).
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ListEdit {
+    /// The configuration key.
+    pub name: String,
+    /// Comma-separated items.
+    pub items: String,
+    /// Whether the items are appended rather than removed.
+    pub appends: bool,
+}
+
+/// The explicitly set settings of a topic; the others have their defaults.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ExplicitSettings {
+    /// See [`flag_of`].
+    flags: u16,
+    /// Normalized values of the settings that have no field in [`TopicSettings`].
+    values: BTreeMap<Setting, String>,
+}
+
+/// Set in the stored flags when a list of names and values follows them.
+const HAS_VALUES: u16 = 1 << 15;
+
+/// The bit that marks `setting` as explicit; 0 for a setting that only its stored value marks.
+fn flag_of(setting: Setting) -> u16 {
+    if setting <= Setting::SegmentMs {
+        1 << setting as u16
+    } else {
+        0
+    }
+}
 
 impl ExplicitSettings {
-    /// Whether `setting` was asked for.
-    pub const fn contains(self, setting: Setting) -> bool {
-        self.0 & (1 << setting as u16) != 0
+    /// Whether `setting` was set explicitly.
+    pub fn contains(&self, setting: Setting) -> bool {
+        self.flags & flag_of(setting) != 0 || self.values.contains_key(&setting)
     }
 
-    fn insert(&mut self, setting: Setting) {
-        self.0 |= 1 << setting as u16;
+    fn value(&self, setting: Setting) -> Option<&str> {
+        self.values.get(&setting).map(String::as_str)
     }
 
     fn remove(&mut self, setting: Setting) {
-        self.0 &= !(1 << setting as u16);
+        self.flags &= !flag_of(setting);
+        self.values.remove(&setting);
+    }
+
+    fn encode(&self, out: &mut Writer) {
+        if self.values.is_empty() {
+            return out.u16(self.flags);
+        }
+        out.u16(self.flags | HAS_VALUES);
+        out.count(self.values.len());
+        for (setting, value) in &self.values {
+            out.string(setting.name());
+            out.count(value.len());
+            out.bytes(value.as_bytes());
+        }
+    }
+
+    fn decode(from: &mut Reader<'_>) -> Result<Self, DecodeError> {
+        let flags = from.u16()?;
+        let count = if flags & HAS_VALUES == 0 {
+            0
+        } else {
+            from.count(6)?
+        };
+        let mut values = BTreeMap::new();
+        for _ in 0..count {
+            let Some(setting) = Setting::named(&from.string()?) else {
+                return from.invalid();
+            };
+            let length = from.count(1)?;
+            let text = str::from_utf8(from.take(length)?).ok();
+            let Some(value) = text.and_then(|text| setting.domain().normalize(text)) else {
+                return from.invalid();
+            };
+            values.insert(setting, value);
+        }
+        Ok(Self {
+            flags: flags & !HAS_VALUES,
+            values,
+        })
     }
 }
 
@@ -130,38 +204,13 @@ impl Default for TopicSettings {
             retention_bytes: None,
             segment_bytes: SEGMENT_BYTES_DEFAULT,
             segment_ms: RETENTION_MS_DEFAULT,
-            max_message_bytes: BATCH_BYTES_MAX as u32,
+            max_message_bytes: BATCH_BYTES_DEFAULT as u32,
             timestamp_type: TimestampType::CreateTime,
             durability: Durability::OneDisk,
             key_order: KeyOrder::Relaxed,
             explicit: ExplicitSettings::default(),
         }
     }
-}
-
-/// Every setting a topic has.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Setting {
-    /// Always `delete`.
-    CleanupPolicy,
-    /// [`TopicSettings::durability`].
-    Durability,
-    /// [`TopicSettings::key_order`].
-    KeyOrder,
-    /// The topic's [`Partitioner`].
-    Partitioner,
-    /// [`TopicSettings::max_message_bytes`].
-    MaxMessageBytes,
-    /// [`TopicSettings::timestamp_type`].
-    TimestampType,
-    /// [`TopicSettings::retention_bytes`].
-    RetentionBytes,
-    /// [`TopicSettings::retention_ms`].
-    RetentionMs,
-    /// [`TopicSettings::segment_bytes`].
-    SegmentBytes,
-    /// [`TopicSettings::segment_ms`].
-    SegmentMs,
 }
 
 /// The type of a setting's value, by Kafka's numbering (DescribeConfigs).
@@ -175,6 +224,8 @@ pub enum SettingKind {
     Int,
     /// 64 bits, signed.
     Long,
+    /// A floating-point number.
+    Double,
     /// Texts with commas between them.
     List,
 }
@@ -187,6 +238,7 @@ impl SettingKind {
             Self::String => 2,
             Self::Int => 3,
             Self::Long => 5,
+            Self::Double => 6,
             Self::List => 7,
         }
     }
@@ -209,93 +261,6 @@ pub struct SettingDescription {
     pub documentation: &'static str,
 }
 
-impl Setting {
-    /// All, by name.
-    pub const ALL: &'static [Self] = &[
-        Self::CleanupPolicy,
-        Self::Durability,
-        Self::KeyOrder,
-        Self::Partitioner,
-        Self::MaxMessageBytes,
-        Self::TimestampType,
-        Self::RetentionBytes,
-        Self::RetentionMs,
-        Self::SegmentBytes,
-        Self::SegmentMs,
-    ];
-
-    /// Its name in configuration.
-    pub const fn name(self) -> &'static str {
-        match self {
-            Self::CleanupPolicy => "cleanup.policy",
-            Self::Durability => "corelog.durability",
-            Self::KeyOrder => "corelog.key_order",
-            Self::Partitioner => "corelog.partitioner",
-            Self::MaxMessageBytes => "max.message.bytes",
-            Self::TimestampType => "message.timestamp.type",
-            Self::RetentionBytes => "retention.bytes",
-            Self::RetentionMs => "retention.ms",
-            Self::SegmentBytes => "segment.bytes",
-            Self::SegmentMs => "segment.ms",
-        }
-    }
-
-    /// The setting of that name.
-    pub fn named(name: &str) -> Option<Self> {
-        Self::ALL
-            .iter()
-            .copied()
-            .find(|setting| setting.name() == name)
-    }
-
-    /// Whether it is fixed when the topic is made.
-    pub const fn read_only(self) -> bool {
-        matches!(self, Self::Partitioner)
-    }
-
-    /// The type of its value.
-    pub const fn kind(self) -> SettingKind {
-        match self {
-            Self::CleanupPolicy => SettingKind::List,
-            Self::Durability | Self::KeyOrder | Self::Partitioner | Self::TimestampType => {
-                SettingKind::String
-            }
-            Self::MaxMessageBytes | Self::SegmentBytes => SettingKind::Int,
-            Self::RetentionBytes | Self::RetentionMs | Self::SegmentMs => SettingKind::Long,
-        }
-    }
-
-    /// What it does.
-    pub const fn documentation(self) -> &'static str {
-        match self {
-            Self::CleanupPolicy => "What becomes of old segments; delete is all there is.",
-            Self::Durability => {
-                "What an acknowledgement means: one-disk (stable storage of one broker) or \
-                 two-zones (stable storage in two zones). By default the most that its replicas can give."
-            }
-            Self::KeyOrder => {
-                "strict refuses to add partitions, since that moves keys; relaxed allows it."
-            }
-            Self::Partitioner => {
-                "How a key finds its partition: murmur2, as Kafka's own clients do. Fixed at creation."
-            }
-            Self::MaxMessageBytes => "Largest record batch accepted, in bytes.",
-            Self::TimestampType => {
-                "CreateTime keeps the producer's time stamps, LogAppendTime sets the broker's."
-            }
-            Self::RetentionBytes => {
-                "Above this size a partition loses its oldest segments, in bytes; -1 for never."
-            }
-            Self::RetentionMs => {
-                "Segments older than this by append time are deleted, in milliseconds; -1 for \
-                 never."
-            }
-            Self::SegmentBytes => "Size at which a segment rolls, in bytes.",
-            Self::SegmentMs => "Age at which a segment rolls, in milliseconds.",
-        }
-    }
-}
-
 impl TopicSettings {
     /// These settings with `configs` taken into them, and the partitioner if they name one.
     ///
@@ -308,24 +273,27 @@ impl TopicSettings {
     ) -> Result<(Self, Option<Partitioner>), Refusal> {
         let mut settings = self.clone();
         let mut partitioner = None;
-        let mut seen = ExplicitSettings::default();
+        let mut seen = BTreeSet::new();
         for (key, value) in configs {
             let Some(setting) = Setting::named(key) else {
                 return Err(unknown(key));
             };
-            if seen.contains(setting) {
+            if !seen.insert(setting) {
                 return Err(invalid(key, "is given twice"));
             }
-            seen.insert(setting);
             let Some(value) = value.as_deref() else {
                 return Err(invalid(key, "has no value"));
             };
+            settings.set(setting, value)?;
             if setting == Setting::Partitioner {
-                partitioner = Some(partitioner_named(key, value)?);
-            } else {
-                settings.set(setting, value)?;
+                partitioner = Some(Partitioner::Murmur2);
             }
-            settings.explicit.insert(setting);
+        }
+        let (min, max) = (Setting::MinCompactionLagMs, Setting::MaxCompactionLagMs);
+        let (min_ms, max_ms) = (settings.integer(min), settings.integer(max));
+        if min_ms > max_ms {
+            let conflict = format!("({min_ms}) exceeds {} ({max_ms})", max.name());
+            return Err(invalid(min.name(), &conflict));
         }
         Ok((settings, partitioner))
     }
@@ -338,42 +306,28 @@ impl TopicSettings {
     }
 
     fn set(&mut self, setting: Setting, value: &str) -> Result<(), Refusal> {
-        let key = setting.name();
-        match setting {
-            Setting::CleanupPolicy if value == "delete" => {}
-            Setting::CleanupPolicy => return Err(not_allowed(key, value, "delete")),
-            Setting::Durability => {
-                self.durability = match value {
-                    "one-disk" => Durability::OneDisk,
-                    "two-zones" => Durability::TwoZones,
-                    _ => return Err(not_allowed(key, value, "one-disk or two-zones")),
-                }
+        let normalized = setting.domain().normalize(value);
+        let value = normalized.ok_or_else(|| not_allowed(setting, value))?;
+        // `None` for a negative number, which means "no limit".
+        let number = value.parse::<u64>().ok();
+        match (setting, value.as_str()) {
+            (Setting::Durability, "one-disk") => self.durability = Durability::OneDisk,
+            (Setting::Durability, _) => self.durability = Durability::TwoZones,
+            (Setting::KeyOrder, "relaxed") => self.key_order = KeyOrder::Relaxed,
+            (Setting::KeyOrder, _) => self.key_order = KeyOrder::Strict,
+            (Setting::TimestampType, "CreateTime") => {
+                self.timestamp_type = TimestampType::CreateTime
             }
-            Setting::KeyOrder => {
-                self.key_order = match value {
-                    "relaxed" => KeyOrder::Relaxed,
-                    "strict" => KeyOrder::Strict,
-                    _ => return Err(not_allowed(key, value, "relaxed or strict")),
-                }
-            }
-            Setting::Partitioner => {}
-            Setting::MaxMessageBytes => {
-                self.max_message_bytes = number(key, value, 1, BATCH_BYTES_MAX as u64)? as u32;
-            }
-            Setting::TimestampType => {
-                self.timestamp_type = match value {
-                    "CreateTime" => TimestampType::CreateTime,
-                    "LogAppendTime" => TimestampType::LogAppendTime,
-                    _ => return Err(not_allowed(key, value, "CreateTime or LogAppendTime")),
-                }
-            }
-            Setting::RetentionBytes => self.retention_bytes = number_or_never(key, value)?,
-            Setting::RetentionMs => self.retention_ms = number_or_never(key, value)?,
-            Setting::SegmentBytes => {
-                self.segment_bytes = number(key, value, SEGMENT_BYTES_MIN, SEGMENT_BYTES_MAX)?;
-            }
-            Setting::SegmentMs => self.segment_ms = number(key, value, 1, i64::MAX as u64)?,
+            (Setting::TimestampType, _) => self.timestamp_type = TimestampType::LogAppendTime,
+            (Setting::Partitioner, _) => {}
+            (Setting::MaxMessageBytes, _) => self.max_message_bytes = number.unwrap_or(0) as u32,
+            (Setting::RetentionBytes, _) => self.retention_bytes = number,
+            (Setting::RetentionMs, _) => self.retention_ms = number,
+            (Setting::SegmentBytes, _) => self.segment_bytes = number.unwrap_or(0),
+            (Setting::SegmentMs, _) => self.segment_ms = number.unwrap_or(0),
+            _ => drop(self.explicit.values.insert(setting, value)),
         }
+        self.explicit.flags |= flag_of(setting);
         Ok(())
     }
 
@@ -387,12 +341,13 @@ impl TopicSettings {
             kind: setting.kind(),
             documentation: setting.documentation(),
         };
-        Setting::ALL.iter().map(describe).collect()
+        let mut described: Vec<_> = Setting::ALL.iter().map(describe).collect();
+        described.sort_unstable_by_key(|setting| setting.name);
+        described
     }
 
     fn value(&self, setting: Setting, partitioner: Partitioner) -> String {
         match setting {
-            Setting::CleanupPolicy => "delete".to_string(),
             Setting::Durability => self.durability.name().to_string(),
             Setting::KeyOrder => self.key_order.name().to_string(),
             Setting::Partitioner => partitioner.name().to_string(),
@@ -402,6 +357,73 @@ impl TopicSettings {
             Setting::RetentionMs => never_or_number(self.retention_ms),
             Setting::SegmentBytes => self.segment_bytes.to_string(),
             Setting::SegmentMs => self.segment_ms.to_string(),
+            _ => self
+                .explicit
+                .value(setting)
+                .map_or_else(|| setting.domain().default_value(), String::from),
+        }
+    }
+
+    /// The value of an integer setting that has no field.
+    ///
+    /// # Panics
+    /// If `setting` is not such a setting.
+    pub(crate) fn integer(&self, setting: Setting) -> i64 {
+        let (Domain::Integer { default, .. }, 0) = (setting.domain(), flag_of(setting)) else {
+            unreachable!("{} is not an integer without a field", setting.name());
+        };
+        let explicit = self.explicit.value(setting);
+        explicit
+            .and_then(|value| value.parse().ok())
+            .unwrap_or(default)
+    }
+
+    /// Whether `cleanup.policy` enables retention.
+    pub(crate) fn applies_retention(&self) -> bool {
+        self.explicit.value(Setting::CleanupPolicy) != Some("")
+    }
+
+    /// The compression of stored batches; `None` keeps the producer's.
+    pub(crate) fn compression(&self) -> Option<Compression> {
+        let (codec, level) = match self.explicit.value(Setting::CompressionType)? {
+            "uncompressed" => (Codec::None, None),
+            "gzip" => (Codec::Gzip, Some(Setting::GzipLevel)),
+            "snappy" => (Codec::Snappy, None),
+            "lz4" => (Codec::Lz4, None),
+            "zstd" => (Codec::Zstd, Some(Setting::ZstdLevel)),
+            _ => return None,
+        };
+        let level = level.map(|level| self.integer(level) as i32);
+        Some(Compression { codec, level })
+    }
+
+    /// The value that a list setting has after `edit`.
+    pub(super) fn edited_list(&self, edit: &ListEdit) -> Result<String, Refusal> {
+        let key = &edit.name;
+        let setting = Setting::named(key).ok_or_else(|| unknown(key))?;
+        if setting.kind() != SettingKind::List {
+            return Err(invalid(key, "is not a list: it can only be set or deleted"));
+        }
+        if edit.items.len() > SETTING_VALUE_BYTES_MAX {
+            return Err(not_allowed(setting, &edit.items));
+        }
+        let current = self.value(setting, Partitioner::default());
+        let (added, removed) = match edit.appends {
+            true => (edit.items.as_str(), ""),
+            false => ("", edit.items.as_str()),
+        };
+        let mut excluded: BTreeSet<&str> = list_items(removed).collect();
+        let items = list_items(&current).chain(list_items(added));
+        let items: Vec<&str> = items.filter(|item| excluded.insert(item)).collect();
+        Ok(items.join(","))
+    }
+
+    /// The oldest record version that can hold these settings.
+    pub(super) fn record_version(&self) -> u8 {
+        if self.explicit.values.is_empty() {
+            1
+        } else {
+            2
         }
     }
 
@@ -414,7 +436,7 @@ impl TopicSettings {
         out.bool(self.timestamp_type == TimestampType::LogAppendTime);
         out.bool(self.durability == Durability::TwoZones);
         out.bool(self.key_order == KeyOrder::Strict);
-        out.u16(self.explicit.0);
+        self.explicit.encode(out);
     }
 
     pub(crate) fn decode(from: &mut Reader<'_>) -> Result<Self, DecodeError> {
@@ -436,7 +458,7 @@ impl TopicSettings {
                 false => KeyOrder::Relaxed,
                 true => KeyOrder::Strict,
             },
-            explicit: ExplicitSettings(from.u16()?),
+            explicit: ExplicitSettings::decode(from)?,
         })
     }
 }
@@ -456,11 +478,15 @@ impl Partitioner {
 
 /// The refusal of a key that no setting has.
 pub(super) fn unknown(key: &str) -> Refusal {
-    let known: Vec<&str> = Setting::ALL.iter().map(|setting| setting.name()).collect();
-    let what = format!(
-        "is not a setting of a topic; those are {}",
-        known.join(", ")
-    );
+    let names = Setting::ALL.iter().map(|setting| setting.name());
+    let similar: Vec<&str> = names.filter(|name| name.get(..3) == key.get(..3)).collect();
+    let what = match similar.is_empty() {
+        true => "is not a topic setting; `corelog topic describe` lists them".into(),
+        false => format!(
+            "is not a topic setting; did you mean {}?",
+            similar.join(" or ")
+        ),
+    };
     invalid(key, &what)
 }
 
@@ -471,38 +497,13 @@ fn invalid(key: &str, what: &str) -> Refusal {
 }
 
 /// So may a value.
-fn not_allowed(key: &str, value: &str, allowed: &str) -> Refusal {
+fn not_allowed(setting: Setting, value: &str) -> Refusal {
     let value: String = value.chars().take(100).collect();
-    invalid(key, &format!("must be {allowed}, and not \"{value}\""))
-}
-
-fn partitioner_named(key: &str, value: &str) -> Result<Partitioner, Refusal> {
-    match value {
-        "murmur2" => Ok(Partitioner::Murmur2),
-        "routed" => Err(invalid(key, "is not offered as routed yet; use murmur2")),
-        _ => Err(not_allowed(key, value, "murmur2")),
-    }
-}
-
-fn number(key: &str, value: &str, min: u64, max: u64) -> Result<u64, Refusal> {
-    match value.trim().parse::<u64>() {
-        Ok(number) if (min..=max).contains(&number) => Ok(number),
-        _ => {
-            let allowed = format!("a whole number from {min} to {max}");
-            Err(not_allowed(key, value, &allowed))
-        }
-    }
-}
-
-fn number_or_never(key: &str, value: &str) -> Result<Option<u64>, Refusal> {
-    match value.trim().parse::<i64>() {
-        Ok(-1) => Ok(None),
-        Ok(number) if number >= 0 => Ok(Some(number as u64)),
-        _ => {
-            let allowed = "a whole number, 0 or more, or -1 for never";
-            Err(not_allowed(key, value, allowed))
-        }
-    }
+    let requirement = setting.domain().requirement();
+    invalid(
+        setting.name(),
+        &format!("is \"{value}\" but must be {requirement}"),
+    )
 }
 
 fn never_or_number(value: Option<u64>) -> String {

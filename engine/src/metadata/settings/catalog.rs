@@ -1,0 +1,266 @@
+//! The name, valid values, default and description of every topic setting.
+//!
+//! Names, types and defaults are those of Apache Kafka 4.4, except for the settings that start with `corelog.`.
+//!
+//! Invariants:
+//! 1. The settings up to [`Setting::SegmentMs`] keep their order: it numbers the bits of the stored form.
+//! 2. Normalizing a normalized value does not change it.
+
+use alloc::format;
+use alloc::string::{String, ToString};
+use alloc::vec::Vec;
+
+use self::Domain::{Choice, Disabled, Flag, Integer, Policies, Ratio, Replicas};
+use super::{RETENTION_MS_DEFAULT, SEGMENT_BYTES_MAX, SEGMENT_BYTES_MIN, SettingKind};
+use crate::limits::{
+    BATCH_BYTES_DEFAULT, BATCH_BYTES_MAX, SEGMENT_BYTES_DEFAULT, SETTING_VALUE_BYTES_MAX,
+    TIMESTAMP_AHEAD_MS_DEFAULT,
+};
+
+const INT_MAX: i64 = i32::MAX as i64;
+
+/// The valid values of a setting.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Domain {
+    /// `true` or `false`, the default.
+    Flag,
+    /// `false` only, for the given reason.
+    Disabled(&'static str),
+    /// One of these names. The first is the default.
+    Choice(&'static [&'static str]),
+    /// An integer.
+    Integer {
+        /// The smallest value.
+        min: i64,
+        /// The largest value.
+        max: i64,
+        /// The default, which is valid even outside the range.
+        default: i64,
+    },
+    /// A number from 0 to 1; 0.5 by default.
+    Ratio,
+    /// A list of cleanup policies; `delete` by default.
+    Policies,
+    /// `*` or a list of `partition:broker` pairs; empty by default.
+    Replicas,
+}
+
+const fn int(min: i64, max: i64, default: i64) -> Domain {
+    Integer { min, max, default }
+}
+
+const fn long(min: i64, default: i64) -> Domain {
+    int(min, i64::MAX, default)
+}
+
+macro_rules! settings {
+    ($($variant:ident, $name:literal, $domain:expr, $text:literal;)*) => {
+        /// A topic setting.
+        #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+        pub enum Setting {
+            $(#[doc = $text] $variant,)*
+        }
+
+        impl Setting {
+            /// All settings.
+            pub const ALL: &'static [Self] = &[$(Self::$variant,)*];
+
+            /// The configuration key.
+            pub const fn name(self) -> &'static str {
+                match self { $(Self::$variant => $name,)* }
+            }
+
+            /// The valid values.
+            pub const fn domain(self) -> Domain {
+                match self { $(Self::$variant => $domain,)* }
+            }
+
+            /// The description shown to administrators.
+            pub const fn documentation(self) -> &'static str {
+                match self { $(Self::$variant => $text,)* }
+            }
+        }
+    };
+}
+
+settings! {
+    CleanupPolicy, "cleanup.policy", Policies,
+        "delete applies the retention settings; an empty list keeps all records. compact is rejected.";
+    Durability, "corelog.durability", Choice(&["one-disk", "two-zones"]),
+        "Where an acknowledged record is stored: one-disk (one broker) or two-zones. Defaults to two-zones for a replicated topic.";
+    KeyOrder, "corelog.key_order", Choice(&["relaxed", "strict"]),
+        "strict forbids adding partitions, which would move keys; relaxed allows it.";
+    Partitioner, "corelog.partitioner", Choice(&["murmur2"]),
+        "The hash that maps keys to partitions. Fixed at creation.";
+    MaxMessageBytes, "max.message.bytes", int(0, BATCH_BYTES_MAX as i64, BATCH_BYTES_DEFAULT as i64),
+        "Largest record batch in bytes, after compression. At most 32 MiB.";
+    TimestampType, "message.timestamp.type", Choice(&["CreateTime", "LogAppendTime"]),
+        "CreateTime keeps the producer's timestamps; LogAppendTime replaces them with the broker's.";
+    RetentionBytes, "retention.bytes", long(i64::MIN, -1),
+        "Partition size in bytes above which the oldest segments are deleted; -1 for no limit.";
+    RetentionMs, "retention.ms", long(-1, RETENTION_MS_DEFAULT as i64),
+        "Age in milliseconds, by append time, at which segments are deleted; -1 for no limit.";
+    SegmentBytes, "segment.bytes", int(SEGMENT_BYTES_MIN as i64, SEGMENT_BYTES_MAX as i64, SEGMENT_BYTES_DEFAULT as i64),
+        "Size in bytes at which a segment rolls. A larger batch gets its own segment.";
+    SegmentMs, "segment.ms", long(1, RETENTION_MS_DEFAULT as i64),
+        "Age in milliseconds at which a segment rolls.";
+    GzipLevel, "compression.gzip.level", int(1, 9, -1),
+        "Level at which the broker compresses with gzip: 1 to 9, or -1 for level 6.";
+    Lz4Level, "compression.lz4.level", int(1, 17, 9),
+        "No effect: the broker's LZ4 encoder has one level.";
+    CompressionType, "compression.type", Choice(&["producer", "uncompressed", "gzip", "snappy", "lz4", "zstd"]),
+        "Codec of stored batches: uncompressed, gzip, snappy, lz4 or zstd. producer stores batches as they arrive.";
+    ZstdLevel, "compression.zstd.level", int(-131_072, 22, 3),
+        "Level at which the broker compresses with zstd. Levels 20 to 22 act as 19 to bound memory use.";
+    DeleteRetentionMs, "delete.retention.ms", long(0, 86_400_000),
+        "No effect: topics are not compacted.";
+    DeadLetterQueue, "errors.deadletterqueue.group.enable", Flag,
+        "No effect: there are no share groups.";
+    FileDeleteDelayMs, "file.delete.delay.ms", long(0, 60_000),
+        "No effect: an expired segment is deleted when its last read completes.";
+    FlushMessages, "flush.messages", long(1, i64::MAX),
+        "No effect: every batch is synced before it is acknowledged.";
+    FlushMs, "flush.ms", long(0, i64::MAX),
+        "No effect: every batch is synced before it is acknowledged.";
+    FollowerThrottledReplicas, "follower.replication.throttled.replicas", Replicas,
+        "No effect: catch-up is paced automatically.";
+    IndexIntervalBytes, "index.interval.bytes", int(0, INT_MAX, 4_096),
+        "No effect: the index interval is 16 KiB.";
+    LeaderThrottledReplicas, "leader.replication.throttled.replicas", Replicas,
+        "No effect: catch-up is paced automatically.";
+    LocalRetentionBytes, "local.retention.bytes", long(-2, -2),
+        "No effect: there is no tiered storage.";
+    LocalRetentionMs, "local.retention.ms", long(-2, -2),
+        "No effect: there is no tiered storage.";
+    MaxCompactionLagMs, "max.compaction.lag.ms", long(1, i64::MAX),
+        "No effect: topics are not compacted.";
+    MaxDecompressedBytes, "max.decompressed.message.bytes", int(1, INT_MAX - 8, INT_MAX - 8),
+        "Largest record of a compressed batch in bytes, after decompression.";
+    TimestampAfterMaxMs, "message.timestamp.after.max.ms", long(0, TIMESTAMP_AHEAD_MS_DEFAULT as i64),
+        "Milliseconds by which a CreateTime timestamp may be ahead of the broker's clock.";
+    TimestampBeforeMaxMs, "message.timestamp.before.max.ms", long(0, i64::MAX),
+        "Milliseconds by which a CreateTime timestamp may be behind the broker's clock.";
+    MinCleanableDirtyRatio, "min.cleanable.dirty.ratio", Ratio,
+        "No effect: topics are not compacted.";
+    MinCompactionLagMs, "min.compaction.lag.ms", long(0, 0),
+        "No effect: topics are not compacted.";
+    MinInsyncReplicas, "min.insync.replicas", int(1, INT_MAX, 1),
+        "Replicas that must store an acks=all publish, capped at the replication factor. A majority is always required.";
+    Preallocate, "preallocate", Flag,
+        "No effect: the broker manages preallocation.";
+    RemoteCopyLagBytes, "remote.copy.lag.bytes", long(-1, -1),
+        "No effect: there is no tiered storage.";
+    RemoteCopyLagMs, "remote.copy.lag.ms", long(-1, 0),
+        "No effect: there is no tiered storage.";
+    RemoteCopyDisable, "remote.log.copy.disable", Flag,
+        "No effect: there is no tiered storage.";
+    RemoteDeleteOnDisable, "remote.log.delete.on.disable", Flag,
+        "No effect: there is no tiered storage.";
+    RemoteStorage, "remote.storage.enable", Disabled("tiered storage is not supported yet"),
+        "Must be false: there is no tiered storage.";
+    SegmentIndexBytes, "segment.index.bytes", int(4, INT_MAX, 10 << 20),
+        "No effect: an index grows with its segment.";
+    SegmentJitterMs, "segment.jitter.ms", long(0, 0),
+        "Each segment rolls up to this many milliseconds before segment.ms, so that partitions roll at different times.";
+    UncleanElection, "unclean.leader.election.enable", Disabled("an unclean election can lose acknowledged records; use `corelog cluster unsafe-recover` to accept a loss"),
+        "Must be false: only an operator can accept the loss of acknowledged records.";
+}
+
+impl Setting {
+    /// The setting with the given key.
+    pub fn named(name: &str) -> Option<Self> {
+        Self::ALL
+            .iter()
+            .copied()
+            .find(|setting| setting.name() == name)
+    }
+
+    /// Whether the value is fixed when the topic is created.
+    pub const fn read_only(self) -> bool {
+        matches!(self, Self::Partitioner)
+    }
+
+    /// The type reported by DescribeConfigs.
+    pub const fn kind(self) -> SettingKind {
+        match self.domain() {
+            Flag | Disabled(_) => SettingKind::Boolean,
+            Choice(_) => SettingKind::String,
+            Integer { max: i64::MAX, .. } => SettingKind::Long,
+            Integer { .. } => SettingKind::Int,
+            Ratio => SettingKind::Double,
+            Policies | Replicas => SettingKind::List,
+        }
+    }
+}
+
+impl Domain {
+    pub(super) fn default_value(self) -> String {
+        match self {
+            Flag | Disabled(_) => "false".into(),
+            Choice(names) => names[0].into(),
+            Integer { default, .. } => default.to_string(),
+            Ratio => "0.5".into(),
+            Policies => "delete".into(),
+            Replicas => String::new(),
+        }
+    }
+
+    /// The canonical spelling of `value`, or `None` if it is invalid.
+    pub(super) fn normalize(self, value: &str) -> Option<String> {
+        if value.len() > SETTING_VALUE_BYTES_MAX {
+            return None;
+        }
+        let value = value.trim();
+        match self {
+            Flag if value.eq_ignore_ascii_case("true") => Some("true".into()),
+            Flag | Disabled(_) => value.eq_ignore_ascii_case("false").then(|| "false".into()),
+            Choice(names) => names.contains(&value).then(|| value.into()),
+            Integer { min, max, default } => {
+                let number: i64 = value.parse().ok()?;
+                ((min..=max).contains(&number) || number == default).then(|| number.to_string())
+            }
+            Ratio => {
+                let ratio: f64 = value.parse().ok()?;
+                (0.0..=1.0).contains(&ratio).then(|| format!("{ratio:?}"))
+            }
+            Policies if value.is_empty() => Some(String::new()),
+            Policies => value
+                .split(',')
+                .all(|policy| policy.trim() == "delete")
+                .then(|| "delete".into()),
+            Replicas => {
+                let is_id = |id: &str| id.parse::<u32>().is_ok();
+                let is_pair = |pair: &&str| {
+                    pair.split_once(':')
+                        .is_some_and(|(partition, broker)| is_id(partition) && is_id(broker))
+                };
+                let pairs: Vec<&str> = list_items(value).collect();
+                (value == "*" || pairs.iter().all(is_pair)).then(|| pairs.join(","))
+            }
+        }
+    }
+
+    /// Completes the error message "... must be".
+    pub(super) fn requirement(self) -> String {
+        match self {
+            Flag => "true or false".into(),
+            Disabled(reason) => format!("false ({reason})"),
+            Choice(names) => names.join(" or "),
+            Integer { min, max, default } => {
+                format!("an integer from {min} to {max} (default: {default})")
+            }
+            Ratio => "a number from 0 to 1".into(),
+            Policies => "delete or empty (compaction is not supported yet)".into(),
+            Replicas => format!(
+                "* or a list of partition:broker pairs of at most {SETTING_VALUE_BYTES_MAX} bytes"
+            ),
+        }
+    }
+}
+
+/// The non-empty items of a comma-separated list.
+pub(super) fn list_items(list: &str) -> impl Iterator<Item = &str> {
+    list.split(',')
+        .map(str::trim)
+        .filter(|item| !item.is_empty())
+}

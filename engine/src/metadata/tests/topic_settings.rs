@@ -1,0 +1,141 @@
+//! Storage of topic settings, and concurrent changes of them.
+
+use alloc::{format, vec};
+
+use super::{config, counting, create, image_with_broker, request};
+use crate::disk::DiskLevel;
+use crate::identity::TopicId;
+use crate::log::LogSettings;
+use crate::metadata::decisions::{TopicChange, TopicDefaults, change_topic, delete_topic};
+use crate::metadata::{
+    ApplyError, Image, ListEdit, MetadataRecord, Partitioner, Setting, TopicSettings,
+};
+use crate::replica::log_settings;
+
+fn image_with_topic() -> (Image, TopicId) {
+    let mut image = image_with_broker(1);
+    create(&mut image, &request("orders", 1), &mut counting());
+    let topic = image.topics().next().unwrap().id;
+    (image, topic)
+}
+
+fn set(topic: TopicId, key: &str, value: &str) -> TopicChange {
+    TopicChange {
+        topic,
+        settings: vec![config(key, value)],
+        ..TopicChange::default()
+    }
+}
+
+fn record_for(image: &Image, change: &TopicChange) -> MetadataRecord {
+    let defaults = TopicDefaults::default();
+    let plan = change_topic(image, change, &defaults, DiskLevel::Normal, &mut counting());
+    let [record] = plan.unwrap().records.try_into().unwrap();
+    record
+}
+
+#[test]
+fn changes_computed_from_a_stale_image_are_not_applied() {
+    let (mut image, topic) = image_with_topic();
+    let tag = image.topic(topic).unwrap().tag();
+    let grow = TopicChange {
+        partitions: Some(2),
+        ..set(topic, "segment.ms", "6")
+    };
+    let apparent_no_op = TopicChange {
+        topic,
+        replaces_settings: true,
+        ..TopicChange::default()
+    };
+    let stale = [
+        record_for(&image, &set(topic, "flush.ms", "6")),
+        record_for(&image, &grow),
+        record_for(&image, &apparent_no_op),
+        delete_topic(&image, topic, Some(tag)).unwrap().remove(0),
+    ];
+    image
+        .apply(&record_for(&image, &set(topic, "min.insync.replicas", "2")))
+        .unwrap();
+    let before = image.clone();
+    for record in stale {
+        assert_eq!(MetadataRecord::decode(&record.encode()).unwrap(), record);
+        assert_eq!(image.apply(&record), Err(ApplyError::TopicChanged(topic)));
+        assert_eq!(image, before);
+    }
+    image.apply(&record_for(&image, &grow)).unwrap();
+    let changed = image.topic(topic).unwrap();
+    assert_eq!(
+        (changed.partition_count(), changed.settings.segment_ms),
+        (2, 6)
+    );
+    assert_eq!(changed.settings.integer(Setting::MinInsyncReplicas), 2);
+}
+
+#[test]
+fn list_edits_apply_to_the_current_value() {
+    let (mut image, topic) = image_with_topic();
+    let name = Setting::LeaderThrottledReplicas.name();
+    for (items, appends, expected) in [
+        ("0:1, 0:2", true, "0:1,0:2"),
+        ("0:1,1:1", true, "0:1,0:2,1:1"),
+        ("0:2,9:9", false, "0:1,1:1"),
+    ] {
+        let edit = ListEdit {
+            name: name.into(),
+            items: items.into(),
+            appends,
+        };
+        let change = TopicChange {
+            topic,
+            list_edits: vec![edit],
+            ..TopicChange::default()
+        };
+        image.apply(&record_for(&image, &change)).unwrap();
+        let described = image
+            .topic(topic)
+            .unwrap()
+            .settings
+            .describe(Partitioner::Murmur2);
+        assert_eq!(
+            described.iter().find(|it| it.name == name).unwrap().value,
+            expected
+        );
+    }
+}
+
+#[test]
+fn long_values_survive_a_snapshot_and_are_bounded() {
+    let (mut image, topic) = image_with_topic();
+    let name = Setting::FollowerThrottledReplicas.name();
+    image
+        .apply(&record_for(
+            &image,
+            &set(topic, name, &"0:1,".repeat(8_000)),
+        ))
+        .unwrap();
+    assert_eq!(
+        Image::decode_snapshot(&image.encode_snapshot()).unwrap(),
+        image
+    );
+    let too_long = [config(name, &"0:1,".repeat(9_000))];
+    TopicSettings::default()
+        .with_configs(&too_long)
+        .unwrap_err();
+}
+
+#[test]
+fn empty_cleanup_policy_disables_retention() {
+    let configs = [config("cleanup.policy", ""), config("retention.bytes", "1")];
+    let (settings, _) = TopicSettings::default().with_configs(&configs).unwrap();
+    let log = log_settings(&settings, false, &LogSettings::default());
+    assert_eq!((log.retention_ms, log.retention_bytes), (None, None));
+}
+
+#[test]
+fn documentation_lists_every_setting() {
+    let page = include_str!("../../../../docs/topics.md");
+    for it in TopicSettings::default().describe(Partitioner::Murmur2) {
+        let row = format!("| `{}` | {} | {} |", it.name, it.value, it.documentation);
+        assert!(page.contains(&row), "docs/topics.md lacks {row}");
+    }
+}
