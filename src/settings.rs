@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 use clap::Args;
 use serde::Deserialize;
 
-use corelog_shard::{ClusterOptions, FlowOptions, NodesOptions, ProducerLimits, Secret};
+use corelog_shard::{ClusterOptions, FlowOptions, IoBackend, NodesOptions, ProducerLimits, Secret};
 use corelog_tuning::calibration::ServeSettings;
 
 use self::reference::SettingRow;
@@ -143,6 +143,9 @@ settings! {
     /// Memory for the state of idempotent producers on each core, in bytes, in addition to `memory_bytes_per_core`; 0 for an
     /// eighth of that, and at least 8 MiB. New producers are throttled when active ones fill it.
     producer_state_bytes_per_core: usize = 0, "CORELOG_PRODUCER_STATE_BYTES_PER_CORE", "start";
+    /// Kernel interface for I/O: `io_uring`, `epoll` (with a thread pool for files), or `auto`, which prefers io_uring and falls
+    /// back to epoll with a warning. Durability is the same.
+    io_backend: IoBackend = IoBackend::Auto, "CORELOG_IO_BACKEND", "start";
     /// How long a core looks for work before it sleeps, in microseconds.
     spin_us: u64 = 0, "CORELOG_SPIN_US", "start";
     /// Durable writes of one partition that may be under way: 1 to 64.

@@ -31,7 +31,7 @@ use crate::shard::{FaceSettings, Shard};
 use crate::support::{self, PeerSettings, SupportOptions, SupportThread};
 use crate::uring::channel::{Reply, Sender, bounded, reply};
 use crate::uring::{
-    Accepted, BoundAddress, CoreHandle, CoreOptions, MachineShare, SocketOptions,
+    Accepted, BoundAddress, CoreHandle, CoreOptions, IoBackend, MachineShare, SocketOptions,
     check_locked_memory, check_rings, clock, place_cores, run_core, share_descriptors, spawn_local,
 };
 
@@ -80,6 +80,8 @@ pub struct BrokerOptions {
     /// How long a core looks for work before it sleeps, in microseconds; only where each core has
     /// a CPU of its own.
     pub spin_us: u64,
+    /// The kernel interface for I/O.
+    pub io_backend: IoBackend,
     /// How much flows at a time.
     pub flow: FlowOptions,
     /// Limits on the producer state of each core.
@@ -134,6 +136,7 @@ impl BrokerOptions {
             auto_create_topics: true,
             partitions_default: 1,
             spin_us: 0,
+            io_backend: IoBackend::Auto,
             flow: FlowOptions::default(),
             producers: ProducerLimits::default(),
             cluster: None,
@@ -199,7 +202,11 @@ impl Broker {
     /// If the data directory, the metadata, a listener or a core is not to be had.
     pub fn start(options: BrokerOptions) -> Result<Self, BrokerError> {
         let broker = BrokerId(options.broker);
-        check_rings().map_err(|error| BrokerError::new("starting a core", error))?;
+        let io_backend = match options.io_backend.try_ring(check_rings) {
+            Ok(Some(())) => options.io_backend,
+            Ok(None) => IoBackend::Epoll,
+            Err(error) => return Err(BrokerError::new("starting a core", error)),
+        };
         check_nodes(&options).map_err(|what| BrokerError { what })?;
         // A second broker on one folder hears that before anything of addresses, and a new folder is made only for a broker that
         // has its addresses.
@@ -227,7 +234,9 @@ impl Broker {
         )
         .map_err(|error| BrokerError::new("placing the cores", error))?;
         let mut notices: Vec<String> = placement.notice.into_iter().collect();
-        if let Err(shortfall) = check_locked_memory(options.cores, IO_MEMORY_BYTES) {
+        if io_backend != IoBackend::Epoll
+            && let Err(shortfall) = check_locked_memory(options.cores, IO_MEMORY_BYTES)
+        {
             notices.push(format!("disk I/O will be slower: {shortfall}"));
         }
         let defaults = TopicDefaults {
@@ -286,6 +295,7 @@ impl Broker {
                     0
                 },
                 io_memory_bytes: IO_MEMORY_BYTES,
+                io_backend,
                 name: format!("core-{index}"),
                 ..CoreOptions::default()
             };

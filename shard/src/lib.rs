@@ -39,4 +39,4 @@ pub use tune_core::tune_core;
 pub use tune_disk::tune_disk;
 pub use tune_net::{answer_tune_net, tune_net};
 pub use tune_probe::tune_probe;
-pub use uring::MachineShare;
+pub use uring::{IoBackend, MachineShare, check_rings};

@@ -76,6 +76,8 @@ pub enum ToCore {
 pub struct CoreReport {
     /// Whether every log is open and every coordinator has loaded.
     pub is_ready: bool,
+    /// The I/O backend in use.
+    pub io_backend: crate::uring::IoBackend,
     /// Logs open, and logs in all.
     pub opened: (usize, usize),
     /// What was counted.

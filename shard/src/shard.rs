@@ -368,6 +368,7 @@ impl Shard {
         let budget = (state.budget().used_bytes(), state.budget().limit_bytes());
         CoreReport {
             is_ready: state.is_ready() && !self.is_stopping(),
+            io_backend: crate::uring::active_backend(),
             opened: state.opened(),
             counters: state.counters().clone(),
             counted: self.counts.counted(),

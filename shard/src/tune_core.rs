@@ -45,7 +45,7 @@ pub fn tune_core(
     plan: CorePlan,
     progress: impl Fn(usize, usize) -> bool + Send + 'static,
 ) -> io::Result<Vec<CoreFigure>> {
-    check_cores(1, CoreOptions::default().io_memory_bytes)?;
+    check_cores(1, CoreOptions::default().io_memory_bytes);
     std::fs::create_dir_all(data_dir)?;
     let folder: PathBuf = data_dir.join(FOLDER_NAME);
     let placement = place_cores(1, MachineShare::WHOLE, Some(data_dir))?;

@@ -8,7 +8,7 @@ use std::time::Duration;
 use futures_lite::future::or;
 
 use crate::uring::core::in_flight;
-use crate::uring::{check_locked_memory, check_rings, sleep};
+use crate::uring::{check_locked_memory, sleep};
 
 /// How often whoever waits is asked whether to go on.
 const LOOK_EVERY: Duration = Duration::from_millis(50);
@@ -16,11 +16,10 @@ const LOOK_EVERY: Duration = Duration::from_millis(50);
 /// How often a step that was given up is looked at for disk operations that still run.
 const REST: Duration = Duration::from_millis(1);
 
-/// Asks the kernel for what so many cores need, so that its refusal comes with the remedy.
-pub(crate) fn check_cores(cores: usize, io_memory_bytes: usize) -> io::Result<()> {
+/// Raises the locked-memory limit for this many cores, if possible.
+pub(crate) fn check_cores(cores: usize, io_memory_bytes: usize) {
     // Where not enough may be locked they work all the same.
     let _ = check_locked_memory(cores, io_memory_bytes);
-    check_rings()
 }
 
 /// The steps of one measurement, one after the other.

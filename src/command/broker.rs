@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use anstream::ColorChoice;
 use clap::Args;
-use corelog_shard::{Broker, BrokerOptions, MachineShare, NodesOptions};
+use corelog_shard::{Broker, BrokerOptions, IoBackend, MachineShare, NodesOptions};
 use rustix::process::Signal;
 use serde::Serialize;
 use tracing_subscriber::EnvFilter;
@@ -62,6 +62,9 @@ pub struct DevArguments {
     /// Zones, each with a broker in a process of its own: 1, 3 or 5.
     #[arg(long, default_value_t = 1, value_parser = zones::parse_zones)]
     pub zones: u16,
+    /// Kernel interface for I/O: auto, io_uring or epoll.
+    #[arg(long, env = "CORELOG_IO_BACKEND", default_value = "auto")]
+    pub io_backend: IoBackend,
     /// What `corelog tune calibrate` has written: its settings count here too.
     #[arg(long, env = "CORELOG_CALIBRATION_FILE")]
     pub calibration_file: Option<PathBuf>,
@@ -160,6 +163,7 @@ pub fn dev(arguments: &DevArguments, output: &Output) -> Result<(), Failure> {
             spin_us: settings.spin_us,
             flow: settings.flow(),
             producers: settings.producers(),
+            io_backend: arguments.io_backend,
             ..BrokerOptions::new(&arguments.data_dir)
         },
         output,
@@ -195,6 +199,7 @@ pub fn serve(arguments: ServeArguments, output: &Output) -> Result<(), Failure> 
             flow: settings.flow(),
             producers: settings.producers(),
             cluster: settings.cluster()?,
+            io_backend: settings.io_backend,
             zone: settings.zone,
             ..BrokerOptions::new(&settings.data_dir)
         },

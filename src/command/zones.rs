@@ -3,6 +3,7 @@
 use std::path::Path;
 use std::time::Duration;
 
+use corelog_shard::IoBackend;
 use corelog_shard::data_directory::DataDirectory;
 use serde::Serialize;
 
@@ -95,7 +96,7 @@ pub fn run(arguments: &DevArguments, output: &Output) -> Result<(), Failure> {
     looked
 }
 
-/// What a broker is told beside its place: the nodes that it shows, and the calibration.
+/// What a broker is told beside its place: the nodes that it shows, the I/O backend, and the calibration.
 fn further_arguments(arguments: &DevArguments, index: u16) -> Vec<String> {
     let nodes = arguments.nodes(index).into_iter();
     let told = nodes.flat_map(|nodes| {
@@ -108,6 +109,8 @@ fn further_arguments(arguments: &DevArguments, index: u16) -> Vec<String> {
             listen,
         ]
     });
+    let backend = Some(arguments.io_backend).filter(|backend| *backend != IoBackend::Auto);
+    let told = told.chain(backend.map(|backend| format!("--io-backend={}", backend.name())));
     let calibration = arguments.calibration_file.iter().flat_map(|file| {
         [
             String::from("--calibration-file"),

@@ -10,6 +10,7 @@ use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
+use crate::container::Sandbox;
 use crate::http::Connection;
 use crate::scratch::Scratch;
 use crate::zones::network::Host;
@@ -53,6 +54,8 @@ pub struct Broker {
     kafka_port: u16,
     http_port: u16,
     child: Option<Child>,
+    /// Restrictions for the next process.
+    pub sandbox: Option<Sandbox>,
 }
 
 impl Broker {
@@ -78,6 +81,7 @@ impl Broker {
             kafka_port,
             http_port,
             child: None,
+            sandbox: Sandbox::from_environment(),
         })
     }
 
@@ -148,6 +152,9 @@ impl Broker {
             .stdin(Stdio::null())
             .stdout(log.try_clone()?)
             .stderr(log);
+        if let Some(sandbox) = self.sandbox {
+            sandbox.apply(&mut command);
+        }
         let started = Instant::now();
         self.child = Some(command.spawn()?);
         Ok(started)

@@ -3,6 +3,7 @@
 pub mod broker;
 pub mod clients;
 pub mod cluster;
+pub mod container;
 pub mod crash;
 pub mod fuzz;
 pub mod house;

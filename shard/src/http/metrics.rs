@@ -130,6 +130,15 @@ impl Snapshot {
             "Which build runs, and as whom; always 1",
             [(build, 1)],
         )?;
+        let backends = self.cores.iter().map(|(index, core)| {
+            let backend = String::from(core.io_backend.name());
+            (vec![("core", index.to_string()), ("backend", backend)], 1)
+        });
+        out.gauges(
+            "corelog_io_backend_info",
+            "The I/O backend of the core; always 1",
+            backends,
+        )?;
         let resident = self.resident_bytes.map(|bytes| (Vec::new(), bytes));
         out.gauges(
             "corelog_process_resident_bytes",

@@ -2,16 +2,22 @@
 
 use std::cell::RefCell;
 use std::io;
+use std::pin::pin;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
-use std::thread::{self, JoinHandle};
+use std::thread::{self, JoinHandle, LocalKey};
 
+use futures_lite::future::poll_once;
 use rustix::thread::{CpuSet, sched_setaffinity};
 
 use crate::uring::channel::{Receiver, SendError, Sender, bounded, reply};
+use crate::uring::tasks::next_turn;
 
 /// Threads of each core. They are started as they are needed.
 const THREADS_MAX: usize = 8;
+
+/// Maximum number of file I/O threads per core, which is the disk queue depth of the epoll backend.
+const DISK_THREADS_MAX: usize = 32;
 
 /// Calls that may wait for a thread; whoever has more waits for room.
 const WAITING_MAX: usize = 1_024;
@@ -25,44 +31,60 @@ struct Calls {
     sender: Sender<Call>,
     receiver: Arc<Mutex<Receiver<Call>>>,
     threads: Vec<JoinHandle<()>>,
+    threads_max: usize,
+    /// Whether a failure to start a thread was logged. Under a process limit it recurs on every call.
+    has_warned: bool,
     /// Calls that were asked for and have not ended.
     open: Arc<AtomicUsize>,
 }
 
+type Pool = LocalKey<RefCell<Option<Calls>>>;
+
 thread_local! {
     static CALLS: RefCell<Option<Calls>> = const { RefCell::new(None) };
+    /// File I/O of the epoll backend. A separate pool keeps appends from queueing behind slow calls such as deletions.
+    static DISK: RefCell<Option<Calls>> = const { RefCell::new(None) };
 }
 
 /// Lets this core have calls made, on those CPUs.
 pub(super) fn open(name: &str, cpus: CpuSet) {
-    let (sender, receiver) = bounded(WAITING_MAX);
-    CALLS.set(Some(Calls {
-        name: format!("{name}-calls"),
-        cpus,
-        sender,
-        receiver: Arc::new(Mutex::new(receiver)),
-        threads: Vec::new(),
-        open: Arc::default(),
-    }));
+    for (pool, suffix, threads_max) in [
+        (&CALLS, "calls", THREADS_MAX),
+        (&DISK, "disk", DISK_THREADS_MAX),
+    ] {
+        let (sender, receiver) = bounded(WAITING_MAX);
+        pool.set(Some(Calls {
+            name: format!("{name}-{suffix}"),
+            cpus,
+            sender,
+            receiver: Arc::new(Mutex::new(receiver)),
+            threads: Vec::new(),
+            threads_max,
+            has_warned: false,
+            open: Arc::default(),
+        }));
+    }
 }
 
 /// Waits for all calls that were asked for.
 pub(super) fn close() {
-    let Some(calls) = CALLS.take() else { return };
-    drop(calls.sender);
-    for thread in calls.threads {
-        // What it has to tell of a panic it has told.
-        let _ = thread.join();
+    for calls in [CALLS.take(), DISK.take()].into_iter().flatten() {
+        drop(calls.sender);
+        for thread in calls.threads {
+            // A panic has already been reported.
+            let _ = thread.join();
+        }
     }
 }
 
 /// Calls of this core that have not ended.
 pub(super) fn in_flight() -> usize {
-    CALLS.with_borrow(|calls| {
+    let count = |calls: &Option<Calls>| {
         calls
             .as_ref()
             .map_or(0, |calls| calls.open.load(Ordering::Acquire))
-    })
+    };
+    CALLS.with_borrow(count) + DISK.with_borrow(count)
 }
 
 /// Makes a call that blocks on one of the core's threads for that purpose.
@@ -72,7 +94,25 @@ pub(super) fn in_flight() -> usize {
 /// # Panics
 /// If this thread is not a core, or the call panics.
 pub async fn blocking<T: Send + 'static>(call: impl FnOnce() -> T + Send + 'static) -> T {
-    let line = CALLS.with_borrow_mut(|calls| match calls {
+    run_in(&CALLS, call).await
+}
+
+/// Like [`blocking`], on the pool for file reads, writes and syncs.
+pub(super) async fn disk_io<T: Send + 'static>(call: impl FnOnce() -> T + Send + 'static) -> T {
+    let mut operation = pin!(run_in(&DISK, call));
+    let Some(output) = poll_once(&mut operation).await else {
+        return operation.await;
+    };
+    // Yield as an io_uring operation does, so that a loop over a fast disk cannot starve other tasks.
+    next_turn().await;
+    output
+}
+
+async fn run_in<T: Send + 'static>(
+    pool: &'static Pool,
+    call: impl FnOnce() -> T + Send + 'static,
+) -> T {
+    let line = pool.with_borrow_mut(|calls| match calls {
         Some(calls) => calls.begin(),
         None => unreachable!("blocking calls are for cores"),
     });
@@ -133,10 +173,12 @@ impl Calls {
     fn begin(&mut self) -> Option<(Sender<Call>, Counted)> {
         let open = self.open.fetch_add(1, Ordering::AcqRel) + 1;
         let counted = Counted(Arc::clone(&self.open));
-        if self.threads.len() < open.min(THREADS_MAX) {
+        if self.threads.len() < open.min(self.threads_max) {
             match self.start_thread() {
                 Ok(thread) => self.threads.push(thread),
+                Err(_) if self.has_warned => {}
                 Err(error) => {
+                    self.has_warned = true;
                     tracing::warn!(%error, "a thread for calls that block was not started");
                 }
             }

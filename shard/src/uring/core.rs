@@ -2,6 +2,7 @@
 
 use std::future::Future;
 use std::io;
+use std::marker::PhantomData;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 use std::thread;
@@ -10,6 +11,7 @@ use std::time::Duration;
 use async_task::FallibleTask;
 use futures_lite::future::{block_on, poll_once};
 
+use crate::uring::backend::IoBackend;
 use crate::uring::channel::ReplyReceiver;
 use crate::uring::reactor::Reactor;
 use crate::uring::tasks::{self, Class};
@@ -21,6 +23,9 @@ pub use crate::uring::tasks::next_turn;
 
 /// How often an answer of a core is looked for by a thread that is none.
 const ANSWER_LOOK: Duration = Duration::from_micros(200);
+
+/// Makes a type neither `Send` nor `Sync`. Required for every handle into a thread-local table.
+pub(super) type ThreadBound = PhantomData<*const ()>;
 
 /// How one core is run.
 #[derive(Clone, Debug)]
@@ -34,6 +39,8 @@ pub struct CoreOptions {
     pub io_memory_bytes: usize,
     /// What the ring takes in one call into the kernel; more than that takes another one.
     pub ring_depth: u32,
+    /// The kernel interface for I/O.
+    pub io_backend: IoBackend,
     /// The thread's name.
     pub name: String,
 }
@@ -45,6 +52,7 @@ impl Default for CoreOptions {
             spin_us: 0,
             io_memory_bytes: 16 << 20,
             ring_depth: 256,
+            io_backend: IoBackend::Auto,
             name: String::from("core"),
         }
     }
@@ -91,7 +99,7 @@ impl<T> CoreHandle<T> {
 /// Tasks that still wait then are dropped, with all they hold; disk operations that were submitted are waited for.
 ///
 /// # Errors
-/// If the thread or its reactor cannot be made: no io_uring (`check_rings` says so in better words), no such CPU.
+/// If the thread or its reactor cannot be made: io_uring is required and unavailable, or there is no such CPU.
 pub fn run_core<G, F, T>(options: CoreOptions, main: G) -> io::Result<CoreHandle<T>>
 where
     G: FnOnce() -> F + Send + 'static,
@@ -184,6 +192,8 @@ pub async fn sleep(duration: Duration) {
 }
 
 /// The future's output, or `None` if it did not come within `duration`; the future is dropped then.
+///
+/// I/O that completed before the deadline takes precedence, even if the core was stalled past it.
 pub async fn timeout<T>(duration: Duration, future: impl Future<Output = T>) -> Option<T> {
     let late = async {
         sleep(duration).await;

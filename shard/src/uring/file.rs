@@ -2,7 +2,7 @@
 
 use std::ffi::OsStr;
 use std::fs::{File, OpenOptions};
-use std::io;
+use std::io::{self, IoSlice};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
@@ -11,11 +11,14 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use rustix::fs::{FallocateFlags, fallocate};
+use rustix::io::{Errno, ReadWriteFlags, pread, pwrite, pwritev2, retry_on_intr};
 
+use crate::uring::backend::IoBackend;
 use crate::uring::buffer::{BLOCK_BYTES, BUFFER_BYTES_MAX, DirectBuffer, FilledBuffer};
+use crate::uring::calls::disk_io;
 use crate::uring::core::{blocking, sleep};
 use crate::uring::memory::IoMemory;
-use crate::uring::ring::{Held, Operation};
+use crate::uring::ring::{Held, Operation, active_backend};
 
 /// Attempts at a read that came back short of what the file holds, before it is an error.
 const SHORT_READ_ATTEMPTS: usize = 3;
@@ -145,10 +148,19 @@ impl DirectFile {
     /// Reads so many bytes, rounded up to whole blocks, at a whole block. May come back short.
     #[allow(unsafe_code)]
     async fn read_blocks(&self, start: u64, length: usize) -> io::Result<DirectBuffer> {
-        let begin = || Operation::read(&self.file, IoMemory::take(length), start);
-        let (read, held) = unless_refused(begin).await;
-        let Held::Read(_, memory) = held else {
-            unreachable!("a read gives its memory back")
+        let (read, memory) = if active_backend() == IoBackend::Epoll {
+            let (file, mut memory) = (Arc::clone(&self.file), IoMemory::take(length));
+            disk_io(move || {
+                let read = retry_on_intr(|| Ok(pread(&file, memory.as_uninit(), start)?.0.len()));
+                (read.map_err(io::Error::from), memory)
+            })
+            .await
+        } else {
+            let begin = || Operation::read(&self.file, IoMemory::take(length), start);
+            let (read, Held::Read(_, memory)) = unless_refused(begin).await else {
+                unreachable!("a read gives its memory back")
+            };
+            (read, memory)
         };
         // SAFETY: the kernel has written so many bytes there.
         Ok(unsafe { DirectBuffer::from_device(memory, read?) })
@@ -199,8 +211,17 @@ impl DirectFile {
             "a write at position {position}"
         );
         let expected = content.buffer().len();
-        let begin = || Operation::write(&self.file, content.clone(), position, is_durable);
-        match unless_refused(begin).await.0? {
+        let written = if active_backend() == IoBackend::Epoll {
+            let file = Arc::clone(&self.file);
+            disk_io(move || {
+                write_blocking(&file, content.buffer().as_slice(), position, is_durable)
+            })
+            .await
+        } else {
+            let begin = || Operation::write(&self.file, content.clone(), position, is_durable);
+            unless_refused(begin).await.0
+        };
+        match written? {
             written if written == expected => Ok(()),
             written => Err(io::Error::new(
                 io::ErrorKind::WriteZero,
@@ -214,6 +235,10 @@ impl DirectFile {
     /// # Errors
     /// Whatever the device says. A later success proves nothing about what this one failed to sync.
     pub async fn fdatasync(&self) -> io::Result<()> {
+        if active_backend() == IoBackend::Epoll {
+            let file = Arc::clone(&self.file);
+            return disk_io(move || file.sync_data()).await;
+        }
         let begin = || Operation::sync(&self.file);
         unless_refused(begin).await.0.map(drop)
     }
@@ -235,6 +260,23 @@ impl DirectFile {
     pub async fn truncate(&self, length: u64) -> io::Result<()> {
         self.call(move |file| file.set_len(length)).await
     }
+}
+
+/// The blocking equivalent of [`Operation::write`].
+fn write_blocking(file: &File, bytes: &[u8], position: u64, is_durable: bool) -> io::Result<usize> {
+    if is_durable {
+        let slices = [IoSlice::new(bytes)];
+        match retry_on_intr(|| pwritev2(file, &slices, position, ReadWriteFlags::DSYNC)) {
+            // The kernel or sandbox lacks per-write flags, and nothing was written.
+            Err(Errno::NOSYS | Errno::OPNOTSUPP) => {}
+            result => return Ok(result?),
+        }
+    }
+    let written = retry_on_intr(|| pwrite(file, bytes, position))?;
+    if is_durable {
+        file.sync_data()?;
+    }
+    Ok(written)
 }
 
 /// Begins an operation again while the kernel has no thread for it: it says that it was canceled, and has not begun it.

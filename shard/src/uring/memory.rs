@@ -8,6 +8,7 @@
 use std::alloc::{self, Layout};
 use std::cell::RefCell;
 use std::collections::BTreeMap;
+use std::mem::MaybeUninit;
 use std::ptr::NonNull;
 use std::sync::Arc;
 
@@ -161,6 +162,13 @@ impl IoMemory {
     /// Where it starts.
     pub(super) fn start(&self) -> NonNull<u8> {
         self.start
+    }
+
+    /// The whole memory, as the destination of a read.
+    #[allow(unsafe_code)]
+    pub(super) fn as_uninit(&mut self) -> &mut [MaybeUninit<u8>] {
+        // SAFETY: the blocks are owned (invariant 1) and `self` is borrowed exclusively.
+        unsafe { std::slice::from_raw_parts_mut(self.start.as_ptr().cast(), self.capacity()) }
     }
 
     /// Its length in bytes.

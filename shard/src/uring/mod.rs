@@ -1,4 +1,4 @@
-//! The I/O edge: the only place that talks to io_uring.
+//! The I/O edge: the only place that talks to io_uring, or to epoll where io_uring is unavailable ([`IoBackend`]).
 //!
 //! Everything a core does to the world outside goes through here: threads pinned to CPUs, tasks,
 //! timers and clocks ([`core`], [`clock`], [`placement`]), direct disk I/O ([`mod@file`],
@@ -16,6 +16,7 @@
 //!    reactor a turn after a bounded amount of work ([`core::next_turn`]).
 
 pub mod allocator;
+mod backend;
 pub mod buffer;
 mod calls;
 pub mod channel;
@@ -23,6 +24,7 @@ pub mod clock;
 pub mod core;
 mod direct_io;
 pub mod directory;
+mod epoll;
 pub mod file;
 pub mod http;
 mod interrupts;
@@ -41,6 +43,7 @@ mod tests;
 mod timers;
 
 pub use allocator::IoAllocator;
+pub use backend::IoBackend;
 pub use buffer::{BLOCK_BYTES, DirectBuffer, FilledBuffer};
 pub use core::{
     CoreHandle, CoreOptions, Task, blocking, next_turn, run_core, sleep, spawn_background,
@@ -51,6 +54,7 @@ pub use file::{DirectFile, WriteOrder};
 pub use interrupts::nearest_folder;
 pub use placement::{CorePlacement, MachineShare, check_locked_memory, place_cores};
 pub use process_limits::{DescriptorShare, share_descriptors};
+pub use ring::active_backend;
 pub use ring_support::{ask_for_ring, check_rings};
 pub use stream::Stream;
 pub use tcp::{Accepted, BoundAddress, Connector, Listener, SocketOptions};

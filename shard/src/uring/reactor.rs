@@ -4,6 +4,7 @@
 use std::cell::Cell;
 use std::future::Future;
 use std::io;
+use std::marker::PhantomData;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,7 +12,7 @@ use std::time::Duration;
 use rustix::event::{EventfdFlags, eventfd};
 use rustix::thread::{CpuSet, sched_getaffinity, sched_setaffinity};
 
-use crate::uring::core::CoreOptions;
+use crate::uring::core::{CoreOptions, ThreadBound};
 use crate::uring::tasks::{Class, Home};
 use crate::uring::{calls, clock, memory, ring, tasks, timers};
 
@@ -22,13 +23,14 @@ const SLEEP_MAX: Duration = Duration::from_secs(60);
 pub(super) struct Reactor {
     home: Arc<Home>,
     spin: Duration,
+    _thread: ThreadBound,
 }
 
 impl Reactor {
     /// Makes this thread a core.
     ///
     /// # Errors
-    /// If the kernel gives no ring, or there is no such CPU.
+    /// If io_uring is required and unavailable, or there is no such CPU.
     #[allow(unsafe_code)]
     pub(super) fn start(options: &CoreOptions) -> io::Result<Self> {
         let anywhere = sched_getaffinity(None)?;
@@ -40,10 +42,11 @@ impl Reactor {
         let reactor = Self {
             home: tasks::open(Arc::clone(&event)),
             spin: Duration::from_micros(options.spin_us),
+            _thread: PhantomData,
         };
         let memory = memory::open(options.io_memory_bytes);
         // SAFETY: the reactor's end closes the ring before the memory.
-        unsafe { ring::open(options.ring_depth, event, memory) }?;
+        unsafe { ring::open(options, event, memory) }?;
         calls::open(&options.name, anywhere);
         Ok(reactor)
     }
@@ -59,13 +62,18 @@ impl Reactor {
             if let Some(output) = output.take() {
                 return output;
             }
-            timers::fire();
             if !tasks::are_ready(&self.home) {
                 self.wait();
             } else if ring::is_due() {
                 ring::hand_over(None);
             }
             ring::take_answers();
+            if let Some(now_us) = timers::expired() {
+                // Everything that arrived before `now_us` is queued ahead of the timeouts.
+                ring::drain();
+                tasks::queue_remote_wakeups();
+                timers::fire(now_us);
+            }
         }
     }
 

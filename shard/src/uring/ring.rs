@@ -3,6 +3,9 @@
 //! A core has one ring, and one call into the kernel hands over all that came up in a turn, waits, and brings the
 //! answers.
 //!
+//! A core without io_uring keeps the same slots for socket waits and completes them through [`Epoll`]. Its file I/O runs on
+//! a thread pool and does not pass through this module.
+//!
 //! Invariants:
 //! 1. All that an operation reads, writes or waits for is held in its slot until the kernel has answered, also when
 //!    nobody waits for the answer any more. Disk operations run to their end then; waits for a socket are taken back.
@@ -14,6 +17,7 @@ use std::collections::VecDeque;
 use std::fs::File;
 use std::future::Future;
 use std::io;
+use std::marker::PhantomData;
 use std::ops::Range;
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::pin::Pin;
@@ -24,11 +28,14 @@ use std::time::Duration;
 
 use io_uring::squeue::Entry;
 use io_uring::types::{Fd, FsyncFlags, SubmitArgs, Timespec};
-use io_uring::{IoUring, opcode};
+use io_uring::{EnterFlags, IoUring, opcode};
 use slab::Slab;
 use socket2::Socket;
 
+use crate::uring::backend::IoBackend;
 use crate::uring::buffer::FilledBuffer;
+use crate::uring::core::{CoreOptions, ThreadBound};
+use crate::uring::epoll::Epoll;
 use crate::uring::memory::IoMemory;
 
 /// Answers that fit for each entry that fits: every connection may have something to tell at the same moment.
@@ -39,6 +46,13 @@ const NOBODY: u64 = u64::MAX;
 
 /// The name of the answer that another thread brings about.
 const WAKE: u64 = u64::MAX - 1;
+
+/// The token of the io_uring poll on the epoll descriptor.
+const EPOLL: u64 = u64::MAX - 2;
+
+/// Recent kernels run about 20 deferred completions per call and do not flag the remainder. A batch of this size may
+/// therefore be incomplete.
+const FULL_BATCH: usize = 16;
 
 thread_local! {
     static RING: RefCell<Option<Ring>> = const { RefCell::new(None) };
@@ -53,8 +67,8 @@ pub(super) enum Held {
     Write(Arc<File>, FilledBuffer),
     /// A file whose data is made durable.
     Sync(Arc<File>),
-    /// A socket that is waited for.
-    Wait(Rc<Socket>),
+    /// A socket that is waited for, and the requested events.
+    Wait(Rc<Socket>, libc::c_short),
 }
 
 enum State {
@@ -72,7 +86,13 @@ struct Slot {
 }
 
 struct Ring {
-    uring: IoUring,
+    /// `None` on the epoll backend.
+    uring: Option<IoUring>,
+    /// Serves all socket waits on the epoll backend, and writers to half-closed sockets on io_uring.
+    epoll: Epoll,
+    is_epoll_awaited: bool,
+    /// Whether the last call into the kernel returned a [`FULL_BATCH`].
+    may_have_more: bool,
     slots: Slab<Slot>,
     /// What found the submission queue full. One entry for each slot, and one more for each that is taken back.
     backlog: VecDeque<Entry>,
@@ -89,33 +109,41 @@ struct Ring {
 /// Makes the ring of this core and registers its memory. If the kernel refuses that, disk I/O costs somewhat more.
 ///
 /// # Errors
-/// If the kernel gives no ring.
+/// If io_uring is required and unavailable, or no descriptor is free.
 ///
 /// # Safety
 /// The memory stays where it is until [`close`].
 #[allow(unsafe_code)]
 pub(super) unsafe fn open(
-    entries: u32,
+    options: &CoreOptions,
     event: Arc<OwnedFd>,
     memory: (*mut u8, usize),
 ) -> io::Result<()> {
-    let uring = make(entries.max(8))?;
+    let uring = options
+        .io_backend
+        .try_ring(|| make(options.ring_depth.max(8)))?;
     let region = libc::iovec {
         iov_base: memory.0.cast(),
         iov_len: memory.1,
     };
     // SAFETY: the caller's promise.
-    let registered = unsafe { uring.submitter().register_buffers(&[region]) };
+    let registered = uring
+        .as_ref()
+        .map(|uring| unsafe { uring.submitter().register_buffers(&[region]) });
     let begin = memory.0 as usize;
     let registered = match registered {
-        Ok(()) => begin..begin + memory.1,
-        Err(error) => {
+        None => begin..begin,
+        Some(Ok(())) => begin..begin + memory.1,
+        Some(Err(error)) => {
             tracing::warn!(%error, "the kernel does not register the memory for disk I/O, which costs some speed");
             begin..begin
         }
     };
     let ring = Ring {
         uring,
+        epoll: Epoll::new()?,
+        is_epoll_awaited: false,
+        may_have_more: false,
         slots: Slab::new(),
         backlog: VecDeque::new(),
         disk_operations: 0,
@@ -131,7 +159,7 @@ pub(super) unsafe fn open(
 
 /// The best ring that the kernel has: one that does all its work when this thread asks for it (6.1), one that does not
 /// interrupt this thread (5.19), or any.
-fn make(entries: u32) -> io::Result<IoUring> {
+pub(super) fn make(entries: u32) -> io::Result<IoUring> {
     let builder = || {
         let mut builder = IoUring::builder();
         builder
@@ -153,6 +181,8 @@ fn make(entries: u32) -> io::Result<IoUring> {
         })
         .or_else(|_| builder().build(entries))?;
     if uring.params().is_feature_ext_arg() && uring.params().is_feature_nodrop() {
+        // A seccomp filter may allow `io_uring_setup` and still deny `io_uring_enter`.
+        uring.submit()?;
         Ok(uring)
     } else {
         Err(io::ErrorKind::Unsupported.into())
@@ -182,6 +212,17 @@ fn with<T>(call: impl FnOnce(&mut Ring) -> T) -> T {
     })
 }
 
+/// The backend that this core runs on: never [`IoBackend::Auto`].
+///
+/// # Panics
+/// If this thread is not a core.
+pub fn active_backend() -> IoBackend {
+    with(|ring| match ring.uring {
+        Some(_) => IoBackend::IoUring,
+        None => IoBackend::Epoll,
+    })
+}
+
 /// Operations on files that the kernel has.
 pub(super) fn disk_operations() -> usize {
     RING.with_borrow(|ring| ring.as_ref().map_or(0, |ring| ring.disk_operations))
@@ -194,7 +235,13 @@ pub(super) fn is_due() -> bool {
 
 /// Whether answers are there to be taken.
 pub(super) fn has_answers() -> bool {
-    with(|ring| !ring.uring.completion().is_empty())
+    with(|ring| {
+        ring.epoll.has_completions()
+            || ring
+                .uring
+                .as_mut()
+                .is_some_and(|uring| !uring.completion().is_empty())
+    })
 }
 
 /// Has the next [`hand_over`] that waits end when another thread writes to the core's event.
@@ -219,6 +266,19 @@ pub(super) fn take_answers() {
     }
 }
 
+/// Delivers every completion that is ready, which may take several system calls.
+///
+/// This terminates because operations are one-shot and no task runs to start new ones.
+pub(super) fn drain() {
+    loop {
+        hand_over(None);
+        if !has_answers() {
+            return;
+        }
+        take_answers();
+    }
+}
+
 /// What is to be done about an answer.
 enum Answer {
     Wake(Waker),
@@ -228,46 +288,56 @@ enum Answer {
 
 impl Ring {
     fn is_due(&mut self) -> bool {
-        let queue = self.uring.submission();
+        let Some(uring) = &mut self.uring else {
+            return self.epoll.active_descriptor().is_some();
+        };
+        let queue = uring.submission();
         let is_asked = !queue.is_empty() || queue.taskrun() || queue.cq_overflow();
         drop(queue);
-        is_asked || !self.backlog.is_empty()
+        is_asked || self.may_have_more || !self.backlog.is_empty()
     }
 
     /// Puts an operation into a slot and its entry, which may point to what the slot holds, into the queue.
     fn begin(&mut self, held: Held, entry: Entry) -> usize {
-        self.disk_operations += usize::from(held.is_of_disk());
-        let slot = self.slots.insert(Slot {
-            state: State::Under(None),
-            held,
-        });
+        let slot = self.insert(held);
         self.push(entry.user_data(slot as u64));
         slot
     }
 
+    fn insert(&mut self, held: Held) -> usize {
+        self.disk_operations += usize::from(held.is_of_disk());
+        self.slots.insert(Slot {
+            state: State::Under(None),
+            held,
+        })
+    }
+
     #[allow(unsafe_code)]
     fn push(&mut self, entry: Entry) {
+        let Some(uring) = &mut self.uring else {
+            unreachable!("io_uring submission on the epoll backend")
+        };
         let is_next = self.backlog.is_empty();
         // SAFETY: invariant 1 keeps alive what the entry points to.
-        if !is_next || unsafe { self.uring.submission().push(&entry) }.is_err() {
+        if !is_next || unsafe { uring.submission().push(&entry) }.is_err() {
             self.backlog.push_back(entry);
         }
     }
 
     #[allow(unsafe_code)]
-    fn push_backlog(&mut self) {
-        let mut queue = self.uring.submission();
-        while let Some(entry) = self.backlog.front() {
+    fn push_backlog(uring: &mut IoUring, backlog: &mut VecDeque<Entry>) {
+        let mut queue = uring.submission();
+        while let Some(entry) = backlog.front() {
             // SAFETY: as in `push`.
             if unsafe { queue.push(entry) }.is_err() {
                 break;
             }
-            self.backlog.pop_front();
+            backlog.pop_front();
         }
     }
 
     fn await_event(&mut self) {
-        if !self.is_event_awaited {
+        if self.uring.is_some() && !self.is_event_awaited {
             let count = std::ptr::from_mut(&mut *self.event_count);
             let length = size_of::<u64>() as u32;
             let read = opcode::Read::new(Fd(self.event.as_raw_fd()), count.cast(), length);
@@ -276,18 +346,42 @@ impl Ring {
         }
     }
 
+    /// Makes io_uring report events of the sockets that were moved to epoll.
+    fn await_epoll(&mut self) {
+        if let Some(descriptor) = self.epoll.active_descriptor()
+            && !self.is_epoll_awaited
+        {
+            let poll = opcode::PollAdd::new(Fd(descriptor), libc::POLLIN as u32);
+            self.push(poll.build().user_data(EPOLL));
+            self.is_epoll_awaited = true;
+        }
+    }
+
+    #[allow(unsafe_code)]
     fn hand_over(&mut self, patience: Option<Duration>) {
+        let Some(uring) = &mut self.uring else {
+            if let Some(timeout) = patience {
+                self.epoll.sleep(&self.event, timeout);
+            }
+            return self.epoll.collect();
+        };
         loop {
-            self.push_backlog();
+            Self::push_backlog(uring, &mut self.backlog);
             let is_last = self.backlog.is_empty();
-            let submitter = self.uring.submitter();
+            let queued = uring.submission().len() as u32;
+            let submitter = uring.submitter();
             let result = match patience {
                 Some(patience) if is_last => {
                     let time = Timespec::from(patience);
                     submitter.submit_with_args(1, &SubmitArgs::new().timespec(&time))
                 }
-                _ => submitter.submit(),
+                // `submit` requests completions only if the kernel flags them: see `FULL_BATCH`.
+                // SAFETY: the call has no argument, and invariant 1 covers the queued entries.
+                _ => unsafe {
+                    submitter.enter::<libc::sigset_t>(queued, 0, EnterFlags::GETEVENTS.bits(), None)
+                },
             };
+            self.may_have_more = uring.completion().len() >= FULL_BATCH;
             match result {
                 Ok(_) if !is_last => {}
                 Ok(_) => return,
@@ -306,18 +400,32 @@ impl Ring {
     }
 
     fn next_answer(&mut self) -> Option<Answer> {
-        let answer = self.uring.completion().next()?;
-        let (name, result) = (answer.user_data(), answer.result());
+        let (name, result) = self.epoll.next_completion().or_else(|| {
+            let completion = self.uring.as_mut()?.completion().next()?;
+            Some((completion.user_data(), completion.result()))
+        })?;
         if name == WAKE {
             self.is_event_awaited = false;
+        } else if name == EPOLL {
+            self.is_epoll_awaited = false;
+            self.epoll.collect();
+            self.await_epoll();
         }
-        if name >= WAKE {
+        if name >= EPOLL {
             return Some(Answer::Nothing);
         }
         let key = name as usize;
         let Some(slot) = self.slots.get_mut(key) else {
             unreachable!("invariant 2: an answer for slot {name}")
         };
+        // io_uring adds POLLRDHUP to every poll, so it cannot wait for a half-closed socket to become writable. epoll can.
+        if let (Held::Wait(socket, libc::POLLOUT), State::Under(_)) = (&slot.held, &slot.state)
+            && result == i32::from(libc::POLLRDHUP)
+        {
+            self.epoll.register(name, socket, libc::POLLOUT);
+            self.await_epoll();
+            return Some(Answer::Nothing);
+        }
         self.disk_operations -= usize::from(slot.held.is_of_disk());
         match std::mem::replace(&mut slot.state, State::Answered(result)) {
             State::Under(Some(waker)) => Some(Answer::Wake(waker)),
@@ -352,16 +460,19 @@ impl Ring {
         if let State::Answered(_) = slot.state {
             return (None, Some(self.slots.remove(key)));
         }
-        let is_wait = matches!(slot.held, Held::Wait(_));
         let State::Under(waker) = std::mem::replace(&mut slot.state, State::Forgotten) else {
             unreachable!("invariant 2: slot {key} is forgotten once")
         };
-        if is_wait {
-            self.push(
-                opcode::PollRemove::new(key as u64)
-                    .build()
-                    .user_data(NOBODY),
-            );
+        if let Held::Wait(socket, _) = &slot.held {
+            self.epoll.cancel(key as u64, socket);
+            if self.uring.is_some() {
+                // `PollRemove` misses a poll that has a wake-up pending, which would then keep the socket open.
+                self.push(
+                    opcode::AsyncCancel::new(key as u64)
+                        .build()
+                        .user_data(NOBODY),
+                );
+            }
         }
         (waker, None)
     }
@@ -369,7 +480,7 @@ impl Ring {
 
 impl Held {
     fn is_of_disk(&self) -> bool {
-        !matches!(self, Self::Wait(_))
+        !matches!(self, Self::Wait(..))
     }
 }
 
@@ -385,12 +496,14 @@ pub(super) fn wake(event: &OwnedFd) {
 #[must_use = "the answer may be an error"]
 pub(super) struct Operation {
     slot: Option<usize>,
+    _thread: ThreadBound,
 }
 
 impl Operation {
     fn begin(make: impl FnOnce(&mut Ring) -> usize) -> Self {
         Self {
             slot: Some(with(make)),
+            _thread: PhantomData,
         }
     }
 
@@ -441,8 +554,16 @@ impl Operation {
 
     /// Waits until a socket is ready: `POLLIN` or `POLLOUT`.
     pub(super) fn wait(socket: &Rc<Socket>, events: libc::c_short) -> Self {
-        let wait = opcode::PollAdd::new(Fd(socket.as_raw_fd()), events as u32);
-        Self::begin(|ring| ring.begin(Held::Wait(Rc::clone(socket)), wait.build()))
+        let held = Held::Wait(Rc::clone(socket), events);
+        Self::begin(|ring| {
+            if ring.uring.is_some() {
+                let wait = opcode::PollAdd::new(Fd(socket.as_raw_fd()), events as u32);
+                return ring.begin(held, wait.build());
+            }
+            let slot = ring.insert(held);
+            ring.epoll.register(slot as u64, socket, events);
+            slot
+        })
     }
 }
 

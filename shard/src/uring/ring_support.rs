@@ -12,12 +12,12 @@ use corelog_tuning::probe::RingAnswer;
 pub fn check_rings() -> io::Result<()> {
     let refused = |refusal: io::Error| {
         io::Error::other(format!(
-            "the kernel gives no io_uring: {refusal}. It must be 5.11 or later and allow it: a container needs a seccomp \
-             profile with io_uring_setup, io_uring_enter and io_uring_register (`--security-opt seccomp=unconfined` \
-             has them), and the sysctl kernel.io_uring_disabled must be 0 where it exists"
+            "io_uring is unavailable: {refusal}. It requires Linux 5.11 or later, the sysctl kernel.io_uring_disabled = 0, \
+             and a seccomp profile that allows io_uring_setup, io_uring_enter and io_uring_register. Set io_backend = \"epoll\" \
+             to run a broker without it"
         ))
     };
-    open_ring().map(drop).map_err(refused)
+    super::ring::make(1).map(drop).map_err(refused)
 }
 
 /// What the kernel has of io_uring.

@@ -9,6 +9,7 @@ use std::future::{Future, poll_fn};
 use std::io::{self, IoSlice};
 use std::mem::MaybeUninit;
 use std::net::{Shutdown, SocketAddr};
+use std::os::fd::AsRawFd;
 use std::pin::Pin;
 use std::rc::Rc;
 use std::task::{Context, Poll, ready};
@@ -263,10 +264,7 @@ impl Stream {
     /// Ends the connection at once: what was not sent is dropped, the peer sees a reset, and tasks
     /// that wait on this stream are woken.
     pub fn abort(&self) {
-        let socket = &self.connection.borrow().socket;
-        // Both fail only for a connection that has ended already.
-        let _ = socket.set_linger(Some(Duration::ZERO));
-        let _ = socket.shutdown(Shutdown::Both);
+        self.connection.borrow().reset();
     }
 
     /// As [`Stream::read`], for code that polls.
@@ -349,6 +347,8 @@ impl Stream {
             match connection.send(slices) {
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
                     if connection.is_overdue {
+                        // Frees the send buffer and wakes the reader, which would otherwise keep the connection open.
+                        connection.reset();
                         return Poll::Ready(Err(io::ErrorKind::TimedOut.into()));
                     }
                     ready!(connection.poll_writable(context))?;
@@ -361,6 +361,23 @@ impl Stream {
 }
 
 impl Connection {
+    /// Sends a reset now, by connecting to `AF_UNSPEC` (connect(2)). `shutdown` would send a FIN, which the peer takes for an
+    /// orderly end, and `SO_LINGER` acts only when the last reference to the socket is dropped.
+    #[allow(unsafe_code)]
+    fn reset(&self) {
+        let address = libc::sockaddr {
+            sa_family: libc::AF_UNSPEC as libc::sa_family_t,
+            sa_data: [0; 14],
+        };
+        let length = size_of_val(&address) as libc::socklen_t;
+        // SAFETY: the socket is open, and the kernel reads `length` bytes of a live address.
+        if unsafe { libc::connect(self.socket.as_raw_fd(), &raw const address, length) } != 0 {
+            // For sandboxes without that call. Both fail only if the connection has already ended.
+            let _ = self.socket.set_linger(Some(Duration::ZERO));
+            let _ = self.socket.shutdown(Shutdown::Both);
+        }
+    }
+
     /// Takes what has arrived, without waiting.
     fn receive(&mut self, buffer: &mut [MaybeUninit<u8>]) -> io::Result<usize> {
         let count = self.socket.recv(buffer)?;

@@ -10,6 +10,7 @@
 use std::cell::RefCell;
 use std::collections::VecDeque;
 use std::future::{Future, poll_fn};
+use std::marker::PhantomData;
 use std::os::fd::OwnedFd;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -21,6 +22,7 @@ use crossbeam_queue::SegQueue;
 use pin_project_lite::pin_project;
 use slab::Slab;
 
+use crate::uring::core::ThreadBound;
 use crate::uring::{clock, ring};
 
 /// Tasks of the foreground that run before the reactor looks for answers.
@@ -105,6 +107,12 @@ impl Home {
 }
 
 impl Tasks {
+    fn queue_remote_wakeups(&mut self) {
+        while let Some(ready) = self.home.woken.pop() {
+            self.put(Some(ready));
+        }
+    }
+
     fn put(&mut self, ready: Option<Ready>) {
         let Some(ready) = ready else { return };
         match ready.metadata() {
@@ -194,7 +202,10 @@ pub(super) fn start<T: 'static>(
     future: impl Future<Output = T> + 'static,
 ) -> FallibleTask<T, Class> {
     let (home, place) = TASKS.with_borrow_mut(|tasks| match tasks {
-        Some(tasks) => (Arc::clone(&tasks.home), Place(tasks.living.insert(None))),
+        Some(tasks) => (
+            Arc::clone(&tasks.home),
+            Place(tasks.living.insert(None), PhantomData),
+        ),
         None => unreachable!("tasks are started on a core's own thread"),
     });
     let key = place.0;
@@ -230,7 +241,7 @@ impl<F: Future> Future for Living<F> {
 }
 
 /// A living task's place; it is left when the task's future is dropped.
-struct Place(usize);
+struct Place(usize, ThreadBound);
 
 impl Drop for Place {
     fn drop(&mut self) {
@@ -244,15 +255,18 @@ impl Drop for Place {
     }
 }
 
+/// Moves the tasks that other threads have woken to the run queues.
+pub(super) fn queue_remote_wakeups() {
+    TASKS.with_borrow_mut(|tasks| tasks.as_mut().map(Tasks::queue_remote_wakeups));
+}
+
 /// Runs what is ready: of the foreground up to [`TASKS_PER_TURN`], and one of the background, if it is due.
 pub(super) fn run_some() {
     let (mut left, is_background_due) = TASKS.with_borrow_mut(|tasks| {
         let Some(tasks) = tasks else {
             return (0, false);
         };
-        while let Some(ready) = tasks.home.woken.pop() {
-            tasks.put(Some(ready));
-        }
+        tasks.queue_remote_wakeups();
         let is_due = !tasks.background.is_empty()
             && (tasks.foreground.is_empty() || clock::monotonic().0 >= tasks.background_due_us);
         (tasks.foreground.len().min(TASKS_PER_TURN), is_due)

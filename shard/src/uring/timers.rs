@@ -1,17 +1,22 @@
 //! What waits for a time on this core.
+//!
+//! Invariant: a timer completes only through [`fire`], which the reactor calls after it has delivered pending I/O. Comparing
+//! deadlines with the clock instead would time out reads whose data arrived while the core was stalled.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::future::Future;
+use std::marker::PhantomData;
 use std::pin::Pin;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use crate::uring::clock;
+use crate::uring::core::ThreadBound;
 
 thread_local! {
     static TIMERS: RefCell<Timers> =
-        const { RefCell::new(Timers { waiting: BTreeMap::new(), next: 0 }) };
+        const { RefCell::new(Timers { waiting: BTreeMap::new(), next: 0, fired_us: 0 }) };
 }
 
 #[derive(Default)]
@@ -19,6 +24,8 @@ struct Timers {
     /// By when they are due, in microseconds of the monotonic clock, then by their order.
     waiting: BTreeMap<(u64, u64), Waker>,
     next: u64,
+    /// Timers due at or before this time have fired.
+    fired_us: u64,
 }
 
 /// How long until the first timer is due; `None` if there is none.
@@ -30,13 +37,15 @@ pub(super) fn until_next() -> Option<Duration> {
     ))
 }
 
-/// Wakes whoever waits for a time that has come.
-pub(super) fn fire() {
-    let has_any = TIMERS.with_borrow(|timers| !timers.waiting.is_empty());
-    if !has_any {
-        return;
-    }
-    let now_us = clock::monotonic().0;
+/// The current time in microseconds, if a timer has expired.
+pub(super) fn expired() -> Option<u64> {
+    let (due_us, _) = TIMERS.with_borrow(|timers| timers.waiting.keys().next().copied())?;
+    Some(clock::monotonic().0).filter(|now_us| due_us <= *now_us)
+}
+
+/// Completes the timers that are due at `now_us`.
+pub(super) fn fire(now_us: u64) {
+    TIMERS.with_borrow_mut(|timers| timers.fired_us = now_us);
     let due = || {
         TIMERS.with_borrow_mut(|timers| {
             let first = timers.waiting.first_entry()?;
@@ -53,6 +62,7 @@ pub(super) fn fire() {
 pub(super) struct Sleep {
     due_us: u64,
     place: Option<u64>,
+    _thread: ThreadBound,
 }
 
 impl Sleep {
@@ -61,6 +71,7 @@ impl Sleep {
         Self {
             due_us: clock::monotonic().0.saturating_add(micros),
             place: None,
+            _thread: PhantomData,
         }
     }
 
@@ -78,7 +89,7 @@ impl Future for Sleep {
     type Output = ();
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<()> {
-        if clock::monotonic().0 >= self.due_us {
+        if TIMERS.with_borrow(|timers| timers.fired_us) >= self.due_us {
             self.forget();
             return Poll::Ready(());
         }

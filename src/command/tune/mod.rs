@@ -11,6 +11,7 @@ mod report;
 mod stopping;
 
 use clap::Subcommand;
+use corelog_shard::{IoBackend, check_rings};
 
 use crate::failure::Failure;
 use crate::output::Output;
@@ -38,6 +39,13 @@ pub enum TuneCommand {
 
 /// Runs the command.
 pub fn run(command: &TuneCommand, output: &Output) -> Result<(), Failure> {
+    let runs_cores = !matches!(
+        command,
+        TuneCommand::Probe(_) | TuneCommand::Plan(_) | TuneCommand::Report(_)
+    );
+    if runs_cores && let Err(error) = check_rings() {
+        output.note(&IoBackend::fallback_warning(&error));
+    }
     match command {
         TuneCommand::Disk(arguments) => disk::run(arguments, output),
         TuneCommand::Net(arguments) => net::run(arguments, output),

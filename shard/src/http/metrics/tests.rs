@@ -26,6 +26,7 @@ fn snapshot() -> Snapshot {
             (Count::BudgetWait, 3),
             (Count::CommitPastEnd(PastEnd::Stored), 2),
         ]),
+        io_backend: crate::IoBackend::Epoll,
         budget_bytes: (10, 20),
         tail_cache_bytes: 5,
         producer_state_bytes: (0, 0),

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::{on_a_core, pattern};
+use super::{BACKEND, on_a_core, pattern};
 use crate::folders::Folders;
 use crate::uring::core::{blocking, in_flight};
 use crate::uring::*;
@@ -18,7 +18,7 @@ impl Folder {
     fn new(name: &str) -> Self {
         // Not the system's temporary folder, which may be memory.
         let path = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!(
-            "../target/uring-tests/{name}-{}",
+            "../target/uring-tests/{name}-{BACKEND:?}-{}",
             std::process::id()
         ));
         let _ = std::fs::remove_dir_all(&path);
@@ -244,7 +244,8 @@ fn a_core_ends_only_after_the_writes_it_submitted() {
             // disk is quick enough to have written before it.
             assert!(futures_lite::future::poll_once(&mut write).await.is_none());
         }
-        assert_eq!(in_flight(), 16);
+        // The thread pool starts writes immediately, so some may have finished.
+        assert!(BACKEND == IoBackend::Epoll || in_flight() == 16);
     });
     let content = std::fs::read(folder.0.join("log")).unwrap();
     assert_eq!(content.len(), 1 << 20);

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 
-use super::{on_a_core, pattern};
+use super::{core_options, on_a_core, pattern};
 use crate::uring::channel::{bounded, reply};
 use crate::uring::*;
 
@@ -17,45 +17,33 @@ fn loopback() -> SocketAddr {
 fn a_connection_accepted_on_one_core_is_served_by_another() {
     let (to_server, handed) = bounded::<Accepted>(4);
     let (address_to, address) = reply::<SocketAddr>();
-    let accepting = run_core(
-        CoreOptions {
-            io_memory_bytes: 1 << 20,
-            ..CoreOptions::default()
-        },
-        move || async move {
-            let listener = Listener::bind(loopback(), SocketOptions::default()).unwrap();
-            address_to.send(listener.local_address()).unwrap();
-            to_server
-                .send(listener.accept().await.unwrap())
-                .await
-                .unwrap();
-        },
-    )
+    let accepting = run_core(core_options(), move || async move {
+        let listener = Listener::bind(loopback(), SocketOptions::default()).unwrap();
+        address_to.send(listener.local_address()).unwrap();
+        to_server
+            .send(listener.accept().await.unwrap())
+            .await
+            .unwrap();
+    })
     .unwrap();
-    let serving = run_core(
-        CoreOptions {
-            io_memory_bytes: 1 << 20,
-            ..CoreOptions::default()
-        },
-        move || async move {
-            let stream = handed.recv().await.unwrap().into_stream().unwrap();
-            let mut request = BytesMut::new();
-            stream
-                .read_exact_into(&mut request, 3_000_000)
-                .await
-                .unwrap();
-            let whole = request.freeze();
-            let mut parts: Vec<Bytes> = whole
-                .chunks(7_777)
-                .map(|part| whole.slice_ref(part))
-                .collect();
-            parts.insert(1, Bytes::new());
-            stream.write_all_parts(&mut parts).await.unwrap();
-            stream.finish().unwrap();
-            let mut rest = BytesMut::with_capacity(16);
-            assert_eq!(stream.read_into(&mut rest).await.unwrap(), 0);
-        },
-    )
+    let serving = run_core(core_options(), move || async move {
+        let stream = handed.recv().await.unwrap().into_stream().unwrap();
+        let mut request = BytesMut::new();
+        stream
+            .read_exact_into(&mut request, 3_000_000)
+            .await
+            .unwrap();
+        let whole = request.freeze();
+        let mut parts: Vec<Bytes> = whole
+            .chunks(7_777)
+            .map(|part| whole.slice_ref(part))
+            .collect();
+        parts.insert(1, Bytes::new());
+        stream.write_all_parts(&mut parts).await.unwrap();
+        stream.finish().unwrap();
+        let mut rest = BytesMut::with_capacity(16);
+        assert_eq!(stream.read_into(&mut rest).await.unwrap(), 0);
+    })
     .unwrap();
     on_a_core(move || async move {
         let address = address.await.unwrap();
@@ -180,28 +168,22 @@ fn the_end_of_a_core_closes_its_connections_and_its_replies() {
     let (address_to, address) = reply::<SocketAddr>();
     let (to_core, inbox) = bounded::<channel::Reply<u32>>(4);
     let (stop, stopped) = reply::<()>();
-    let core = run_core(
-        CoreOptions {
-            io_memory_bytes: 1 << 20,
-            ..CoreOptions::default()
-        },
-        move || async move {
-            let listener = Listener::bind(loopback(), SocketOptions::default()).unwrap();
-            address_to.send(listener.local_address()).unwrap();
-            spawn_local(async move {
-                let stream = listener.accept().await.unwrap().into_stream().unwrap();
-                // Never answers.
-                let _ = stream.read_exact(&mut [0; 100]).await;
-            })
-            .detach();
-            spawn_background(async move {
-                let _unanswered = inbox.recv().await;
-                std::future::pending::<()>().await;
-            })
-            .detach();
-            let _ = stopped.await;
-        },
-    )
+    let core = run_core(core_options(), move || async move {
+        let listener = Listener::bind(loopback(), SocketOptions::default()).unwrap();
+        address_to.send(listener.local_address()).unwrap();
+        spawn_local(async move {
+            let stream = listener.accept().await.unwrap().into_stream().unwrap();
+            // Never answers.
+            let _ = stream.read_exact(&mut [0; 100]).await;
+        })
+        .detach();
+        spawn_background(async move {
+            let _unanswered = inbox.recv().await;
+            std::future::pending::<()>().await;
+        })
+        .detach();
+        let _ = stopped.await;
+    })
     .unwrap();
     on_a_core(move || async move {
         let address = address.await.unwrap();

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Condvar, Mutex};
 use std::time::Duration;
 
-use super::on_a_core;
+use super::{core_options, on_a_core};
 use crate::uring::channel::{Closed, SendError, bounded, local_reply, reply};
 use crate::uring::*;
 
@@ -33,12 +33,7 @@ fn cores_wake_each_other_under_load_in_both_directions() {
     const BURST: u64 = 300;
     let (to_second, second_inbox) = bounded::<u64>(BURST as usize);
     let (to_first, first_inbox) = bounded::<u64>(BURST as usize);
-    let options = || CoreOptions {
-        io_memory_bytes: 1 << 20,
-        ring_depth: 64,
-        ..CoreOptions::default()
-    };
-    let second = run_core(options(), move || async move {
+    let second = run_core(core_options(), move || async move {
         // Busy with timers as well.
         let _ticker = spawn_background(async {
             loop {
@@ -53,7 +48,7 @@ fn cores_wake_each_other_under_load_in_both_directions() {
         sum
     })
     .unwrap();
-    let first = run_core(options(), move || async move {
+    let first = run_core(core_options(), move || async move {
         let mut sum = 0;
         for round in 0..ROUNDS {
             for number in 0..BURST {
@@ -74,19 +69,13 @@ fn cores_wake_each_other_under_load_in_both_directions() {
 #[test]
 fn the_support_thread_and_a_core_exchange_messages_and_replies() {
     let (to_core, inbox) = bounded::<(u32, channel::Reply<u32>)>(4);
-    let core = run_core(
-        CoreOptions {
-            io_memory_bytes: 1 << 20,
-            ..CoreOptions::default()
-        },
-        move || async move {
-            while let Ok((number, reply)) = inbox.recv().await {
-                if number != 13 {
-                    reply.send(number * 2).unwrap();
-                }
+    let core = run_core(core_options(), move || async move {
+        while let Ok((number, reply)) = inbox.recv().await {
+            if number != 13 {
+                reply.send(number * 2).unwrap();
             }
-        },
-    )
+        }
+    })
     .unwrap();
     let runtime = tokio::runtime::Builder::new_current_thread()
         .build()
@@ -139,7 +128,7 @@ fn calls_that_block_are_made_side_by_side() {
 #[test]
 fn a_core_that_ends_without_a_word_answers_nothing() {
     let (kept, wait) = reply::<()>();
-    let core = run_core(CoreOptions::default(), || async {}).unwrap();
+    let core = run_core(core_options(), || async {}).unwrap();
     assert_eq!(core.answer(wait), None);
     drop(kept);
 }

@@ -32,6 +32,8 @@ pub(super) fn judge(report: &Report, findings: &mut Vec<Finding>) {
 }
 
 fn ring(report: &Report, findings: &mut Vec<Finding>) {
+    const FALLBACK: &str =
+        "a broker falls back to epoll and a thread pool, which takes more CPU per request";
     const OLDER: &str = "install a kernel of 5.11 or later";
     match &report.io_uring {
         Ring::Refused {
@@ -55,18 +57,18 @@ fn ring(report: &Report, findings: &mut Vec<Finding>) {
                 _ => OLDER,
             };
             findings.push(finding(
-                Grade::Stops,
+                Grade::Slows,
                 "io_uring",
                 format!("the kernel gives no io_uring: {says}"),
-                "a broker does not start",
+                FALLBACK,
                 remedy,
             ));
         }
         Ring::Works { missing, .. } if !missing.is_empty() => findings.push(finding(
-            Grade::Stops,
+            Grade::Slows,
             "io_uring",
             format!("the kernel's io_uring lacks {}", missing.join(", ")),
-            "a broker does not start",
+            FALLBACK,
             OLDER,
         )),
         Ring::Works { .. } => {

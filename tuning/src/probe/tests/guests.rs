@@ -104,12 +104,8 @@ fn a_container_is_judged_by_its_own_limits() {
         limit_bytes: 64 << 10,
     });
     let report = Report::new(&container, tried);
-    let stops: Vec<&str> = judged(&report)
-        .iter()
-        .filter(|(grade, _)| *grade == Grade::Stops)
-        .map(|(_, about)| *about)
-        .collect();
-    assert_eq!(stops, ["io_uring"]);
+    let findings = judged(&report);
+    assert!(findings.iter().all(|(grade, _)| *grade != Grade::Stops));
     assert!(remedy(&report, "io_uring").contains("seccomp=unconfined"));
     assert!(remedy(&report, "limits.locked_memory").contains("ulimit -l 98304"));
     assert!(remedy(&report, "folder.file_system").contains("--volume"));

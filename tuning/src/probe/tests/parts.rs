@@ -99,7 +99,7 @@ fn an_old_kernel_is_told_what_its_io_uring_lacks() {
         operations: Vec::new(),
     };
     let report = Report::new(&none, tried);
-    assert_eq!(judged(&report), [(Grade::Stops, "io_uring")]);
+    assert_eq!(judged(&report), [(Grade::Slows, "io_uring")]);
     assert!(remedy(&report, "io_uring").contains("5.11"));
 }
 
