@@ -20,6 +20,7 @@ mod belonging;
 mod callers;
 mod control;
 mod database;
+mod early_election;
 mod entry_bytes;
 mod error;
 mod exchange;

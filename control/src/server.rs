@@ -15,6 +15,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout};
 
 use crate::callers::Callers;
+use crate::early_election::replace_exited_leader;
 use crate::exchange::{Question, Reply, decode, encode, read_frame, write_frame};
 use crate::hello::{self, Caller, Lane};
 use crate::line::Identity;
@@ -162,6 +163,9 @@ impl Server {
         if says_things && self.callers.disconnected(caller.process) && !sockets::is_cut(&ended) {
             self.callers.forget(caller.broker, caller.process);
             let _ = self.inbound.send(Inbound::Gone(caller)).await;
+            if self.takes_part.load(Ordering::Acquire) {
+                replace_exited_leader(&self.raft, &self.identity, caller.broker).await;
+            }
         }
         Err(ended)
     }

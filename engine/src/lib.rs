@@ -24,6 +24,7 @@ pub mod producer;
 pub mod log;
 pub mod replication;
 pub mod controller;
+pub mod failover;
 pub mod request;
 pub mod group;
 pub mod effect;

@@ -23,6 +23,8 @@ pub enum Count {
     Refused(ShardRefusal),
     /// A frame, body or answer that waited for room in the budget.
     BudgetWait,
+    /// A Metadata or FindCoordinator response that waited for a leader election.
+    FailoverWait,
     /// An offset past the end of its log that was to be committed.
     CommitPastEnd(PastEnd),
 }

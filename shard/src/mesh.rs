@@ -7,7 +7,7 @@ use corelog_control::QuorumDescription;
 use corelog_engine::controller::Wish;
 use corelog_engine::core_state::Counters;
 use corelog_engine::disk::DiskLevel;
-use corelog_engine::identity::{LogId, PartitionId, ProcessId, Producer, TopicId};
+use corelog_engine::identity::{BrokerId, LogId, PartitionId, ProcessId, Producer, TopicId};
 use corelog_engine::metadata::decisions::{TopicChange, TopicPlan, TopicRequest};
 use corelog_engine::metadata::{MetadataRecord, Refusal, TopicTag};
 use corelog_engine::replication::{ControlRequest, PeerMessage, ReplicaReport};
@@ -61,6 +61,8 @@ pub enum ToCore {
     Control(PartitionId, ControlRequest),
     /// Whoever leads the control plane has heard this broker, at this time by its own clock.
     ControlAnswered(Wall),
+    /// A broker process closed its last connection to this broker.
+    PeerDisconnected(BrokerId, ProcessId),
     /// Whether the core has nothing more of a deleted topic, on disk or in work.
     HasLetGo(TopicId, Reply<bool>),
     /// How the core stands.

@@ -19,6 +19,7 @@ use corelog_engine::controller::Wish;
 use corelog_engine::core_state::{CoreSettings, CoreState};
 use corelog_engine::disk::DiskLevel;
 use corelog_engine::effect::{Effect, Effects, Event};
+use corelog_engine::failover::FailoverTracker;
 use corelog_engine::identity::{BrokerId, CoreIndex, Producer, TopicId};
 use corelog_engine::metadata::decisions::{TopicChange, TopicRequest};
 use corelog_engine::metadata::{Image, MetadataRecord, Refusal, TopicTag};
@@ -97,6 +98,7 @@ pub struct Shard {
     stopping: Rc<StopSignal>,
     links: Links,
     forwarding: Forwarding,
+    pub(crate) failovers: RefCell<FailoverTracker>,
     /// What the faces count.
     pub counts: Counts,
     settings: FaceSettings,
@@ -143,6 +145,7 @@ impl Shard {
             stopping: Rc::default(),
             links: Links::default(),
             forwarding: Forwarding::default(),
+            failovers: RefCell::default(),
             counts: Counts::default(),
             settings,
         });
@@ -339,6 +342,10 @@ impl Shard {
             ToCore::Peer(message) => self.step(Event::Peer(message)),
             ToCore::Control(partition, request) => self.step(Event::Control(partition, request)),
             ToCore::ControlAnswered(wall) => self.step(Event::ControlAnswered(wall)),
+            ToCore::PeerDisconnected(broker, process) => {
+                let mut failovers = self.failovers.borrow_mut();
+                failovers.record_disconnect(broker, process, clock::monotonic());
+            }
             ToCore::Barrier(done) => {
                 self.barriers.borrow_mut().push(done);
                 self.answer_barriers();

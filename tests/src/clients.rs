@@ -204,6 +204,21 @@ impl Client {
         Consumer { process, heard }
     }
 
+    /// Starts a producer with default settings and waits for its first acknowledgements. Java, confluent-kafka and franz-go
+    /// support this.
+    ///
+    /// # Panics
+    /// If the client fails.
+    pub fn probe(&self, brokers: &str, topic: &str, partitions: i32) -> Probe {
+        let mut process = Process::start(self, "probe", brokers, &[topic, &partitions.to_string()]);
+        let mut lines = process.take_output().lines().map_while(Result::ok);
+        if lines.next().is_none() {
+            process.fail("exited before the first acknowledgement");
+        }
+        let rounds = thread::spawn(move || lines.map(|_| Instant::now()).collect());
+        Probe { process, rounds }
+    }
+
     /// An admin of this client.
     ///
     /// # Panics
@@ -312,6 +327,30 @@ impl Drop for Process {
     fn drop(&mut self) {
         let _ = self.child.kill();
         let _ = self.child.wait();
+    }
+}
+
+/// A producer that publishes one record to every partition, waits for the acknowledgements, and repeats.
+#[derive(Debug)]
+pub struct Probe {
+    process: Process,
+    /// When each round was acknowledged.
+    rounds: JoinHandle<Vec<Instant>>,
+}
+
+impl Probe {
+    /// Stops the producer and returns the time from `failure` until it had published to every partition again.
+    ///
+    /// # Panics
+    /// If the client has not recovered.
+    pub fn recovery_time(mut self, failure: Instant) -> Duration {
+        let _ = self.process.child.kill();
+        let rounds = self.rounds.join().unwrap_or_default();
+        // The first round after the failure may have been acknowledged before it, so the second one counts.
+        match rounds.into_iter().filter(|round| *round > failure).nth(1) {
+            Some(round) => round - failure,
+            None => self.process.fail("did not recover from the failure"),
+        }
     }
 }
 

@@ -61,6 +61,37 @@ fn tell_longest_gap(published: &[Published]) {
 
 #[test]
 #[ignore = "needs the built program; ./test --only zones"]
+fn metadata_waits_for_the_election_after_the_controller_is_killed() {
+    let mut zones = started();
+    // On a slow machine a round may miss the election or outlast the bounded wait. Without the wait no round succeeds.
+    for _ in 0..10 {
+        zones.spread_leaders(TOPIC, PARTITIONS).unwrap();
+        let victim = zones.controller_index().unwrap();
+        zones.brokers[victim].kill9().unwrap();
+        let survivor = &zones.brokers[(victim + 1) % 3];
+        let request = corelog_wire::MetadataRequest {
+            topics: None,
+            ..Default::default()
+        };
+        let mut connection = Connection::open(&survivor.kafka_address()).unwrap();
+        let response = connection.ask(&request, 9).unwrap();
+        let mut partitions = response.topics.iter().flat_map(|topic| &topic.partitions);
+        if partitions.all(|partition| ![-1, victim as i32 + 1].contains(&partition.leader_id))
+            && survivor.counter("corelog_failover_waits_total").unwrap() > 0
+            && std::fs::read_to_string(survivor.log_path())
+                .unwrap()
+                .contains("controller has exited")
+        {
+            return;
+        }
+        zones.brokers[victim].restart().unwrap();
+        zones.wait_whole().unwrap();
+    }
+    panic!("no Metadata response waited for the new leaders");
+}
+
+#[test]
+#[ignore = "needs the built program; ./test --only zones"]
 fn any_broker_may_be_killed_under_load() {
     let mut zones = started();
     let load = Load::start(&zones.addresses(), TOPIC, PARTITIONS);

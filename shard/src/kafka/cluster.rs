@@ -15,7 +15,7 @@ use corelog_wire::{
 use super::call::{Call, Pending};
 
 /// First version of FindCoordinator with a list of keys (KIP-699).
-const KEY_LIST_FROM: i16 = 4;
+pub(super) const KEY_LIST_FROM: i16 = 4;
 
 /// Metadata: brokers, topics, leaders. Topics that do not exist are made if request and broker
 /// allow it; the answer then describes them.
@@ -97,7 +97,7 @@ fn metadata_response(
     response
 }
 
-fn key_of(topic: &MetadataRequestTopic) -> TopicKey {
+pub(super) fn key_of(topic: &MetadataRequestTopic) -> TopicKey {
     match &topic.name {
         Some(name) => TopicKey::Name(name.clone()),
         None => TopicKey::new(&WireString::default(), topic.topic_id, true),

@@ -3,12 +3,13 @@
 use bytes::Bytes;
 use corelog_net::kafka::access;
 use corelog_wire::{
-    ApiKey, DecodeLimits, DescribeAclsRequest, DescribeClientQuotasRequest, Message, Reader,
-    WireString,
+    ApiKey, DecodeLimits, DescribeAclsRequest, DescribeClientQuotasRequest, FindCoordinatorRequest,
+    Message, MetadataRequest, Reader, WireString,
 };
 
 use super::call::{Call, End, Pending};
 use super::connection::Connection;
+use super::failover::after_failover;
 use super::{
     api_versions, cluster, configs, fetch, group_offsets, groups, logs, offsets, partitions,
     produce, quorum, replicas, topics,
@@ -39,10 +40,12 @@ pub(super) async fn begin(
         }
         ApiKey::Fetch => fetch::fetch(connection, call, decode(body, version)?).await,
         ApiKey::ListOffsets => offsets::list_offsets(call, decode(body, version)?),
-        ApiKey::Metadata => cluster::metadata(call, decode(body, version)?),
+        ApiKey::Metadata => after_failover(call, decode::<MetadataRequest>(body, version)?),
         ApiKey::OffsetCommit => group_offsets::commit(call, decode(body, version)?),
         ApiKey::OffsetFetch => group_offsets::fetch(call, decode(body, version)?),
-        ApiKey::FindCoordinator => cluster::find_coordinator(call, decode(body, version)?),
+        ApiKey::FindCoordinator => {
+            after_failover(call, decode::<FindCoordinatorRequest>(body, version)?)
+        }
         ApiKey::JoinGroup => groups::join(call, client_id, decode(body, version)?),
         ApiKey::Heartbeat => groups::heartbeat(call, decode(body, version)?),
         ApiKey::LeaveGroup => groups::leave(call, decode(body, version)?),

@@ -16,6 +16,7 @@ mod cluster;
 mod configs;
 mod connection;
 mod dispatch;
+mod failover;
 mod fetch;
 mod fetch_sessions;
 mod frame_reader;

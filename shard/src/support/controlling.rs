@@ -173,6 +173,10 @@ impl Seat {
         match heard {
             Inbound::Gone(caller) => {
                 let (broker, process) = (caller.broker, caller.process);
+                for core in &self.cores {
+                    // A core with a full inbox merely responds to leader lookups without waiting.
+                    let _ = core.try_send(ToCore::PeerDisconnected(broker, process));
+                }
                 self.gone.insert(broker, process);
                 self.step(ControllerEvent::Gone { broker, process });
             }
@@ -282,10 +286,9 @@ pub(crate) async fn keep_session(control: Control, cores: CoreSenders, led_by: A
         let known = *leader.borrow_and_update();
         let told = known.map_or(0, |leader| leader.get().saturating_add(1));
         led_by.store(told, Ordering::Relaxed);
-        for (broker, _, votes) in control.members() {
-            if votes {
-                tokio::spawn(say_alive(control.clone(), broker, cores.clone()));
-            }
+        // Non-voters are included because they detect the exit of this process by the end of this connection.
+        for (broker, ..) in control.members() {
+            tokio::spawn(say_alive(control.clone(), broker, cores.clone()));
         }
         tokio::select! {
             changed = leader.changed() => if changed.is_err() {

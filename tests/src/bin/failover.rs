@@ -1,18 +1,25 @@
 //! How long partitions take no publishes when a broker of three ends, or stands still. `benches/figures.py` has no part for
 //! it, since it needs nothing of the disk.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use clap::{Parser, ValueEnum};
+use corelog_tests::clients::CLIENTS;
 use corelog_tests::zones::Zones;
 use corelog_tests::zones::load::Load;
 
 /// A broker is away for this long.
 const AWAY: Duration = Duration::from_secs(6);
 
-/// Kills the broker that leads most, again and again, under a keyed load, and tells the time from then to the next
+/// Time under load before each failure. franz-go refreshes metadata at most every 5 s, counted from its start.
+const WARM_UP: Duration = Duration::from_secs(6);
+
+const TOPIC: &str = "orders";
+
+/// Kills a partition leader under load, in every second round the controller, and reports the time from then to the next
 /// acknowledgement of the last partition.
 #[derive(Debug, Parser)]
 struct Arguments {
@@ -25,6 +32,9 @@ struct Arguments {
     /// What happens to the broker.
     #[arg(long, value_enum, default_value_t = How::Kill)]
     how: How,
+    /// Measure these clients with default settings instead of the built-in load. CORELOG_CLIENTS names their directory.
+    #[arg(long, value_delimiter = ',', value_parser = ["java", "confluent-kafka", "franz-go"], conflicts_with = "how")]
+    clients: Vec<String>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, ValueEnum)]
@@ -47,48 +57,73 @@ fn main() -> ExitCode {
 
 fn run(arguments: &Arguments) -> io::Result<()> {
     let mut zones = Zones::start()?;
-    zones.create_topic("orders", arguments.partitions)?;
-    let load = Load::start(&zones.addresses(), "orders", arguments.partitions);
-    let mut ends = Vec::new();
+    let (addresses, partitions) = (zones.addresses(), arguments.partitions);
+    zones.create_topic(TOPIC, partitions)?;
+    let load = arguments
+        .clients
+        .is_empty()
+        .then(|| Load::start(&addresses, TOPIC, partitions));
+    let clients = CLIENTS
+        .iter()
+        .filter(|client| arguments.clients.iter().any(|name| name == client.name));
+    let mut failures = Vec::new();
+    let mut results: BTreeMap<(&str, bool), Vec<Duration>> = BTreeMap::new();
     for round in 0..arguments.rounds {
-        std::thread::sleep(Duration::from_secs(1));
-        let status = zones.status().unwrap_or_default();
-        let number = |value: &serde_json::Value| value.as_u64().unwrap_or_default();
-        let brokers = status["brokers"].as_array();
-        let most = brokers.and_then(|all| all.iter().max_by_key(|one| number(&one["leads"])));
-        let victim = most.map_or(1, |one| number(&one["id"])).max(1);
-        let is_controller = number(&status["control_leader"]) == victim;
-        let broker = &mut zones.brokers[victim as usize - 1];
-        ends.push((Instant::now(), is_controller));
+        zones.spread_leaders(TOPIC, partitions)?;
+        let probes: Vec<_> = clients
+            .clone()
+            .map(|client| {
+                (
+                    client.name,
+                    client.probe(&addresses.join(","), TOPIC, partitions),
+                )
+            })
+            .collect();
+        std::thread::sleep(WARM_UP);
+        let is_controller = round % 2 == 1;
+        let victim =
+            (zones.controller_index()? + usize::from(!is_controller)) % zones.brokers.len();
+        let broker = &mut zones.brokers[victim];
+        let failure = Instant::now();
+        failures.push((failure, is_controller));
         match arguments.how {
             How::Kill => broker.kill9()?,
             How::Stop => broker.signal(libc::SIGSTOP)?,
         }
         std::thread::sleep(AWAY);
+        eprint!("{} of {}", round + 1, arguments.rounds);
+        for (name, probe) in probes {
+            let time = probe.recovery_time(failure);
+            eprint!(", {name} {:.2} s", time.as_secs_f64());
+            results.entry((name, is_controller)).or_default().push(time);
+        }
+        eprintln!();
         match arguments.how {
             How::Kill => drop(broker.restart()?),
             How::Stop => broker.signal(libc::SIGCONT)?,
         }
         zones.wait_whole()?;
-        eprintln!("{} of {}", round + 1, arguments.rounds);
     }
-    let published = load.check();
-    println!(
-        "| the broker led the control plane | times | median s | worst s |\n| --- | --- | --- | --- |"
-    );
-    for (what, led) in [("no", false), ("yes", true)] {
-        let of_kind = ends
-            .iter()
-            .filter(|(_, is_controller)| *is_controller == led);
-        let mut times: Vec<f64> = of_kind
-            .map(|(end, _)| {
-                let next = published.iter().filter_map(|one| one.next_after(*end));
-                next.max().unwrap_or_default().as_secs_f64()
-            })
-            .collect();
-        times.sort_by(f64::total_cmp);
+    if let Some(published) = load.map(Load::check) {
+        for (failure, is_controller) in failures {
+            let next = published.iter().filter_map(|one| one.next_after(failure));
+            results
+                .entry(("built-in", is_controller))
+                .or_default()
+                .extend(next.max());
+        }
+    }
+    println!("| client | the broker was the controller | times | median s | worst s |");
+    println!("| --- | --- | --- | --- | --- |");
+    for ((client, is_controller), mut times) in results {
+        times.sort();
         if let (Some(median), Some(worst)) = (times.get(times.len() / 2), times.last()) {
-            println!("| {what} | {} | {median:.2} | {worst:.2} |", times.len());
+            let (median, worst) = (median.as_secs_f64(), worst.as_secs_f64());
+            let controller = if is_controller { "yes" } else { "no" };
+            println!(
+                "| {client} | {controller} | {} | {median:.2} | {worst:.2} |",
+                times.len()
+            );
         }
     }
     Ok(())

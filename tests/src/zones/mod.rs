@@ -240,6 +240,37 @@ impl Zones {
         }
     }
 
+    /// The index in [`Zones::brokers`] of the controller.
+    ///
+    /// # Errors
+    /// If no controller is known.
+    pub fn controller_index(&self) -> io::Result<usize> {
+        self.wait("a controller is elected", |status| {
+            status["control_leader"].is_u64()
+        })?;
+        let id = self
+            .status()
+            .and_then(|status| status["control_leader"].as_u64());
+        Ok(id.ok_or_else(|| io::Error::other("no controller"))? as usize - 1)
+    }
+
+    /// Assigns the leaders of a topic to the brokers in rotation.
+    ///
+    /// # Errors
+    /// `TimedOut` if a leader does not move.
+    pub fn spread_leaders(&self, topic: &str, partitions: i32) -> io::Result<()> {
+        let addresses = self.addresses();
+        for (partition, (to, address)) in (0..partitions).zip((1..).zip(&addresses).cycle()) {
+            let change = serde_json::json!({ "change": "move_leader", "topic": topic, "partition": partition, "to": to });
+            self.wait("the leader moves", |_| {
+                // A rejected move is retried.
+                let _ = self.change(&change);
+                leader(&addresses, topic, partition).as_ref() == Some(address)
+            })?;
+        }
+        Ok(())
+    }
+
     /// Asks for a change as `POST /v1/cluster/changes` takes it; comes back with the status.
     ///
     /// # Errors

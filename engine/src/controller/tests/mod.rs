@@ -2,6 +2,7 @@
 
 mod balancing;
 mod electing;
+mod failover;
 mod random;
 mod reassignment;
 mod replacing;

@@ -178,6 +178,11 @@ impl Snapshot {
             self.counted(|what| (what == Count::BudgetWait).then(Vec::new)),
         )?;
         out.counters(
+            "corelog_failover_waits",
+            "Metadata and FindCoordinator responses that waited for a leader election",
+            self.counted(|what| (what == Count::FailoverWait).then(Vec::new)),
+        )?;
+        out.counters(
             "corelog_commits_past_end",
             "Offsets past the end of their log that were to be committed",
             self.counted(|what| match what {

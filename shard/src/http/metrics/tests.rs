@@ -24,6 +24,7 @@ fn snapshot() -> Snapshot {
             (Count::KafkaRequest("Fetch"), 5),
             (Count::Refused(ShardRefusal::AboveBudget), 1),
             (Count::BudgetWait, 3),
+            (Count::FailoverWait, 1),
             (Count::CommitPastEnd(PastEnd::Stored), 2),
         ]),
         io_backend: crate::IoBackend::Epoll,

@@ -58,6 +58,7 @@ public final class JavaClient {
                 say("answer", null);
             }
             case "consume" -> consume(properties, arguments[2], arguments[3], Long.parseLong(arguments[4]));
+            case "probe" -> probe(properties, arguments[2], Integer.parseInt(arguments[3]));
             case "admin" -> administer(properties);
             default -> throw new IllegalArgumentException(arguments[0]);
         }
@@ -90,6 +91,22 @@ public final class JavaClient {
             producer.flush();
             for (var one : sent) {
                 one.get();
+            }
+        }
+    }
+
+    private static void probe(Properties properties, String topic, int partitions) throws Exception {
+        try (var producer = new KafkaProducer<>(properties, new StringSerializer(), new StringSerializer())) {
+            while (!System.out.checkError()) {
+                List<Future<RecordMetadata>> sent = new ArrayList<>();
+                for (int partition = 0; partition < partitions; partition++) {
+                    sent.add(producer.send(new ProducerRecord<>(topic, partition, null, "probe")));
+                }
+                for (var acknowledgement : sent) {
+                    acknowledgement.get();
+                }
+                say("answer", null);
+                Thread.sleep(10);
             }
         }
     }

@@ -30,6 +30,19 @@ def produce(brokers, topic, codec, records, pause_s):
     assert left == 0 and not failures, (left, failures[:3])
 
 
+def probe(brokers, topic, partitions):
+    producer = Producer({"bootstrap.servers": brokers})
+    while True:
+        errors = []
+        for partition in range(partitions):
+            producer.produce(topic, "probe", partition=partition, on_delivery=lambda error, _: errors.append(error))
+        while len(errors) < partitions:
+            producer.poll(0.01)
+        assert not any(errors), errors
+        line.say({"answer": None})
+        producer.poll(0.01)
+
+
 def consume(brokers, topic, group, from_ms):
     consumer = Consumer({
         "bootstrap.servers": brokers,
@@ -144,4 +157,4 @@ def admin(brokers):
             line.say_refused(error, error.args[0].code())
 
 
-line.run(produce, consume, admin)
+line.run(produce, consume, admin, probe)

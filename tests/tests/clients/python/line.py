@@ -48,7 +48,7 @@ def say_refused(error, code):
     say({"error": code})
 
 
-def run(produce, consume, admin):
+def run(produce, consume, admin, probe=None):
     _, command, brokers, *arguments = sys.argv
     if command == "produce":
         topic, prefix, codecs, count, pause_ms = arguments
@@ -60,5 +60,8 @@ def run(produce, consume, admin):
         consume(brokers, topic, None if group == "-" else group, int(from_ms))
     elif command == "admin":
         admin(brokers)
+    elif command == "probe" and probe:
+        topic, partitions = arguments
+        probe(brokers, topic, int(partitions))
     else:
         sys.exit(f"no command {command}")

@@ -60,6 +60,25 @@ func (franz) Produce(brokers []string, topic, codec string, records []line.Recor
 	return failure
 }
 
+func (franz) Probe(brokers []string, topic string, partitions int32) error {
+	client, err := kgo.NewClient(kgo.SeedBrokers(brokers...), kgo.RecordPartitioner(kgo.ManualPartitioner()))
+	if err != nil {
+		return err
+	}
+	defer client.Close()
+	for {
+		var records []*kgo.Record
+		for partition := range partitions {
+			records = append(records, &kgo.Record{Topic: topic, Partition: partition, Value: []byte("probe")})
+		}
+		if err := client.ProduceSync(context.Background(), records...).FirstErr(); err != nil {
+			return err
+		}
+		line.Say("answer", nil)
+		time.Sleep(10 * time.Millisecond)
+	}
+}
+
 // assignment is told whenever it changes: members keep what stays theirs.
 type assignment map[int32]bool
 

@@ -28,6 +28,12 @@ type Client interface {
 	Admin(brokers []string) (calls map[string]Call, code func(error) int, err error)
 }
 
+// Prober is a client that supports the failover measurement.
+type Prober interface {
+	// Probe publishes to every partition in a loop with default settings, and prints a line after each round.
+	Probe(brokers []string, topic string, partitions int32) error
+}
+
 // Call is one call of an admin.
 type Call func(words []string) (any, error)
 
@@ -108,6 +114,10 @@ func run(client Client, command string, brokers, words []string) error {
 			group = ""
 		}
 		return client.Consume(brokers, words[0], group, Number(words[2]), ended)
+	case "probe":
+		if prober, ok := client.(Prober); ok {
+			return prober.Probe(brokers, words[0], int32(Number(words[1])))
+		}
 	case "admin":
 		return administer(client, brokers)
 	}
