@@ -2,17 +2,17 @@
 //!
 //! A flag wins over the environment, the environment over the file, the file over a calibration, that over the default.
 
+mod listeners;
 pub mod reference;
 
 use std::fs;
-use std::net::{IpAddr, SocketAddr};
 use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
 use serde::Deserialize;
 
-use corelog_shard::{ClusterOptions, FlowOptions, IoBackend, NodesOptions, ProducerLimits, Secret};
+use corelog_shard::{ClusterOptions, FlowOptions, IoBackend, ProducerLimits, Secret};
 use corelog_tuning::calibration::ServeSettings;
 
 use self::reference::SettingRow;
@@ -100,21 +100,32 @@ settings! {
     /// Cores to run on; 0 takes every CPU that the process may use.
     cores: usize = 0, "CORELOG_CORES", "start";
     /// Where Kafka clients connect.
-    kafka_listen: SocketAddr = SocketAddr::from(([127, 0, 0, 1], 9092)), "CORELOG_KAFKA_LISTEN", "start";
+    kafka_listen: String = String::from("127.0.0.1:9092"), "CORELOG_KAFKA_LISTEN", "start";
     /// Where HTTP clients connect.
-    http_listen: SocketAddr = SocketAddr::from(([127, 0, 0, 1], 8080)), "CORELOG_HTTP_LISTEN", "start";
+    http_listen: String = String::from("127.0.0.1:8080"), "CORELOG_HTTP_LISTEN", "start";
     /// How many nodes this broker shows to Kafka clients that connect to `virtual_nodes_listen`: 1 to the number of cores, each
     /// with cores of its own; 0 for no such listener.
     virtual_nodes: u16 = 0, "CORELOG_VIRTUAL_NODES", "start";
     /// Where the first of them listens. The others have the ports behind this one.
-    virtual_nodes_listen: SocketAddr = SocketAddr::from(([127, 0, 0, 1], 9192)), "CORELOG_VIRTUAL_NODES_LISTEN", "start";
+    virtual_nodes_listen: String = String::from("127.0.0.1:9192"), "CORELOG_VIRTUAL_NODES_LISTEN", "start";
     /// Host that clients are told to connect to; empty for the address of `kafka_listen`.
     advertised_host: String = String::new(), "CORELOG_ADVERTISED_HOST", "start";
+    /// Port advertised to Kafka clients, for use behind a port mapping; 0 for the port of `kafka_listen`.
+    advertised_port: u16 = 0, "CORELOG_ADVERTISED_PORT", "start";
+    /// HTTP port advertised to the command line; 0 for the port of `http_listen`.
+    http_advertised_port: u16 = 0, "CORELOG_HTTP_ADVERTISED_PORT", "start";
+    /// A second Kafka listener, for clients in another network; empty for none. Its clients receive the external
+    /// addresses of all brokers.
+    external_kafka_listen: String = String::new(), "CORELOG_EXTERNAL_KAFKA_LISTEN", "start";
+    /// Host advertised on the external listener; empty for the host of `external_kafka_listen`.
+    external_advertised_host: String = String::new(), "CORELOG_EXTERNAL_ADVERTISED_HOST", "start";
+    /// Port advertised on the external listener; 0 for the port of `external_kafka_listen`.
+    external_advertised_port: u16 = 0, "CORELOG_EXTERNAL_ADVERTISED_PORT", "start";
     /// Where other brokers of the cluster connect; empty for a broker alone. The ports behind this one, one for each
     /// core, are taken too.
     peer_listen: String = String::new(), "CORELOG_PEER_LISTEN", "start";
     /// Host that other brokers are told to connect to; empty for the address of `peer_listen`, or for `advertised_host` where
-    /// that is 0.0.0.0.
+    /// that is `0.0.0.0` or `[::]`.
     peer_advertised_host: String = String::new(), "CORELOG_PEER_ADVERTISED_HOST", "start";
     /// Brokers that are asked to take this one in, by their `peer_listen`, with commas between them; empty for the
     /// first one. It matters only to a new data folder.
@@ -211,23 +222,6 @@ impl Settings {
         }
     }
 
-    /// The host that clients are told.
-    pub fn told_host(&self) -> String {
-        if self.advertised_host.is_empty() {
-            self.kafka_listen.ip().to_string()
-        } else {
-            self.advertised_host.clone()
-        }
-    }
-
-    /// The listener that shows several nodes, if there is one.
-    pub fn nodes(&self) -> Option<NodesOptions> {
-        (self.virtual_nodes > 0).then_some(NodesOptions {
-            first: self.virtual_nodes_listen,
-            count: self.virtual_nodes,
-        })
-    }
-
     /// How the broker belongs to a cluster; `None`: it is alone.
     ///
     /// # Errors
@@ -241,9 +235,7 @@ impl Settings {
                 )),
             };
         }
-        let listen: SocketAddr = self.peer_listen.parse().map_err(|error| {
-            Failure::usage(format!("peer_listen = {}: {error}", self.peer_listen))
-        })?;
+        let listener = self.peer_listener()?;
         let path = self.cluster_secret_file.display();
         let secret = fs::read(&self.cluster_secret_file).map_err(|error| {
             Failure::usage(format!(
@@ -256,44 +248,21 @@ impl Settings {
                 "cluster_secret_file = {path} holds less than {SECRET_BYTES_MIN} characters: anybody could guess it"
             )));
         }
-        let join = self.join.split(',').map(str::trim);
         Ok(Some(ClusterOptions {
-            listen,
-            advertised_host: match self.peer_advertised_host.is_empty() {
-                true => match listen.ip().is_unspecified() {
-                    true => self.told_host(),
-                    false => listen.ip().to_string(),
-                },
-                false => self.peer_advertised_host.clone(),
-            },
-            join: join
-                .filter(|one| !one.is_empty())
-                .map(String::from)
-                .collect(),
+            listen: listener.bind,
+            advertised_host: listener.advertised.host,
+            join: self.seeds()?,
             secret: Secret::new(&secret),
             control_lease_ms: self.control_lease_ms,
         }))
     }
 
     fn check(&self) -> Result<(), Failure> {
-        for (key, address) in [
-            ("kafka_listen", self.kafka_listen),
-            ("http_listen", self.http_listen),
-            ("virtual_nodes_listen", self.virtual_nodes_listen),
-        ] {
-            if !address.ip().is_loopback() && !self.allow_unauthenticated {
-                return Err(Failure::usage(format!(
-                    "{key} = {address} can be reached from other machines and nobody there would have to \
-                     prove who they are; listen on 127.0.0.1, or set allow_unauthenticated = true"
-                )));
-            }
-        }
-        if self.advertised_host.is_empty() && is_any(self.kafka_listen.ip()) {
-            return Err(Failure::usage(format!(
-                "kafka_listen = {} names no host that clients could be told; set advertised_host",
-                self.kafka_listen
-            )));
-        }
+        self.kafka_listener()?;
+        self.external_listener()?;
+        self.http_listener()?;
+        self.nodes()?;
+        self.seeds()?;
         if self.tail_cache_bytes_per_core > self.memory_bytes_per_core {
             return Err(Failure::usage(format!(
                 "tail_cache_bytes_per_core = {} is part of memory_bytes_per_core = {}; lower the one or \
@@ -386,10 +355,6 @@ fn parse(text: &str) -> Result<SettingsFile, String> {
     })
 }
 
-fn is_any(address: IpAddr) -> bool {
-    address.is_unspecified()
-}
-
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used, clippy::panic)]
@@ -477,7 +442,10 @@ mod tests {
         assert!(refused.message.contains("allow_unauthenticated"));
         let allowed = format!("{open}\nallow_unauthenticated = true");
         let settings = merged(SettingFlags::default(), &allowed).unwrap();
-        assert_eq!(settings.told_host(), "10.0.0.1");
+        assert_eq!(
+            settings.kafka_listener().unwrap().advertised.host,
+            "10.0.0.1"
+        );
     }
 
     #[test]
@@ -487,7 +455,39 @@ mod tests {
         assert!(refused.message.contains("advertised_host"));
         let told = format!("{open}\nadvertised_host = \"queue.example\"");
         let settings = merged(SettingFlags::default(), &told).unwrap();
-        assert_eq!(settings.told_host(), "queue.example");
+        assert_eq!(
+            settings.kafka_listener().unwrap().advertised.host,
+            "queue.example"
+        );
+    }
+
+    #[test]
+    fn unusable_addresses_are_rejected_with_their_key() {
+        for (key, value) in [
+            ("advertised_host", "0.0.0.0"),
+            ("advertised_host", "[::]"),
+            ("advertised_host", "localhost:9092"),
+            ("external_advertised_host", "queue.example"),
+            ("external_kafka_listen", "10.0.0.1:9094"),
+            ("http_listen", "::1:8080"),
+            ("join", "a:9192,b"),
+        ] {
+            let rejected = merged(SettingFlags::default(), &format!("{key} = {value:?}"));
+            assert!(rejected.unwrap_err().message.contains(key), "{value}");
+        }
+    }
+
+    #[test]
+    fn listeners_advertise_their_own_host_unless_it_is_a_wildcard() {
+        let text = "kafka_listen = 'localhost:1'\nhttp_listen = '[::1]:2'\npeer_listen = '[::]:3'";
+        let settings = merged(SettingFlags::default(), text).unwrap();
+        let listeners = [
+            settings.kafka_listener(),
+            settings.http_listener(),
+            settings.peer_listener(),
+        ];
+        let hosts = listeners.map(|listener| listener.unwrap().advertised.host);
+        assert_eq!(hosts, ["localhost", "::1", "localhost"]);
     }
 
     #[test]

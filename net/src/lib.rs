@@ -3,6 +3,7 @@
 //! Nothing here decides or runs anything: no task, no clock, no randomness. The shard reads and
 //! writes; the engine decides.
 
+pub mod endpoint;
 pub mod http;
 pub mod kafka;
 pub mod peer;

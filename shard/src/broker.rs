@@ -15,7 +15,8 @@ use corelog_engine::metadata::decisions::{BrokerStart, TopicDefaults};
 use corelog_engine::metadata::{Address, Image};
 use corelog_engine::producer::ProducerLimits;
 use corelog_engine::replication::ReplicationSettings;
-use corelog_net::kafka::{NODE_LISTENERS, NODE_STRIDE};
+use corelog_net::endpoint::{Endpoint, ListenerAddress};
+use corelog_net::kafka::{EXTERNAL_LISTENER, NODE_LISTENERS, NODE_STRIDE};
 
 use crate::accepting::accept;
 use crate::counts::ShardRefusal;
@@ -58,13 +59,13 @@ pub struct BrokerOptions {
     /// Which of the brokers on this machine it is.
     pub machine_share: MachineShare,
     /// Where it listens for Kafka clients; port 0 takes a free one.
-    pub kafka: SocketAddr,
+    pub kafka: ListenerAddress,
+    /// A second Kafka listener, for clients in another network.
+    pub external_kafka: Option<ListenerAddress>,
     /// Where it listens for HTTP; port 0 takes a free one.
-    pub http: SocketAddr,
+    pub http: ListenerAddress,
     /// The listener that shows clients several nodes; `None`: there is none.
     pub nodes: Option<NodesOptions>,
-    /// Host name or address that clients are told.
-    pub advertised_host: String,
     /// Bytes that each core may use for frames, requests in work and its tail cache.
     pub memory_bytes_per_core: usize,
     /// The tail cache's share of it, at most.
@@ -125,10 +126,10 @@ impl BrokerOptions {
             zone: String::from("a"),
             cores: 1,
             machine_share: MachineShare::WHOLE,
-            kafka: SocketAddr::from(([127, 0, 0, 1], 9092)),
-            http: SocketAddr::from(([127, 0, 0, 1], 8080)),
+            kafka: ListenerAddress::loopback(9092),
+            external_kafka: None,
+            http: ListenerAddress::loopback(8080),
             nodes: None,
-            advertised_host: String::from("127.0.0.1"),
             memory_bytes_per_core: 1 << 30,
             tail_cache_bytes_per_core: 256 << 20,
             disk_low_bytes: 2 << 30,
@@ -189,7 +190,7 @@ struct CoreSetup {
     to_support: Sender<ToSupport>,
     faces: FaceSettings,
     /// For Kafka clients and for HTTP.
-    faces_bound: Option<(BoundAddress, BoundAddress)>,
+    faces_bound: Vec<(BoundAddress, Face)>,
     addresses: CoreAddresses,
     listening: Reply<io::Result<()>>,
 }
@@ -200,7 +201,7 @@ impl Broker {
     ///
     /// # Errors
     /// If the data directory, the metadata, a listener or a core is not to be had.
-    pub fn start(options: BrokerOptions) -> Result<Self, BrokerError> {
+    pub fn start(mut options: BrokerOptions) -> Result<Self, BrokerError> {
         let broker = BrokerId(options.broker);
         let io_backend = match options.io_backend.try_ring(check_rings) {
             Ok(Some(())) => options.io_backend,
@@ -210,23 +211,14 @@ impl Broker {
         check_nodes(&options).map_err(|what| BrokerError { what })?;
         // A second broker on one folder hears that before anything of addresses, and a new folder is made only for a broker that
         // has its addresses.
-        let open = || open_directory(&options);
         let is_there = DataDirectory::exists(&options.data_dir);
-        let directory = is_there.then(open).transpose()?;
-        if options.kafka == options.http && options.kafka.port() != 0 {
-            let what = format!(
-                "{} is to serve both Kafka and HTTP: give each its own port",
-                options.kafka
-            );
-            return Err(BrokerError::new("listening", what));
-        }
-        let to_clients = SocketOptions::default();
-        let kafka_bound = take_address(options.kafka, &to_clients)?;
-        let http_bound = take_address(options.http, &to_clients)?;
-        let (kafka, http) = (kafka_bound.address(), http_bound.address());
+        let directory = is_there.then(|| open_directory(&options)).transpose()?;
+        check_ports(&options).map_err(|what| BrokerError::new("listening", what))?;
+        let mut faces_bound = bind_client_listeners(&mut options)?;
+        let (kafka, http) = (options.kafka.bind, options.http.bind);
         let cores_bound = (0..options.cores).map(|index| CoreAddresses::take(&options, index));
         let cores_bound = cores_bound.collect::<Result<Vec<_>, _>>()?;
-        let directory = directory.map_or_else(open, Ok)?;
+        let directory = directory.map_or_else(|| open_directory(&options), Ok)?;
         let placement = place_cores(
             options.cores,
             options.machine_share,
@@ -247,13 +239,13 @@ impl Broker {
         let (senders, inboxes): (CoreSenders, Vec<Inbox>) = (0..options.cores)
             .map(|_| bounded(INBOX_MESSAGES_MAX))
             .unzip();
-        let support_options = support_options(&options, &directory, kafka, http, &defaults);
+        let support_options = support_options(&options, &directory, &defaults);
         let process = support_options.start.process;
         let peers = support_options.peers.clone();
         let control_leader = Arc::clone(&support_options.control_leader);
         let (support, image) = support::start(support_options, wishes, senders.clone())
             .map_err(|error| BrokerError::new("opening the metadata", error))?;
-        let mut faces = face_settings(&options, &directory, kafka, http, defaults);
+        let mut faces = face_settings(&options, &directory, defaults);
         faces.peers = peers.map(|peers| peers.identity);
         faces.control_leader = control_leader;
         let mut replication = ReplicationSettings::default();
@@ -262,8 +254,6 @@ impl Broker {
         }
         let mut cores = Vec::with_capacity(options.cores);
         let mut listening = Vec::with_capacity(options.cores);
-        // The first core listens for all of them.
-        let mut faces_bound = Some((kafka_bound, http_bound));
         for (index, (inbox, addresses)) in inboxes.into_iter().zip(cores_bound).enumerate() {
             let (ready, wait) = reply();
             let core = CoreIndex(u16::try_from(index).unwrap_or(u16::MAX));
@@ -283,7 +273,8 @@ impl Broker {
                 senders: senders.clone(),
                 to_support: to_support.clone(),
                 faces: faces.clone(),
-                faces_bound: faces_bound.take(),
+                // The first core listens for all of them.
+                faces_bound: std::mem::take(&mut faces_bound),
                 addresses,
                 listening: ready,
             };
@@ -411,6 +402,55 @@ fn check_nodes(options: &BrokerOptions) -> Result<(), String> {
     }
 }
 
+/// Rejects port settings that cannot work.
+fn check_ports(options: &BrokerOptions) -> Result<(), String> {
+    let kafka = options.kafka.bind;
+    if kafka == options.http.bind && kafka.port() != 0 {
+        return Err(format!(
+            "{kafka} is to serve both Kafka and HTTP: give each its own port"
+        ));
+    }
+    if let Some(ClusterOptions { listen, .. }) = &options.cluster
+        && (listen.port() == 0 || options.cores > usize::from(u16::MAX - listen.port()))
+    {
+        return Err(format!(
+            "peer_listen = {listen} needs a fixed port followed by one port for each of {} cores",
+            options.cores
+        ));
+    }
+    Ok(())
+}
+
+/// Binds the client listeners and stores the bound ports in `options`.
+fn bind_client_listeners(
+    options: &mut BrokerOptions,
+) -> Result<Vec<(BoundAddress, Face)>, BrokerError> {
+    let listeners = [
+        (&mut options.kafka, Face::Kafka),
+        (&mut options.http, Face::Http),
+    ];
+    let external = options.external_kafka.as_mut().map(|it| (it, Face::Kafka));
+    let mut sockets = Vec::new();
+    for (listener, face) in listeners.into_iter().chain(external) {
+        let socket = take_address(listener.bind, &SocketOptions::default())?;
+        listener.bind = socket.address();
+        sockets.push((socket, face));
+    }
+    // The local port of a connection identifies its listener.
+    let port = options.kafka.bind.port();
+    if options
+        .external_kafka
+        .as_ref()
+        .is_some_and(|it| it.bind.port() == port)
+    {
+        let what = format!(
+            "kafka_listen and external_kafka_listen both use port {port}: give each its own port"
+        );
+        return Err(BrokerError::new("listening", what));
+    }
+    Ok(sockets)
+}
+
 /// Where one core listens for itself.
 struct CoreAddresses {
     /// For Kafka clients that know it as a node.
@@ -422,8 +462,9 @@ struct CoreAddresses {
 impl CoreAddresses {
     fn take(options: &BrokerOptions, index: usize) -> Result<Self, BrokerError> {
         let index = u16::try_from(index).unwrap_or(u16::MAX);
-        let behind = |address: SocketAddr, ports: u16| {
-            SocketAddr::new(address.ip(), address.port().saturating_add(ports))
+        let behind = |mut address: SocketAddr, ports: u16| {
+            address.set_port(address.port().saturating_add(ports));
+            address
         };
         let node = options.nodes.filter(|nodes| index < nodes.count);
         let node = node.map(|nodes| behind(nodes.first, index));
@@ -473,18 +514,21 @@ fn open_directory(options: &BrokerOptions) -> Result<DataDirectory, BrokerError>
 fn support_options(
     options: &BrokerOptions,
     directory: &DataDirectory,
-    kafka: SocketAddr,
-    http: SocketAddr,
     defaults: &TopicDefaults,
 ) -> SupportOptions {
     let address = |listener: &str, port: u16| Address {
         listener: String::from(listener),
-        host: options.advertised_host.clone(),
+        host: options.kafka.advertised.host.clone(),
         port,
     };
     let process = ProcessId(random_id());
     let broker = BrokerId(options.broker);
-    let mut addresses = vec![address("kafka", kafka.port()), address("http", http.port())];
+    let mut addresses = vec![
+        options.kafka.registration("kafka"),
+        options.http.registration("http"),
+    ];
+    let external = options.external_kafka.as_ref();
+    addresses.extend(external.map(|listener| listener.registration(EXTERNAL_LISTENER)));
     if let Some(nodes) = options.nodes {
         let last = nodes.first.port().saturating_add(nodes.count - 1);
         let ports = [nodes.first.port(), last];
@@ -508,7 +552,11 @@ fn support_options(
             process,
         },
         listen: cluster.listen,
-        advertised: format!("{}:{}", cluster.advertised_host, cluster.listen.port()),
+        advertised: Endpoint {
+            host: cluster.advertised_host.clone(),
+            port: cluster.listen.port(),
+        }
+        .to_string(),
         join: cluster.join.clone(),
     });
     SupportOptions {
@@ -531,17 +579,13 @@ fn support_options(
 fn face_settings(
     options: &BrokerOptions,
     directory: &DataDirectory,
-    kafka: SocketAddr,
-    http: SocketAddr,
     defaults: TopicDefaults,
 ) -> FaceSettings {
     FaceSettings {
         cluster: directory.cluster().to_string(),
         broker: BrokerId(options.broker),
         zone: options.zone.clone(),
-        advertised_host: options.advertised_host.clone(),
-        kafka_port: kafka.port(),
-        http_port: http.port(),
+        external_port: options.external_kafka.as_ref().map(|it| it.bind.port()),
         data_dir: std::path::absolute(&options.data_dir).unwrap_or(options.data_dir.clone()),
         auto_create_topics: options.auto_create_topics,
         defaults,
@@ -585,15 +629,14 @@ async fn run(setup: CoreSetup) {
 /// Listens at all addresses that are this core's.
 fn listen(
     shard: &Rc<Shard>,
-    faces_bound: Option<(BoundAddress, BoundAddress)>,
+    faces_bound: Vec<(BoundAddress, Face)>,
     addresses: CoreAddresses,
 ) -> io::Result<()> {
     if let Some((identity, bound)) = shard.settings().peers.as_ref().zip(addresses.links) {
         links::listen(shard, identity, bound)?;
     }
-    if let Some((kafka, http)) = faces_bound {
-        accept_for_all(shard, kafka, Face::Kafka)?;
-        accept_for_all(shard, http, Face::Http)?;
+    for (bound, face) in faces_bound {
+        accept_for_all(shard, bound, face)?;
     }
     if let Some(bound) = addresses.node {
         let node = shard.core().get();

@@ -34,6 +34,7 @@ pub mod tune_core;
 pub use broker::{Broker, BrokerError, BrokerOptions, ClusterOptions, NodesOptions};
 pub use corelog_control::hello::Secret;
 pub use corelog_engine::producer::ProducerLimits;
+pub use corelog_net::endpoint::{Endpoint, ListenerAddress};
 pub use flow::FlowOptions;
 pub use tune_core::tune_core;
 pub use tune_disk::tune_disk;

@@ -244,11 +244,7 @@ pub async fn connect(
     let address = address.ok_or(io::ErrorKind::AddrNotAvailable)?;
     let port = address.port.checked_add(core.get());
     let port = port.ok_or(io::ErrorKind::AddrNotAvailable)?;
-    let address = resolve(&address.host, port).await?;
-    let connector = Connector {
-        options: SocketOptions::between_brokers(),
-    };
-    let stream = connector.connect(address, CONNECT_PATIENCE).await?;
+    let stream = connect_to_host(&address.host, port).await?;
     let mut challenge = [0; hello::CHALLENGE_BYTES];
     stream.read_exact(&mut challenge).await?;
     let caller = Caller {
@@ -265,6 +261,23 @@ pub async fn connect(
     let confirmed = hello::confirm(&identity.secret, &challenge, &call, &answer);
     confirmed.map_err(io::Error::other)?;
     Ok(stream)
+}
+
+/// Tries each address of `host`: a name may have IPv4 and IPv6 addresses while the broker listens on only one.
+async fn connect_to_host(host: &str, port: u16) -> io::Result<Stream> {
+    let connector = Connector {
+        options: SocketOptions::between_brokers(),
+    };
+    let addresses = resolve(host, port).await?;
+    let count = u32::try_from(addresses.len()).unwrap_or(u32::MAX);
+    let mut last_error = io::ErrorKind::AddrNotAvailable.into();
+    for address in addresses {
+        match connector.connect(address, CONNECT_PATIENCE / count).await {
+            Ok(stream) => return Ok(stream),
+            Err(error) => last_error = error,
+        }
+    }
+    Err(last_error)
 }
 
 /// Takes links from cores of other brokers at an address of this core's own.

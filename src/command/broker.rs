@@ -1,13 +1,15 @@
 //! `dev` and `serve`: a broker in this process.
 
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 use std::thread::available_parallelism;
 use std::time::{Duration, Instant};
 
 use anstream::ColorChoice;
 use clap::Args;
-use corelog_shard::{Broker, BrokerOptions, IoBackend, MachineShare, NodesOptions};
+use corelog_shard::{
+    Broker, BrokerOptions, IoBackend, ListenerAddress, MachineShare, NodesOptions,
+};
 use rustix::process::Signal;
 use serde::Serialize;
 use tracing_subscriber::EnvFilter;
@@ -146,7 +148,6 @@ pub fn dev(arguments: &DevArguments, output: &Output) -> Result<(), Failure> {
             arguments.data_dir.display()
         )));
     }
-    let loopback = |port| SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), port);
     let calibrated = SettingFlags {
         calibration_file: arguments.calibration_file.clone(),
         ..SettingFlags::default()
@@ -156,8 +157,8 @@ pub fn dev(arguments: &DevArguments, output: &Output) -> Result<(), Failure> {
     run(
         BrokerOptions {
             cores: cores(arguments.cores)?,
-            kafka: loopback(arguments.kafka_port),
-            http: loopback(arguments.http_port),
+            kafka: ListenerAddress::loopback(arguments.kafka_port),
+            http: ListenerAddress::loopback(arguments.http_port),
             nodes: arguments.nodes(0),
             tail_cache_bytes_per_core: settings.tail_cache_bytes_per_core,
             spin_us: settings.spin_us,
@@ -183,12 +184,12 @@ pub fn serve(arguments: ServeArguments, output: &Output) -> Result<(), Failure> 
     run(
         BrokerOptions {
             broker: settings.broker,
-            advertised_host: settings.told_host(),
             cores: cores(settings.cores)?,
             machine_share: arguments.machine_share.unwrap_or(MachineShare::WHOLE),
-            kafka: settings.kafka_listen,
-            http: settings.http_listen,
-            nodes: settings.nodes(),
+            kafka: settings.kafka_listener()?,
+            external_kafka: settings.external_listener()?,
+            http: settings.http_listener()?,
+            nodes: settings.nodes()?,
             memory_bytes_per_core: settings.memory_bytes_per_core,
             tail_cache_bytes_per_core: settings.tail_cache_bytes_per_core,
             disk_low_bytes: settings.disk_low_bytes,

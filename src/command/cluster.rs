@@ -168,6 +168,7 @@ pub struct Broker {
     zone: String,
     state: String,
     kafka: Option<String>,
+    external_kafka: Option<String>,
     http: Option<String>,
     cores: u16,
     replicas: u32,

@@ -18,6 +18,7 @@ use clap::Args;
 use corelog_client::core::TopicMetadata;
 use corelog_client::tokio::Client;
 use corelog_client::transport::ClientSettings;
+use corelog_shard::Endpoint;
 
 use crate::failure::Failure;
 
@@ -37,15 +38,17 @@ impl Bootstrap {
 
     /// A client with other settings.
     pub async fn connect_with(&self, settings: ClientSettings) -> Result<Client, Failure> {
-        for address in self.bootstrap.split(',') {
-            let port = address.trim().rsplit_once(':').map(|(_, port)| port);
-            if port.and_then(|port| port.parse::<u16>().ok()).is_none() {
-                return Err(Failure::usage(format!(
-                    "--bootstrap {address}: give HOST:PORT, such as 127.0.0.1:9092"
-                )));
-            }
-        }
-        Ok(Client::connect(&self.bootstrap, settings).await?)
+        let addresses = parse_addresses("--bootstrap", &self.bootstrap)?;
+        Ok(Client::connect(&addresses.join(","), settings).await?)
+    }
+}
+
+/// Validates the comma-separated `HOST:PORT` list given for `flag`.
+fn parse_addresses(flag: &str, text: &str) -> Result<Vec<String>, Failure> {
+    match Endpoint::parse_list(text) {
+        Ok(list) if list.is_empty() => Err(Failure::usage(format!("{flag}: give HOST:PORT"))),
+        Ok(list) => Ok(list.iter().map(Endpoint::to_string).collect()),
+        Err(error) => Err(Failure::usage(format!("{flag}: {error}"))),
     }
 }
 

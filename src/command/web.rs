@@ -42,8 +42,7 @@ impl HttpAddress {
     /// The addresses given, or those that the brokers of the cluster tell.
     pub async fn find(&self, bootstrap: &Bootstrap) -> Result<HttpBrokers, Failure> {
         if let Some(given) = &self.http {
-            let addresses = given.split(',').map(|one| one.trim().to_owned());
-            return Ok(HttpBrokers(addresses.collect()));
+            return super::parse_addresses("--http", given).map(HttpBrokers);
         }
         let client = bootstrap.connect().await?;
         let brokers = client.metadata().brokers().iter();

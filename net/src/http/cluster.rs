@@ -8,6 +8,8 @@ use corelog_engine::rejection::Rejection;
 use serde::{Deserialize, Serialize};
 
 use super::Answer;
+use crate::endpoint::Endpoint;
+use crate::kafka::EXTERNAL_LISTENER;
 
 #[derive(Serialize)]
 struct ClusterBody<'a> {
@@ -56,6 +58,7 @@ struct BrokerBody<'a> {
     zone: &'a str,
     state: &'static str,
     kafka: Option<String>,
+    external_kafka: Option<String>,
     http: Option<String>,
     cores: u16,
     replicas: u32,
@@ -64,7 +67,7 @@ struct BrokerBody<'a> {
 
 /// To `GET /v1/cluster`.
 pub fn cluster_answer(image: &Image, cluster: &str, control_leader: Option<BrokerId>) -> Answer {
-    let reached = |address: &Address| format!("{}:{}", address.host, address.port);
+    let reached = |address: &Address| Endpoint::from(address).to_string();
     let brokers = image.brokers().map(|(id, broker)| BrokerBody {
         id: id.get(),
         zone: &broker.zone,
@@ -76,6 +79,7 @@ pub fn cluster_answer(image: &Image, cluster: &str, control_leader: Option<Broke
             _ => "up",
         },
         kafka: broker.address("kafka").map(reached),
+        external_kafka: broker.address(EXTERNAL_LISTENER).map(reached),
         http: broker.address("http").map(reached),
         cores: broker.cores(),
         replicas: broker.replica_count(),

@@ -10,7 +10,7 @@ use corelog_engine::identity::{BrokerId, CoreIndex};
 use corelog_engine::metadata::{Address, Broker, Image, Replica};
 use corelog_wire::WireString;
 
-use super::{LISTENER, Node, node_id};
+use super::{EXTERNAL_LISTENER, LISTENER, Node, node_id};
 
 /// The addresses of the first and the last of a broker's nodes; those between have the ports between.
 pub const NODE_LISTENERS: [&str; 2] = ["kafka-node-first", "kafka-node-last"];
@@ -24,6 +24,8 @@ pub enum Addressing {
     /// A broker.
     #[default]
     Brokers,
+    /// A broker at its external address. Brokers without one are omitted.
+    External,
     /// A share of a broker's cores, where it has such nodes; else the broker.
     Cores,
 }
@@ -38,7 +40,10 @@ impl Addressing {
                 (index, first, first.port.saturating_add(index))
             }
             None => {
-                let address = broker.address(LISTENER)?;
+                let address = broker.address(match self {
+                    Self::External => EXTERNAL_LISTENER,
+                    Self::Brokers | Self::Cores => LISTENER,
+                })?;
                 (0, address, address.port)
             }
         };
@@ -54,6 +59,12 @@ impl Addressing {
     pub fn node_id(self, image: &Image, id: BrokerId, core: CoreIndex) -> i32 {
         let nodes = image.broker(id).and_then(|broker| self.nodes_of(broker));
         numbered(id, nodes.map_or(0, |(_, count)| core.get() % count))
+    }
+
+    /// Whether the broker has the listener that the client connected to.
+    pub fn has_listener(self, image: &Image, id: BrokerId) -> bool {
+        let is_external = |broker: &Broker| broker.address(EXTERNAL_LISTENER).is_some();
+        self != Self::External || image.broker(id).is_some_and(is_external)
     }
 
     /// The id of the node that keeps a replica.
@@ -74,14 +85,14 @@ impl Addressing {
     /// The broker that a client means by the id of a node.
     pub fn broker(self, node: i32) -> i32 {
         match self {
-            Self::Brokers => node,
+            Self::Brokers | Self::External => node,
             Self::Cores => node % NODE_STRIDE as i32,
         }
     }
 
     /// Where the nodes of a broker begin, and how many there are.
     fn nodes_of(self, broker: &Broker) -> Option<(&Address, u16)> {
-        if self == Self::Brokers {
+        if self != Self::Cores {
             return None;
         }
         let [first, last] = NODE_LISTENERS.map(|listener| broker.address(listener));

@@ -74,6 +74,7 @@ fn metadata_partition(
             .collect()
     };
     let leader = image.leader_in_office(partition).filter(lives);
+    let leader = leader.filter(|leader| addressing.has_listener(image, leader.broker));
     MetadataResponsePartition {
         error_code: match leader {
             Some(_) => ErrorCode::NONE,

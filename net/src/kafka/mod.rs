@@ -41,6 +41,9 @@ pub use topic_key::{TopicKey, partition_of};
 /// The listener that Kafka clients are told of.
 pub const LISTENER: &str = "kafka";
 
+/// The optional second Kafka listener, for clients in another network (KIP-103).
+pub const EXTERNAL_LISTENER: &str = "kafka-external";
+
 /// The code of a refusal.
 pub fn error_code(rejection: Rejection) -> ErrorCode {
     ErrorCode(rejection.kafka_code())

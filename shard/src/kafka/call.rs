@@ -30,6 +30,8 @@ pub(super) struct Call {
     /// Which of the broker's nodes is asked, where the client's listener shows several: that one serves what its own cores
     /// own, and nothing else.
     pub node: Option<u16>,
+    /// Whether the client connected to the external listener.
+    pub is_external: bool,
     /// Version of the request.
     pub version: i16,
     /// Comes back with the answer.
@@ -186,6 +188,7 @@ impl Call {
     /// What the client takes for a node.
     pub fn addressing(&self) -> Addressing {
         match self.node {
+            None if self.is_external => Addressing::External,
             None => Addressing::Brokers,
             Some(_) => Addressing::Cores,
         }

@@ -5,11 +5,12 @@ use corelog_engine::limits::INLINE_BYTES_MAX;
 use corelog_engine::metadata::decisions::{self, BrokerSettings, TopicChange};
 use corelog_engine::metadata::{Refusal, SettingDescription, SettingKind, Topic};
 use corelog_engine::rejection::Rejection;
+use corelog_net::endpoint::Endpoint;
 use corelog_net::kafka::configs::{
     ConfigDetail, RESOURCE_BROKER, RESOURCE_TOPIC, altered, broker_configs, broker_setting,
     check_alterable, increments, not_described, replacement, topic_configs,
 };
-use corelog_net::kafka::{TopicKey, distinct, each_once, error_code};
+use corelog_net::kafka::{EXTERNAL_LISTENER, LISTENER, TopicKey, distinct, each_once, error_code};
 use corelog_wire::{
     AlterConfigsRequest, AlterConfigsResource, AlterConfigsResourceResponse, AlterConfigsResponse,
     DescribeConfigsRequest, DescribeConfigsResource, DescribeConfigsResponse,
@@ -97,15 +98,18 @@ fn broker_settings(call: &Call) -> Vec<SettingDescription> {
         defaults: settings.defaults.clone(),
         auto_create_topics: settings.auto_create_topics,
     });
-    let kafka = format!(
-        "PLAINTEXT://{}:{}",
-        settings.advertised_host, settings.kafka_port
-    );
-    let http = call.shard.image(|image| {
-        let own = image.broker(settings.broker);
-        let address = own.and_then(|own| own.address("http"));
-        address.map_or(String::new(), |it| format!("{}:{}", it.host, it.port))
-    });
+    let advertised = |listener| {
+        call.shard.image(|image| {
+            let address = image.broker(settings.broker)?.address(listener)?;
+            Some(Endpoint::from(address).to_string())
+        })
+    };
+    let kafka = [("PLAINTEXT", LISTENER), ("EXTERNAL", EXTERNAL_LISTENER)]
+        .into_iter()
+        .filter_map(|(name, listener)| Some(format!("{name}://{}", advertised(listener)?)))
+        .collect::<Vec<_>>()
+        .join(",");
+    let http = advertised("http").unwrap_or_default();
     described.extend([
         broker_setting(
             "advertised.listeners",

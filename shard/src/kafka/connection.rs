@@ -38,6 +38,7 @@ pub(super) struct Connection {
     pub refused: RefCell<RefusedBatches<(TopicKey, i32)>>,
     /// See [`Call::node`].
     node: Option<u16>,
+    is_external: bool,
     stream: Stream,
 }
 
@@ -50,6 +51,10 @@ pub(super) async fn serve(shard: &Rc<Shard>, stream: Stream, node: Option<u16>) 
         fetch_turn: Cell::new(0),
         refused: RefCell::new(RefusedBatches::new(REFUSED_BATCHES_PER_CONNECTION_MAX)),
         node,
+        is_external: shard
+            .settings()
+            .external_port
+            .is_some_and(|port| stream.local_address().is_ok_and(|it| it.port() == port)),
         stream: stream.clone(),
     };
     let queue = AnswerQueue::new(shard.settings().request_bytes_per_connection);
@@ -125,6 +130,7 @@ async fn begin(connection: &Connection, frame: Bytes) -> Result<(Pending, bool),
         principal: Rc::clone(&connection.principal),
         peer: connection.stream.peer_address(),
         node: connection.node,
+        is_external: connection.is_external,
         version: header.version,
         correlation_id: header.correlation_id,
     };

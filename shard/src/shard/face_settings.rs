@@ -19,12 +19,8 @@ pub struct FaceSettings {
     pub broker: BrokerId,
     /// Its zone.
     pub zone: String,
-    /// Host name or address that clients are told.
-    pub advertised_host: String,
-    /// The Kafka port that clients are told.
-    pub kafka_port: u16,
-    /// The HTTP port that clients are told.
-    pub http_port: u16,
+    /// The local port of the external Kafka listener, if there is one.
+    pub external_port: Option<u16>,
     /// The folder that logs lie in.
     pub data_dir: PathBuf,
     /// Whether a topic is made when a client first names it.

@@ -14,23 +14,23 @@ use crate::uring::channel::{LocalReply, local_reply, reply};
 use crate::uring::core::spawn_local;
 
 /// What came of a look-up; an error in words, since several are told of it.
-type Found = Result<IpAddr, String>;
+type Found = Result<Vec<SocketAddr>, String>;
 
 thread_local! {
     /// Who waits for which name.
     static WAITING: RefCell<HashMap<String, Vec<LocalReply<Found>>>> = RefCell::default();
 }
 
-/// The first address of a host.
+/// All addresses of a host, in the resolver's order.
 ///
 /// # Errors
 /// If it has none, or the system does not know it.
 ///
 /// # Panics
 /// If this thread is not a core.
-pub async fn resolve(host: &str, port: u16) -> io::Result<SocketAddr> {
+pub async fn resolve(host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
     if let Ok(address) = host.parse::<IpAddr>() {
-        return Ok(SocketAddr::new(address, port));
+        return Ok(vec![SocketAddr::new(address, port)]);
     }
     let (answer, found) = local_reply();
     let is_asked = WAITING.with_borrow_mut(|all| {
@@ -45,8 +45,9 @@ pub async fn resolve(host: &str, port: u16) -> io::Result<SocketAddr> {
         spawn_local(answer_all(host.to_owned())).detach();
     }
     let found = found.await.map_err(io::Error::other)?;
-    let address = found.map_err(io::Error::other)?;
-    Ok(SocketAddr::new(address, port))
+    let mut addresses = found.map_err(io::Error::other)?;
+    addresses.iter_mut().for_each(|it| it.set_port(port));
+    Ok(addresses)
 }
 
 /// Looks a name up and tells everyone who waits for it.
@@ -60,7 +61,7 @@ async fn answer_all(host: String) {
     }
 }
 
-async fn look_up(host: String) -> io::Result<IpAddr> {
+async fn look_up(host: String) -> io::Result<Vec<SocketAddr>> {
     let (answer, answered) = reply();
     let cpus = calls::cpus();
     let builder = thread::Builder::new().name("host-name".to_owned());
@@ -68,9 +69,7 @@ async fn look_up(host: String) -> io::Result<IpAddr> {
         calls::run_on(&cpus);
         let found = (host.as_str(), 0).to_socket_addrs();
         // The core may have ended.
-        let _ = answer.send(found.map(|mut found| found.next()));
+        let _ = answer.send(found.map(Iterator::collect));
     })?;
-    let first = answered.await.map_err(io::Error::other)??;
-    let first = first.ok_or(io::ErrorKind::AddrNotAvailable)?;
-    Ok(first.ip())
+    answered.await.map_err(io::Error::other)?
 }

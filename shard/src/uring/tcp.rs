@@ -248,6 +248,8 @@ pub(super) fn local_address(socket: &Socket) -> io::Result<SocketAddr> {
 /// The address of whoever is at the other end.
 pub(super) fn peer_address(socket: &Socket) -> io::Result<SocketAddr> {
     let address = socket.peer_addr()?.as_socket();
+    // A dual-stack listener reports IPv4 clients as `::ffff:a.b.c.d`.
+    let address = address.map(|it| SocketAddr::new(it.ip().to_canonical(), it.port()));
     address.ok_or_else(|| io::Error::other("a TCP peer without an address"))
 }
 

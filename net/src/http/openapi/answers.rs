@@ -314,6 +314,7 @@ fn broker() -> Value {
             enumeration(&["up", "down", "cordoned", "draining", "removed"]),
         ),
         ("kafka", nullable(any_text())),
+        ("external_kafka", nullable(any_text())),
         ("http", nullable(any_text())),
         ("cores", small()),
         ("replicas", small()),

@@ -4,7 +4,7 @@ use corelog_engine::identity::{BrokerId, CoreIndex};
 
 use super::Cluster;
 use crate::kafka::cluster::{CoordinatorKind, find_coordinator, metadata_brokers, metadata_topic};
-use crate::kafka::{Addressing, NODE_LISTENERS};
+use crate::kafka::{Addressing, EXTERNAL_LISTENER, NODE_LISTENERS};
 
 #[test]
 fn a_core_is_a_node_where_its_broker_shows_nodes_and_its_broker_elsewhere() {
@@ -47,4 +47,24 @@ fn whoever_is_named_as_a_leader_or_coordinator_is_a_node_of_the_same_listener() 
         let coordinator = find_coordinator(image, addressing, CoordinatorKind::Group, "g");
         assert!(is_node(coordinator.unwrap().id));
     }
+}
+
+#[test]
+fn external_clients_never_receive_an_internal_address() {
+    let mut cluster = Cluster::new();
+    cluster.add_broker_at(4, "b", [("kafka", 9_092), (EXTERNAL_LISTENER, 9_094)]);
+    cluster.create("orders", 2);
+    let image = &cluster.image;
+    let nodes = Addressing::External.nodes(image);
+    assert!(
+        nodes
+            .iter()
+            .map(|node| (node.id, node.port))
+            .eq([(4, 9_094)])
+    );
+    let topic = image.topics().find(|topic| topic.name == "orders").unwrap();
+    let partitions = metadata_topic(image, Addressing::External, topic, false).partitions;
+    let mut leaders: Vec<i32> = partitions.iter().map(|it| it.leader_id).collect();
+    leaders.sort_unstable();
+    assert_eq!(leaders, [-1, 4]);
 }

@@ -110,7 +110,7 @@ fn everyone_who_asks_for_a_name_at_once_has_its_address() {
             .map(|port| spawn_local(names::resolve("localhost", port)))
             .collect();
         for (port, one) in (0..8).zip(all) {
-            let address = one.await.unwrap();
+            let address = one.await.unwrap()[0];
             assert!(address.ip().is_loopback() && address.port() == port);
         }
     });

@@ -1,0 +1,139 @@
+//! Validates the address settings and resolves the addresses to bind.
+
+use std::net::{SocketAddr, ToSocketAddrs};
+
+use corelog_shard::{Endpoint, ListenerAddress, NodesOptions};
+
+use super::Settings;
+use crate::failure::Failure;
+
+/// The key and the value of a setting.
+type Setting<'a> = (&'static str, &'a str);
+
+impl Settings {
+    /// The internal Kafka listener.
+    pub fn kafka_listener(&self) -> Result<ListenerAddress, Failure> {
+        let listen = ("kafka_listen", self.kafka_listen.as_str());
+        let host = ("advertised_host", self.advertised_host.as_str());
+        Ok(ListenerAddress {
+            bind: self.resolve_for_clients(listen)?,
+            advertised: advertised(listen, host, self.advertised_port)?,
+        })
+    }
+
+    /// The external Kafka listener, if one is configured.
+    pub fn external_listener(&self) -> Result<Option<ListenerAddress>, Failure> {
+        let listen = ("external_kafka_listen", self.external_kafka_listen.as_str());
+        let host = (
+            "external_advertised_host",
+            self.external_advertised_host.as_str(),
+        );
+        match (listen.1, host.1, self.external_advertised_port) {
+            ("", "", 0) => Ok(None),
+            ("", ..) => Err(Failure::usage(
+                "external_advertised_host and external_advertised_port require external_kafka_listen",
+            )),
+            (.., port) => Ok(Some(ListenerAddress {
+                bind: self.resolve_for_clients(listen)?,
+                advertised: advertised(listen, host, port)?,
+            })),
+        }
+    }
+
+    /// The HTTP listener.
+    pub fn http_listener(&self) -> Result<ListenerAddress, Failure> {
+        let listen = ("http_listen", self.http_listen.as_str());
+        let host = ("advertised_host", self.advertised_host.as_str());
+        Ok(ListenerAddress {
+            bind: self.resolve_for_clients(listen)?,
+            advertised: self.advertised_or_kafka_host(listen, host, self.http_advertised_port)?,
+        })
+    }
+
+    /// The listener for virtual nodes, if one is configured.
+    pub fn nodes(&self) -> Result<Option<NodesOptions>, Failure> {
+        let first =
+            self.resolve_for_clients(("virtual_nodes_listen", &self.virtual_nodes_listen))?;
+        let count = self.virtual_nodes;
+        Ok((count > 0).then_some(NodesOptions { first, count }))
+    }
+
+    /// The listener for other brokers.
+    pub(super) fn peer_listener(&self) -> Result<ListenerAddress, Failure> {
+        let listen = ("peer_listen", self.peer_listen.as_str());
+        let host = ("peer_advertised_host", self.peer_advertised_host.as_str());
+        Ok(ListenerAddress {
+            bind: resolve(listen)?,
+            advertised: self.advertised_or_kafka_host(listen, host, 0)?,
+        })
+    }
+
+    /// The addresses in `join`. They are resolved on each connection attempt, since a name may not exist yet.
+    pub(super) fn seeds(&self) -> Result<Vec<String>, Failure> {
+        let seeds = Endpoint::parse_list(&self.join)
+            .map_err(|error| Failure::usage(format!("join: {error}")))?;
+        Ok(seeds.iter().map(Endpoint::to_string).collect())
+    }
+
+    /// Like [`advertised`], but a wildcard listener defaults to the host of the Kafka listener.
+    fn advertised_or_kafka_host(
+        &self,
+        listen: Setting<'_>,
+        host: Setting<'_>,
+        port: u16,
+    ) -> Result<Endpoint, Failure> {
+        if host.1.is_empty() && parse(listen)?.is_wildcard() {
+            let host = self.kafka_listener()?.advertised.host;
+            return Ok(Endpoint { host, port });
+        }
+        advertised(listen, host, port)
+    }
+
+    fn resolve_for_clients(&self, (key, value): Setting<'_>) -> Result<SocketAddr, Failure> {
+        let address = resolve((key, value))?;
+        if !address.ip().to_canonical().is_loopback() && !self.allow_unauthenticated {
+            return Err(Failure::usage(format!(
+                "{key} = {value} is reachable from other machines without authentication; listen on \
+                 127.0.0.1, or set allow_unauthenticated = true"
+            )));
+        }
+        Ok(address)
+    }
+}
+
+fn parse((key, value): Setting<'_>) -> Result<Endpoint, Failure> {
+    value
+        .parse()
+        .map_err(|error| Failure::usage(format!("{key}: {error}")))
+}
+
+/// Prefers IPv4, so that the bound address does not depend on the resolver's order.
+fn resolve((key, value): Setting<'_>) -> Result<SocketAddr, Failure> {
+    let found = parse((key, value))?.to_string().to_socket_addrs();
+    let found = found.map_err(|error| Failure::io(format!("{key} = {value}"), &error))?;
+    let first = found.min_by_key(SocketAddr::is_ipv6);
+    first.ok_or_else(|| Failure::new(format!("{key} = {value}: the host has no address")))
+}
+
+/// The configured host, or the host of `listen` if none is configured.
+fn advertised(
+    listen: Setting<'_>,
+    (key, host): Setting<'_>,
+    port: u16,
+) -> Result<Endpoint, Failure> {
+    let endpoint = match host {
+        "" => Endpoint {
+            port,
+            ..parse(listen)?
+        },
+        _ => Endpoint::new(host, port)
+            .map_err(|error| Failure::usage(format!("{key}: {error}; omit any scheme or port")))?,
+    };
+    if endpoint.is_wildcard() {
+        return Err(Failure::usage(format!(
+            "cannot advertise the wildcard address {} for {}; set {key} to a reachable host",
+            endpoint.host, listen.0
+        )));
+    }
+    Ok(endpoint)
+}
