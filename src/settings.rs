@@ -128,7 +128,7 @@ settings! {
     /// that is `0.0.0.0` or `[::]`.
     peer_advertised_host: String = String::new(), "CORELOG_PEER_ADVERTISED_HOST", "start";
     /// Brokers that are asked to take this one in, by their `peer_listen`, with commas between them; empty for the
-    /// first one. It matters only to a new data folder.
+    /// first one. A broker with data uses them to find members whose addresses changed.
     join: String = String::new(), "CORELOG_JOIN", "start";
     /// File with a secret that all brokers of the cluster know, and nobody else.
     cluster_secret_file: PathBuf = PathBuf::new(), "CORELOG_CLUSTER_SECRET_FILE", "start";

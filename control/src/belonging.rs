@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
@@ -12,12 +13,14 @@ use tokio::net::TcpListener;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep, timeout};
 
+use crate::discovery::AddressBook;
 use crate::error::ControlError;
 use crate::exchange::{Question, Reply};
 use crate::hello::{Lane, Secret};
-use crate::line::{Identity, connect};
+use crate::line::{Identity, connect, handshake_error};
 use crate::members::Members;
 use crate::network::Network;
+use crate::proposer::LEADER_PATIENCE;
 use crate::server::Inbound;
 use crate::types::Group;
 
@@ -53,7 +56,7 @@ pub struct PeerOptions {
     pub cluster: ClusterId,
     /// This start of the broker.
     pub process: ProcessId,
-    /// Where to ask to be taken in; empty for the first broker of a cluster. It matters to a new directory only.
+    /// Where to ask to be taken in; empty for the first broker of a cluster. Also used to find members whose addresses changed.
     pub join: Vec<String>,
     /// Most brokers that vote on metadata: one, three or five.
     pub voters_max: usize,
@@ -71,6 +74,7 @@ impl PeerOptions {
             broker,
             process: self.process,
             random_id: self.random_id,
+            discovered: AddressBook::default(),
         }
     }
 }
@@ -91,7 +95,8 @@ pub(crate) async fn listen(address: SocketAddr) -> Result<TcpListener, ControlEr
     }
 }
 
-/// The cluster that the brokers at these addresses belong to: whoever answers first says it. Waits for one that does.
+/// The cluster that the brokers at these addresses belong to. Waits until that cluster has a quorum, because a cluster
+/// without one may be recovered under a new id.
 ///
 /// # Errors
 /// [`ControlError::Unreachable`] if one refuses this broker: that does not pass.
@@ -107,14 +112,23 @@ pub async fn cluster_of(
         broker,
         process: ProcessId::ZERO,
         random_id,
+        discovered: AddressBook::default(),
     };
     let mut told = Instant::now();
     loop {
         for address in addresses {
             let connected = connect(address, &identity, Lane::Consensus);
             match timeout(Duration::from_secs(2), connected).await {
-                Ok(Ok((_, cluster))) => return Ok(cluster),
-                Ok(Err(error)) if error.get_ref().is_some() => {
+                Ok(Ok(peer)) => {
+                    let identity = Identity {
+                        cluster: peer.cluster,
+                        ..identity.clone()
+                    };
+                    if has_quorum(address, identity).await {
+                        return Ok(peer.cluster);
+                    }
+                }
+                Ok(Err(error)) if handshake_error(&error).is_some() => {
                     return Err(ControlError::Unreachable(format!("{address}: {error}")));
                 }
                 Ok(Err(_)) | Err(_) => {}
@@ -122,10 +136,32 @@ pub async fn cluster_of(
         }
         if told.elapsed() >= TOLD_EVERY {
             told = Instant::now();
-            tracing::info!(?addresses, "waiting for a broker of the cluster");
+            tracing::info!(
+                ?addresses,
+                "waiting for a broker of the cluster that has a quorum"
+            );
         }
         sleep(AGAIN).await;
     }
+}
+
+/// Whether the broker at `address`, or its leader, can commit an empty entry.
+async fn has_quorum(address: &str, identity: Identity) -> bool {
+    let network = Network::new(Some(Arc::new(identity)));
+    let propose = |address: &str| {
+        let line = network.line(address, Lane::Consensus);
+        async {
+            line?
+                .ask(&Question::Propose(Vec::new()), LEADER_PATIENCE)
+                .await
+                .ok()
+        }
+    };
+    let reply = match propose(address).await {
+        Some(Reply::ElsewhereLed(Some(leader))) => propose(&leader).await,
+        reply => reply,
+    };
+    matches!(reply, Some(Reply::Proposed { .. }))
 }
 
 /// A broker that starts.
@@ -182,6 +218,12 @@ impl Newcomer<'_> {
         let mut doubled = None;
         let mut asked = 0_usize;
         let mut elsewhere = None;
+        let seeds = self
+            .peers
+            .join
+            .iter()
+            .filter(|it| **it != self.peers.advertised);
+        let mut seeds = seeds.map(Some).chain([None]).cycle();
         loop {
             let reply = self
                 .ask_once(question, is_new, asked, elsewhere.take())
@@ -197,7 +239,11 @@ impl Newcomer<'_> {
                     elsewhere = leader;
                     String::from("nobody leads the control plane yet")
                 }
-                Reply::Failed(why) => why,
+                Reply::Failed(why) => {
+                    // The last known leader may have moved or been replaced.
+                    elsewhere = seeds.next().flatten().cloned();
+                    why
+                }
                 Reply::Doubled => String::from("another process runs under this broker's number"),
                 _ => String::from("another answer"),
             };
@@ -222,7 +268,9 @@ impl Newcomer<'_> {
             false => {
                 let mut nodes = self.members.nodes();
                 nodes.remove(&self.node);
-                nodes.into_values().map(|node| node.addr).collect()
+                let recorded = nodes.into_values().map(|node| node.addr);
+                let all = recorded.chain(self.peers.join.iter().cloned());
+                all.filter(|it| *it != self.peers.advertised).collect()
             }
         };
         others.get(asked % others.len().max(1)).cloned()
@@ -240,10 +288,15 @@ impl Newcomer<'_> {
             let address = self.peers.advertised.clone();
             return self.members.join(self.node, address).await;
         }
-        let known = leader.and_then(|leader| self.members.nodes().get(&leader).cloned());
-        let address = elsewhere.or(known.map(|node| node.addr));
-        let address = address.or_else(|| self.other_address(is_new, asked));
-        match address.and_then(|address| self.network.line(&address, Lane::Consensus)) {
+        let nodes = self.members.nodes();
+        let known = leader.and_then(|leader| nodes.get_key_value(&leader));
+        let line = match (elsewhere, known) {
+            (None, Some((id, node))) => self.network.member_line(*id, node, Lane::Consensus),
+            (elsewhere, _) => elsewhere
+                .or_else(|| self.other_address(is_new, asked))
+                .and_then(|address| self.network.line(&address, Lane::Consensus)),
+        };
+        match line {
             Some(line) => match line.ask(question, JOIN_PATIENCE).await {
                 Ok(reply) => reply,
                 Err(error) => Reply::Failed(error.to_string()),

@@ -16,6 +16,7 @@ use tokio::task::JoinHandle;
 use crate::belonging::{self, Newcomer, PeerOptions};
 use crate::callers::Callers;
 use crate::database::{Database, Release};
+use crate::discovery;
 use crate::error::ControlError;
 use crate::exchange::{Question, Reply};
 use crate::hello::{Caller, Lane};
@@ -108,8 +109,13 @@ impl Control {
 
     async fn open_group(options: ControlOptions) -> Result<Self, ControlError> {
         let path = options.directory.join(METADATA_FILE_NAME);
+        let has_seeds = options.peers.as_ref().is_some_and(|it| !it.join.is_empty());
         let opened = tokio::task::spawn_blocking(move || {
             let database = Database::open(&path)?;
+            if !has_seeds && database.must_join().map_err(ControlError::Storage)? {
+                let remedy = "this broker must rejoin its cluster: set `join`";
+                return Err(ControlError::Unreachable(remedy.into()));
+            }
             let state_machine = StateMachine::load(database.clone())?;
             Ok::<_, ControlError>((state_machine, LogStorage(database)))
         });
@@ -148,6 +154,11 @@ impl Control {
                     node,
                     peers,
                 };
+                let recorded = members.nodes().into_values().map(|node| node.addr);
+                let candidates = recorded.chain(peers.join.iter().cloned()).collect();
+                // Runs until the membership has this broker's address.
+                let _discovery =
+                    (!is_new).then(|| discovery::start(&identity, &peers.advertised, candidates));
                 newcomer.belong(is_new, &takes_part).await?;
                 Some((own_caller(&identity), peers.inbound.clone()))
             }
@@ -255,8 +266,10 @@ impl Control {
             return tokio::time::timeout(patience, heard).await.map_err(late)?;
         }
         let nodes = self.members.nodes();
-        let node = nodes.get(&u64::from(broker.get()));
-        let line = node.and_then(|node| self.network.line(&node.addr, Lane::Messages));
+        let id = u64::from(broker.get());
+        let line = nodes
+            .get(&id)
+            .and_then(|node| self.network.member_line(id, node, Lane::Messages));
         let line = line.ok_or_else(|| unreachable("it does not belong to the group".into()))?;
         match line.ask(&Question::Letter(content), patience).await {
             Ok(Reply::Letter(answer)) => Ok(answer),
@@ -401,6 +414,8 @@ fn config(options: &ControlOptions) -> Result<Config, ControlError> {
         heartbeat_interval: heartbeat,
         election_timeout_min: election.0,
         election_timeout_max: election.1,
+        // Includes a sync on the receiver, for which the default of 200 ms is too short.
+        install_snapshot_timeout: 10_000,
         snapshot_policy: SnapshotPolicy::LogsSinceLast(options.snapshot_entries),
         max_in_snapshot_log_to_keep: entries_kept,
         ..Config::default()

@@ -35,6 +35,7 @@ const COMMITTED: &str = "committed";
 const PURGED: &str = "purged";
 const SNAPSHOT_META: &str = "snapshot_meta";
 const SNAPSHOT: &str = "snapshot";
+const MUST_JOIN: &str = "must_join";
 
 const FORMAT_VERSION: u32 = 1;
 
@@ -298,6 +299,47 @@ impl Database {
             inserted.map_err(failure)?;
             let inserted = tables.state.insert(SNAPSHOT, image);
             inserted.map_err(failure).map(|_| ())
+        })
+    }
+
+    /// Replaces the whole store with a snapshot and an empty log.
+    pub(crate) fn replace_with_snapshot(
+        &self,
+        vote: &Vote,
+        meta: &SnapshotMeta,
+        image: &[u8],
+    ) -> Result<(), Failure> {
+        let last = to_bytes(&meta.last_log_id.ok_or("the snapshot has no log id")?)?;
+        self.replace_all(&[
+            (VOTE, &to_bytes(vote)?),
+            (COMMITTED, &last),
+            (PURGED, &last),
+            (SNAPSHOT_META, &to_bytes(meta)?),
+            (SNAPSHOT, image),
+        ])
+    }
+
+    /// Empties the store and records that it belongs to an existing cluster.
+    pub(crate) fn clear_for_join(&self) -> Result<(), Failure> {
+        self.replace_all(&[(MUST_JOIN, &[])])
+    }
+
+    /// Whether the store is still empty after [`Self::clear_for_join`].
+    pub(crate) fn must_join(&self) -> Result<bool, Failure> {
+        Ok(self.state(MUST_JOIN)?.is_some() && self.log_ends()?.1.is_none())
+    }
+
+    fn replace_all(&self, state: &[(&str, &[u8])]) -> Result<(), Failure> {
+        self.write(|tables| {
+            tables.log.retain(|_, _| false).map_err(failure)?;
+            tables
+                .state
+                .retain(|key, _| key == FORMAT)
+                .map_err(failure)?;
+            for (key, value) in state {
+                tables.state.insert(*key, *value).map_err(failure)?;
+            }
+            Ok(())
         })
     }
 

@@ -48,6 +48,8 @@ pub(crate) enum Question {
     Letter(Vec<u8>),
     /// Requests the leader's view of the quorum.
     DescribeQuorum,
+    /// The caller's current address, for use until the membership records it. Since version 2.
+    Announce(String),
 }
 
 /// What comes back.
@@ -73,6 +75,7 @@ pub(crate) enum Reply {
     Failed(String),
     /// `None` unless the responding member leads a quorum.
     Quorum(Option<QuorumDescription>),
+    Announced,
 }
 
 pub(crate) fn encode(message: &impl Serialize) -> io::Result<Vec<u8>> {

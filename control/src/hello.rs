@@ -17,7 +17,7 @@ use sha2::{Digest, Sha256};
 const MAGIC: [u8; 8] = *b"clogpeer";
 
 /// The oldest and the newest version of what follows the greeting that this build speaks.
-pub const VERSIONS: (u16, u16) = (1, 1);
+pub const VERSIONS: (u16, u16) = (1, 2);
 
 const PROOF_BYTES: usize = 32;
 /// Bytes of a [`challenge`].
@@ -154,6 +154,12 @@ fn common_version(head: &[u8]) -> Result<u16, HelloError> {
         true => Ok(common),
         false => Err(HelloError::Version),
     }
+}
+
+/// Whether a successful answer is followed by the accepting broker's id (4 bytes), as it is from version 2 on. `head` is
+/// the peer's challenge or call.
+pub fn has_broker_id(head: &[u8]) -> bool {
+    common_version(head).is_ok_and(|version| version >= 2)
 }
 
 fn part<const N: usize>(bytes: &[u8], at: usize) -> [u8; N] {

@@ -13,12 +13,13 @@ use tokio::net::tcp::OwnedWriteHalf;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout;
 
+use crate::discovery::AddressBook;
 use crate::exchange::{Question, Reply, decode, encode, read_frame, write_frame};
-use crate::hello::{self, Caller, Lane, Secret};
+use crate::hello::{self, Caller, HelloError, Lane, Secret};
 use crate::sockets;
 
 /// How long a connection may take to come about.
-const CONNECT_PATIENCE: Duration = Duration::from_secs(2);
+pub(crate) const CONNECT_PATIENCE: Duration = Duration::from_secs(2);
 
 /// Most questions that wait to be sent on one line.
 const QUESTIONS_WAITING_MAX: usize = 1_024;
@@ -32,6 +33,23 @@ pub(crate) struct Identity {
     pub(crate) process: ProcessId,
     /// Makes what is used once.
     pub(crate) random_id: fn() -> [u8; 16],
+    pub(crate) discovered: AddressBook,
+}
+
+/// The destination of a line.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub(crate) struct Target {
+    pub(crate) address: String,
+    /// The member that must respond; `None` accepts any broker.
+    pub(crate) node: Option<u64>,
+}
+
+/// An authenticated connection.
+pub(crate) struct Peer {
+    pub(crate) stream: TcpStream,
+    pub(crate) cluster: ClusterId,
+    /// `None` for a peer that speaks version 1.
+    pub(crate) broker: Option<BrokerId>,
 }
 
 struct Asked {
@@ -46,10 +64,10 @@ pub(crate) struct Line {
 }
 
 impl Line {
-    /// A line to whoever listens at that address. Nothing is connected yet.
-    pub(crate) fn new(address: String, identity: Arc<Identity>, lane: Lane) -> Self {
+    /// A line to `target`. Nothing is connected yet.
+    pub(crate) fn new(target: Target, identity: Arc<Identity>, lane: Lane) -> Self {
         let (questions, asked) = mpsc::channel(QUESTIONS_WAITING_MAX);
-        tokio::spawn(keep(address, identity, lane, asked));
+        tokio::spawn(keep(target, identity, lane, asked));
         Self { questions }
     }
 
@@ -74,30 +92,59 @@ impl Line {
 
 /// Until nobody can ask any more.
 async fn keep(
-    address: String,
+    target: Target,
     identity: Arc<Identity>,
     lane: Lane,
     mut questions: mpsc::Receiver<Asked>,
 ) {
     while let Some(first) = questions.recv().await {
-        let connected = timeout(CONNECT_PATIENCE, connect(&address, &identity, lane)).await;
-        let late = |_| io::Error::from(io::ErrorKind::TimedOut);
-        let ended = match connected.map_err(late).flatten() {
-            Ok((stream, _)) => talk(stream, first, &mut questions).await,
+        let ended = match connect_to_target(&target, &identity, lane).await {
+            Ok(stream) => talk(stream, first, &mut questions).await,
             Err(error) => Err(error),
         };
         if let Err(error) = ended {
-            tracing::debug!(address, %error, "no connection to a broker's control plane");
+            tracing::debug!(target.address, %error, "no connection to a broker's control plane");
         }
     }
 }
 
-/// Calls a broker. Returns the cluster that it belongs to, too.
-pub(crate) async fn connect(
-    address: &str,
+/// Tries the recorded address, then the discovered one, and verifies the peer's broker id.
+async fn connect_to_target(
+    target: &Target,
     identity: &Identity,
     lane: Lane,
-) -> io::Result<(TcpStream, ClusterId)> {
+) -> io::Result<TcpStream> {
+    let recorded = connect_to_node(&target.address, target.node, identity, lane).await;
+    match target.node.and_then(|node| identity.discovered.get(node)) {
+        Some(address) if recorded.is_err() && address != target.address => {
+            connect_to_node(&address, target.node, identity, lane).await
+        }
+        _ => recorded,
+    }
+}
+
+async fn connect_to_node(
+    address: &str,
+    node: Option<u64>,
+    identity: &Identity,
+    lane: Lane,
+) -> io::Result<TcpStream> {
+    let peer = timeout(CONNECT_PATIENCE, connect(address, identity, lane)).await??;
+    match node.zip(peer.broker) {
+        Some((node, id)) if node != u64::from(id.get()) => Err(io::Error::other(format!(
+            "expected broker {node} at {address}, reached broker {id}"
+        ))),
+        _ => Ok(peer.stream),
+    }
+}
+
+/// The handshake failure behind an error of [`connect`]; `None` for network and resolver errors.
+pub(crate) fn handshake_error(error: &io::Error) -> Option<HelloError> {
+    error.get_ref()?.downcast_ref().copied()
+}
+
+/// Connects to a broker and performs the handshake.
+pub(crate) async fn connect(address: &str, identity: &Identity, lane: Lane) -> io::Result<Peer> {
     let mut stream = TcpStream::connect(address).await?;
     sockets::prepare(&stream)?;
     let mut challenge = [0; hello::CHALLENGE_BYTES];
@@ -115,7 +162,16 @@ pub(crate) async fn connect(
     let mut answer = [0; hello::ANSWER_BYTES];
     stream.read_exact(&mut answer).await?;
     let cluster = hello::confirm(&identity.secret, &challenge, &call, &answer);
-    Ok((stream, cluster.map_err(io::Error::other)?))
+    let cluster = cluster.map_err(io::Error::other)?;
+    let broker = match hello::has_broker_id(&challenge) {
+        true => Some(BrokerId(stream.read_u32_le().await?)),
+        false => None,
+    };
+    Ok(Peer {
+        stream,
+        cluster,
+        broker,
+    })
 }
 
 async fn talk(

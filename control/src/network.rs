@@ -17,7 +17,7 @@ use openraft::{BasicNode, RaftNetworkFactory};
 
 use crate::exchange::{Question, Reply};
 use crate::hello::Lane;
-use crate::line::{Identity, Line};
+use crate::line::{Identity, Line, Target};
 use crate::types::Group;
 
 /// A member that was not reached is tried again after this long.
@@ -27,7 +27,7 @@ const AGAIN: Duration = Duration::from_millis(100);
 #[derive(Clone)]
 pub(crate) struct Network {
     identity: Option<Arc<Identity>>,
-    lines: Arc<Mutex<HashMap<(String, bool), Line>>>,
+    lines: Arc<Mutex<HashMap<(Target, bool), Line>>>,
 }
 
 impl Network {
@@ -40,11 +40,24 @@ impl Network {
 
     /// The line to an address, if there may be any.
     pub(crate) fn line(&self, address: &str, lane: Lane) -> Option<Line> {
+        self.line_to(address, None, lane)
+    }
+
+    /// The line to one specific member, which may have moved from its recorded address.
+    pub(crate) fn member_line(&self, id: u64, node: &BasicNode, lane: Lane) -> Option<Line> {
+        self.line_to(&node.addr, Some(id), lane)
+    }
+
+    fn line_to(&self, address: &str, node: Option<u64>, lane: Lane) -> Option<Line> {
         let identity = self.identity.as_ref()?;
-        let key = (String::from(address), lane == Lane::Consensus);
+        let target = Target {
+            address: address.to_owned(),
+            node,
+        };
+        let key = (target.clone(), lane == Lane::Consensus);
         // A panic while the lock was held ends the process.
         let mut lines = self.lines.lock().unwrap_or_else(PoisonError::into_inner);
-        let new = || Line::new(String::from(address), Arc::clone(identity), lane);
+        let new = || Line::new(target, Arc::clone(identity), lane);
         Some(lines.entry(key).or_insert_with(new).clone())
     }
 }
@@ -55,7 +68,7 @@ impl RaftNetworkFactory<Group> for Network {
     async fn new_client(&mut self, target: u64, node: &BasicNode) -> Member {
         Member {
             target,
-            line: self.line(&node.addr, Lane::Consensus),
+            line: self.member_line(target, node, Lane::Consensus),
         }
     }
 }

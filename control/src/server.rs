@@ -111,7 +111,10 @@ impl Server {
         let mut call = [0; hello::CALL_BYTES];
         stream.read_exact(&mut call).await?;
         let identity = &self.identity;
-        let (answer, caller) = hello::accept(&identity.secret, nonce, &call, identity.cluster);
+        let (mut answer, caller) = hello::accept(&identity.secret, nonce, &call, identity.cluster);
+        if caller.is_ok() && hello::has_broker_id(&call) {
+            answer.extend(identity.broker.get().to_le_bytes());
+        }
         stream.write_all(&answer).await?;
         caller.map_err(io::Error::other)
     }
@@ -197,6 +200,10 @@ impl Server {
             Question::Vote(request) => Reply::Vote(self.raft.vote(request).await),
             Question::Snapshot(request) => {
                 Reply::Snapshot(self.raft.install_snapshot(request).await)
+            }
+            Question::Announce(address) => {
+                self.identity.discovered.insert(from.broker, address);
+                Reply::Announced
             }
             Question::Propose(records) => self.propose(records).await,
             Question::Forget { broker } => self.members.forget(u64::from(broker)).await,

@@ -12,6 +12,7 @@ use tokio::sync::{mpsc, watch};
 use crate::database::Database;
 use crate::error::ControlError;
 use crate::log_storage::blocking;
+use crate::offline::StoredState;
 use crate::types::{
     Entry, Group, LogId, Membership, Outcome, Proposal, Snapshot, SnapshotMeta, StorageError,
     StorageIoError,
@@ -211,6 +212,25 @@ impl StateMachine {
             ),
         };
         Ok(Self { database, shared })
+    }
+
+    /// Applies every stored entry after the snapshot, committed or not. Blocks.
+    pub(crate) fn replay_log(self) -> Result<StoredState, String> {
+        let first = self.shared.lock().last_applied.map_or(0, |it| it.index + 1);
+        for (index, entry) in (first..).zip(self.database.entries(first..)?) {
+            if entry.log_id.index != index {
+                return Err(format!("log entry {index} is missing"));
+            }
+            self.shared
+                .apply(entry)
+                .map_err(|error| error.to_string())?;
+        }
+        let state = self.shared.lock();
+        Ok(StoredState {
+            image: state.image.clone(),
+            last_log_id: state.last_applied,
+            membership: state.membership.clone(),
+        })
     }
 
     pub(crate) fn shared(&self) -> Shared {

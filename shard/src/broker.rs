@@ -109,7 +109,7 @@ pub struct ClusterOptions {
     /// Host name or address that other brokers are told.
     pub advertised_host: String,
     /// Control planes of brokers that are asked to take it in, host and port; none for the first broker of a
-    /// cluster. It matters only to a new data directory.
+    /// cluster. Also used to find members whose addresses changed.
     pub join: Vec<String>,
     /// What all brokers of the cluster know, and nobody else.
     pub secret: Secret,

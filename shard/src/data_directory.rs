@@ -14,6 +14,8 @@
 //!    never taken for deleted.
 //! 2. A mark goes only once the topic's folder is durably gone, or the metadata still has the topic.
 
+pub mod recovery;
+
 use std::fs::{self, File, OpenOptions, TryLockError};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
@@ -74,18 +76,8 @@ impl DataDirectory {
         now: Wall,
     ) -> io::Result<Self> {
         create_all(path)?;
-        let lock = OpenOptions::new()
-            .create(true)
-            .truncate(false)
-            .write(true)
-            .open(path.join(LOCK_NAME))?;
-        lock.try_lock().map_err(|error| match error {
-            TryLockError::WouldBlock => io::Error::new(
-                io::ErrorKind::ResourceBusy,
-                format!("{} is open in another process: stop that broker first, or choose another --data-dir", path.display()),
-            ),
-            TryLockError::Error(error) => error,
-        })?;
+        let lock = lock(path)?;
+        recovery::reject_interrupted(path)?;
         let identity = read_or_make_identity(path, broker, joined, now)?;
         if identity.broker != broker {
             return Err(io::Error::new(
@@ -114,6 +106,23 @@ impl DataDirectory {
     pub fn cluster(&self) -> ClusterId {
         self.identity.cluster
     }
+}
+
+/// Takes the exclusive lock on the directory.
+fn lock(path: &Path) -> io::Result<File> {
+    let lock = OpenOptions::new()
+        .create(true)
+        .truncate(false)
+        .write(true)
+        .open(path.join(LOCK_NAME))?;
+    lock.try_lock().map_err(|error| match error {
+            TryLockError::WouldBlock => io::Error::new(
+                io::ErrorKind::ResourceBusy,
+                format!("{} is open in another process: stop that broker first, or choose another --data-dir", path.display()),
+            ),
+            TryLockError::Error(error) => error,
+        })?;
+    Ok(lock)
 }
 
 fn read_or_make_identity(

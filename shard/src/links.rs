@@ -260,6 +260,17 @@ pub async fn connect(
     stream.read_exact(&mut answer).await?;
     let confirmed = hello::confirm(&identity.secret, &challenge, &call, &answer);
     confirmed.map_err(io::Error::other)?;
+    if hello::has_broker_id(&challenge) {
+        let mut id = [0; 4];
+        stream.read_exact(&mut id).await?;
+        let id = BrokerId(u32::from_le_bytes(id));
+        // The metadata is briefly stale after brokers swap addresses.
+        if id != broker {
+            return Err(io::Error::other(format!(
+                "expected broker {broker}, reached broker {id}"
+            )));
+        }
+    }
     Ok(stream)
 }
 
@@ -313,7 +324,10 @@ async fn greet(identity: &PeerIdentity, stream: &Stream) -> io::Result<Lane> {
     stream.write_all(&hello::challenge(nonce)).await?;
     let mut call = [0; hello::CALL_BYTES];
     stream.read_exact(&mut call).await?;
-    let (answer, caller) = hello::accept(&identity.secret, nonce, &call, identity.cluster);
+    let (mut answer, caller) = hello::accept(&identity.secret, nonce, &call, identity.cluster);
+    if caller.is_ok() && hello::has_broker_id(&call) {
+        answer.extend(identity.broker.get().to_le_bytes());
+    }
     stream.write_all(&answer).await?;
     Ok(caller.map_err(io::Error::other)?.lane)
 }

@@ -191,6 +191,12 @@ async fn open(
     })
     .await?;
     let following = control.follow();
+    if let Some(recovery) = following.image.recoveries().last() {
+        tracing::info!(
+            ?recovery,
+            "this cluster was rebuilt after losing its quorum"
+        );
+    }
     Ok((control, following, heard))
 }
 

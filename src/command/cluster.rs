@@ -1,11 +1,13 @@
 //! `cluster status|wait|move-leader|move-replica|add-replica|cancel-moves|cordon|uncordon|decommission|unsafe-recover`.
 
+mod recovery;
 mod waiting;
 
 use std::thread;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
+use corelog_shard::data_directory::recovery::RecoveryRecord;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
@@ -44,6 +46,8 @@ pub enum ClusterCommand {
     Decommission(DecommissionArguments),
     /// Go on with what is left of a partition after most of its copies are lost. Records may be lost.
     UnsafeRecover(UnsafeRecoverArguments),
+    /// Rebuild the control plane from a stopped broker's data directory after most brokers are lost. Records may be lost.
+    Recover(recovery::RecoverArguments),
 }
 
 /// How to find the cluster.
@@ -157,6 +161,8 @@ pub struct Status {
     cluster: String,
     pub control_leader: Option<u32>,
     pub brokers: Vec<Broker>,
+    #[serde(default)]
+    recoveries: Vec<RecoveryRecord>,
     partitions: usize,
     leaderless: usize,
     under_replicated: usize,
@@ -219,6 +225,7 @@ pub fn run(command: &ClusterCommand, output: &Output) -> Result<(), Failure> {
                 false => Ok(()),
             }
         }
+        ClusterCommand::Recover(arguments) => recovery::run(arguments, output),
         ClusterCommand::UnsafeRecover(one) => {
             let change = json!({
                 "change": "unsafe_recover", "topic": one.topic, "partition": one.partition,
@@ -299,6 +306,10 @@ fn status_text(status: &Status) -> String {
         ],
         brokers,
     );
+    let audit = status.recoveries.iter().map(recovery::describe);
+    let brokers = audit.fold(brokers.to_string(), |text, record| {
+        format!("{text}\n\n{record}")
+    });
     if is_old {
         return format!("cluster {}: {leader}\n\n{brokers}", status.cluster);
     }

@@ -90,6 +90,15 @@ impl Broker {
         self.options.program = Some(program);
     }
 
+    /// Adds a flag for the next start, or replaces its value.
+    pub fn set_argument(&mut self, flag: &str, value: &str) {
+        let arguments = &mut self.options.arguments;
+        match arguments.iter().position(|given| given == flag) {
+            Some(index) => arguments[index + 1] = value.to_owned(),
+            None => arguments.extend([flag, value].map(str::to_owned)),
+        }
+    }
+
     /// Starts the process again on the same ports and data, and waits until it is ready; the answer is how long
     /// that took.
     ///
@@ -145,7 +154,9 @@ impl Broker {
             .arg(self.data_directory())
             .args(["--cores", &cores.to_string()]);
         for (flag, value) in listeners {
-            command.args([flag, &value]);
+            if !self.options.arguments.iter().any(|given| given == flag) {
+                command.args([flag, &value]);
+            }
         }
         command
             .args(&self.options.arguments)

@@ -4,6 +4,11 @@
 //! `./test --only zones` runs them against the release binary.
 #![allow(clippy::unwrap_used, clippy::panic)]
 
+#[path = "zones/addresses.rs"]
+mod addresses;
+#[path = "zones/recovery.rs"]
+mod recovery;
+
 use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader, Write};
 use std::path::PathBuf;

@@ -180,7 +180,7 @@ impl OpenPartition {
         }
         let to_replace = partition.replicas.iter().filter(|one| {
             let mut others = partition.replicas.iter();
-            view.needs_successor(one)
+            (view.needs_successor(one) || is_abandoned(partition, one, view))
                 && !one.retiring
                 && !others.any(|other| other.replaces == Some(one.log_id) && !other.struck)
         });
@@ -205,6 +205,14 @@ pub(super) fn has_no_place(partition: &Partition, replica: &Replica, view: &View
     };
     let mut voters = partition.replicas.iter().filter(|one| one.votes.any());
     !replica.votes.any() && (replica.retiring || voters.any(is_taken_by))
+}
+
+/// Whether an unsafe recovery left this replica on a dead broker. It is replaced without waiting for that broker.
+fn is_abandoned(partition: &Partition, replica: &Replica, view: &View<'_>) -> bool {
+    partition.loss_epoch.is_some()
+        && !replica.votes.any()
+        && replica.replaces.is_none()
+        && !view.is_live(replica.broker)
 }
 
 /// Another replica in the place of one that is to go. A learner goes at once, a voter when its successor votes.

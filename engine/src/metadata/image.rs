@@ -8,6 +8,7 @@ use core::ops::Bound;
 
 use super::codec::Writer;
 use super::record::Address;
+use super::recovery::Recovery;
 use super::settings::{Partitioner, TopicSettings};
 use super::topic_name::folded;
 use super::votes::{Office, Votes};
@@ -28,6 +29,8 @@ pub struct Image {
     pub(super) brokers: BTreeMap<BrokerId, Broker>,
     pub(super) topics: BTreeMap<TopicId, Topic>,
     pub(super) tenants: BTreeMap<String, Names>,
+    /// Bounded because each recovery consumes part of the leader epoch range.
+    pub(super) recoveries: Vec<Recovery>,
 }
 
 /// A tenant's topics by name.

@@ -24,6 +24,7 @@ pub mod election_records;
 pub mod identity_file;
 pub mod image;
 pub mod record;
+pub mod recovery;
 mod refusal;
 pub mod settings;
 pub mod snapshot;

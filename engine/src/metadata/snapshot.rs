@@ -6,6 +6,7 @@ use super::codec::{DecodeError, Reader, Writer};
 use super::election_records::{decode_epoch, decode_option_log, encode_epoch, encode_option_log};
 use super::image::{Broker, Image, Partition, Replica, Topic};
 use super::record::{BrokerRegistered, decode_feature_level, decode_producer};
+use super::recovery::Recovery;
 use super::settings::{Partitioner, TopicSettings};
 use super::votes::{Office, Votes};
 use super::{BROKERS_MAX, PRODUCERS_RAISED_MAX, REPLICAS_KEPT_MAX};
@@ -15,7 +16,8 @@ use crate::limits::TOPIC_PARTITIONS_MAX;
 const MAGIC: [u8; 8] = *b"CLOGIMAG";
 /// Version 1 knew no elections: its partitions were led by their only voter. Version 2 knew neither fenced brokers,
 /// nor the cores of former replicas, nor who made a log. Version 4 added topic settings that are stored by name.
-const VERSION: u16 = 4;
+/// Version 5 added the audit records of recoveries.
+const VERSION: u16 = 5;
 const HEAD_BYTES: usize = 22;
 const WHAT: &str = "the snapshot of the metadata image";
 const PARTITION_BYTES_MIN: usize = 9;
@@ -42,6 +44,10 @@ impl Image {
         body.count(self.topics.len());
         for topic in self.topics.values() {
             encode_topic(topic, &mut body);
+        }
+        body.count(self.recoveries.len());
+        for recovery in &self.recoveries {
+            recovery.encode(&mut body);
         }
         let body = body.0;
         let mut out = Writer(Vec::with_capacity(HEAD_BYTES + body.len()));
@@ -149,6 +155,11 @@ fn decode_body(body: &[u8], version: u16) -> Result<Image, DecodeError> {
         let names = image.tenants.entry(topic.tenant.clone()).or_default();
         names.insert(&topic.name, topic.id);
         image.topics.insert(topic.id, topic);
+    }
+    if version > 4 {
+        for _ in 0..from.count(Recovery::BYTES_MIN)? {
+            image.recoveries.push(Recovery::decode(&mut from)?);
+        }
     }
     from.finish()?;
     Ok(image)

@@ -3,6 +3,7 @@
 use corelog_engine::controller::Wish;
 use corelog_engine::identity::{BrokerId, Offset, PartitionId, PartitionIndex};
 use corelog_engine::metadata::decisions::missing_replicas;
+use corelog_engine::metadata::recovery::Recovery;
 use corelog_engine::metadata::{Address, Image, Topic};
 use corelog_engine::rejection::Rejection;
 use serde::{Deserialize, Serialize};
@@ -16,6 +17,7 @@ struct ClusterBody<'a> {
     cluster: &'a str,
     control_leader: Option<u32>,
     brokers: Vec<BrokerBody<'a>>,
+    recoveries: Vec<RecoveryRecord>,
     #[serde(flatten)]
     partitions: PartitionSums,
 }
@@ -89,9 +91,44 @@ pub fn cluster_answer(image: &Image, cluster: &str, control_leader: Option<Broke
         cluster,
         control_leader: control_leader.map(BrokerId::get),
         brokers: brokers.collect(),
+        recoveries: image.recoveries().iter().map(Into::into).collect(),
         partitions: PartitionSums::of(image),
     };
     Answer::json(200, &body)
+}
+
+/// The JSON form of a [`Recovery`] audit record.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[allow(missing_docs, reason = "the fields are documented on `Recovery`")]
+pub struct RecoveryRecord {
+    pub time_ms: u64,
+    pub operator: String,
+    pub reason: String,
+    pub previous_cluster: String,
+    pub cluster: String,
+    pub survivors: Vec<u32>,
+    pub lost_brokers: Vec<u32>,
+    pub metadata_index: u64,
+    pub unclean_partitions: u32,
+    pub offline_partitions: u32,
+}
+
+impl From<&Recovery> for RecoveryRecord {
+    fn from(recovery: &Recovery) -> Self {
+        let request = &recovery.request;
+        Self {
+            time_ms: request.time.0,
+            operator: request.operator.clone(),
+            reason: request.reason.clone(),
+            previous_cluster: request.previous_cluster.to_string(),
+            cluster: request.cluster.to_string(),
+            survivors: request.survivors.iter().map(|id| id.get()).collect(),
+            lost_brokers: recovery.lost_brokers.iter().map(|id| id.get()).collect(),
+            metadata_index: recovery.metadata_index,
+            unclean_partitions: recovery.unclean_partitions,
+            offline_partitions: recovery.offline_partitions,
+        }
+    }
 }
 
 /// The body of `POST /v1/cluster/changes`.

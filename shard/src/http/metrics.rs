@@ -45,6 +45,7 @@ struct Snapshot {
     broker: String,
     zone: String,
     cluster: String,
+    recoveries: u64,
 }
 
 /// How every core stands.
@@ -62,6 +63,7 @@ pub(super) async fn metrics(shard: &Rc<Shard>) -> Result<Answer, Problem> {
         broker: settings.broker.to_string(),
         zone: settings.zone.clone(),
         cluster: settings.cluster.clone(),
+        recoveries: shard.image(|image| image.recoveries().len() as u64),
         cores,
     };
     // A line of it takes some hundred bytes.
@@ -138,6 +140,11 @@ impl Snapshot {
             "corelog_io_backend_info",
             "The I/O backend of the core; always 1",
             backends,
+        )?;
+        out.gauges(
+            "corelog_cluster_recoveries",
+            "Times the control plane was rebuilt with `corelog cluster recover`",
+            [(Vec::new(), self.recoveries)],
         )?;
         let resident = self.resident_bytes.map(|bytes| (Vec::new(), bytes));
         out.gauges(

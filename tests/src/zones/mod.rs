@@ -141,17 +141,26 @@ impl Zones {
                 first = listen;
             }
         }
-        for broker in &mut brokers {
-            broker.spawn()?;
-        }
-        for broker in &mut brokers {
-            broker.wait_ready()?;
-        }
-        Ok(Self {
+        let mut zones = Self {
             brokers,
             control_ports,
             _scratch: scratch,
-        })
+        };
+        zones.start_stopped()?;
+        Ok(zones)
+    }
+
+    /// Starts every broker that is not running, and waits until all are ready.
+    ///
+    /// # Errors
+    /// As [`Broker::start`].
+    pub fn start_stopped(&mut self) -> io::Result<()> {
+        for broker in &mut self.brokers {
+            if broker.process_id().is_none() {
+                broker.spawn()?;
+            }
+        }
+        self.brokers.iter_mut().try_for_each(Broker::wait_ready)
     }
 
     /// Makes a topic with three copies, and waits until it has them.

@@ -158,8 +158,10 @@ pub fn raise_producer(image: &Image, known: Producer) -> Result<Option<Producer>
             format!("producer id {} was never given out", known.id),
         ));
     };
+    let recovery = image.recoveries().last();
+    let predates_recovery = recovery.is_some_and(|it| known.id < it.first_producer_id);
     // If two instances got the same epoch, the records of one would be dropped as duplicates of the other's.
-    if image.is_producer_epoch_evicted(known.id) {
+    if predates_recovery || image.is_producer_epoch_evicted(known.id) {
         return Ok(None);
     }
     let epoch = newest.epoch.max(known.epoch).get().saturating_add(1);

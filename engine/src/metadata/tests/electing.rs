@@ -16,16 +16,16 @@ use crate::metadata::{
 };
 
 const TOPIC: TopicId = TopicId([7; 16]);
-const PARTITION: PartitionId = PartitionId {
+pub(super) const PARTITION: PartitionId = PartitionId {
     topic: TOPIC,
     partition: PartitionIndex(0),
 };
 
-fn log(number: u8) -> LogId {
+pub(super) fn log(number: u8) -> LogId {
     LogId([number; 16])
 }
 
-fn assignment(broker: u32) -> ReplicaAssignment {
+pub(super) fn assignment(broker: u32) -> ReplicaAssignment {
     ReplicaAssignment {
         broker: BrokerId(broker),
         log_id: log(broker as u8),
@@ -52,7 +52,7 @@ fn created(topic: TopicId, name: &str, voters: u32) -> MetadataRecord {
 
 /// Brokers 1 to 5, each in a zone of its own, and a partition on the first `voters` of them, led by broker 1.
 /// Log n is on broker n, and all logs have begun.
-fn image(voters: u32) -> Image {
+pub(super) fn image(voters: u32) -> Image {
     let mut image = Image::new();
     for broker in 1..=5 {
         let records = start_broker(&image, &start(BrokerId(broker), broker as u8, 2)).unwrap();

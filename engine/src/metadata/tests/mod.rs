@@ -6,6 +6,7 @@ mod electing;
 mod encoding;
 mod generators;
 mod topic_settings;
+mod recovery;
 
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;

@@ -299,9 +299,25 @@ fn cluster() -> Value {
         ("cluster", any_text()),
         ("control_leader", nullable(small())),
         ("brokers", list(reference("Broker"))),
+        ("recoveries", list(recovery())),
         ("partitions", small()),
         ("leaderless", small()),
         ("under_replicated", small()),
+    ])
+}
+
+fn recovery() -> Value {
+    object(&[
+        ("time_ms", large()),
+        ("operator", any_text()),
+        ("reason", any_text()),
+        ("previous_cluster", any_text()),
+        ("cluster", any_text()),
+        ("survivors", list(small())),
+        ("lost_brokers", list(small())),
+        ("metadata_index", large()),
+        ("unclean_partitions", small()),
+        ("offline_partitions", small()),
     ])
 }
 

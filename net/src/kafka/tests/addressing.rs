@@ -53,7 +53,7 @@ fn whoever_is_named_as_a_leader_or_coordinator_is_a_node_of_the_same_listener() 
 fn external_clients_never_receive_an_internal_address() {
     let mut cluster = Cluster::new();
     cluster.add_broker_at(4, "b", [("kafka", 9_092), (EXTERNAL_LISTENER, 9_094)]);
-    cluster.create("orders", 2);
+    cluster.create("orders", 40);
     let image = &cluster.image;
     let nodes = Addressing::External.nodes(image);
     assert!(
@@ -66,5 +66,6 @@ fn external_clients_never_receive_an_internal_address() {
     let partitions = metadata_topic(image, Addressing::External, topic, false).partitions;
     let mut leaders: Vec<i32> = partitions.iter().map(|it| it.leader_id).collect();
     leaders.sort_unstable();
+    leaders.dedup();
     assert_eq!(leaders, [-1, 4]);
 }

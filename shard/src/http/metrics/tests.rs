@@ -67,6 +67,7 @@ fn snapshot() -> Snapshot {
         },
         resident_bytes: Some(1),
         broker: String::from("1"),
+        recoveries: 0,
         zone: String::from("a"),
         cluster: String::from("c"),
     }

@@ -33,6 +33,8 @@ pub fn two_spare_brokers() -> Plan {
 fn an_operator_goes_on_with_one_copy(world: &mut World, variant: u64) -> Checked {
     let roles = begin(world)?;
     let survivor = roles[2];
+    // Otherwise the lost replicas are replaced before the single voter can be observed.
+    cordon_spares(world, &roles, true)?;
     if variant == 1 {
         world.cut_off(survivor);
         world.publish_some(1)?;
@@ -62,8 +64,21 @@ fn an_operator_goes_on_with_one_copy(world: &mut World, variant: u64) -> Checked
         for id in &roles[..2] {
             world.bring_back(*id);
         }
+    } else {
+        cordon_spares(world, &roles, false)?;
     }
     world.publish_some(2)
+}
+
+fn cordon_spares(world: &mut World, roles: &[BrokerId], cordoned: bool) -> Checked {
+    let spares = world
+        .broker_ids()
+        .into_iter()
+        .filter(|id| !roles.contains(id));
+    let commands: Vec<_> = spares
+        .map(|broker| Wish::Cordon { broker, cordoned })
+        .collect();
+    world.wish_until(&commands, "the cordons are changed", |_| true)
 }
 
 /// Some records, which all voters hold, and a control plane that none of them leads. Returns the voters, their leader

@@ -1,0 +1,91 @@
+//! Finds members whose recorded addresses are out of date.
+//!
+//! Changing an address in the Raft membership needs a quorum, which cannot form if most recorded addresses are stale.
+//! A restarting member therefore announces its address to its seeds and recorded peers, and learns from each handshake
+//! which broker is at the other end.
+//!
+//! Invariants:
+//! 1. A discovered address is only a fallback: the recorded address is tried first.
+//! 2. A request for a member is never sent to a peer that identifies as another broker, so no vote counts twice.
+
+use std::collections::{BTreeSet, HashMap};
+use std::io;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use corelog_engine::identity::BrokerId;
+use corelog_engine::metadata::{BROKERS_MAX, STRING_BYTES_MAX};
+use tokio::net::lookup_host;
+use tokio::task::JoinSet;
+use tokio::time::{sleep, timeout};
+
+use crate::exchange::{Question, encode, read_frame, write_frame};
+use crate::hello::{HelloError, Lane};
+use crate::line::{CONNECT_PATIENCE, Identity, connect, handshake_error};
+
+const ANNOUNCE_INTERVAL: Duration = Duration::from_millis(500);
+
+/// The most recently discovered address of each broker. Clones share the table.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct AddressBook(Arc<Mutex<HashMap<u64, String>>>);
+
+impl AddressBook {
+    pub(crate) fn insert(&self, broker: BrokerId, address: String) {
+        let mut table = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let node = u64::from(broker.get());
+        if address.len() <= STRING_BYTES_MAX
+            && (table.len() < BROKERS_MAX || table.contains_key(&node))
+        {
+            table.insert(node, address);
+        }
+    }
+
+    pub(crate) fn get(&self, node: u64) -> Option<String> {
+        let table = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        table.get(&node).cloned()
+    }
+}
+
+/// Announces `advertised` to all `peers` until the returned tasks are dropped.
+pub(crate) fn start(
+    identity: &Arc<Identity>,
+    advertised: &str,
+    peers: BTreeSet<String>,
+) -> JoinSet<()> {
+    let task = |peer| announce_repeatedly(Arc::clone(identity), advertised.to_owned(), peer);
+    peers.into_iter().map(task).collect()
+}
+
+async fn announce_repeatedly(identity: Arc<Identity>, advertised: String, peer: String) {
+    let mut logged = None;
+    loop {
+        // One name may stand for all brokers.
+        for address in lookup_host(&peer).await.into_iter().flatten() {
+            let announced = announce(&identity, &advertised, address.to_string());
+            if let Ok(Err(error)) = timeout(CONNECT_PATIENCE, announced).await
+                && let Some(error) = handshake_error(&error)
+                && logged.replace(error) != Some(error)
+            {
+                let remedy = match error {
+                    HelloError::Cluster => {
+                        "; after `corelog cluster recover`, a former member must start with an empty data directory"
+                    }
+                    _ => "",
+                };
+                tracing::warn!("handshake with {peer} failed: {error}{remedy}");
+            }
+        }
+        sleep(ANNOUNCE_INTERVAL).await;
+    }
+}
+
+async fn announce(identity: &Identity, advertised: &str, address: String) -> io::Result<()> {
+    let mut peer = connect(&address, identity, Lane::Consensus).await?;
+    if let Some(broker) = peer.broker.filter(|broker| *broker != identity.broker) {
+        identity.discovered.insert(broker, address);
+        let request = encode(&Question::Announce(advertised.to_owned()))?;
+        write_frame(&mut peer.stream, 0, &request).await?;
+        read_frame(&mut peer.stream).await?;
+    }
+    Ok(())
+}

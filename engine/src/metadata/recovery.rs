@@ -1,0 +1,258 @@
+//! Rewrites a survivor's metadata after the control plane has permanently lost its majority.
+//!
+//! The survivor may have missed the last decisions of that majority, so counters that clients and logs may have seen
+//! are advanced by a wide margin. The result becomes the first snapshot of a cluster with a new id.
+//!
+//! Invariants:
+//! 1. Every leader epoch grows by [`LEADER_EPOCH_GAP`] and the next producer id by [`PRODUCER_ID_GAP`].
+//! 2. A partition whose quorums survive keeps its voters, and with them every committed record.
+//! 3. A partition that loses its quorum keeps its replication factor: each lost voter becomes an empty learner.
+
+use alloc::collections::BTreeSet;
+use alloc::format;
+use alloc::string::String;
+use alloc::vec::Vec;
+
+use super::codec::{DecodeError, Reader, Writer};
+use super::decisions::RandomId;
+use super::{
+    Image, Office, Partition, Refusal, Replica, ReplicaAssignment, STRING_BYTES_MAX, VoterSet,
+    Votes, commit_quorum,
+};
+use crate::identity::{BrokerId, ClusterId, CoreIndex, LogId, PartitionId, ProducerId};
+use crate::limits::{PRODUCER_ID_BLOCK, PRODUCER_ID_SPREAD};
+use crate::rejection::Rejection;
+use crate::time::Wall;
+
+/// Upper bound on the elections of one partition that the survivor missed.
+pub const LEADER_EPOCH_GAP: u32 = 1_000_000;
+
+/// Upper bound on the producer ids that the survivor missed. Ids stay exact as JSON numbers for over 100 recoveries.
+pub const PRODUCER_ID_GAP: u64 = (1 << 16) * PRODUCER_ID_BLOCK * PRODUCER_ID_SPREAD;
+
+/// An operator's request to recover the cluster.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct RecoveryRequest {
+    /// When the command ran.
+    pub time: Wall,
+    /// The account that ran it.
+    pub operator: String,
+    /// The operator's explanation; may be empty.
+    pub reason: String,
+    /// The cluster id before the recovery.
+    pub previous_cluster: ClusterId,
+    /// The cluster id after the recovery.
+    pub cluster: ClusterId,
+    /// Brokers whose data directories are intact.
+    pub survivors: BTreeSet<BrokerId>,
+}
+
+/// The audit record of one recovery.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Recovery {
+    /// The request.
+    pub request: RecoveryRequest,
+    /// Brokers that were declared lost.
+    pub lost_brokers: BTreeSet<BrokerId>,
+    /// The last index of the survivor's metadata log. Later changes are lost.
+    pub metadata_index: u64,
+    /// The first producer id issued after the recovery.
+    pub first_producer_id: ProducerId,
+    /// Partitions that continue without a quorum and may lack their newest records.
+    pub unclean_partitions: u32,
+    /// Partitions without a surviving replica.
+    pub offline_partitions: u32,
+}
+
+impl Image {
+    /// The audit records of all recoveries, oldest first.
+    pub fn recoveries(&self) -> &[Recovery] {
+        &self.recoveries
+    }
+
+    /// Returns the image with which the survivors continue. `metadata_index` is the last log entry applied to `self`.
+    ///
+    /// # Errors
+    /// [`Rejection::InvalidRequest`] for an unknown survivor, an overlong text or an exhausted counter.
+    pub fn recover(
+        mut self,
+        request: RecoveryRequest,
+        metadata_index: u64,
+        random_id: RandomId<'_>,
+    ) -> Result<Self, Refusal> {
+        self.check_recovery(&request)
+            .map_err(|detail| Refusal::new(Rejection::InvalidRequest, detail))?;
+        self.next_producer_id.0 += PRODUCER_ID_GAP;
+        self.raised_producers.clear();
+        let survivors = &request.survivors;
+        let lost = self
+            .brokers()
+            .filter(|(id, broker)| !survivors.contains(id) && !broker.has_left());
+        let lost_brokers = lost.map(|(id, _)| id).collect();
+        // A broker is unfenced when it starts.
+        self.brokers.values_mut().for_each(|it| it.fenced = true);
+
+        let survives = |replica: &Replica| !replica.struck && survivors.contains(&replica.broker);
+        let (mut unclean_partitions, mut offline_partitions) = (0, 0);
+        let mut topics = core::mem::take(&mut self.topics);
+        for partition in topics.values_mut().flat_map(|topic| &mut topic.partitions) {
+            partition.leader_epoch.0 += LEADER_EPOCH_GAP;
+            partition.office = Office::Vacant;
+            if !partition.replicas.iter().any(survives) {
+                offline_partitions += 1;
+            } else if !has_quorums(partition, survives) {
+                unclean_partitions += 1;
+                let replicas = self.recovered_replicas(partition, survives, random_id);
+                self.adjust_replica_counts(&partition.replicas, -1);
+                self.adjust_replica_counts(&replicas, 1);
+                partition.replicas = replicas.into_boxed_slice();
+                partition.loss_epoch = Some(partition.leader_epoch);
+            }
+        }
+        self.topics = topics;
+        self.recoveries.push(Recovery {
+            request,
+            lost_brokers,
+            metadata_index,
+            first_producer_id: self.next_producer_id,
+            unclean_partitions,
+            offline_partitions,
+        });
+        Ok(self)
+    }
+
+    fn check_recovery(&self, request: &RecoveryRequest) -> Result<(), String> {
+        let is_exhausted = |(_, partition): &(PartitionId, &Partition)| {
+            partition.leader_epoch.0 >= i32::MAX as u32 - LEADER_EPOCH_GAP
+        };
+        if let Some(id) = request
+            .survivors
+            .iter()
+            .find(|id| self.broker(**id).is_none())
+        {
+            Err(format!("broker {id} is not registered in this cluster"))
+        } else if request.reason.len().max(request.operator.len()) > STRING_BYTES_MAX {
+            Err(format!(
+                "the reason and the operator's name are limited to {STRING_BYTES_MAX} bytes"
+            ))
+        } else if let Some((id, _)) = self.partitions().find(is_exhausted) {
+            Err(format!("the leader epochs of partition {id} are exhausted"))
+        } else if self.next_producer_id.0 >= i64::MAX as u64 - PRODUCER_ID_GAP {
+            Err("producer ids are exhausted".into())
+        } else {
+            Ok(())
+        }
+    }
+
+    /// At most one replica per zone: the survivors as voters, then learners. Reassignments in progress are cancelled.
+    fn recovered_replicas(
+        &self,
+        partition: &Partition,
+        survives: impl Fn(&Replica) -> bool,
+        random_id: RandomId<'_>,
+    ) -> Vec<Replica> {
+        let mut candidates = partition.replicas.to_vec();
+        candidates.sort_by_key(|it| (!survives(it), !it.votes.elected, !it.votes.any()));
+        // A learner's partial log is used only if no voter survives.
+        let has_voter = candidates.iter().any(|it| survives(it) && it.votes.any());
+        let mut zones = BTreeSet::new();
+        candidates.retain(|it| zones.insert(self.broker(it.broker).map(|broker| &broker.zone)));
+        candidates.truncate(partition.places().max(1));
+        for replica in &mut candidates {
+            let is_voter = survives(replica) && (replica.votes.any() || !has_voter);
+            if !survives(replica) {
+                // The core of a log marked lost is not updated when its broker's core count changes.
+                let cores = self
+                    .broker(replica.broker)
+                    .map_or(1, |it| it.cores().max(1));
+                *replica = Replica::voter(&ReplicaAssignment {
+                    broker: replica.broker,
+                    log_id: LogId(random_id()),
+                    core: CoreIndex(replica.core.0 % cores),
+                });
+            }
+            replica.votes = if is_voter {
+                Votes::ALL
+            } else {
+                Votes::default()
+            };
+            replica.replaces = None;
+            replica.retiring = false;
+        }
+        // Restores the order of the assignment.
+        candidates.sort_by_key(|it| {
+            partition
+                .replicas
+                .iter()
+                .position(|old| old.broker == it.broker)
+        });
+        candidates
+    }
+
+    fn adjust_replica_counts(&mut self, replicas: &[Replica], delta: i32) {
+        for replica in replicas.iter().filter(|replica| !replica.struck) {
+            if let Some(count) = self.core_count_mut(replica.broker, replica.core) {
+                *count = count.saturating_add_signed(delta);
+            }
+        }
+    }
+}
+
+/// Whether the survivors can elect a leader and commit in every voter set.
+fn has_quorums(partition: &Partition, survives: impl Fn(&Replica) -> bool + Copy) -> bool {
+    let can_commit = |set| {
+        let voters = partition.voters(set);
+        voters.clone().filter(|it| survives(it)).count() >= commit_quorum(voters.count())
+    };
+    let sets = [
+        VoterSet::Established,
+        VoterSet::Appointed,
+        VoterSet::Elected,
+    ];
+    partition.is_fenced_by(survives) && sets.into_iter().all(can_commit)
+}
+
+impl Recovery {
+    pub(super) const BYTES_MIN: usize = 76;
+
+    pub(super) fn encode(&self, out: &mut Writer) {
+        let request = &self.request;
+        out.u64(request.time.0);
+        out.string(&request.operator);
+        out.string(&request.reason);
+        out.bytes(&request.previous_cluster.0);
+        out.bytes(&request.cluster.0);
+        for brokers in [&request.survivors, &self.lost_brokers] {
+            out.count(brokers.len());
+            brokers.iter().for_each(|broker| out.u32(broker.0));
+        }
+        out.u64(self.metadata_index);
+        out.u64(self.first_producer_id.0);
+        out.u32(self.unclean_partitions);
+        out.u32(self.offline_partitions);
+    }
+
+    pub(super) fn decode(from: &mut Reader<'_>) -> Result<Self, DecodeError> {
+        Ok(Self {
+            request: RecoveryRequest {
+                time: Wall(from.u64()?),
+                operator: from.string()?,
+                reason: from.string()?,
+                previous_cluster: ClusterId(from.array()?),
+                cluster: ClusterId(from.array()?),
+                survivors: decode_brokers(from)?,
+            },
+            lost_brokers: decode_brokers(from)?,
+            metadata_index: from.u64()?,
+            first_producer_id: ProducerId(from.u64()?),
+            unclean_partitions: from.u32()?,
+            offline_partitions: from.u32()?,
+        })
+    }
+}
+
+fn decode_brokers(from: &mut Reader<'_>) -> Result<BTreeSet<BrokerId>, DecodeError> {
+    (0..from.count(4)?)
+        .map(|_| from.u32().map(BrokerId))
+        .collect()
+}

@@ -1,0 +1,158 @@
+//! Offline recovery of a data directory after the control plane has lost its majority.
+//!
+//! The steps are: back up the metadata store, create a marker, rewrite the store in one transaction, write the new
+//! cluster id, remove the marker. The new id makes the handshake reject all members of the previous cluster.
+//!
+//! Invariants:
+//! 1. A broker does not start while the marker exists, so the new store never runs under the old cluster id.
+//! 2. Repeating the command completes an interrupted recovery and does not change a completed one.
+//! 3. Partition logs are not modified.
+
+use std::fs::{self, File};
+use std::io;
+use std::path::{Path, PathBuf};
+
+use corelog_control::{METADATA_FILE_NAME, OfflineStore};
+use corelog_engine::identity::{BrokerId, ClusterId};
+use corelog_engine::metadata::identity_file::DataDirectoryIdentity;
+use corelog_engine::metadata::recovery::RecoveryRequest;
+pub use corelog_net::http::cluster::RecoveryRecord;
+
+use super::{DataDirectory, IDENTITY_NAME, lock, read_or_make_identity, write_durably};
+use crate::randomness::random_id;
+use crate::uring::clock;
+
+/// An empty file that exists while the store and the identity file may disagree.
+const MARKER_NAME: &str = "recovery.pending";
+
+/// Parameters of [`Survivor::recover`].
+#[derive(Clone, Debug, Default)]
+pub struct RecoveryOptions {
+    /// Other brokers whose data directories are intact.
+    pub survivors: Vec<u32>,
+    /// The account that runs the command, for the audit record.
+    pub operator: String,
+    /// An explanation for the audit record.
+    pub reason: String,
+    /// Computes the audit record without applying it.
+    pub is_dry_run: bool,
+}
+
+/// The locked data directory of a stopped broker.
+pub struct Survivor {
+    path: PathBuf,
+    identity: DataDirectoryIdentity,
+    store: OfflineStore,
+    _lock: File,
+}
+
+impl Survivor {
+    /// Locks the directory and opens its metadata store.
+    ///
+    /// # Errors
+    /// If the broker is running, or the identity file or the store is missing or unreadable.
+    pub fn open(path: &Path) -> io::Result<Self> {
+        let store = path.join("control").join(METADATA_FILE_NAME);
+        if !DataDirectory::exists(path) || !store.try_exists()? {
+            return Err(io::Error::other(format!(
+                "{IDENTITY_NAME} or control/{METADATA_FILE_NAME} is missing: pass the data directory of a surviving broker"
+            )));
+        }
+        Ok(Self {
+            _lock: lock(path)?,
+            identity: read_or_make_identity(path, BrokerId::ZERO, None, clock::wall())?,
+            store: OfflineStore::open(&store).map_err(io::Error::other)?,
+            path: path.to_owned(),
+        })
+    }
+
+    /// Makes this broker the only member of the control plane and returns the audit record.
+    ///
+    /// # Errors
+    /// If the options are invalid, the broker never depended on other voters, or the disk fails.
+    pub fn recover(self, options: RecoveryOptions) -> io::Result<RecoveryRecord> {
+        let broker = self.identity.broker;
+        let stored = self.store.replay().map_err(io::Error::other)?;
+        let needs_rewrite = !stored.is_only_voter(broker);
+        let mut image = stored.image.clone();
+        if needs_rewrite {
+            let others = options.survivors.into_iter().map(BrokerId);
+            let request = RecoveryRequest {
+                time: clock::wall(),
+                operator: options.operator,
+                reason: options.reason,
+                previous_cluster: self.identity.cluster,
+                cluster: ClusterId(random_id()),
+                survivors: others.chain([broker]).collect(),
+            };
+            let recovered = image.recover(request, stored.last_index(), &mut random_id);
+            image = recovered.map_err(|refusal| io::Error::other(refusal.detail))?;
+        }
+        let Some(recovery) = image.recoveries().last() else {
+            return Err(io::Error::other(format!(
+                "broker {broker} is the only voter of its control plane and needs no recovery: start it"
+            )));
+        };
+        if !options.is_dry_run {
+            if needs_rewrite {
+                self.begin()?;
+                let rewritten = self.store.force_single_voter(broker, &stored, &image);
+                rewritten.map_err(io::Error::other)?;
+            }
+            self.finish(recovery.request.cluster)?;
+        }
+        Ok(recovery.into())
+    }
+
+    /// Moves this broker to the cluster recovered from another survivor. It keeps its partition logs and fetches the
+    /// metadata on its next start.
+    ///
+    /// # Errors
+    /// If the disk fails.
+    pub fn rejoin(self, cluster: [u8; 16]) -> io::Result<()> {
+        let cluster = ClusterId(cluster);
+        if self.identity.cluster != cluster {
+            self.begin()?;
+            self.store.reset().map_err(io::Error::other)?;
+        }
+        self.finish(cluster)
+    }
+
+    fn begin(&self) -> io::Result<()> {
+        let marker = self.path.join(MARKER_NAME);
+        // With a marker the backup is complete, and the store may already have changed.
+        if !marker.try_exists()? {
+            let backup = self
+                .path
+                .join(format!("metadata-{}.backup", self.identity.cluster));
+            fs::copy(self.path.join("control").join(METADATA_FILE_NAME), &backup)?;
+            File::open(&backup)?.sync_all()?;
+            write_durably(
+                &self.path,
+                &format!("identity-{}.backup", self.identity.cluster),
+                &self.identity.encode(),
+            )?;
+        }
+        write_durably(&self.path, MARKER_NAME, &[])
+    }
+
+    fn finish(&self, cluster: ClusterId) -> io::Result<()> {
+        let identity = DataDirectoryIdentity {
+            cluster,
+            ..self.identity
+        };
+        write_durably(&self.path, IDENTITY_NAME, &identity.encode())?;
+        super::missing_is_fine(fs::remove_file(self.path.join(MARKER_NAME)))?;
+        File::open(&self.path)?.sync_all()
+    }
+}
+
+/// Enforces invariant 1.
+pub(super) fn reject_interrupted(path: &Path) -> io::Result<()> {
+    match path.join(MARKER_NAME).try_exists()? {
+        true => Err(io::Error::other(
+            "`corelog cluster recover` was interrupted: run it again with the same arguments",
+        )),
+        false => Ok(()),
+    }
+}

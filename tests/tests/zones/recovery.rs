@@ -1,0 +1,228 @@
+//! `corelog cluster recover`.
+
+use std::fs;
+use std::path::Path;
+use std::process::Command;
+use std::time::{Duration, Instant};
+
+use corelog_tests::broker::{Broker, binary};
+use corelog_tests::kafka::Connection;
+use corelog_tests::zones::load::{Load, batch, read, value};
+use corelog_tests::zones::{Place, Zones, leader, status_at};
+use corelog_wire::ErrorCode;
+use serde_json::{Value, json};
+
+use super::{PARTITIONS, TOPIC, pass, started};
+
+/// Runs a command and returns its standard output, or its standard error if it fails.
+pub fn corelog(arguments: &str, data_dir: Option<&Path>) -> Result<String, String> {
+    let mut command = Command::new(binary().unwrap());
+    command.args(arguments.split_whitespace());
+    command.envs(data_dir.map(|path| ("CORELOG_DATA_DIR", path)));
+    let output = command.output().unwrap();
+    match output.status.success() {
+        true => Ok(String::from_utf8(output.stdout).unwrap()),
+        false => Err(String::from_utf8(output.stderr).unwrap()),
+    }
+}
+
+pub fn wait_for(what: &str, mut condition: impl FnMut() -> bool) {
+    let deadline = Instant::now() + Duration::from_secs(90);
+    while !condition() {
+        assert!(Instant::now() < deadline, "timed out waiting for {what}");
+        pass(0.05);
+    }
+}
+
+fn recover(broker: &Broker, flags: &str) -> Result<Value, String> {
+    let output = corelog(
+        &format!("cluster recover --json {flags}"),
+        Some(&broker.data_directory()),
+    )?;
+    Ok(serde_json::from_str(&output).unwrap())
+}
+
+fn connect(broker: &Broker) -> Connection {
+    Connection::open(&broker.kafka_address()).unwrap()
+}
+
+fn new_producer(broker: &Broker) -> (i64, i16) {
+    let mut producer = None;
+    wait_for("a producer id", || {
+        producer = connect(broker).init_producer().ok();
+        producer.is_some()
+    });
+    producer.unwrap()
+}
+
+/// Publishes the producer's record `number` to every partition.
+fn publish(zones: &Zones, topic: &str, producer: (i64, i16), number: usize) {
+    for partition in 0..PARTITIONS {
+        let attempt = || {
+            let mut leader =
+                Connection::open(&leader(&zones.addresses(), topic, partition)?).ok()?;
+            leader
+                .produce(topic, partition, batch(producer, number))
+                .ok()
+        };
+        wait_for("a publish", || {
+            attempt().is_some_and(|it| it.error_code == ErrorCode::NONE)
+        });
+    }
+}
+
+fn assert_records(broker: &Broker, topic: &str, numbers: &[usize]) {
+    let expected: Vec<_> = (0..).zip(numbers.iter().copied().map(value)).collect();
+    for partition in 0..PARTITIONS {
+        assert_eq!(
+            read(
+                &[broker.kafka_address()],
+                topic,
+                partition,
+                numbers.len() as i64
+            ),
+            expected
+        );
+    }
+}
+
+fn wipe(broker: &mut Broker) {
+    broker.kill9().unwrap();
+    fs::remove_dir_all(broker.data_directory()).unwrap();
+}
+
+#[test]
+#[ignore = "needs the built program; ./test --only zones"]
+fn stale_survivor_serves_its_data_and_rejects_former_members() {
+    let mut zones = started();
+    let producer = new_producer(&zones.brokers[0]);
+    // With broker 3 down, every acknowledgement includes the survivor.
+    zones.brokers[2].kill9().unwrap();
+    publish(&zones, TOPIC, producer, 0);
+    let commit = |broker| connect(broker).commit("group", TOPIC, 0, 1).is_ok();
+    wait_for("a commit", || zones.brokers[..2].iter().any(commit));
+    zones.brokers[2].restart().unwrap();
+    zones.wait_agreed(TOPIC).unwrap();
+    let confirmed = "--accept-data-loss --reason fire";
+    assert!(
+        recover(&zones.brokers[0], confirmed)
+            .unwrap_err()
+            .contains("stop that broker")
+    );
+
+    zones.brokers[0].kill9().unwrap();
+    let missed = new_producer(&zones.brokers[1]);
+    publish(&zones, TOPIC, producer, 1);
+    let [survivor, second, third] = &mut zones.brokers[..] else {
+        panic!("three brokers")
+    };
+    second.kill9().unwrap();
+    third.kill9().unwrap();
+    assert!(
+        recover(survivor, "")
+            .unwrap_err()
+            .contains("nothing was changed")
+    );
+
+    // Interrupts the command between the store's transaction and the identity file.
+    let obstacle = survivor.data_directory().join("corelog.identity.aside");
+    fs::create_dir(&obstacle).unwrap();
+    recover(survivor, confirmed).unwrap_err();
+    assert!(
+        survivor
+            .restart()
+            .unwrap_err()
+            .to_string()
+            .contains("was interrupted")
+    );
+    survivor.kill9().unwrap();
+    fs::remove_dir(obstacle).unwrap();
+    let audit = recover(survivor, confirmed).unwrap();
+    assert_eq!(recover(survivor, confirmed).unwrap(), audit);
+    assert_eq!(audit["lost_brokers"], json!([2, 3]));
+    assert_eq!(audit["reason"], "fire");
+
+    // The former majority returns with longer logs and a higher term.
+    survivor.restart().unwrap();
+    second.spawn().unwrap();
+    wait_for("the rejection", || {
+        second.log_tail().contains("another cluster")
+    });
+    third.restart().unwrap();
+    assert_records(survivor, TOPIC, &[0]);
+    wait_for("the group's offset", || {
+        connect(survivor).committed("group", TOPIC, 0).ok() == Some(1)
+    });
+    let fresh = new_producer(survivor);
+    assert!(fresh.0 > missed.0 + (1 << 30));
+
+    wipe(second);
+    wipe(third);
+    zones.start_stopped().unwrap();
+    zones.wait_agreed(TOPIC).unwrap();
+    zones.brokers[0].kill9().unwrap();
+    publish(&zones, TOPIC, fresh, 0);
+    let replacement = &zones.brokers[1];
+    assert_records(replacement, TOPIC, &[0, 0]);
+    assert_eq!(
+        status_at(replacement).unwrap()["recoveries"],
+        json!([audit])
+    );
+    assert_eq!(
+        replacement.counter("corelog_cluster_recoveries").unwrap(),
+        1
+    );
+}
+
+#[test]
+#[ignore = "needs the built program; ./test --only zones"]
+fn replacements_with_new_ids_may_start_before_the_recovery() {
+    let mut zones = started();
+    zones.brokers[1..].iter_mut().for_each(wipe);
+    for (broker, id) in zones.brokers[1..].iter_mut().zip(["4", "5"]) {
+        broker.set_argument("--broker", id);
+        broker.spawn().unwrap();
+    }
+    zones
+        .wait("the quorum is lost", |status| {
+            status["control_leader"].is_null()
+        })
+        .unwrap();
+    zones.brokers[0].kill9().unwrap();
+    recover(&zones.brokers[0], "--accept-data-loss").unwrap();
+    zones.start_stopped().unwrap();
+    zones.wait_agreed(TOPIC).unwrap();
+    Load::start(&zones.addresses(), TOPIC, PARTITIONS).check();
+    for command in ["decommission 2", "decommission 3", "wait"] {
+        let address = zones.brokers[0].http_address();
+        corelog(&format!("cluster {command} --http {address}"), None).unwrap();
+    }
+}
+
+#[test]
+#[ignore = "needs the built program; ./test --only zones"]
+fn other_survivors_rejoin_with_their_logs() {
+    let mut zones = Zones::start_at(["a", "b", "c", "a"].map(Place::in_zone).to_vec()).unwrap();
+    zones.create_topic(TOPIC, PARTITIONS).unwrap();
+    publish(&zones, TOPIC, new_producer(&zones.brokers[0]), 0);
+    zones.wait_agreed(TOPIC).unwrap();
+    zones.brokers.iter_mut().for_each(|it| it.kill9().unwrap());
+    let audit = recover(&zones.brokers[3], "--accept-data-loss --survivors 1").unwrap();
+    assert_eq!(audit["offline_partitions"], 0);
+    zones.brokers[3].spawn().unwrap();
+
+    let other = &mut zones.brokers[0];
+    let cluster = audit["cluster"].as_str().unwrap();
+    recover(other, &format!("--accept-data-loss --rejoin {cluster}")).unwrap();
+    assert!(
+        other
+            .restart()
+            .unwrap_err()
+            .to_string()
+            .contains("set `join`")
+    );
+    other.kill9().unwrap();
+    other.set_argument("--join", &format!("127.0.0.1:{}", zones.control_ports[3]));
+    other.restart().unwrap();
+    assert_records(other, TOPIC, &[0]);
+}
