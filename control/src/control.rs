@@ -156,9 +156,15 @@ impl Control {
                 };
                 let recorded = members.nodes().into_values().map(|node| node.addr);
                 let candidates = recorded.chain(peers.join.iter().cloned()).collect();
-                // Runs until the membership has this broker's address.
-                let _discovery =
-                    (!is_new).then(|| discovery::start(&identity, &peers.advertised, candidates));
+                if !is_new {
+                    let search = discovery::run(
+                        raft.clone(),
+                        Arc::clone(&identity),
+                        peers.advertised.clone(),
+                        candidates,
+                    );
+                    tasks.push(tokio::spawn(search));
+                }
                 newcomer.belong(is_new, &takes_part).await?;
                 Some((own_caller(&identity), peers.inbound.clone()))
             }

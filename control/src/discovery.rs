@@ -15,6 +15,7 @@ use std::time::Duration;
 
 use corelog_engine::identity::BrokerId;
 use corelog_engine::metadata::{BROKERS_MAX, STRING_BYTES_MAX};
+use openraft::Raft;
 use tokio::net::lookup_host;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
@@ -22,6 +23,7 @@ use tokio::time::{sleep, timeout};
 use crate::exchange::{Question, encode, read_frame, write_frame};
 use crate::hello::{HelloError, Lane};
 use crate::line::{CONNECT_PATIENCE, Identity, connect, handshake_error};
+use crate::types::Group;
 
 const ANNOUNCE_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -46,14 +48,24 @@ impl AddressBook {
     }
 }
 
-/// Announces `advertised` to all `peers` until the returned tasks are dropped.
-pub(crate) fn start(
-    identity: &Arc<Identity>,
-    advertised: &str,
+/// Announces `advertised` to all `peers` until the membership records it and a new entry is applied, which proves a quorum.
+pub(crate) async fn run(
+    raft: Raft<Group>,
+    identity: Arc<Identity>,
+    advertised: String,
     peers: BTreeSet<String>,
-) -> JoinSet<()> {
-    let task = |peer| announce_repeatedly(Arc::clone(identity), advertised.to_owned(), peer);
-    peers.into_iter().map(task).collect()
+) {
+    let task = |peer| announce_repeatedly(Arc::clone(&identity), advertised.clone(), peer);
+    let _tasks: JoinSet<()> = peers.into_iter().map(task).collect();
+    let mut metrics = raft.metrics();
+    let log_end = metrics.borrow().last_log_index;
+    let is_done = metrics.wait_for(|now| {
+        let own = now.membership_config.membership().get_node(&now.id);
+        own.is_some_and(|node| node.addr == advertised)
+            && now.last_applied.map(|it| it.index) > log_end
+    });
+    // An error means that Raft has stopped.
+    let _ = is_done.await;
 }
 
 async fn announce_repeatedly(identity: Arc<Identity>, advertised: String, peer: String) {

@@ -124,6 +124,10 @@ impl Server {
         let late = |_| io::Error::from(io::ErrorKind::TimedOut);
         let greeted = timeout(HELLO_PATIENCE, self.greet(&mut stream)).await;
         let caller = greeted.map_err(late)??;
+        // A caller that expected another broker disconnects without a request. That must not end its session.
+        if stream.peek(&mut [0]).await? == 0 {
+            return Ok(());
+        }
         let says_things = caller.lane == Lane::Messages && caller.process != ProcessId::ZERO;
         if says_things {
             self.callers.connected(caller.process);

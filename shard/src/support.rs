@@ -192,8 +192,12 @@ async fn open(
     .await?;
     let following = control.follow();
     if let Some(recovery) = following.image.recoveries().last() {
+        let request = &recovery.request;
         tracing::info!(
-            ?recovery,
+            time_ms = request.time.0,
+            operator = request.operator,
+            reason = request.reason,
+            previous_cluster = %request.previous_cluster,
             "this cluster was rebuilt after losing its quorum"
         );
     }
