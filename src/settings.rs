@@ -2,6 +2,7 @@
 //!
 //! A flag wins over the environment, the environment over the file, the file over a calibration, that over the default.
 
+mod auto;
 mod listeners;
 pub mod reference;
 
@@ -12,9 +13,13 @@ use std::path::{Path, PathBuf};
 use clap::Args;
 use serde::Deserialize;
 
-use corelog_shard::{ClusterOptions, FlowOptions, IoBackend, ProducerLimits, Secret};
+use corelog_shard::{
+    Capacity, ClusterOptions, FlowOptions, IoBackend, ProducerLimits, ResourceOptions, Secret,
+    TOPIC_PARTITIONS_MAX, TopicLimits,
+};
 use corelog_tuning::calibration::ServeSettings;
 
+use self::auto::AutoOr;
 use self::reference::SettingRow;
 use crate::calibration_file;
 use crate::failure::Failure;
@@ -97,7 +102,7 @@ settings! {
     broker: u32 = 1, "CORELOG_BROKER", "start";
     /// Zone that this broker stands in.
     zone: String = String::from("a"), "CORELOG_ZONE", "start";
-    /// Cores to run on; 0 takes every CPU that the process may use.
+    /// Cores to run on; 0 takes every CPU that the process may use, as far as its memory and open-file limits allow.
     cores: usize = 0, "CORELOG_CORES", "start";
     /// Where Kafka clients connect.
     kafka_listen: String = String::from("127.0.0.1:9092"), "CORELOG_KAFKA_LISTEN", "start";
@@ -137,23 +142,53 @@ settings! {
     control_lease_ms: u64 = 600_000, "CORELOG_CONTROL_LEASE_MS", "start";
     /// Allows listeners that other machines reach, although nobody proves who they are.
     allow_unauthenticated: bool = false, "CORELOG_ALLOW_UNAUTHENTICATED", "start";
-    /// Memory for each core in bytes: frames, requests in work and the cache of recent batches.
-    memory_bytes_per_core: usize = 1 << 30, "CORELOG_MEMORY_BYTES_PER_CORE", "start";
-    /// What of it the cache of recent batches may take, in bytes.
-    tail_cache_bytes_per_core: usize = 256 << 20, "CORELOG_TAIL_CACHE_BYTES_PER_CORE", "start";
+    /// Memory budget of each core for requests, responses and the cache of recent batches, in bytes.
+    /// `auto`: a quarter of the process's memory limit divided by `cores`, from 16 MiB to 1 GiB.
+    memory_bytes_per_core: AutoOr<usize> = AutoOr::Auto, "CORELOG_MEMORY_BYTES_PER_CORE", "start";
+    /// The part of that budget that the cache of recent batches may use, in bytes. `auto`: a quarter.
+    tail_cache_bytes_per_core: AutoOr<usize> = AutoOr::Auto, "CORELOG_TAIL_CACHE_BYTES_PER_CORE", "start";
+    /// Additional memory of each core for group members and committed offsets, in bytes.
+    /// `auto`: a quarter of `memory_bytes_per_core`.
+    group_bytes_per_core: AutoOr<usize> = AutoOr::Auto, "CORELOG_GROUP_BYTES_PER_CORE", "start";
     /// Free bytes on disk below which no topics or partitions are created.
-    disk_low_bytes: u64 = 2 << 30, "CORELOG_DISK_LOW_BYTES", "start";
-    /// Free bytes on disk below which publishes are refused; reads and deletion go on.
-    disk_full_bytes: u64 = 1 << 30, "CORELOG_DISK_FULL_BYTES", "start";
+    /// `auto`: `disk_full_bytes` plus 5% of the volume (8 MiB to 1 GiB).
+    disk_low_bytes: AutoOr<u64> = AutoOr::Auto, "CORELOG_DISK_LOW_BYTES", "start";
+    /// Free bytes on disk below which publishes are rejected; reads and deletion continue.
+    /// `auto`: 5% of the volume (8 MiB to 1 GiB).
+    disk_full_bytes: AutoOr<u64> = AutoOr::Auto, "CORELOG_DISK_FULL_BYTES", "start";
+    /// Disk space that all logs together may allocate ahead of their data, in bytes.
+    /// `auto`: 5% of the volume, at most 2 GiB per core.
+    preallocation_bytes: AutoOr<u64> = AutoOr::Auto, "CORELOG_PREALLOCATION_BYTES", "start";
+    /// Client connections per core. Above it, only health and admin requests are served.
+    /// `auto`: one per 32 KiB of `memory_bytes_per_core`, at most 20,000. Always lowered to fit the open-file limit.
+    connections_per_core_max: AutoOr<usize> = AutoOr::Auto, "CORELOG_CONNECTIONS_PER_CORE_MAX", "start";
+    /// Log files that each core keeps open. `auto`: 4,096. Always lowered to fit the open-file limit.
+    open_files_per_core_max: AutoOr<usize> = AutoOr::Auto, "CORELOG_OPEN_FILES_PER_CORE_MAX", "start";
+    /// Maximum number of topics in the cluster. Use the same value on every broker.
+    topics_max: u32 = 100_000, "CORELOG_TOPICS_MAX", "start";
+    /// Maximum partitions of one topic, up to the format limit of 10,000. Use the same value on every broker.
+    partitions_per_topic_max: u32 = 10_000, "CORELOG_PARTITIONS_PER_TOPIC_MAX", "start";
+    /// Maximum partition replicas on one broker, including 16 for group offsets. Use the same value on every broker.
+    partitions_per_broker_max: u32 = 100_000, "CORELOG_PARTITIONS_PER_BROKER_MAX", "start";
+    /// Maximum consumer groups that one core coordinates.
+    groups_per_core_max: usize = 100_000, "CORELOG_GROUPS_PER_CORE_MAX", "start";
+    /// Maximum members of one consumer group.
+    members_per_group_max: usize = 10_000, "CORELOG_MEMBERS_PER_GROUP_MAX", "start";
+    /// Maximum partitions for which one group stores committed offsets.
+    offsets_per_group_max: usize = 100_000, "CORELOG_OFFSETS_PER_GROUP_MAX", "start";
+    /// Maximum fetches that wait for data on one core.
+    fetches_waiting_per_core_max: usize = 100_000, "CORELOG_FETCHES_WAITING_PER_CORE_MAX", "start";
+    /// Maximum incremental fetch sessions of one Kafka connection; 0 disables them.
+    fetch_sessions_per_connection_max: usize = 4, "CORELOG_FETCH_SESSIONS_PER_CONNECTION_MAX", "start";
     /// Whether a topic comes into being when a client first names it.
     auto_create_topics: bool = true, "CORELOG_AUTO_CREATE_TOPICS", "start";
     /// Partitions of a topic that does not say how many.
     partitions_default: u32 = 1, "CORELOG_PARTITIONS_DEFAULT", "start";
     /// Retries of an idempotent producer are deduplicated for at least this long after its last append, in milliseconds.
     producer_horizon_ms: u64 = ProducerLimits::default().horizon_ms, "CORELOG_PRODUCER_HORIZON_MS", "start";
-    /// Memory for the state of idempotent producers on each core, in bytes, in addition to `memory_bytes_per_core`; 0 for an
+    /// Memory for the state of idempotent producers on each core, in bytes, in addition to `memory_bytes_per_core`. `auto`: an
     /// eighth of that, and at least 8 MiB. New producers are throttled when active ones fill it.
-    producer_state_bytes_per_core: usize = 0, "CORELOG_PRODUCER_STATE_BYTES_PER_CORE", "start";
+    producer_state_bytes_per_core: AutoOr<usize> = AutoOr::Auto, "CORELOG_PRODUCER_STATE_BYTES_PER_CORE", "start";
     /// Kernel interface for I/O: `io_uring`, `epoll` (with a thread pool for files), or `auto`, which prefers io_uring and falls
     /// back to epoll with a warning. Durability is the same.
     io_backend: IoBackend = IoBackend::Auto, "CORELOG_IO_BACKEND", "start";
@@ -201,14 +236,34 @@ impl Settings {
         Ok(settings)
     }
 
-    /// Limits on the producer state of each core.
-    pub fn producers(&self) -> ProducerLimits {
-        ProducerLimits {
-            horizon_ms: self.producer_horizon_ms,
-            memory_bytes: match self.producer_state_bytes_per_core {
-                0 => (self.memory_bytes_per_core / 8).max(8 << 20),
-                bytes => bytes,
+    /// The configured memory, disk and connection limits.
+    pub fn resources(&self) -> ResourceOptions {
+        ResourceOptions {
+            memory_bytes: self.memory_bytes_per_core.value(),
+            tail_cache_bytes: self.tail_cache_bytes_per_core.value(),
+            group_bytes: self.group_bytes_per_core.value(),
+            producer_state_bytes: self.producer_state_bytes_per_core.value(),
+            connections: self.connections_per_core_max.value(),
+            open_files: self.open_files_per_core_max.value(),
+            disk_low_bytes: self.disk_low_bytes.value(),
+            disk_full_bytes: self.disk_full_bytes.value(),
+            preallocation_bytes: self.preallocation_bytes.value(),
+        }
+    }
+
+    /// The configured capacity caps.
+    pub fn capacity(&self) -> Capacity {
+        Capacity {
+            topics: TopicLimits {
+                topics_max: self.topics_max,
+                partitions_per_topic_max: self.partitions_per_topic_max,
+                partitions_per_broker_max: self.partitions_per_broker_max,
             },
+            groups_per_core: self.groups_per_core_max,
+            members_per_group: self.members_per_group_max,
+            offsets_per_group: self.offsets_per_group_max,
+            fetches_waiting_per_core: self.fetches_waiting_per_core_max,
+            fetch_sessions_per_connection: self.fetch_sessions_per_connection_max,
         }
     }
 
@@ -263,26 +318,23 @@ impl Settings {
         self.http_listener()?;
         self.nodes()?;
         self.seeds()?;
-        if self.tail_cache_bytes_per_core > self.memory_bytes_per_core {
-            return Err(Failure::usage(format!(
-                "tail_cache_bytes_per_core = {} is part of memory_bytes_per_core = {}; lower the one or \
-                 raise the other",
-                self.tail_cache_bytes_per_core, self.memory_bytes_per_core
-            )));
-        }
-        self.check_flow()?;
-        if self.disk_full_bytes > self.disk_low_bytes {
-            return Err(Failure::usage(format!(
-                "disk_full_bytes = {} is above disk_low_bytes = {}; a disk is low before it is full",
-                self.disk_full_bytes, self.disk_low_bytes
-            )));
-        }
-        Ok(())
+        self.resources().check().map_err(Failure::usage)?;
+        self.check_flow()
     }
 
     fn check_flow(&self) -> Result<(), Failure> {
         let flow = self.flow();
         let bounds = [
+            (
+                "partitions_per_topic_max",
+                self.partitions_per_topic_max as usize,
+                1..=TOPIC_PARTITIONS_MAX as usize,
+            ),
+            (
+                "fetches_waiting_per_core_max",
+                self.fetches_waiting_per_core_max,
+                1..=usize::MAX,
+            ),
             (
                 "writes_in_flight_per_partition",
                 flow.writes_in_flight_per_partition,
@@ -336,7 +388,7 @@ const SPIN_US: RangeInclusive<usize> = 0..=1_000_000;
 fn calibrated(serve: &ServeSettings) -> SettingsFile {
     let size = |value: Option<u64>| value.and_then(|value| usize::try_from(value).ok());
     SettingsFile {
-        tail_cache_bytes_per_core: size(serve.tail_cache_bytes_per_core),
+        tail_cache_bytes_per_core: size(serve.tail_cache_bytes_per_core).map(AutoOr::Value),
         spin_us: serve.spin_us,
         writes_in_flight_per_partition: size(serve.writes_in_flight_per_partition),
         write_bytes_max: size(serve.write_bytes_max),
@@ -405,10 +457,13 @@ mod tests {
     fn defaults_are_those_of_a_broker_and_of_what_is_calibrated() {
         let settings = merged(SettingFlags::default(), "").unwrap();
         assert_eq!(settings.flow(), FlowOptions::default());
+        assert_eq!(settings.capacity(), Capacity::default());
         for question in corelog_tuning::search::settings::QUESTIONS {
             let rows = rows();
             let row = rows.iter().find(|row| row.key == question.setting).unwrap();
-            assert_eq!(row.default, question.default.to_string(), "{}", row.key);
+            if row.default != "\"auto\"" {
+                assert_eq!(row.default, question.default.to_string(), "{}", row.key);
+            }
             for value in question.values {
                 merged(SettingFlags::default(), &format!("{} = {value}", row.key)).unwrap();
             }
@@ -494,7 +549,9 @@ mod tests {
     fn contradictions_are_refused() {
         for text in [
             "memory_bytes_per_core = 1000",
-            "disk_full_bytes = 9000000000",
+            "disk_full_bytes = 9000\ndisk_low_bytes = 1000",
+            "memory_bytes_per_core = 20000000\ntail_cache_bytes_per_core = 30000000",
+            "partitions_per_topic_max = 10001",
         ] {
             assert!(merged(SettingFlags::default(), text).is_err(), "{text}");
         }

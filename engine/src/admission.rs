@@ -94,7 +94,7 @@ pub fn admit(level: DiskLevel, load: Load) -> Result<(), Rejection> {
 
 /// A core's budget of bytes: frames being read, requests in work, and the tail cache.
 ///
-/// Invariant: what is reserved is at most the limit, and what is released was reserved.
+/// Invariant: only [`ByteBudget::charge`] exceeds the limit, and what is released was reserved.
 #[derive(Clone, Copy, Debug)]
 pub struct ByteBudget {
     limit_bytes: usize,
@@ -127,6 +127,11 @@ impl ByteBudget {
                 Err(Rejection::Overloaded)
             }
         }
+    }
+
+    /// Takes `bytes` even if they do not fit. Reservations fail until usage is below the limit again.
+    pub fn charge(&mut self, bytes: usize) {
+        self.used_bytes += bytes;
     }
 
     /// Gives `bytes` back.

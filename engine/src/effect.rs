@@ -38,6 +38,8 @@ pub enum Event {
     ControlAnswered(Wall),
     /// There is more or less room on the disk.
     DiskLevel(DiskLevel),
+    /// Free disk space has changed how many bytes this core's logs may preallocate.
+    PreallocationLimit(u64),
     /// Time has passed; see `CoreState::next_wake`.
     Tick,
     /// Finish: refuse new publishes, write checkpoints, mark logs clean. `CoreState::is_stopped`

@@ -25,10 +25,13 @@ pub const INLINE_BYTES_MAX: usize = 256 << 10;
 /// Longest topic name, in bytes (Kafka's own limit).
 pub const TOPIC_NAME_BYTES_MAX: usize = 249;
 
-/// Most partitions one topic may have.
+/// Most partitions of one topic that the metadata format allows. `partitions_per_topic_max` can lower it.
 pub const TOPIC_PARTITIONS_MAX: u32 = 10_000;
 
-/// Most partitions that one broker may hold.
+/// Default of the setting `topics_max`.
+pub const TOPICS_MAX: u32 = 100_000;
+
+/// Default of the setting `partitions_per_broker_max`.
 pub const BROKER_PARTITIONS_MAX: u32 = 100_000;
 
 /// Slots for each partition at a topic's creation.
@@ -59,7 +62,7 @@ pub const STAGED_BYTES_PER_PARTITION_MAX: usize = 64 << 20;
 /// Most bytes in one durable write.
 pub const WRITE_BYTES_MAX: usize = 8 << 20;
 
-/// Most fetches that may wait on one core.
+/// Default of the setting `fetches_waiting_per_core_max`.
 pub const FETCHES_WAITING_PER_CORE_MAX: usize = 100_000;
 
 /// Most bytes one fetch answer may carry.
@@ -75,10 +78,10 @@ pub const STRETCHES_AHEAD_MAX: usize = 32;
 /// Longest wait of a fetch, in milliseconds.
 pub const FETCH_WAIT_MS_MAX: u64 = 300_000;
 
-/// Most groups one core coordinates.
+/// Default of the setting `groups_per_core_max`.
 pub const GROUPS_PER_CORE_MAX: usize = 100_000;
 
-/// Most members of one group.
+/// Default of the setting `members_per_group_max`.
 pub const GROUP_MEMBERS_MAX: usize = 10_000;
 
 /// Largest metadata or assignment blob of one group member, in bytes.

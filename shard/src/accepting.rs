@@ -4,11 +4,31 @@ use std::io;
 use std::rc::Rc;
 use std::time::Duration;
 
+use crate::mesh::ToCore;
 use crate::shard::Shard;
-use crate::uring::{Accepted, BoundAddress, sleep, spawn_local};
+use crate::uring::channel::reply;
+use crate::uring::{Accepted, BoundAddress, sleep, spawn_local, timeout};
 
 /// A listener that cannot accept (no descriptor free, say) rests this long.
 const ACCEPT_REST: Duration = Duration::from_millis(50);
+
+/// Connections accepted before the listener waits for the cores. A connection holds a descriptor before any
+/// core counts it, so an unpaced burst could take the descriptors that logs need.
+const ACCEPT_BURST: usize = 16;
+
+/// A stalled core delays the next burst by at most this long.
+const PING_TIMEOUT: Duration = Duration::from_millis(250);
+
+/// Waits until every core has taken the connections sent to it.
+async fn wait_for_cores(shard: &Shard) {
+    let pings = shard.core_senders().iter().filter_map(|core| {
+        let (sender, receiver) = reply();
+        core.try_send(ToCore::Ping(sender)).ok().map(|()| receiver)
+    });
+    for ping in pings.collect::<Vec<_>>() {
+        let _ = ping.await;
+    }
+}
 
 /// Listens on this core, and has every connection taken.
 ///
@@ -25,7 +45,10 @@ pub fn accept(
         listener.map_err(|error| io::Error::new(error.kind(), format!("{address}: {error}")))?;
     let shard = Rc::clone(shard);
     spawn_local(async move {
-        while !shard.is_stopping() {
+        for attempt in (1_usize..).take_while(|_| !shard.is_stopping()) {
+            if attempt.is_multiple_of(ACCEPT_BURST) {
+                timeout(PING_TIMEOUT, wait_for_cores(&shard)).await;
+            }
             match listener.accept().await {
                 Ok(accepted) => take(&shard, accepted),
                 Err(error) => {

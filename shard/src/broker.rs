@@ -28,22 +28,17 @@ use crate::mesh::{
     CoreSenders, Face, INBOX_MESSAGES_MAX, Inbox, SUPPORT_MESSAGES_MAX, ToCore, ToSupport,
 };
 use crate::randomness::random_id;
+use crate::resources::{Capacity, ProcessLimits, ResourceOptions, Resources};
 use crate::shard::{FaceSettings, Shard};
 use crate::support::{self, PeerSettings, SupportOptions, SupportThread};
 use crate::uring::channel::{Reply, Sender, bounded, reply};
 use crate::uring::{
     Accepted, BoundAddress, CoreHandle, CoreOptions, IoBackend, MachineShare, SocketOptions,
-    check_locked_memory, check_rings, clock, place_cores, run_core, share_descriptors, spawn_local,
+    check_locked_memory, check_rings, clock, place_cores, run_core, spawn_local,
 };
 
 /// How long a graceful stop may take before it is given up; recovery then does the rest.
 const STOP_PATIENCE: Duration = Duration::from_secs(20);
-
-/// Most connections that one core serves, on all faces.
-pub const CONNECTIONS_PER_CORE_MAX: usize = 20_000;
-
-/// Registered I/O memory of each core, in bytes.
-pub(crate) const IO_MEMORY_BYTES: usize = 32 << 20;
 
 /// What a broker is started with.
 #[derive(Clone, Debug)]
@@ -66,14 +61,10 @@ pub struct BrokerOptions {
     pub http: ListenerAddress,
     /// The listener that shows clients several nodes; `None`: there is none.
     pub nodes: Option<NodesOptions>,
-    /// Bytes that each core may use for frames, requests in work and its tail cache.
-    pub memory_bytes_per_core: usize,
-    /// The tail cache's share of it, at most.
-    pub tail_cache_bytes_per_core: usize,
-    /// Below this many free bytes no topics are made.
-    pub disk_low_bytes: u64,
-    /// Below this many free bytes nothing is published.
-    pub disk_full_bytes: u64,
+    /// Memory, disk and connection limits.
+    pub resources: ResourceOptions,
+    /// Caps on topics, partitions, groups and fetches.
+    pub capacity: Capacity,
     /// Whether a topic is made when a client first names it.
     pub auto_create_topics: bool,
     /// Partitions of a topic that does not say how many.
@@ -85,8 +76,8 @@ pub struct BrokerOptions {
     pub io_backend: IoBackend,
     /// How much flows at a time.
     pub flow: FlowOptions,
-    /// Limits on the producer state of each core.
-    pub producers: ProducerLimits,
+    /// See [`ProducerLimits::horizon_ms`].
+    pub producer_horizon_ms: u64,
     /// How it belongs to a cluster of several brokers; `None`: it is alone.
     pub cluster: Option<ClusterOptions>,
 }
@@ -130,18 +121,21 @@ impl BrokerOptions {
             external_kafka: None,
             http: ListenerAddress::loopback(8080),
             nodes: None,
-            memory_bytes_per_core: 1 << 30,
-            tail_cache_bytes_per_core: 256 << 20,
-            disk_low_bytes: 2 << 30,
-            disk_full_bytes: 1 << 30,
+            resources: ResourceOptions::default(),
+            capacity: Capacity::default(),
             auto_create_topics: true,
             partitions_default: 1,
             spin_us: 0,
             io_backend: IoBackend::Auto,
             flow: FlowOptions::default(),
-            producers: ProducerLimits::default(),
+            producer_horizon_ms: ProducerLimits::default().horizon_ms,
             cluster: None,
         }
+    }
+
+    pub(crate) fn resolve_resources(&self) -> io::Result<Resources> {
+        let limits = ProcessLimits::detect(self.machine_share.brokers);
+        self.resources.resolve(limits, self.cores, &self.data_dir)
     }
 }
 
@@ -219,6 +213,9 @@ impl Broker {
         let cores_bound = (0..options.cores).map(|index| CoreAddresses::take(&options, index));
         let cores_bound = cores_bound.collect::<Result<Vec<_>, _>>()?;
         let directory = directory.map_or_else(|| open_directory(&options), Ok)?;
+        let resources = options
+            .resolve_resources()
+            .map_err(|error| BrokerError::new("reading the size of the data volume", error))?;
         let placement = place_cores(
             options.cores,
             options.machine_share,
@@ -227,25 +224,26 @@ impl Broker {
         .map_err(|error| BrokerError::new("placing the cores", error))?;
         let mut notices: Vec<String> = placement.notice.into_iter().collect();
         if io_backend != IoBackend::Epoll
-            && let Err(shortfall) = check_locked_memory(options.cores, IO_MEMORY_BYTES)
+            && let Err(shortfall) = check_locked_memory(options.cores, resources.io_memory_bytes)
         {
             notices.push(format!("disk I/O will be slower: {shortfall}"));
         }
         let defaults = TopicDefaults {
             partitions: options.partitions_default,
+            limits: options.capacity.topics,
             ..TopicDefaults::default()
         };
         let (to_support, wishes) = bounded(SUPPORT_MESSAGES_MAX);
         let (senders, inboxes): (CoreSenders, Vec<Inbox>) = (0..options.cores)
             .map(|_| bounded(INBOX_MESSAGES_MAX))
             .unzip();
-        let support_options = support_options(&options, &directory, &defaults);
+        let support_options = support_options(&options, &directory, &defaults, resources);
         let process = support_options.start.process;
         let peers = support_options.peers.clone();
         let control_leader = Arc::clone(&support_options.control_leader);
         let (support, image) = support::start(support_options, wishes, senders.clone())
             .map_err(|error| BrokerError::new("opening the metadata", error))?;
-        let mut faces = face_settings(&options, &directory, defaults);
+        let mut faces = face_settings(&options, &directory, defaults, resources);
         faces.peers = peers.map(|peers| peers.identity);
         faces.control_leader = control_leader;
         let mut replication = ReplicationSettings::default();
@@ -260,12 +258,13 @@ impl Broker {
             let setup = CoreSetup {
                 settings: CoreSettings {
                     process,
-                    producers: options.producers,
-                    memory_bytes: options.memory_bytes_per_core,
-                    tail_cache_bytes: options.tail_cache_bytes_per_core,
+                    producers: ProducerLimits {
+                        horizon_ms: options.producer_horizon_ms,
+                        memory_bytes: resources.producer_state_bytes,
+                    },
                     replication,
                     log: options.flow.log_settings(),
-                    ..CoreSettings::new(broker, core)
+                    ..resources.apply(&options.capacity, CoreSettings::new(broker, core))
                 },
                 image: image.clone(),
                 data_dir: options.data_dir.clone(),
@@ -285,7 +284,7 @@ impl Broker {
                 } else {
                     0
                 },
-                io_memory_bytes: IO_MEMORY_BYTES,
+                io_memory_bytes: resources.io_memory_bytes,
                 io_backend,
                 name: format!("core-{index}"),
                 ..CoreOptions::default()
@@ -515,6 +514,7 @@ fn support_options(
     options: &BrokerOptions,
     directory: &DataDirectory,
     defaults: &TopicDefaults,
+    resources: Resources,
 ) -> SupportOptions {
     let address = |listener: &str, port: u16| Address {
         listener: String::from(listener),
@@ -571,8 +571,7 @@ fn support_options(
             addresses,
         },
         defaults: defaults.clone(),
-        disk_low_bytes: options.disk_low_bytes,
-        disk_full_bytes: options.disk_full_bytes,
+        resources,
     }
 }
 
@@ -580,6 +579,7 @@ fn face_settings(
     options: &BrokerOptions,
     directory: &DataDirectory,
     defaults: TopicDefaults,
+    resources: Resources,
 ) -> FaceSettings {
     FaceSettings {
         cluster: directory.cluster().to_string(),
@@ -591,7 +591,8 @@ fn face_settings(
         defaults,
         cores: u16::try_from(options.cores).unwrap_or(u16::MAX),
         virtual_nodes: options.nodes.map_or(0, |nodes| nodes.count),
-        descriptors: share_descriptors(options.cores),
+        resources,
+        fetch_sessions_max: options.capacity.fetch_sessions_per_connection,
         request_bytes_per_connection: options.flow.request_bytes_per_connection,
         peers: None,
         control_leader: Arc::default(),
@@ -600,7 +601,7 @@ fn face_settings(
 
 /// The life of one core.
 async fn run(setup: CoreSetup) {
-    let disk = Disk::new(&setup.data_dir, setup.faces.descriptors.files);
+    let disk = Disk::new(&setup.data_dir, setup.faces.resources.open_files);
     let shard = Shard::new(
         setup.settings,
         setup.image,
@@ -672,14 +673,7 @@ impl Shard {
 }
 
 fn serve(shard: &Rc<Shard>, accepted: Accepted, face: Face, node: Option<u16>) {
-    let open = shard.connections(Face::Kafka) + shard.connections(Face::Http);
-    if open >= CONNECTIONS_PER_CORE_MAX.min(shard.settings().descriptors.connections) {
-        shard.counts.refuse(ShardRefusal::Connection);
-        return tracing::warn!(
-            open,
-            "a connection was closed: the core has as many as it may"
-        );
-    }
+    let slot = shard.connection_limit.accept(face);
     let counted = shard.count_connection(face);
     let stream = match accepted.into_stream() {
         Ok(stream) => stream,
@@ -687,10 +681,17 @@ fn serve(shard: &Rc<Shard>, accepted: Accepted, face: Face, node: Option<u16>) {
     };
     let shard = Rc::clone(shard);
     spawn_local(async move {
-        match face {
-            Face::Kafka => crate::kafka::serve(&shard, stream, node).await,
-            Face::Http => crate::http::serve(&shard, stream).await,
-        }
+        let evicted = async {
+            slot.evicted().await;
+            shard.reject_connection();
+        };
+        let served = async {
+            match face {
+                Face::Kafka => crate::kafka::serve(&shard, stream, node, &slot).await,
+                Face::Http => crate::http::serve(&shard, stream, &slot).await,
+            }
+        };
+        futures_lite::future::or(evicted, served).await;
         drop(counted);
     })
     .detach();

@@ -16,9 +16,6 @@ use crate::folders::Folders;
 use crate::uring::directory::ASIDE_ENDING;
 use crate::uring::{DirectBuffer, DirectFile, WriteOrder, directory, next_turn};
 
-/// Most files that one core keeps open.
-const FILES_OPEN_MAX: usize = 4_096;
-
 /// Zeros are written ahead in pieces of this many bytes.
 const ZERO_PIECE_BYTES: u64 = 1 << 20;
 
@@ -44,7 +41,7 @@ impl Disk {
             root: root.to_path_buf(),
             open: RefCell::default(),
             folders: Folders::new(root),
-            files_open_max: files_open_max.min(FILES_OPEN_MAX),
+            files_open_max,
         }
     }
 

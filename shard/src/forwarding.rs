@@ -21,7 +21,7 @@ use corelog_engine::request::{Answer, Request, RequestId};
 use corelog_net::peer::requests::{self, FromLeader, ToLeader};
 
 use crate::counts::ShardRefusal;
-use crate::links::{CONNECT_PATIENCE, PeerIdentity, WithoutRoom, connect, read_frame};
+use crate::links::{CONNECT_PATIENCE, PeerIdentity, connect, read_frame};
 use crate::shard::Shard;
 use crate::uring::channel::{
     LocalReply, LocalReplyReceiver, Receiver, Sender, bounded, local_reply,
@@ -156,8 +156,7 @@ async fn talk(
     let taking = async {
         let mut received = BytesMut::new();
         loop {
-            let answered = match read_frame(shard, stream, &mut received, WithoutRoom::Waits).await
-            {
+            let answered = match read_frame(shard, stream, &mut received).await {
                 Ok(frame) => requests::decode_answer(&frame).map_err(io::Error::other),
                 Err(error) => Err(error),
             };
@@ -194,7 +193,7 @@ pub async fn serve(shard: &Rc<Shard>, stream: &Stream) -> io::Result<()> {
     let asked: Rc<RefCell<HashMap<RequestId, RequestId>>> = Rc::default();
     let mut received = BytesMut::new();
     let ended = loop {
-        let frame = match read_frame(shard, stream, &mut received, WithoutRoom::Waits).await {
+        let frame = match read_frame(shard, stream, &mut received).await {
             Ok(frame) => frame,
             Err(error) => break error,
         };

@@ -26,6 +26,7 @@ use crate::accepting::accept;
 use crate::counts::ShardRefusal;
 use crate::forwarding;
 use crate::randomness::random_id;
+use crate::reservation::{Pool, Reservation};
 use crate::shard::Shard;
 use crate::uring::channel::{Receiver, Sender, bounded};
 use crate::uring::names::resolve;
@@ -350,20 +351,10 @@ async fn serve(
     }
     let mut received = BytesMut::new();
     loop {
-        let frame = read_frame(shard, &stream, &mut received, WithoutRoom::Reads).await?;
+        let frame = read_frame(shard, &stream, &mut received).await?;
         let message = frames::decode(frame).map_err(io::Error::other)?;
         shard.step(Event::Peer(message));
     }
-}
-
-/// What becomes of a large frame while the core's budget has no room for it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum WithoutRoom {
-    /// It waits, and holds its sender back.
-    Waits,
-    /// It is read all the same, one for each link: behind it there may be the acknowledgements that those wait for who
-    /// hold the memory.
-    Reads,
 }
 
 /// The next frame without its length, alone in its memory: batches are kept for readers long after it, and a small one
@@ -372,7 +363,6 @@ pub async fn read_frame(
     shard: &Rc<Shard>,
     stream: &Stream,
     received: &mut BytesMut,
-    without_room: WithoutRoom,
 ) -> io::Result<Bytes> {
     let length = loop {
         if let Some(length) = frames::frame_length(received).map_err(io::Error::other)? {
@@ -389,13 +379,9 @@ pub async fn read_frame(
     if missing == 0 {
         return Ok(take_whole(received, length));
     }
-    let room = match without_room {
-        WithoutRoom::Reads => shard.try_reserve(missing),
-        WithoutRoom::Waits => {
-            let room = shard.reserve(missing).await;
-            Some(room.map_err(|_| io::ErrorKind::OutOfMemory)?)
-        }
-    };
+    // Waiting could deadlock: the requests that hold the memory may need a later frame of this link.
+    // Forwarded requests are bounded by the budget of the broker that received them.
+    let room = Reservation::charged(shard, Pool::Unqueued, missing);
     let mut frame = BytesMut::with_capacity(length);
     frame.extend_from_slice(received);
     received.clear();

@@ -55,6 +55,10 @@ pub enum ToCore {
     Barrier(Reply<()>),
     /// There is more or less room on the disk.
     DiskLevel(DiskLevel),
+    /// Bytes that the core's logs may preallocate from now on.
+    PreallocationLimit(u64),
+    /// Replied to once the core has handled all earlier messages.
+    Ping(Reply<()>),
     /// A replica on another core of this broker says something.
     Peer(PeerMessage),
     /// The control plane asks something of a replica.
@@ -92,6 +96,10 @@ pub struct CoreReport {
     pub tail_cache_bytes: usize,
     /// Memory that producer state uses, and its limit.
     pub producer_state_bytes: (usize, usize),
+    /// Disk space that counts against the preallocation budget, in bytes.
+    pub preallocated_bytes: u64,
+    /// The connection limit, excluding the admin reserve.
+    pub connections_max: usize,
     /// Connections open on each face: Kafka, HTTP.
     pub connections: (usize, usize),
     /// What each partition holds.

@@ -1,102 +1,149 @@
-//! Memory of a core's budget, held while it is used.
+//! Reservations in a core's memory budget.
+//!
+//! Requests and responses wait in separate pools. In a single queue, a response could wait behind a request
+//! that needs the memory which sending that response would free. Granted bytes are also charged to the
+//! engine's budget, where they evict cached batches and hold back disk reads.
 //!
 //! Invariants:
-//! 1. What is held is given back when its holder is dropped.
-//! 2. Several large requests that have not come whole hold at most half of the budget together, so that no number of
-//!    slow senders keeps the others out. One alone may take what it needs.
+//! 1. Dropping a reservation releases its bytes and its place in the queue.
+//! 2. A task that holds response memory never waits for any pool, so waits cannot form a cycle.
 
+use std::cell::{RefCell, RefMut};
+use std::future::poll_fn;
 use std::rc::Rc;
-use std::time::Duration;
 
+use crate::counts::Count;
+use crate::memory_pool::{MemoryPool, Ticket};
 use crate::shard::Shard;
-use crate::uring::sleep;
 
-/// How often somebody who waits for room looks again.
-pub(crate) const BUDGET_RETRY: Duration = Duration::from_millis(1);
+/// Each connection may have one admin request of up to this size in flight without waiting for memory.
+pub(crate) const ADMIN_REQUEST_BYTES: usize = 64 << 10;
 
-/// The longest pause of one who has waited for a while.
-pub(crate) const BUDGET_RETRY_MAX: Duration = Duration::from_millis(8);
+/// Requests of at least this size use [`Pool::LargeRequests`].
+const LARGE_REQUEST_BYTES: usize = 4 << 20;
 
-/// Bytes of a core's budget, given back when dropped.
+/// The part of the budget that a reservation uses.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Pool {
+    /// Client requests, until their response is sent.
+    Requests,
+    /// Separate, so that slow senders of large requests do not block small ones.
+    LargeRequests,
+    /// Fetched records, until they are sent.
+    Responses,
+    /// Incremental fetch sessions.
+    FetchSessions,
+    /// Never waits, so its users bound themselves: for example, one admin request or peer frame per connection.
+    Unqueued,
+}
+
+impl Pool {
+    /// The pool for a client request of `bytes`.
+    pub fn for_request(bytes: usize) -> Self {
+        if bytes < LARGE_REQUEST_BYTES {
+            Self::Requests
+        } else {
+            Self::LargeRequests
+        }
+    }
+}
+
+/// The pools of one core, indexed by [`Pool`].
+#[derive(Debug)]
+pub(crate) struct Pools([RefCell<MemoryPool>; 5]);
+
+impl Pools {
+    /// Divides a budget. The remaining sixteenth is left for replication and disk reads.
+    pub fn new(budget_bytes: usize) -> Self {
+        let part = budget_bytes / 16;
+        let limits = [4 * part, 4 * part, 6 * part, part, usize::MAX];
+        Self(limits.map(|limit| RefCell::new(MemoryPool::new(limit))))
+    }
+
+    fn get(&self, pool: Pool) -> RefMut<'_, MemoryPool> {
+        self.0[pool as usize].borrow_mut()
+    }
+}
+
+/// Bytes of a core's budget, released on drop.
 #[derive(Debug)]
 pub struct Reservation {
     shard: Rc<Shard>,
+    pool: Pool,
+    ticket: Ticket,
     bytes: usize,
-    /// Of them, what belongs to a large request that has not come whole.
-    unfinished_bytes: usize,
 }
 
 impl Reservation {
-    /// What was taken of the budget already.
-    pub(crate) fn new(shard: Rc<Shard>, bytes: usize) -> Self {
+    /// An empty reservation. Its position in the pool's queue is fixed now.
+    pub fn new(shard: &Rc<Shard>, pool: Pool) -> Self {
+        let ticket = shard.pools.get(pool).ticket();
         Self {
-            shard,
-            bytes,
-            unfinished_bytes: 0,
+            shard: Rc::clone(shard),
+            pool,
+            ticket,
+            bytes: 0,
         }
     }
 
-    /// Takes more of the budget, if it is there now. Whoever holds some already does not wait for more:
-    /// two that did could wait for each other.
+    /// Accounts for `bytes` without waiting. While the pool is over its limit, other reservations wait.
+    pub fn charged(shard: &Rc<Shard>, pool: Pool, bytes: usize) -> Self {
+        let mut reservation = Self::new(shard, pool);
+        reservation.pool().charge(bytes);
+        shard.charge_budget(bytes);
+        reservation.bytes = bytes;
+        reservation
+    }
+
+    /// Reserves `bytes` if the pool has room for them now.
+    pub fn try_new(shard: &Rc<Shard>, pool: Pool, bytes: usize) -> Option<Self> {
+        let fits = shard.pools.get(pool).fits(bytes);
+        fits.then(|| Self::charged(shard, pool, bytes))
+    }
+
+    /// Adds `bytes` if the core's budget as a whole has room for them now.
     pub fn try_grow(&mut self, bytes: usize) -> bool {
         let has_grown = self.shard.take_budget(bytes);
         if has_grown {
+            self.pool().charge(bytes);
             self.bytes += bytes;
         }
         has_grown
     }
 
-    /// Takes budget for what has come of a request whose length is known, waiting for room. Those who wait may
-    /// wait for each other: the caller gives up in its time, and what it holds is free again.
+    /// Waits until the reservation holds at least `bytes`. After the last call, or after cancelling one,
+    /// the caller must call [`Reservation::finish`] or drop the reservation.
     pub async fn grow_to(&mut self, bytes: usize) {
-        while bytes > self.bytes && !self.try_grow(bytes - self.bytes) {
-            sleep(BUDGET_RETRY).await;
+        let more = bytes.saturating_sub(self.bytes);
+        if more == 0 {
+            return;
         }
-    }
-
-    /// As [`Reservation::grow_to`] for a large request, which waits also while others like it hold half of the
-    /// budget. [`Reservation::finish`] ends that.
-    pub async fn grow_unfinished_to(&mut self, bytes: usize) {
-        while bytes > self.bytes {
-            let more = bytes - self.bytes;
-            if self.shard.take_unfinished(self.unfinished_bytes, more) {
-                if self.try_grow(more) {
-                    self.unfinished_bytes += more;
-                    return;
-                }
-                self.shard.release_unfinished(more);
+        let mut has_waited = false;
+        poll_fn(|context| {
+            let poll = self.pool().poll_acquire(self.ticket, more, context.waker());
+            if poll.is_pending() && !std::mem::replace(&mut has_waited, true) {
+                self.shard.counts.count(Count::BudgetWait);
             }
-            sleep(BUDGET_RETRY).await;
-        }
+            poll
+        })
+        .await;
+        self.shard.charge_budget(more);
+        self.bytes = bytes;
     }
 
-    /// The request has come whole.
+    /// Declares that the reservation will not wait again.
     pub fn finish(&mut self) {
-        let bytes = std::mem::take(&mut self.unfinished_bytes);
-        self.shard.release_unfinished(bytes);
+        self.pool().finish(self.ticket);
     }
-}
 
-/// Whether a large request that holds `own` bytes may take `more`, while all like it hold `held` of `limit`.
-pub(crate) fn may_take_unfinished(held: usize, own: usize, more: usize, limit: usize) -> bool {
-    held == own || held.saturating_add(more) <= limit / 2
+    fn pool(&self) -> RefMut<'_, MemoryPool> {
+        self.shard.pools.get(self.pool)
+    }
 }
 
 impl Drop for Reservation {
     fn drop(&mut self) {
-        self.finish();
+        self.pool().release(self.ticket, self.bytes);
         self.shard.release_budget(self.bytes);
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::may_take_unfinished;
-
-    #[test]
-    fn large_requests_share_half_and_one_alone_may_take_more() {
-        assert!(may_take_unfinished(40, 10, 10, 100));
-        assert!(!may_take_unfinished(40, 10, 11, 100));
-        assert!(may_take_unfinished(40, 40, 50, 100));
     }
 }

@@ -32,14 +32,15 @@ use corelog_engine::replication::PeerMessage;
 use corelog_engine::request::{Answer, RequestId};
 use corelog_engine::time::{Monotonic, Now};
 
-use crate::counts::{Count, Counts, ShardRefusal};
+use crate::connection_limit::ConnectionLimit;
+use crate::counts::{Counts, ShardRefusal};
 use crate::disk::Disk;
 use crate::disk_queue::{Class, DiskQueue, DiskWork};
 use crate::forwarding::Forwarding;
 use crate::gate::Gate;
 use crate::links::Links;
 use crate::mesh::{CoreReport, CoreSenders, Face, ToCore, ToSupport, TopicAnswer};
-use crate::reservation::{BUDGET_RETRY, BUDGET_RETRY_MAX, Reservation, may_take_unfinished};
+use crate::reservation::{Pool, Pools, Reservation};
 use crate::stop_signal::{StopSignal, StopWait};
 use crate::uring::channel::{LocalReply, Reply, SendError, Sender, reply};
 use crate::uring::{blocking, clock, next_turn, sleep, spawn_background, spawn_local};
@@ -68,6 +69,9 @@ const LAST_ANSWERS_MS: u64 = 500;
 /// none sooner by having more of them in hand.
 const OPENED_AT_ONCE_MAX: usize = 4;
 
+/// Memory budget required for each of these batches beyond the first, in bytes.
+const BUDGET_PER_OPENED_BYTES: usize = 256 << 20;
+
 enum Waiting {
     Local(LocalReply<Answer>),
     Remote(Reply<Answer>),
@@ -94,7 +98,8 @@ pub struct Shard {
     answers_due: Cell<usize>,
     /// Large batches that are being checked.
     opening: Rc<Gate>,
-    unfinished_bytes: Cell<usize>,
+    pub(crate) pools: Pools,
+    pub(crate) connection_limit: Rc<ConnectionLimit>,
     stopping: Rc<StopSignal>,
     links: Links,
     forwarding: Forwarding,
@@ -121,6 +126,8 @@ impl Shard {
         settings: FaceSettings,
     ) -> Rc<Self> {
         let index = core.core;
+        let resources = settings.resources;
+        let opened_max = resources.memory_bytes.div_ceil(BUDGET_PER_OPENED_BYTES);
         let mut effects = Effects::new();
         let state = CoreState::new(core, image, clock::now(), &mut effects);
         let shard = Rc::new(Self {
@@ -140,8 +147,12 @@ impl Shard {
             level: Cell::new(DiskLevel::Normal),
             connections: [Cell::new(0), Cell::new(0)],
             answers_due: Cell::new(0),
-            opening: Gate::new(OPENED_AT_ONCE_MAX),
-            unfinished_bytes: Cell::new(0),
+            opening: Gate::new(opened_max.min(OPENED_AT_ONCE_MAX)),
+            pools: Pools::new(resources.memory_bytes),
+            connection_limit: ConnectionLimit::new(
+                resources.connections,
+                resources.admin_connections,
+            ),
             stopping: Rc::default(),
             links: Links::default(),
             forwarding: Forwarding::default(),
@@ -354,6 +365,8 @@ impl Shard {
                 self.level.set(level);
                 self.step(Event::DiskLevel(level));
             }
+            ToCore::PreallocationLimit(bytes) => self.step(Event::PreallocationLimit(bytes)),
+            ToCore::Ping(reply) => drop(reply.send(())),
             ToCore::HasLetGo(topic, reply) => {
                 let has = self.state.borrow().has_let_go(topic);
                 let _ = reply.send(has);
@@ -382,6 +395,8 @@ impl Shard {
             budget_bytes: budget,
             tail_cache_bytes: state.tail_cache_bytes(),
             producer_state_bytes: state.producer_state_bytes(),
+            preallocated_bytes: state.preallocated_bytes(),
+            connections_max: self.settings.resources.connections,
             connections: (self.connections[0].get(), self.connections[1].get()),
             partitions: state
                 .replicas()
@@ -520,8 +535,11 @@ impl Shard {
         let batches = blocking(move || batches.recompress(compression, rules.batch_bytes_max));
         let batches = batches.await.inspect_err(count)?;
         if batches.bytes().len() > received_bytes {
-            let reservation = self.try_reserve(batches.bytes().len() - received_bytes);
-            reservations.push(reservation.ok_or(Rejection::Overloaded)?);
+            let mut reservation = Reservation::new(self, Pool::Unqueued);
+            if !reservation.try_grow(batches.bytes().len() - received_bytes) {
+                return Err(Rejection::Overloaded.into());
+            }
+            reservations.push(reservation);
         }
         Ok(batches)
     }
@@ -545,43 +563,30 @@ impl Shard {
         }
     }
 
-    /// Takes `bytes` of this core's budget, waiting for room: whoever reads a frame reads no
-    /// further meanwhile, and so holds its sender back.
-    ///
-    /// # Errors
-    /// [`Rejection::Overloaded`] if the whole budget is less.
-    pub async fn reserve(self: &Rc<Self>, bytes: usize) -> Result<Reservation, Rejection> {
-        self.check_budget(bytes)?;
-        let mut pause = BUDGET_RETRY;
-        loop {
-            if let Some(room) = self.try_reserve(bytes) {
-                return Ok(room);
-            }
-            if pause == BUDGET_RETRY {
-                self.counts.count(Count::BudgetWait);
-            }
-            sleep(pause).await;
-            // Thousands may wait, and those who are to free the memory need the core.
-            pause = (2 * pause).min(BUDGET_RETRY_MAX);
-        }
+    /// Reserves `bytes` in `pool`, waiting behind earlier reservations of that pool.
+    pub async fn reserve(self: &Rc<Self>, pool: Pool, bytes: usize) -> Reservation {
+        let mut reservation = Reservation::new(self, pool);
+        reservation.grow_to(bytes).await;
+        reservation.finish();
+        reservation
     }
 
-    /// As [`Shard::reserve`], if there is room now.
-    pub fn try_reserve(self: &Rc<Self>, bytes: usize) -> Option<Reservation> {
-        let has_room = self.take_budget(bytes);
-        has_room.then(|| Reservation::new(Rc::clone(self), bytes))
-    }
-
-    /// Whether the core's whole budget has so many bytes.
-    ///
-    /// # Errors
-    /// [`Rejection::Overloaded`] if not, which is counted.
-    pub fn check_budget(&self, bytes: usize) -> Result<(), Rejection> {
-        if bytes > self.state.borrow_mut().budget().limit_bytes() {
+    /// Whether a request that needs `bytes` is larger than the whole budget. If so, it is counted and logged.
+    pub fn exceeds_budget(&self, bytes: usize) -> bool {
+        let limit = self.settings.resources.memory_bytes;
+        if bytes > limit {
             self.counts.refuse(ShardRefusal::AboveBudget);
-            return Err(Rejection::Overloaded);
+            tracing::warn!(
+                bytes,
+                limit,
+                "rejected a request that exceeds memory_bytes_per_core"
+            );
         }
-        Ok(())
+        bytes > limit
+    }
+
+    pub(crate) fn charge_budget(&self, bytes: usize) {
+        self.state.borrow_mut().charge(bytes);
     }
 
     pub(crate) fn take_budget(&self, bytes: usize) -> bool {
@@ -592,21 +597,14 @@ impl Shard {
         self.state.borrow_mut().budget().release(bytes);
     }
 
-    /// Counts `more` for a large request that has not come whole and holds `own`, if it may have that.
-    pub(crate) fn take_unfinished(&self, own: usize, more: usize) -> bool {
-        let held = self.unfinished_bytes.get();
-        let limit = self.state.borrow_mut().budget().limit_bytes();
-        let may = may_take_unfinished(held, own, more, limit);
-        if may {
-            self.unfinished_bytes.set(held + more);
-        }
-        may
-    }
-
-    pub(crate) fn release_unfinished(&self, bytes: usize) {
-        let held = self.unfinished_bytes.get();
-        assert!(held >= bytes, "{bytes} bytes given back of {held}");
-        self.unfinished_bytes.set(held - bytes);
+    /// Counts and logs a connection that is closed because of the connection limit.
+    pub(crate) fn reject_connection(&self) {
+        self.counts.refuse(ShardRefusal::Connection);
+        let limit = self.settings.resources.connections;
+        tracing::warn!(
+            limit,
+            "closed a connection: connections_per_core_max reached"
+        );
     }
 
     /// The inboxes of all cores, by index.

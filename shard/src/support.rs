@@ -39,6 +39,7 @@ use crate::data_directory::{self, Leftovers};
 use crate::links::PeerIdentity;
 use crate::mesh::{CoreSenders, ToCore, ToSupport};
 use crate::randomness::random_id;
+use crate::resources::Resources;
 use crate::uring::channel::{Receiver, reply};
 use crate::uring::clock;
 
@@ -66,10 +67,8 @@ pub struct SupportOptions {
     pub start: BrokerStart,
     /// What topics get that do not say otherwise.
     pub defaults: TopicDefaults,
-    /// Below this many free bytes no topics are made.
-    pub disk_low_bytes: u64,
-    /// Below this many free bytes nothing is published.
-    pub disk_full_bytes: u64,
+    /// Disk thresholds and the preallocation budget.
+    pub resources: Resources,
     /// The number of the broker that leads the control plane, and one more; zero: nobody leads. Written by the support thread alone.
     pub control_leader: Arc<AtomicU32>,
     /// How it belongs to a cluster of several brokers; `None`: it is alone.
@@ -140,7 +139,13 @@ pub fn start(
                         let records = following.records;
                         if options.peers.is_some() {
                             let own = options.start.broker;
-                            tokio::spawn(sit(control.clone(), own, cores.clone(), heard));
+                            tokio::spawn(sit(
+                                options.defaults.limits,
+                                control.clone(),
+                                own,
+                                cores.clone(),
+                                heard,
+                            ));
                             let led_by = Arc::clone(&options.control_leader);
                             tokio::spawn(keep_session(control.clone(), cores.clone(), led_by));
                         }

@@ -9,7 +9,7 @@ use corelog_tuning::{DiskCell, DiskFigure, DiskPlan, DiskReport, Latencies};
 
 use futures_lite::future::zip;
 
-use crate::broker::IO_MEMORY_BYTES;
+use crate::resources::IO_MEMORY_BYTES;
 use crate::tune_steps::{Steps, check_cores};
 use crate::uring::{
     CoreOptions, DirectBuffer, DirectFile, FilledBuffer, MachineShare, WriteOrder, clock,

@@ -10,10 +10,9 @@ use std::time::Duration;
 use corelog_tuning::probe::readings::{TEXT_BYTES_MAX, WANTED, cgroup_limits};
 use corelog_tuning::probe::{Folder, Limits, Readings, Report, Shortfall, Tried};
 
-use crate::broker::{BrokerOptions, CONNECTIONS_PER_CORE_MAX, IO_MEMORY_BYTES};
-use crate::uring::{
-    ask_for_ring, check_locked_memory, directory, nearest_folder, share_descriptors, try_direct_io,
-};
+use crate::broker::BrokerOptions;
+use crate::resources::Resources;
+use crate::uring::{ask_for_ring, check_locked_memory, directory, nearest_folder, try_direct_io};
 
 /// How long the host is watched for time that it gives to others. The kernel counts in steps of 10 ms.
 const WATCHED: Duration = Duration::from_secs(1);
@@ -39,40 +38,40 @@ pub fn tune_probe(options: &BrokerOptions) -> io::Result<Report> {
     let readings = read_machine();
     thread::sleep(WATCHED);
     let device = fs::metadata(&folder)?.dev();
+    let resources = options.resolve_resources()?;
     let tried = Tried {
         stat_later: text_of(Path::new(TIMES)),
         device: (libc::major(device), libc::minor(device)),
         io_uring: ask_for_ring(),
-        limits: limits(options),
-        folder: describe(&folder, options),
+        limits: limits(options, &resources),
+        folder: describe(&folder, &resources),
     };
     Ok(Report::new(&readings, tried))
 }
 
-fn describe(folder: &Path, options: &BrokerOptions) -> Folder {
+fn describe(folder: &Path, resources: &Resources) -> Folder {
     let space = directory::space_now(folder).ok();
     Folder {
         path: folder.to_string_lossy().into_owned(),
         total_bytes: space.map(|space| space.total_bytes),
         available_bytes: space.map(|space| space.available_bytes),
-        low_bytes: options.disk_low_bytes,
-        full_bytes: options.disk_full_bytes,
+        low_bytes: resources.disk_low_bytes,
+        full_bytes: resources.disk_full_bytes,
         direct_io: try_direct_io(folder),
     }
 }
 
-fn limits(options: &BrokerOptions) -> Limits {
-    let shortfall = check_locked_memory(options.cores, IO_MEMORY_BYTES).err();
-    let descriptors = share_descriptors(options.cores);
+fn limits(options: &BrokerOptions, resources: &Resources) -> Limits {
+    let shortfall = check_locked_memory(options.cores, resources.io_memory_bytes).err();
     Limits {
         cores: options.cores,
-        memory_bytes_per_core: options.memory_bytes_per_core as u64,
+        memory_bytes_per_core: resources.memory_bytes as u64,
         locked_memory_shortfall: shortfall.map(|shortfall| Shortfall {
             needed_bytes: shortfall.needed_bytes,
             limit_bytes: shortfall.limit_bytes,
         }),
-        log_files_per_core: descriptors.files,
-        connections_per_core: descriptors.connections.min(CONNECTIONS_PER_CORE_MAX),
+        log_files_per_core: resources.open_files,
+        connections_per_core: resources.connections,
     }
 }
 

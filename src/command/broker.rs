@@ -2,13 +2,12 @@
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
-use std::thread::available_parallelism;
 use std::time::{Duration, Instant};
 
 use anstream::ColorChoice;
 use clap::Args;
 use corelog_shard::{
-    Broker, BrokerOptions, IoBackend, ListenerAddress, MachineShare, NodesOptions,
+    Broker, BrokerOptions, IoBackend, ListenerAddress, MachineShare, NodesOptions, ProcessLimits,
 };
 use rustix::process::Signal;
 use serde::Serialize;
@@ -156,14 +155,14 @@ pub fn dev(arguments: &DevArguments, output: &Output) -> Result<(), Failure> {
     tell_calibrated(&settings, output);
     run(
         BrokerOptions {
-            cores: cores(arguments.cores)?,
+            cores: cores(arguments.cores),
             kafka: ListenerAddress::loopback(arguments.kafka_port),
             http: ListenerAddress::loopback(arguments.http_port),
             nodes: arguments.nodes(0),
-            tail_cache_bytes_per_core: settings.tail_cache_bytes_per_core,
+            resources: settings.resources(),
             spin_us: settings.spin_us,
             flow: settings.flow(),
-            producers: settings.producers(),
+            producer_horizon_ms: settings.producer_horizon_ms,
             io_backend: arguments.io_backend,
             ..BrokerOptions::new(&arguments.data_dir)
         },
@@ -184,21 +183,19 @@ pub fn serve(arguments: ServeArguments, output: &Output) -> Result<(), Failure> 
     run(
         BrokerOptions {
             broker: settings.broker,
-            cores: cores(settings.cores)?,
+            cores: cores(settings.cores),
             machine_share: arguments.machine_share.unwrap_or(MachineShare::WHOLE),
             kafka: settings.kafka_listener()?,
             external_kafka: settings.external_listener()?,
             http: settings.http_listener()?,
             nodes: settings.nodes()?,
-            memory_bytes_per_core: settings.memory_bytes_per_core,
-            tail_cache_bytes_per_core: settings.tail_cache_bytes_per_core,
-            disk_low_bytes: settings.disk_low_bytes,
-            disk_full_bytes: settings.disk_full_bytes,
+            resources: settings.resources(),
+            capacity: settings.capacity(),
             auto_create_topics: settings.auto_create_topics,
             partitions_default: settings.partitions_default,
             spin_us: settings.spin_us,
             flow: settings.flow(),
-            producers: settings.producers(),
+            producer_horizon_ms: settings.producer_horizon_ms,
             cluster: settings.cluster()?,
             io_backend: settings.io_backend,
             zone: settings.zone,
@@ -230,15 +227,12 @@ fn print_settings(form: ReferenceForm, output: &Output) -> Result<(), Failure> {
     output.result(&rows, |rows| form.write(rows).trim_end().to_owned())
 }
 
-/// Cores to run on: as many as are asked for, or with 0 every CPU that the process may use.
-pub fn cores(asked: usize) -> Result<usize, Failure> {
-    if asked > 0 {
-        return Ok(asked);
+/// Cores to run on: the configured number, or for 0 as many as the limits of the process allow.
+pub fn cores(configured: usize) -> usize {
+    match configured {
+        0 => ProcessLimits::detect(1).default_cores(),
+        _ => configured,
     }
-    let available = available_parallelism();
-    let available =
-        available.map_err(|error| Failure::io("counting CPUs; give --cores", &error))?;
-    Ok(available.get())
 }
 
 /// Starts a broker and keeps it until a signal asks for its end.

@@ -44,6 +44,8 @@ pub struct Options {
     pub is_member: bool,
     /// The host in a network under test that it runs on; this one without it.
     pub host: Option<Host>,
+    /// Shell commands to run first, in a private mount namespace: `ulimit`, `mount`. `$0` is the data directory.
+    pub setup: Option<String>,
 }
 
 /// A broker process. It is killed when dropped; in a failing test the end of its log is printed first.
@@ -130,9 +132,15 @@ impl Broker {
             Some(program) => program.clone(),
             None => binary()?,
         };
-        let mut command = match &self.options.host {
-            Some(host) => host.command(&program),
-            None => Command::new(program),
+        let mut command = match (&self.options.host, &self.options.setup) {
+            (Some(host), _) => host.command(&program),
+            (None, Some(setup)) => {
+                let mut shell = Command::new("unshare");
+                shell.args(["--mount", "sh", "-ec", &format!("{setup}; exec \"$@\"")]);
+                shell.arg(self.data_directory()).arg(program);
+                shell
+            }
+            (None, None) => Command::new(program),
         };
         let listeners = match self.options.is_member {
             true => [

@@ -101,13 +101,16 @@ impl<'a> Decisions<'a> {
         partition: &Partition,
         broker: BrokerId,
     ) -> Option<ReplicaAssignment> {
-        let loads = self.loads.get_or_insert_with(|| Loads::new(view.image));
+        let loads = self
+            .loads
+            .get_or_insert_with(|| Loads::new(view.image, view.settings.partitions_per_broker_max));
         let core = partition.core_on(broker);
         loads.assign(broker, core, self.random_id).ok()
     }
 
     fn loads(&mut self, view: &View<'a>) -> &mut Loads<'a> {
-        self.loads.get_or_insert_with(|| Loads::new(view.image))
+        self.loads
+            .get_or_insert_with(|| Loads::new(view.image, view.settings.partitions_per_broker_max))
     }
 
     /// Turns all of it into effects.

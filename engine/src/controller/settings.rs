@@ -25,6 +25,8 @@ pub struct ControllerSettings {
     pub moves_max: usize,
     /// Most partitions that have learners before another replica is copied. Lost logs, and partitions that can store nothing, do not wait.
     pub learners_max: usize,
+    /// No replica is moved to a broker that already holds this many.
+    pub partitions_per_broker_max: u32,
 }
 
 impl Default for ControllerSettings {
@@ -40,6 +42,7 @@ impl Default for ControllerSettings {
             wish_ms: 30_000,
             moves_max: 4,
             learners_max: 100,
+            partitions_per_broker_max: crate::limits::BROKER_PARTITIONS_MAX,
         }
     }
 }

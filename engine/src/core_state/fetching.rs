@@ -9,7 +9,7 @@ use super::reading_ahead::Ahead;
 use super::{CoreState, ReadPurpose};
 use crate::effect::Effects;
 use crate::identity::{Offset, PartitionId};
-use crate::limits::{DISK_READ_BYTES_MAX, FETCH_BYTES_MAX, FETCHES_WAITING_PER_CORE_MAX};
+use crate::limits::{DISK_READ_BYTES_MAX, FETCH_BYTES_MAX};
 use crate::log::{LogFault, Pieces, ReadId, Started};
 use crate::rejection::Rejection;
 use crate::replica::{Replica, queue, rejection_of};
@@ -53,7 +53,7 @@ impl CoreState {
         now: Now,
         effects: &mut Effects,
     ) {
-        if self.fetches.len() >= FETCHES_WAITING_PER_CORE_MAX {
+        if self.fetches.len() >= self.settings.fetches_waiting_max {
             return self.reply(id, Err(Rejection::Overloaded), effects);
         }
         let work = FetchInWork {

@@ -155,6 +155,7 @@ impl CoreState {
         let bytes = replica.forget_tail(Offset(u64::MAX));
         self.forget_tail_of(id, bytes);
         self.budget.release(replica.reserved_bytes);
+        self.preallocation.remove(id);
         if let Some(armed) = replica.wake_at {
             self.wakes.remove(&(armed, id));
         }

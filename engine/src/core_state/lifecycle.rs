@@ -357,6 +357,12 @@ impl CoreState {
             let mut disk = queue(&mut self.operations, effects);
             replica.log.tick(now, &mut disk);
         }
+        for partition in self.preallocation.start_round(now.monotonic) {
+            if let Some(replica) = self.replicas.get_mut(&partition) {
+                let mut disk = queue(&mut self.operations, effects);
+                self.preallocation.reclaim(&mut replica.log, &mut disk);
+            }
+        }
         let from = self.upkeep_cursor.map_or(Bound::Unbounded, Bound::Excluded);
         let turn = self
             .replicas

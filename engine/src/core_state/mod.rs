@@ -53,8 +53,8 @@ use crate::disk::{DiskLevel, DiskResult, OperationId};
 use crate::effect::{Effect, Effects, Event};
 use crate::group;
 use crate::identity::{BrokerId, CoreIndex, LogId, Offset, PartitionId, ProcessId};
-use crate::limits::REFUSED_BATCHES_PER_CORE_MAX;
-use crate::log::{LogSettings, OperationIds, ReadId};
+use crate::limits::{FETCHES_WAITING_PER_CORE_MAX, REFUSED_BATCHES_PER_CORE_MAX};
+use crate::log::{LogSettings, OperationIds, PreallocationBudget, PreallocationSettings, ReadId};
 use crate::metadata::Image;
 use crate::producer::{ProducerBudget, ProducerLimits, RefusedBatches};
 use crate::rejection::Rejection;
@@ -97,6 +97,10 @@ pub struct CoreSettings {
     pub memory_bytes: usize,
     /// The tail cache's share of it, at most.
     pub tail_cache_bytes: usize,
+    /// This core's share of the broker's preallocation budget.
+    pub preallocation: PreallocationSettings,
+    /// Maximum number of fetches waiting for data.
+    pub fetches_waiting_max: usize,
     /// What logs are set to where their topic says nothing.
     pub log: LogSettings,
     /// What coordinators are set to.
@@ -118,6 +122,8 @@ impl CoreSettings {
             process: ProcessId::ZERO,
             memory_bytes: 1 << 30,
             tail_cache_bytes: 256 << 20,
+            preallocation: PreallocationSettings::default(),
+            fetches_waiting_max: FETCHES_WAITING_PER_CORE_MAX,
             log: LogSettings::default(),
             group: group::Settings::default(),
             producer_expiry_ms: 7 * 24 * 3_600_000,
@@ -144,6 +150,7 @@ pub struct CoreState {
     recovering: BTreeSet<PartitionId>,
     level: DiskLevel,
     budget: ByteBudget,
+    preallocation: PreallocationBudget,
     /// Who waits for records to be deleted.
     deletions: BTreeMap<PartitionId, Vec<WaitingDeletion>>,
     /// Batches that later ones of the same producer must not overtake.
@@ -215,6 +222,7 @@ impl CoreState {
         let mut state = Self {
             budget: ByteBudget::new(settings.memory_bytes),
             producer_budget: ProducerBudget::new(settings.producers),
+            preallocation: PreallocationBudget::new(settings.preallocation),
             settings,
             image,
             replicas: BTreeMap::new(),
@@ -270,6 +278,7 @@ impl CoreState {
                 // Leaders have something to say of a full disk.
                 self.stirred.extend(self.replicas.keys().copied());
             }
+            Event::PreallocationLimit(bytes) => self.preallocation.set_limit(bytes),
             Event::Tick => self.on_tick(now, effects),
             Event::Stop => self.on_stop(now, effects),
         }
@@ -329,7 +338,8 @@ impl CoreState {
             return;
         };
         let mut progress = Vec::new();
-        let place = if self.replicas.contains_key(&partition) {
+        let is_open = self.replicas.contains_key(&partition);
+        let place = if is_open {
             &mut self.replicas
         } else {
             &mut self.removing
@@ -358,6 +368,9 @@ impl CoreState {
             &mut queue,
             &mut progress,
         );
+        if is_open {
+            self.preallocation.update(log);
+        }
         for step in progress {
             self.on_progress(partition, step, now, effects);
         }
@@ -426,12 +439,27 @@ impl CoreState {
     /// # Errors
     /// [`Rejection::Overloaded`] if they do not fit now.
     pub fn reserve(&mut self, bytes: usize) -> Result<(), Rejection> {
+        self.evict_for(bytes);
+        self.budget.reserve(bytes)
+    }
+
+    /// Like [`CoreState::reserve`], but may exceed the limit. The caller bounds what it charges.
+    pub fn charge(&mut self, bytes: usize) {
+        self.evict_for(bytes);
+        self.budget.charge(bytes);
+    }
+
+    fn evict_for(&mut self, bytes: usize) {
         while self.budget.used_bytes().saturating_add(bytes) > self.budget.limit_bytes() {
             if !self.forget_oldest_tail() && !self.forget_oldest_ahead() {
                 break;
             }
         }
-        self.budget.reserve(bytes)
+    }
+
+    /// Disk space allocated ahead of the logs' data that counts against the preallocation budget, in bytes.
+    pub fn preallocated_bytes(&self) -> u64 {
+        self.preallocation.held_bytes()
     }
 
     /// Memory that producer state uses, and its limit, in bytes.

@@ -79,6 +79,7 @@ impl Log {
         tail.first_append_ms.get_or_insert(append_ms);
         tail.stage(bytes, offset.plus(records(header)));
         self.bytes_since_checkpoint += batch_bytes;
+        self.unmetered_bytes += batch_bytes;
         if let Some(segment) = self.segment_mut(base) {
             segment.bytes = position + batch_bytes;
             segment.last_append_ms = Some(append_ms);
@@ -234,9 +235,10 @@ impl Log {
                 tail.issued(operation, write);
             }
         }
+        let limit_bytes = self.preallocation_limit();
         let Some((range, space)) = self
             .tail_mut(base)
-            .and_then(|tail| tail.plan_extension(&settings))
+            .and_then(|tail| tail.plan_extension(&settings, limit_bytes))
         else {
             return;
         };

@@ -114,6 +114,7 @@ impl Log {
                     | Task::CreateSegment { .. }
                     | Task::CreateState
                     | Task::Extend { .. }
+                    | Task::Release { .. }
                     | Task::ReadHead { .. }
                     | Task::MendWrite
             ) || (matches!(task, Task::WriteData { .. }) && holds(Rule::LandedWrites))

@@ -40,6 +40,7 @@ mod keeper;
 mod look_through;
 mod mending;
 mod operations;
+mod preallocation;
 mod progress;
 mod read;
 mod rebuild;
@@ -59,6 +60,7 @@ mod task;
 pub(crate) mod tests;
 
 pub use operations::{DiskQueue, OperationIds};
+pub use preallocation::{PreallocationBudget, PreallocationSettings};
 pub use progress::{
     Appended, FoundRecord, LogFault, LogPhase, LogProgress, Pieces, ReadId, Recovered, Started,
     TimeQuery,
@@ -134,6 +136,10 @@ pub struct Log {
     restart: Option<Box<Restart>>,
     removal: Removal,
     was_active: bool,
+    /// Bytes that the [`PreallocationBudget`] lets this log preallocate. Unlimited without a budget.
+    preallocation_grant: u64,
+    /// Bytes appended since the budget last looked at this log.
+    unmetered_bytes: u64,
 }
 
 impl Log {
@@ -185,6 +191,8 @@ impl Log {
             restart: None,
             removal: Removal::None,
             was_active: false,
+            preallocation_grant: u64::MAX,
+            unmetered_bytes: 0,
         };
         log.submit(
             queue,

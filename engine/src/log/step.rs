@@ -108,6 +108,11 @@ impl Log {
                     tail.extended(true);
                 }
             }
+            Task::Release { base, length_bytes } => {
+                if let Some(tail) = self.tail_mut(base) {
+                    tail.released(length_bytes);
+                }
+            }
             Task::Close => self.on_closed(),
             Task::CheckpointFile => self.on_checkpoint_file(),
             Task::Remove { .. } => self.is_removing_files = false,

@@ -13,6 +13,7 @@
 //!    everything from the durable position to `end`.
 //! 4. A rewritten block holds the bytes that it held before, and more behind them.
 //! 5. An extension begins past every byte that has been given a position.
+//! 6. Preallocated space is released only past the last block of data, with no write in flight.
 
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
@@ -94,6 +95,9 @@ pub(super) struct Tail {
     in_flight: Vec<Flight>,
     issued_to: u64,
     extended_to: u64,
+    /// Upper bound of the preallocated range. Includes failed extensions, which may have allocated a part.
+    allocated_to: u64,
+    is_releasing: bool,
     extending: Option<(OperationId, Range<u64>)>,
     /// Of the last few writes. One of a large batch's ends is often a write of one block, so the last
     /// write alone tells nothing.
@@ -122,6 +126,8 @@ impl Tail {
             in_flight: Vec::new(),
             issued_to: block_end(end),
             extended_to: block_start(file_bytes),
+            allocated_to: file_bytes,
+            is_releasing: false,
             extending: None,
             mean_write_bytes: 0,
         }
@@ -139,6 +145,7 @@ impl Tail {
     pub fn created_with(&mut self, zero_bytes: u64) {
         self.created = true;
         self.extended_to = self.extended_to.max(zero_bytes);
+        self.allocated_to = self.allocated_to.max(zero_bytes);
     }
 
     /// One past the last byte, durable or not.
@@ -168,7 +175,7 @@ impl Tail {
 
     /// Whether everything is durable and nothing in flight.
     pub fn is_idle(&self) -> bool {
-        self.is_settled() && self.extending.is_none()
+        self.is_settled() && self.extending.is_none() && !self.is_releasing
     }
 
     /// Whether every batch is durable and no write of one is in flight.
@@ -235,7 +242,7 @@ impl Tail {
     /// The next write that may be issued, which the caller then issues and reports by
     /// [`Tail::issued`].
     pub fn plan_write(&mut self, settings: &LogSettings) -> Option<PlannedWrite> {
-        if !self.created || !matches!(self.head, Head::Known(_)) {
+        if !self.created || self.is_releasing || !matches!(self.head, Head::Known(_)) {
             return None;
         }
         if self.in_flight.len() >= settings.writes_in_flight_max.max(1) {
@@ -374,22 +381,61 @@ impl Tail {
         parts
     }
 
-    /// The stretch to be had ahead now, and what it is to be.
-    pub fn plan_extension(&mut self, settings: &LogSettings) -> Option<(Range<u64>, Space)> {
-        if !self.created || self.extending.is_some() || self.mean_write_bytes == 0 {
-            return None;
-        }
-        let (space, (least, most)) = if self.mean_write_bytes < settings.extend_below_bytes {
+    /// Bytes allocated past the last block of data, including an extension in flight.
+    pub fn preallocated_bytes(&self) -> u64 {
+        self.allocated_to.saturating_sub(block_end(self.end))
+    }
+
+    /// The kind of preallocation that suits recent writes, with its smallest and largest step.
+    pub fn extension_steps(&self, settings: &LogSettings) -> (Space, (u64, u64)) {
+        if self.mean_write_bytes < settings.extend_below_bytes {
             (Space::Written, settings.extend_bytes)
         } else {
             (Space::Reserved, settings.reserve_bytes)
-        };
+        }
+    }
+
+    /// Returns the file length that leaves `keep_bytes` preallocated. Writes wait for [`Tail::released`].
+    pub fn start_release(&mut self, keep_bytes: u64) -> u64 {
+        assert!(self.is_idle(), "invariant 6: release during a write");
+        self.is_releasing = true;
+        block_end(self.end) + block_start(keep_bytes)
+    }
+
+    /// The file has been truncated to `length_bytes`.
+    pub fn released(&mut self, length_bytes: u64) {
+        self.is_releasing = false;
+        self.allocated_to = length_bytes;
+        self.extended_to = self.extended_to.min(length_bytes);
+    }
+
+    /// The range to preallocate now, if any. It ends at most `limit_bytes` past the last block of data.
+    pub fn plan_extension(
+        &mut self,
+        settings: &LogSettings,
+        limit_bytes: u64,
+    ) -> Option<(Range<u64>, Space)> {
+        if !self.created
+            || self.is_releasing
+            || self.extending.is_some()
+            || self.mean_write_bytes == 0
+        {
+            return None;
+        }
+        let (space, (least, most)) = self.extension_steps(settings);
+        // An extension for every write or two costs more than letting the writes grow the file.
+        if limit_bytes / 4 < self.mean_write_bytes as u64 {
+            return None;
+        }
+        let limit_bytes = block_start(limit_bytes);
         let from = self
             .extended_to
             .max(self.issued_to)
             .max(block_end(self.end));
-        let step = block_end(from.clamp(least.max(BLOCK), most.max(BLOCK)));
-        let to = (from + step).min(block_end(settings.segment_bytes_max));
+        let step = block_end(from.clamp(least.max(BLOCK), most.max(BLOCK))).min(limit_bytes);
+        let to = (from + step)
+            .min(block_end(settings.segment_bytes_max))
+            .min(block_end(self.end).saturating_add(limit_bytes));
         let room = from - block_end(self.end);
         // A write that reaches into a stretch waits for it. Room is found quicker than it fills, so
         // large writes keep off it by beginning it a little further ahead.
@@ -402,6 +448,7 @@ impl Tail {
 
     /// A planned extension is on its way.
     pub fn extension_issued(&mut self, operation: OperationId, range: Range<u64>) {
+        self.allocated_to = self.allocated_to.max(range.end);
         self.extending = Some((operation, range));
     }
 
@@ -440,6 +487,7 @@ impl Tail {
         self.end_offset = end_offset;
         self.issued_to = block_end(end);
         self.extended_to = block_start(end);
+        self.allocated_to = end;
         if end == 0 {
             self.crc = Some(0);
             self.first_append_ms = None;

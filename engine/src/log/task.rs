@@ -35,6 +35,8 @@ pub(super) enum Task {
     WriteData { base: Offset },
     /// Zeros ahead.
     Extend { base: Offset },
+    /// A truncation that releases preallocated space.
+    Release { base: Offset, length_bytes: u64 },
     /// One step of closing a segment.
     Close,
     /// One of a checkpoint's files.

@@ -311,6 +311,11 @@ impl Image {
         self.brokers.get(&id)
     }
 
+    /// The number of topics, excluding the internal offsets topic.
+    pub fn user_topic_count(&self) -> usize {
+        self.topics.len() - usize::from(self.offsets_topic().is_some())
+    }
+
     /// All topics, by id.
     pub fn topics(&self) -> impl Iterator<Item = &Topic> {
         self.topics.values()

@@ -5,6 +5,7 @@ use std::net::IpAddr;
 use std::rc::Rc;
 
 use corelog_engine::admission::Principal;
+use corelog_engine::rejection::Rejection;
 use corelog_net::http::{
     Answer, Head, Problem, Route, check_head, check_lines, interface_answer, no_request,
     options_answer, route,
@@ -22,6 +23,7 @@ use super::exchange::Exchange;
 use super::{
     cluster, fetch, groups, health, messages, metrics, offsets, producers, publish, topics,
 };
+use crate::connection_limit::ConnectionSlot;
 use crate::counts::Count;
 use crate::randomness::random_id;
 use crate::reservation::Reservation;
@@ -40,12 +42,19 @@ const REQUEST_ID_BYTES_MAX: usize = 128;
 pub(super) async fn answer(
     shard: Rc<Shard>,
     client: IpAddr,
+    slot: &ConnectionSlot,
     request: Request<Incoming>,
 ) -> Response<AnswerBody> {
     let (parts, body) = request.into_parts();
     let id = request_id(&parts.headers);
     let has_more = has_more(&parts);
     let (label, answer, held, is_body_left) = match begin(&shard, client, parts, body) {
+        Ok((route, _)) if !slot.admit(is_admin(&route)) => {
+            shard.reject_connection();
+            let detail = "the broker has reached connections_per_core_max; retry later";
+            let problem = Problem::rejected(Rejection::Overloaded).with_detail(detail);
+            (route.label(), problem.into_answer(), None, true)
+        }
         Ok((route, mut exchange)) => {
             let handled = handle(&route, &mut exchange).await;
             if let Err(problem) = &handled {
@@ -102,6 +111,7 @@ fn begin(
         stated_bytes: content_length,
         bytes_max,
         copies: 1,
+        is_admin: is_admin(&route),
     };
     let exchange = Exchange {
         shard: Rc::clone(shard),
@@ -110,7 +120,7 @@ fn begin(
         is_body_left: has_more(&parts),
         headers: parts.headers,
         body: (bytes_max > 0).then_some((body, rules)),
-        body_held: Vec::new(),
+        body_held: None,
         answer_held: None,
     };
     Ok((route, exchange))
@@ -148,6 +158,17 @@ async fn handle(route: &Route, exchange: &mut Exchange) -> Result<Answer, Proble
         Route::Ready => Ok(health::ready(&exchange.shard).await),
         Route::Metrics => metrics::metrics(&exchange.shard).await,
     }
+}
+
+/// Whether the route is served even when connections or memory are exhausted.
+fn is_admin(route: &Route) -> bool {
+    !matches!(
+        route,
+        Route::Publish { .. }
+            | Route::Fetch { .. }
+            | Route::ReadMessage { .. }
+            | Route::JoinGroup { .. }
+    )
 }
 
 /// Whether a body follows the head.
@@ -277,7 +298,7 @@ mod tests {
 
     #[test]
     fn an_answer_keeps_its_headers_and_says_when_the_broker_is_stopping() {
-        let problem = Problem::rejected(corelog_engine::rejection::Rejection::Overloaded);
+        let problem = Problem::rejected(Rejection::Overloaded);
         let id = HeaderValue::from_static("1");
         let response = respond(problem.into_answer(), None, id.clone(), true);
         assert_eq!(response.status(), 429);

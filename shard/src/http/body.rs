@@ -13,7 +13,7 @@ use corelog_net::http::{Problem, body_too_large, body_too_slow};
 use http_body_util::BodyExt;
 use hyper::body::{Body, Frame, Incoming, SizeHint};
 
-use crate::reservation::Reservation;
+use crate::reservation::{ADMIN_REQUEST_BYTES, Pool, Reservation};
 use crate::shard::Shard;
 use crate::uring::timeout;
 
@@ -23,8 +23,7 @@ const PAUSE_MAX: Duration = Duration::from_secs(10);
 /// A body may take [`PAUSE_MAX`] and then as long as this rate allows, in bytes for each second.
 const RATE_BYTES_MIN: u64 = 64 << 10;
 
-/// How long a request waits for room in the core's budget before it is refused. Finite, since those
-/// who hold a part of the budget may wait for more of it too.
+/// How long a request waits for room in the core's budget before it is refused.
 const ROOM_WAIT_MAX: Duration = Duration::from_secs(5);
 
 /// Room for a body is reserved in steps that double, from this size on.
@@ -38,6 +37,8 @@ pub(super) struct BodyRules {
     pub(super) bytes_max: usize,
     /// How many times its size it takes in work.
     pub(super) copies: usize,
+    /// Whether the first [`ADMIN_REQUEST_BYTES`] are read without reserving memory.
+    pub(super) is_admin: bool,
 }
 
 /// A body, and its share of the budget.
@@ -45,14 +46,36 @@ pub(super) struct HeldBody {
     /// The bytes.
     pub(super) bytes: Bytes,
     /// Given back when the request is done.
-    pub(super) held: Vec<Reservation>,
+    pub(super) held: Reservation,
 }
 
-/// Waits a limited time for `bytes` of the core's budget.
+/// Waits a limited time for `bytes` of response memory.
 pub(super) async fn reserve(shard: &Rc<Shard>, bytes: usize) -> Result<Reservation, Rejection> {
-    timeout(ROOM_WAIT_MAX, shard.reserve(bytes))
+    timeout(ROOM_WAIT_MAX, shard.reserve(Pool::Responses, bytes))
         .await
-        .unwrap_or(Err(Rejection::Overloaded))
+        .ok_or(Rejection::Overloaded)
+}
+
+/// Rejects a body that can never fit the core's budget.
+fn check_budget(shard: &Shard, bytes: usize, rules: &BodyRules) -> Result<(), Problem> {
+    if shard.exceeds_budget(bytes.saturating_mul(rules.copies)) {
+        let budget = shard.settings().resources.memory_bytes;
+        return Err(body_too_large(budget / rules.copies));
+    }
+    Ok(())
+}
+
+/// Waits a limited time for the memory that `bytes` of a body need.
+async fn grow(held: &mut Reservation, bytes: usize, rules: &BodyRules) -> Result<(), Rejection> {
+    let exempt = if rules.is_admin {
+        ADMIN_REQUEST_BYTES
+    } else {
+        0
+    };
+    let bytes = bytes.saturating_sub(exempt).saturating_mul(rules.copies);
+    timeout(ROOM_WAIT_MAX, held.grow_to(bytes))
+        .await
+        .ok_or(Rejection::Overloaded)
 }
 
 /// Reads a body to its end.
@@ -66,12 +89,15 @@ pub(super) async fn read_body(
         Some(_) => return Err(body_too_large(rules.bytes_max)),
         None => 0,
     };
-    let mut held = Vec::new();
+    check_budget(shard, stated_bytes, rules)?;
+    let largest = rules.stated_bytes.map_or(rules.bytes_max, |_| stated_bytes);
+    let mut held = Reservation::new(
+        shard,
+        Pool::for_request(largest.saturating_mul(rules.copies)),
+    );
     // What a length claims costs its sender nothing, so room is taken for what has come.
     let mut room_bytes = stated_bytes.min(FIRST_STEP_BYTES);
-    if room_bytes > 0 {
-        held.push(reserve(shard, room_bytes.saturating_mul(rules.copies)).await?);
-    }
+    grow(&mut held, room_bytes, rules).await?;
     let begun = shard.now().monotonic;
     let mut whole = BytesMut::new();
     while let Some(frame) = timeout(PAUSE_MAX, body.frame())
@@ -88,6 +114,7 @@ pub(super) async fn read_body(
         if needed_bytes > rules.bytes_max {
             return Err(body_too_large(rules.bytes_max));
         }
+        check_budget(shard, needed_bytes, rules)?;
         if needed_bytes > room_bytes {
             let step = needed_bytes
                 .saturating_sub(room_bytes)
@@ -99,10 +126,11 @@ pub(super) async fn read_body(
             } else {
                 step
             };
-            held.push(reserve(shard, step.saturating_mul(rules.copies)).await?);
             room_bytes = room_bytes.saturating_add(step);
+            grow(&mut held, room_bytes, rules).await?;
         }
         if whole.is_empty() && data.len() == stated_bytes {
+            held.finish();
             return Ok(HeldBody { bytes: data, held });
         }
         whole.reserve(room_bytes.saturating_sub(whole.len()).min(rules.bytes_max));
@@ -113,6 +141,7 @@ pub(super) async fn read_body(
             return Err(body_too_slow());
         }
     }
+    held.finish();
     Ok(HeldBody {
         bytes: whole.freeze(),
         held,

@@ -16,6 +16,7 @@ use hyper::service::service_fn;
 
 use super::answer::{answer, whole_refusal};
 use super::gathering::GatheringStream;
+use crate::connection_limit::ConnectionSlot;
 use crate::counts::{Count, EndReason};
 use crate::shard::Shard;
 use crate::uring::http::HttpStream;
@@ -53,7 +54,7 @@ enum Phase {
 }
 
 /// Serves one connection to its end.
-pub async fn serve(shard: &Rc<Shard>, stream: Stream) {
+pub async fn serve(shard: &Rc<Shard>, stream: Stream, slot: &ConnectionSlot) {
     let phase = Rc::new(Cell::new(Phase::Idle));
     let client = stream.peer_address().ip();
     let mut output = GatheringStream::new(HttpStream::new(stream.clone()));
@@ -66,7 +67,7 @@ pub async fn serve(shard: &Rc<Shard>, stream: Stream) {
         phase.set(Phase::Handler);
         let (shard, phase) = (Rc::clone(shard), Rc::clone(&phase));
         async move {
-            let response = answer(shard, client, request).await;
+            let response = answer(shard, client, slot, request).await;
             phase.set(Phase::Idle);
             Ok::<_, Infallible>(response)
         }

@@ -65,7 +65,7 @@ pub(super) struct Exchange {
     /// Whether some of the body may not have been read: then the connection ends with the answer, and says so.
     pub(super) is_body_left: bool,
     /// The body's share of the budget.
-    pub(super) body_held: Vec<Reservation>,
+    pub(super) body_held: Option<Reservation>,
     /// The answer's share of the budget, kept until it is sent.
     pub(super) answer_held: Option<Reservation>,
 }
@@ -102,7 +102,7 @@ impl Exchange {
         };
         rules.copies = copies;
         let read = read_body(&self.shard, body, &rules).await?;
-        self.body_held = read.held;
+        self.body_held = Some(read.held);
         self.is_body_left = false;
         Ok(read.bytes)
     }

@@ -97,6 +97,8 @@ mod tests {
             budget_bytes: (0, 0),
             tail_cache_bytes: 0,
             producer_state_bytes: (0, 0),
+            preallocated_bytes: 0,
+            connections_max: 0,
             connections: (0, 0),
             partitions: HashMap::new(),
             follower_lag: 0,

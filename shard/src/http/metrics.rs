@@ -190,6 +190,16 @@ impl Snapshot {
             "Recent batches kept in memory",
             self.by_core(|core| core.tail_cache_bytes as u64),
         )?;
+        out.gauges(
+            "corelog_preallocated_bytes",
+            "Disk space allocated ahead of log data",
+            self.by_core(|core| core.preallocated_bytes),
+        )?;
+        out.gauges(
+            "corelog_connections_limit",
+            "Client connections above which only admin requests are served",
+            self.by_core(|core| core.connections_max as u64),
+        )?;
         let connections = self.cores.iter().flat_map(|(index, core)| {
             let of = |face: &str, count: usize| {
                 let labels = vec![("core", index.to_string()), ("face", String::from(face))];

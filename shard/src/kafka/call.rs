@@ -36,6 +36,8 @@ pub(super) struct Call {
     pub version: i16,
     /// Comes back with the answer.
     pub correlation_id: i32,
+    /// The request exceeded the memory budget, and its records were discarded.
+    pub is_oversized: bool,
 }
 
 /// What becomes of a request.
@@ -84,6 +86,8 @@ pub(super) enum End {
     NotServed(ApiKey),
     /// A frame larger than all memory that the core may use.
     TooLarge(usize),
+    /// A data request arrived on a connection above the connection limit.
+    ConnectionLimit,
     /// A publish without acknowledgement was refused: Kafka's only way to tell.
     RefusedWithoutAnswer(Rejection),
     /// An answer could not be written down.
@@ -113,7 +117,12 @@ impl End {
             Self::Body(_) => EndReason::Body,
             Self::SlowSender => EndReason::SlowSender,
             Self::RefusedWithoutAnswer(_) => EndReason::RefusedWithoutAnswer,
-            Self::Closed | Self::Idle | Self::Stream(_) | Self::Unwritable(_) | Self::Stopping => {
+            Self::ConnectionLimit
+            | Self::Closed
+            | Self::Idle
+            | Self::Stream(_)
+            | Self::Unwritable(_)
+            | Self::Stopping => {
                 return None;
             }
         })
@@ -139,6 +148,7 @@ impl fmt::Display for End {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Closed => f.write_str("the client closed it"),
+            Self::ConnectionLimit => f.write_str("connection limit reached"),
             Self::Idle => f.write_str("it was idle for too long"),
             Self::SlowSender => f.write_str("a frame did not arrive in time"),
             Self::Stream(error) => write!(f, "the stream failed: {error}"),

@@ -16,8 +16,11 @@ use super::answer_queue::{AnswerQueue, Unanswered};
 use super::call::{Answered, Call, End, Pending};
 use super::dispatch;
 use super::fetch_sessions::FetchSessions;
-use super::frame_reader::{CLAIMED_BYTES_MAX, FrameReader};
+use super::frame_reader::FrameReader;
+use super::oversized::read_without_records;
+use crate::connection_limit::ConnectionSlot;
 use crate::counts::Count;
+use crate::reservation::{ADMIN_REQUEST_BYTES, Pool, Reservation};
 use crate::shard::{AnswerDue, Shard};
 use crate::uring::{Stream, spawn_local, timeout};
 
@@ -43,7 +46,12 @@ pub(super) struct Connection {
 }
 
 /// Serves a connection and says why it ended.
-pub(super) async fn serve(shard: &Rc<Shard>, stream: Stream, node: Option<u16>) -> End {
+pub(super) async fn serve(
+    shard: &Rc<Shard>,
+    stream: Stream,
+    node: Option<u16>,
+    slot: &ConnectionSlot,
+) -> End {
     let connection = Connection {
         shard: Rc::clone(shard),
         principal: Rc::new(Principal::anonymous()),
@@ -60,7 +68,7 @@ pub(super) async fn serve(shard: &Rc<Shard>, stream: Stream, node: Option<u16>) 
     let queue = AnswerQueue::new(shard.settings().request_bytes_per_connection);
     let written: Rc<Cell<Option<End>>> = Rc::default();
     let writer = spawn_local(write(stream, queue.clone(), Rc::clone(&written)));
-    let read = read(&connection, &queue).await;
+    let read = read(&connection, &queue, slot).await;
     if matches!(read, End::Closed | End::Stopping) {
         // The client may only have said that it asks no more, or the broker that it takes no more.
         timeout(LAST_ANSWERS_PATIENCE, queue.drained()).await;
@@ -70,10 +78,10 @@ pub(super) async fn serve(shard: &Rc<Shard>, stream: Stream, node: Option<u16>) 
     written.take().unwrap_or(read)
 }
 
-async fn read(connection: &Connection, queue: &AnswerQueue) -> End {
+async fn read(connection: &Connection, queue: &AnswerQueue, slot: &ConnectionSlot) -> End {
     let mut reader = FrameReader::new(connection.stream.clone());
     loop {
-        if let Err(end) = read_one(connection, queue, &mut reader).await {
+        if let Err(end) = read_one(connection, queue, &mut reader, slot).await {
             return end;
         }
     }
@@ -83,6 +91,7 @@ async fn read_one(
     connection: &Connection,
     queue: &AnswerQueue,
     reader: &mut FrameReader,
+    slot: &ConnectionSlot,
 ) -> Result<(), End> {
     let bytes = reader.next_length(queue).await?;
     if connection.shard.is_stopping() {
@@ -92,13 +101,31 @@ async fn read_one(
         return Err(End::Closed);
     }
     let shard = &connection.shard;
-    shard
-        .check_budget(bytes)
-        .map_err(|_| End::TooLarge(bytes))?;
-    let reserved = shard.reserve(bytes.min(CLAIMED_BYTES_MAX)).await;
-    let mut reserved = reserved.map_err(|_| End::TooLarge(bytes))?;
-    let frame = reader.frame(bytes, &mut reserved).await?;
-    let (pending, is_fetch) = begin(connection, frame).await?;
+    let api = reader.peek_api(bytes).await?;
+    let is_admin = !matches!(
+        api,
+        Some(ApiKey::Produce | ApiKey::Fetch | ApiKey::JoinGroup | ApiKey::SyncGroup)
+    );
+    if !slot.admit(is_admin) {
+        shard.reject_connection();
+        return Err(End::ConnectionLimit);
+    }
+    let mut reserved = if is_admin && bytes <= ADMIN_REQUEST_BYTES {
+        let unqueued = async {
+            queue.drained().await;
+            Reservation::new(shard, Pool::Unqueued)
+        };
+        futures_lite::future::or(unqueued, shard.reserve(Pool::Requests, bytes)).await
+    } else {
+        Reservation::new(shard, Pool::for_request(bytes))
+    };
+    let is_oversized = shard.exceeds_budget(bytes);
+    let frame = match (is_oversized, api) {
+        (false, _) => reader.frame(bytes, &mut reserved).await?,
+        (true, Some(ApiKey::Produce)) => read_without_records(reader, bytes).await?,
+        (true, _) => return Err(End::TooLarge(bytes)),
+    };
+    let (pending, is_fetch) = begin(connection, frame, is_oversized).await?;
     queue.push(Unanswered {
         pending,
         reserved,
@@ -111,7 +138,11 @@ async fn read_one(
 
 /// Decodes a request and begins it: when this returns, its parts have their places in the order of
 /// the cores that own them. Tells whether it is a fetch.
-async fn begin(connection: &Connection, frame: Bytes) -> Result<(Pending, bool), End> {
+async fn begin(
+    connection: &Connection,
+    frame: Bytes,
+    is_oversized: bool,
+) -> Result<(Pending, bool), End> {
     let (header, body) = match decode_request_header(frame, DecodeLimits::REQUEST) {
         Ok(decoded) => decoded,
         Err(HeaderError::UnsupportedVersion {
@@ -133,6 +164,7 @@ async fn begin(connection: &Connection, frame: Bytes) -> Result<(Pending, bool),
         is_external: connection.is_external,
         version: header.version,
         correlation_id: header.correlation_id,
+        is_oversized,
     };
     let is_fetch = header.api == ApiKey::Fetch;
     let name = header.api.name();

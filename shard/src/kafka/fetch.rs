@@ -28,6 +28,7 @@ use super::call::{Answered, Call, Pending, expect};
 use super::connection::Connection;
 use super::fetch_sessions::FetchSessions;
 use super::produce::leader;
+use crate::reservation::{Pool, Reservation};
 use crate::shard::Asked;
 
 /// First version that says where the leader is that the asker should turn to (KIP-951).
@@ -59,8 +60,14 @@ struct Part {
 
 /// Reads from every partition wanted, waiting for data if there is none.
 pub(super) async fn fetch(connection: &Connection, call: Call, request: FetchRequest) -> Pending {
-    let terms = FetchTerms::of(&request);
-    let (wanted, session) = match plan(&connection.sessions, &request, call.version).await {
+    // A fetch waits for response memory before it reads, because afterwards the memory is already in use.
+    drop(call.shard.reserve(Pool::Responses, 1).await);
+    let mut terms = FetchTerms::of(&request);
+    // One slow consumer must not fill the response pool.
+    let share = call.shard.settings().resources.memory_bytes / 16;
+    terms.bytes_max = terms.bytes_max.min(share);
+    terms.bytes_min = terms.bytes_min.min(share / 2);
+    let (wanted, session) = match plan(&connection.sessions, &request, call.version) {
         Ok(planned) => planned,
         Err(code) => return call.ready(&session_refused(code)),
     };
@@ -72,7 +79,7 @@ pub(super) async fn fetch(connection: &Connection, call: Call, request: FetchReq
     Pending::later(finish(call, sessions, session, terms, slots, parts))
 }
 
-async fn plan(
+fn plan(
     sessions: &FetchSessions,
     request: &FetchRequest,
     version: i16,
@@ -90,7 +97,7 @@ async fn plan(
         }
         SessionUse::Open { ends } => {
             ends.into_iter().for_each(|id| sessions.end(id));
-            let id = sessions.open(request, version).await;
+            let id = sessions.open(request, version);
             Ok((
                 wanted_partitions(request, version),
                 InSession {
@@ -100,7 +107,7 @@ async fn plan(
             ))
         }
         SessionUse::Continue { id, epoch } => {
-            let wanted = sessions.advance(id, epoch, request, version).await?;
+            let wanted = sessions.advance(id, epoch, request, version)?;
             Ok((
                 wanted,
                 InSession {
@@ -281,7 +288,7 @@ async fn finish(
         }
     }
     // The batches are held until they are sent, however slow the reader.
-    let held = call.shard.reserve(record_bytes).await.ok();
+    let held = Reservation::charged(&call.shard, Pool::Responses, record_bytes);
     let mut answer = FetchAnswer::new(session.id);
     for (slot, data) in slots.into_iter().zip(read) {
         let rejection = slot.refusal.unwrap_or(Rejection::NotLeader);
@@ -291,7 +298,7 @@ async fn finish(
             answer.add(&slot.wanted.topic, data, leader);
         }
     }
-    call.answer_holding(&answer.finish(), held)
+    call.answer_holding(&answer.finish(), Some(held))
 }
 
 /// The node that keeps a partition in the reader's zone, if the reader is sent there.

@@ -11,14 +11,10 @@ use std::rc::Rc;
 use corelog_net::kafka::fetch::WantedPartition;
 use corelog_net::kafka::fetch_session::{FetchSession, PARTITION_BYTES};
 use corelog_wire::{ErrorCode, FetchRequest};
-use futures_lite::future::poll_once;
 
 use crate::randomness::random_id;
-use crate::reservation::Reservation;
+use crate::reservation::{Pool, Reservation};
 use crate::shard::Shard;
-
-/// Most sessions of one connection; a client has one. The oldest gives way.
-const SESSIONS_PER_CONNECTION_MAX: usize = 4;
 
 struct Kept {
     id: i32,
@@ -43,14 +39,18 @@ impl FetchSessions {
     }
 
     /// Opens a session with what a full fetch names. 0: there is no room for one.
-    pub async fn open(&self, request: &FetchRequest, version: i16) -> i32 {
+    pub fn open(&self, request: &FetchRequest, version: i16) -> i32 {
+        let sessions_max = self.shard.settings().fetch_sessions_max;
+        if sessions_max == 0 {
+            return 0;
+        }
         let session = FetchSession::open(request, version);
         let partitions = session.len().max(1);
-        let Some(reserved) = self.reserve(partitions).await else {
+        let Some(reserved) = self.reserve(partitions) else {
             return 0;
         };
         let mut kept = self.kept.borrow_mut();
-        if kept.len() == SESSIONS_PER_CONNECTION_MAX {
+        if kept.len() == sessions_max {
             kept.remove(0);
         }
         let id = loop {
@@ -72,7 +72,7 @@ impl FetchSessions {
     ///
     /// # Errors
     /// The code that makes the client open a new session.
-    pub async fn advance(
+    pub fn advance(
         &self,
         id: i32,
         epoch: i32,
@@ -92,7 +92,7 @@ impl FetchSessions {
                 .saturating_sub(known.reserved_partitions)
         };
         let more = if missing > 0 {
-            self.reserve(missing).await
+            self.reserve(missing)
         } else {
             None
         };
@@ -124,11 +124,9 @@ impl FetchSessions {
     }
 
     /// Room for so many partitions, if it is there now.
-    async fn reserve(&self, partitions: usize) -> Option<Reservation> {
-        let reserve = self
-            .shard
-            .reserve(partitions.saturating_mul(PARTITION_BYTES));
-        poll_once(reserve).await.and_then(Result::ok)
+    fn reserve(&self, partitions: usize) -> Option<Reservation> {
+        let bytes = partitions.saturating_mul(PARTITION_BYTES);
+        Reservation::try_new(&self.shard, Pool::FetchSessions, bytes)
     }
 }
 

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use corelog_engine::limits::FRAME_BYTES_MAX;
+use corelog_wire::ApiKey;
 use corelog_wire::frame::frame_length;
 
 use super::answer_queue::AnswerQueue;
@@ -21,17 +22,15 @@ const FRAME_PATIENCE: Duration = Duration::from_secs(30);
 /// Whoever sends less than this in [`FRAME_PATIENCE`] holds memory for too long: 256 KiB a second.
 const PATIENCE_BYTES: usize = 30 * (256 << 10);
 
-/// From this length on a frame that has not come whole counts against the share of such frames.
-const LARGE_FRAME_BYTES: usize = 4 << 20;
-
 /// Bytes taken off the stream at a time where the frame's length is not known yet: small requests
 /// come with one call, and little of a large one is copied.
 const RECEIVE_BYTES: usize = 4 << 10;
 
 const PREFIX_BYTES: usize = 4;
 
-/// Memory taken for a frame before any of it has come. What a length claims costs its sender nothing.
-pub(super) const CLAIMED_BYTES_MAX: usize = 64 << 10;
+/// Memory is reserved for at most this multiple of the bytes received, because announcing a length costs
+/// the sender nothing.
+const RESERVE_FACTOR: usize = 64;
 
 /// A frame larger than this gets the rest of its memory when so much of it has come.
 const FIRST_PART_BYTES: usize = 1 << 20;
@@ -69,21 +68,41 @@ impl FrameReader {
             };
             read?;
         }
-        let whole = async {
-            while self.end - self.start < PREFIX_BYTES {
-                self.receive().await?;
-            }
-            Ok(())
-        };
-        match timeout(FRAME_PATIENCE, whole).await {
-            Some(Ok(())) => {}
-            Some(Err(end)) => return Err(end),
-            None => return Err(End::SlowSender),
-        }
+        self.fill(PREFIX_BYTES).await?;
         let mut prefix = [0; PREFIX_BYTES];
         prefix.copy_from_slice(&self.received[self.start..self.start + PREFIX_BYTES]);
         self.start += PREFIX_BYTES;
         frame_length(prefix, FRAME_BYTES_MAX).map_err(End::Frame)
+    }
+
+    /// The API of the frame whose `length` was just read, if it is a known one.
+    ///
+    /// # Errors
+    /// If the connection is closed, broken or too slow.
+    pub async fn peek_api(&mut self, length: usize) -> Result<Option<ApiKey>, End> {
+        let key = self.fill(length.min(2)).await?.first_chunk();
+        Ok(key.and_then(|key| ApiKey::from_code(i16::from_be_bytes(*key))))
+    }
+
+    /// Consumes between one and `count` bytes.
+    ///
+    /// # Errors
+    /// If the connection is closed, broken or too slow.
+    pub async fn chunk(&mut self, count: usize) -> Result<&[u8], End> {
+        self.fill(1).await?;
+        let start = self.start;
+        self.start = self.end.min(start + count);
+        Ok(&self.received[start..self.start])
+    }
+
+    /// Waits for the next `count` bytes without consuming them.
+    async fn fill(&mut self, count: usize) -> Result<&[u8], End> {
+        while self.end - self.start < count {
+            timeout(FRAME_PATIENCE, self.receive())
+                .await
+                .ok_or(End::SlowSender)??;
+        }
+        Ok(&self.received[self.start..self.start + count])
     }
 
     async fn receive(&mut self) -> Result<(), End> {
@@ -107,8 +126,9 @@ impl FrameReader {
     /// # Errors
     /// The end of the connection: closed, broken, or too slow.
     pub async fn frame(&mut self, length: usize, reserved: &mut Reservation) -> Result<Bytes, End> {
-        let mut frame = BytesMut::with_capacity(length.min(FIRST_PART_BYTES));
         let early = (self.end - self.start).min(length);
+        reserved.grow_to(read_target(early, length)).await;
+        let mut frame = BytesMut::with_capacity(length.min(FIRST_PART_BYTES));
         frame.extend_from_slice(&self.received[self.start..self.start + early]);
         self.start += early;
         while frame.len() < length {
@@ -134,13 +154,18 @@ impl FrameReader {
             if frame.len() == frame.capacity() {
                 frame.reserve(length - frame.len());
             }
-            let missing = length - frame.len();
-            match self.stream.read_up_to(frame, missing).await? {
-                0 => return Err(End::Closed),
-                _ if length >= LARGE_FRAME_BYTES => reserved.grow_unfinished_to(frame.len()).await,
-                _ => reserved.grow_to(frame.len()).await,
+            let target = read_target(frame.len(), length);
+            reserved.grow_to(target).await;
+            if self.stream.read_up_to(frame, target - frame.len()).await? == 0 {
+                return Err(End::Closed);
             }
         }
         Ok(())
     }
+}
+
+/// How much of a frame of `length` to reserve and read once `received` bytes have arrived.
+fn read_target(received: usize, length: usize) -> usize {
+    let ahead = (received * RESERVE_FACTOR).clamp(RECEIVE_BYTES, FIRST_PART_BYTES);
+    length.min(received + ahead)
 }

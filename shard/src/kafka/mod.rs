@@ -24,6 +24,7 @@ mod group_offsets;
 mod groups;
 mod logs;
 mod offsets;
+mod oversized;
 mod partitions;
 mod produce;
 mod quorum;
@@ -32,15 +33,16 @@ mod topics;
 
 use std::rc::Rc;
 
+use crate::connection_limit::ConnectionSlot;
 use crate::counts::Count;
 use crate::shard::Shard;
 use crate::uring::Stream;
 
 /// Serves one connection to its end. `node` is which of the broker's nodes the client connected to, where its listener
 /// shows several.
-pub async fn serve(shard: &Rc<Shard>, stream: Stream, node: Option<u16>) {
+pub async fn serve(shard: &Rc<Shard>, stream: Stream, node: Option<u16>, slot: &ConnectionSlot) {
     let peer = stream.peer_address();
-    let end = connection::serve(shard, stream, node).await;
+    let end = connection::serve(shard, stream, node, slot).await;
     if let Some(reason) = end.reason() {
         shard.counts.count(Count::KafkaEnded(reason));
     }

@@ -149,6 +149,9 @@ fn admit(call: &Call, plan: &ProducePlan) -> Result<(), Rejection> {
     if plan.is_transactional {
         return Err(Rejection::TransactionalIdAuthorizationFailed);
     }
+    if call.is_oversized {
+        return Err(Rejection::RecordListTooLarge);
+    }
     call.admit(Load::Publish)
 }
 

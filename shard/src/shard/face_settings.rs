@@ -8,7 +8,7 @@ use corelog_engine::identity::BrokerId;
 use corelog_engine::metadata::decisions::TopicDefaults;
 
 use crate::links::PeerIdentity;
-use crate::uring::DescriptorShare;
+use crate::resources::Resources;
 
 /// What every connection of a broker needs to know.
 #[derive(Clone, Debug)]
@@ -34,8 +34,10 @@ pub struct FaceSettings {
     pub virtual_nodes: u16,
     /// Bytes of requests that one Kafka connection may have unanswered.
     pub request_bytes_per_connection: usize,
-    /// What each core may have open.
-    pub descriptors: DescriptorShare,
+    /// Memory, connection and disk limits.
+    pub resources: Resources,
+    /// Maximum incremental fetch sessions per connection.
+    pub fetch_sessions_max: usize,
     /// Who this broker is to others; `None`: it is alone.
     pub peers: Option<PeerIdentity>,
     /// Who leads the control plane, as far as this broker has heard: its number and one more; zero: nobody. Read only.

@@ -15,7 +15,7 @@ use corelog_engine::controller::{
 };
 use corelog_engine::identity::{BrokerId, ProcessId};
 use corelog_engine::metadata::MetadataRecord;
-use corelog_engine::metadata::decisions::missing_replicas;
+use corelog_engine::metadata::decisions::{TopicLimits, missing_replicas};
 use corelog_engine::time::Monotonic;
 use corelog_net::peer::letters::{self, Answer, Letter};
 use tokio::sync::{mpsc, oneshot, watch};
@@ -51,6 +51,7 @@ struct Seat {
 
 /// Drives the controller of this broker until the control plane ends.
 pub(crate) async fn sit(
+    limits: TopicLimits,
     control: Control,
     own: BrokerId,
     cores: CoreSenders,
@@ -60,8 +61,12 @@ pub(crate) async fn sit(
         image, mut records, ..
     } = control.follow();
     let mut leader = control.leader();
+    let settings = ControllerSettings {
+        partitions_per_broker_max: limits.partitions_per_broker_max,
+        ..ControllerSettings::default()
+    };
     let mut seat = Seat {
-        controller: Controller::new(ControllerSettings::default(), image, clock::now()),
+        controller: Controller::new(settings, image, clock::now()),
         control,
         cores,
         is_in_office: false,

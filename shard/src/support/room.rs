@@ -15,6 +15,13 @@ use crate::mesh::{CoreSenders, ToCore};
 /// How often it is looked at.
 const SPACE_CHECK: Duration = Duration::from_millis(500);
 
+/// Close to the full threshold, free space is checked often enough for this write rate, in bytes per
+/// millisecond. The reserve of a small volume would not last for [`SPACE_CHECK`].
+const WRITE_BYTES_PER_MS: u64 = 2 << 20;
+
+/// The shortest interval between two checks.
+const SPACE_CHECK_MIN: Duration = Duration::from_millis(20);
+
 /// A folder that is missed so often in a row is gone.
 const GONE_LOOKS: u32 = 3;
 
@@ -25,8 +32,10 @@ pub(super) async fn watch_space(
     watched: watch::Sender<DiskLevel>,
 ) {
     let mut level = DiskLevel::Normal;
+    let mut preallocation = 0;
     loop {
-        let found = match free_bytes(&options.data_dir) {
+        let free = free_bytes(&options.data_dir);
+        let found = match free {
             Ok(free) => level_of(free, level, &options),
             // Unreadable is not empty: stay where we are.
             Err(_) => level,
@@ -39,7 +48,19 @@ pub(super) async fn watch_space(
                 let _ = core.send(ToCore::DiskLevel(level)).await;
             }
         }
-        tokio::time::sleep(SPACE_CHECK).await;
+        let mut interval = SPACE_CHECK;
+        if let Ok(free) = free {
+            let limit = options.resources.preallocation_limit(free) / cores.len().max(1) as u64;
+            if std::mem::replace(&mut preallocation, limit) != limit {
+                for core in &cores {
+                    let _ = core.send(ToCore::PreallocationLimit(limit)).await;
+                }
+            }
+            if let Some(headroom) = free.checked_sub(options.resources.disk_full_bytes) {
+                interval = Duration::from_millis(headroom / WRITE_BYTES_PER_MS);
+            }
+        }
+        tokio::time::sleep(interval.clamp(SPACE_CHECK_MIN, SPACE_CHECK)).await;
     }
 }
 
@@ -65,9 +86,9 @@ fn level_of(free: u64, present: DiskLevel, options: &SupportOptions) -> DiskLeve
         let slack = if present >= level { threshold / 10 } else { 0 };
         free < threshold.saturating_add(slack)
     };
-    if below(options.disk_full_bytes, DiskLevel::Full) {
+    if below(options.resources.disk_full_bytes, DiskLevel::Full) {
         DiskLevel::Full
-    } else if below(options.disk_low_bytes, DiskLevel::Low) {
+    } else if below(options.resources.disk_low_bytes, DiskLevel::Low) {
         DiskLevel::Low
     } else {
         DiskLevel::Normal

@@ -53,7 +53,6 @@ pub use direct_io::try_direct_io;
 pub use file::{DirectFile, WriteOrder};
 pub use interrupts::nearest_folder;
 pub use placement::{CorePlacement, MachineShare, check_locked_memory, place_cores};
-pub use process_limits::{DescriptorShare, share_descriptors};
 pub use ring::active_backend;
 pub use ring_support::{ask_for_ring, check_rings};
 pub use stream::Stream;

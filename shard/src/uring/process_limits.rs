@@ -1,7 +1,7 @@
-//! What the kernel grants this process, and how its open files are shared out.
+//! What the kernel grants this process.
 
-/// Descriptors that are neither files of logs nor connections: rings, metadata, folders that are synced.
-const OTHERS_MAX: u64 = 256;
+use corelog_tuning::probe::readings::cgroup_limits;
+use corelog_tuning::probe::{Memory, Readings};
 
 /// Something that the kernel limits for each process.
 #[derive(Clone, Copy, Debug)]
@@ -10,6 +10,10 @@ pub(super) enum Resource {
     LockedMemory,
     /// Open files and connections.
     Descriptors,
+    /// Virtual memory.
+    AddressSpace,
+    /// Private writable memory.
+    Data,
 }
 
 impl Resource {
@@ -17,6 +21,8 @@ impl Resource {
         match self {
             Self::LockedMemory => libc::RLIMIT_MEMLOCK,
             Self::Descriptors => libc::RLIMIT_NOFILE,
+            Self::AddressSpace => libc::RLIMIT_AS,
+            Self::Data => libc::RLIMIT_DATA,
         }
     }
 }
@@ -48,45 +54,35 @@ pub(super) fn raise_limit(resource: Resource, soft: u64, hard: u64) -> bool {
     unsafe { libc::setrlimit(resource.number(), &raw const limit) == 0 }
 }
 
-/// What each core may have open. Connections never take the descriptors that logs need.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct DescriptorShare {
-    /// Files of logs.
-    pub files: usize,
-    /// Connections.
-    pub connections: usize,
-}
-
-/// Raises the process's soft limit of open files to the hard one and shares it out: half for files, half for
-/// connections, equally among `cores`.
-pub fn share_descriptors(cores: usize) -> DescriptorShare {
+/// Raises the soft limit of open files to the hard limit, and returns the limit in effect.
+pub fn raise_descriptor_limit() -> u64 {
     let (soft, hard) = limit_of(Resource::Descriptors);
-    let granted = if soft < hard && raise_limit(Resource::Descriptors, hard, hard) {
+    if soft < hard && raise_limit(Resource::Descriptors, hard, hard) {
         hard
     } else {
         soft
-    };
-    share_out(granted, cores)
-}
-
-fn share_out(granted: u64, cores: usize) -> DescriptorShare {
-    let half = granted.saturating_sub(OTHERS_MAX) / 2 / cores.max(1) as u64;
-    let at_least_one = |count: u64| usize::try_from(count).unwrap_or(usize::MAX).max(1);
-    DescriptorShare {
-        files: at_least_one(half),
-        connections: at_least_one(half),
     }
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn connections_leave_logs_their_descriptors() {
-        let share = share_out(1_024, 2);
-        assert_eq!((share.files, share.connections), (192, 192));
-        assert!(2 * (share.files + share.connections) + 256 <= 1_024);
-        assert_eq!(share_out(0, 4).files, 1);
+/// The lowest of physical memory, the limits of the process's cgroup (v1 or v2) and its ancestors,
+/// `RLIMIT_AS` and `RLIMIT_DATA`, in bytes. Limits that cannot be read are ignored.
+pub fn memory_limit() -> u64 {
+    const CGROUP: &str = "/proc/self/cgroup";
+    let read = |path: &str| std::fs::read_to_string(path).unwrap_or_default();
+    let mut readings = Readings::default();
+    let paths = cgroup_limits(&read(CGROUP));
+    for path in paths
+        .iter()
+        .map(String::as_str)
+        .chain([CGROUP, "/proc/meminfo"])
+    {
+        readings.add_text(path, read(path));
     }
+    let memory = Memory::of(&readings);
+    let rlimits = [Resource::AddressSpace, Resource::Data].map(|resource| limit_of(resource).0);
+    let limits = rlimits
+        .into_iter()
+        .chain(memory.limit_bytes)
+        .chain(memory.total_bytes);
+    limits.filter(|bytes| *bytes > 0).min().unwrap_or(u64::MAX)
 }

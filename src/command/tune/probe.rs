@@ -33,7 +33,7 @@ pub struct ProbeArguments {
 /// Looks at the machine, and prints what it is and what will hurt.
 pub fn run(arguments: &ProbeArguments, output: &Output) -> Result<(), Failure> {
     let options = BrokerOptions {
-        cores: cores(arguments.cores)?,
+        cores: cores(arguments.cores),
         ..BrokerOptions::new(&arguments.data_dir)
     };
     if !arguments.data_dir.exists() {

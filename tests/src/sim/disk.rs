@@ -164,6 +164,12 @@ impl Disk {
             });
             assert!(clear, "two writes of one block in flight: {request:?}");
         }
+        let mut others = self.in_flight.values().map(|other| &other.request);
+        assert!(
+            !others
+                .any(|other| truncates_under(&request, other) || truncates_under(other, &request)),
+            "a file is truncated while it is extended: {request:?}"
+        );
         let looks = matches!(request, DiskRequest::Read { .. }) && chance.one_in(2);
         let seen = looks.then(|| self.perform(&request));
         let before = self.in_flight.insert(operation, InFlight { request, seen });
@@ -549,6 +555,11 @@ impl Disk {
         self.damaged.insert(file.partition);
         true
     }
+}
+
+/// Whether `first` truncates the file that `second` extends. The resulting length would be unknown.
+fn truncates_under(first: &DiskRequest, second: &DiskRequest) -> bool {
+    matches!((first, second), (DiskRequest::Truncate { file, .. }, DiskRequest::Extend { file: other, .. }) if file == other)
 }
 
 fn blocks_of(request: &DiskRequest) -> std::ops::Range<u64> {

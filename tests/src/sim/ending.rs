@@ -4,6 +4,7 @@ use bytes::Bytes;
 use corelog_engine::disk::{DiskLevel, LogFile};
 use corelog_engine::effect::Event;
 use corelog_engine::identity::{Offset, PartitionId};
+use corelog_engine::limits::BLOCK_BYTES;
 use corelog_engine::log::LogPhase;
 use corelog_engine::request::{Fetch, FetchPartition};
 use corelog_engine::time::Monotonic;
@@ -46,7 +47,26 @@ impl World {
             })?;
         }
         self.settle()?;
-        self.check_all()
+        self.check_all()?;
+        self.wait("idle logs release preallocated space", |world| {
+            world
+                .living()
+                .iter()
+                .all(|partition| world.has_released_space(*partition))
+        })
+    }
+
+    /// Whether the segment files are no larger than their data plus the minimum preallocation.
+    fn has_released_space(&self, partition: PartitionId) -> bool {
+        let files = self.disk.folders.get(&partition).into_iter().flatten();
+        let segments = files.filter(|(name, _)| matches!(name, LogFile::Segment(_)));
+        let file_bytes: u64 = segments.map(|(_, file)| file.bytes.len() as u64).sum();
+        let slack = self.plan.core.log.extend_bytes.0 + BLOCK_BYTES as u64;
+        let log = self
+            .life
+            .as_ref()
+            .and_then(|life| life.core.describe(partition));
+        log.is_some_and(|log| file_bytes <= log.log_bytes + slack)
     }
 
     fn settle(&mut self) -> Checked {

@@ -181,6 +181,8 @@ fn core_settings(chance: &mut Chance) -> CoreSettings {
     core.log.extend_below_bytes = chance.pick(&[0, 16 << 10, 512 << 10]);
     core.log.extend_bytes = chance.pick(&[(4 << 10, 16 << 10), (64 << 10, 1 << 20)]);
     core.log.reserve_bytes = core.log.extend_bytes;
+    core.preallocation.limit_bytes = chance.pick(&[0, 256 << 10, 1 << 30]);
+    core.preallocation.window_ms = chance.pick(&[1, 2_000]);
     core.group = group::Settings {
         snapshot_interval_bytes: chance.pick(&[1 << 10, 8 << 10, 16 << 20]),
         snapshot_part_bytes: chance.pick(&[200, 4 << 10]),

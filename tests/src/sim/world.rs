@@ -587,6 +587,9 @@ impl World {
     fn make_room(&mut self) -> Checked {
         self.disk.is_full = false;
         self.note(&[13], || "there is room again".to_string());
+        self.step(Event::PreallocationLimit(
+            self.plan.core.preallocation.limit_bytes,
+        ))?;
         self.step(Event::DiskLevel(DiskLevel::Normal))
     }
 
@@ -601,6 +604,7 @@ impl World {
             let after = self.chance.skewed(3_000_000);
             self.schedule(after, Coming::Room);
             if self.chance.one_in(2) {
+                self.step(Event::PreallocationLimit(0))?;
                 self.step(Event::DiskLevel(DiskLevel::Full))?;
             }
         }

@@ -131,6 +131,7 @@ impl Zones {
             brokers.push(Broker::new(Options {
                 cores: place.cores.max(1),
                 is_member: true,
+                setup: None,
                 program: place.program,
                 arguments: arguments.chain(place.arguments).collect(),
                 data_directory: place.data_directory,

@@ -8,6 +8,7 @@
 mod damaged_disks;
 mod kills_and_cuts;
 mod malformed_frames;
+mod resource_limits;
 mod restarts;
 
 use std::fs;

@@ -8,6 +8,7 @@ mod faults;
 mod following;
 mod formats;
 mod harness;
+mod preallocation;
 pub(crate) mod random;
 mod reading;
 mod replica_life;

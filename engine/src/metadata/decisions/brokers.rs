@@ -220,6 +220,7 @@ pub fn describe_broker(settings: &BrokerSettings) -> Vec<SettingDescription> {
         partitions,
         replication_factor,
         topic,
+        ..
     } = &settings.defaults;
     let never = |value: Option<u64>| value.map_or("-1".to_string(), |value| value.to_string());
     let of_topic = |read: &dyn Fn(&TopicSettings) -> String| {

@@ -15,7 +15,8 @@ pub use brokers::{
 pub(crate) use placement::Loads;
 pub use topic_changes::{TopicChange, change_topic};
 pub use topics::{
-    TopicDefaults, TopicPlan, TopicRequest, create_topic, delete_topic, ensure_offsets_topic,
+    TopicDefaults, TopicLimits, TopicPlan, TopicRequest, create_topic, delete_topic,
+    ensure_offsets_topic,
 };
 
 /// Sixteen bytes that nobody else has: from the operating system where the broker runs, from the

@@ -7,7 +7,6 @@ use alloc::vec::Vec;
 
 use super::RandomId;
 use crate::identity::{BrokerId, CoreIndex, LogId};
-use crate::limits::BROKER_PARTITIONS_MAX;
 use crate::metadata::record::{PartitionAssignment, ReplicaAssignment};
 use crate::metadata::{Image, Refusal};
 use crate::rejection::Rejection;
@@ -16,6 +15,8 @@ use crate::rejection::Rejection;
 #[derive(Debug)]
 pub(crate) struct Loads<'a> {
     brokers: BTreeMap<BrokerId, BrokerLoad<'a>>,
+    /// Maximum replicas per broker.
+    replicas_max: u32,
 }
 
 #[derive(Debug)]
@@ -39,7 +40,7 @@ impl BrokerLoad<'_> {
 }
 
 impl<'a> Loads<'a> {
-    pub(crate) fn new(image: &'a Image) -> Self {
+    pub(crate) fn new(image: &'a Image, replicas_max: u32) -> Self {
         let load = |broker: &'a crate::metadata::Broker| BrokerLoad {
             zone: &broker.zone,
             cordoned: broker.cordoned,
@@ -53,6 +54,7 @@ impl<'a> Loads<'a> {
         let brokers = image.brokers().filter(|(_, broker)| broker.cores() > 0);
         Self {
             brokers: brokers.map(|(id, broker)| (id, load(broker))).collect(),
+            replicas_max,
         }
     }
 
@@ -115,7 +117,7 @@ impl<'a> Loads<'a> {
         let fitting = self
             .brokers
             .iter()
-            .filter(|(id, load)| load.replicas < BROKER_PARTITIONS_MAX && fits(**id));
+            .filter(|(id, load)| load.replicas < self.replicas_max && fits(**id));
         let least = fitting.min_by_key(|(_, load)| load.replicas);
         least.map(|(id, _)| *id)
     }
@@ -148,10 +150,13 @@ impl<'a> Loads<'a> {
                 format!("broker {broker} is unknown"),
             ));
         };
-        if load.replicas >= BROKER_PARTITIONS_MAX {
+        if load.replicas >= self.replicas_max {
             return Err(Refusal::new(
                 Rejection::InvalidPartitions,
-                format!("broker {broker} would hold more than {BROKER_PARTITIONS_MAX} partitions"),
+                format!(
+                    "broker {broker} would hold more than {} partitions; delete topics or raise partitions_per_broker_max",
+                    self.replicas_max
+                ),
             ));
         }
         let least = load

@@ -65,8 +65,16 @@ pub fn change_topic(
     let added = match change.partitions {
         Some(total) => {
             check_more_partitions(known, &settings, total)?;
+            defaults.limits.check_partitions(total)?;
             check_disk(disk)?;
-            place_more(image, known, total, &change.assignments, random_id)?
+            place_more(
+                image,
+                known,
+                total,
+                &change.assignments,
+                defaults,
+                random_id,
+            )?
         }
         None => Vec::new(),
     };
@@ -192,6 +200,7 @@ fn place_more(
     known: &Topic,
     total: u32,
     assignments: &[Vec<i32>],
+    defaults: &TopicDefaults,
     random_id: RandomId<'_>,
 ) -> Result<Vec<PartitionAssignment>, Refusal> {
     let more = total - known.partition_count();
@@ -214,7 +223,8 @@ fn place_more(
             .collect();
         Wanted::Assignments(check_brokers(image, &numbered)?)
     };
-    wanted.place(&mut Loads::new(image), random_id)
+    let mut loads = Loads::new(image, defaults.limits.partitions_per_broker_max);
+    wanted.place(&mut loads, random_id)
 }
 
 /// How many replicas each partition is to have. What was lost or is on its way elsewhere counts: new partitions are to be

@@ -9,7 +9,10 @@ use super::RandomId;
 use super::placement::Loads;
 use crate::disk::DiskLevel;
 use crate::identity::{BrokerId, TopicId};
-use crate::limits::{OFFSETS_TOPIC_PARTITIONS, SLOTS_PER_PARTITION, TOPIC_PARTITIONS_MAX};
+use crate::limits::{
+    BROKER_PARTITIONS_MAX, OFFSETS_TOPIC_PARTITIONS, SLOTS_PER_PARTITION, TOPIC_PARTITIONS_MAX,
+    TOPICS_MAX,
+};
 use crate::metadata::record::{MetadataRecord, PartitionAssignment, TopicCreated};
 use crate::metadata::settings::{Partitioner, TopicSettings};
 use crate::metadata::topic_name::{check_topic_name, is_reserved};
@@ -28,6 +31,51 @@ pub struct TopicDefaults {
     pub replication_factor: Option<u16>,
     /// The settings.
     pub topic: TopicSettings,
+    /// Capacity caps for new topics and partitions.
+    pub limits: TopicLimits,
+}
+
+/// Capacity caps, checked when topics or partitions are created. Lowering one does not affect existing topics.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct TopicLimits {
+    /// Maximum topics in the cluster, excluding internal topics.
+    pub topics_max: u32,
+    /// Maximum partitions of one topic, up to [`TOPIC_PARTITIONS_MAX`].
+    pub partitions_per_topic_max: u32,
+    /// Maximum partition replicas on one broker, including those of internal topics.
+    pub partitions_per_broker_max: u32,
+}
+
+impl Default for TopicLimits {
+    fn default() -> Self {
+        Self {
+            topics_max: TOPICS_MAX,
+            partitions_per_topic_max: TOPIC_PARTITIONS_MAX,
+            partitions_per_broker_max: BROKER_PARTITIONS_MAX,
+        }
+    }
+}
+
+impl TopicLimits {
+    fn check_new_topic(&self, image: &Image) -> Result<(), Refusal> {
+        let (count, max) = (image.user_topic_count(), self.topics_max);
+        if count < max as usize {
+            return Ok(());
+        }
+        let detail = format!(
+            "the cluster has {count} topics and topics_max is {max}; delete topics or raise it"
+        );
+        Err(Refusal::new(Rejection::PolicyViolation, detail))
+    }
+
+    pub(super) fn check_partitions(&self, count: u32) -> Result<(), Refusal> {
+        let max = self.partitions_per_topic_max;
+        if count <= max {
+            return Ok(());
+        }
+        let detail = format!("{count} partitions exceed partitions_per_topic_max ({max})");
+        Err(Refusal::new(Rejection::InvalidPartitions, detail))
+    }
 }
 
 impl Default for TopicDefaults {
@@ -36,6 +84,7 @@ impl Default for TopicDefaults {
             partitions: 1,
             replication_factor: None,
             topic: TopicSettings::default(),
+            limits: TopicLimits::default(),
         }
     }
 }
@@ -90,7 +139,7 @@ impl TopicPlan {
 ///   could not tell from that of another topic;
 /// - [`Rejection::TopicAlreadyExists`];
 /// - [`Rejection::InvalidConfig`], with the key in the detail;
-/// - [`Rejection::PolicyViolation`] while the disk is low;
+/// - [`Rejection::PolicyViolation`] while the disk is low, or at [`TopicLimits::topics_max`];
 /// - [`Rejection::InvalidRequest`] if counts and assignments are both given;
 /// - [`Rejection::InvalidPartitions`], [`Rejection::InvalidReplicationFactor`],
 ///   [`Rejection::InvalidReplicaAssignment`].
@@ -105,7 +154,8 @@ pub fn create_topic(
     let (mut settings, partitioner) = defaults.topic.with_configs(&request.configs)?;
     let partitioner = partitioner.unwrap_or_default();
     check_disk(disk)?;
-    let mut loads = Loads::new(image);
+    defaults.limits.check_new_topic(image)?;
+    let mut loads = Loads::new(image, defaults.limits.partitions_per_broker_max);
     let brokers = if request.assignments.is_empty() {
         let partitions = partition_count(request.partitions, defaults)?;
         let replicas = replication_factor(request.replication_factor, defaults, &loads)?;
@@ -120,6 +170,7 @@ pub fn create_topic(
     settings.durability = durability(&settings, replication_factor)?;
     let topic = TopicId(random_id());
     let partitions = brokers.place(&mut loads, random_id)?;
+    defaults.limits.check_partitions(partitions.len() as u32)?;
     let plan = TopicPlan {
         records: Vec::new(),
         topic,
@@ -190,7 +241,8 @@ pub fn ensure_offsets_topic(
     if image.offsets_topic().is_some() {
         return Ok(Vec::new());
     }
-    let mut loads = Loads::new(image);
+    // A capacity cap must not prevent the broker from starting.
+    let mut loads = Loads::new(image, u32::MAX);
     let replicas = replication_factor(-1, defaults, &loads)?;
     let wanted = Wanted::Counts {
         partitions: OFFSETS_TOPIC_PARTITIONS,

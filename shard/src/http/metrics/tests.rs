@@ -31,6 +31,8 @@ fn snapshot() -> Snapshot {
         budget_bytes: (10, 20),
         tail_cache_bytes: 5,
         producer_state_bytes: (0, 0),
+        preallocated_bytes: 0,
+        connections_max: 9,
         connections: (1, 2),
         partitions: HashMap::new(),
         follower_lag: 8,

@@ -42,7 +42,7 @@ fn stream_pair(write_timeout: Duration) -> (Stream, TcpStream) {
 /// More connections than either backend reports in one system call.
 fn many_pairs() -> (Vec<Stream>, Vec<TcpStream>) {
     // Raises the limit on open files.
-    share_descriptors(1);
+    crate::uring::process_limits::raise_descriptor_limit();
     (0..300).map(|_| stream_pair(DEADLINE)).unzip()
 }
 

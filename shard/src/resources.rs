@@ -1,0 +1,337 @@
+//! Derives a broker's memory, disk and connection limits from the limits of its process.
+
+use std::io;
+use std::path::Path;
+
+use corelog_engine::core_state::CoreSettings;
+use corelog_engine::group;
+use corelog_engine::limits::FETCHES_WAITING_PER_CORE_MAX;
+use corelog_engine::metadata::decisions::TopicLimits;
+
+use crate::disk_queue::IN_FLIGHT_MAX;
+use crate::uring::process_limits::{memory_limit, raise_descriptor_limit};
+use crate::uring::{directory, nearest_folder};
+
+/// Registered I/O memory of each core, in bytes, unless the memory budget is small.
+pub(crate) const IO_MEMORY_BYTES: usize = 32 << 20;
+
+/// The smallest memory budget of a core, in bytes.
+const MEMORY_BYTES_MIN: usize = 16 << 20;
+
+/// Descriptors set aside for rings, listeners, the control plane and directory syncs.
+const OTHER_DESCRIPTORS: usize = 256;
+
+/// What the operating system grants to one broker.
+#[derive(Clone, Copy, Debug)]
+pub struct ProcessLimits {
+    /// Usable CPUs, given the affinity mask and the cgroup quota.
+    pub cpus: usize,
+    /// The lowest of physical memory, the cgroup limits and the memory rlimits, in bytes.
+    pub memory_bytes: usize,
+    /// `RLIMIT_NOFILE`.
+    pub descriptors: usize,
+}
+
+impl ProcessLimits {
+    /// Reads the limits for one of `brokers` that share this machine's memory. Raises the soft limit of
+    /// open files to the hard limit.
+    pub fn detect(brokers: usize) -> Self {
+        let size = |value: u64| usize::try_from(value).unwrap_or(usize::MAX);
+        Self {
+            cpus: std::thread::available_parallelism().map_or(1, usize::from),
+            memory_bytes: size(memory_limit()) / brokers.max(1),
+            descriptors: size(raise_descriptor_limit()),
+        }
+    }
+
+    /// One core per CPU, as long as each gets 256 MiB of memory and 384 descriptors.
+    pub fn default_cores(&self) -> usize {
+        let by_memory = self.memory_bytes / (256 << 20);
+        let by_descriptors = self.descriptors.saturating_sub(OTHER_DESCRIPTORS) / 384;
+        self.cpus.min(by_memory).min(by_descriptors).max(1)
+    }
+}
+
+/// Configured values for the fields of [`Resources`]. `None` derives the value.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct ResourceOptions {
+    /// See [`Resources::memory_bytes`].
+    pub memory_bytes: Option<usize>,
+    /// See [`Resources::tail_cache_bytes`].
+    pub tail_cache_bytes: Option<usize>,
+    /// See [`Resources::group_bytes`].
+    pub group_bytes: Option<usize>,
+    /// See [`Resources::producer_state_bytes`].
+    pub producer_state_bytes: Option<usize>,
+    /// See [`Resources::connections`].
+    pub connections: Option<usize>,
+    /// See [`Resources::open_files`].
+    pub open_files: Option<usize>,
+    /// See [`Resources::disk_low_bytes`].
+    pub disk_low_bytes: Option<u64>,
+    /// See [`Resources::disk_full_bytes`].
+    pub disk_full_bytes: Option<u64>,
+    /// See [`Resources::preallocation_bytes`].
+    pub preallocation_bytes: Option<u64>,
+}
+
+/// The limits that a broker runs with.
+#[derive(Clone, Copy, Debug)]
+pub struct Resources {
+    /// Memory budget per core for requests, responses and the tail cache.
+    pub memory_bytes: usize,
+    /// The tail cache's maximum share of that budget.
+    pub tail_cache_bytes: usize,
+    /// Memory per core for group members and committed offsets.
+    pub group_bytes: usize,
+    /// Memory per core for the state of idempotent producers.
+    pub producer_state_bytes: usize,
+    /// Registered I/O memory per core.
+    pub io_memory_bytes: usize,
+    /// Client connections per core.
+    pub connections: usize,
+    /// Additional connections per core and protocol for health and admin requests.
+    pub admin_connections: usize,
+    /// Log files that each core keeps open.
+    pub open_files: usize,
+    /// Free space below which new topics and partitions are rejected.
+    pub disk_low_bytes: u64,
+    /// Free space below which publishes are rejected.
+    pub disk_full_bytes: u64,
+    /// Space that all logs of the broker may allocate ahead of their data.
+    pub preallocation_bytes: u64,
+}
+
+impl ResourceOptions {
+    /// Checks the configured values against each other.
+    ///
+    /// # Errors
+    /// A message that names the offending setting.
+    pub fn check(&self) -> Result<(), String> {
+        if let Some(memory) = self.memory_bytes {
+            if memory < MEMORY_BYTES_MIN {
+                return Err(format!(
+                    "memory_bytes_per_core = {memory} is below the minimum of {MEMORY_BYTES_MIN}"
+                ));
+            }
+            if let Some(cache) = self.tail_cache_bytes.filter(|cache| *cache > memory) {
+                return Err(format!(
+                    "tail_cache_bytes_per_core = {cache} must not exceed memory_bytes_per_core = {memory}"
+                ));
+            }
+        }
+        match self.disk_full_bytes.zip(self.disk_low_bytes) {
+            Some((full, low)) if full > low => Err(format!(
+                "disk_full_bytes = {full} must not exceed disk_low_bytes = {low}"
+            )),
+            _ => Ok(()),
+        }
+    }
+
+    /// Derives the values that are not configured, and logs the result. `data_dir` need not exist yet.
+    ///
+    /// # Errors
+    /// If the size of the volume cannot be read.
+    pub fn resolve(
+        &self,
+        limits: ProcessLimits,
+        cores: usize,
+        data_dir: &Path,
+    ) -> io::Result<Resources> {
+        let existing = nearest_folder(data_dir).ok_or(io::ErrorKind::NotFound)?;
+        let volume_bytes = directory::space_now(&existing)?.total_bytes;
+        let resources = self.derive(limits, cores.max(1), volume_bytes);
+        tracing::info!(
+            cpus = limits.cpus,
+            memory_bytes = limits.memory_bytes,
+            open_files = limits.descriptors,
+            volume_bytes,
+            "detected process limits"
+        );
+        tracing::info!(
+            cores,
+            memory_bytes_per_core = resources.memory_bytes,
+            tail_cache_bytes_per_core = resources.tail_cache_bytes,
+            group_bytes_per_core = resources.group_bytes,
+            producer_state_bytes_per_core = resources.producer_state_bytes,
+            connections_per_core_max = resources.connections,
+            open_files_per_core_max = resources.open_files,
+            disk_low_bytes = resources.disk_low_bytes,
+            disk_full_bytes = resources.disk_full_bytes,
+            preallocation_bytes = resources.preallocation_bytes,
+            "effective resource settings"
+        );
+        if resources.memory_bytes.saturating_mul(cores) > limits.memory_bytes {
+            tracing::warn!(
+                "cores * memory_bytes_per_core exceeds the memory limit; the kernel may kill the broker"
+            );
+        }
+        if self.connections > Some(resources.connections)
+            || self.open_files > Some(resources.open_files)
+        {
+            tracing::warn!(
+                "lowered the configured connections or open files to fit RLIMIT_NOFILE; raise `ulimit -n`"
+            );
+        }
+        Ok(resources)
+    }
+
+    fn derive(&self, limits: ProcessLimits, cores: usize, volume_bytes: u64) -> Resources {
+        // The rest is for groups, metadata, write buffers, sockets and pages that the allocator retains.
+        let memory_bytes = (limits.memory_bytes / 4 / cores).clamp(MEMORY_BYTES_MIN, 1 << 30);
+        let memory_bytes = self.memory_bytes.unwrap_or(memory_bytes);
+
+        let descriptors = limits.descriptors.saturating_sub(OTHER_DESCRIPTORS) / cores;
+        let admin_connections = (descriptors / 32).clamp(2, 32);
+        // Disk operations keep evicted files open, and links to other brokers need descriptors too.
+        let margin = (descriptors / 3).min(4 * IN_FLIGHT_MAX);
+        let usable = descriptors.saturating_sub(margin + 2 * admin_connections);
+        let open_files = self.open_files.unwrap_or(4_096).min(usable / 2).max(1);
+        let connections = self
+            .connections
+            .unwrap_or((memory_bytes / (32 << 10)).min(20_000));
+
+        let full = (volume_bytes / 20).clamp(8 << 20, 1 << 30);
+        let full = self.disk_low_bytes.map_or(full, |low| full.min(low / 2));
+        let disk_full_bytes = self.disk_full_bytes.unwrap_or(full);
+        let preallocation = (volume_bytes / 20).min(cores as u64 * (2 << 30));
+        Resources {
+            memory_bytes,
+            tail_cache_bytes: self
+                .tail_cache_bytes
+                .unwrap_or(memory_bytes / 4)
+                .min(memory_bytes),
+            group_bytes: self.group_bytes.unwrap_or(memory_bytes / 4),
+            producer_state_bytes: self
+                .producer_state_bytes
+                .unwrap_or((memory_bytes / 8).max(8 << 20)),
+            io_memory_bytes: (memory_bytes / 8).next_power_of_two().min(IO_MEMORY_BYTES),
+            connections: connections.min(usable.saturating_sub(open_files)).max(1),
+            admin_connections,
+            open_files,
+            disk_low_bytes: self
+                .disk_low_bytes
+                .unwrap_or(disk_full_bytes.saturating_add(full)),
+            disk_full_bytes,
+            preallocation_bytes: self.preallocation_bytes.unwrap_or(preallocation),
+        }
+    }
+}
+
+/// Capacity caps whose defaults do not depend on the machine.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Capacity {
+    /// Caps on topics and partitions.
+    pub topics: TopicLimits,
+    /// Consumer groups that one core coordinates.
+    pub groups_per_core: usize,
+    /// Members of one group.
+    pub members_per_group: usize,
+    /// Committed offsets of one group.
+    pub offsets_per_group: usize,
+    /// Fetches that wait for data on one core.
+    pub fetches_waiting_per_core: usize,
+    /// Incremental fetch sessions (KIP-227) of one connection. Zero disables them.
+    pub fetch_sessions_per_connection: usize,
+}
+
+impl Default for Capacity {
+    fn default() -> Self {
+        let group = group::Settings::default();
+        Self {
+            topics: TopicLimits::default(),
+            groups_per_core: group.groups_max,
+            members_per_group: group.members_max,
+            offsets_per_group: group.offsets_max,
+            fetches_waiting_per_core: FETCHES_WAITING_PER_CORE_MAX,
+            fetch_sessions_per_connection: 4,
+        }
+    }
+}
+
+impl Resources {
+    /// Returns `core` with these limits and caps applied.
+    pub(crate) fn apply(&self, capacity: &Capacity, mut core: CoreSettings) -> CoreSettings {
+        core.memory_bytes = self.memory_bytes;
+        core.tail_cache_bytes = self.tail_cache_bytes;
+        // The disk monitor sets the limit once it knows the free space.
+        core.preallocation.limit_bytes = 0;
+        core.fetches_waiting_max = capacity.fetches_waiting_per_core;
+        core.group.bytes_max = self.group_bytes;
+        core.group.groups_max = capacity.groups_per_core;
+        core.group.members_max = capacity.members_per_group;
+        core.group.offsets_max = capacity.offsets_per_group;
+        core
+    }
+
+    /// The broker's preallocation limit at `free_bytes`: at most half of the space above the low threshold.
+    /// It falls by halves, so that the cores are rarely notified.
+    pub(crate) fn preallocation_limit(&self, free_bytes: u64) -> u64 {
+        let mut limit = self.preallocation_bytes;
+        while limit > free_bytes.saturating_sub(self.disk_low_bytes) / 2 {
+            limit /= 2;
+        }
+        limit
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const SERVER: ProcessLimits = ProcessLimits {
+        cpus: 16,
+        memory_bytes: 128 << 30,
+        descriptors: 1 << 20,
+    };
+
+    #[test]
+    fn large_server_gets_the_largest_defaults() {
+        assert_eq!(SERVER.default_cores(), 16);
+        let derived = ResourceOptions::default().derive(SERVER, 16, 4 << 40);
+        assert_eq!(
+            (derived.memory_bytes, derived.tail_cache_bytes),
+            (1 << 30, 256 << 20)
+        );
+        assert_eq!(
+            (derived.disk_low_bytes, derived.disk_full_bytes),
+            (2 << 30, 1 << 30)
+        );
+        assert_eq!((derived.connections, derived.open_files), (20_000, 4_096));
+        assert_eq!(derived.preallocation_limit(1 << 40), 32 << 30);
+        assert_eq!(derived.preallocation_limit(3 << 30), 512 << 20);
+        assert_eq!(derived.preallocation_limit(2 << 30), 0);
+    }
+
+    #[test]
+    fn defaults_fit_a_small_container_on_a_large_server() {
+        let limits = ProcessLimits {
+            memory_bytes: 512 << 20,
+            descriptors: 1_024,
+            ..SERVER
+        };
+        assert_eq!(limits.default_cores(), 2);
+        let options = ResourceOptions {
+            connections: Some(1 << 20),
+            ..ResourceOptions::default()
+        };
+        let derived = options.derive(limits, 2, 1 << 30);
+        assert_eq!(derived.memory_bytes, 64 << 20);
+        assert!(derived.disk_low_bytes < 128 << 20);
+        let per_core = derived.connections + 2 * derived.admin_connections + derived.open_files;
+        assert!(2 * (per_core + IN_FLIGHT_MAX) + OTHER_DESCRIPTORS <= 1_024);
+    }
+
+    #[test]
+    fn one_configured_disk_threshold_moves_the_other() {
+        for (disk_low_bytes, disk_full_bytes) in [(Some(1_000), None), (None, Some(9 << 30))] {
+            let options = ResourceOptions {
+                disk_low_bytes,
+                disk_full_bytes,
+                ..ResourceOptions::default()
+            };
+            let derived = options.derive(SERVER, 1, 1 << 40);
+            assert!(derived.disk_full_bytes < derived.disk_low_bytes);
+        }
+    }
+}
