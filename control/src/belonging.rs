@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use corelog_engine::identity::{BrokerId, ClusterId, ProcessId};
@@ -13,6 +12,7 @@ use tokio::net::TcpListener;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep, timeout};
 
+use crate::admission::Admission;
 use crate::discovery::AddressBook;
 use crate::error::ControlError;
 use crate::exchange::{Question, Reply};
@@ -31,7 +31,7 @@ const JOIN_PATIENCE: Duration = Duration::from_secs(60);
 const AGAIN: Duration = Duration::from_millis(100);
 
 /// Another process under this broker's number may be ending; after this long it is not.
-const DOUBLED_PATIENCE: Duration = Duration::from_secs(10);
+pub(crate) const DOUBLED_PATIENCE: Duration = Duration::from_secs(10);
 
 /// How often a start that waits for others says so.
 const TOLD_EVERY: Duration = Duration::from_secs(5);
@@ -147,7 +147,7 @@ pub async fn cluster_of(
 
 /// Whether the broker at `address`, or its leader, can commit an empty entry.
 async fn has_quorum(address: &str, identity: Identity) -> bool {
-    let network = Network::new(Some(Arc::new(identity)));
+    let network = Network::new(Some(Arc::new(identity)), Arc::default());
     let propose = |address: &str| {
         let line = network.line(address, Lane::Consensus);
         async {
@@ -171,31 +171,52 @@ pub(crate) struct Newcomer<'a> {
     pub(crate) network: &'a Network,
     pub(crate) node: u64,
     pub(crate) peers: &'a PeerOptions,
+    pub(crate) admission: &'a Admission,
 }
 
 impl Newcomer<'_> {
-    /// Comes back once somebody leads the group and knows where this broker is reached. One that is new, or has lost its
-    /// memory, `takes_part` in consensus only once no member has its number.
+    /// Returns when this broker may take part in Raft. One with an empty store may once no member has its id.
     ///
     /// # Errors
+    /// [`ControlError::RolledBack`] after the group has removed this member, whose store must then be replaced;
     /// [`ControlError::Doubled`], [`ControlError::Stopped`].
-    pub(crate) async fn belong(
-        &self,
-        is_new: bool,
-        takes_part: &AtomicBool,
-    ) -> Result<(), ControlError> {
-        let broker = u32::try_from(self.node).unwrap_or(u32::MAX);
-        if is_new && self.peers.join.is_empty() {
+    pub(crate) async fn prepare(&self, is_new: bool) -> Result<(), ControlError> {
+        if !is_new {
+            let checked = self.admission.check().await;
+            if let Err(ControlError::RolledBack(proof)) = &checked {
+                tracing::error!(
+                    proof,
+                    "the data directory was rolled back; rebuilding it once the other voters have a majority"
+                );
+                self.leave().await?;
+            }
+            return checked;
+        }
+        if self.peers.join.is_empty() {
             let own = BasicNode::new(&self.peers.advertised);
             let first = BTreeMap::from([(self.node, own)]);
             let begun = self.raft.initialize(first).await;
             begun.map_err(|error| ControlError::Stopped(error.to_string()))?;
-        } else if is_new {
-            let forget = Question::Forget { broker };
-            self.ask_leader(&forget, true, |reply| matches!(reply, Reply::Forgotten))
-                .await?;
+        } else {
+            self.leave().await?;
         }
-        takes_part.store(true, Ordering::Release);
+        self.admission.admit_new().await
+    }
+
+    async fn leave(&self) -> Result<(), ControlError> {
+        let broker = u32::try_from(self.node).unwrap_or(u32::MAX);
+        self.ask_leader(&Question::Forget { broker }, |reply| {
+            matches!(reply, Reply::Forgotten)
+        })
+        .await
+    }
+
+    /// Returns when the group has a leader that knows the address of this broker.
+    ///
+    /// # Errors
+    /// [`ControlError::Doubled`].
+    pub(crate) async fn belong(&self) -> Result<(), ControlError> {
+        let broker = u32::try_from(self.node).unwrap_or(u32::MAX);
         let join = Question::Join {
             broker,
             address: self.peers.advertised.clone(),
@@ -204,46 +225,36 @@ impl Newcomer<'_> {
         let is_known = |reply: &Reply| {
             matches!(reply, Reply::Joined) && self.members.nodes().contains_key(&self.node)
         };
-        self.ask_leader(&join, is_new, is_known).await
+        self.ask_leader(&join, is_known).await
     }
 
     /// Asks whoever leads the group, until the answer is the one that is awaited.
     async fn ask_leader(
         &self,
         question: &Question,
-        is_new: bool,
         is_done: impl Fn(&Reply) -> bool,
     ) -> Result<(), ControlError> {
         let mut told = Instant::now();
         let mut doubled = None;
         let mut asked = 0_usize;
         let mut elsewhere = None;
-        let seeds = self
-            .peers
-            .join
-            .iter()
-            .filter(|it| **it != self.peers.advertised);
-        let mut seeds = seeds.map(Some).chain([None]).cycle();
         loop {
-            let reply = self
-                .ask_once(question, is_new, asked, elsewhere.take())
-                .await;
+            // Following a redirect must not skip an address of the rotation.
+            let step = usize::from(elsewhere.is_none());
+            let reply = self.ask_once(question, asked, elsewhere.take()).await;
             if is_done(&reply) {
                 return Ok(());
             }
-            asked += 1;
+            asked += step;
             let is_doubled = matches!(reply, Reply::Doubled);
             let why = match reply {
                 Reply::Joined => String::from("the log is on its way"),
                 Reply::ElsewhereLed(leader) => {
-                    elsewhere = leader;
+                    // The others may still name this broker's previous process as their leader.
+                    elsewhere = leader.filter(|address| *address != self.peers.advertised);
                     String::from("nobody leads the control plane yet")
                 }
-                Reply::Failed(why) => {
-                    // The last known leader may have moved or been replaced.
-                    elsewhere = seeds.next().flatten().cloned();
-                    why
-                }
+                Reply::Failed(why) => why,
                 Reply::Doubled => String::from("another process runs under this broker's number"),
                 _ => String::from("another answer"),
             };
@@ -262,24 +273,14 @@ impl Newcomer<'_> {
     }
 
     /// One that may know who leads: somebody tells a member, but nobody tells one that has left the group.
-    fn other_address(&self, is_new: bool, asked: usize) -> Option<String> {
-        let others: Vec<String> = match is_new {
-            true => self.peers.join.clone(),
-            false => {
-                let mut nodes = self.members.nodes();
-                nodes.remove(&self.node);
-                let recorded = nodes.into_values().map(|node| node.addr);
-                let all = recorded.chain(self.peers.join.iter().cloned());
-                all.filter(|it| *it != self.peers.advertised).collect()
-            }
-        };
-        others.get(asked % others.len().max(1)).cloned()
+    fn other_address(&self, asked: usize) -> Option<String> {
+        let others = self.admission.addresses();
+        others.iter().nth(asked / 2 % others.len().max(1)).cloned()
     }
 
     async fn ask_once(
         &self,
         question: &Question,
-        is_new: bool,
         asked: usize,
         elsewhere: Option<String>,
     ) -> Reply {
@@ -290,10 +291,12 @@ impl Newcomer<'_> {
         }
         let nodes = self.members.nodes();
         let known = leader.and_then(|leader| nodes.get_key_value(&leader));
+        // The stored vote of a member that receives no appends may name a leader that is long gone.
+        let known = known.filter(|_| asked.is_multiple_of(2));
         let line = match (elsewhere, known) {
             (None, Some((id, node))) => self.network.member_line(*id, node, Lane::Consensus),
             (elsewhere, _) => elsewhere
-                .or_else(|| self.other_address(is_new, asked))
+                .or_else(|| self.other_address(asked))
                 .and_then(|address| self.network.line(&address, Lane::Consensus)),
         };
         match line {
@@ -312,7 +315,7 @@ fn has_others(metrics: &RaftMetrics<u64, BasicNode>) -> bool {
 
 /// Who leads the group, as far as this member knows. One that leads and has not heard a majority of late does not know:
 /// others may have elected another one, and nothing that it decides comes to be.
-fn leader(metrics: &RaftMetrics<u64, BasicNode>) -> Option<BrokerId> {
+pub(crate) fn leader(metrics: &RaftMetrics<u64, BasicNode>) -> Option<BrokerId> {
     let is_own = metrics.current_leader == Some(metrics.id);
     let silence_ms = metrics.millis_since_quorum_ack.unwrap_or(0);
     if is_own && has_others(metrics) && silence_ms > MAJORITY_SILENCE_MS {

@@ -3,19 +3,21 @@
 use std::collections::{BTreeMap, HashMap};
 use std::path::PathBuf;
 use std::pin::Pin;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use corelog_engine::identity::{BrokerId, ProcessId, TopicId};
 use corelog_engine::metadata::{Broker, Image, MetadataRecord, Refusal};
 use openraft::{BasicNode, Config, Raft, SnapshotPolicy};
-use tokio::sync::{mpsc, oneshot, watch};
+use tokio::sync::{Mutex, mpsc, oneshot, watch};
 use tokio::task::JoinHandle;
 
+use crate::admission::{Admission, MemberState};
 use crate::belonging::{self, Newcomer, PeerOptions};
 use crate::callers::Callers;
-use crate::database::{Database, Release};
+use crate::counters::FaultCounters;
+use crate::database::Release;
 use crate::discovery;
 use crate::error::ControlError;
 use crate::exchange::{Question, Reply};
@@ -27,8 +29,10 @@ use crate::network::Network;
 use crate::proposer::{Proposer, Wish};
 use crate::quorum::{self, QuorumDescription};
 use crate::server::{Inbound, Server};
-use crate::state_machine::{AppliedIndex, Following, Shared, StateMachine};
+use crate::state_machine::{AppliedIndex, Following, Shared};
+use crate::store::Store;
 use crate::types::Group;
+use crate::validation::Receiver;
 
 /// Name of the redb file within the directory.
 pub const METADATA_FILE_NAME: &str = "metadata.redb";
@@ -53,6 +57,10 @@ pub struct ControlOptions {
     pub broker: BrokerId,
     /// A snapshot is taken, and the log before it removed, after this many entries.
     pub snapshot_entries: u64,
+    /// Entries that a member of a cluster keeps before its snapshot.
+    pub entries_kept: u64,
+    /// Receives the counts of faults.
+    pub counters: Arc<FaultCounters>,
     /// Most proposals that may wait.
     pub proposals_waiting_max: usize,
     /// Most applied records that may wait for one follower.
@@ -68,6 +76,8 @@ impl ControlOptions {
             directory: directory.into(),
             broker,
             snapshot_entries: 5_000,
+            entries_kept: ENTRIES_KEPT,
+            counters: Arc::default(),
             proposals_waiting_max: 16_384,
             records_waiting_max: 16_384,
             peers: None,
@@ -90,6 +100,8 @@ pub struct Control {
     network: Network,
     peers: Option<(Caller, mpsc::Sender<Inbound>)>,
     leader: watch::Receiver<Option<BrokerId>>,
+    /// Owned by the tasks, so that a remaining handle does not keep the store open after a shutdown.
+    admission: Weak<Admission>,
 }
 
 impl Control {
@@ -98,45 +110,58 @@ impl Control {
     ///
     /// Alone, it comes back when everything that was ever answered is in the image. One of several comes back when
     /// somebody leads the group, and what was answered may still be on its way: it is in the image once something that
-    /// this broker proposes is.
+    /// this broker proposes is. A member whose store is corrupt or rolled back is rebuilt from the others first.
     ///
     /// # Errors
     /// [`ControlError::InUse`], [`ControlError::OtherBroker`], [`ControlError::Decode`] (also for what
-    /// a newer build has written), [`ControlError::Storage`], [`ControlError::Unreachable`].
+    /// a newer build has written), [`ControlError::Storage`], [`ControlError::Unreachable`],
+    /// [`ControlError::Corrupt`], [`ControlError::Doubled`].
     pub fn open(options: ControlOptions) -> Work<'static, Result<Self, ControlError>> {
         Box::pin(Self::open_group(options))
     }
 
-    async fn open_group(options: ControlOptions) -> Result<Self, ControlError> {
-        let path = options.directory.join(METADATA_FILE_NAME);
+    async fn open_group(mut options: ControlOptions) -> Result<Self, ControlError> {
+        let Store {
+            database,
+            state_machine,
+            member,
+        } = Store::open(&options).await?;
+        if let Some(peers) = &mut options.peers {
+            peers.join.extend(member.seeds.iter().cloned());
+        }
         let has_seeds = options.peers.as_ref().is_some_and(|it| !it.join.is_empty());
-        let opened = tokio::task::spawn_blocking(move || {
-            let database = Database::open(&path)?;
-            if !has_seeds && database.must_join().map_err(ControlError::Storage)? {
-                let remedy = "this broker must rejoin its cluster: set `join`";
-                return Err(ControlError::Unreachable(remedy.into()));
-            }
-            let state_machine = StateMachine::load(database.clone())?;
-            Ok::<_, ControlError>((state_machine, LogStorage(database)))
-        });
-        let (state_machine, log) = opened.await.map_err(stopped)??;
+        if !has_seeds
+            && (!member.seeds.is_empty() || database.must_join().map_err(ControlError::Storage)?)
+        {
+            let remedy = "this broker must rejoin its cluster: set `join`";
+            return Err(ControlError::Unreachable(remedy.into()));
+        }
+        let log = LogStorage(database.clone());
         let release = log.0.release();
         let shared = state_machine.shared();
         let node = u64::from(options.broker.0);
         let config = Arc::new(config(&options)?);
         let identity = options.peers.as_ref();
         let identity = identity.map(|peers| Arc::new(peers.identity(options.broker)));
-        let network = Network::new(identity.clone());
+        let network = Network::new(identity.clone(), Arc::clone(&options.counters));
         let raft = Raft::new(node, config, network.clone(), log, state_machine)
             .await
             .map_err(stopped)?;
         let voters_max = options.peers.as_ref().map_or(1, |peers| peers.voters_max);
-        let members = Members::new(raft.clone(), voters_max);
+        let members = Members::new(raft.clone(), voters_max, network.acknowledged.clone());
         let mut tasks = Vec::new();
-        let peers = match (&options.peers, identity) {
+        let (peers, admission) = match (&options.peers, identity) {
             (Some(peers), Some(identity)) => {
                 let is_new = !raft.is_initialized().await.map_err(stopped)?;
-                let takes_part = Arc::new(AtomicBool::new(!is_new || peers.join.is_empty()));
+                let takes_part = Arc::new(AtomicBool::new(false));
+                let admission = Arc::new(Admission::new(
+                    node,
+                    peers,
+                    raft.clone(),
+                    database.clone(),
+                    &network,
+                    member,
+                ));
                 let server = Server {
                     raft: raft.clone(),
                     members: members.clone(),
@@ -144,6 +169,9 @@ impl Control {
                     inbound: peers.inbound.clone(),
                     takes_part: Arc::clone(&takes_part),
                     callers: Callers::default(),
+                    admission: Arc::clone(&admission),
+                    receiver: Arc::new(Mutex::new(Receiver::new(raft.clone(), database))),
+                    counters: Arc::clone(&options.counters),
                 };
                 let listener = belonging::listen(peers.listen).await?;
                 tasks.push(tokio::spawn(server.run(listener)));
@@ -153,6 +181,7 @@ impl Control {
                     network: &network,
                     node,
                     peers,
+                    admission: &admission,
                 };
                 let recorded = members.nodes().into_values().map(|node| node.addr);
                 let candidates = recorded.chain(peers.join.iter().cloned()).collect();
@@ -165,12 +194,32 @@ impl Control {
                     );
                     tasks.push(tokio::spawn(search));
                 }
-                newcomer.belong(is_new, &takes_part).await?;
-                Some((own_caller(&identity), peers.inbound.clone()))
+                let mut joined = newcomer.prepare(is_new).await;
+                if joined.is_ok() {
+                    takes_part.store(true, Ordering::Release);
+                    tasks.push(tokio::spawn(Arc::clone(&admission).run()));
+                    joined = newcomer.belong().await;
+                }
+                if let Err(error) = joined {
+                    tasks.iter().for_each(JoinHandle::abort);
+                    raft.shutdown().await.map_err(stopped)?;
+                    let seeds = admission.addresses().into_iter().collect();
+                    drop(admission);
+                    release.wait().await?;
+                    return match error {
+                        ControlError::RolledBack(_) => Self::rebuild(options, seeds).await,
+                        error => Err(error),
+                    };
+                }
+                admission.on_joined();
+                (
+                    Some((own_caller(&identity), peers.inbound.clone())),
+                    Some(admission),
+                )
             }
             _ => {
                 lead(&raft, node).await?;
-                None
+                (None, None)
             }
         };
         let (wishes, waiting) = mpsc::channel(options.proposals_waiting_max);
@@ -190,7 +239,43 @@ impl Control {
             network,
             peers,
             leader,
+            admission: admission.as_ref().map(Arc::downgrade).unwrap_or_default(),
         })
+    }
+
+    /// Replaces the store of a rolled-back member that the group has removed, and joins again.
+    async fn rebuild(options: ControlOptions, seeds: Vec<String>) -> Result<Self, ControlError> {
+        let member = MemberState {
+            seeds,
+            has_stale_replicas: true,
+            ..MemberState::default()
+        };
+        Store::replace(&options, member).await?;
+        options.counters.rollbacks.fetch_add(1, Ordering::Relaxed);
+        Self::open(options).await
+    }
+
+    /// Whether the data directory was rolled back, so that its partition replicas may lack acknowledged records. Stays
+    /// true, across restarts, until [`Control::clear_stale_replicas`].
+    pub fn has_stale_replicas(&self) -> bool {
+        self.admission
+            .upgrade()
+            .is_some_and(|admission| admission.stored().has_stale_replicas)
+    }
+
+    /// Records durably that the stale replicas are marked as lost in the metadata.
+    ///
+    /// # Errors
+    /// [`ControlError::Storage`].
+    pub async fn clear_stale_replicas(&self) -> Result<(), ControlError> {
+        match self.admission.upgrade() {
+            Some(admission) => {
+                admission
+                    .update(|stored| stored.has_stale_replicas = false)
+                    .await
+            }
+            None => Ok(()),
+        }
     }
 
     /// Who leads the group, as far as this broker has heard; it also says when that changes.
@@ -201,9 +286,15 @@ impl Control {
     /// Comes back if the group ends here by itself, which it does after a failure only.
     pub fn failed(&self) -> impl Future<Output = ControlError> + use<> {
         let mut leader = self.leader();
+        let admission = self.admission.clone();
         async move {
             while leader.changed().await.is_ok() {}
-            stopped("it has failed; look for errors of the disk that holds the metadata")
+            let failure = admission
+                .upgrade()
+                .and_then(|admission| admission.take_failure());
+            failure.unwrap_or_else(|| {
+                stopped("it has failed; look for errors of the disk that holds the metadata")
+            })
         }
     }
 
@@ -393,7 +484,7 @@ impl Control {
     }
 }
 
-fn stopped(error: impl std::fmt::Display) -> ControlError {
+pub(crate) fn stopped(error: impl std::fmt::Display) -> ControlError {
     ControlError::Stopped(error.to_string())
 }
 
@@ -413,7 +504,7 @@ fn config(options: &ControlOptions) -> Result<Config, ControlError> {
     let (heartbeat, election, entries_kept) = match is_alone {
         true => (1_000, (3_000, 6_000), 0),
         // Another one leads after the longest of these times and one between the two: 0.75 to 1 s.
-        false => (100, (250, 500), ENTRIES_KEPT),
+        false => (100, (250, 500), options.entries_kept),
     };
     let config = Config {
         cluster_name: "corelog".to_string(),
@@ -424,6 +515,8 @@ fn config(options: &ControlOptions) -> Result<Config, ControlError> {
         install_snapshot_timeout: 10_000,
         snapshot_policy: SnapshotPolicy::LogsSinceLast(options.snapshot_entries),
         max_in_snapshot_log_to_keep: entries_kept,
+        // A member of a cluster campaigns only after `Admission` has checked it.
+        enable_elect: is_alone,
         ..Config::default()
     };
     config.validate().map_err(stopped)
@@ -466,6 +559,7 @@ mod tests {
     use openraft::{CommittedLeaderId, EntryPayload};
 
     use super::*;
+    use crate::database::Database;
     use crate::entry_bytes;
     use crate::types::{Entry, LogId, Proposal};
 

@@ -13,14 +13,16 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use openraft::LogIdOptionExt;
 use redb::{
     Builder, Database as Redb, DatabaseError, Durability, ReadableDatabase, ReadableTable,
-    TableDefinition,
+    StorageError, TableDefinition,
 };
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::sync::watch;
 
+use crate::admission::MemberState;
 use crate::entry_bytes;
 use crate::error::ControlError;
 use crate::patient_file::PatientFile;
@@ -31,6 +33,7 @@ const STATE: TableDefinition<'_, &str, &[u8]> = TableDefinition::new("state");
 
 const FORMAT: &str = "format";
 const VOTE: &str = "vote";
+const MEMBER: &str = "member";
 const COMMITTED: &str = "committed";
 const PURGED: &str = "purged";
 const SNAPSHOT_META: &str = "snapshot_meta";
@@ -44,6 +47,9 @@ const CACHE_BYTES: usize = 8 << 20;
 
 /// What the file's name ends with until it is made.
 const UNFINISHED: &str = "new";
+
+/// Extension of the file that the last rebuild replaced.
+const DISCARDED: &str = "discarded";
 
 /// Longest wait for the last user of a file that is to be closed.
 const CLOSE_WAIT: Duration = Duration::from_secs(10);
@@ -98,6 +104,25 @@ fn folder_of(path: &Path) -> &Path {
     path.parent().unwrap_or(Path::new("."))
 }
 
+fn remove_if_present(path: &Path) -> io::Result<()> {
+    match fs::remove_file(path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        removed => removed,
+    }
+}
+
+/// Whether the content of the file is at fault, as opposed to the device or the permissions.
+fn is_corruption(error: &DatabaseError) -> bool {
+    match error {
+        DatabaseError::Storage(StorageError::Corrupted(_)) => true,
+        DatabaseError::Storage(StorageError::Io(error)) => matches!(
+            error.kind(),
+            io::ErrorKind::InvalidData | io::ErrorKind::UnexpectedEof
+        ),
+        _ => false,
+    }
+}
+
 impl Database {
     /// Opens the file, or makes it durably. Repairs what a crash has left.
     ///
@@ -108,22 +133,34 @@ impl Database {
         fs::create_dir_all(folder_of(path)).map_err(storage)?;
         if !path.try_exists().map_err(storage)? {
             let unfinished = path.with_extension(UNFINISHED);
-            match fs::remove_file(&unfinished) {
-                Err(error) if error.kind() != io::ErrorKind::NotFound => {
-                    return Err(storage(error));
-                }
-                _ => {}
-            }
+            remove_if_present(&unfinished).map_err(storage)?;
             drop(Self::open_or_make(&unfinished)?);
             fs::rename(&unfinished, path).map_err(storage)?;
         }
         Self::open_or_make(path)
     }
 
+    /// Atomically replaces the closed file with one that contains only `member`, and keeps the old one for inspection.
+    pub(crate) fn replace(path: &Path, member: &MemberState) -> Result<(), ControlError> {
+        let storage = |error: io::Error| storage_failure(path, &error);
+        let (unfinished, discarded) = (
+            path.with_extension(UNFINISHED),
+            path.with_extension(DISCARDED),
+        );
+        remove_if_present(&unfinished).map_err(storage)?;
+        let saved = Self::open_or_make(&unfinished)?.save_member_state(member);
+        saved.map_err(ControlError::Storage)?;
+        remove_if_present(&discarded).map_err(storage)?;
+        fs::hard_link(path, &discarded).map_err(storage)?;
+        fs::rename(&unfinished, path).map_err(storage)
+    }
+
     fn open_or_make(path: &Path) -> Result<Self, ControlError> {
         let storage = |error: &dyn std::fmt::Display| storage_failure(path, error);
         let mut builder = Builder::new();
         builder.set_cache_size(CACHE_BYTES);
+        // Without the check redb trusts a cleanly closed file, and may panic on a damaged page.
+        builder.set_check_integrity_on_open(true);
         let mut options = OpenOptions::new();
         let options = options.read(true).write(true).create(true).truncate(false);
         let file = options.open(path).map_err(|error| storage(&error))?;
@@ -132,6 +169,9 @@ impl Database {
             .and_then(|file| builder.create_with_backend(file))
             .map_err(|error| match error {
                 DatabaseError::DatabaseAlreadyOpen => ControlError::InUse(path.to_path_buf()),
+                other if is_corruption(&other) => {
+                    ControlError::Corrupt(format!("{}: {other}", path.display()))
+                }
                 other => storage(&other),
             })?;
         let database = Self(Arc::new(OpenFile {
@@ -174,6 +214,56 @@ impl Database {
             )),
             _ => Err("the metadata store has no readable format version".into()),
         }
+    }
+
+    /// Checks that every entry is intact, and that the snapshot and the log together cover all committed entries.
+    pub(crate) fn verify(&self) -> Result<(), ControlError> {
+        let mut is_newer = false;
+        let mut check = || -> Result<(), Failure> {
+            let purged = self.state(PURGED)?;
+            let purged = purged.as_deref().map(from_bytes::<LogId>).transpose()?;
+            let transaction = self.0.redb.begin_read().map_err(failure)?;
+            let log = transaction.open_table(LOG).map_err(failure)?;
+            let mut last = purged;
+            for entry in log.iter().map_err(failure)? {
+                let (index, bytes) = entry.map_err(failure)?;
+                is_newer = entry_bytes::is_newer(bytes.value());
+                let id = entry_bytes::decode(index.value(), bytes.value())?.log_id;
+                if id.index != last.next_index() || Some(id) <= last {
+                    return Err(format!("log entry {id} does not follow its predecessor"));
+                }
+                last = Some(id);
+            }
+            let snapshot = self.snapshot()?.and_then(|(meta, _)| meta.last_log_id);
+            match purged > snapshot || self.committed()? > last.max(snapshot) {
+                true => Err("committed entries are in neither the log nor the snapshot".into()),
+                false => Ok(()),
+            }
+        };
+        check().map_err(|reason| match is_newer {
+            true => ControlError::Storage(reason),
+            false => ControlError::Corrupt(reason),
+        })
+    }
+
+    pub(crate) fn save_member_state(&self, member: &MemberState) -> Result<(), Failure> {
+        let bytes = to_bytes(member)?;
+        self.write(|tables| {
+            tables
+                .state
+                .insert(MEMBER, bytes.as_slice())
+                .map(drop)
+                .map_err(failure)
+        })
+    }
+
+    pub(crate) fn member_state(&self) -> Result<MemberState, Failure> {
+        let member = self.state(MEMBER)?;
+        Ok(member
+            .as_deref()
+            .map(from_bytes)
+            .transpose()?
+            .unwrap_or_default())
     }
 
     /// One durable transaction.
@@ -293,8 +383,14 @@ impl Database {
 
     /// Stores a snapshot in place of the one before.
     pub(crate) fn save_snapshot(&self, meta: &SnapshotMeta, image: &[u8]) -> Result<(), Failure> {
-        let meta = to_bytes(meta)?;
+        let (last, meta) = (meta.last_log_id, to_bytes(meta)?);
         self.write(|tables| {
+            // A snapshot built here can finish after a newer one from the leader was installed.
+            if let Some(stored) = tables.state.get(SNAPSHOT_META).map_err(failure)?
+                && from_bytes::<SnapshotMeta>(stored.value())?.last_log_id > last
+            {
+                return Ok(());
+            }
             let inserted = tables.state.insert(SNAPSHOT_META, meta.as_slice());
             inserted.map_err(failure)?;
             let inserted = tables.state.insert(SNAPSHOT, image);
@@ -345,8 +441,14 @@ impl Database {
 
     /// The newest snapshot.
     pub(crate) fn snapshot(&self) -> Result<Option<(SnapshotMeta, Vec<u8>)>, Failure> {
-        match (self.state(SNAPSHOT_META)?, self.state(SNAPSHOT)?) {
-            (Some(meta), Some(image)) => Ok(Some((from_bytes(&meta)?, image))),
+        // One transaction, so that both halves belong to the same snapshot.
+        let transaction = self.0.redb.begin_read().map_err(failure)?;
+        let state = transaction.open_table(STATE).map_err(failure)?;
+        let get = |key| state.get(key).map_err(failure);
+        match (get(SNAPSHOT_META)?, get(SNAPSHOT)?) {
+            (Some(meta), Some(image)) => {
+                Ok(Some((from_bytes(meta.value())?, image.value().to_vec())))
+            }
             (None, None) => Ok(None),
             _ => Err("one half of the metadata snapshot is missing".into()),
         }

@@ -42,6 +42,11 @@ impl AddressBook {
         }
     }
 
+    pub(crate) fn addresses(&self) -> Vec<String> {
+        let table = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        table.values().cloned().collect()
+    }
+
     pub(crate) fn get(&self, node: u64) -> Option<String> {
         let table = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         table.get(&node).cloned()

@@ -37,6 +37,11 @@ pub(crate) fn encode(entry: &Entry) -> Result<Vec<u8>, String> {
     Ok(bytes)
 }
 
+/// Whether a newer build wrote the entry, so that failing to decode it does not indicate corruption.
+pub(crate) fn is_newer(bytes: &[u8]) -> bool {
+    bytes.first().is_some_and(|version| *version > VERSION)
+}
+
 /// The entry that these bytes are, at this index.
 pub(crate) fn decode(index: u64, bytes: &[u8]) -> Result<Entry, String> {
     let (version, rest) = bytes.split_first().ok_or("a log entry is empty")?;

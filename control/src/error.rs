@@ -28,6 +28,10 @@ pub enum ControlError {
     InUse(PathBuf),
     /// Another process runs under this broker's number.
     Doubled(u64),
+    /// The data directory is older than a state that another member has seen.
+    RolledBack(String),
+    /// The metadata store fails its integrity checks.
+    Corrupt(String),
     /// The metadata belongs to another broker.
     OtherBroker {
         /// The broker that opened it.
@@ -65,6 +69,15 @@ impl fmt::Display for ControlError {
             Self::Doubled(broker) => write!(
                 f,
                 "another process runs as broker {broker} of this cluster: give each broker a number of its own"
+            ),
+            Self::RolledBack(proof) => write!(
+                f,
+                "the data directory was rolled back ({proof}): restart the broker to rebuild it"
+            ),
+            Self::Corrupt(reason) => write!(
+                f,
+                "the metadata store is corrupt ({reason}): set `join` to other brokers of the cluster to rebuild it, \
+                 or restore the data directory of a single broker from a backup"
             ),
             Self::OtherBroker { broker, members } => write!(
                 f,

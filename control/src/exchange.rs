@@ -12,6 +12,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::io::{self, AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
+use crate::admission::Status;
 use crate::quorum::QuorumDescription;
 use crate::types::Group;
 
@@ -50,6 +51,8 @@ pub(crate) enum Question {
     DescribeQuorum,
     /// The caller's current address, for use until the membership records it. Since version 2.
     Announce(String),
+    /// The sender's state, for detecting rollbacks and duplicates.
+    Status(Box<Status>),
 }
 
 /// What comes back.
@@ -76,6 +79,7 @@ pub(crate) enum Reply {
     /// `None` unless the responding member leads a quorum.
     Quorum(Option<QuorumDescription>),
     Announced,
+    Status(Box<Status>),
 }
 
 pub(crate) fn encode(message: &impl Serialize) -> io::Result<Vec<u8>> {

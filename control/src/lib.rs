@@ -16,9 +16,11 @@
 //! 4. Log entries and votes are durable before consensus hears that they are stored.
 #![cfg_attr(test, allow(clippy::unwrap_used, clippy::panic))]
 
+mod admission;
 mod belonging;
 mod callers;
 mod control;
+mod counters;
 mod database;
 mod early_election;
 mod discovery;
@@ -37,10 +39,13 @@ mod quorum;
 mod server;
 mod sockets;
 mod state_machine;
+mod store;
 mod types;
+mod validation;
 
 pub use belonging::{PeerOptions, cluster_of};
 pub use control::{Control, ControlOptions, METADATA_FILE_NAME, Work};
+pub use counters::FaultCounters;
 pub use error::ControlError;
 pub use offline::{OfflineStore, StoredState};
 pub use quorum::{QuorumDescription, QuorumMember};

@@ -15,6 +15,7 @@ use tokio::time::timeout;
 
 use crate::exchange::Reply;
 use crate::types::Group;
+use crate::validation::Acknowledged;
 
 /// Somebody who joins may get a vote at once if he has the log within this time. Else he gets it later.
 const CATCH_UP_PATIENCE: Duration = Duration::from_secs(2);
@@ -28,16 +29,18 @@ pub(crate) struct Members {
     raft: Raft<Group>,
     voters_max: usize,
     changing: Arc<Mutex<()>>,
+    acknowledged: Acknowledged,
 }
 
 type ChangeError = RaftError<u64, ClientWriteError<u64, BasicNode>>;
 
 impl Members {
-    pub(crate) fn new(raft: Raft<Group>, voters_max: usize) -> Self {
+    pub(crate) fn new(raft: Raft<Group>, voters_max: usize, acknowledged: Acknowledged) -> Self {
         Self {
             raft,
             voters_max,
             changing: Arc::default(),
+            acknowledged,
         }
     }
 
@@ -92,6 +95,7 @@ impl Members {
         match self.nodes().get(&broker) {
             // Its log is sent meanwhile: waiting for that here would keep out all others if it dies.
             None => {
+                self.acknowledged.reset(broker);
                 self.raft.add_learner(broker, node, false).await?;
             }
             Some(known) if *known != node => {

@@ -5,9 +5,7 @@ use std::io;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use openraft::error::{
-    InstallSnapshotError, NetworkError, RPCError, RaftError, RemoteError, Unreachable,
-};
+use openraft::error::{InstallSnapshotError, RPCError, RaftError, RemoteError, Unreachable};
 use openraft::network::{Backoff, RPCOption, RaftNetwork};
 use openraft::raft::{
     AppendEntriesRequest, AppendEntriesResponse, InstallSnapshotRequest, InstallSnapshotResponse,
@@ -15,10 +13,12 @@ use openraft::raft::{
 };
 use openraft::{BasicNode, RaftNetworkFactory};
 
+use crate::counters::FaultCounters;
 use crate::exchange::{Question, Reply};
 use crate::hello::Lane;
 use crate::line::{Identity, Line, Target};
 use crate::types::Group;
+use crate::validation::{Acknowledged, Invalid, Position, check_append_response, response_vote};
 
 /// A member that was not reached is tried again after this long.
 const AGAIN: Duration = Duration::from_millis(100);
@@ -28,14 +28,34 @@ const AGAIN: Duration = Duration::from_millis(100);
 pub(crate) struct Network {
     identity: Option<Arc<Identity>>,
     lines: Arc<Mutex<HashMap<(Target, bool), Line>>>,
+    pub(crate) acknowledged: Acknowledged,
+    pub(crate) counters: Arc<FaultCounters>,
 }
 
 impl Network {
-    pub(crate) fn new(identity: Option<Arc<Identity>>) -> Self {
+    pub(crate) fn new(identity: Option<Arc<Identity>>, counters: Arc<FaultCounters>) -> Self {
         Self {
             identity,
             lines: Arc::default(),
+            acknowledged: Acknowledged::default(),
+            counters,
         }
+    }
+
+    /// A handle that shares everything with this one except its connections.
+    pub(crate) fn with_separate_connections(&self) -> Self {
+        Self {
+            lines: Arc::default(),
+            ..self.clone()
+        }
+    }
+
+    /// The addresses that members have announced.
+    pub(crate) fn discovered(&self) -> Vec<String> {
+        self.identity
+            .iter()
+            .flat_map(|identity| identity.discovered.addresses())
+            .collect()
     }
 
     /// The line to an address, if there may be any.
@@ -68,6 +88,7 @@ impl RaftNetworkFactory<Group> for Network {
     async fn new_client(&mut self, target: u64, node: &BasicNode) -> Member {
         Member {
             target,
+            network: self.clone(),
             line: self.member_line(target, node, Lane::Consensus),
         }
     }
@@ -76,6 +97,7 @@ impl RaftNetworkFactory<Group> for Network {
 /// One other member.
 pub(crate) struct Member {
     target: u64,
+    network: Network,
     line: Option<Line>,
 }
 
@@ -89,22 +111,30 @@ impl Member {
         }
     }
 
+    /// Extracts the response and checks it. Raft treats a member that sends invalid responses as unreachable.
     #[allow(clippy::result_large_err, reason = "consensus wants it so")]
     fn read<T, E: std::error::Error>(
         &self,
         replied: io::Result<Reply>,
         read: impl FnOnce(Reply) -> Option<Result<T, RaftError<u64, E>>>,
+        check: impl FnOnce(&mut T) -> Result<(), Invalid>,
     ) -> Result<T, Failed<E>> {
-        match replied.map(read) {
-            Ok(Some(Ok(response))) => Ok(response),
-            Ok(Some(Err(error))) => {
-                Err(RPCError::RemoteError(RemoteError::new(self.target, error)))
+        let error = match replied.map(read) {
+            Ok(Some(Ok(mut response))) => match check(&mut response) {
+                Ok(()) => return Ok(response),
+                Err(reason) => {
+                    self.network.counters.reject(self.target, &reason);
+                    io::Error::other(reason)
+                }
+            },
+            Ok(Some(Err(error @ RaftError::APIError(_)))) => {
+                return Err(RPCError::RemoteError(RemoteError::new(self.target, error)));
             }
-            Ok(None) => Err(RPCError::Network(NetworkError::new(&io::Error::other(
-                "a reply to something else",
-            )))),
-            Err(error) => Err(RPCError::Unreachable(Unreachable::new(&error))),
-        }
+            // Raft retries without a pause after every other kind of error.
+            Ok(_) => io::Error::other("the member has failed, or rejected the request"),
+            Err(error) => error,
+        };
+        Err(RPCError::Unreachable(Unreachable::new(&error)))
     }
 }
 
@@ -114,11 +144,34 @@ impl RaftNetwork<Group> for Member {
         request: AppendEntriesRequest<Group>,
         option: RPCOption,
     ) -> Result<AppendEntriesResponse<u64>, Failed> {
+        let sent = request.vote;
+        let previous = Position {
+            vote: sent.leader_id,
+            log: request.prev_log_id,
+        };
+        let log = request
+            .entries
+            .last()
+            .map(|entry| entry.log_id)
+            .or(previous.log);
+        let acknowledged = self.network.acknowledged.get(self.target);
+        let check = |response: &mut AppendEntriesResponse<u64>| {
+            check_append_response(response, previous, acknowledged)?;
+            if let AppendEntriesResponse::HigherVote(vote) = response {
+                *vote = response_vote(*vote, sent, self.target)?;
+            } else if response.is_success() {
+                self.network
+                    .acknowledged
+                    .record(self.target, Position { log, ..previous });
+            }
+            Ok(())
+        };
         let replied = self.ask(Question::Append(request), &option).await;
-        self.read(replied, |reply| match reply {
+        let read = |reply| match reply {
             Reply::Append(result) => Some(result),
             _ => None,
-        })
+        };
+        self.read(replied, read, check)
     }
 
     async fn install_snapshot(
@@ -126,11 +179,24 @@ impl RaftNetwork<Group> for Member {
         request: InstallSnapshotRequest<Group>,
         option: RPCOption,
     ) -> Result<InstallSnapshotResponse<u64>, Failed<InstallSnapshotError>> {
+        let (sent, is_last) = (request.vote, request.done);
+        let installed = Position {
+            vote: sent.leader_id,
+            log: request.meta.last_log_id,
+        };
+        let check = |response: &mut InstallSnapshotResponse<u64>| {
+            response.vote = response_vote(response.vote, sent, self.target)?;
+            if is_last && response.vote <= sent {
+                self.network.acknowledged.record(self.target, installed);
+            }
+            Ok(())
+        };
         let replied = self.ask(Question::Snapshot(request), &option).await;
-        self.read(replied, |reply| match reply {
+        let read = |reply| match reply {
             Reply::Snapshot(result) => Some(result),
             _ => None,
-        })
+        };
+        self.read(replied, read, check)
     }
 
     async fn vote(
@@ -138,11 +204,17 @@ impl RaftNetwork<Group> for Member {
         request: VoteRequest<u64>,
         option: RPCOption,
     ) -> Result<VoteResponse<u64>, Failed> {
+        let sent = request.vote;
+        let check = |response: &mut VoteResponse<u64>| {
+            response.vote = response_vote(response.vote, sent, self.target)?;
+            Ok(())
+        };
         let replied = self.ask(Question::Vote(request), &option).await;
-        self.read(replied, |reply| match reply {
+        let read = |reply| match reply {
             Reply::Vote(result) => Some(result),
             _ => None,
-        })
+        };
+        self.read(replied, read, check)
     }
 
     fn backoff(&self) -> Backoff {

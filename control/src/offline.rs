@@ -7,6 +7,7 @@ use corelog_engine::identity::BrokerId;
 use corelog_engine::metadata::Image;
 use openraft::CommittedLeaderId;
 
+use crate::admission::MemberState;
 use crate::database::Database;
 use crate::error::ControlError;
 use crate::state_machine::StateMachine;
@@ -22,6 +23,7 @@ pub struct StoredState {
     pub image: Image,
     pub(crate) last_log_id: Option<LogId>,
     pub(crate) membership: Membership,
+    pub(crate) member: MemberState,
 }
 
 impl StoredState {
@@ -32,7 +34,8 @@ impl StoredState {
 
     /// Whether `broker` is a quorum by itself.
     pub fn is_only_voter(&self, broker: BrokerId) -> bool {
-        self.membership.voter_ids().eq([u64::from(broker.get())])
+        let may_lead = !self.member.is_rolled_back && !self.member.is_joining;
+        may_lead && self.membership.voter_ids().eq([u64::from(broker.get())])
     }
 }
 

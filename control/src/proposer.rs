@@ -167,7 +167,17 @@ impl Proposer {
                 Ok(Reply::Proposed { index, refused }) => {
                     let index = AppliedIndex(index);
                     let mut applied = self.shared.applied();
-                    let reached = applied.wait_for(|reached| *reached >= index).await;
+                    let reached = timeout(
+                        LEADER_PATIENCE,
+                        applied.wait_for(|reached| *reached >= index),
+                    )
+                    .await;
+                    let reached = reached.map_err(|_| {
+                        ControlError::Unanswered(format!(
+                            "entry {} was not applied here in time",
+                            index.0
+                        ))
+                    })?;
                     reached.map_err(|error| ControlError::Stopped(error.to_string()))?;
                     return Ok((index, refused));
                 }

@@ -6,15 +6,19 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use corelog_engine::identity::ProcessId;
+use corelog_engine::metadata::STRING_BYTES_MAX;
 use openraft::error::{ClientWriteError, RaftError};
+use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
 use openraft::{Raft, ServerState};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, BufWriter};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::{Semaphore, mpsc, oneshot};
+use tokio::sync::{Mutex, Semaphore, mpsc, oneshot};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout};
 
+use crate::admission::Admission;
 use crate::callers::Callers;
+use crate::counters::FaultCounters;
 use crate::early_election::replace_exited_leader;
 use crate::exchange::{Question, Reply, decode, encode, read_frame, write_frame};
 use crate::hello::{self, Caller, Lane};
@@ -23,6 +27,7 @@ use crate::members::Members;
 use crate::proposer::{LEADER_PATIENCE, NO_MAJORITY};
 use crate::sockets;
 use crate::types::{Group, Proposal};
+use crate::validation::{Invalid, Receiver, check_proposal, check_vote_request};
 
 /// A caller has this long to say who it is.
 const HELLO_PATIENCE: Duration = Duration::from_secs(5);
@@ -70,6 +75,9 @@ pub(crate) struct Server {
     /// it was.
     pub(crate) takes_part: Arc<AtomicBool>,
     pub(crate) callers: Callers,
+    pub(crate) admission: Arc<Admission>,
+    pub(crate) receiver: Arc<Mutex<Receiver>>,
+    pub(crate) counters: Arc<FaultCounters>,
 }
 
 impl Server {
@@ -143,6 +151,8 @@ impl Server {
             }
         });
         let room = Arc::new(Semaphore::new(QUESTIONS_AT_ONCE_MAX));
+        // Requests keep the store open, so a shutdown has to cancel them together with this task.
+        let mut requests = JoinSet::new();
         let ended = loop {
             let (number, body) = match read_frame(&mut reader).await {
                 Ok(frame) => frame,
@@ -150,13 +160,18 @@ impl Server {
             };
             let question = match decode(&body) {
                 Ok(question) => question,
-                Err(error) => break error,
+                Err(error) => {
+                    self.counters
+                        .reject(u64::from(caller.broker.get()), &error.to_string());
+                    break error;
+                }
             };
             let Ok(place) = Arc::clone(&room).acquire_owned().await else {
                 break io::ErrorKind::BrokenPipe.into();
             };
             let (server, give) = (self.clone(), give.clone());
-            tokio::spawn(async move {
+            while requests.try_join_next().is_some() {}
+            requests.spawn(async move {
                 let reply = server.answer(caller, question).await;
                 if let Some(body) = reply.and_then(|reply| encode(&reply).ok()) {
                     let _ = give.send((number, body)).await;
@@ -170,10 +185,11 @@ impl Server {
         if says_things && self.callers.disconnected(caller.process) && !sockets::is_cut(&ended) {
             self.callers.forget(caller.broker, caller.process);
             let _ = self.inbound.send(Inbound::Gone(caller)).await;
-            if self.takes_part.load(Ordering::Acquire) {
+            if self.takes_part.load(Ordering::Acquire) && self.admission.may_campaign() {
                 replace_exited_leader(&self.raft, &self.identity, caller.broker).await;
             }
         }
+        while requests.join_next().await.is_some() {}
         Err(ended)
     }
 
@@ -185,38 +201,64 @@ impl Server {
         );
         // Addresses may have been exchanged since they were recorded: whoever reaches himself has reached nobody.
         let is_own = from.broker == self.identity.broker;
-        if is_consensus && (is_own || !self.takes_part.load(Ordering::Acquire)) {
+        let is_duplicate = match is_own {
+            true => from.process != self.identity.process,
+            false => self
+                .callers
+                .is_doubled(from.broker, from.process, Instant::now()),
+        };
+        if is_consensus && (is_own || is_duplicate) {
             return None;
         }
-        if matches!(question, Question::Vote(_)) && self.is_followed() {
+        if is_consensus && !self.takes_part.load(Ordering::Acquire) {
+            self.admission.on_early_request();
             return None;
         }
         if matches!(question, Question::Join { .. } | Question::Forget { .. })
-            && (is_own
-                || self
-                    .callers
-                    .is_doubled(from.broker, from.process, Instant::now()))
+            && (is_own || is_duplicate)
         {
             return Some(Reply::Doubled);
         }
-        Some(match question {
-            Question::Append(request) => Reply::Append(self.raft.append_entries(request).await),
-            Question::Vote(request) => Reply::Vote(self.raft.vote(request).await),
+        let sender = u64::from(from.broker.get());
+        let handled = match question {
+            Question::Append(request) => self.append(sender, request).await,
+            Question::Vote(request) => match check_vote_request(sender, &request) {
+                Ok(())
+                    if self.is_followed() || !self.admission.may_support(request.last_log_id) =>
+                {
+                    return None;
+                }
+                Ok(()) => Ok(Reply::Vote(self.raft.vote(request).await)),
+                Err(reason) => Err(reason),
+            },
             Question::Snapshot(request) => {
-                Reply::Snapshot(self.raft.install_snapshot(request).await)
+                self.receiver.lock().await.snapshot(sender, request).await
             }
             Question::Announce(address) => {
-                self.identity.discovered.insert(from.broker, address);
-                Reply::Announced
+                if !is_duplicate {
+                    self.identity.discovered.insert(from.broker, address);
+                }
+                Ok(Reply::Announced)
             }
-            Question::Propose(records) => self.propose(records).await,
-            Question::Forget { broker } => self.members.forget(u64::from(broker)).await,
-            Question::Join { broker, address } => {
-                self.members.join(u64::from(broker), address).await
+            Question::Status(status) => self.admission.respond(sender, &status, is_duplicate),
+            // Every member would stop at a committed entry that it cannot decode.
+            Question::Propose(records) => match check_proposal(Proposal { records }) {
+                Ok(proposal) => Ok(self.propose(proposal.records).await),
+                Err(reason) => Err(reason),
+            },
+            Question::Forget { broker } | Question::Join { broker, .. }
+                if broker != from.broker.get() =>
+            {
+                Err(format!("a membership request on behalf of broker {broker}"))
             }
-            Question::DescribeQuorum => {
-                Reply::Quorum(crate::quorum::describe_as_leader(&self.raft).await)
+            Question::Join { address, .. } if address.len() > STRING_BYTES_MAX => {
+                Err(format!("an address of {} bytes", address.len()))
             }
+            Question::Forget { .. } => Ok(self.members.forget(sender).await),
+            Question::Join { address, .. } => Ok(self.members.join(sender, address).await),
+            Question::DescribeQuorum => Ok(Reply::Quorum(
+                crate::quorum::describe_as_leader(&self.raft).await,
+            )),
             Question::Letter(content) => {
                 self.callers.hear(from.broker, from.process, Instant::now());
                 let (answer, answered) = oneshot::channel();
@@ -226,9 +268,30 @@ impl Server {
                     answer,
                 };
                 self.inbound.send(letter).await.ok()?;
-                Reply::Letter(answered.await.ok()?)
+                Ok(Reply::Letter(answered.await.ok()?))
             }
-        })
+        };
+        Some(handled.unwrap_or_else(|reason| {
+            self.counters.reject(sender, &reason);
+            Reply::Failed(reason)
+        }))
+    }
+
+    async fn append(
+        &self,
+        sender: u64,
+        request: AppendEntriesRequest<Group>,
+    ) -> Result<Reply, Invalid> {
+        let last = request.entries.last().map(|entry| entry.log_id);
+        let reaches_commit = last.or(request.prev_log_id) >= request.leader_commit;
+        let reply = self.receiver.lock().await.append(sender, request).await?;
+        if reaches_commit
+            && matches!(reply, Reply::Append(Ok(AppendEntriesResponse::Success)))
+            && let Err(error) = self.admission.on_caught_up().await
+        {
+            return Ok(Reply::Failed(error.to_string()));
+        }
+        Ok(reply)
     }
 
     /// Whether this member leads and a majority has answered it just now.

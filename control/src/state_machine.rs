@@ -181,7 +181,7 @@ impl Told {
 
 /// All or none: an entry that this build cannot read must stop it, since it would go on with
 /// another image than the other members.
-fn decode(proposal: &Proposal) -> Result<Vec<MetadataRecord>, AnyError> {
+pub(crate) fn decode(proposal: &Proposal) -> Result<Vec<MetadataRecord>, AnyError> {
     let mut rest = proposal.records.as_slice();
     let mut records = Vec::new();
     while !rest.is_empty() {
@@ -227,6 +227,7 @@ impl StateMachine {
         }
         let state = self.shared.lock();
         Ok(StoredState {
+            member: self.database.member_state()?,
             image: state.image.clone(),
             last_log_id: state.last_applied,
             membership: state.membership.clone(),
@@ -302,6 +303,8 @@ impl RaftStateMachine<Group> for StateMachine {
         state.last_applied = meta.last_log_id;
         state.membership = meta.last_membership.clone();
         state.followers.clear();
+        let index = meta.last_log_id.map_or(0, |log_id| log_id.index);
+        self.shared.applied.send_replace(AppliedIndex(index));
         Ok(())
     }
 

@@ -241,11 +241,13 @@ impl Broker {
         let process = support_options.start.process;
         let peers = support_options.peers.clone();
         let control_leader = Arc::clone(&support_options.control_leader);
+        let control_faults = Arc::clone(&support_options.control_faults);
         let (support, image) = support::start(support_options, wishes, senders.clone())
             .map_err(|error| BrokerError::new("opening the metadata", error))?;
         let mut faces = face_settings(&options, &directory, defaults, resources);
         faces.peers = peers.map(|peers| peers.identity);
         faces.control_leader = control_leader;
+        faces.control_faults = control_faults;
         let mut replication = ReplicationSettings::default();
         if let Some(cluster) = &options.cluster {
             replication.control_lease_ms = cluster.control_lease_ms;
@@ -561,6 +563,7 @@ fn support_options(
     });
     SupportOptions {
         control_leader: Arc::default(),
+        control_faults: Arc::default(),
         peers,
         data_dir: options.data_dir.clone(),
         start: BrokerStart {
@@ -596,6 +599,7 @@ fn face_settings(
         request_bytes_per_connection: options.flow.request_bytes_per_connection,
         peers: None,
         control_leader: Arc::default(),
+        control_faults: Arc::default(),
     }
 }
 

@@ -16,8 +16,8 @@ use std::time::Duration;
 
 use corelog_control::hello::Secret;
 use corelog_control::{
-    AppliedIndex, AppliedRecord, Control, ControlError, ControlOptions, Following, Inbound,
-    PeerOptions,
+    AppliedIndex, AppliedRecord, Control, ControlError, ControlOptions, FaultCounters, Following,
+    Inbound, PeerOptions,
 };
 use corelog_engine::disk::DiskLevel;
 use corelog_engine::identity::{
@@ -71,6 +71,8 @@ pub struct SupportOptions {
     pub resources: Resources,
     /// The number of the broker that leads the control plane, and one more; zero: nobody leads. Written by the support thread alone.
     pub control_leader: Arc<AtomicU32>,
+    /// Faults that the control plane has detected.
+    pub control_faults: Arc<FaultCounters>,
     /// How it belongs to a cluster of several brokers; `None`: it is alone.
     pub peers: Option<PeerSettings>,
 }
@@ -172,6 +174,7 @@ async fn open(
         .map_err(|error| ControlError::Storage(error.to_string()))?;
     let (inbound, heard) = mpsc::channel(INBOUND_MAX);
     let mut control_options = ControlOptions::new(directory, options.start.broker);
+    control_options.counters = Arc::clone(&options.control_faults);
     control_options.peers = options.peers.as_ref().map(|peers| PeerOptions {
         listen: peers.listen,
         advertised: peers.advertised.clone(),
@@ -189,6 +192,21 @@ async fn open(
         Ok((decisions::start_broker(image, &start)?, ()))
     })
     .await?;
+    // The image is current after the proposal above, and no core has opened a log yet.
+    if control.has_stale_replicas() {
+        let broker = options.start.broker;
+        let mark = move |image: &Image| {
+            let records = decisions::mark_replicas_lost(image, broker);
+            let count = records.len();
+            Ok((records, count))
+        };
+        let (_, replicas) = decide(&control, None, mark).await?;
+        tracing::warn!(
+            replicas,
+            "discarded rolled-back replicas; copying them again from their leaders"
+        );
+        control.clear_stale_replicas().await?;
+    }
     let defaults = options.defaults.clone();
     decide(&control, None, move |image| {
         let records = decisions::ensure_offsets_topic(image, &defaults, &mut random_id)?;

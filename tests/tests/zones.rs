@@ -616,6 +616,56 @@ fn with_two_zones_gone_nothing_is_taken_and_nothing_forgotten() {
 
 #[test]
 #[ignore = "needs the built program; ./test --only zones"]
+fn rolled_back_and_corrupt_brokers_are_rebuilt_under_load() {
+    let mut zones = started();
+    let load = Load::start(&zones.addresses(), TOPIC, PARTITIONS);
+    let rebuilds = |broker: &Broker| broker.counter("corelog_control_rebuilds_total").unwrap();
+    // A follower, then the first controller, which has no `join` setting.
+    for victim in [2, 0] {
+        load.wait_taken();
+        let broker = &mut zones.brokers[victim];
+        let directory = broker.data_directory();
+        let backup = directory.with_extension("backup");
+        broker.stop().unwrap();
+        let mut copy = Command::new("cp");
+        copy.args(["-a", "--sparse=always"])
+            .args([&directory, &backup]);
+        assert!(copy.status().unwrap().success());
+        broker.restart().unwrap();
+        assert_eq!(rebuilds(broker), 0);
+        load.wait_taken();
+        broker.kill9().unwrap();
+        std::fs::remove_dir_all(&directory).unwrap();
+        std::fs::rename(&backup, &directory).unwrap();
+        broker.restart().unwrap();
+        assert_eq!(rebuilds(broker), 1);
+        let log = std::fs::read_to_string(broker.log_path()).unwrap();
+        let discarded = log
+            .lines()
+            .find(|line| line.contains("discarded rolled-back replicas"));
+        assert!(
+            discarded.is_some_and(|line| !line.contains("replicas=0")),
+            "{log}"
+        );
+        zones.wait_whole().unwrap();
+    }
+    // The two rebuilt brokers now have to serve everything.
+    let broker = &mut zones.brokers[1];
+    broker.kill9().unwrap();
+    load.wait_taken();
+    std::fs::write(
+        broker.data_directory().join("control/metadata.redb"),
+        [7; 8_192],
+    )
+    .unwrap();
+    broker.restart().unwrap();
+    assert_eq!(rebuilds(broker), 1);
+    zones.wait_whole().unwrap();
+    load.check();
+}
+
+#[test]
+#[ignore = "needs the built program; ./test --only zones"]
 fn a_broker_with_an_emptied_disk_is_filled_again() {
     let mut zones = started();
     let load = Load::start(&zones.addresses(), TOPIC, PARTITIONS);

@@ -158,7 +158,9 @@ impl Incoming {
             .history
             .last()
             .is_none_or(|last| last.first_offset <= start.offset && last.epoch <= restart.epoch);
-        if !in_order || !is_below {
+        let has_valid_epochs =
+            restart.epoch.0 <= i32::MAX as u32 && start.epoch <= Some(restart.epoch);
+        if !in_order || !is_below || !has_valid_epochs {
             return Err(Malformed("a history that cannot be"));
         }
         let producers = match restart.producers.is_empty() {
@@ -226,7 +228,8 @@ fn check_history(history: &[EpochStart], epoch: LeaderEpoch) -> Result<(), Malfo
 }
 
 fn check_offsets(offsets: &[Offset]) -> Result<(), Malformed> {
-    match offsets.iter().all(|offset| offset.0 <= i64::MAX as u64) {
+    // Half of the range, so that a log that starts at such an offset can still grow.
+    match offsets.iter().all(|offset| offset.0 <= i64::MAX as u64 / 2) {
         true => Ok(()),
         false => Err(Malformed("an offset out of range")),
     }

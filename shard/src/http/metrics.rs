@@ -42,6 +42,7 @@ struct Snapshot {
     group_lags: Vec<(Labels, u64)>,
     partition_sums: PartitionSums,
     resident_bytes: Option<u64>,
+    control_faults: std::sync::Arc<corelog_control::FaultCounters>,
     broker: String,
     zone: String,
     cluster: String,
@@ -60,6 +61,7 @@ pub(super) async fn metrics(shard: &Rc<Shard>) -> Result<Answer, Problem> {
         group_lags,
         partition_sums: shard.image(PartitionSums::of),
         resident_bytes: blocking(resident_bytes).await,
+        control_faults: settings.control_faults.clone(),
         broker: settings.broker.to_string(),
         zone: settings.zone.clone(),
         cluster: settings.cluster.clone(),
@@ -103,6 +105,7 @@ impl Collector for Snapshot {
         self.latencies(&mut out)?;
         self.groups(&mut out)?;
         self.faults(&mut out)?;
+        self.control_faults(&mut out)?;
         self.faces(&mut out)?;
         self.resources(&mut out)?;
         self.cluster(&mut out)?;

@@ -42,6 +42,8 @@ pub struct FaceSettings {
     pub peers: Option<PeerIdentity>,
     /// Who leads the control plane, as far as this broker has heard: its number and one more; zero: nobody. Read only.
     pub control_leader: Arc<AtomicU32>,
+    /// Faults that the control plane has detected.
+    pub control_faults: Arc<corelog_control::FaultCounters>,
 }
 
 impl FaceSettings {

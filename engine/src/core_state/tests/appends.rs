@@ -8,8 +8,9 @@ use super::cluster::{Cluster, log_of, orders, publish};
 use super::harness::ORDERS;
 use crate::effect::Event;
 use crate::identity::{LeaderEpoch, LogId, Offset};
+use crate::log::tests::random::Random;
 use crate::replication::{
-    Acknowledge, Append, Diverge, EpochStart, PeerBody, PeerMessage, Preceding,
+    Acknowledge, Append, Diverge, EpochStart, PeerBody, PeerMessage, Preceding, Restart,
 };
 use crate::time::Monotonic;
 
@@ -346,4 +347,113 @@ fn a_producer_whose_batch_was_cut_off_is_no_repeat() {
         (published.repeat, published.first_offset),
         (false, Offset(1))
     );
+}
+
+/// A well-formed message whose numbers are mostly close to those of the log, and sometimes extreme.
+fn arbitrary_message(random: &mut Random, epoch: u32) -> PeerBody {
+    let mut number = |end: u64| match random.below(60) {
+        0 => u64::MAX,
+        1 => i64::MAX as u64 - 10,
+        2 => i32::MAX as u64,
+        _ => random.below(end),
+    };
+    let newest = epoch.max(number(1) as u32);
+    let mut entries = Vec::new();
+    let mut first = 0_u64;
+    for older in 0..epoch {
+        if number(3) > 0 {
+            entries.push((older, first));
+            first = first.saturating_add(number(4));
+        }
+    }
+    entries.push((newest, first));
+    let before = preceding(number(8), number(u64::from(epoch) + 2) as u32);
+    let start = before.offset.0.min(i64::MAX as u64 - 10);
+    let record = |offset| {
+        let entry = entries.iter().rfind(|(_, first)| *first <= offset);
+        (offset, entry.map_or(0, |(epoch, _)| *epoch as i32))
+    };
+    let records: Vec<_> = (start..start + number(4) % 4).map(record).collect();
+    let (epoch, sent_at) = (LeaderEpoch(newest), Monotonic(number(1 << 50)));
+    let (offset, append_time_ms) = (Offset(number(8)), number(10));
+    match number(12) {
+        0 => PeerBody::Acknowledge(Acknowledge {
+            epoch,
+            history_epoch: before.epoch,
+            end: offset,
+            sent_at,
+        }),
+        1 => PeerBody::Diverge(Diverge {
+            epoch,
+            last_epoch: before.epoch,
+            end: offset,
+            refused: before.offset,
+            sent_at,
+        }),
+        2 => PeerBody::BatchWanted { offset },
+        3 => {
+            entries.truncate(number(4) as usize);
+            PeerBody::Restart(Restart {
+                epoch,
+                log_start: before,
+                history: history(&entries),
+                producers: bytes::Bytes::new(),
+                append_time_ms,
+                sent_at,
+            })
+        }
+        _ => PeerBody::Append(Append {
+            epoch,
+            preceding: before,
+            history: history(&entries),
+            append_time_ms,
+            log_start: preceding(number(3), 0),
+            watermark: offset,
+            sent_at,
+            batches: batches(&records),
+        }),
+    }
+}
+
+#[test]
+fn contradictory_peer_messages_do_not_panic_a_leader_or_a_follower() {
+    let run = |seed: u64| {
+        let mut random = Random::new(seed);
+        let mut cluster = Cluster::new();
+        for sequence in 0..random.below(4) {
+            cluster.publish(1, sequence as i32).unwrap();
+        }
+        let (from, to) = if seed.is_multiple_of(4) {
+            (3, 1)
+        } else {
+            (1, 3)
+        };
+        let mut epoch = 0;
+        for _ in 0..60 {
+            epoch += u32::from(random.below(if to == 1 { 40 } else { 8 }) == 0);
+            let body = arbitrary_message(&mut random, epoch);
+            let (sender, recipient) = (log_of(ORDERS, from), log_of(ORDERS, to));
+            cluster.step(
+                to,
+                Event::Peer(PeerMessage {
+                    partition: orders(),
+                    from: sender,
+                    to: recipient,
+                    body,
+                }),
+            );
+            while random.below(12) > 0 && cluster.complete_one() {}
+            cluster.tick(random.below(200));
+            cluster.messages.clear();
+        }
+    };
+    let seeds = if std::env::var_os("CORELOG_LONG").is_some() {
+        20_000
+    } else {
+        500
+    };
+    let failed: Vec<u64> = (0..seeds)
+        .filter(|seed| std::panic::catch_unwind(|| run(*seed)).is_err())
+        .collect();
+    assert!(failed.is_empty(), "seeds {failed:?}");
 }

@@ -68,6 +68,28 @@ pub fn start_broker(image: &Image, start: &BrokerStart) -> Result<Vec<MetadataRe
     Ok(records)
 }
 
+/// Marks the replicas of a broker whose data directory was rolled back as lost. They may lack acknowledged records, so
+/// they must not count in an election. The last voter of a partition is kept: no better copy exists.
+pub fn mark_replicas_lost(image: &Image, broker: BrokerId) -> Vec<MetadataRecord> {
+    let mark = |(id, partition): (PartitionId, &Partition)| {
+        let own = partition.replica_on(broker).filter(|own| own.begun)?;
+        let mut others = partition
+            .replicas
+            .iter()
+            .filter(|other| other.broker != broker);
+        let has_other_voter = others.any(|other| other.votes.any() && !other.struck);
+        has_other_voter.then_some(MetadataRecord::LogStruck {
+            partition: id,
+            log_id: own.log_id,
+        })
+    };
+    image
+        .topics()
+        .flat_map(Topic::iter)
+        .filter_map(mark)
+        .collect()
+}
+
 fn check_start(start: &BrokerStart) -> Result<(), Refusal> {
     let long = |text: &str| text.len() > STRING_BYTES_MAX;
     let long_address = |address: &Address| long(&address.listener) || long(&address.host);

@@ -9,8 +9,8 @@ mod topic_changes;
 mod topics;
 
 pub use brokers::{
-    BrokerSettings, BrokerStart, begin_log, describe_broker, grant_producer_ids, missing_replicas,
-    raise_producer, start_broker,
+    BrokerSettings, BrokerStart, begin_log, describe_broker, grant_producer_ids,
+    mark_replicas_lost, missing_replicas, raise_producer, start_broker,
 };
 pub(crate) use placement::Loads;
 pub use topic_changes::{TopicChange, change_topic};

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::sync::atomic::Ordering;
 
 use corelog_engine::core_state::Counters;
 use corelog_engine::rejection::Rejection;
@@ -13,6 +14,29 @@ use super::exposition::{Exposition, Labels};
 type CoreCount = (&'static str, &'static str, fn(&Counters) -> u64);
 
 impl Snapshot {
+    pub(super) fn control_faults(&self, out: &mut Exposition<'_>) -> fmt::Result {
+        let faults = &self.control_faults;
+        let rebuilds = [
+            ("rolled_back", &faults.rollbacks),
+            ("corrupt", &faults.corruptions),
+        ];
+        out.counters(
+            "corelog_control_rebuilds",
+            "Rebuilds of this broker's metadata store from the other brokers",
+            rebuilds.map(|(reason, count)| {
+                (
+                    vec![("reason", reason.to_string())],
+                    count.load(Ordering::Relaxed),
+                )
+            }),
+        )?;
+        out.counters(
+            "corelog_control_messages_rejected",
+            "Invalid control-plane requests and responses from other brokers",
+            [(Vec::new(), faults.rejected_messages.load(Ordering::Relaxed))],
+        )
+    }
+
     pub(super) fn faults(&self, out: &mut Exposition<'_>) -> fmt::Result {
         let refusals = self.cores.iter().flat_map(|(index, core)| {
             let counted = Rejection::ALL.iter().zip(core.counters.rejections);

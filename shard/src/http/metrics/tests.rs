@@ -55,6 +55,7 @@ fn snapshot() -> Snapshot {
     };
     let topic = || ("topic", String::from("a\"b"));
     Snapshot {
+        control_faults: Default::default(),
         cores: vec![(CoreIndex(0), report.clone()), (CoreIndex(1), report)],
         cores_expected: 2,
         logs: Logs {

@@ -1,0 +1,580 @@
+//! Decides whether this member may take part in Raft, by comparing its stored state with its peers' view of it.
+//!
+//! Raft assumes that a member never loses its vote or its log. A data directory restored from an older copy breaks that
+//! assumption and looks intact, so only peers can notice. Members exchange a [`Status`] at startup and then once a second.
+//! A starting member is rolled back if a peer has seen a higher *generation* of it (a counter that it increments durably
+//! at each start and every few seconds), or has a log entry or an acknowledgement from it above its position.
+//!
+//! Invariants:
+//! 1. A starting member sends and accepts no Raft message, and keeps its generation, until it has been checked.
+//! 2. A generation is durable before a peer sees it, so a crash never looks like a rollback.
+//! 3. A rolled-back member stays out of Raft, across restarts, until the others have committed its removal.
+//! 4. A member that passes may still have lost its last writes. It adopts the highest vote of the peers that responded,
+//!    and supports no candidate, itself included, with a shorter log than a voter that still responds had at the check.
+//! 5. A member that joins with an empty log does not campaign until it has caught up. The old memberships that it
+//!    replays may name it as a voter, even as the only one.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use corelog_engine::metadata::BROKERS_MAX;
+use openraft::Raft;
+use openraft::raft::AppendEntriesRequest;
+use serde::{Deserialize, Serialize};
+use tokio::sync::Notify;
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::belonging::{self, DOUBLED_PATIENCE, PeerOptions};
+use crate::control::stopped;
+use crate::database::Database;
+use crate::error::ControlError;
+use crate::exchange::{Question, Reply};
+use crate::hello::Lane;
+use crate::log_storage::blocking;
+use crate::network::Network;
+use crate::types::{Group, LogId, Membership, Vote};
+use crate::validation::{Invalid, Position};
+
+/// Interval between status exchanges, and the timeout of a status request.
+const STATUS_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Interval between status exchanges during the startup check.
+const RETRY_INTERVAL: Duration = Duration::from_millis(100);
+
+/// How long a starting member waits for the remaining voters once it could go on without them.
+const GRACE_PERIOD: Duration = Duration::from_secs(2);
+
+/// A peer that was silent for this long counts as down.
+const PEER_TIMEOUT: Duration = Duration::from_secs(5);
+
+const GENERATION_INTERVAL: Duration = Duration::from_secs(5);
+
+/// A new store skips this many generations: a peer that is down may have seen later ones of the previous store.
+const GENERATION_GAP: u64 = 1 << 20;
+
+/// A process stops when the leader has listed another address for its broker in this many exchanges in a row.
+const REPLACED_EXCHANGES: u32 = 3;
+
+/// The durable state of this module.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct MemberState {
+    pub(crate) generation: u64,
+    /// The highest generation seen of each other member.
+    pub(crate) peer_generations: BTreeMap<u64, u64>,
+    /// Invariant 3.
+    pub(crate) is_rolled_back: bool,
+    /// Invariant 5.
+    pub(crate) is_joining: bool,
+    /// Addresses to join through, in addition to the configured ones.
+    pub(crate) seeds: Vec<String>,
+    /// The partition replicas were rolled back with the previous store, and are not yet marked as lost.
+    pub(crate) has_stale_replicas: bool,
+}
+
+/// The state of a member and its view of the recipient. Both the request and the response of an exchange.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Status {
+    broker: u64,
+    address: String,
+    generation: u64,
+    position: Position,
+    membership: Membership,
+    is_leader: bool,
+    /// Whether it has a log and, as far as it knows, has lost nothing.
+    is_intact: bool,
+    /// Whether it is an intact voter that may campaign.
+    is_voter: bool,
+    /// Only in a response.
+    recipient: Option<Recipient>,
+}
+
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+struct Recipient {
+    generation: u64,
+    acknowledged: Position,
+    /// Another live process has the recipient's broker id.
+    is_duplicate: bool,
+}
+
+impl Status {
+    /// Describes the proof, if there is any, that the recipient `node` has lost state.
+    fn rollback_of(&self, node: u64, generation: u64, position: Position) -> Option<String> {
+        let (peer, seen) = (self.broker, self.recipient?);
+        if seen.generation > generation {
+            let seen = seen.generation;
+            return Some(format!(
+                "it has generation {generation}, but broker {peer} has seen generation {seen}"
+            ));
+        }
+        let written = self.position.log.filter(|id| id.leader_id.node_id == node);
+        let written = written.map(|id| Position {
+            vote: id.leader_id,
+            log: Some(id),
+        });
+        let reached = seen.acknowledged.max(written.unwrap_or_default());
+        let entry = reached.log.filter(|_| reached > position)?;
+        Some(format!(
+            "broker {peer} has seen it store metadata entry {entry}, which is missing"
+        ))
+    }
+}
+
+#[derive(Default)]
+struct State {
+    stored: MemberState,
+    /// The last status of each peer, and when it arrived.
+    peers: BTreeMap<u64, (Status, Instant)>,
+    /// The highest generation of this broker that a peer has reported.
+    reported_generation: u64,
+    /// Invariant 4: the last log entries of the other voters at the check.
+    log_floors: BTreeMap<u64, Option<LogId>>,
+    /// Whether a peer has sent a Raft request. Builds without the status exchange show themselves only in this way.
+    was_contacted: bool,
+    has_joined: bool,
+    failure: Option<ControlError>,
+}
+
+/// See the module.
+pub(crate) struct Admission {
+    node: u64,
+    address: String,
+    seeds: Vec<String>,
+    raft: Raft<Group>,
+    database: Database,
+    /// Has connections of its own, so that a status never waits behind Raft traffic.
+    network: Network,
+    state: Mutex<State>,
+    writing: tokio::sync::Mutex<()>,
+    write_now: Notify,
+}
+
+impl Admission {
+    pub(crate) fn new(
+        node: u64,
+        peers: &PeerOptions,
+        raft: Raft<Group>,
+        database: Database,
+        network: &Network,
+        stored: MemberState,
+    ) -> Self {
+        Self {
+            node,
+            address: peers.advertised.clone(),
+            seeds: peers.join.clone(),
+            raft,
+            database,
+            network: network.with_separate_connections(),
+            state: Mutex::new(State {
+                stored,
+                ..State::default()
+            }),
+            writing: tokio::sync::Mutex::default(),
+            write_now: Notify::new(),
+        }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn stored(&self) -> MemberState {
+        self.lock().stored.clone()
+    }
+
+    /// Changes the durable state. The change is visible once it is synced (invariant 2).
+    pub(crate) async fn update(
+        &self,
+        change: impl Fn(&mut MemberState),
+    ) -> Result<(), ControlError> {
+        let _writing = self.writing.lock().await;
+        let mut stored = self.stored();
+        change(&mut stored);
+        let saved = blocking(&self.database, move |database| {
+            database.save_member_state(&stored)
+        });
+        saved
+            .await
+            .map_err(|error| ControlError::Storage(error.to_string()))?;
+        change(&mut self.lock().stored);
+        Ok(())
+    }
+
+    async fn advance_generation(&self, step: u64) -> Result<(), ControlError> {
+        let reported = self.lock().reported_generation;
+        self.update(|stored| {
+            stored.generation = stored.generation.max(reported).saturating_add(step)
+        })
+        .await
+    }
+
+    /// Read from the store, because Raft's metrics may lag behind an acknowledgement.
+    async fn position(&self) -> Result<Position, ControlError> {
+        let read = blocking(&self.database, |database| {
+            let (_, log) = database.log_ends()?;
+            let vote = database.vote()?.unwrap_or_default().leader_id;
+            Ok(Position { vote, log })
+        });
+        read.await
+            .map_err(|error| ControlError::Storage(error.to_string()))
+    }
+
+    fn status(&self) -> Status {
+        let log = self.raft.data_metrics().borrow().last_log;
+        let metrics = self.raft.metrics().borrow().clone();
+        let membership = Membership::clone(&metrics.membership_config);
+        let stored = &self.lock().stored;
+        let is_intact = !stored.is_rolled_back && log.is_some();
+        Status {
+            broker: self.node,
+            address: self.address.clone(),
+            generation: stored.generation,
+            position: Position {
+                vote: metrics.vote.leader_id,
+                log,
+            },
+            is_leader: belonging::leader(&metrics)
+                .is_some_and(|id| u64::from(id.get()) == self.node),
+            is_intact,
+            is_voter: is_intact
+                && !stored.is_joining
+                && membership.voter_ids().any(|id| id == self.node),
+            membership,
+            recipient: None,
+        }
+    }
+
+    fn record(&self, status: &Status) -> Result<(), Invalid> {
+        status.position.check()?;
+        let mut state = self.lock();
+        let generations = &mut state.stored.peer_generations;
+        let is_full = generations.len() >= BROKERS_MAX && !generations.contains_key(&status.broker);
+        if is_full || status.membership.nodes().count() > BROKERS_MAX {
+            return Err(format!("more than {BROKERS_MAX} members"));
+        }
+        if status.broker == self.node {
+            return Ok(());
+        }
+        let known = generations.entry(status.broker).or_default();
+        if status.generation > *known {
+            *known = status.generation;
+            self.write_now.notify_one();
+        }
+        let reported = status.recipient.unwrap_or_default().generation;
+        state.reported_generation = reported.max(state.reported_generation);
+        state
+            .peers
+            .insert(status.broker, (status.clone(), Instant::now()));
+        Ok(())
+    }
+
+    /// Handles the status request of broker `from`.
+    pub(crate) fn respond(
+        &self,
+        from: u64,
+        request: &Status,
+        is_duplicate: bool,
+    ) -> Result<Reply, Invalid> {
+        if request.broker != from {
+            return Err(format!("the status is that of broker {}", request.broker));
+        }
+        if !is_duplicate {
+            self.record(request)?;
+        }
+        let generation = self.lock().stored.peer_generations.get(&from).copied();
+        let recipient = Some(Recipient {
+            generation: generation.unwrap_or(0),
+            acknowledged: self.network.acknowledged.get(from),
+            is_duplicate,
+        });
+        Ok(Reply::Status(Box::new(Status {
+            recipient,
+            ..self.status()
+        })))
+    }
+
+    /// The most recent membership that this member or a peer has.
+    fn membership(&self) -> Membership {
+        let own = self.status().membership;
+        let state = self.lock();
+        let all = state.peers.values().map(|(status, _)| &status.membership);
+        let newer = all.filter(|other| other.log_id() > own.log_id());
+        newer
+            .max_by_key(|other| *other.log_id())
+            .cloned()
+            .unwrap_or(own)
+    }
+
+    /// Every address at which another process of the cluster may listen.
+    pub(crate) fn addresses(&self) -> BTreeSet<String> {
+        let membership = self.membership();
+        let mut all: BTreeSet<_> = membership
+            .nodes()
+            .map(|(_, node)| node.addr.clone())
+            .collect();
+        all.extend(self.seeds.iter().cloned());
+        all.extend(self.network.discovered());
+        all.extend(
+            self.lock()
+                .peers
+                .values()
+                .map(|(status, _)| status.address.clone()),
+        );
+        all.remove(&self.address);
+        all
+    }
+
+    /// Sends this member's status to all addresses at once, and returns the valid responses.
+    async fn exchange(&self, addresses: BTreeSet<String>) -> Vec<Status> {
+        let request = Arc::new(Question::Status(Box::new(self.status())));
+        let mut requests = JoinSet::new();
+        for address in addresses {
+            if let Some(line) = self.network.line(&address, Lane::Consensus) {
+                let request = Arc::clone(&request);
+                requests.spawn(async move { line.ask(&request, STATUS_INTERVAL).await });
+            }
+        }
+        let mut responses = Vec::new();
+        while let Some(response) = requests.join_next().await {
+            if let Ok(Ok(Reply::Status(status))) = response {
+                match self.record(&status) {
+                    Ok(()) => responses.push(*status),
+                    Err(reason) => self.network.counters.reject(status.broker, &reason),
+                }
+            }
+        }
+        responses
+    }
+
+    /// Prepares an empty store. Unless it starts a new cluster, the group must have removed any member with its id.
+    pub(crate) async fn admit_new(&self) -> Result<(), ControlError> {
+        self.exchange(self.addresses()).await;
+        self.update(|stored| stored.is_joining = !self.seeds.is_empty())
+            .await?;
+        self.advance_generation(GENERATION_GAP).await
+    }
+
+    /// Checks a store with existing state. Waits for another voter, if there is one.
+    ///
+    /// # Errors
+    /// [`ControlError::RolledBack`], [`ControlError::Doubled`], [`ControlError::Storage`].
+    pub(crate) async fn check(&self) -> Result<(), ControlError> {
+        let (stored, position) = (self.stored(), self.position().await?);
+        let mut responses = BTreeMap::new();
+        let (mut duplicate_since, mut contacted_at) = (None, None);
+        let mut logged_at = Instant::now();
+        loop {
+            let addresses = self.addresses();
+            let round = self.exchange(addresses.clone()).await;
+            if round
+                .iter()
+                .any(|peer| peer.recipient.is_some_and(|own| own.is_duplicate))
+            {
+                if duplicate_since.get_or_insert_with(Instant::now).elapsed() >= DOUBLED_PATIENCE {
+                    return Err(ControlError::Doubled(self.node));
+                }
+                sleep(RETRY_INTERVAL).await;
+                continue;
+            }
+            duplicate_since = None;
+            for peer in round.into_iter().filter(|peer| peer.broker != self.node) {
+                let earlier = || {
+                    stored
+                        .is_rolled_back
+                        .then(|| "detected before this start".to_string())
+                };
+                if let Some(proof) = peer
+                    .rollback_of(self.node, stored.generation, position)
+                    .or_else(earlier)
+                {
+                    return self.mark_rolled_back(proof).await;
+                }
+                responses.insert(peer.broker, peer);
+            }
+            let membership = self.membership();
+            let voters: Vec<u64> = membership
+                .voter_ids()
+                .filter(|id| *id != self.node)
+                .collect();
+            let missing: Vec<_> = voters
+                .iter()
+                .filter(|id| !responses.contains_key(id))
+                .collect();
+            // A copy from before the others joined names no peer. The grace period lets them make contact.
+            let has_all = missing.is_empty() && !responses.is_empty();
+            let has_enough = voters.is_empty()
+                || responses
+                    .values()
+                    .any(|peer| peer.is_intact && voters.contains(&peer.broker))
+                || self.lock().was_contacted;
+            let has_waited = has_enough
+                && contacted_at.get_or_insert_with(Instant::now).elapsed() >= GRACE_PERIOD;
+            if (has_all || has_waited) && !stored.is_rolled_back && addresses == self.addresses() {
+                return self.admit(position, &responses).await;
+            }
+            if logged_at.elapsed() >= PEER_TIMEOUT {
+                logged_at = Instant::now();
+                tracing::info!(
+                    ?missing,
+                    "waiting for the control plane: no other voter has responded"
+                );
+            }
+            sleep(RETRY_INTERVAL).await;
+        }
+    }
+
+    async fn mark_rolled_back(&self, proof: String) -> Result<(), ControlError> {
+        self.update(|stored| stored.is_rolled_back = true).await?;
+        Err(ControlError::RolledBack(proof))
+    }
+
+    /// Establishes invariant 4.
+    async fn admit(
+        &self,
+        own: Position,
+        peers: &BTreeMap<u64, Status>,
+    ) -> Result<(), ControlError> {
+        let voters = || peers.values().filter(|peer| peer.is_voter);
+        self.lock().log_floors = voters()
+            .map(|peer| (peer.broker, peer.position.log))
+            .collect();
+        let vote = voters()
+            .map(|peer| peer.position.vote)
+            .fold(own.vote, Ord::max);
+        let committed = voters().any(|peer| {
+            peer.is_leader && peer.broker == vote.node_id && peer.position.vote == vote
+        });
+        // An empty append stores the vote.
+        let request = AppendEntriesRequest {
+            vote: Vote {
+                leader_id: vote,
+                committed,
+            },
+            prev_log_id: None,
+            entries: Vec::new(),
+            leader_commit: None,
+        };
+        self.raft.append_entries(request).await.map_err(stopped)?;
+        self.advance_generation(1).await
+    }
+
+    /// Whether this member may vote for a candidate whose log ends at `log` (invariant 4).
+    pub(crate) fn may_support(&self, log: Option<LogId>) -> bool {
+        let state = self.lock();
+        state.log_floors.iter().all(|(peer, floor)| {
+            let live = state
+                .peers
+                .get(peer)
+                .filter(|(status, at)| status.is_voter && at.elapsed() < PEER_TIMEOUT);
+            live.is_none_or(|(status, _)| log >= status.position.log.min(*floor))
+        })
+    }
+
+    /// Whether this member, once admitted, may start an election (invariants 4 and 5).
+    pub(crate) fn may_campaign(&self) -> bool {
+        let log = self.raft.data_metrics().borrow().last_log;
+        self.may_support(log) && !self.lock().stored.is_joining
+    }
+
+    fn update_candidacy(&self) {
+        self.raft.runtime_config().elect(self.may_campaign());
+    }
+
+    /// Notes a Raft request that arrived before this member was admitted.
+    pub(crate) fn on_early_request(&self) {
+        self.lock().was_contacted = true;
+    }
+
+    /// Notes that the log has reached the leader's commit index. Call it before acknowledging the append.
+    pub(crate) async fn on_caught_up(&self) -> Result<(), ControlError> {
+        if self.lock().stored.is_joining {
+            self.update(|stored| {
+                stored.is_joining = false;
+                stored.seeds.clear();
+            })
+            .await?;
+        }
+        self.update_candidacy();
+        Ok(())
+    }
+
+    /// Notes that the leader has recorded this process's address.
+    pub(crate) fn on_joined(&self) {
+        self.lock().has_joined = true;
+    }
+
+    /// The reason why [`Admission::run`] stopped Raft, once.
+    pub(crate) fn take_failure(&self) -> Option<ControlError> {
+        self.lock().failure.take()
+    }
+
+    /// Runs after admission. Stops Raft if this process turns out to be rolled back or replaced.
+    pub(crate) async fn run(self: Arc<Self>) {
+        let ended = tokio::select! {
+            ended = self.monitor() => ended,
+            ended = self.persist() => ended,
+        };
+        if let Err(error) = ended {
+            tracing::error!(%error, "stopping the control plane");
+            self.lock().failure = Some(error);
+        }
+        let _ = self.raft.shutdown().await;
+    }
+
+    async fn persist(&self) -> Result<(), ControlError> {
+        let mut advanced_at = Instant::now();
+        loop {
+            let left = GENERATION_INTERVAL.saturating_sub(advanced_at.elapsed());
+            let _ = timeout(left, self.write_now.notified()).await;
+            let is_due = advanced_at.elapsed() >= GENERATION_INTERVAL;
+            if is_due {
+                advanced_at = Instant::now();
+            }
+            self.advance_generation(u64::from(is_due)).await?;
+            // Bounds the syncs in a large cluster.
+            sleep(2 * RETRY_INTERVAL).await;
+        }
+    }
+
+    async fn monitor(&self) -> Result<(), ControlError> {
+        let mut replaced = 0;
+        // A peer that is already sending requests gets one interval to establish its leadership.
+        if !self.lock().was_contacted {
+            self.update_candidacy();
+        }
+        loop {
+            let (membership, is_voter) = (self.membership(), self.status().is_voter);
+            let is_target = |id: u64| {
+                id != self.node && (is_voter || membership.voter_ids().any(|voter| voter == id))
+            };
+            let targets = membership.nodes().filter(|(id, _)| is_target(**id));
+            let mut targets: BTreeSet<_> = targets.map(|(_, node)| node.addr.clone()).collect();
+            let has_joined = self.lock().has_joined;
+            if !has_joined {
+                // The recorded addresses may all be out of date.
+                targets = self.addresses();
+            }
+            let responses = self.exchange(targets).await;
+            // Only the leader can stop a running member: another faulty peer must not be able to.
+            if let Some(leader) = responses.iter().find(|peer| peer.is_leader && has_joined) {
+                let recorded = leader.membership.membership().get_node(&self.node);
+                let is_replaced = recorded.is_none_or(|node| node.addr != self.address);
+                replaced = if is_replaced { replaced + 1 } else { 0 };
+                if replaced >= REPLACED_EXCHANGES && recorded.is_some() {
+                    return Err(ControlError::Doubled(self.node));
+                }
+                let position = self.position().await?;
+                if !is_replaced
+                    && position.vote == leader.position.vote
+                    && let Some(proof) = leader.rollback_of(self.node, u64::MAX, position)
+                {
+                    return self.mark_rolled_back(proof).await;
+                }
+            }
+            sleep(STATUS_INTERVAL).await;
+            self.update_candidacy();
+        }
+    }
+}

@@ -1,0 +1,29 @@
+//! Counts faults of this member and of its peers.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+
+/// Faults since the process started. Written by the control plane and readable from any thread.
+#[derive(Debug, Default)]
+pub struct FaultCounters {
+    /// Rebuilds of the metadata store because the data directory was rolled back.
+    pub rollbacks: AtomicU64,
+    /// Rebuilds of the metadata store because it was corrupt.
+    pub corruptions: AtomicU64,
+    /// Requests and responses of other members that were rejected as invalid.
+    pub rejected_messages: AtomicU64,
+}
+
+impl FaultCounters {
+    /// Counts an invalid message. Peers retry ten times a second, so only some rejections are logged.
+    pub(crate) fn reject(&self, broker: u64, reason: &str) {
+        let total = self.rejected_messages.fetch_add(1, Ordering::Relaxed) + 1;
+        if total.is_power_of_two() || total.is_multiple_of(256) {
+            tracing::warn!(
+                broker,
+                reason,
+                total,
+                "rejected an invalid control-plane message"
+            );
+        }
+    }
+}

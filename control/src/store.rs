@@ -1,0 +1,106 @@
+//! Opens and verifies the metadata store, and replaces one that is corrupt or rolled back.
+
+use std::sync::atomic::Ordering;
+
+use corelog_engine::metadata::DecodeError;
+
+use crate::admission::MemberState;
+use crate::control::{ControlOptions, METADATA_FILE_NAME, stopped};
+use crate::database::Database;
+use crate::error::ControlError;
+use crate::state_machine::StateMachine;
+use crate::types::Vote;
+
+/// A store in which every page, entry and snapshot has passed its checksum.
+pub(crate) struct Store {
+    pub(crate) database: Database,
+    pub(crate) state_machine: StateMachine,
+    pub(crate) member: MemberState,
+}
+
+impl Store {
+    /// Opens the store. A corrupt one is replaced with an empty one only if there are peers to rebuild it from.
+    pub(crate) async fn open(options: &ControlOptions) -> Result<Self, ControlError> {
+        let seeds = options
+            .peers
+            .as_ref()
+            .map(|peers| peers.join.clone())
+            .unwrap_or_default();
+        match Self::load(options).await {
+            Err(ControlError::Corrupt(reason)) if !seeds.is_empty() => {
+                tracing::error!(
+                    reason,
+                    "the metadata store is corrupt; rebuilding it from the other brokers"
+                );
+                Self::replace(
+                    options,
+                    MemberState {
+                        seeds,
+                        ..MemberState::default()
+                    },
+                )
+                .await?;
+                options.counters.corruptions.fetch_add(1, Ordering::Relaxed);
+                Self::load(options).await
+            }
+            loaded => loaded,
+        }
+    }
+
+    /// Replaces the closed store with one that contains only `member`. Its seeds keep it from starting a new cluster.
+    pub(crate) async fn replace(
+        options: &ControlOptions,
+        member: MemberState,
+    ) -> Result<(), ControlError> {
+        assert!(!member.seeds.is_empty(), "a rebuilt member needs a peer");
+        let path = options.directory.join(METADATA_FILE_NAME);
+        let replaced = tokio::task::spawn_blocking(move || Database::replace(&path, &member));
+        replaced.await.map_err(stopped)?
+    }
+
+    async fn load(options: &ControlOptions) -> Result<Self, ControlError> {
+        let path = options.directory.join(METADATA_FILE_NAME);
+        let own = options
+            .peers
+            .as_ref()
+            .map(|_| u64::from(options.broker.get()));
+        let loaded = tokio::task::spawn_blocking(move || {
+            let database = Database::open(&path)?;
+            database.verify()?;
+            let member = database.member_state().map_err(ControlError::Corrupt)?;
+            let state_machine = StateMachine::load(database.clone())?;
+            // openraft resumes a stored leadership without an election. After a rollback it would then write different
+            // entries under log ids that its followers already have.
+            let vote = database.vote().map_err(ControlError::Corrupt)?;
+            if let Some(vote) =
+                vote.filter(|vote| vote.committed && Some(vote.leader_id.node_id) == own)
+            {
+                let resigned = Vote {
+                    committed: false,
+                    ..vote
+                };
+                database
+                    .save_vote(&resigned)
+                    .map_err(ControlError::Storage)?;
+            }
+            Ok(Self {
+                database,
+                state_machine,
+                member,
+            })
+        });
+        match loaded.await {
+            Ok(Err(ControlError::Decode(error)))
+                if !matches!(
+                    error,
+                    DecodeError::Newer { .. } | DecodeError::UnknownKind(_)
+                ) =>
+            {
+                Err(ControlError::Corrupt(error.to_string()))
+            }
+            Ok(loaded) => loaded,
+            Err(error) if error.is_panic() => Err(ControlError::Corrupt(error.to_string())),
+            Err(error) => Err(stopped(error)),
+        }
+    }
+}

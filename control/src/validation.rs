@@ -1,0 +1,359 @@
+//! Checks Raft messages before openraft sees them.
+//!
+//! openraft trusts its peers: a message that breaks an assumption of the protocol panics it or stops it with a storage
+//! error. Such a message is rejected here, which to Raft is the same as losing it.
+//!
+//! Invariants:
+//! 1. No request changes or contradicts an entry that this member knows to be committed.
+//! 2. Every entry and snapshot that is stored can be decoded.
+//! 3. The match index of a follower never decreases under one leader, unless the follower was removed in between.
+
+use std::collections::BTreeMap;
+use std::io::Cursor;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use corelog_engine::metadata::Image;
+use openraft::error::{InstallSnapshotError, RaftError, SnapshotMismatch};
+use openraft::raft::{
+    AppendEntriesRequest, AppendEntriesResponse, InstallSnapshotRequest, InstallSnapshotResponse,
+    VoteRequest,
+};
+use openraft::{BasicNode, EntryPayload, LeaderId, LogIdOptionExt, Raft, SnapshotSegmentId};
+use serde::{Deserialize, Serialize};
+
+use crate::database::Database;
+use crate::exchange::Reply;
+use crate::log_storage::blocking;
+use crate::proposer::ENTRY_BYTES_MAX;
+use crate::state_machine;
+use crate::types::{Group, LogId, Proposal, Snapshot, SnapshotMeta, Vote};
+
+/// Largest accepted term and log index. Incrementing either cannot overflow in practice.
+const NUMBER_MAX: u64 = 1 << 62;
+
+/// Largest snapshot that is received, in bytes.
+const SNAPSHOT_BYTES_MAX: usize = 1 << 30;
+
+/// The reason for rejecting a message.
+pub(crate) type Invalid = String;
+
+macro_rules! require {
+    ($condition:expr, $($reason:tt)+) => {
+        let holds: bool = $condition;
+        if !holds {
+            return Err(format!($($reason)+));
+        }
+    };
+}
+
+/// The vote and the last log entry of a member. A log is truncated only under a higher vote, so a member with intact
+/// storage is never below a position that it has acknowledged.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) struct Position {
+    pub(crate) vote: LeaderId<u64>,
+    pub(crate) log: Option<LogId>,
+}
+
+impl Position {
+    pub(crate) fn check(&self) -> Result<(), Invalid> {
+        let vote = self.vote;
+        require!(
+            vote.term <= NUMBER_MAX,
+            "term {} is out of range",
+            vote.term
+        );
+        if let Some(log) = self.log {
+            require!(
+                log.index <= NUMBER_MAX,
+                "index {} is out of range",
+                log.index
+            );
+            require!(
+                log.leader_id <= vote,
+                "entry {log} is newer than vote {vote}"
+            );
+        }
+        Ok(())
+    }
+}
+
+/// The highest position that each follower has acknowledged to this process. Clones share it.
+#[derive(Clone, Default)]
+pub(crate) struct Acknowledged(Arc<Mutex<BTreeMap<u64, Position>>>);
+
+impl Acknowledged {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<u64, Position>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn get(&self, member: u64) -> Position {
+        self.lock().get(&member).copied().unwrap_or_default()
+    }
+
+    pub(crate) fn record(&self, member: u64, position: Position) {
+        let mut all = self.lock();
+        let known = all.entry(member).or_default();
+        *known = position.max(*known);
+    }
+
+    /// Must only be called for a broker that is not a member.
+    pub(crate) fn reset(&self, member: u64) {
+        self.lock().remove(&member);
+    }
+}
+
+/// Checks the response to an append. `previous` has the leader's vote and the entry before those sent; `acknowledged`
+/// is the follower's position before the request was sent.
+pub(crate) fn check_append_response(
+    response: &AppendEntriesResponse<u64>,
+    previous: Position,
+    acknowledged: Position,
+) -> Result<(), Invalid> {
+    match response {
+        AppendEntriesResponse::Success => {}
+        AppendEntriesResponse::PartialSuccess(_) => return Err("unexpected partial success".into()),
+        AppendEntriesResponse::HigherVote(vote) => {
+            require!(
+                vote.leader_id > previous.vote,
+                "vote {vote} is not higher than the leader's"
+            );
+        }
+        AppendEntriesResponse::Conflict => {
+            let entry = previous.log.ok_or("conflict before the first entry")?;
+            require!(
+                acknowledged.vote != previous.vote || acknowledged.log < previous.log,
+                "the member has lost entry {entry}, which it had acknowledged"
+            );
+        }
+    }
+    Ok(())
+}
+
+/// Returns the vote that the sender of a request with the vote `sent` adopts from the response of `target`.
+///
+/// A higher vote for the sender itself was cast before the sender lost its state. openraft would take it for a won
+/// election, so it is replaced with a vote in the next term.
+pub(crate) fn response_vote(vote: Vote, sent: Vote, target: u64) -> Result<Vote, Invalid> {
+    let LeaderId { term, node_id } = vote.leader_id;
+    require!(term <= NUMBER_MAX, "term {term} is out of range");
+    match node_id == sent.leader_id.node_id && vote.leader_id > sent.leader_id {
+        true => Ok(Vote::new(term + 1, target)),
+        false => Ok(vote),
+    }
+}
+
+pub(crate) fn check_vote_request(from: u64, request: &VoteRequest<u64>) -> Result<(), Invalid> {
+    check_sender(from, request.vote, false, request.last_log_id)
+}
+
+pub(crate) fn check_proposal(proposal: Proposal) -> Result<Proposal, Invalid> {
+    let bytes = proposal.records.len();
+    // An entry may batch smaller decisions before one of the maximum size.
+    require!(bytes <= 2 * ENTRY_BYTES_MAX, "a proposal of {bytes} bytes");
+    state_machine::decode(&proposal).map_err(|error| error.to_string())?;
+    Ok(proposal)
+}
+
+fn check_sender(from: u64, vote: Vote, is_leader: bool, log: Option<LogId>) -> Result<(), Invalid> {
+    require!(
+        vote.leader_id.node_id == from && vote.committed == is_leader,
+        "vote {vote} does not match the sender or the request type"
+    );
+    let vote = vote.leader_id;
+    Position { vote, log }.check()
+}
+
+fn check_membership(membership: &openraft::Membership<u64, BasicNode>) -> Result<(), Invalid> {
+    let sets = membership.get_joint_config();
+    require!(
+        !sets.is_empty()
+            && sets.iter().all(|voters| !voters.is_empty())
+            && membership
+                .voter_ids()
+                .all(|id| membership.get_node(&id).is_some()),
+        "a membership has no voters, or a voter without an address"
+    );
+    Ok(())
+}
+
+/// Passes valid requests of a leader to Raft. Requests are handled one at a time, so that no other request changes the
+/// log between a check and its use.
+pub(crate) struct Receiver {
+    raft: Raft<Group>,
+    database: Database,
+    /// The snapshot that is being received.
+    partial: Option<(SnapshotMeta, Vec<u8>)>,
+}
+
+impl Receiver {
+    pub(crate) fn new(raft: Raft<Group>, database: Database) -> Self {
+        Self {
+            raft,
+            database,
+            partial: None,
+        }
+    }
+
+    async fn vote_and_commit(&self) -> Result<(Vote, Option<LogId>), Invalid> {
+        let state = self
+            .raft
+            .with_raft_state(|state| (*state.vote_ref(), state.committed));
+        state.await.map_err(|error| error.to_string())
+    }
+
+    async fn stored(&self, index: u64) -> Result<Option<LogId>, Invalid> {
+        let read = blocking(&self.database, move |database| {
+            database.entries(index..=index)
+        });
+        let entries = read.await.map_err(|error| error.to_string())?;
+        Ok(entries.first().map(|entry| entry.log_id))
+    }
+
+    /// Invariant 1: the log of a current leader contains every committed entry.
+    async fn check_history(&self, entry: LogId, committed: Option<LogId>) -> Result<(), Invalid> {
+        let Some(committed) = committed.filter(|committed| *committed != entry) else {
+            return Ok(());
+        };
+        let agrees = entry.cmp(&committed) == entry.index.cmp(&committed.index)
+            && (entry > committed
+                || self
+                    .stored(entry.index)
+                    .await?
+                    .is_none_or(|own| own == entry));
+        require!(
+            agrees,
+            "the metadata logs have diverged: the leader's entry {entry} contradicts the log committed here up to \
+             {committed}; see docs/operations.md"
+        );
+        Ok(())
+    }
+
+    pub(crate) async fn append(
+        &mut self,
+        from: u64,
+        mut request: AppendEntriesRequest<Group>,
+    ) -> Result<Reply, Invalid> {
+        let mut last = request.prev_log_id;
+        check_sender(from, request.vote, true, last)?;
+        for id in request.entries.iter().map(|entry| entry.log_id) {
+            require!(
+                id.index == last.next_index() && Some(id) > last,
+                "entry {id} is out of order"
+            );
+            last = Some(id);
+        }
+        check_sender(from, request.vote, true, last)?;
+        let (vote, committed) = self.vote_and_commit().await?;
+        if request.vote < vote {
+            return Ok(Reply::Append(Ok(AppendEntriesResponse::HigherVote(vote))));
+        }
+        let ids = request.entries.iter().map(|entry| entry.log_id);
+        let ids: Vec<LogId> = request.prev_log_id.into_iter().chain(ids).collect();
+        // By the log matching property, the entries on both sides of the commit index stand for all others.
+        let (old, new) = ids.split_at(ids.partition_point(|id| id.index < committed.next_index()));
+        for id in [old.last(), new.first()].into_iter().flatten() {
+            self.check_history(*id, committed).await?;
+        }
+        // A large append can time out although it was stored. Its retry must be faster, or it would time out forever.
+        let end = self.raft.data_metrics().borrow().last_log;
+        if last > end || !self.has_all(&request).await? {
+            for entry in &request.entries {
+                match &entry.payload {
+                    EntryPayload::Blank => {}
+                    EntryPayload::Membership(membership) => check_membership(membership)?,
+                    EntryPayload::Normal(proposal) => {
+                        let decoded = state_machine::decode(proposal);
+                        decoded.map_err(|error| format!("entry {}: {error}", entry.log_id))?;
+                    }
+                }
+            }
+        }
+        // A follower that lags may not have the committed entry yet, so an unknown one is ignored and not rejected.
+        request.leader_commit = request.leader_commit.min(last);
+        if let Some(commit) = request.leader_commit.filter(|id| Some(*id) > committed)
+            && !ids.contains(&commit)
+            && (Some(commit.index) >= request.prev_log_id.index()
+                || self.stored(commit.index).await? != Some(commit))
+        {
+            request.leader_commit = None;
+        }
+        Ok(Reply::Append(self.raft.append_entries(request).await))
+    }
+
+    /// Whether the log has every entry of the request already, so that Raft ignores their payloads.
+    async fn has_all(&self, request: &AppendEntriesRequest<Group>) -> Result<bool, Invalid> {
+        let ids: Vec<LogId> = request.entries.iter().map(|entry| entry.log_id).collect();
+        let (Some(first), Some(last)) = (ids.first(), ids.last()) else {
+            return Ok(true);
+        };
+        let range = first.index..=last.index;
+        let read = blocking(&self.database, move |database| database.entries(range));
+        let stored = read.await.map_err(|error| error.to_string())?;
+        Ok(stored.iter().map(|entry| entry.log_id).eq(ids))
+    }
+
+    /// Chunks are assembled here because openraft would allocate up to any offset, and purges the log before the state
+    /// machine has decoded the snapshot.
+    pub(crate) async fn snapshot(
+        &mut self,
+        from: u64,
+        chunk: InstallSnapshotRequest<Group>,
+    ) -> Result<Reply, Invalid> {
+        let meta = chunk.meta;
+        let last = meta.last_log_id.ok_or("a snapshot has no last entry")?;
+        check_sender(from, chunk.vote, true, Some(last))?;
+        check_membership(meta.last_membership.membership())?;
+        require!(
+            meta.last_membership
+                .log_id()
+                .is_some_and(|id| id <= last && id.index <= last.index),
+            "the membership of snapshot {last} is not part of it"
+        );
+        let (vote, committed) = self.vote_and_commit().await?;
+        let received = Reply::Snapshot(Ok(InstallSnapshotResponse { vote }));
+        if chunk.vote < vote {
+            return Ok(received);
+        }
+        self.check_history(last, committed).await?;
+        let mut bytes = Vec::new();
+        // Raft ignores the content of a snapshot that is not newer than its log.
+        if Some(last) > committed {
+            let partial = self.partial.take().filter(|(known, _)| *known == meta);
+            bytes = partial.map(|(_, bytes)| bytes).unwrap_or_default();
+            if chunk.offset > bytes.len() as u64 {
+                let at = |offset| SnapshotSegmentId {
+                    id: meta.snapshot_id.clone(),
+                    offset,
+                };
+                let mismatch = SnapshotMismatch {
+                    expect: at(0),
+                    got: at(chunk.offset),
+                };
+                let error = InstallSnapshotError::SnapshotMismatch(mismatch);
+                return Ok(Reply::Snapshot(Err(RaftError::APIError(error))));
+            }
+            bytes.truncate(chunk.offset as usize);
+            require!(
+                bytes.len() + chunk.data.len() <= SNAPSHOT_BYTES_MAX,
+                "snapshot {last} exceeds {SNAPSHOT_BYTES_MAX} bytes"
+            );
+            bytes.extend(chunk.data);
+            if !chunk.done {
+                self.partial = Some((meta, bytes));
+                return Ok(received);
+            }
+            Image::decode_snapshot(&bytes).map_err(|error| format!("snapshot {last}: {error}"))?;
+        }
+        let snapshot = Snapshot {
+            meta,
+            snapshot: Box::new(Cursor::new(bytes)),
+        };
+        let installed = self.raft.install_full_snapshot(chunk.vote, snapshot).await;
+        Ok(Reply::Snapshot(
+            installed.map(Into::into).map_err(RaftError::Fatal),
+        ))
+    }
+}
+
+#[cfg(test)]
+mod tests;
