@@ -2,13 +2,27 @@
 
 use core::fmt;
 
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize, de};
+
+/// Rejects a number from a peer that does not fit its signed wire type, and on which `to_wire` would panic.
+fn fitting<'de, D, T, Wire>(deserializer: D) -> Result<T, D::Error>
+where
+    D: Deserializer<'de>,
+    T: Deserialize<'de> + Copy,
+    Wire: TryFrom<T>,
+{
+    let value = T::deserialize(deserializer)?;
+    match Wire::try_from(value) {
+        Ok(_) => Ok(value),
+        Err(_) => Err(de::Error::custom("number exceeds its wire type")),
+    }
+}
 
 macro_rules! number {
-    ($(#[$doc:meta])* $name:ident($inner:ty)) => {
+    ($(#[$doc:meta])* $name:ident($(#[$field:meta])* $inner:ty)) => {
         $(#[$doc])*
         #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-        pub struct $name(pub $inner);
+        pub struct $name($(#[$field])* pub $inner);
 
         impl $name {
             /// The smallest value, zero.
@@ -64,7 +78,7 @@ macro_rules! random_id {
 
 number!(
     /// Counts records in one partition's log. Ends are exclusive. At most `i64::MAX`.
-    Offset(u64)
+    Offset(#[serde(deserialize_with = "fitting::<_, _, i64>")] u64)
 );
 number!(
     /// Counts bytes in one file.
@@ -72,7 +86,7 @@ number!(
 );
 number!(
     /// Rises by one or more for every change of a partition's leader or voters.
-    LeaderEpoch(u32)
+    LeaderEpoch(#[serde(deserialize_with = "fitting::<_, _, i32>")] u32)
 );
 number!(
     /// A partition's number within its topic.

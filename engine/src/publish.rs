@@ -179,6 +179,9 @@ impl<'de> Deserialize<'de> for VerifiedBatches {
             batches.push(VerifiedBatch { header, start, end });
             start = end;
         }
+        if !(1..=BATCHES_PER_PUBLISH_MAX).contains(&batches.len()) {
+            return Err(D::Error::custom("a publish has no batches, or too many"));
+        }
         Ok(Self { bytes, batches })
     }
 }

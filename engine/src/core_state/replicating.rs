@@ -367,9 +367,11 @@ impl CoreState {
         let is_news = replica.watermark() > before;
         let acknowledgement = replica.next_acknowledgement(&record);
         self.counters.peer_messages_refused += followed.refused;
-        self.remembered.bytes -= followed.cut_bytes;
+        // One pass can truncate batches that it has just appended, which are not counted yet.
+        let uncounted = followed.cut_bytes.saturating_sub(self.remembered.bytes);
+        self.remembered.bytes -= followed.cut_bytes - uncounted;
         if followed.tail_bytes > 0 || followed.cut_bytes > 0 {
-            self.remember_tail(id, followed.tail_bytes);
+            self.remember_tail(id, followed.tail_bytes - uncounted);
         }
         for (to, body) in followed.answers {
             self.say(id, to, body, effects);

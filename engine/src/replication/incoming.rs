@@ -163,11 +163,13 @@ impl Incoming {
         if !in_order || !is_below || !has_valid_epochs {
             return Err(Malformed("a history that cannot be"));
         }
-        let producers = match restart.producers.is_empty() {
+        let mut producers = match restart.producers.is_empty() {
             true => ProducerTable::default(),
             false => ProducerTable::restore(&restart.producers)
                 .map_err(|_| Malformed("no producer table"))?,
         };
+        // Batches beyond the new log end would be out of order with the next append.
+        producers.cut(start.offset);
         Ok(Self {
             from,
             has_left: false,

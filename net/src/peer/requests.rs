@@ -104,7 +104,7 @@ mod tests {
     #![allow(clippy::unwrap_used, clippy::panic)]
 
     use corelog_batch::{BatchBuilder, BatchOptions};
-    use corelog_engine::identity::{PartitionId, PartitionIndex, TopicId};
+    use corelog_engine::identity::{LeaderEpoch, Offset, PartitionId, PartitionIndex, TopicId};
     use corelog_engine::publish::VerifiedBatches;
     use corelog_engine::rejection::Rejection;
     use corelog_engine::request::Publish;
@@ -151,6 +151,15 @@ mod tests {
             let decoded = decode_request(&damaged, Monotonic(0));
             assert!(decoded.is_err(), "byte {at}: {decoded:?}");
         }
+    }
+
+    #[test]
+    fn out_of_range_numbers_and_empty_publishes_are_malformed() {
+        let bytes = |number: u64| postcard::to_allocvec(&number).unwrap();
+        assert!(decode::<Offset>(&bytes((1 << 63) - 1)).is_ok());
+        assert!(decode::<Offset>(&bytes(1 << 63)).is_err());
+        assert!(decode::<LeaderEpoch>(&bytes(1 << 31)).is_err());
+        assert!(decode::<VerifiedBatches>(&bytes(0)).is_err());
     }
 
     #[test]

@@ -452,7 +452,9 @@ fn contradictory_peer_messages_do_not_panic_a_leader_or_a_follower() {
     } else {
         500
     };
+    // The extra seeds append and truncate in one pass.
     let failed: Vec<u64> = (0..seeds)
+        .chain([1_483, 2_821])
         .filter(|seed| std::panic::catch_unwind(|| run(*seed)).is_err())
         .collect();
     assert!(failed.is_empty(), "seeds {failed:?}");

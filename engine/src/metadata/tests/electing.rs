@@ -461,3 +461,14 @@ fn no_two_cores_of_a_process_get_the_same_folder() {
     apply_all(&mut image, &again);
     add(&mut image, 42, 0).unwrap();
 }
+
+#[test]
+fn rolled_back_replicas_are_marked_lost_except_the_last_voter() {
+    let mut image = image(2);
+    for broker in [1, 1, 2] {
+        let records = crate::metadata::decisions::mark_replicas_lost(&image, BrokerId(broker));
+        apply_all(&mut image, &records);
+    }
+    let replicas = partition(&image).replicas.iter();
+    assert!(replicas.map(|replica| replica.struck).eq([true, false]));
+}
