@@ -50,10 +50,6 @@ const WAKE: u64 = u64::MAX - 1;
 /// The token of the io_uring poll on the epoll descriptor.
 const EPOLL: u64 = u64::MAX - 2;
 
-/// Recent kernels run about 20 deferred completions per call and do not flag the remainder. A batch of this size may
-/// therefore be incomplete.
-const FULL_BATCH: usize = 16;
-
 thread_local! {
     static RING: RefCell<Option<Ring>> = const { RefCell::new(None) };
 }
@@ -91,8 +87,6 @@ struct Ring {
     /// Serves all socket waits on the epoll backend, and writers to half-closed sockets on io_uring.
     epoll: Epoll,
     is_epoll_awaited: bool,
-    /// Whether the last call into the kernel returned a [`FULL_BATCH`].
-    may_have_more: bool,
     slots: Slab<Slot>,
     /// What found the submission queue full. One entry for each slot, and one more for each that is taken back.
     backlog: VecDeque<Entry>,
@@ -143,7 +137,6 @@ pub(super) unsafe fn open(
         uring,
         epoll: Epoll::new()?,
         is_epoll_awaited: false,
-        may_have_more: false,
         slots: Slab::new(),
         backlog: VecDeque::new(),
         disk_operations: 0,
@@ -266,7 +259,7 @@ pub(super) fn take_answers() {
     }
 }
 
-/// Delivers every completion that is ready, which may take several system calls.
+/// Delivers every completion that is ready, which may take several system calls: io_uring returns about 20 per call.
 ///
 /// This terminates because operations are one-shot and no task runs to start new ones.
 pub(super) fn drain() {
@@ -294,7 +287,7 @@ impl Ring {
         let queue = uring.submission();
         let is_asked = !queue.is_empty() || queue.taskrun() || queue.cq_overflow();
         drop(queue);
-        is_asked || self.may_have_more || !self.backlog.is_empty()
+        is_asked || !self.backlog.is_empty()
     }
 
     /// Puts an operation into a slot and its entry, which may point to what the slot holds, into the queue.
@@ -375,13 +368,12 @@ impl Ring {
                     let time = Timespec::from(patience);
                     submitter.submit_with_args(1, &SubmitArgs::new().timespec(&time))
                 }
-                // `submit` requests completions only if the kernel flags them: see `FULL_BATCH`.
+                // Unlike `submit`, this always requests completions, which `drain` relies on.
                 // SAFETY: the call has no argument, and invariant 1 covers the queued entries.
                 _ => unsafe {
                     submitter.enter::<libc::sigset_t>(queued, 0, EnterFlags::GETEVENTS.bits(), None)
                 },
             };
-            self.may_have_more = uring.completion().len() >= FULL_BATCH;
             match result {
                 Ok(_) if !is_last => {}
                 Ok(_) => return,
