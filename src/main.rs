@@ -5,6 +5,7 @@ mod brokers;
 mod calibration_file;
 mod command;
 mod failure;
+mod logging;
 mod machine;
 mod notify;
 mod output;
@@ -130,6 +131,7 @@ mod tests {
             "corelog group delete g",
             "corelog dev --zones 3 --json",
             "corelog cluster status --json",
+            "corelog cluster health",
             "corelog cluster wait --bootstrap h:1",
             "corelog cluster move-leader t 0 --to 2 --http h:1",
             "corelog cluster move-replica t 0 --from 1 --to 2",

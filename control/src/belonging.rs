@@ -266,7 +266,15 @@ impl Newcomer<'_> {
             }
             if told.elapsed() >= TOLD_EVERY {
                 told = Instant::now();
-                tracing::info!(why, "waiting for the control plane");
+                let nodes = self.members.nodes().into_iter();
+                let members: Vec<String> = nodes
+                    .map(|(id, node)| format!("{id}@{}", node.addr))
+                    .collect();
+                tracing::info!(
+                    why,
+                    ?members,
+                    "waiting for the control plane: a majority of the voters must be running"
+                );
             }
             sleep(AGAIN).await;
         }

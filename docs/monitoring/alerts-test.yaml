@@ -77,3 +77,17 @@ tests:
         exp_alerts:
           - exp_labels: {severity: ticket, instance: a}
             exp_annotations: {summary: "a: one publish of a hundred waits longer than 475ms"}
+
+  - name: a brief loss of the quorum, then an isolated broker, then a lasting loss
+    interval: 1m
+    input_series:
+      - {series: 'corelog_quorum_available{job="corelog", instance="a"}', values: "1 0 1x7 0x20"}
+      - {series: 'corelog_quorum_available{job="corelog", instance="b"}', values: "1 0 1x17 0x10"}
+    promql_expr_test:
+      - {expr: 'max_over_time(ALERTS{alertstate="firing"}[9m])', eval_time: 9m, exp_samples: []}
+      - expr: 'count by (alertname, instance) (ALERTS{alertstate="firing"})'
+        eval_time: 15m
+        exp_samples: [{labels: '{alertname="CorelogBrokerIsolated", instance="a"}', value: 1}]
+      - expr: 'count by (alertname, instance) (ALERTS{alertstate="firing"})'
+        eval_time: 25m
+        exp_samples: [{labels: '{alertname="CorelogQuorumLost"}', value: 1}]

@@ -15,6 +15,20 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} does not answer"
 
+      - alert: CorelogQuorumLost
+        expr: max by (job) (corelog_quorum_available) == 0
+        for: 1m
+        labels: {severity: page}
+        annotations:
+          summary: "no controller: quorum lost"
+
+      - alert: CorelogBrokerIsolated
+        expr: corelog_quorum_available == 0 and on (job) max by (job) (corelog_quorum_available) == 1
+        for: 1m
+        labels: {severity: page}
+        annotations:
+          summary: "{{ $labels.instance }} is running but cannot reach the controller"
+
       - alert: CorelogCoresNotReady
         expr: sum by (instance) (corelog_core_ready) < max by (instance) (corelog_cores)
         for: 5m
@@ -22,19 +36,24 @@ groups:
         annotations:
           summary: "{{ $labels.instance }}: only {{ $value }} cores serve all that they own"
 
+      # An isolated broker counts every partition as leaderless, so the controller's count takes precedence.
       - alert: CorelogPartitionsLeaderless
-        expr: max by (job) (corelog_cluster_leaderless_partitions) > 0
+        expr: >
+          (max by (job) (corelog_cluster_leaderless_partitions and corelog_controller_active == 1)
+          or min by (job) (corelog_cluster_leaderless_partitions)) > 0
         for: 1m
         labels: {severity: page}
         annotations:
-          summary: "{{ $value }} partitions take no publishes: nobody leads them"
+          summary: "{{ $value }} partitions have no leader that can commit"
 
       - alert: CorelogPartitionsUnderReplicated
-        expr: max by (job) (corelog_cluster_under_replicated_partitions) > 0
+        expr: >
+          (max by (job) (corelog_cluster_under_replicated_partitions and corelog_controller_active == 1)
+          or min by (job) (corelog_cluster_under_replicated_partitions)) > 0
         for: 15m
         labels: {severity: ticket}
         annotations:
-          summary: "{{ $value }} partitions have fewer living copies than they should"
+          summary: "{{ $value }} partitions are under-replicated"
 
       - alert: CorelogFollowerBehind
         expr: max by (job) (min_over_time(corelog_follower_lag_records[15m])) > 10000

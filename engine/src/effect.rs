@@ -3,6 +3,7 @@
 use alloc::vec::Vec;
 
 use crate::disk::{DiskLevel, DiskRequest, DiskResult, OperationId};
+use crate::group::RebalanceEvent;
 use crate::identity::{BrokerId, CoreIndex, LogId, Offset, PartitionId};
 use crate::metadata::MetadataRecord;
 use crate::replication::{ControlRequest, PeerMessage, ReplicaReport};
@@ -92,6 +93,8 @@ pub enum Report {
     BatchMended(PartitionId, Offset),
     /// A partition's producer snapshot was lost, as is said, and its table made from the log.
     ProducersRebuilt(PartitionId, alloc::string::String),
+    /// A consumer group started or completed a rebalance.
+    Rebalance(RebalanceEvent),
     /// Recovery of a partition is done.
     Recovered {
         /// Which.

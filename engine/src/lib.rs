@@ -25,6 +25,7 @@ pub mod log;
 pub mod replication;
 pub mod controller;
 pub mod failover;
+pub mod health;
 pub mod request;
 pub mod group;
 pub mod effect;

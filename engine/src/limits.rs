@@ -145,7 +145,7 @@ pub const PRODUCER_ID_SPREAD: u64 = 1 << 20;
 /// Most bytes on their way to one follower that it has not acknowledged.
 pub const REPLICATION_WINDOW_BYTES: usize = 16 << 20;
 
-/// A follower that has not caught up with its leader for this many milliseconds does not count for `min.insync.replicas`.
+/// A follower that has not caught up with its leader for this many milliseconds is out of sync, and does not count for `min.insync.replicas`.
 pub const REPLICA_LAG_MS_MAX: u64 = 5_000;
 
 /// Bytes read at a time for a follower that is behind, and the most in one append of more than one batch.

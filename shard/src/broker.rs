@@ -30,6 +30,7 @@ use crate::mesh::{
 use crate::randomness::random_id;
 use crate::resources::{Capacity, ProcessLimits, ResourceOptions, Resources};
 use crate::shard::{FaceSettings, Shard};
+use crate::support::startup::{PROGRESS_INTERVAL, StartupServer};
 use crate::support::{self, PeerSettings, SupportOptions, SupportThread};
 use crate::uring::channel::{Reply, Sender, bounded, reply};
 use crate::uring::{
@@ -212,6 +213,12 @@ impl Broker {
         let (kafka, http) = (options.kafka.bind, options.http.bind);
         let cores_bound = (0..options.cores).map(|index| CoreAddresses::take(&options, index));
         let cores_bound = cores_bound.collect::<Result<Vec<_>, _>>()?;
+        let startup_server = faces_bound
+            .iter()
+            .find(|(_, face)| *face == Face::Http && options.cluster.is_some())
+            .map(|(socket, _)| StartupServer::start(socket, broker))
+            .transpose()
+            .map_err(|error| BrokerError::new("listening", error))?;
         let directory = directory.map_or_else(|| open_directory(&options), Ok)?;
         let resources = options
             .resolve_resources()
@@ -244,6 +251,7 @@ impl Broker {
         let control_faults = Arc::clone(&support_options.control_faults);
         let (support, image) = support::start(support_options, wishes, senders.clone())
             .map_err(|error| BrokerError::new("opening the metadata", error))?;
+        drop(startup_server);
         let mut faces = face_settings(&options, &directory, defaults, resources);
         faces.peers = peers.map(|peers| peers.identity);
         faces.control_leader = control_leader;
@@ -620,6 +628,7 @@ async fn run(setup: CoreSetup) {
     if failed {
         return;
     }
+    spawn_local(log_recovery_progress(Rc::clone(&shard))).detach();
     while let Ok(message) = setup.inbox.recv().await {
         if matches!(message, ToCore::Finish) {
             break;
@@ -629,6 +638,18 @@ async fn run(setup: CoreSetup) {
         }
     }
     shard.finish(STOP_PATIENCE).await;
+}
+
+async fn log_recovery_progress(shard: Rc<Shard>) {
+    loop {
+        crate::uring::sleep(PROGRESS_INTERVAL).await;
+        let report = shard.report();
+        if report.is_ready || shard.is_stopping() {
+            return;
+        }
+        let (core, (opened, logs)) = (shard.core(), report.opened);
+        tracing::info!(%core, opened, logs, "waiting for logs to open and group coordinators to load");
+    }
 }
 
 /// Listens at all addresses that are this core's.

@@ -13,6 +13,7 @@ pub mod disk;
 pub mod disk_queue;
 pub mod resources;
 pub mod counts;
+pub mod log_limiter;
 pub mod mesh;
 pub mod support;
 pub mod stop_signal;

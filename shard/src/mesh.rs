@@ -2,11 +2,13 @@
 //! over bounded channels.
 
 use std::collections::HashMap;
+use std::sync::Arc;
 
 use corelog_control::QuorumDescription;
 use corelog_engine::controller::Wish;
 use corelog_engine::core_state::Counters;
 use corelog_engine::disk::DiskLevel;
+use corelog_engine::health::{BrokerHealth, ClusterView};
 use corelog_engine::identity::{BrokerId, LogId, PartitionId, ProcessId, Producer, TopicId};
 use corelog_engine::metadata::decisions::{TopicChange, TopicPlan, TopicRequest};
 use corelog_engine::metadata::{MetadataRecord, Refusal, TopicTag};
@@ -71,6 +73,10 @@ pub enum ToCore {
     HasLetGo(TopicId, Reply<bool>),
     /// How the core stands.
     Report(Reply<CoreReport>),
+    /// A request for the health of the core and of the partitions it leads.
+    Health(Reply<BrokerHealth>),
+    /// The latest observed state of the cluster.
+    ClusterView(Arc<ClusterView>),
     /// Take no more work; answered once the core's tasks can see it.
     Stop(Reply<()>),
     /// Finish and end.

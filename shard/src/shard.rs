@@ -10,6 +10,7 @@
 use std::cell::{Cell, RefCell};
 use std::collections::HashMap;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -20,6 +21,7 @@ use corelog_engine::core_state::{CoreSettings, CoreState};
 use corelog_engine::disk::DiskLevel;
 use corelog_engine::effect::{Effect, Effects, Event};
 use corelog_engine::failover::FailoverTracker;
+use corelog_engine::health::ClusterView;
 use corelog_engine::identity::{BrokerId, CoreIndex, Producer, TopicId};
 use corelog_engine::metadata::decisions::{TopicChange, TopicRequest};
 use corelog_engine::metadata::{Image, MetadataRecord, Refusal, TopicTag};
@@ -72,6 +74,9 @@ const OPENED_AT_ONCE_MAX: usize = 4;
 /// Memory budget required for each of these batches beyond the first, in bytes.
 const BUDGET_PER_OPENED_BYTES: usize = 256 << 20;
 
+/// The cluster view is discarded at this age, in milliseconds: the support thread has stopped refreshing it.
+const CLUSTER_VIEW_MS_MAX: u64 = 10_000;
+
 enum Waiting {
     Local(LocalReply<Answer>),
     Remote(Reply<Answer>),
@@ -93,6 +98,8 @@ pub struct Shard {
     /// Answered once every log is open.
     barriers: RefCell<Vec<Reply<()>>>,
     level: Cell<DiskLevel>,
+    /// The latest view and the time it arrived.
+    cluster_view: RefCell<(Arc<ClusterView>, Monotonic)>,
     connections: [Cell<usize>; 2],
     /// Kafka clients' requests without an answer.
     answers_due: Cell<usize>,
@@ -145,6 +152,7 @@ impl Shard {
             spare_effects: RefCell::default(),
             barriers: RefCell::default(),
             level: Cell::new(DiskLevel::Normal),
+            cluster_view: RefCell::default(),
             connections: [Cell::new(0), Cell::new(0)],
             answers_due: Cell::new(0),
             opening: Gate::new(opened_max.min(OPENED_AT_ONCE_MAX)),
@@ -183,6 +191,15 @@ impl Shard {
     /// Reads what the cluster knows, as this core has heard it.
     pub fn image<T>(&self, read: impl FnOnce(&Image) -> T) -> T {
         read(self.state.borrow().image())
+    }
+
+    /// The observed state of the cluster, for health reporting.
+    pub fn cluster_view(&self) -> Arc<ClusterView> {
+        let (view, received) = &*self.cluster_view.borrow();
+        match clock::monotonic().ms_since(*received) < CLUSTER_VIEW_MS_MAX {
+            true => Arc::clone(view),
+            false => Arc::default(),
+        }
     }
 
     /// Whether there is room for this now. What is refused is counted.
@@ -372,6 +389,10 @@ impl Shard {
                 let _ = reply.send(has);
             }
             ToCore::Report(reply) => drop(reply.send(self.report())),
+            ToCore::Health(reply) => drop(reply.send(self.state.borrow().health())),
+            ToCore::ClusterView(view) => {
+                *self.cluster_view.borrow_mut() = (view, clock::monotonic())
+            }
             ToCore::Stop(heard) => {
                 self.stopping.give();
                 let _ = heard.send(());

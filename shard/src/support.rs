@@ -2,7 +2,10 @@
 //! records to the cores in order, grants producer ids, and watches the room on the disk.
 
 mod controlling;
+mod health_monitor;
+mod metadata_events;
 mod room;
+pub(crate) mod startup;
 
 use std::collections::VecDeque;
 use std::io;
@@ -34,6 +37,7 @@ use corelog_net::peer::letters::{Answer, Letter};
 use tokio::sync::{Mutex, mpsc, watch};
 
 use self::controlling::{keep_session, sit, tell_controller};
+use self::health_monitor::HealthMonitor;
 use self::room::watch_space;
 use crate::data_directory::{self, Leftovers};
 use crate::links::PeerIdentity;
@@ -139,17 +143,25 @@ pub fn start(
                             leftovers(&options, &following.image, &control.take_deleted_topics());
                         let _ = give.send(Ok(following.image));
                         let records = following.records;
+                        let own = options.start.broker;
+                        let health = HealthMonitor::spawn(control.clone(), own, cores.clone());
+                        tokio::spawn(metadata_events::log_events(control.follow()));
                         if options.peers.is_some() {
-                            let own = options.start.broker;
                             tokio::spawn(sit(
                                 options.defaults.limits,
                                 control.clone(),
                                 own,
                                 cores.clone(),
                                 heard,
+                                health.clone(),
                             ));
                             let led_by = Arc::clone(&options.control_leader);
-                            tokio::spawn(keep_session(control.clone(), cores.clone(), led_by));
+                            tokio::spawn(keep_session(
+                                control.clone(),
+                                cores.clone(),
+                                led_by,
+                                health,
+                            ));
                         }
                         run(control, records, options, leftovers, wishes, cores).await
                     }
@@ -187,6 +199,7 @@ async fn open(
         inbound,
     });
     let control = Control::open(control_options).await?;
+    let progress = tokio::spawn(startup::log_registration_wait(control.clone()));
     let start = options.start.clone();
     decide(&control, None, move |image| {
         Ok((decisions::start_broker(image, &start)?, ()))
@@ -213,6 +226,7 @@ async fn open(
         Ok((records, ()))
     })
     .await?;
+    progress.abort();
     let following = control.follow();
     if let Some(recovery) = following.image.recoveries().last() {
         let request = &recovery.request;

@@ -4,14 +4,12 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-use anstream::ColorChoice;
 use clap::Args;
 use corelog_shard::{
     Broker, BrokerOptions, IoBackend, ListenerAddress, MachineShare, NodesOptions, ProcessLimits,
 };
 use rustix::process::Signal;
 use serde::Serialize;
-use tracing_subscriber::EnvFilter;
 
 use super::zones;
 use crate::brokers::PORTS_FILE;
@@ -22,9 +20,6 @@ use crate::settings::reference::{ReferenceForm, reference};
 use crate::settings::{SettingFlags, Settings};
 use crate::signals::{CODE_INTERRUPTED, StopRequest, runtime};
 
-/// Libraries that are quieter than the rest unless `CORELOG_LOG` names them: the consensus library tells more than
-/// operators can use.
-const LIBRARIES_LOGGED: &str = "openraft=off";
 /// How often the broker's threads and the signals are looked at.
 const LOOK_EVERY: Duration = Duration::from_millis(100);
 /// How often a start is looked at.
@@ -237,13 +232,7 @@ pub fn cores(configured: usize) -> usize {
 
 /// Starts a broker and keeps it until a signal asks for its end.
 fn run(options: BrokerOptions, output: &Output) -> Result<(), Failure> {
-    let asked = std::env::var("CORELOG_LOG").unwrap_or_else(|_| String::from("info"));
-    let filter = EnvFilter::new(format!("{LIBRARIES_LOGGED},{asked}"));
-    tracing_subscriber::fmt()
-        .with_env_filter(filter)
-        .with_ansi(anstream::AutoStream::choice(&std::io::stderr()) != ColorChoice::Never)
-        .with_writer(std::io::stderr)
-        .init();
+    let _log_reporter = crate::logging::init()?;
     let runtime = runtime()?;
     // Listened for before the start, so that a signal during it is not lost.
     let stop = runtime.block_on(async { StopRequest::listen() })?;

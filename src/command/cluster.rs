@@ -1,5 +1,6 @@
-//! `cluster status|wait|move-leader|move-replica|add-replica|cancel-moves|cordon|uncordon|decommission|unsafe-recover`.
+//! `cluster status|health|wait|move-leader|move-replica|add-replica|cancel-moves|cordon|uncordon|decommission|unsafe-recover`.
 
+mod health;
 mod recovery;
 mod waiting;
 
@@ -21,12 +22,16 @@ use crate::table::{Table, Tone, cell, cell_if};
 /// How often a broker that is being emptied is looked at.
 const LOOK_EVERY: Duration = Duration::from_millis(500);
 
+const NO_CONTROLLER: &str = "no controller: quorum lost";
+
 /// What to do with the cluster.
 #[derive(Debug, Subcommand)]
 pub enum ClusterCommand {
-    /// Show the brokers, what they lead, and what is wrong.
+    /// Show the brokers, what they lead, and partition counts. Exits with 1 if there is no controller.
     Status(Reach),
-    /// Come back once every broker is up and every copy whole, so that the next one may be stopped.
+    /// Check the cluster. Exits with 0 if it is healthy, 3 if it is degraded and 1 if it is unavailable.
+    Health(Reach),
+    /// Wait until all replicas are in sync, so that the next broker can be stopped.
     Wait(Reach),
     /// Let another broker that has a copy lead a partition.
     MoveLeader(MoveLeaderArguments),
@@ -184,7 +189,17 @@ pub struct Broker {
 /// Runs the command.
 pub fn run(command: &ClusterCommand, output: &Output) -> Result<(), Failure> {
     match command {
-        ClusterCommand::Status(reach) => output.result(&status(&reach.find()?)?, status_text),
+        ClusterCommand::Status(reach) => {
+            let status = status(&reach.find()?)?;
+            let printed = output.result(&status, status_text);
+            match status.control_leader {
+                Some(_) => printed,
+                None => Err(Failure::new(format!(
+                    "{NO_CONTROLLER}; start the missing brokers or restore the network between them"
+                ))),
+            }
+        }
+        ClusterCommand::Health(reach) => health::check(reach, output),
         ClusterCommand::Wait(reach) => waiting::wait(reach, output),
         ClusterCommand::MoveLeader(one) => {
             let change = json!({ "change": "move_leader", "topic": one.topic, "partition": one.partition, "to": one.to });
@@ -237,7 +252,9 @@ pub fn run(command: &ClusterCommand, output: &Output) -> Result<(), Failure> {
 }
 
 fn status(brokers: &HttpBrokers) -> Result<Status, Failure> {
-    brokers.get("/v1/cluster")
+    brokers.get_best("/v1/cluster", |status: &Status| {
+        u8::from(status.control_leader.is_none())
+    })
 }
 
 /// Has a change recorded, and says so.
@@ -271,28 +288,19 @@ fn wait_until_empty(arguments: &DecommissionArguments, output: &Output) -> Resul
 
 fn status_text(status: &Status) -> String {
     let leader = match status.control_leader {
-        Some(leader) => format!("broker {leader} decides who leads what"),
-        None => String::from(
-            "nobody decides who leads what: most brokers are down or do not reach each other. What follows is what was \
-             known last",
-        ),
+        Some(leader) => format!("broker {leader} is the controller"),
+        None => String::from(NO_CONTROLLER),
     };
-    let is_old = status.control_leader.is_none();
     let brokers = status.brokers.iter().map(|broker| {
-        let state = match is_old {
-            true => format!("was {}", broker.state),
-            false => broker.state.clone(),
-        };
         let tone = match broker.state.as_str() {
-            _ if is_old => Tone::Warning,
             "up" => Tone::Good,
-            "down" => Tone::Bad,
+            "down" | "unreachable" => Tone::Bad,
             _ => Tone::Warning,
         };
         [
             cell(broker.id),
             cell(&broker.zone),
-            cell(state).toned(tone),
+            cell(&broker.state).toned(tone),
             cell(broker.leads),
             cell(broker.replicas),
             cell(broker.cores),
@@ -310,12 +318,8 @@ fn status_text(status: &Status) -> String {
     let brokers = audit.fold(brokers.to_string(), |text, record| {
         format!("{text}\n\n{record}")
     });
-    if is_old {
-        return format!("cluster {}: {leader}\n\n{brokers}", status.cluster);
-    }
     format!(
-        "cluster {}: {leader}\n\n{brokers}\n\n{} partitions, those of the groups' positions among them; {} without a leader, {} with \
-         fewer living copies than they should have",
+        "cluster {}: {leader}\n\n{brokers}\n\n{} partitions (including internal topics), {} leaderless, {} under-replicated",
         status.cluster, status.partitions, status.leaderless, status.under_replicated
     )
 }

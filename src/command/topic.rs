@@ -22,7 +22,7 @@ pub enum TopicCommand {
     Create(CreateArguments),
     /// List the topics.
     List(ListArguments),
-    /// Show partitions, leaders, copies, offsets and settings of a topic.
+    /// Show partitions, leaders, in-sync replicas, offsets and settings of a topic.
     Describe(DescribeArguments),
     /// Change settings of a topic, or give it more partitions.
     Alter(AlterArguments),
@@ -105,6 +105,7 @@ struct DescribedPartition {
     leader: Option<i32>,
     leader_epoch: i32,
     replicas: Vec<i32>,
+    in_sync_replicas: Vec<i32>,
     /// Unknown while nobody leads it.
     earliest: Option<i64>,
     latest: Option<i64>,
@@ -237,6 +238,7 @@ async fn describe(arguments: &DescribeArguments, output: &Output) -> Result<(), 
             leader: metadata.leader,
             leader_epoch: metadata.leader_epoch,
             replicas: metadata.replicas.clone(),
+            in_sync_replicas: metadata.in_sync_replicas.clone(),
             earliest: asked.map_or(state.and_then(|one| one.log_start), |one| {
                 Some(one.earliest)
             }),
@@ -259,6 +261,7 @@ async fn describe(arguments: &DescribeArguments, output: &Output) -> Result<(), 
 fn describe_text(described: &Described) -> String {
     let partitions = described.partitions.iter().map(|one| {
         let leader = cell_if(one.leader);
+        let in_sync = cell(comma_separated(&one.in_sync_replicas));
         [
             cell(one.partition),
             match one.leader {
@@ -269,6 +272,10 @@ fn describe_text(described: &Described) -> String {
             cell_if(one.earliest),
             cell_if(one.latest),
             cell(comma_separated(&one.replicas)),
+            match one.in_sync_replicas.len() < one.replicas.len() {
+                true => in_sync.toned(Tone::Warning),
+                false => in_sync,
+            },
         ]
     });
     let partitions = Table::new(
@@ -279,6 +286,7 @@ fn describe_text(described: &Described) -> String {
             "EARLIEST",
             "LATEST",
             "REPLICAS",
+            "IN SYNC",
         ],
         partitions,
     );

@@ -22,6 +22,8 @@ const PATIENCE: Duration = Duration::from_secs(60);
 const ADDRESS_PATIENCE_MS: u64 = 1_000;
 /// So long a cluster that changes its leaders is asked again.
 const CHANGE_PATIENCE: Duration = Duration::from_secs(15);
+/// Timeout for a request that a broker serves from memory.
+const STATUS_TIMEOUT: Duration = Duration::from_secs(10);
 /// The rest in between.
 const CHANGE_REST: Duration = Duration::from_millis(250);
 
@@ -83,6 +85,13 @@ struct Problem {
     detail: Option<String>,
 }
 
+#[derive(Deserialize)]
+#[serde(untagged)]
+enum BodyOrProblem<T> {
+    Body(T),
+    Problem(Problem),
+}
+
 impl Problem {
     /// What is wrong, and what to do about it on a command line.
     fn told(self) -> String {
@@ -105,6 +114,32 @@ impl HttpBrokers {
     /// The answer to a `GET`.
     pub fn get<T: DeserializeOwned>(&self, path: &str) -> Result<T, Failure> {
         read(self.ask(|agent, base| agent.get(format!("{base}{path}")).call())?)
+    }
+
+    /// Sends a `GET` to each broker in turn and returns the response with the lowest `rank`, stopping at rank 0.
+    /// Brokers disagree during an outage. A body of type `T` is accepted with any HTTP status.
+    pub fn get_best<T: DeserializeOwned>(
+        &self,
+        path: &str,
+        rank: impl Fn(&T) -> u8,
+    ) -> Result<T, Failure> {
+        let agent = agent(STATUS_TIMEOUT);
+        let (mut responses, mut errors) = (Vec::new(), Vec::new());
+        for address in &self.0 {
+            let response = agent.get(format!("http://{address}{path}")).call();
+            match response.and_then(|mut response| response.body_mut().read_json()) {
+                Ok(BodyOrProblem::Body(body)) if rank(&body) == 0 => return Ok(body),
+                Ok(BodyOrProblem::Body(body)) => responses.push(body),
+                Ok(BodyOrProblem::Problem(problem)) => {
+                    errors.push(format!("{address}: {}", problem.told()))
+                }
+                Err(error) => errors.push(format!("{address}: {error}")),
+            }
+        }
+        responses
+            .into_iter()
+            .min_by_key(rank)
+            .ok_or_else(|| no_usable_broker(&errors))
     }
 
     /// The answer to a `POST` with this body.
@@ -156,20 +191,29 @@ impl HttpBrokers {
                 Ok(mut refused) => {
                     let status = refused.status();
                     let problem = refused.body_mut().read_json::<Problem>();
+                    let is_starting = problem
+                        .as_ref()
+                        .is_ok_and(|problem| problem.kind == "not_ready");
                     let may_pass = status == StatusCode::SERVICE_UNAVAILABLE && problem.is_ok();
                     let why = problem
                         .map_or_else(|_| format!("{address} answered {status}"), Problem::told);
-                    return Err((may_pass, Failure::new(why)));
+                    if !is_starting {
+                        return Err((may_pass, Failure::new(why)));
+                    }
+                    unreached.push(format!("{address}: {why}"));
                 }
                 Err(error) => unreached.push(format!("{address}: {error}")),
             }
         }
-        let why = format!(
-            "no broker answers over HTTP ({}); name one with --http HOST:PORT, whose port is 8080 by default and not Kafka's",
-            unreached.join(", ")
-        );
-        Err((false, Failure::new(why)))
+        Err((false, no_usable_broker(&unreached)))
     }
+}
+
+fn no_usable_broker(errors: &[String]) -> Failure {
+    Failure::new(format!(
+        "no broker is available over HTTP ({}); name one with --http HOST:PORT, whose port is 8080 by default and not Kafka's",
+        errors.join(", ")
+    ))
 }
 
 fn read<T: DeserializeOwned>(mut answer: Response<Body>) -> Result<T, Failure> {

@@ -192,6 +192,9 @@ impl CoreState {
                         to_do.extend(self.tell_appended(partition, token, Err(refused), now));
                     }
                 }
+                GroupEffect::Rebalance(event) => {
+                    effects.push(Effect::Report(Report::Rebalance(event)))
+                }
                 GroupEffect::MoveLogStart(offset) => {
                     if let Some(replica) = self.replicas.get_mut(&partition) {
                         // Only what is committed may go.

@@ -4,6 +4,7 @@
 //! answered as committed that a quorum does not hold.
 
 use super::CoreState;
+use crate::health::BrokerHealth;
 use crate::identity::PartitionId;
 use crate::rejection::Rejection;
 use crate::replication::ControlRequest;
@@ -38,6 +39,20 @@ impl CoreState {
         match is_bound && silent_ms > self.settings.replication.control_lease_ms {
             true => Err(Rejection::NotLeader),
             false => Ok(()),
+        }
+    }
+
+    /// The health of this core and of the partitions it leads, as of the last step.
+    pub fn health(&self) -> BrokerHealth {
+        let degraded = self.replicas().filter_map(|replica| {
+            let id = replica.partition();
+            let has_leases = self.check_control_lease(id).is_ok();
+            replica.degradation(self.image.partition(id)?, has_leases, self.step_began)
+        });
+        BrokerHealth {
+            disk_level: self.level,
+            has_stalled_core: false,
+            degraded: degraded.collect(),
         }
     }
 

@@ -117,6 +117,7 @@ impl Group {
             return self.refuse_syncs(rejection, turn);
         }
         self.phase = Phase::Stable;
+        self.report_rebalance(None, turn);
         for (member_id, assignment) in assignments {
             self.change_member(&member_id, |member| member.assignment = assignment);
         }
@@ -163,7 +164,7 @@ impl Group {
         for member_id in missing {
             self.remove_member(&member_id, turn);
         }
-        self.members_changed(turn);
+        self.members_changed("a member did not send SyncGroup in time", turn);
     }
 
     /// Handles a heartbeat.
@@ -201,7 +202,7 @@ impl Group {
             results.push(result.map(drop));
         }
         if left {
-            self.members_changed(turn);
+            self.members_changed("a member left", turn);
         } else {
             self.complete_join_if_all_came(turn);
         }

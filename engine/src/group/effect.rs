@@ -1,10 +1,11 @@
 //! What a coordinator asks its caller to do.
 
+use alloc::string::String;
 use alloc::vec::Vec;
 
 use bytes::Bytes;
 
-use crate::identity::Offset;
+use crate::identity::{Generation, Offset};
 use crate::rejection::Rejection;
 use crate::request::{GroupResponse, RequestId};
 
@@ -49,6 +50,21 @@ pub enum GroupEffect {
     },
     /// A snapshot is complete and committed: everything below this offset may go.
     MoveLogStart(Offset),
+    /// Log the progress of a rebalance.
+    Rebalance(RebalanceEvent),
+}
+
+/// The start or the completion of a rebalance.
+#[derive(Clone, Debug)]
+pub struct RebalanceEvent {
+    /// The group id.
+    pub group: String,
+    /// The old generation at the start, the new one at completion.
+    pub generation: Generation,
+    /// The number of members.
+    pub members: usize,
+    /// The cause of a rebalance that starts; `None` at completion.
+    pub reason: Option<&'static str>,
 }
 
 /// Effects of one call, in the order in which they were decided.

@@ -87,7 +87,7 @@ impl Group {
         for id in &ended {
             self.remove_member(id, turn);
         }
-        self.members_changed(turn);
+        self.members_changed("a member's session timed out", turn);
     }
 
     /// Removes given member ids that nobody came back with.

@@ -44,7 +44,7 @@ use alloc::vec::Vec;
 
 use bytes::Bytes;
 
-pub use effect::{AppendToken, GroupEffect, GroupEffects, GroupRecord};
+pub use effect::{AppendToken, GroupEffect, GroupEffects, GroupRecord, RebalanceEvent};
 pub use load::GroupLoad;
 pub use replay::ReplayError;
 pub use settings::Settings;

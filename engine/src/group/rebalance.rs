@@ -24,6 +24,7 @@ use alloc::vec::Vec;
 
 use bytes::Bytes;
 
+use super::effect::{GroupEffect, RebalanceEvent};
 use super::outstanding::{Change, Turn};
 use super::record::{Key, encode_generation};
 use super::settings::{GENERATION_BLOCK, RETRY_MS};
@@ -89,21 +90,32 @@ impl Group {
                 self.complete_join_if_all_came(turn);
             }
             Phase::Empty | Phase::CompletingRebalance | Phase::Stable => {
-                self.begin_join_phase(turn)
+                self.begin_join_phase("a member joined or rejoined", turn)
             }
         }
     }
 
     /// Members were removed.
-    pub(super) fn members_changed(&mut self, turn: &mut Turn<'_>) {
+    pub(super) fn members_changed(&mut self, reason: &'static str, turn: &mut Turn<'_>) {
         match self.phase {
             Phase::Empty => {}
             Phase::PreparingRebalance { .. } => self.complete_join_if_all_came(turn),
-            Phase::CompletingRebalance | Phase::Stable => self.begin_join_phase(turn),
+            Phase::CompletingRebalance | Phase::Stable => self.begin_join_phase(reason, turn),
         }
     }
 
-    fn begin_join_phase(&mut self, turn: &mut Turn<'_>) {
+    /// Reports the start of a rebalance with its `reason`, or its completion.
+    pub(super) fn report_rebalance(&self, reason: Option<&'static str>, turn: &mut Turn<'_>) {
+        turn.out.push(GroupEffect::Rebalance(RebalanceEvent {
+            group: String::from(&*self.id),
+            generation: self.generation,
+            members: self.members.len(),
+            reason,
+        }));
+    }
+
+    fn begin_join_phase(&mut self, reason: &'static str, turn: &mut Turn<'_>) {
+        self.report_rebalance(Some(reason), turn);
         let now = turn.now.monotonic;
         let timeout_ms = self.rebalance_timeout_ms();
         let delay_ms = turn.settings.initial_rebalance_delay_ms.min(timeout_ms);
@@ -388,6 +400,7 @@ impl Group {
         self.empty_since_ms = Some(turn.clock.stamp_ms(turn.now));
         self.empty_unrecorded = true;
         self.emptying = false;
+        self.report_rebalance(None, turn);
         self.record_empty(turn);
         self.plan_wakes(turn);
     }

@@ -3,7 +3,9 @@
 use alloc::vec::Vec;
 
 use super::{Replica, Role};
+use crate::health::DegradedPartition;
 use crate::identity::Offset;
+use crate::limits::REPLICA_LAG_MS_MAX;
 use crate::log::LogPhase;
 use crate::metadata::{Office, Partition};
 use crate::replication::follower::LeaderLog;
@@ -61,6 +63,39 @@ impl Replica {
             }
         }
         reports
+    }
+
+    /// The health report of a partition's leader. `None` on other replicas and for a healthy partition.
+    pub fn degradation(
+        &self,
+        partition: &Partition,
+        has_leases: bool,
+        now: Monotonic,
+    ) -> Option<DegradedPartition> {
+        if !matches!(partition.office, Office::Held { log_id, .. } if log_id == self.log.log_id()) {
+            return None;
+        }
+        let mut is_available = !matches!(self.log.phase(), LogPhase::Failed | LogPhase::Corrupt);
+        let mut lagging = Vec::new();
+        if let Some(leading) = self.leading() {
+            // The followers of a new partition are still creating their logs, and there is nothing to replicate.
+            let is_new = self.log.end() == Offset::ZERO
+                && now.ms_since(leading.elected_at) <= REPLICA_LAG_MS_MAX;
+            if !is_new {
+                is_available &= has_leases;
+                let behind = leading
+                    .followers
+                    .iter()
+                    .filter(|follower| !follower.is_in_sync(now));
+                lagging.extend(behind.map(|follower| follower.log_id));
+            }
+        }
+        (!is_available || !lagging.is_empty()).then(|| DegradedPartition {
+            partition: self.partition(),
+            epoch: partition.leader_epoch,
+            is_available,
+            lagging,
+        })
     }
 
     /// What a learner has to hold before it votes: all that is committed. Before its epoch's entry is committed

@@ -1,6 +1,7 @@
 //! `/v1/cluster`: the brokers, and what operators change about who keeps and leads what.
 
 use corelog_engine::controller::Wish;
+use corelog_engine::health::ClusterView;
 use corelog_engine::identity::{BrokerId, Offset, PartitionId, PartitionIndex};
 use corelog_engine::metadata::decisions::missing_replicas;
 use corelog_engine::metadata::recovery::Recovery;
@@ -27,27 +28,24 @@ struct ClusterBody<'a> {
 pub struct PartitionSums {
     /// All of them.
     pub partitions: u64,
-    /// Those without a living leader in office.
+    /// Partitions without a leader that can commit.
     pub leaderless: u64,
-    /// Those with fewer living voters than replicas, or with fewer replicas than they are still to get.
+    /// Partitions with fewer in-sync replicas than their replication factor.
     pub under_replicated: u64,
 }
 
 impl PartitionSums {
-    /// As this image has it.
-    pub fn of(image: &Image) -> Self {
-        let lives = |broker| image.broker(broker).is_some_and(|known| !known.fenced);
+    /// Counts the partitions of `image` by their state in `view`.
+    pub fn of(image: &Image, view: &ClusterView) -> Self {
         let missing = missing_replicas(image);
         let mut sums = Self::default();
         for (id, partition) in image.partitions() {
-            let leader = image.leader_in_office(partition);
-            let voters = partition.replicas.iter();
-            let whole =
-                voters.filter(|one| one.votes.established && !one.struck && lives(one.broker));
+            let replicas = partition.replicas.iter();
+            let in_sync = replicas.filter(|replica| view.is_in_sync(image, id, partition, replica));
             sums.partitions += 1;
-            sums.leaderless += u64::from(!leader.is_some_and(|leader| lives(leader.broker)));
+            sums.leaderless += u64::from(view.active_leader(image, id, partition).is_none());
             let is_narrow = missing.iter().any(|(narrow, _)| *narrow == id);
-            let lacks_some = is_narrow || whole.count() < partition.places();
+            let lacks_some = is_narrow || in_sync.count() < partition.places();
             sums.under_replicated += u64::from(lacks_some);
         }
         sums
@@ -68,7 +66,7 @@ struct BrokerBody<'a> {
 }
 
 /// To `GET /v1/cluster`.
-pub fn cluster_answer(image: &Image, cluster: &str, control_leader: Option<BrokerId>) -> Answer {
+pub fn cluster_answer(image: &Image, cluster: &str, view: &ClusterView) -> Answer {
     let reached = |address: &Address| Endpoint::from(address).to_string();
     let brokers = image.brokers().map(|(id, broker)| BrokerBody {
         id: id.get(),
@@ -76,6 +74,7 @@ pub fn cluster_answer(image: &Image, cluster: &str, control_leader: Option<Broke
         state: match broker {
             broker if broker.has_left() => "removed",
             broker if broker.fenced => "down",
+            _ if !view.is_online(image, id) => "unreachable",
             broker if broker.draining => "draining",
             broker if broker.cordoned => "cordoned",
             _ => "up",
@@ -89,10 +88,10 @@ pub fn cluster_answer(image: &Image, cluster: &str, control_leader: Option<Broke
     });
     let body = ClusterBody {
         cluster,
-        control_leader: control_leader.map(BrokerId::get),
+        control_leader: view.controller.map(BrokerId::get),
         brokers: brokers.collect(),
         recoveries: image.recoveries().iter().map(Into::into).collect(),
-        partitions: PartitionSums::of(image),
+        partitions: PartitionSums::of(image, view),
     };
     Answer::json(200, &body)
 }

@@ -24,6 +24,7 @@
 mod answer;
 mod body;
 pub mod cluster;
+pub mod cluster_health;
 pub mod consumer_protocol;
 pub mod deletion;
 pub mod fetch;

@@ -73,6 +73,7 @@ pub const PATHS: &[(&[&str], &str)] = &[
         "OPTIONS, POST",
     ),
     (&["v1", "cluster"], "GET, HEAD, OPTIONS"),
+    (&["v1", "cluster", "health"], "GET, HEAD, OPTIONS"),
     (&["v1", "cluster", "changes"], "OPTIONS, POST"),
     (&["v1", "openapi.json"], "GET, HEAD, OPTIONS"),
     (&["health", "live"], "GET, HEAD, OPTIONS"),
@@ -169,6 +170,8 @@ pub enum Route {
     InitProducer,
     /// `GET /v1/cluster`
     DescribeCluster,
+    /// `GET /v1/cluster/health`
+    ClusterHealth,
     /// `POST /v1/cluster/changes`
     ChangeCluster,
     /// `GET /v1/openapi.json`
@@ -209,6 +212,7 @@ impl Route {
             Self::DeleteGroup { .. } => "delete_group",
             Self::InitProducer => "init_producer",
             Self::DescribeCluster => "describe_cluster",
+            Self::ClusterHealth => "cluster_health",
             Self::ChangeCluster => "change_cluster",
             Self::DescribeInterface => "describe_interface",
             Self::Live => "live",
@@ -241,6 +245,7 @@ impl Route {
             | Self::DescribeGroup { .. }
             | Self::DeleteGroup { .. }
             | Self::DescribeCluster
+            | Self::ClusterHealth
             | Self::DescribeInterface
             | Self::Live
             | Self::Ready
@@ -324,6 +329,7 @@ fn read(names: &[&str], query: &str) -> Result<Option<Route>, Problem> {
             group: group.into(),
         },
         ["v1", "cluster"] => Route::DescribeCluster,
+        ["v1", "cluster", "health"] => Route::ClusterHealth,
         ["v1", "openapi.json"] => Route::DescribeInterface,
         ["health", "live"] => Route::Live,
         ["health", "ready"] => Route::Ready,

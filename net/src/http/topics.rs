@@ -151,6 +151,8 @@ pub struct ReplicaState {
     pub role: &'static str,
     /// Up to where it durably holds the leader's log; `None` where the leader has not heard.
     pub agreed_end: Option<u64>,
+    /// Whether the replica is an online voter that keeps up with the leader.
+    pub in_sync: bool,
 }
 
 #[derive(Serialize)]

@@ -1,6 +1,7 @@
 //! What the cluster is: Metadata, DescribeCluster, FindCoordinator.
 
-use corelog_engine::identity::{BrokerId, CoreIndex};
+use corelog_engine::health::ClusterView;
+use corelog_engine::identity::{BrokerId, CoreIndex, PartitionId};
 use corelog_engine::metadata::{Image, Partition, Replica, Topic};
 use corelog_engine::rejection::Rejection;
 use corelog_wire::{
@@ -35,6 +36,7 @@ pub fn metadata_brokers(image: &Image, addressing: Addressing) -> Vec<MetadataRe
 /// A topic, for Metadata.
 pub fn metadata_topic(
     image: &Image,
+    view: &ClusterView,
     addressing: Addressing,
     topic: &Topic,
     with_operations: bool,
@@ -44,10 +46,8 @@ pub fn metadata_topic(
         topic_id: Uuid(*topic.id.bytes()),
         is_internal: topic.internal,
         partitions: topic
-            .partitions
             .iter()
-            .zip(0..)
-            .map(|(partition, index)| metadata_partition(image, addressing, partition, index))
+            .map(|(id, partition)| metadata_partition(image, view, addressing, partition, id))
             .collect(),
         ..MetadataResponseTopic::default()
     };
@@ -59,9 +59,10 @@ pub fn metadata_topic(
 
 fn metadata_partition(
     image: &Image,
+    view: &ClusterView,
     addressing: Addressing,
     partition: &Partition,
-    partition_index: i32,
+    id: PartitionId,
 ) -> MetadataResponsePartition {
     let lives = |replica: &&Replica| {
         let broker = image.broker(replica.broker);
@@ -73,6 +74,7 @@ fn metadata_partition(
             .map(|replica| addressing.keeper(image, replica))
             .collect()
     };
+    // The view does not affect the leader: a client may reach a leader that this broker cannot.
     let leader = image.leader_in_office(partition).filter(lives);
     let leader = leader.filter(|leader| addressing.has_listener(image, leader.broker));
     MetadataResponsePartition {
@@ -80,12 +82,12 @@ fn metadata_partition(
             Some(_) => ErrorCode::NONE,
             None => ErrorCode::LEADER_NOT_AVAILABLE,
         },
-        partition_index,
+        partition_index: i32::try_from(id.partition.get()).unwrap_or(i32::MAX),
         leader_id: leader.map_or(-1, |leader| addressing.keeper(image, leader)),
         leader_epoch: partition.leader_epoch.to_wire(),
         replica_nodes: nodes(&mut replicas()),
-        isr_nodes: nodes(&mut replicas().filter(|one| one.votes.established).filter(lives)),
-        offline_replicas: nodes(&mut replicas().filter(|one| !lives(one))),
+        isr_nodes: nodes(&mut replicas().filter(|one| view.is_in_sync(image, id, partition, one))),
+        offline_replicas: nodes(&mut replicas().filter(|one| !view.is_online(image, one.broker))),
     }
 }
 

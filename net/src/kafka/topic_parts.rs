@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use corelog_engine::health::ClusterView;
 use corelog_engine::metadata::topic_name::check_topic_name;
 use corelog_engine::metadata::{Image, Topic};
 use corelog_engine::rejection::Rejection;
@@ -20,6 +21,7 @@ const PARTITIONS_MAX: usize = 2_000;
 /// The next part of what is asked for, by name. `authorize` says whether the asker may read a topic of that name.
 pub fn describe(
     image: &Image,
+    view: &ClusterView,
     addressing: Addressing,
     tenant: &str,
     request: &DescribeTopicPartitionsRequest,
@@ -64,7 +66,7 @@ pub fn describe(
             }
         };
         let first = if name == start { start_index } else { 0 };
-        let described = some_partitions(image, addressing, topic, first, room);
+        let described = some_partitions(image, view, addressing, topic, first, room);
         let end = first + described.partitions.len();
         room -= described.partitions.len();
         response.topics.push(described);
@@ -85,6 +87,7 @@ fn cursor(topic: &str, partition: usize) -> TopicPartitionsCursor {
 
 fn some_partitions(
     image: &Image,
+    view: &ClusterView,
     addressing: Addressing,
     topic: &Topic,
     first: usize,
@@ -100,7 +103,7 @@ fn some_partitions(
         offline_replicas: known.offline_replicas,
         ..DescribeTopicPartitionsResponsePartition::default()
     };
-    let known = metadata_topic(image, addressing, topic, true);
+    let known = metadata_topic(image, view, addressing, topic, true);
     let some = known.partitions.into_iter().skip(first).take(count_max);
     DescribeTopicPartitionsResponseTopic {
         name: known.name,

@@ -1,6 +1,8 @@
 //! What a broker and whoever leads the control plane say to each other. The consensus group carries it.
 
 use corelog_engine::controller::Wish;
+use corelog_engine::disk::DiskLevel;
+use corelog_engine::health::{BrokerHealth, DegradedPartition};
 use corelog_engine::identity::{BrokerId, CoreIndex, LogId, PartitionId, ProcessId};
 use corelog_engine::replication::{ControlRequest, Promised, ReplicaReport};
 use corelog_engine::time::Wall;
@@ -20,6 +22,8 @@ pub enum Letter {
     Wish(Wish),
     /// To the broker that owns a replica, from the controller.
     Request(CoreIndex, PartitionId, ControlRequest),
+    /// To any broker: a request for its health.
+    Health,
 }
 
 /// What comes back.
@@ -31,6 +35,8 @@ pub enum Answer {
     NotController,
     /// The wish is recorded, or why not.
     Wished(Result<(), String>),
+    /// The health of the responding broker.
+    Health(BrokerHealth),
 }
 
 #[derive(Archive, Serialize, Deserialize)]
@@ -39,6 +45,7 @@ enum LetterParts {
     Report(PartitionParts, [u8; 16], ReportParts),
     Wish(WishParts),
     HandOver(u16, PartitionParts, u32, [u8; 16]),
+    Health,
 }
 
 #[derive(Archive, Serialize, Deserialize)]
@@ -74,6 +81,23 @@ enum AnswerParts {
     Heard(u64),
     NotController,
     Wished(Option<String>),
+    /// Boxed, because a larger variant would change the encoding of the others.
+    Health(Box<HealthParts>),
+}
+
+#[derive(Archive, Serialize, Deserialize)]
+struct HealthParts {
+    disk_level: u8,
+    has_stalled_core: bool,
+    degraded: Vec<DegradedParts>,
+}
+
+#[derive(Archive, Serialize, Deserialize)]
+struct DegradedParts {
+    partition: PartitionParts,
+    epoch: u32,
+    is_available: bool,
+    lagging: Vec<[u8; 16]>,
 }
 
 /// The letter's bytes.
@@ -83,6 +107,7 @@ enum AnswerParts {
 pub fn encode(letter: &Letter) -> Result<Vec<u8>, Malformed> {
     let parts = match letter {
         Letter::Alive => LetterParts::Alive,
+        Letter::Health => LetterParts::Health,
         Letter::Report(id, log_id, report) => {
             LetterParts::Report(partition_parts(*id), log_id.0, report_parts(report))
         }
@@ -103,6 +128,7 @@ pub fn decode(bytes: &[u8]) -> Result<Letter, Malformed> {
     let parts = rkyv::from_bytes::<LetterParts, Error>(bytes).map_err(Malformed::new)?;
     Ok(match parts {
         LetterParts::Alive => Letter::Alive,
+        LetterParts::Health => Letter::Health,
         LetterParts::Report(id, log_id, parts) => {
             Letter::Report(partition(id), log(log_id), report(&parts))
         }
@@ -125,6 +151,7 @@ pub fn encode_answer(answer: &Answer) -> Result<Vec<u8>, Malformed> {
     let parts = match answer {
         Answer::Heard(at) => AnswerParts::Heard(at.0),
         Answer::NotController => AnswerParts::NotController,
+        Answer::Health(health) => AnswerParts::Health(Box::new(health_parts(health))),
         Answer::Wished(result) => AnswerParts::Wished(result.clone().err()),
     };
     let bytes = rkyv::to_bytes::<Error>(&parts).map_err(Malformed::new)?;
@@ -140,8 +167,45 @@ pub fn decode_answer(bytes: &[u8]) -> Result<Answer, Malformed> {
     Ok(match parts {
         AnswerParts::Heard(at) => Answer::Heard(Wall(at)),
         AnswerParts::NotController => Answer::NotController,
+        AnswerParts::Health(parts) => Answer::Health(health(*parts)),
         AnswerParts::Wished(refusal) => Answer::Wished(refusal.map_or(Ok(()), Err)),
     })
+}
+
+fn health_parts(health: &BrokerHealth) -> HealthParts {
+    let degraded = health.degraded.iter().map(|report| DegradedParts {
+        partition: partition_parts(report.partition),
+        epoch: report.epoch.0,
+        is_available: report.is_available,
+        lagging: report.lagging.iter().map(|log_id| log_id.0).collect(),
+    });
+    HealthParts {
+        disk_level: match health.disk_level {
+            DiskLevel::Normal => 0,
+            DiskLevel::Low => 1,
+            DiskLevel::Full => 2,
+        },
+        has_stalled_core: health.has_stalled_core,
+        degraded: degraded.collect(),
+    }
+}
+
+fn health(parts: HealthParts) -> BrokerHealth {
+    let degraded = parts.degraded.into_iter().map(|report| DegradedPartition {
+        partition: partition(report.partition),
+        epoch: epoch(report.epoch),
+        is_available: report.is_available,
+        lagging: report.lagging.into_iter().map(log).collect(),
+    });
+    BrokerHealth {
+        disk_level: match parts.disk_level {
+            0 => DiskLevel::Normal,
+            1 => DiskLevel::Low,
+            _ => DiskLevel::Full,
+        },
+        has_stalled_core: parts.has_stalled_core,
+        degraded: degraded.collect(),
+    }
 }
 
 fn report_parts(report: &ReplicaReport) -> ReportParts {
@@ -327,6 +391,7 @@ pub(super) mod tests {
         let request = ControlRequest::HandOver { epoch, to: LOG };
         let mut letters = vec![
             Letter::Alive,
+            Letter::Health,
             Letter::Request(CoreIndex(7), PARTITION, request),
         ];
         letters.extend(reports.map(|report| Letter::Report(PARTITION, LOG, report)));
@@ -342,12 +407,28 @@ pub(super) mod tests {
         for answer in [
             Answer::Heard(Wall(5)),
             Answer::NotController,
+            Answer::Health(BrokerHealth {
+                disk_level: DiskLevel::Low,
+                has_stalled_core: true,
+                degraded: vec![DegradedPartition {
+                    partition: PARTITION,
+                    epoch: LeaderEpoch(4),
+                    is_available: true,
+                    lagging: vec![LOG],
+                }],
+            }),
             Answer::Wished(Ok(())),
             Answer::Wished(Err("no".into())),
         ] {
             let bytes = encode_answer(&answer).unwrap();
             assert_eq!(decode_answer(&bytes).unwrap(), answer);
         }
+    }
+
+    #[test]
+    fn heartbeat_response_keeps_the_encoding_of_earlier_builds() {
+        let bytes = encode_answer(&Answer::Heard(Wall(5))).unwrap();
+        assert_eq!(bytes, [0, 5, 0, 0, 0, 0, 0, 0, 0, 0]);
     }
 
     #[test]

@@ -151,6 +151,7 @@ async fn handle(route: &Route, exchange: &mut Exchange) -> Result<Answer, Proble
         Route::DescribeGroup { group } => groups::describe(exchange, group).await,
         Route::DeleteGroup { group } => groups::delete(exchange, group).await,
         Route::DescribeCluster => cluster::describe(exchange),
+        Route::ClusterHealth => cluster::health(exchange),
         Route::ChangeCluster => cluster::change(exchange).await,
         Route::DescribeInterface => Ok(interface_answer()),
         Route::Options { allow } => Ok(options_answer(allow)),

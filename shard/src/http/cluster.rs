@@ -4,6 +4,7 @@ use corelog_engine::admission::{Action, Load};
 use corelog_engine::metadata::Refusal;
 use corelog_engine::rejection::Rejection;
 use corelog_net::http::cluster::{ClusterChange, cluster_answer};
+use corelog_net::http::cluster_health::ClusterHealth;
 use corelog_net::http::{Answer, Problem, parse_body};
 
 use super::exchange::Exchange;
@@ -14,11 +15,19 @@ pub(super) fn describe(exchange: &Exchange) -> Result<Answer, Problem> {
     exchange.authorize(Action::UseCluster)?;
     exchange.admit(Load::Other)?;
     let settings = exchange.shard.settings();
-    let leader = match &settings.peers {
-        Some(_) => settings.known_control_leader(),
-        None => Some(settings.broker),
-    };
-    Ok(exchange.image(|image, _| cluster_answer(image, &settings.cluster, leader)))
+    let view = exchange.shard.cluster_view();
+    Ok(exchange.image(|image, _| cluster_answer(image, &settings.cluster, &view)))
+}
+
+/// `GET /v1/cluster/health`.
+pub(super) fn health(exchange: &Exchange) -> Result<Answer, Problem> {
+    exchange.authorize(Action::UseCluster)?;
+    exchange.admit(Load::Other)?;
+    let (broker, view) = (
+        exchange.shard.settings().broker,
+        exchange.shard.cluster_view(),
+    );
+    Ok(exchange.image(|image, _| ClusterHealth::of(broker, image, &view).response()))
 }
 
 /// `POST /v1/cluster/changes`. Answered once the change is recorded; what it takes to bring it about goes on by itself.

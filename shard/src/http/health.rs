@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use corelog_engine::disk::DiskLevel;
 use corelog_engine::identity::CoreIndex;
+use corelog_net::http::cluster_health::quorum_problem;
 use corelog_net::http::{Answer, health_answer};
 
 use crate::mesh::{CoreReport, ToCore};
@@ -20,12 +21,13 @@ pub(super) fn live() -> Answer {
     health_answer(Ok(()))
 }
 
-/// 200 once every core serves all that it owns and the disk takes publishes.
+/// 200 while the broker has a controller, all logs are open and the disk is not full.
 pub(super) async fn ready(shard: &Rc<Shard>) -> Answer {
     let reports = reports(shard).await;
     let reports: Vec<CoreReport> = reports.into_iter().map(|(_, report)| report).collect();
     let cores = usize::from(shard.settings().cores);
-    match why_not(&reports, cores, shard.is_stopping()) {
+    let problem = quorum_problem(&shard.cluster_view());
+    match problem.or_else(|| why_not(&reports, cores, shard.is_stopping())) {
         None => health_answer(Ok(())),
         Some(reason) => health_answer(Err(&reason)),
     }

@@ -9,6 +9,7 @@
 mod exposition;
 mod faults;
 mod group_lags;
+mod health;
 mod logs;
 mod requests;
 
@@ -27,6 +28,7 @@ use prometheus_client::registry::Registry;
 
 use self::exposition::{Exposition, Labels};
 use self::group_lags::group_lags;
+use self::health::HealthMetrics;
 use self::logs::{Logs, logs_of};
 use super::exchange::compute;
 use crate::mesh::CoreReport;
@@ -41,6 +43,7 @@ struct Snapshot {
     logs: Logs,
     group_lags: Vec<(Labels, u64)>,
     partition_sums: PartitionSums,
+    health: HealthMetrics,
     resident_bytes: Option<u64>,
     control_faults: std::sync::Arc<corelog_control::FaultCounters>,
     broker: String,
@@ -54,12 +57,14 @@ pub(super) async fn metrics(shard: &Rc<Shard>) -> Result<Answer, Problem> {
     let cores = super::health::reports(shard).await;
     let logs = shard.image(|image| logs_of(image, &cores));
     let group_lags = group_lags(shard, &cores).await;
+    let health = HealthMetrics::collect(shard).await;
     let settings = shard.settings();
     let snapshot = Snapshot {
         cores_expected: settings.cores,
         logs,
         group_lags,
-        partition_sums: shard.image(PartitionSums::of),
+        partition_sums: shard.image(|image| PartitionSums::of(image, &health.view)),
+        health,
         resident_bytes: blocking(resident_bytes).await,
         control_faults: settings.control_faults.clone(),
         broker: settings.broker.to_string(),
@@ -109,6 +114,7 @@ impl Collector for Snapshot {
         self.faces(&mut out)?;
         self.resources(&mut out)?;
         self.cluster(&mut out)?;
+        self.health.encode(&mut out)?;
         self.logs(&mut out)
     }
 }

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use corelog_engine::admission::{Action, Load};
+use corelog_engine::health::ClusterView;
 use corelog_engine::identity::{LogId, Offset, PartitionId, PartitionIndex, TopicId};
 use corelog_engine::metadata::decisions::{TopicChange, TopicPlan, TopicRequest};
 use corelog_engine::metadata::settings::SettingDescription;
@@ -107,6 +108,7 @@ pub(super) async fn describe(exchange: &Exchange, topic: &str) -> Result<Answer,
         .map(|id| id.partition)
         .zip(described)
         .collect();
+    let view = exchange.shard.cluster_view();
     let replicas: Vec<Vec<ReplicaState>> = partitions
         .iter()
         .zip(answers)
@@ -115,7 +117,7 @@ pub(super) async fn describe(exchange: &Exchange, topic: &str) -> Result<Answer,
                 Ok(Response::Replicas(ends)) => ends,
                 _ => Vec::new(),
             };
-            exchange.image(|image, _| replica_states(image, *id, &ends))
+            exchange.image(|image, _| replica_states(image, &view, *id, &ends))
         })
         .collect();
     Ok(topic_answer(&contract, &states, &replicas))
@@ -124,6 +126,7 @@ pub(super) async fn describe(exchange: &Exchange, topic: &str) -> Result<Answer,
 /// Where the copies of a partition are, and how far, by what its leader knows.
 fn replica_states(
     image: &Image,
+    view: &ClusterView,
     id: PartitionId,
     ends: &[(LogId, Option<Offset>)],
 ) -> Vec<ReplicaState> {
@@ -145,6 +148,7 @@ fn replica_states(
                 _ => "voter",
             },
             agreed_end: end.and_then(|(_, end)| *end).map(Offset::get),
+            in_sync: view.is_in_sync(image, id, partition, replica),
         }
     };
     partition.replicas.iter().map(state).collect()

@@ -28,7 +28,13 @@ pub(super) fn metadata(call: Call, request: MetadataRequest) -> Pending {
                 .filter(|topic| call.authorize(Action::ReadTopic(&topic.name)).is_ok());
             readable
                 .map(|topic| {
-                    cluster::metadata_topic(image, call.addressing(), topic, with_operations)
+                    cluster::metadata_topic(
+                        image,
+                        &call.shard.cluster_view(),
+                        call.addressing(),
+                        topic,
+                        with_operations,
+                    )
                 })
                 .collect()
         });
@@ -117,6 +123,7 @@ fn describe(
         call.authorize(Action::ReadTopic(&topic.name))?;
         Ok(cluster::metadata_topic(
             image,
+            &call.shard.cluster_view(),
             call.addressing(),
             topic,
             with_operations,
@@ -181,7 +188,14 @@ pub(super) fn describe_topic_partitions(
 ) -> Pending {
     let readable = |name: &str| call.authorize(Action::ReadTopic(name));
     let described = call.shard.image(|image| {
-        topic_parts::describe(image, call.addressing(), call.tenant(), &request, readable)
+        topic_parts::describe(
+            image,
+            &call.shard.cluster_view(),
+            call.addressing(),
+            call.tenant(),
+            &request,
+            readable,
+        )
     });
     call.ready(&described)
 }

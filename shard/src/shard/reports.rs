@@ -14,6 +14,16 @@ pub(super) fn tell(report: &Report) {
         Report::ProducersRebuilt(partition, what) => {
             tracing::warn!(%partition, what, "a producer snapshot was lost; the producer table was made from the log");
         }
+        Report::Rebalance(event) => {
+            let (group, generation, members) =
+                (&event.group, event.generation.get(), event.members);
+            match event.reason {
+                Some(reason) => {
+                    tracing::info!(group, generation, members, "rebalance started: {reason}")
+                }
+                None => tracing::info!(group, generation, members, "rebalance completed"),
+            }
+        }
         Report::Recovered {
             partition,
             scanned_bytes,

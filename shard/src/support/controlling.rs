@@ -13,6 +13,7 @@ use corelog_control::{Control, ControlError, Following, Inbound};
 use corelog_engine::controller::{
     Controller, ControllerEffect, ControllerEvent, ControllerSettings, Wish,
 };
+use corelog_engine::health::Observation;
 use corelog_engine::identity::{BrokerId, ProcessId};
 use corelog_engine::metadata::MetadataRecord;
 use corelog_engine::metadata::decisions::{TopicLimits, missing_replicas};
@@ -21,6 +22,7 @@ use corelog_net::peer::letters::{self, Answer, Letter};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::MissedTickBehavior;
 
+use super::health_monitor::HealthMonitor;
 use crate::mesh::{CoreSenders, ToCore};
 use crate::randomness::random_id;
 use crate::uring::clock;
@@ -42,6 +44,7 @@ struct Seat {
     controller: Controller,
     control: Control,
     cores: CoreSenders,
+    health: HealthMonitor,
     is_in_office: bool,
     /// Processes whose connections have ended: told to the controller when it comes into office, too.
     gone: HashMap<BrokerId, ProcessId>,
@@ -56,6 +59,7 @@ pub(crate) async fn sit(
     own: BrokerId,
     cores: CoreSenders,
     mut inbound: mpsc::Receiver<Inbound>,
+    health: HealthMonitor,
 ) {
     let Following {
         image, mut records, ..
@@ -69,6 +73,7 @@ pub(crate) async fn sit(
         controller: Controller::new(settings, image, clock::now()),
         control,
         cores,
+        health,
         is_in_office: false,
         gone: HashMap::new(),
         wishes: HashMap::new(),
@@ -115,9 +120,6 @@ async fn until(due: Option<Monotonic>) {
 
 impl Seat {
     fn hold_office(&mut self, is_held: bool) {
-        if is_held != self.is_in_office {
-            tracing::info!(is_held, "office of the control plane");
-        }
         self.is_in_office = is_held;
         self.step(ControllerEvent::Office(is_held));
         for (broker, process) in self.gone.clone() {
@@ -194,7 +196,9 @@ impl Seat {
                 self.gone.remove(&broker);
                 let letter = match letters::decode(&content) {
                     Ok(letter) => letter,
-                    Err(error) => return tracing::warn!(%broker, %error, "a letter"),
+                    Err(error) => {
+                        return tracing::warn!(%broker, %error, "failed to decode a controller message");
+                    }
                 };
                 self.take(letter, (broker, process), back);
             }
@@ -207,6 +211,9 @@ impl Seat {
         (broker, process): (BrokerId, ProcessId),
         back: oneshot::Sender<Vec<u8>>,
     ) {
+        if letter == Letter::Health {
+            return answer(Some(back), &Answer::Health(self.health.local()));
+        }
         if let Letter::Request(core, partition, request) = letter {
             if let Some(core) = self.cores.get(usize::from(core.get())) {
                 // The controller asks again where it matters.
@@ -285,7 +292,12 @@ pub(crate) async fn tell_controller(control: Control, letter: Letter) -> Option<
 }
 
 /// Says again and again that this process lives, and tells the cores when the controller has heard it.
-pub(crate) async fn keep_session(control: Control, cores: CoreSenders, led_by: Arc<AtomicU32>) {
+pub(crate) async fn keep_session(
+    control: Control,
+    cores: CoreSenders,
+    led_by: Arc<AtomicU32>,
+    health: HealthMonitor,
+) {
     let mut leader: watch::Receiver<Option<BrokerId>> = control.leader();
     loop {
         let known = *leader.borrow_and_update();
@@ -293,7 +305,12 @@ pub(crate) async fn keep_session(control: Control, cores: CoreSenders, led_by: A
         led_by.store(told, Ordering::Relaxed);
         // Non-voters are included because they detect the exit of this process by the end of this connection.
         for (broker, ..) in control.members() {
-            tokio::spawn(say_alive(control.clone(), broker, cores.clone()));
+            tokio::spawn(say_alive(
+                control.clone(),
+                broker,
+                cores.clone(),
+                health.clone(),
+            ));
         }
         tokio::select! {
             changed = leader.changed() => if changed.is_err() {
@@ -304,8 +321,15 @@ pub(crate) async fn keep_session(control: Control, cores: CoreSenders, led_by: A
     }
 }
 
-async fn say_alive(control: Control, broker: BrokerId, cores: CoreSenders) {
-    if let Some(Answer::Heard(wall)) = say(control, broker, Letter::Alive).await {
+async fn say_alive(control: Control, broker: BrokerId, cores: CoreSenders, health: HealthMonitor) {
+    let Some(response) = say(control, broker, Letter::Alive).await else {
+        return;
+    };
+    let is_controller = matches!(response, Answer::Heard(_));
+    health
+        .observe(broker, Observation::Heartbeat { is_controller })
+        .await;
+    if let Answer::Heard(wall) = response {
         for core in &cores {
             let _ = core.try_send(ToCore::ControlAnswered(wall));
         }

@@ -146,7 +146,7 @@ impl BoundAddress {
                 return taken;
             }
             if !is_told {
-                tracing::warn!(%address, "in use: whoever has it may be ending, and is waited for");
+                tracing::warn!(%address, "address in use; retrying bind");
                 is_told = true;
             }
             std::thread::sleep(ADDRESS_REST);
@@ -156,6 +156,11 @@ impl BoundAddress {
     /// The address, with the port that was found in place of 0.
     pub fn address(&self) -> SocketAddr {
         self.address
+    }
+
+    /// A second descriptor for the socket, to accept connections before the cores start.
+    pub(crate) fn duplicate_socket(&self) -> io::Result<Socket> {
+        self.socket.try_clone()
     }
 
     /// Listens there, on this core.

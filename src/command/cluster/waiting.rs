@@ -3,7 +3,7 @@
 use std::thread;
 use std::time::Duration;
 
-use super::{Reach, Status, status};
+use super::{NO_CONTROLLER, Reach, Status, status};
 use crate::command::web::text_at;
 use crate::failure::Failure;
 use crate::output::Output;
@@ -21,7 +21,7 @@ const LAG_RECORDS_MAX: u64 = 10_000;
 /// What each leader's core tells of its followers.
 const LAG_METRIC: &str = "corelog_follower_lag_records";
 
-/// Comes back once every broker is up and every copy whole.
+/// Waits until all brokers are up and all replicas are in sync.
 pub(super) fn wait(reach: &Reach, output: &Output) -> Result<(), Failure> {
     let brokers = reach.find()?;
     let (mut good_looks, mut told) = (0, String::new());
@@ -39,7 +39,7 @@ pub(super) fn wait(reach: &Reach, output: &Output) -> Result<(), Failure> {
         }
         if good_looks == GOOD_LOOKS {
             return output.result(&status, |_| {
-                String::from("every broker is up, and every copy is whole")
+                String::from("all brokers are up and all replicas are in sync")
             });
         }
         thread::sleep(LOOK_EVERY);
@@ -54,11 +54,11 @@ impl Status {
             return Some(format!("broker {} is down", broker.id));
         }
         if self.control_leader.is_none() {
-            return Some(String::from("nobody decides who leads what"));
+            return Some(String::from(NO_CONTROLLER));
         }
         let partitions = [
-            (self.leaderless, "partitions without a leader"),
-            (self.under_replicated, "partitions with too few copies"),
+            (self.leaderless, "leaderless partitions"),
+            (self.under_replicated, "under-replicated partitions"),
         ];
         let wrong = partitions.into_iter().find(|(count, _)| *count > 0);
         wrong.map(|(count, what)| format!("{count} {what}"))

@@ -401,9 +401,10 @@ impl World {
                     format!("{partition} on broker {id}: {what}")
                 })
             }
-            Report::BatchMended(..) | Report::ProducersRebuilt(..) | Report::Recovered { .. } => {
-                Ok(())
-            }
+            Report::BatchMended(..)
+            | Report::Rebalance(_)
+            | Report::ProducersRebuilt(..)
+            | Report::Recovered { .. } => Ok(()),
         }
     }
 

@@ -178,6 +178,7 @@ impl World {
                         .appended(token, Ok(offset), now, &mut further);
                     waiting.extend(further);
                 }
+                GroupEffect::Rebalance(_) => {}
                 GroupEffect::MoveLogStart(offset) => self.log_start = offset.get() as usize,
             }
         }

@@ -506,6 +506,7 @@ impl World {
                     || format!("{partition}: {what}"),
                 )
             }
+            Report::Rebalance(_) => Ok(()),
             Report::Recovered {
                 partition,
                 scanned_bytes,

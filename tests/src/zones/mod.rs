@@ -345,7 +345,8 @@ pub fn told(broker: &Broker, path: &str) -> Option<Value> {
 
 /// What `GET /v1/cluster` says there.
 pub fn status_at(broker: &Broker) -> Option<Value> {
-    told(broker, "/v1/cluster")
+    // A starting broker responds with an error document.
+    told(broker, "/v1/cluster").filter(|status| status.get("brokers").is_some())
 }
 
 /// How the partitions of a topic stand, as that broker is told.

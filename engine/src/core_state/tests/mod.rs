@@ -10,6 +10,7 @@ mod elections;
 mod groups;
 mod harness;
 mod large_batches;
+mod health;
 mod look_ups;
 mod mending;
 mod min_insync;

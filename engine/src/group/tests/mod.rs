@@ -113,6 +113,7 @@ impl World {
                     assert!(!records.is_empty());
                     self.waiting.push_back((token, records));
                 }
+                GroupEffect::Rebalance(_) => {}
                 GroupEffect::MoveLogStart(offset) => {
                     let start = usize::try_from(offset.0).unwrap();
                     assert!(start >= self.log_start && start < self.log.len());

@@ -368,7 +368,7 @@ impl TopicSettings {
     ///
     /// # Panics
     /// If `setting` is not such a setting.
-    pub(crate) fn integer(&self, setting: Setting) -> i64 {
+    pub fn integer(&self, setting: Setting) -> i64 {
         let (Domain::Integer { default, .. }, 0) = (setting.domain(), flag_of(setting)) else {
             unreachable!("{} is not an integer without a field", setting.name());
         };

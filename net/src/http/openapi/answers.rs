@@ -3,7 +3,9 @@
 use corelog_engine::request::{Durability, GroupState};
 use serde_json::{Map, Value, json};
 
-use super::schema::{enumeration, integer, large, list, nullable, object, reference, small};
+use super::schema::{
+    boolean, enumeration, integer, large, list, nullable, object, reference, small,
+};
 
 /// All of them by name.
 pub(super) fn schemas() -> Map<String, Value> {
@@ -33,6 +35,7 @@ pub(super) fn schemas() -> Map<String, Value> {
         ("Member", member()),
         ("PartitionLag", partition_lag()),
         ("Cluster", cluster()),
+        ("ClusterHealth", cluster_health()),
         ("Broker", broker()),
         ("Health", object(&[("status", enumeration(&["ok"]))])),
     ];
@@ -104,6 +107,7 @@ fn replica_state() -> Value {
         ("core", small()),
         ("role", enumeration(&["leader", "voter", "learner", "lost"])),
         ("agreed_end", nullable(large())),
+        ("in_sync", boolean()),
     ])
 }
 
@@ -321,13 +325,32 @@ fn recovery() -> Value {
     ])
 }
 
+fn cluster_health() -> Value {
+    object(&[
+        (
+            "status",
+            enumeration(&["healthy", "degraded", "unavailable"]),
+        ),
+        ("broker_id", small()),
+        ("controller_id", nullable(small())),
+        ("problems", list(any_text())),
+    ])
+}
+
 fn broker() -> Value {
     object(&[
         ("id", small()),
         ("zone", any_text()),
         (
             "state",
-            enumeration(&["up", "down", "cordoned", "draining", "removed"]),
+            enumeration(&[
+                "up",
+                "down",
+                "unreachable",
+                "cordoned",
+                "draining",
+                "removed",
+            ]),
         ),
         ("kafka", nullable(any_text())),
         ("external_kafka", nullable(any_text())),

@@ -106,6 +106,7 @@ impl Operation {
             status,
             description: match status {
                 201 => "Made.",
+                503 => "The cluster is unavailable.",
                 204 => "Done; there is nothing to say.",
                 _ => "The answer.",
             },
@@ -388,7 +389,16 @@ fn broker() -> Vec<Operation> {
             "describe_cluster",
             "How the brokers stand",
         )
-        .answers(200, "Cluster"),
+        .answers(200, "Cluster")
+        .refused(&[503]),
+        Operation::new(
+            "get",
+            "/v1/cluster/health",
+            "cluster_health",
+            "Check the health of the cluster",
+        )
+        .answers(200, "ClusterHealth")
+        .answers(503, "ClusterHealth"),
         Operation::new(
             "post",
             "/v1/cluster/changes",

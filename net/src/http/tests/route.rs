@@ -101,6 +101,7 @@ fn every_route() -> Vec<(&'static str, &'static str, Route)> {
         ),
         ("POST", "/v1/producers", Route::InitProducer),
         ("GET", "/v1/cluster", Route::DescribeCluster),
+        ("GET", "/v1/cluster/health", Route::ClusterHealth),
         ("POST", "/v1/cluster/changes", Route::ChangeCluster),
         ("GET", "/v1/openapi.json", Route::DescribeInterface),
         ("GET", "/health/live", Route::Live),

@@ -1,5 +1,6 @@
 //! Nodes in place of brokers.
 
+use corelog_engine::health::ClusterView;
 use corelog_engine::identity::{BrokerId, CoreIndex};
 
 use super::Cluster;
@@ -39,7 +40,7 @@ fn whoever_is_named_as_a_leader_or_coordinator_is_a_node_of_the_same_listener() 
         let nodes = metadata_brokers(image, addressing);
         let is_node = |id: i32| nodes.iter().any(|node| node.node_id == id);
         let topic = image.topics().find(|topic| topic.name == "orders").unwrap();
-        let told = metadata_topic(image, addressing, topic, false);
+        let told = metadata_topic(image, &ClusterView::default(), addressing, topic, false);
         for partition in told.partitions {
             assert!(is_node(partition.leader_id), "{partition:?}");
             assert!(partition.replica_nodes.iter().all(|id| is_node(*id)));
@@ -63,7 +64,14 @@ fn external_clients_never_receive_an_internal_address() {
             .eq([(4, 9_094)])
     );
     let topic = image.topics().find(|topic| topic.name == "orders").unwrap();
-    let partitions = metadata_topic(image, Addressing::External, topic, false).partitions;
+    let partitions = metadata_topic(
+        image,
+        &ClusterView::default(),
+        Addressing::External,
+        topic,
+        false,
+    )
+    .partitions;
     let mut leaders: Vec<i32> = partitions.iter().map(|it| it.leader_id).collect();
     leaders.sort_unstable();
     leaders.dedup();

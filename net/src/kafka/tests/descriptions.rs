@@ -1,6 +1,7 @@
 //! What descriptions of topics, logs and groups say, and what is asked for them.
 
 use bytes::Bytes;
+use corelog_engine::health::ClusterView;
 use corelog_engine::identity::{Generation, LeaderEpoch, Offset, PartitionId, PartitionIndex};
 use corelog_engine::metadata::DEFAULT_TENANT;
 use corelog_engine::rejection::Rejection;
@@ -56,6 +57,7 @@ fn topics_come_part_by_part_and_whole_in_the_end() {
         let nodes = Addressing::Brokers;
         part(topic_parts::describe(
             image,
+            &ClusterView::default(),
             nodes,
             DEFAULT_TENANT,
             &request,
@@ -86,8 +88,14 @@ fn an_unknown_topic_is_told_where_it_was_asked_for() {
             ..DescribeTopicPartitionsRequest::default()
         };
         let nodes = Addressing::Brokers;
-        let told =
-            topic_parts::describe(&cluster.image, nodes, DEFAULT_TENANT, &request, |_| Ok(()));
+        let told = topic_parts::describe(
+            &cluster.image,
+            &ClusterView::default(),
+            nodes,
+            DEFAULT_TENANT,
+            &request,
+            |_| Ok(()),
+        );
         let topics = told.topics.into_iter();
         let told: Vec<_> = topics
             .map(|it| (it.name.unwrap().to_string(), it.error_code, it.is_internal))

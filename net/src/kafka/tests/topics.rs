@@ -1,3 +1,4 @@
+use corelog_engine::health::ClusterView;
 use corelog_engine::identity::{LeaderEpoch, Offset, Producer, ProducerEpoch, ProducerId};
 use corelog_engine::metadata::DEFAULT_TENANT;
 use corelog_engine::rejection::Rejection;
@@ -21,6 +22,7 @@ fn leaders_are_nodes_of_the_same_answer() {
     let brokers = metadata_brokers(&cluster.image, Addressing::Brokers);
     let topic = metadata_topic(
         &cluster.image,
+        &ClusterView::default(),
         Addressing::Brokers,
         cluster.image.topic_named(DEFAULT_TENANT, "t").unwrap(),
         false,
@@ -40,6 +42,7 @@ fn leaders_are_nodes_of_the_same_answer() {
     }
     let internal = metadata_topic(
         &cluster.image,
+        &ClusterView::default(),
         Addressing::Brokers,
         cluster.image.offsets_topic().unwrap(),
         false,

@@ -76,12 +76,12 @@ impl Snapshot {
         )?;
         out.gauges(
             "corelog_cluster_leaderless_partitions",
-            "Those that take no publishes because nobody leads them",
+            "Partitions without a leader that can commit",
             [(Vec::new(), sums.leaderless)],
         )?;
         out.gauges(
             "corelog_cluster_under_replicated_partitions",
-            "Those with fewer living copies than they should have",
+            "Partitions with fewer in-sync replicas than their replication factor",
             [(Vec::new(), sums.under_replicated)],
         )?;
         out.gauges(

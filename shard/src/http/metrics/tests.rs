@@ -1,13 +1,15 @@
 use std::collections::{BTreeSet, HashMap};
 
 use corelog_engine::disk::DiskLevel;
-use corelog_engine::identity::{LeaderEpoch, Offset};
+use corelog_engine::health::ClusterView;
+use corelog_engine::identity::{BrokerId, LeaderEpoch, Offset};
 use corelog_engine::request::PartitionDescription;
 use corelog_engine::time::Monotonic;
 
 use super::logs::TopicSums;
 use super::*;
 use crate::counts::{Count, Counted, EndReason, PastEnd, ShardRefusal};
+use crate::uring::directory::Space;
 
 const REFERENCE: &str = include_str!("../../../../docs/metrics.md");
 
@@ -54,6 +56,8 @@ fn snapshot() -> Snapshot {
         log_bytes: 4_000,
     };
     let topic = || ("topic", String::from("a\"b"));
+    let mut view = ClusterView::default();
+    view.controller = Some(BrokerId(2));
     Snapshot {
         control_faults: Default::default(),
         cores: vec![(CoreIndex(0), report.clone()), (CoreIndex(1), report)],
@@ -67,6 +71,14 @@ fn snapshot() -> Snapshot {
             partitions: 5,
             leaderless: 1,
             under_replicated: 2,
+        },
+        health: HealthMetrics {
+            view: view.into(),
+            space: Some(Space {
+                total_bytes: 9,
+                available_bytes: 4,
+            }),
+            ..HealthMetrics::default()
         },
         resident_bytes: Some(1),
         broker: String::from("1"),
@@ -106,6 +118,8 @@ fn counters_gauges_and_labels_are_exposed() {
         "corelog_cluster_under_replicated_partitions 2",
         "corelog_follower_lag_records{core=\"1\"} 8",
         "corelog_process_resident_bytes 1",
+        "corelog_controller_id 2",
+        "corelog_disk_free_bytes 4",
         "# EOF",
     ] {
         assert!(text.lines().any(|found| found == line), "{line}\n{text}");

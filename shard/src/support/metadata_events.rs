@@ -1,0 +1,71 @@
+//! Logs changes to brokers, topics, leaders and replicas as this broker applies them.
+
+use corelog_control::Following;
+use corelog_engine::identity::{PartitionId, TopicId};
+use corelog_engine::metadata::{Applied, Image, MetadataRecord, Partition};
+
+/// Runs until the control plane stops. Records that were rejected or changed nothing are not logged.
+pub(super) async fn log_events(mut following: Following) {
+    while let Some(entry) = following.records.recv().await {
+        if let Ok(applied) = following.image.apply(&entry.record) {
+            log_event(&following.image, &entry.record, applied);
+        }
+    }
+}
+
+fn log_event(image: &Image, record: &MetadataRecord, applied: Applied) {
+    match applied {
+        Applied::BrokerStarted(id) => tracing::info!("broker {id} started"),
+        Applied::Broker(id) => match (record, image.broker(id)) {
+            (MetadataRecord::BrokerFenced { fenced: true, .. }, _) => {
+                tracing::warn!("broker {id} is down: its controller session ended");
+            }
+            (MetadataRecord::BrokerFenced { .. }, _) => tracing::info!("broker {id} is up again"),
+            (_, Some(broker)) => {
+                let (zone, cordoned, draining) = (&broker.zone, broker.cordoned, broker.draining);
+                tracing::info!(zone, cordoned, draining, "broker {id} registration updated");
+            }
+            (_, None) => {}
+        },
+        Applied::TopicCreated(id) => log_topic(image, id, "created"),
+        Applied::TopicSettings(id) => log_topic(image, id, "settings changed"),
+        Applied::PartitionsAdded(first) => log_topic(image, first.topic, "partitions added"),
+        Applied::TopicDeleted(topic) => {
+            tracing::info!(id = %topic.id, "topic {} deleted", topic.name);
+        }
+        Applied::Leaders(ids) => {
+            for (name, partition) in ids.into_iter().filter_map(|id| named(image, id)) {
+                let (leader, epoch) = (partition.leader, partition.leader_epoch);
+                tracing::info!(%epoch, "broker {leader} elected leader of {name}");
+            }
+        }
+        Applied::Replicas(id) => {
+            if let Some((name, partition)) = named(image, id) {
+                let replicas = partition.replicas.iter().filter(|replica| !replica.struck);
+                let brokers: Vec<u32> = replicas.map(|replica| replica.broker.get()).collect();
+                tracing::info!(?brokers, "replicas of {name} changed");
+            }
+        }
+        _ => {}
+    }
+}
+
+fn log_topic(image: &Image, id: TopicId, change: &str) {
+    let Some(topic) = image.topic(id) else { return };
+    let described = topic.settings.describe(topic.partitioner).into_iter();
+    let settings: Vec<String> = described
+        .filter(|setting| !setting.is_default)
+        .map(|setting| format!("{}={}", setting.name, setting.value))
+        .collect();
+    let partitions = topic.partition_count();
+    tracing::info!(%id, partitions, ?settings, "topic {} {change}", topic.name);
+}
+
+/// A partition with its name in Kafka's notation, such as `orders-0`.
+fn named(image: &Image, id: PartitionId) -> Option<(String, &Partition)> {
+    let topic = image.topic(id.topic)?;
+    Some((
+        format!("{}-{}", topic.name, id.partition),
+        topic.partition(id.partition)?,
+    ))
+}
