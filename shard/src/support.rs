@@ -282,7 +282,12 @@ pub fn find_cluster(join: &[String], broker: BrokerId, secret: &Secret) -> io::R
 fn leftovers(options: &SupportOptions, image: &Image, deleted: &[TopicId]) -> Leftovers {
     let broker = options.start.broker;
     let is_kept = |partition| {
-        image.partition(partition)?;
+        // If a recovery declared every replica lost, a local log may be the last copy and is left alone.
+        image
+            .partition(partition)?
+            .replicas
+            .iter()
+            .find(|it| !it.struck)?;
         Some(image.replica(partition, broker).is_some())
     };
     match data_directory::put_aside(&options.data_dir, is_kept) {

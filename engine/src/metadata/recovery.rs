@@ -100,6 +100,12 @@ impl Image {
             partition.office = Office::Vacant;
             if !partition.replicas.iter().any(survives) {
                 offline_partitions += 1;
+                // Keeps the partition leaderless until the operator restarts it empty with `unsafe-recover`.
+                self.adjust_replica_counts(&partition.replicas, -1);
+                partition
+                    .replicas
+                    .iter_mut()
+                    .for_each(|it| it.struck = true);
             } else if !has_quorums(partition, survives) {
                 unclean_partitions += 1;
                 let replicas = self.recovered_replicas(partition, survives, random_id);

@@ -226,3 +226,39 @@ fn other_survivors_rejoin_with_their_logs() {
     other.restart().unwrap();
     assert_records(other, TOPIC, &[0]);
 }
+
+#[test]
+#[ignore = "needs the built program; ./test --only zones"]
+fn partitions_without_a_surviving_replica_can_be_restarted_empty() {
+    let mut zones = started();
+    zones.create_topic_with("single", PARTITIONS, 1).unwrap();
+    publish(&zones, "single", new_producer(&zones.brokers[0]), 0);
+    let host = |partition| {
+        let address = leader(&zones.addresses(), "single", partition).unwrap();
+        1 + zones
+            .addresses()
+            .iter()
+            .position(|it| *it == address)
+            .unwrap()
+    };
+    let lost: Vec<_> = (0..PARTITIONS)
+        .map(|it| (it, host(it)))
+        .filter(|(_, id)| *id != 1)
+        .collect();
+    zones.brokers[0].kill9().unwrap();
+    zones.brokers[1..].iter_mut().for_each(wipe);
+    let audit = recover(&zones.brokers[0], "--accept-data-loss").unwrap();
+    assert_eq!(audit["offline_partitions"], lost.len());
+    zones.start_stopped().unwrap();
+    let address = zones.brokers[0].http_address();
+    for (partition, id) in lost {
+        let flags = format!("--survivors {id} --lost-from 0 --http {address}");
+        corelog(
+            &format!("cluster unsafe-recover single {partition} {flags}"),
+            None,
+        )
+        .unwrap();
+    }
+    publish(&zones, "single", new_producer(&zones.brokers[0]), 0);
+    zones.wait_whole().unwrap();
+}
