@@ -418,6 +418,7 @@ impl Admission {
                 logged_at = Instant::now();
                 tracing::info!(
                     ?missing,
+                    ?addresses,
                     "waiting for the control plane: no other voter has responded"
                 );
             }
