@@ -49,9 +49,8 @@ pub struct RememberedBatch {
 impl RememberedBatch {
     /// One past the offset of its last record.
     pub fn end_offset(&self) -> Offset {
-        let span =
-            u64::from(self.last_sequence.get()) + (1 << 31) - u64::from(self.first_sequence.get());
-        self.first_offset.plus(span % (1 << 31) + 1)
+        let span = self.first_sequence.distance_to(self.last_sequence);
+        self.first_offset.plus(u64::from(span) + 1)
     }
 }
 

@@ -141,13 +141,20 @@ impl Input<'_> {
         Ok(Offset(value))
     }
 
+    fn sequence(&mut self) -> Result<Sequence, SnapshotError> {
+        let value = u32::try_from(i32::from_be_bytes(self.take()?));
+        value
+            .map(Sequence)
+            .map_err(|_| SnapshotError::Malformed("a negative sequence"))
+    }
+
     fn producer(&mut self, version: u16) -> Result<(ProducerId, ProducerState), SnapshotError> {
         let id = ProducerId(u64::from_be_bytes(self.take()?));
         let epoch = ProducerEpoch(u16::from_be_bytes(self.take()?));
         let appended_ms = u64::from_be_bytes(self.take()?);
         let unbroken_from = match version {
             1 => None,
-            _ => Some(Sequence(u32::from_be_bytes(self.take()?))),
+            _ => Some(self.sequence()?),
         };
         let [count] = self.take::<1>()?;
         let count = usize::from(count);
@@ -157,8 +164,8 @@ impl Input<'_> {
         let mut batches = VecDeque::with_capacity(PRODUCER_BATCHES);
         for _ in 0..count {
             batches.push_back(RememberedBatch {
-                first_sequence: Sequence(u32::from_be_bytes(self.take()?)),
-                last_sequence: Sequence(u32::from_be_bytes(self.take()?)),
+                first_sequence: self.sequence()?,
+                last_sequence: self.sequence()?,
                 leader_epoch: LeaderEpoch(u32::from_be_bytes(self.take()?)),
                 first_offset: self.offset()?,
             });
@@ -184,7 +191,7 @@ impl Input<'_> {
         match self.take::<1>()? {
             [0] => Ok(None),
             [1] => Ok(Some(Older {
-                next: Sequence(u32::from_be_bytes(self.take()?)),
+                next: self.sequence()?,
                 end: self.offset()?,
             })),
             _ => Err(SnapshotError::Malformed("neither yes nor no")),
@@ -214,6 +221,14 @@ mod tests {
         }
         bytes.extend_from_slice(&90_u64.to_be_bytes());
         bytes
+    }
+
+    #[test]
+    fn negative_sequence_is_rejected() {
+        let mut bytes = written(2);
+        let first_sequence = bytes.len() - REMEMBERED_BYTES;
+        bytes[first_sequence] = 0xff;
+        assert!(ProducerTable::restore(&bytes).is_err());
     }
 
     #[test]
