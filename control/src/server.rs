@@ -1,5 +1,6 @@
 //! What other brokers ask of this one's control plane.
 
+use std::collections::VecDeque;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -37,6 +38,10 @@ const QUESTIONS_AT_ONCE_MAX: usize = 64;
 
 /// Most connections at a time.
 const CONNECTIONS_MAX: usize = 4_096;
+
+/// Most connections that have not completed the handshake. Beyond that the oldest is closed, so that idle connections
+/// can neither exhaust the file descriptors nor lock out other brokers.
+const HANDSHAKES_MAX: usize = 64;
 
 /// A leader that a majority has answered within this time is one, in milliseconds. Followers wait as long before they look
 /// for another.
@@ -85,6 +90,7 @@ impl Server {
     pub(crate) async fn run(self, listener: TcpListener) {
         let room = Arc::new(Semaphore::new(CONNECTIONS_MAX));
         let mut connections = JoinSet::new();
+        let mut handshakes: VecDeque<oneshot::Sender<()>> = VecDeque::new();
         let mut told: Option<Instant> = None;
         loop {
             match listener.accept().await {
@@ -97,9 +103,17 @@ impl Server {
                         continue;
                     };
                     while connections.try_join_next().is_some() {}
+                    handshakes.retain(|pending| !pending.is_closed());
+                    if handshakes.len() >= HANDSHAKES_MAX {
+                        handshakes.pop_front();
+                        // Lets the evicted connection close before the next one is accepted.
+                        tokio::task::yield_now().await;
+                    }
+                    let (pending, evicted) = oneshot::channel();
+                    handshakes.push_back(pending);
                     let server = self.clone();
                     connections.spawn(async move {
-                        if let Err(error) = server.serve(stream).await {
+                        if let Err(error) = server.serve(stream, evicted).await {
                             tracing::debug!(%peer, %error, "a broker's connection ended");
                         }
                         drop(place);
@@ -127,10 +141,13 @@ impl Server {
         caller.map_err(io::Error::other)
     }
 
-    async fn serve(self, mut stream: TcpStream) -> io::Result<()> {
+    async fn serve(self, mut stream: TcpStream, evicted: oneshot::Receiver<()>) -> io::Result<()> {
         sockets::prepare(&stream)?;
         let late = |_| io::Error::from(io::ErrorKind::TimedOut);
-        let greeted = timeout(HELLO_PATIENCE, self.greet(&mut stream)).await;
+        let greeted = tokio::select! {
+            greeted = timeout(HELLO_PATIENCE, self.greet(&mut stream)) => greeted,
+            _ = evicted => return Err(io::Error::other("too many pending handshakes")),
+        };
         let caller = greeted.map_err(late)??;
         // A caller that expected another broker disconnects without a request. That must not end its session.
         if stream.peek(&mut [0]).await? == 0 {

@@ -689,3 +689,21 @@ fn a_broker_with_an_emptied_disk_is_filled_again() {
     load.wait_taken();
     load.check();
 }
+
+#[test]
+#[ignore = "needs the built program; ./test --only zones"]
+fn idle_connections_to_the_control_port_do_not_exhaust_file_descriptors() {
+    let zones = Zones::start().unwrap();
+    let directory = format!("/proc/{}/fd", zones.brokers[0].process_id().unwrap());
+    let descriptors = || std::fs::read_dir(&directory).unwrap().count();
+    let before = descriptors();
+    let connect = |_| {
+        let stream = std::net::TcpStream::connect(("127.0.0.1", zones.control_ports[0])).unwrap();
+        // The challenge shows that the broker has accepted the connection.
+        stream.peek(&mut [0]).unwrap();
+        stream
+    };
+    let _idle: Vec<_> = (0..500).map(connect).collect();
+    assert!(descriptors() < before + 250);
+    zones.create_topic(TOPIC, 1).unwrap();
+}
