@@ -282,6 +282,8 @@ impl Database {
         let mut transaction = self.0.redb.begin_write().map_err(failure)?;
         let durable = transaction.set_durability(durability);
         durable.map_err(failure)?;
+        // After a one-phase commit, redb takes a corrupt last transaction for a torn write and silently drops it.
+        transaction.set_two_phase_commit(true);
         let result = {
             let mut tables = Tables {
                 log: transaction.open_table(LOG).map_err(failure)?,
@@ -417,7 +419,13 @@ impl Database {
 
     /// Empties the store and records that it belongs to an existing cluster.
     pub(crate) fn clear_for_join(&self) -> Result<(), Failure> {
-        self.replace_all(&[(MUST_JOIN, &[])])
+        // A detected rollback must survive, or outdated partition replicas would vote again.
+        let previous = self.member_state()?;
+        let member = MemberState {
+            has_stale_replicas: previous.has_stale_replicas || previous.is_rolled_back,
+            ..MemberState::default()
+        };
+        self.replace_all(&[(MUST_JOIN, &[]), (MEMBER, &to_bytes(&member)?)])
     }
 
     /// Whether the store is still empty after [`Self::clear_for_join`].

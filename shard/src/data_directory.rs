@@ -196,7 +196,8 @@ fn refuse_lost_metadata(path: &Path) -> io::Result<()> {
         return Err(io::Error::new(
             io::ErrorKind::InvalidData,
             format!(
-                "{} is missing or empty, but there are topics: restore that file, or move the directory away to start anew",
+                "{} is missing or empty, but there are topics. On a single broker, restore that file. In a cluster, \
+                 move the data directory away and start with `join` to rebuild this broker from the others",
                 metadata.display()
             ),
         ));
@@ -321,12 +322,34 @@ pub fn put_aside(root: &Path, is_kept: impl Fn(PartitionId) -> Option<bool>) -> 
     Ok(count)
 }
 
-/// Removes what was put aside, at this start or an earlier one.
+/// Deletes the logs that [`put_aside`] moved, except those for which `is_needed` holds. Returns the remaining directories.
 ///
 /// # Errors
-/// Whatever the file system says; the rest stays for the next start.
-pub fn remove_put_aside(root: &Path) -> io::Result<()> {
-    missing_is_fine(fs::remove_dir_all(root.join(REMOVED_NAME)))
+/// File system errors. The next start deletes the rest.
+pub fn remove_put_aside(
+    root: &Path,
+    is_needed: impl Fn(PartitionId) -> bool,
+) -> io::Result<Vec<PathBuf>> {
+    let removed = root.join(REMOVED_NAME);
+    let partition_of = |name: &str| {
+        let (topic, partition) = name.rsplit_once('-')?.0.rsplit_once('-')?;
+        Some(PartitionId {
+            topic: topic_named(topic)?,
+            partition: partition_named(partition)?,
+        })
+    };
+    let mut kept = Vec::new();
+    for name in names_in(&removed)? {
+        match partition_of(&name).map(&is_needed) {
+            Some(true) => kept.push(removed.join(name)),
+            Some(false) => fs::remove_dir_all(removed.join(name))?,
+            None => {}
+        }
+    }
+    if kept.is_empty() {
+        missing_is_fine(fs::remove_dir_all(removed))?;
+    }
+    Ok(kept)
 }
 
 /// The names in a folder, in order; none if there is no folder. Names that are not UTF-8 are none of
@@ -519,8 +542,10 @@ mod tests {
         assert_eq!(put_aside(&scratch.0, is_kept).unwrap(), 1);
         assert_eq!(put_aside(&scratch.0, is_kept).unwrap(), 0);
         assert_eq!(names_in(&scratch.0.join(REMOVED_NAME)).unwrap().len(), 2);
-        remove_put_aside(&scratch.0).unwrap();
-        remove_put_aside(&scratch.0).unwrap();
+        let kept = remove_put_aside(&scratch.0, |id| id.topic == KEPT).unwrap();
+        assert_eq!(kept.iter().filter(|path| path.exists()).count(), 2);
+        remove_put_aside(&scratch.0, |_| false).unwrap();
+        remove_put_aside(&scratch.0, |_| false).unwrap();
         assert!(!scratch.0.join(REMOVED_NAME).exists());
         let left = names_in(&scratch.0.join(format!("topics/{KEPT}"))).unwrap();
         assert_eq!(left, ["0", "notes"]);

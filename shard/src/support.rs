@@ -359,12 +359,7 @@ async fn run(
         deleting: Mutex::default(),
     };
     let support = Arc::new(support);
-    let root = support.options.data_dir.clone();
-    tokio::task::spawn_blocking(move || {
-        if let Err(error) = data_directory::remove_put_aside(&root) {
-            tracing::warn!(%error, "what was put aside is left to the next start");
-        }
-    });
+    tokio::spawn(Arc::clone(&support).delete_former_replicas());
     if support.options.peers.is_some() {
         tokio::spawn(Arc::clone(&support).finish_deletions_of_others());
     }
@@ -542,6 +537,31 @@ impl Support {
         self.everyone_knows(index).await;
         tokio::spawn(Arc::clone(self).finish_deletion(topic));
         Ok(())
+    }
+
+    /// Deletes the logs of former replicas, each once it can no longer be the last copy of its partition.
+    async fn delete_former_replicas(self: Arc<Self>) {
+        loop {
+            let support = Arc::clone(&self);
+            let deleted = tokio::task::spawn_blocking(move || {
+                let broker = support.options.start.broker;
+                data_directory::remove_put_aside(&support.options.data_dir, |id| {
+                    support
+                        .control
+                        .read(|image| decisions::may_be_last_copy(image, id, broker))
+                })
+            });
+            match deleted.await.map_err(io::Error::other).flatten().as_deref() {
+                Ok([]) => return,
+                Ok(kept @ [first, ..]) => {
+                    tracing::warn!(logs = kept.len(), first = %first.display(), "keeping outdated logs until their partitions have been replicated again")
+                }
+                Err(error) => {
+                    return tracing::warn!(%error, "failed to delete former replicas; retrying at the next start");
+                }
+            }
+            tokio::time::sleep(DELETION_CHECK.1).await;
+        }
     }
 
     /// What another broker's clients delete goes here, too.

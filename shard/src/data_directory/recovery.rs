@@ -8,6 +8,7 @@
 //! 2. Repeating the command completes an interrupted recovery and does not change a completed one.
 //! 3. Partition logs are not modified.
 
+use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
@@ -75,15 +76,16 @@ impl Survivor {
         let stored = self.store.replay().map_err(io::Error::other)?;
         let needs_rewrite = !stored.is_only_voter(broker);
         let mut image = stored.image.clone();
+        let others = options.survivors.into_iter().map(BrokerId);
+        let survivors: BTreeSet<_> = others.chain([broker]).collect();
         if needs_rewrite {
-            let others = options.survivors.into_iter().map(BrokerId);
             let request = RecoveryRequest {
                 time: clock::wall(),
                 operator: options.operator,
                 reason: options.reason,
                 previous_cluster: self.identity.cluster,
                 cluster: ClusterId(random_id()),
-                survivors: others.chain([broker]).collect(),
+                survivors: survivors.clone(),
             };
             let recovered = image.recover(request, stored.last_index(), &mut random_id);
             image = recovered.map_err(|refusal| io::Error::other(refusal.detail))?;
@@ -93,6 +95,20 @@ impl Survivor {
                 "broker {broker} is the only voter of its control plane and needs no recovery: start it"
             )));
         };
+        if recovery.request.survivors != survivors {
+            let listed: Vec<u32> = recovery
+                .request
+                .survivors
+                .iter()
+                .map(|id| id.get())
+                .collect();
+            let previous = recovery.request.previous_cluster;
+            return Err(io::Error::other(format!(
+                "this directory was already recovered with survivors {listed:?}. To change them before the broker is \
+                 started, copy metadata-{previous}.backup to control/{METADATA_FILE_NAME} and \
+                 identity-{previous}.backup to {IDENTITY_NAME}, then repeat the command"
+            )));
+        }
         if !options.is_dry_run {
             if needs_rewrite {
                 self.begin()?;

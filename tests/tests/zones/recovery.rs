@@ -208,6 +208,8 @@ fn other_survivors_rejoin_with_their_logs() {
     zones.wait_agreed(TOPIC).unwrap();
     zones.brokers.iter_mut().for_each(|it| it.kill9().unwrap());
     let audit = recover(&zones.brokers[3], "--accept-data-loss --survivors 1").unwrap();
+    let error = recover(&zones.brokers[3], "--accept-data-loss --survivors 1,2").unwrap_err();
+    assert!(error.contains("already recovered"), "{error}");
     assert_eq!(audit["offline_partitions"], 0);
     zones.brokers[3].spawn().unwrap();
 

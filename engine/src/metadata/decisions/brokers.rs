@@ -90,6 +90,20 @@ pub fn mark_replicas_lost(image: &Image, broker: BrokerId) -> Vec<MetadataRecord
         .collect()
 }
 
+/// Whether a log on `broker` that is marked as lost may still be the best remaining copy of its partition: it has not
+/// been replaced yet, and fewer than two other voters are up.
+pub fn may_be_last_copy(image: &Image, id: PartitionId, broker: BrokerId) -> bool {
+    let replicas = || {
+        image
+            .partition(id)
+            .into_iter()
+            .flat_map(|known| &known.replicas)
+    };
+    let is_up = |broker| image.broker(broker).is_some_and(|known| !known.fenced);
+    let intact = replicas().filter(|one| one.votes.established && !one.struck && is_up(one.broker));
+    replicas().any(|one| one.broker == broker && one.struck) && intact.count() < 2
+}
+
 fn check_start(start: &BrokerStart) -> Result<(), Refusal> {
     let long = |text: &str| text.len() > STRING_BYTES_MAX;
     let long_address = |address: &Address| long(&address.listener) || long(&address.host);

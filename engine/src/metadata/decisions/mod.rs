@@ -10,7 +10,7 @@ mod topics;
 
 pub use brokers::{
     BrokerSettings, BrokerStart, begin_log, describe_broker, grant_producer_ids,
-    mark_replicas_lost, missing_replicas, raise_producer, start_broker,
+    mark_replicas_lost, may_be_last_copy, missing_replicas, raise_producer, start_broker,
 };
 pub(crate) use placement::Loads;
 pub use topic_changes::{TopicChange, change_topic};
