@@ -104,7 +104,7 @@ pub struct MoveReplicaArguments {
 /// Arguments of `reassign`.
 #[derive(Args, Debug)]
 pub struct ReassignArguments {
-    /// The target brokers, separated by commas. The first is the preferred leader.
+    /// The target brokers, separated by commas. Kafka's ElectLeaders prefers the first; `move-leader` changes the leader now.
     #[arg(long, value_delimiter = ',', required = true, value_name = "BROKERS")]
     replicas: Vec<u32>,
     #[command(flatten)]

@@ -263,7 +263,7 @@ impl Publishing<'_> {
             }
             if !is_told && began.elapsed() >= SETTLE_SILENCE {
                 is_told = true;
-                output.note("waiting for acknowledgements: the topic's brokers take no records now; Ctrl-C gives up");
+                output.note("waiting for acknowledgements: the topic's brokers take no records now (see `corelog cluster health`); Ctrl-C gives up");
             }
             if stop.is_requested() {
                 let asked = asked_to_stop.get_or_insert_with(Instant::now);

@@ -235,7 +235,10 @@ async fn describe(arguments: &DescribeArguments, output: &Output) -> Result<(), 
         let state = states.find(|one| one.partition == *partition);
         DescribedPartition {
             partition: *partition,
-            leader: metadata.leader,
+            // Without a controller, Metadata still names a leader that is down.
+            leader: metadata
+                .leader
+                .filter(|leader| metadata.in_sync_replicas.contains(leader)),
             leader_epoch: metadata.leader_epoch,
             replicas: metadata.replicas.clone(),
             in_sync_replicas: metadata.in_sync_replicas.clone(),

@@ -57,7 +57,7 @@ impl HttpAddress {
         match found.is_empty() {
             false => Ok(HttpBrokers(found)),
             true => Err(Failure::new(
-                "no broker tells where it is reached over HTTP: name one with --http HOST:PORT",
+                "no broker responded at its advertised Kafka address; pass an HTTP address with --http HOST:PORT",
             )),
         }
     }

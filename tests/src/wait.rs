@@ -15,7 +15,7 @@ pub fn until(description: &str, mut condition: impl FnMut() -> bool) {
     while !condition() {
         assert!(
             Instant::now() < deadline,
-            "timed out waiting until {description}"
+            "timed out waiting for: {description}"
         );
         std::thread::sleep(Duration::from_millis(50));
     }

@@ -1,9 +1,11 @@
 //! `GET /v1/cluster/health`: one status for the whole cluster, with the problems that caused it.
 
+use std::collections::BTreeMap;
+
 use corelog_engine::disk::DiskLevel;
 use corelog_engine::health::ClusterView;
-use corelog_engine::identity::BrokerId;
-use corelog_engine::metadata::{Image, Setting, VoterSet};
+use corelog_engine::identity::{BrokerId, PartitionId};
+use corelog_engine::metadata::{Image, Setting, Topic, VoterSet};
 use serde::Serialize;
 
 use super::Answer;
@@ -37,21 +39,30 @@ pub fn quorum_problem(view: &ClusterView) -> Option<String> {
     })
 }
 
-/// The number of partitions that have a leader but reject `acks=all` publishes.
-fn below_min_insync(image: &Image, view: &ClusterView) -> u64 {
-    let mut count = 0;
-    for topic in image.topics() {
-        let min_insync = topic.settings.integer(Setting::MinInsyncReplicas) as usize;
-        for (id, partition) in topic.iter() {
-            let voters = partition.voters(VoterSet::Established);
-            let required = min_insync.min(voters.clone().count());
-            let in_sync = voters.filter(|voter| view.is_in_sync(image, id, partition, voter));
-            count += u64::from(
-                in_sync.count() < required && view.active_leader(image, id, partition).is_some(),
-            );
-        }
+/// Most partitions that one problem names.
+const NAMED_PARTITIONS_MAX: usize = 10;
+
+/// The reason why a partition rejects `acks=all` publishes, if it does.
+fn outage(
+    image: &Image,
+    view: &ClusterView,
+    topic: &Topic,
+    id: PartitionId,
+) -> Option<&'static str> {
+    let partition = topic.partition(id.partition)?;
+    let Some(leader) = view.active_leader(image, id, partition) else {
+        return Some("leaderless");
+    };
+    let voters = || partition.voters(VoterSet::Established);
+    let in_sync = voters().filter(|voter| view.is_in_sync(image, id, partition, voter));
+    let min_insync = topic.settings.integer(Setting::MinInsyncReplicas) as usize;
+    if view.disk_levels.get(&leader) == Some(&DiskLevel::Full) {
+        Some("led by a broker with a full disk")
+    } else if voters().count() < topic.settings.durability.min_replicas() {
+        Some("below the replicas that corelog.durability requires")
+    } else {
+        (in_sync.count() < min_insync.min(voters().count())).then_some("below min.insync.replicas")
     }
-    count
 }
 
 impl ClusterHealth {
@@ -102,30 +113,33 @@ impl ClusterHealth {
 
     fn check_partitions(&mut self, image: &Image, view: &ClusterView) {
         let sums = PartitionSums::of(image, view);
-        let read_only = image
-            .partitions()
-            .filter_map(|(id, partition)| view.active_leader(image, id, partition))
-            .filter(|leader| view.disk_levels.get(leader) == Some(&DiskLevel::Full));
-        for (status, count, state) in [
-            (Status::Unavailable, sums.leaderless, "leaderless"),
-            (
-                Status::Unavailable,
-                read_only.count() as u64,
-                "led by a broker with a full disk",
-            ),
-            (
-                Status::Unavailable,
-                below_min_insync(image, view),
-                "below min.insync.replicas",
-            ),
-            (Status::Degraded, sums.under_replicated, "under-replicated"),
-        ] {
-            if count > 0 {
-                self.add(
-                    status,
-                    format!("{count} of {} partitions {state}", sums.partitions),
-                );
+        let total = sums.partitions;
+        let mut outages: BTreeMap<&str, (usize, Vec<String>)> = BTreeMap::new();
+        for topic in image.topics() {
+            for (id, _) in topic.iter() {
+                let Some(reason) = outage(image, view, topic, id) else {
+                    continue;
+                };
+                let (count, names) = outages.entry(reason).or_default();
+                *count += 1;
+                if names.len() < NAMED_PARTITIONS_MAX {
+                    names.push(format!("{}-{}", topic.name, id.partition));
+                }
             }
+        }
+        for (reason, (count, names)) in outages {
+            let more = if count > names.len() { ", ..." } else { "" };
+            let names = names.join(", ");
+            self.add(
+                Status::Unavailable,
+                format!("{count} of {total} partitions {reason}: {names}{more}"),
+            );
+        }
+        if let count @ 1.. = sums.under_replicated {
+            self.add(
+                Status::Degraded,
+                format!("{count} of {total} partitions under-replicated"),
+            );
         }
     }
 

@@ -4,11 +4,12 @@ use std::net::TcpListener;
 
 use corelog_tests::broker::free_ports;
 use corelog_tests::kafka::Connection;
+use corelog_tests::wait;
 use corelog_tests::zones::load::Load;
 use corelog_tests::zones::{Place, Zones, metadata};
 use corelog_wire::FindCoordinatorRequest;
 
-use super::recovery::{corelog, wait_for};
+use super::recovery::corelog;
 use super::{PARTITIONS, TOPIC, started};
 
 /// Restarts all brokers with these peer addresses, and with all of them as seeds.
@@ -83,7 +84,7 @@ fn clients_receive_the_addresses_of_their_listener_over_ipv6() {
             key: "group".into(),
             ..FindCoordinatorRequest::default()
         };
-        wait_for("an external coordinator", || {
+        wait::until("an external coordinator", || {
             connection.ask(&request, 3).unwrap().host.as_str() == "outside.example"
         });
         let nodes = metadata(&[external]).unwrap().brokers;

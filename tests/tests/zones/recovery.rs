@@ -3,16 +3,16 @@
 use std::fs;
 use std::path::Path;
 use std::process::Command;
-use std::time::{Duration, Instant};
 
 use corelog_tests::broker::{Broker, binary};
 use corelog_tests::kafka::Connection;
+use corelog_tests::wait;
 use corelog_tests::zones::load::{Load, batch, read, value};
 use corelog_tests::zones::{Place, Zones, leader, status_at};
 use corelog_wire::ErrorCode;
 use serde_json::{Value, json};
 
-use super::{PARTITIONS, TOPIC, pass, started};
+use super::{PARTITIONS, TOPIC, started};
 
 /// Runs a command and returns its standard output, or its standard error if it fails.
 pub fn corelog(arguments: &str, data_dir: Option<&Path>) -> Result<String, String> {
@@ -23,14 +23,6 @@ pub fn corelog(arguments: &str, data_dir: Option<&Path>) -> Result<String, Strin
     match output.status.success() {
         true => Ok(String::from_utf8(output.stdout).unwrap()),
         false => Err(String::from_utf8(output.stderr).unwrap()),
-    }
-}
-
-pub fn wait_for(what: &str, mut condition: impl FnMut() -> bool) {
-    let deadline = Instant::now() + Duration::from_secs(90);
-    while !condition() {
-        assert!(Instant::now() < deadline, "timed out waiting for {what}");
-        pass(0.05);
     }
 }
 
@@ -48,7 +40,7 @@ fn connect(broker: &Broker) -> Connection {
 
 fn new_producer(broker: &Broker) -> (i64, i16) {
     let mut producer = None;
-    wait_for("a producer id", || {
+    wait::until("a producer id", || {
         producer = connect(broker).init_producer().ok();
         producer.is_some()
     });
@@ -65,7 +57,7 @@ fn publish(zones: &Zones, topic: &str, producer: (i64, i16), number: usize) {
                 .produce(topic, partition, batch(producer, number))
                 .ok()
         };
-        wait_for("a publish", || {
+        wait::until("a publish", || {
             attempt().is_some_and(|it| it.error_code == ErrorCode::NONE)
         });
     }
@@ -100,7 +92,7 @@ fn stale_survivor_serves_its_data_and_rejects_former_members() {
     zones.brokers[2].kill9().unwrap();
     publish(&zones, TOPIC, producer, 0);
     let commit = |broker| connect(broker).commit("group", TOPIC, 0, 1).is_ok();
-    wait_for("a commit", || zones.brokers[..2].iter().any(commit));
+    wait::until("a commit", || zones.brokers[..2].iter().any(commit));
     zones.brokers[2].restart().unwrap();
     zones.wait_agreed(TOPIC).unwrap();
     let confirmed = "--accept-data-loss --reason fire";
@@ -145,13 +137,17 @@ fn stale_survivor_serves_its_data_and_rejects_former_members() {
     // The former majority returns with longer logs and a higher term.
     survivor.restart().unwrap();
     second.spawn().unwrap();
-    wait_for("the rejection", || {
+    wait::until("the rejection", || {
         second.log_tail().contains("another cluster")
     });
     third.restart().unwrap();
     assert_records(survivor, TOPIC, &[0]);
-    wait_for("the group's offset", || {
+    wait::until("the group's offset", || {
         connect(survivor).committed("group", TOPIC, 0).ok() == Some(1)
+    });
+    wait::until("health reports the rejected publishes", || {
+        let health = corelog_tests::zones::told(survivor, "/v1/cluster/health").unwrap_or_default();
+        health["status"] == "unavailable" && health.to_string().contains("corelog.durability")
     });
     let fresh = new_producer(survivor);
     assert!(fresh.0 > missed.0 + (1 << 30));
