@@ -154,7 +154,7 @@ settings! {
     /// `auto`: `disk_full_bytes` plus 5% of the volume (8 MiB to 1 GiB).
     disk_low_bytes: AutoOr<u64> = AutoOr::Auto, "CORELOG_DISK_LOW_BYTES", "start";
     /// Free bytes on disk below which publishes are rejected; reads and deletion continue.
-    /// `auto`: 5% of the volume (8 MiB to 1 GiB).
+    /// `auto`: 5% of the volume (8 MiB to 1 GiB), at most half of an explicit `disk_low_bytes`.
     disk_full_bytes: AutoOr<u64> = AutoOr::Auto, "CORELOG_DISK_FULL_BYTES", "start";
     /// Disk space that all logs together may allocate ahead of their data, in bytes.
     /// `auto`: 5% of the volume, at most 2 GiB per core.

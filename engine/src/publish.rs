@@ -196,6 +196,8 @@ fn own_batch_is_bad(error: &BatchError) -> ! {
 pub struct PublishRules {
     /// Largest batch (topic setting `max.message.bytes`).
     pub batch_bytes_max: usize,
+    /// Largest batch after decompression, in bytes.
+    pub decompressed_bytes_max: usize,
     /// Largest record of a compressed batch, in bytes (`max.decompressed.message.bytes`).
     pub decompressed_record_bytes_max: usize,
     /// Most batches; Kafka's produce request carries one for each partition.
@@ -210,6 +212,7 @@ impl PublishRules {
     /// Accepts every publish that a log can store.
     pub const PERMISSIVE: Self = Self {
         batch_bytes_max: BATCH_BYTES_MAX,
+        decompressed_bytes_max: BATCH_OPENED_BYTES_MAX,
         decompressed_record_bytes_max: usize::MAX,
         batches_max: BATCHES_PER_PUBLISH_MAX,
         timestamps_ms: (i64::MIN, i64::MAX),
@@ -221,6 +224,7 @@ impl PublishRules {
         let now_ms = i64::try_from(now.0).unwrap_or(i64::MAX);
         Self {
             batch_bytes_max: settings.max_message_bytes as usize,
+            decompressed_bytes_max: BATCH_OPENED_BYTES_MAX,
             decompressed_record_bytes_max: settings.integer(Setting::MaxDecompressedBytes) as usize,
             batches_max: 1,
             timestamps_ms: match settings.timestamp_type {
@@ -353,7 +357,7 @@ impl Inspection {
         if header.codec()? == Codec::None {
             self.accept(&batch.slice(corelog_batch::HEADER_BYTES..))
         } else {
-            self.opening = Some(Opener::new(&batch, BATCH_OPENED_BYTES_MAX)?);
+            self.opening = Some(Opener::new(&batch, self.rules.decompressed_bytes_max)?);
             Ok(())
         }
     }

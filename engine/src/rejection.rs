@@ -79,7 +79,7 @@ rejections! {
     /// A topic name outside the rules.
     InvalidTopic, 17, 400, "invalid_topic", Never, "a topic name is 1 to 249 of a-z A-Z 0-9 . _ -, not . or .., and internal topics cannot be written";
     /// More in one request than allowed.
-    RecordListTooLarge, 18, 413, "record_list_too_large", Never, "the request carries more than one batch limit allows; send less at a time";
+    RecordListTooLarge, 18, 413, "record_list_too_large", Never, "the request exceeds the batch limit or the broker's memory_bytes_per_core; send less at a time";
     /// Fewer brokers keep the partition than its durability asks for.
     NotEnoughReplicas, 19, 503, "not_enough_replicas", Later, "the partition has too few in-sync replicas for the topic's min.insync.replicas or corelog.durability; retry when replicas have caught up";
     /// It was stored here and may be nowhere else: others lead now, or nobody does.
@@ -125,7 +125,7 @@ rejections! {
     /// A message format that is not stored.
     UnsupportedForMessageFormat, 43, 400, "unsupported_for_message_format", Never, "only record batches of format 2 are stored";
     /// Refused by policy: disk level or quota.
-    PolicyViolation, 44, 507, "policy_violation", Later, "refused while the broker is short of disk; free space or raise retention limits";
+    PolicyViolation, 44, 507, "policy_violation", Later, "refused while the broker is short of disk; free space or lower the retention limits";
     /// A gap in a producer's sequence.
     OutOfOrderSequence, 45, 409, "out_of_order_sequence_number", Never, "the producer's sequence leaves a gap";
     /// A repeat older than what is remembered: stored, at an unknown offset.

@@ -543,9 +543,13 @@ impl Shard {
     pub async fn inspect(
         self: &Rc<Self>,
         bytes: Bytes,
-        rules: PublishRules,
+        mut rules: PublishRules,
         reservations: &mut Vec<Reservation>,
     ) -> Result<VerifiedBatches, PublishRefusal> {
+        // Recompression holds the decompressed batch and its output at the same time.
+        rules.decompressed_bytes_max = rules
+            .decompressed_bytes_max
+            .min(self.settings.resources.memory_bytes / 2);
         let count = |_: &PublishRefusal| self.counts.refuse(ShardRefusal::BatchValidation);
         let received_bytes = bytes.len();
         let batches = self.validate(bytes, rules).await.inspect_err(count)?;

@@ -79,9 +79,10 @@ impl CoreState {
         }
         let bytes = self.settings.replication.append_bytes;
         let is_over = self.stopping || self.catch_up_reads >= CATCH_UP_READS_AT_ONCE_MAX;
-        if is_over || self.reserve(bytes).is_err() {
+        if is_over {
             return;
         }
+        self.charge(bytes);
         let Some(replica) = self.replicas.get_mut(&id) else {
             return self.budget.release(bytes);
         };

@@ -253,12 +253,14 @@ impl CoreState {
     ) -> bool {
         let bytes = self.settings.replication.append_bytes;
         let is_over = self.stopping || self.catch_up_reads >= CATCH_UP_READS_AT_ONCE_MAX;
-        if is_over || self.reserve(bytes).is_err() {
+        if is_over {
             self.catch_ups_waiting.insert((id, to));
             self.rest(id, to, true);
             // It may be time for a heartbeat all the same.
             return true;
         }
+        // The budget may be held by publishes that wait for this follower. The limit on reads bounds the excess.
+        self.charge(bytes);
         let Some(replica) = self.replicas.get_mut(&id) else {
             self.budget.release(bytes);
             return false;

@@ -30,7 +30,7 @@ const PREFIX_BYTES: usize = 4;
 
 /// Memory is reserved for at most this multiple of the bytes received, because announcing a length costs
 /// the sender nothing.
-const RESERVE_FACTOR: usize = 64;
+const RESERVE_FACTOR: usize = 8;
 
 /// A frame larger than this gets the rest of its memory when so much of it has come.
 const FIRST_PART_BYTES: usize = 1 << 20;

@@ -2,13 +2,13 @@
 
 use std::io::Write;
 use std::net::TcpStream;
-use std::time::{Duration, Instant};
 use std::{fs, thread};
 
 use bytes::Bytes;
 use corelog_batch::{BatchBuilder, BatchOptions};
 use corelog_tests::broker::{Broker, Options};
 use corelog_tests::message_api::{self, create_topic};
+use corelog_tests::wait;
 use corelog_tests::{http, kafka};
 use corelog_wire::frame::encode_request;
 use corelog_wire::{
@@ -56,21 +56,10 @@ fn produce(client: &mut kafka::Connection, partition: i32, records: usize) -> Er
         .error_code
 }
 
-fn wait_for(what: &str, mut condition: impl FnMut() -> bool) {
-    let start = Instant::now();
-    while !condition() {
-        assert!(
-            start.elapsed().as_secs() < 120,
-            "timed out waiting for {what}"
-        );
-        thread::sleep(Duration::from_millis(20));
-    }
-}
-
 /// Opens Kafka connections that send `bytes` and then stall, until one of them has to wait for memory.
 fn exhaust_memory(broker: &Broker, bytes: &[u8]) -> Vec<TcpStream> {
     let mut streams = Vec::new();
-    wait_for("a full memory pool", || {
+    wait::until("a full memory pool", || {
         let mut stream = TcpStream::connect(broker.kafka_address()).unwrap();
         stream.write_all(bytes).unwrap();
         streams.push(stream);
@@ -118,7 +107,7 @@ fn many_partitions_fit_a_small_volume_and_release_preallocated_space() {
         peak = peak.max(preallocated());
     }
     assert!((1..=(256 << 20) / 20).contains(&peak), "{peak}");
-    wait_for("the release", || preallocated() == 0);
+    wait::until("the release", || preallocated() == 0);
     assert_eq!(produce(&mut client, 0, 1), ErrorCode::NONE);
     assert_eq!(client.fetch("orders", 0, 0).unwrap().high_watermark, 7);
 }
@@ -132,11 +121,11 @@ fn full_volume_serves_admin_requests_and_recovers_after_a_deletion() {
         .take_while(|_| produce(&mut client, 0, 1) == ErrorCode::NONE)
         .count();
     assert!((2_300..2_700).contains(&stored), "{stored}");
-    wait_for("the full level", || !broker.is_ready());
+    wait::until("the full level", || !broker.is_ready());
     assert_admin_works(&broker, 503);
     let deleted = http(&broker).request("DELETE", "/v1/topics/orders", b"");
     assert_eq!(deleted.unwrap().status, 204);
-    wait_for("free space", || {
+    wait::until("free space", || {
         create_topic(&mut http(&broker), "orders", 1).is_ok()
     });
 }
@@ -163,7 +152,7 @@ fn connection_flood_leaves_descriptors_for_logs_and_admin_requests() {
     );
     assert!(kafka(&broker).fetch("orders", 0, 0).is_err());
     drop(flood);
-    wait_for("a free connection slot", || publish().is_ok());
+    wait::until("a free connection slot", || publish().is_ok());
     assert!(
         !fs::read_to_string(broker.log_path())
             .unwrap()
@@ -225,7 +214,7 @@ fn concurrent_load_far_above_the_memory_budget_completes() {
             scope.spawn(|| {
                 let mut client = kafka(&broker);
                 assert_eq!(produce(&mut client, 0, 9), ErrorCode::NONE);
-                wait_for("records", || {
+                wait::until("records", || {
                     client.fetch("orders", 0, 0).unwrap().records.bytes_len() > 0
                 });
             });
@@ -306,4 +295,20 @@ fn configured_capacity_caps_are_enforced() {
     client.commit("first", "orders", 0, 0).unwrap();
     assert!(client.commit("first", "spare", 0, 0).is_err());
     assert!(client.commit("second", "orders", 0, 0).is_err());
+}
+
+#[test]
+#[ignore = "needs the built program and the right to mount: ./test --only crashes"]
+fn batch_that_decompresses_beyond_the_memory_budget_is_rejected() {
+    let broker = start(SMALL_BUDGET, 1);
+    let mut builder = BatchBuilder::new(BatchOptions {
+        codec: corelog_batch::Codec::Zstd,
+        batch_bytes_max: 32 << 20,
+        ..BatchOptions::default()
+    });
+    builder
+        .append(1, None, Some(&vec![0; 17 << 20]), &[])
+        .unwrap();
+    let response = kafka(&broker).produce("orders", 0, builder.build().unwrap().freeze());
+    assert_eq!(response.unwrap().error_code, ErrorCode::MESSAGE_TOO_LARGE);
 }

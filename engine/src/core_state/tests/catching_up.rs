@@ -334,3 +334,14 @@ fn a_single_copy_that_gets_learners_while_it_opens_leads_them() {
     cluster.pass_ms(1_000);
     cluster.assert_alike();
 }
+
+#[test]
+fn follower_catches_up_while_the_leaders_memory_budget_is_full() {
+    let mut cluster = Cluster::new();
+    cluster.kill(3);
+    cluster.publish(1, 0).unwrap();
+    cluster.core_mut(1).charge(1 << 40);
+    cluster.start(3);
+    cluster.pass_ms(3_000);
+    assert_eq!(cluster.log(3), cluster.log(1));
+}

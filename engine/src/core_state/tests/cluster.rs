@@ -238,6 +238,10 @@ impl Cluster {
             .or_default()
     }
 
+    pub fn core_mut(&mut self, broker: u32) -> &mut CoreState {
+        self.nodes.get_mut(&broker).unwrap().core.as_mut().unwrap()
+    }
+
     pub fn core(&self, broker: u32) -> &CoreState {
         self.nodes[&broker].core.as_ref().unwrap()
     }
