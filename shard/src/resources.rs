@@ -194,7 +194,7 @@ impl ResourceOptions {
         let full = (volume_bytes / 20).clamp(8 << 20, 1 << 30);
         let full = self.disk_low_bytes.map_or(full, |low| full.min(low / 2));
         let disk_full_bytes = self.disk_full_bytes.unwrap_or(full);
-        let preallocation = (volume_bytes / 20).min(cores as u64 * (2 << 30));
+        let preallocation = (volume_bytes / 20).min((cores as u64).saturating_mul(2 << 30));
         Resources {
             memory_bytes,
             tail_cache_bytes: self
