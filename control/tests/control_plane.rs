@@ -362,6 +362,24 @@ fn after_shutdown_proposals_are_refused_and_followers_end() {
 }
 
 #[test]
+fn corrupt_last_transaction_is_not_dropped_after_a_crash() {
+    let directory = Directory::new();
+    on_support_thread(async {
+        let control = open(directory.path()).await;
+        begin(&control, 1).await;
+        let path = directory.path().join(METADATA_FILE_NAME);
+        let mut crashed = std::fs::read(&path).unwrap();
+        control.shutdown().await.unwrap();
+        // In redb's header, bit 0 of byte 9 selects the current one of two 128-byte commit slots.
+        let slot = 64 + 128 * usize::from(crashed[9] & 1);
+        crashed[slot + 20] ^= 1;
+        std::fs::write(&path, crashed).unwrap();
+        let opened = Control::open(ControlOptions::new(directory.path(), BROKER)).await;
+        assert!(matches!(opened, Err(ControlError::Corrupt(_))));
+    });
+}
+
+#[test]
 fn a_damaged_file_is_refused_and_not_taken_for_an_empty_one() {
     let directory = Directory::new();
     on_support_thread(async {

@@ -250,7 +250,8 @@ func (franz) Admin(brokers []string) (map[string]line.Call, func(error) int, err
 			return nil, altered[0].Err
 		},
 		"publish": func(words []string) (any, error) {
-			producer, err := kgo.NewClient(kgo.SeedBrokers(brokers...))
+			// max.message.bytes applies after compression, which franz-go enables by default.
+			producer, err := kgo.NewClient(kgo.SeedBrokers(brokers...), kgo.ProducerBatchCompression(kgo.NoCompression()))
 			if err != nil {
 				return nil, err
 			}
