@@ -163,12 +163,17 @@ impl Input<'_> {
         }
         let mut batches = VecDeque::with_capacity(PRODUCER_BATCHES);
         for _ in 0..count {
-            batches.push_back(RememberedBatch {
+            let batch = RememberedBatch {
                 first_sequence: self.sequence()?,
                 last_sequence: self.sequence()?,
                 leader_epoch: LeaderEpoch(u32::from_be_bytes(self.take()?)),
                 first_offset: self.offset()?,
-            });
+            };
+            let span = batch.first_sequence.distance_to(batch.last_sequence);
+            if batch.first_offset.get() + u64::from(span) >= i64::MAX as u64 {
+                return Err(SnapshotError::Malformed("an end offset out of range"));
+            }
+            batches.push_back(batch);
         }
         let newest = batches
             .back()
@@ -224,11 +229,16 @@ mod tests {
     }
 
     #[test]
-    fn negative_sequence_is_rejected() {
-        let mut bytes = written(2);
-        let first_sequence = bytes.len() - REMEMBERED_BYTES;
-        bytes[first_sequence] = 0xff;
-        assert!(ProducerTable::restore(&bytes).is_err());
+    fn batch_with_a_sequence_or_end_offset_out_of_range_is_rejected() {
+        for (from_end, value) in [
+            (REMEMBERED_BYTES, &[0xff][..]),
+            (8, &i64::MAX.to_be_bytes()),
+        ] {
+            let mut bytes = written(2);
+            let at = bytes.len() - from_end;
+            bytes[at..at + value.len()].copy_from_slice(value);
+            assert!(ProducerTable::restore(&bytes).is_err());
+        }
     }
 
     #[test]
