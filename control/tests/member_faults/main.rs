@@ -178,9 +178,9 @@ fn run(seed: u64, rounds: usize) {
 
 #[test]
 fn random_faults_lose_no_committed_record() {
-    let (seeds, rounds) = match std::env::var_os("CORELOG_LONG") {
-        Some(_) => (0..20, 15),
-        None => (0..1, 5),
+    let (seeds, rounds) = match std::env::var("CORELOG_LONG").as_deref() {
+        Ok("1") => (0..20, 15),
+        _ => (0..1, 5),
     };
     match std::env::var("CORELOG_SEED") {
         Ok(seed) => run(seed.parse().unwrap(), rounds),

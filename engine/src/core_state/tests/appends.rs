@@ -447,7 +447,7 @@ fn contradictory_peer_messages_do_not_panic_a_leader_or_a_follower() {
             cluster.messages.clear();
         }
     };
-    let seeds = if std::env::var_os("CORELOG_LONG").is_some() {
+    let seeds = if std::env::var("CORELOG_LONG").is_ok_and(|long| long == "1") {
         20_000
     } else {
         500
