@@ -429,6 +429,7 @@ mod tests {
     use corelog_batch::{BatchBuilder, BatchOptions};
 
     const RULES: PublishRules = PublishRules {
+        decompressed_bytes_max: BATCH_OPENED_BYTES_MAX,
         batch_bytes_max: 1 << 20,
         decompressed_record_bytes_max: 1_000,
         batches_max: 2,
