@@ -138,9 +138,11 @@ fn readers_fall_behind_and_catch_up_again() {
         let reading = &phase(result, phase_name)["groups"][group];
         reading["backlog_at_end"].as_u64().unwrap()
     };
-    // `run` checks that each group reads everything in the end. How far a group gets in a phase depends on the machine.
+    assert!(behind(&peak, "peak", "orders") > behind(&peak, "drain", "orders"));
+
     let slow = run("slow-consumer", 0.02, 500);
-    assert!(behind(&peak, "peak", "orders") + behind(&slow, "behind", "slow") > 0);
+    assert!(behind(&slow, "behind", "slow") > behind(&slow, "drain", "slow"));
+    assert!(behind(&slow, "behind", "slow") > behind(&slow, "behind", "fast"));
 }
 
 #[test]
