@@ -1,10 +1,10 @@
-//! What the HTTP face costs beside hyper alone: requests per second and CPU time per request of a broker with one core, and
-//! of a plain echo on the same streams, in turns. Both answer over connections that are kept open, with one request at a time
-//! on each or several at once.
+//! Measures the overhead of the HTTP API over plain hyper. Alternates between a single-core broker
+//! and an echo server that uses the same stream type, and compares requests per second and CPU time
+//! per request. Connections are persistent, with and without pipelining.
 //!
 //! `cargo build --release --workspace --bins --examples && target/release/examples/http`
 //!
-//! It starts the program `corelog` of the same build, or the one that is named.
+//! Starts the `corelog` binary of the same build, or the binary given as the argument.
 #![allow(clippy::unwrap_used, clippy::panic)]
 
 use std::convert::Infallible;
@@ -24,7 +24,7 @@ use hyper::{Request, Response, body::Incoming};
 
 const CONNECTIONS: usize = 16;
 const ROUNDS: usize = 5;
-const ROUND: Duration = Duration::from_secs(2);
+const ROUND_DURATION: Duration = Duration::from_secs(2);
 const PAYLOAD: &str = "a payload of one hundred bytes, as many a message is that somebody sends to a queue: order 4711, 12 \
                        EUR";
 
@@ -35,27 +35,29 @@ fn main() {
             echo(SocketAddr::from(([127, 0, 0, 1], port.parse().unwrap()))).unwrap()
         }
         [] => {
-            let own = std::env::current_exe().unwrap();
-            let build = own.ancestors().nth(2).unwrap();
+            let executable = std::env::current_exe().unwrap();
+            let build = executable.ancestors().nth(2).unwrap();
             compare(build.join("corelog").to_str().unwrap());
         }
         [program] => compare(program),
-        _ => panic!("name the program corelog, or nothing"),
+        _ => panic!("usage: http [path to the corelog binary]"),
     }
 }
 
-/// Answers each request with its own body.
+/// Runs a server that echoes each request body.
 fn echo(address: SocketAddr) -> io::Result<()> {
     let core = run_core(CoreOptions::default(), move || async move {
         let listener = Listener::bind(address, SocketOptions::default())?;
         loop {
             let stream = HttpStream::new(listener.accept().await?.into_stream()?);
             spawn_local(async move {
-                let answer = service_fn(|request: Request<Incoming>| async {
+                let service = service_fn(|request: Request<Incoming>| async {
                     Ok::<_, Infallible>(Response::new(request.into_body()))
                 });
-                // It ends with its client.
-                let _ = http1::Builder::new().serve_connection(stream, answer).await;
+                // Returns when the client disconnects.
+                let _ = http1::Builder::new()
+                    .serve_connection(stream, service)
+                    .await;
             })
             .detach();
         }
@@ -63,7 +65,7 @@ fn echo(address: SocketAddr) -> io::Result<()> {
     core.join()?
 }
 
-/// A process that serves HTTP.
+/// An HTTP server process.
 struct Server {
     child: Child,
     address: SocketAddr,
@@ -78,49 +80,56 @@ impl Server {
             .stdout(Stdio::null())
             .stderr(Stdio::null());
         let child = command.spawn();
-        let child = child.unwrap_or_else(|error| panic!("{program} does not start: {error}"));
+        let child = child.unwrap_or_else(|error| panic!("failed to start {program}: {error}"));
         let address = SocketAddr::from(([127, 0, 0, 1], port));
         Self { child, address }
     }
 
     fn connect(&self) -> TcpStream {
-        let begun = Instant::now();
+        let started_at = Instant::now();
         loop {
             match TcpStream::connect(self.address) {
                 Ok(stream) => {
                     stream.set_nodelay(true).unwrap();
                     return stream;
                 }
-                Err(error) if begun.elapsed() > Duration::from_secs(30) => panic!("{error}"),
+                Err(error) if started_at.elapsed() > Duration::from_secs(30) => panic!("{error}"),
                 Err(_) => thread::sleep(Duration::from_millis(50)),
             }
         }
     }
 
-    /// CPU time of all its threads.
-    fn cpu(&self) -> Duration {
+    /// Total CPU time of the server's threads.
+    fn cpu_time(&self) -> Duration {
         let tasks = fs::read_dir(format!("/proc/{}/task", self.child.id())).unwrap();
-        let of_task = |task: io::Result<fs::DirEntry>| {
+        let thread_cpu_ns = |task: io::Result<fs::DirEntry>| {
             let stat = fs::read_to_string(task.unwrap().path().join("schedstat")).unwrap();
             stat.split(' ').next().unwrap().parse::<u64>().unwrap()
         };
-        Duration::from_nanos(tasks.map(of_task).sum())
+        Duration::from_nanos(tasks.map(thread_cpu_ns).sum())
     }
 
-    /// Requests per second, and microseconds of CPU time for each.
-    fn load(&self, request: &str, at_once: usize) -> (f64, f64) {
-        let (begun, cpu) = (Instant::now(), self.cpu());
+    /// Runs one round. Returns requests per second and CPU microseconds per request.
+    fn load(&self, request: &str, pipeline_depth: usize) -> (f64, f64) {
+        let (started_at, cpu) = (Instant::now(), self.cpu_time());
         let count: usize = thread::scope(|scope| {
-            let ask = || ask(self.connect(), request, at_once, begun + ROUND);
-            let clients: Vec<_> = (0..CONNECTIONS).map(|_| scope.spawn(ask)).collect();
+            let client_task = || {
+                client_task(
+                    self.connect(),
+                    request,
+                    pipeline_depth,
+                    started_at + ROUND_DURATION,
+                )
+            };
+            let clients: Vec<_> = (0..CONNECTIONS).map(|_| scope.spawn(client_task)).collect();
             clients
                 .into_iter()
                 .map(|client| client.join().unwrap())
                 .sum()
         });
-        let cpu_us = (self.cpu() - cpu).as_secs_f64() * 1e6;
+        let cpu_us = (self.cpu_time() - cpu).as_secs_f64() * 1e6;
         (
-            count as f64 / begun.elapsed().as_secs_f64(),
+            count as f64 / started_at.elapsed().as_secs_f64(),
             cpu_us / count as f64,
         )
     }
@@ -138,37 +147,45 @@ fn free_port() -> u16 {
     listener.local_addr().unwrap().port()
 }
 
-/// Sends the request again and again, `at_once` before their answers are read; how many were answered.
-fn ask(mut stream: TcpStream, request: &str, at_once: usize, until: Instant) -> usize {
-    let answer_bytes = one_answer(&mut stream, request).len();
-    let requests = request.repeat(at_once);
-    let mut answers = vec![0; answer_bytes * at_once];
+/// Repeats `request` until `deadline`, `pipeline_depth` at a time. Returns the number of responses.
+fn client_task(
+    mut stream: TcpStream,
+    request: &str,
+    pipeline_depth: usize,
+    deadline: Instant,
+) -> usize {
+    let response_bytes = round_trip(&mut stream, request).len();
+    let requests = request.repeat(pipeline_depth);
+    let mut responses = vec![0; response_bytes * pipeline_depth];
     let mut count = 1;
-    while Instant::now() < until {
+    while Instant::now() < deadline {
         stream.write_all(requests.as_bytes()).unwrap();
-        stream.read_exact(&mut answers).unwrap();
-        count += at_once;
+        stream.read_exact(&mut responses).unwrap();
+        count += pipeline_depth;
     }
-    // All answers are as long as the first one.
-    assert!(answers.starts_with(b"HTTP/1.1 200"));
+    // Verifies the assumption that all responses have the same length.
+    assert!(responses.starts_with(b"HTTP/1.1 200"));
     count
 }
 
-fn one_answer(stream: &mut TcpStream, request: &str) -> String {
+fn round_trip(stream: &mut TcpStream, request: &str) -> String {
     stream.write_all(request.as_bytes()).unwrap();
-    let mut answer = String::new();
-    let mut some = [0; 4096];
+    let mut response = String::new();
+    let mut buffer = [0; 4096];
     loop {
-        let count = stream.read(&mut some).unwrap();
-        assert!(count > 0, "the connection ended after {answer}");
-        answer.push_str(std::str::from_utf8(&some[..count]).unwrap());
-        let Some((head, body)) = answer.split_once("\r\n\r\n") else {
+        let count = stream.read(&mut buffer).unwrap();
+        assert!(
+            count > 0,
+            "connection closed after a partial response: {response}"
+        );
+        response.push_str(std::str::from_utf8(&buffer[..count]).unwrap());
+        let Some((head, body)) = response.split_once("\r\n\r\n") else {
             continue;
         };
         let length = head.split("content-length: ").nth(1);
         let length = length.and_then(|rest| rest.lines().next());
         if body.len() >= length.map_or(0, |length| length.parse().unwrap()) {
-            return answer;
+            return response;
         }
     }
 }
@@ -181,11 +198,11 @@ fn post(path: &str, content_type: &str, body: &str) -> String {
 }
 
 fn compare(program: &str) {
-    let folder = std::env::temp_dir().join(format!("corelog-http-{}", std::process::id()));
+    let directory = std::env::temp_dir().join(format!("corelog-http-{}", std::process::id()));
     let broker = Server::start(program, |port| {
-        let data = folder.display().to_string();
+        let data = directory.display().to_string();
         let (http, kafka) = (port.to_string(), free_port().to_string());
-        let own = [
+        let flags = [
             "--data-dir",
             &data,
             "--http-port",
@@ -193,53 +210,57 @@ fn compare(program: &str) {
             "--kafka-port",
             &kafka,
         ];
-        let own = own.into_iter().chain(["--cores", "1"]);
+        let flags = flags.into_iter().chain(["--cores", "1"]);
         std::iter::once("dev")
-            .chain(own)
+            .chain(flags)
             .map(str::to_owned)
             .collect()
     });
-    let own = std::env::current_exe().unwrap();
-    let echo = Server::start(own.to_str().unwrap(), |port| {
+    let executable = std::env::current_exe().unwrap();
+    let echo = Server::start(executable.to_str().unwrap(), |port| {
         vec!["--echo".to_owned(), port.to_string()]
     });
     let mut stream = broker.connect();
-    let made = one_answer(
+    let created = round_trip(
         &mut stream,
         &post("/v1/topics", "application/json", r#"{"name":"t"}"#),
     );
-    assert!(made.starts_with("HTTP/1.1 201"), "{made}");
+    assert!(created.starts_with("HTTP/1.1 201"), "{created}");
     let path = "/v1/topics/t/messages:publish";
-    let stored = one_answer(&mut stream, &post(path, "text/plain", PAYLOAD));
+    let stored = round_trip(&mut stream, &post(path, "text/plain", PAYLOAD));
     assert!(stored.starts_with("HTTP/1.1 200"), "{stored}");
 
-    let echoed = post("/", "text/plain", PAYLOAD);
+    let echo_request = post("/", "text/plain", PAYLOAD);
     let live = "GET /health/live HTTP/1.1\r\nhost: x\r\n\r\n";
     let message = "GET /v1/topics/t/partitions/0/messages/0 HTTP/1.1\r\nhost: x\r\naccept: text/plain\r\n\r\n";
     println!(
-        "| request | at once on each connection | requests/s to hyper's | CPU time of each to hyper's |"
+        "| request | pipeline depth | requests/s relative to hyper | CPU time per request \
+         relative to hyper |"
     );
     println!("| --- | --- | --- | --- |");
-    for at_once in [1, 16] {
+    for pipeline_depth in [1, 16] {
         for (name, request) in [
             ("`GET /health/live`", live),
-            ("a message of 100 bytes is read", message),
+            ("read a 100-byte message", message),
         ] {
             let mut ratios: Vec<(f64, f64)> = Vec::new();
             for _ in 0..ROUNDS {
-                let (plain, ours) = (echo.load(&echoed, at_once), broker.load(request, at_once));
-                ratios.push((ours.0 / plain.0, ours.1 / plain.1));
-                eprintln!("{name}, {at_once}: hyper {plain:.1?}, corelog {ours:.1?}");
+                let (baseline, measured) = (
+                    echo.load(&echo_request, pipeline_depth),
+                    broker.load(request, pipeline_depth),
+                );
+                ratios.push((measured.0 / baseline.0, measured.1 / baseline.1));
+                eprintln!("{name}, {pipeline_depth}: hyper {baseline:.1?}, corelog {measured:.1?}");
             }
-            let median = |of: fn(&(f64, f64)) -> f64| {
-                let mut values: Vec<f64> = ratios.iter().map(of).collect();
+            let median = |select: fn(&(f64, f64)) -> f64| {
+                let mut values: Vec<f64> = ratios.iter().map(select).collect();
                 values.sort_by(f64::total_cmp);
                 values[ROUNDS / 2]
             };
             let (rate, cpu) = (median(|ratio| ratio.0), median(|ratio| ratio.1));
-            println!("| {name} | {at_once} | {rate:.2} | {cpu:.2} |");
+            println!("| {name} | {pipeline_depth} | {rate:.2} | {cpu:.2} |");
         }
     }
     drop(broker);
-    let _ = fs::remove_dir_all(folder);
+    let _ = fs::remove_dir_all(directory);
 }

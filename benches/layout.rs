@@ -1,11 +1,10 @@
-//! Measures what the layout on disk rests on: one file per partition against one journal per core,
-//! how files should grow, and O_DSYNC against `fdatasync`.
+//! Benchmarks the choices behind the on-disk layout: one file per partition versus one journal per
+//! core, file growth strategies, and O_DSYNC versus `fdatasync`.
 //!
-//! `cargo run --release -p corelog-shard --example layout -- --folder <on the disk in question>`
+//! `cargo run --release -p corelog-shard --example layout -- --folder <directory on the target disk>`
 //!
-//! Each row is run once per round, and all rows of a round before the next round begins, so that a
-//! machine that gets slower meanwhile slows them alike. A figure is the median of the rounds, with
-//! the lowest and the highest behind it.
+//! Each round runs every row once, so a machine that slows down over time affects all rows equally.
+//! Each result is the median of the rounds, followed by the minimum and maximum.
 
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
@@ -16,27 +15,27 @@ use std::time::Duration;
 
 use corelog_shard::uring::channel::{LocalReply, local_reply};
 use corelog_shard::uring::{
-    BLOCK_BYTES, CoreOptions, DirectBuffer, DirectFile, MachineShare, Task, WriteOrder, clock,
+    BLOCK_BYTES, CoreOptions, DirectBuffer, DirectFile, MachineShare, SyncMode, Task, clock,
     directory, place_cores, run_core, sleep, spawn_background, spawn_local,
 };
 
 const MIB: u64 = 1 << 20;
 
-/// The most that one gathered write carries.
-const GATHER_BYTES_MAX: usize = 1 << 20;
+/// Maximum size of a coalesced write.
+const COALESCE_BYTES_MAX: usize = 1 << 20;
 
-/// What a journal's second copy gathers per partition before it writes.
+/// Bytes buffered per partition before journal data is copied to the partition's file.
 const COPY_BYTES: usize = 64 << 10;
 
 struct Settings {
-    folder: PathBuf,
+    directory: PathBuf,
     row_ms: u64,
     rounds: usize,
     only: Option<String>,
 }
 
 fn main() -> io::Result<()> {
-    let settings = settings_from(std::env::args().skip(1))?;
+    let settings = parse_settings(std::env::args().skip(1))?;
     let placement = place_cores(1, MachineShare::WHOLE, None)?;
     let options = CoreOptions {
         cpu: placement.cpus.first().copied().flatten(),
@@ -47,10 +46,10 @@ fn main() -> io::Result<()> {
     run_core(options, move || async move { measure(&settings).await })?.join()?
 }
 
-fn settings_from(mut arguments: impl Iterator<Item = String>) -> io::Result<Settings> {
-    let folder = PathBuf::from("target/layout-bench");
+fn parse_settings(mut arguments: impl Iterator<Item = String>) -> io::Result<Settings> {
+    let directory = PathBuf::from("target/layout-bench");
     let mut settings = Settings {
-        folder,
+        directory,
         row_ms: 1_000,
         rounds: 3,
         only: None,
@@ -58,7 +57,7 @@ fn settings_from(mut arguments: impl Iterator<Item = String>) -> io::Result<Sett
     while let Some(name) = arguments.next() {
         let value = arguments.next().ok_or_else(|| bad_argument(&name))?;
         match name.as_str() {
-            "--folder" => settings.folder = PathBuf::from(value),
+            "--folder" => settings.directory = PathBuf::from(value),
             "--row-ms" => settings.row_ms = value.parse().map_err(|_| bad_argument(&value))?,
             "--rounds" => settings.rounds = value.parse().map_err(|_| bad_argument(&value))?,
             "--only" => settings.only = Some(value),
@@ -75,7 +74,7 @@ fn bad_argument(argument: &str) -> io::Error {
     )
 }
 
-/// What one row measured in one round.
+/// The result of one row in one round.
 #[derive(Clone, Default)]
 struct Sample {
     mb_per_s: f64,
@@ -87,8 +86,8 @@ struct Sample {
 impl Sample {
     fn new(bytes: u64, micros: u64, mut latencies_us: Vec<u64>) -> Self {
         latencies_us.sort_unstable();
-        let at = |share: f64| {
-            let index = ((latencies_us.len() as f64 * share) as usize)
+        let percentile = |quantile: f64| {
+            let index = ((latencies_us.len() as f64 * quantile) as usize)
                 .min(latencies_us.len().saturating_sub(1));
             latencies_us.get(index).copied().unwrap_or_default()
         };
@@ -96,13 +95,13 @@ impl Sample {
         Self {
             mb_per_s: bytes as f64 / 1e6 / seconds,
             writes_per_s: latencies_us.len() as f64 / seconds,
-            p50_us: at(0.50),
-            p99_us: at(0.99),
+            p50_us: percentile(0.50),
+            p99_us: percentile(0.99),
         }
     }
 }
 
-/// Rows by name, in the order of their first appearance.
+/// Samples by row name, in insertion order.
 #[derive(Default)]
 struct Table {
     rows: Vec<(String, Vec<Sample>)>,
@@ -124,40 +123,40 @@ impl Table {
         );
         for (name, samples) in &self.rows {
             let mut sorted = samples.clone();
-            sorted.sort_by(|one, other| one.mb_per_s.total_cmp(&other.mb_per_s));
+            sorted.sort_by(|left, right| left.mb_per_s.total_cmp(&right.mb_per_s));
             let (Some(low), Some(high)) = (sorted.first(), sorted.last()) else {
                 continue;
             };
-            let middle = &sorted[sorted.len() / 2];
+            let median = &sorted[sorted.len() / 2];
             let range = format!(
                 "{:.1} ({:.1}..{:.1})",
-                middle.mb_per_s, low.mb_per_s, high.mb_per_s
+                median.mb_per_s, low.mb_per_s, high.mb_per_s
             );
             println!(
                 "{name:<44} {range:>22} {:>10.0} {:>9} {:>9}",
-                middle.writes_per_s, middle.p50_us, middle.p99_us
+                median.writes_per_s, median.p50_us, median.p99_us
             );
         }
     }
 }
 
 async fn measure(settings: &Settings) -> io::Result<()> {
-    let wanted = |part: &str| settings.only.as_deref().is_none_or(|only| only == part);
-    directory::create_all(&settings.folder).await?;
-    if wanted("sync") {
+    let is_selected = |part: &str| settings.only.as_deref().is_none_or(|only| only == part);
+    directory::create_all(&settings.directory).await?;
+    if is_selected("sync") {
         measure_sync(settings).await?;
     }
-    if wanted("growth") {
+    if is_selected("growth") {
         measure_growth(settings).await?;
     }
-    if wanted("layout") {
+    if is_selected("layout") {
         measure_layout(settings).await?;
     }
-    directory::remove_all(&settings.folder).await
+    directory::remove_all(&settings.directory).await
 }
 
-/// Writes zeros over `from..to`, `step` at a time, not durably.
-async fn fill(file: &DirectFile, from: u64, to: u64, step: u64) -> io::Result<()> {
+/// Writes zeros over `from..to`, `step` bytes at a time, without syncing.
+async fn fill_zeros(file: &DirectFile, from: u64, to: u64, step: u64) -> io::Result<()> {
     let mut position = from;
     while position < to {
         let count = step.min(to - position);
@@ -168,51 +167,55 @@ async fn fill(file: &DirectFile, from: u64, to: u64, step: u64) -> io::Result<()
     Ok(())
 }
 
-async fn new_file(folder: &Path, name: &str, order: WriteOrder) -> io::Result<DirectFile> {
-    directory::remove(&folder.join(name)).await?;
-    DirectFile::create(folder, name, order).await
+async fn new_file(directory: &Path, name: &str, order: SyncMode) -> io::Result<DirectFile> {
+    directory::remove(&directory.join(name)).await?;
+    DirectFile::create(directory, name, order).await
 }
 
 thread_local! {
-    static PATTERN: Vec<u8> = (0..GATHER_BYTES_MAX).map(|index| (index * 31 % 251) as u8).collect();
+    static PATTERN: Vec<u8> = (0..COALESCE_BYTES_MAX).map(|index| (index * 31 % 251) as u8).collect();
 }
 
-/// A buffer as a publish fills it: one copy.
+/// Fills a buffer with one memory copy, as the publish path does.
 fn payload(bytes: usize) -> DirectBuffer {
     PATTERN.with(|pattern| DirectBuffer::from_parts(&[pattern.get(..bytes).unwrap_or(pattern)]))
 }
 
-/// Appends `batch` bytes at a time with so many writes in flight, for the row's time or until
-/// `limit` bytes stand, whichever comes first. `ahead` is asked before each write.
+/// Appends `batch_bytes` at a time with `in_flight` concurrent writes, until `row_ms` has elapsed
+/// or `limit` bytes are written. Calls `preallocator` before each write.
 async fn append(
     file: &DirectFile,
-    batch: usize,
+    batch_bytes: usize,
     in_flight: usize,
     limit: u64,
     row_ms: u64,
-    ahead: Rc<Ahead>,
+    preallocator: Rc<Preallocator>,
 ) -> io::Result<Sample> {
-    let begin = clock::monotonic().0;
+    let started_at = clock::monotonic().0;
     let next = Rc::new(Cell::new(0_u64));
     let latencies = Rc::new(RefCell::new(Vec::new()));
     let writers: Vec<Task<io::Result<()>>> = (0..in_flight)
         .map(|_| {
-            let (file, next, latencies, ahead) = (
+            let (file, next, latencies, preallocator) = (
                 file.clone(),
                 Rc::clone(&next),
                 Rc::clone(&latencies),
-                Rc::clone(&ahead),
+                Rc::clone(&preallocator),
             );
             spawn_local(async move {
                 loop {
                     let position = next.get();
                     let start = clock::monotonic().0;
-                    if position + batch as u64 > limit || start - begin > row_ms * 1_000 {
+                    if position + batch_bytes as u64 > limit || start - started_at > row_ms * 1_000
+                    {
                         return Ok(());
                     }
-                    next.set(position + batch as u64);
-                    ahead.reach(position + batch as u64).await?;
-                    file.write_at_durable(payload(batch), position).await?;
+                    next.set(position + batch_bytes as u64);
+                    preallocator
+                        .prepare_up_to(position + batch_bytes as u64)
+                        .await?;
+                    file.write_at_durable(payload(batch_bytes), position)
+                        .await?;
                     latencies.borrow_mut().push(clock::monotonic().0 - start);
                 }
             })
@@ -221,64 +224,64 @@ async fn append(
     for writer in writers {
         writer.await?;
     }
-    let micros = clock::monotonic().0 - begin;
+    let micros = clock::monotonic().0 - started_at;
     Ok(Sample::new(next.get(), micros, latencies.take()))
 }
 
-/// Zeros written ahead of an append.
-struct Ahead {
+/// Writes zeros ahead of the append position.
+struct Preallocator {
     file: DirectFile,
-    /// How far beyond the append zeros should stand; 0 for never.
+    /// Bytes to zero ahead of the append position; 0 disables preallocation.
     distance: u64,
-    /// Whether the append waits for zeros.
-    waits: bool,
+    /// Whether an append waits until its range is zeroed.
+    is_blocking: bool,
     filled: Cell<u64>,
     filling: Cell<bool>,
 }
 
-impl Ahead {
-    fn new(file: &DirectFile, distance: u64, waits: bool) -> Rc<Self> {
+impl Preallocator {
+    fn new(file: &DirectFile, distance: u64, is_blocking: bool) -> Rc<Self> {
         Rc::new(Self {
             file: file.clone(),
             distance,
-            waits,
+            is_blocking,
             filled: Cell::new(0),
             filling: Cell::new(false),
         })
     }
 
-    fn none(file: &DirectFile) -> Rc<Self> {
+    fn disabled(file: &DirectFile) -> Rc<Self> {
         Self::new(file, 0, false)
     }
 
-    async fn reach(self: &Rc<Self>, end: u64) -> io::Result<()> {
+    async fn prepare_up_to(self: &Rc<Self>, end: u64) -> io::Result<()> {
         if self.distance == 0 {
             return Ok(());
         }
-        while self.waits && end > self.filled.get() {
+        while self.is_blocking && end > self.filled.get() {
             if self.filling.replace(true) {
                 sleep(Duration::from_micros(50)).await;
                 continue;
             }
             let from = self.filled.get();
             let to = (end + self.distance).next_multiple_of(BLOCK_BYTES as u64);
-            fill(&self.file, from, to, MIB).await?;
+            fill_zeros(&self.file, from, to, MIB).await?;
             self.filled.set(to);
             self.filling.set(false);
         }
-        if self.waits {
+        if self.is_blocking {
             return Ok(());
         }
         if end + self.distance / 2 > self.filled.get() && !self.filling.replace(true) {
-            let ahead = Rc::clone(self);
+            let preallocator = Rc::clone(self);
             spawn_background(async move {
-                // Never over what the append may be writing already.
-                let from = ahead.filled.get().max(end + MIB);
-                let to = from + ahead.distance;
-                if fill(&ahead.file, from, to, MIB).await.is_ok() {
-                    ahead.filled.set(to);
+                // Skip the range that in-flight appends may be writing.
+                let from = preallocator.filled.get().max(end + MIB);
+                let to = from + preallocator.distance;
+                if fill_zeros(&preallocator.file, from, to, MIB).await.is_ok() {
+                    preallocator.filled.set(to);
                 }
-                ahead.filling.set(false);
+                preallocator.filling.set(false);
             })
             .detach();
         }
@@ -295,23 +298,23 @@ const SIZES: [(usize, &str, u64); 3] = [
 async fn measure_sync(settings: &Settings) -> io::Result<()> {
     let mut table = Table::default();
     for _ in 0..settings.rounds {
-        for (batch, size, limit) in SIZES {
+        for (batch_bytes, size, limit) in SIZES {
             for in_flight in [1, 4] {
                 for (order, name) in [
-                    (WriteOrder::SyncedWrites, "O_DSYNC"),
-                    (WriteOrder::WriteThenSync, "write, fdatasync"),
+                    (SyncMode::SyncedWrites, "O_DSYNC"),
+                    (SyncMode::WriteThenSync, "write, fdatasync"),
                 ] {
-                    let file = new_file(&settings.folder, "sync", order).await?;
+                    let file = new_file(&settings.directory, "sync", order).await?;
                     let limit = limit.min(512 * MIB);
-                    fill(&file, 0, limit, MIB).await?;
+                    fill_zeros(&file, 0, limit, MIB).await?;
                     file.fdatasync().await?;
                     let sample = append(
                         &file,
-                        batch,
+                        batch_bytes,
                         in_flight,
                         limit,
                         settings.row_ms,
-                        Ahead::none(&file),
+                        Preallocator::disabled(&file),
                     )
                     .await?;
                     table.add(format!("{size}, {in_flight} in flight, {name}"), sample);
@@ -320,109 +323,119 @@ async fn measure_sync(settings: &Settings) -> io::Result<()> {
             }
         }
     }
-    table.print("Durable writes into written blocks");
-    directory::remove(&settings.folder.join("sync")).await
+    table.print("Durable writes to previously written blocks");
+    directory::remove(&settings.directory.join("sync")).await
 }
 
 async fn measure_growth(settings: &Settings) -> io::Result<()> {
     let mut table = Table::default();
     let mut fills = Table::default();
-    let mut zeroes_refused = None;
+    let mut write_zeroes_error = None;
     for _ in 0..settings.rounds {
-        for (batch, size, limit) in SIZES {
+        for (batch_bytes, size, limit) in SIZES {
             for in_flight in [1, 4] {
                 let row = |name: &str| format!("{size}, {in_flight} in flight, {name}");
                 let limit = limit.min(512 * MIB);
-                let run = async |file: &DirectFile, ahead| {
-                    append(file, batch, in_flight, limit, settings.row_ms, ahead).await
+                let run = async |file: &DirectFile, preallocator| {
+                    append(
+                        file,
+                        batch_bytes,
+                        in_flight,
+                        limit,
+                        settings.row_ms,
+                        preallocator,
+                    )
+                    .await
                 };
-                let fresh =
-                    async || new_file(&settings.folder, "growth", WriteOrder::SyncedWrites).await;
+                let create_file =
+                    async || new_file(&settings.directory, "growth", SyncMode::SyncedWrites).await;
 
-                let file = fresh().await?;
+                let file = create_file().await?;
                 table.add(
-                    row("growing by itself"),
-                    run(&file, Ahead::none(&file)).await?,
+                    row("no preallocation"),
+                    run(&file, Preallocator::disabled(&file)).await?,
                 );
 
-                let file = fresh().await?;
+                let file = create_file().await?;
                 file.allocate(limit).await?;
                 file.fdatasync().await?;
                 table.add(
                     row("reserved (unwritten extents)"),
-                    run(&file, Ahead::none(&file)).await?,
+                    run(&file, Preallocator::disabled(&file)).await?,
                 );
 
-                let file = fresh().await?;
+                let file = create_file().await?;
                 match write_zeroes(file.path(), limit) {
                     Ok(()) => {
                         file.fdatasync().await?;
                         table.add(
                             row("FALLOC_FL_WRITE_ZEROES"),
-                            run(&file, Ahead::none(&file)).await?,
+                            run(&file, Preallocator::disabled(&file)).await?,
                         );
                     }
-                    Err(error) => zeroes_refused = Some(error),
+                    Err(error) => write_zeroes_error = Some(error),
                 }
 
-                let file = fresh().await?;
-                let begin = clock::monotonic().0;
-                fill(&file, 0, limit, MIB).await?;
+                let file = create_file().await?;
+                let started_at = clock::monotonic().0;
+                fill_zeros(&file, 0, limit, MIB).await?;
                 file.fdatasync().await?;
-                let filled = Sample::new(limit, clock::monotonic().0 - begin, Vec::new());
+                let filled = Sample::new(limit, clock::monotonic().0 - started_at, Vec::new());
                 fills.add(
                     format!("{} MiB of zeros, then one sync", limit / MIB),
                     filled,
                 );
                 table.add(
-                    row("written ahead, zeros not counted"),
-                    run(&file, Ahead::none(&file)).await?,
+                    row("zero-filled, fill time excluded"),
+                    run(&file, Preallocator::disabled(&file)).await?,
                 );
                 table.add(
                     row("recycled (over old batches)"),
-                    run(&file, Ahead::none(&file)).await?,
+                    run(&file, Preallocator::disabled(&file)).await?,
                 );
 
-                let file = fresh().await?;
-                let ahead = Ahead::new(&file, 4 * MIB, true);
+                let file = create_file().await?;
+                let preallocator = Preallocator::new(&file, 4 * MIB, true);
                 table.add(
-                    row("written ahead, 4 MiB steps, waiting"),
-                    run(&file, ahead).await?,
+                    row("zero-filled, 4 MiB steps, blocking"),
+                    run(&file, preallocator).await?,
                 );
 
-                let file = fresh().await?;
-                let ahead = Ahead::new(&file, 16 * MIB, false);
+                let file = create_file().await?;
+                let preallocator = Preallocator::new(&file, 16 * MIB, false);
                 table.add(
-                    row("written ahead, 16 MiB, in background"),
-                    run(&file, ahead).await?,
+                    row("zero-filled, 16 MiB, in background"),
+                    run(&file, preallocator).await?,
                 );
 
-                let file = fresh().await?;
+                let file = create_file().await?;
                 file.allocate(limit).await?;
                 file.fdatasync().await?;
-                let ahead = Ahead::new(&file, 16 * MIB, false);
+                let preallocator = Preallocator::new(&file, 16 * MIB, false);
                 table.add(
-                    row("reserved, and zeros in background"),
-                    run(&file, ahead).await?,
+                    row("reserved, zero-filled in background"),
+                    run(&file, preallocator).await?,
                 );
             }
         }
     }
-    table.print("How a file grows: durable appends");
-    fills.print("What zeros cost");
-    if let Some(error) = zeroes_refused {
-        println!("FALLOC_FL_WRITE_ZEROES: refused by this kernel, file system or disk ({error})");
+    table.print("File growth strategies: durable appends");
+    fills.print("Cost of zero-filling");
+    if let Some(error) = write_zeroes_error {
+        println!(
+            "FALLOC_FL_WRITE_ZEROES: not supported by this kernel, file system or disk ({error})"
+        );
     }
-    directory::remove(&settings.folder.join("growth")).await
+    directory::remove(&settings.directory.join("growth")).await
 }
 
-/// Has the device write zeros (Linux 6.17 and later, where the device can).
+/// Offloads zeroing to the device. Requires Linux 6.17 or later and device support.
 #[allow(unsafe_code)]
 fn write_zeroes(path: &Path, length: u64) -> io::Result<()> {
     use std::os::fd::AsRawFd;
     const FALLOC_FL_WRITE_ZEROES: libc::c_int = 0x80;
     let file = std::fs::OpenOptions::new().write(true).open(path)?;
-    // SAFETY: the descriptor is open for the whole call, which touches no memory of ours.
+    // SAFETY: the descriptor stays open during the call, and `fallocate` takes no pointers.
     let result = unsafe {
         libc::fallocate(
             file.as_raw_fd(),
@@ -438,7 +451,8 @@ fn write_zeroes(path: &Path, length: u64) -> io::Result<()> {
     }
 }
 
-/// One append-only target with one write in flight, behind which later batches gather.
+/// An append-only file with one write in flight. Batches that arrive meanwhile are coalesced into
+/// the next write.
 struct Log {
     file: DirectFile,
     length: u64,
@@ -459,30 +473,30 @@ impl Log {
         })
     }
 
-    async fn append(self: &Rc<Self>, batch: usize) -> io::Result<()> {
+    async fn append(self: &Rc<Self>, batch_bytes: usize) -> io::Result<()> {
         let (done, durable) = local_reply();
         self.waiting.borrow_mut().push_back(done);
         if !self.writing.replace(true) {
             let log = Rc::clone(self);
-            spawn_local(async move { log.write_waiting(batch).await }).detach();
+            spawn_local(async move { log.write_waiting(batch_bytes).await }).detach();
         }
         durable
             .await
-            .map_err(|_| io::Error::other("a write failed"))
+            .map_err(|_| io::Error::other("durable write failed"))
     }
 
-    async fn write_waiting(self: Rc<Self>, batch: usize) {
+    async fn write_waiting(self: Rc<Self>, batch_bytes: usize) {
         loop {
             let group: Vec<LocalReply<()>> = {
                 let mut waiting = self.waiting.borrow_mut();
-                let count = waiting.len().min(GATHER_BYTES_MAX / batch);
+                let count = waiting.len().min(COALESCE_BYTES_MAX / batch_bytes);
                 waiting.drain(..count).collect()
             };
             if group.is_empty() {
                 self.writing.set(false);
                 return;
             }
-            let bytes = group.len() * batch;
+            let bytes = group.len() * batch_bytes;
             let position = if self.end.get() + bytes as u64 > self.length {
                 0
             } else {
@@ -503,20 +517,21 @@ impl Log {
     }
 }
 
-/// A partition's file that receives the second copy of what a journal made durable.
-struct Copy {
+/// A partition file that receives a copy of the data that is already durable in the journal.
+struct PartitionCopy {
     log: Rc<Log>,
-    gathered: Cell<usize>,
+    buffered_bytes: Cell<usize>,
 }
 
-impl Copy {
-    /// Takes a batch; writes once enough is gathered. Returns once there is room for the next.
-    async fn take(&self, batch: usize) -> io::Result<()> {
-        self.gathered.set(self.gathered.get() + batch);
-        if self.gathered.get() < COPY_BYTES {
+impl PartitionCopy {
+    /// Buffers a batch. Once [`COPY_BYTES`] are buffered, writes them and waits for completion.
+    async fn append(&self, batch_bytes: usize) -> io::Result<()> {
+        self.buffered_bytes
+            .set(self.buffered_bytes.get() + batch_bytes);
+        if self.buffered_bytes.get() < COPY_BYTES {
             return Ok(());
         }
-        let bytes = self.gathered.replace(0);
+        let bytes = self.buffered_bytes.replace(0);
         let end = self.log.end.get();
         let position = if end + bytes as u64 > self.log.length {
             0
@@ -535,24 +550,30 @@ async fn measure_layout(settings: &Settings) -> io::Result<()> {
         let mut logs = Vec::new();
         for partition in 0..partitions {
             logs.push(
-                written_log(&settings.folder, &format!("partition-{partition}"), length).await?,
+                zero_filled_log(
+                    &settings.directory,
+                    &format!("partition-{partition}"),
+                    length,
+                )
+                .await?,
             );
         }
-        let journal = written_log(&settings.folder, "journal", 256 * MIB).await?;
+        let journal = zero_filled_log(&settings.directory, "journal", 256 * MIB).await?;
         for _ in 0..settings.rounds {
-            for (batch, size) in [(4 << 10, "4 KiB"), (64 << 10, "64 KiB")] {
+            for (batch_bytes, size) in [(4 << 10, "4 KiB"), (64 << 10, "64 KiB")] {
                 for publishers in [1, 64] {
                     let row = |name: &str| {
                         format!("{partitions} partitions, {size}, {publishers} publishers, {name}")
                     };
                     let files: Vec<Rc<Log>> = logs.clone();
                     let sample =
-                        publish(files, Vec::new(), batch, publishers, settings.row_ms).await?;
-                    table.add(row("file each"), sample);
+                        publish(files, Vec::new(), batch_bytes, publishers, settings.row_ms)
+                            .await?;
+                    table.add(row("file per partition"), sample);
                     let sample = publish(
                         vec![Rc::clone(&journal)],
                         Vec::new(),
-                        batch,
+                        batch_bytes,
                         publishers,
                         settings.row_ms,
                     )
@@ -561,16 +582,16 @@ async fn measure_layout(settings: &Settings) -> io::Result<()> {
                     let copies = logs
                         .iter()
                         .map(|log| {
-                            Rc::new(Copy {
+                            Rc::new(PartitionCopy {
                                 log: Rc::clone(log),
-                                gathered: Cell::new(0),
+                                buffered_bytes: Cell::new(0),
                             })
                         })
                         .collect();
                     let sample = publish(
                         vec![Rc::clone(&journal)],
                         copies,
-                        batch,
+                        batch_bytes,
                         publishers,
                         settings.row_ms,
                     )
@@ -580,26 +601,26 @@ async fn measure_layout(settings: &Settings) -> io::Result<()> {
             }
         }
     }
-    table.print("One file per partition against one journal per core: durable appends");
+    table.print("One file per partition versus one journal per core: durable appends");
     Ok(())
 }
 
-async fn written_log(folder: &Path, name: &str, length: u64) -> io::Result<Rc<Log>> {
-    let file = new_file(folder, name, WriteOrder::SyncedWrites).await?;
-    fill(&file, 0, length, MIB).await?;
+async fn zero_filled_log(directory: &Path, name: &str, length: u64) -> io::Result<Rc<Log>> {
+    let file = new_file(directory, name, SyncMode::SyncedWrites).await?;
+    fill_zeros(&file, 0, length, MIB).await?;
     file.fdatasync().await?;
     Ok(Log::new(file, length))
 }
 
-/// Publishers that each wait for their batch, one partition after the other.
+/// Runs closed-loop publishers that choose partitions round-robin.
 async fn publish(
     logs: Vec<Rc<Log>>,
-    copies: Vec<Rc<Copy>>,
-    batch: usize,
+    copies: Vec<Rc<PartitionCopy>>,
+    batch_bytes: usize,
     publishers: usize,
     row_ms: u64,
 ) -> io::Result<Sample> {
-    let begin = clock::monotonic().0;
+    let started_at = clock::monotonic().0;
     let latencies = Rc::new(RefCell::new(Vec::new()));
     let (logs, copies) = (Rc::new(logs), Rc::new(copies));
     let next = Rc::new(Cell::new(0_usize));
@@ -614,14 +635,14 @@ async fn publish(
             spawn_local(async move {
                 loop {
                     let start = clock::monotonic().0;
-                    if start - begin > row_ms * 1_000 {
+                    if start - started_at > row_ms * 1_000 {
                         return Ok(());
                     }
                     let index = next.replace(next.get().wrapping_add(1));
-                    logs[index % logs.len()].append(batch).await?;
+                    logs[index % logs.len()].append(batch_bytes).await?;
                     latencies.borrow_mut().push(clock::monotonic().0 - start);
                     if !copies.is_empty() {
-                        copies[index % copies.len()].take(batch).await?;
+                        copies[index % copies.len()].append(batch_bytes).await?;
                     }
                 }
             })
@@ -630,10 +651,10 @@ async fn publish(
     for task in tasks {
         task.await?;
     }
-    let micros = clock::monotonic().0 - begin;
+    let micros = clock::monotonic().0 - started_at;
     let latencies = latencies.take();
     Ok(Sample::new(
-        latencies.len() as u64 * batch as u64,
+        latencies.len() as u64 * batch_bytes as u64,
         micros,
         latencies,
     ))

@@ -1,10 +1,12 @@
-//! What the native client's producer costs its program: CPU time and allocations for each record of 1,000 bytes in
-//! batches of 64 kB.
+//! Measures the native producer's CPU time and allocations per record, with 1,000-byte records in
+//! 64 kB batches.
 //!
-//! `cargo run --release -p corelog-client --all-features --example producer_cost -- 5000000` (records)
+//! `cargo run --release -p corelog-client --all-features --example producer_cost -- 5000000`
+//! (records)
 //!
-//! "core" turns records into requests and answers into outcomes. "producer" does so on tokio and tells of each record;
-//! its figure holds the kernel's part of a loopback connection, to a broker on other threads that keeps nothing.
+//! "core" only converts records to requests and responses to outcomes. "producer" also runs on
+//! tokio and reports each record's outcome. Its result includes the kernel time for a loopback
+//! connection to a stub broker, which runs on other threads and discards the data.
 #![allow(clippy::unwrap_used, clippy::panic)]
 
 #[path = "../client/tests/steady/mod.rs"]
@@ -15,14 +17,14 @@ use std::time::Duration;
 use allocation_counter::measure;
 use rustix::time::{ClockId, clock_gettime};
 
-/// Runs of each, of which the median counts.
+/// Runs per case. The median is reported.
 const RUNS: usize = 5;
 
 fn main() {
     let argument = std::env::args().nth(1);
     let records = argument.map_or(1_000_000, |records| {
         let records = records.parse();
-        records.expect("the argument is a number of records")
+        records.expect("the argument must be a record count")
     });
     println!(
         "{records} records of {} bytes, median of {RUNS} runs",
@@ -44,19 +46,22 @@ fn report(name: &str, records: u64, mut publish: impl FnMut()) {
     publish();
     let mut runs: Vec<(f64, f64)> = (0..RUNS)
         .map(|_| {
-            let began = cpu_time();
-            let counted = measure(&mut publish);
-            let ns = (cpu_time() - began).as_nanos() as f64;
-            let each = records as f64;
-            (ns / each, counted.count_total as f64 / each)
+            let cpu_before = cpu_time();
+            let allocation_info = measure(&mut publish);
+            let ns = (cpu_time() - cpu_before).as_nanos() as f64;
+            let record_count = records as f64;
+            (
+                ns / record_count,
+                allocation_info.count_total as f64 / record_count,
+            )
         })
         .collect();
-    runs.sort_by(|one, other| one.0.total_cmp(&other.0));
+    runs.sort_by(|left, right| left.0.total_cmp(&right.0));
     let (ns, allocations) = runs[RUNS / 2];
-    println!("{name}: {ns:.0} ns of CPU time and {allocations:.3} allocations a record");
+    println!("{name}: {ns:.0} ns of CPU time and {allocations:.3} allocations per record");
 }
 
-/// What this thread has used.
+/// CPU time consumed by the current thread.
 fn cpu_time() -> Duration {
     let used = clock_gettime(ClockId::ThreadCPUTime);
     Duration::new(used.tv_sec as u64, used.tv_nsec as u32)

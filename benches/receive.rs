@@ -1,5 +1,5 @@
-//! What receiving costs a core: CPU seconds per gigabyte of 1 MB frames, sent over the loopback by
-//! a plain thread, read as a connection task reads them.
+//! Measures the receive cost of a core in CPU seconds per gigabyte. An ordinary thread sends 1 MB
+//! frames over loopback, and the core reads them in the same way as a connection task.
 //!
 //! `cargo run --release -p corelog-shard --example receive -- 8` (gigabytes)
 
@@ -21,8 +21,8 @@ fn main() -> io::Result<()> {
         .unwrap_or(4_usize);
     let frames = gigabytes * 1_000_000_000 / FRAME_BYTES;
     let placement = place_cores(1, MachineShare::WHOLE, None)?;
-    for fresh in [false, true] {
-        let (address_to, address) = reply::<SocketAddr>();
+    for allocates_per_frame in [false, true] {
+        let (address_sender, address) = reply::<SocketAddr>();
         let cpu = placement.cpus.first().copied().flatten();
         let core = run_core(
             CoreOptions {
@@ -34,20 +34,20 @@ fn main() -> io::Result<()> {
                     SocketAddr::from(([127, 0, 0, 1], 0)),
                     SocketOptions::default(),
                 )?;
-                let _ = address_to.send(listener.local_address());
+                let _ = address_sender.send(listener.local_address());
                 let stream = listener.accept().await?.into_stream()?;
-                let (begin, cpu_begin) = (clock::monotonic().0, cpu_us()?);
+                let (started_at, cpu_before) = (clock::monotonic().0, cpu_us()?);
                 let mut frame = BytesMut::with_capacity(FRAME_BYTES);
                 for _ in 0..frames {
                     frame.clear();
-                    if fresh {
+                    if allocates_per_frame {
                         frame = BytesMut::new();
                     }
-                    let mut head = [0; 4];
-                    stream.read_exact(&mut head).await?;
+                    let mut prefix = [0; 4];
+                    stream.read_exact(&mut prefix).await?;
                     stream.read_exact_into(&mut frame, FRAME_BYTES - 4).await?;
                 }
-                Ok::<_, io::Error>((clock::monotonic().0 - begin, cpu_us()? - cpu_begin))
+                Ok::<_, io::Error>((clock::monotonic().0 - started_at, cpu_us()? - cpu_before))
             },
         )?;
         let runtime = tokio::runtime::Builder::new_current_thread().build()?;
@@ -60,10 +60,10 @@ fn main() -> io::Result<()> {
         let (micros, cpu_us) = core.join()??;
         println!(
             "{}: {:.2} GB/s, {:.3} core-seconds per GB",
-            if fresh {
-                "memory of its own for each frame"
+            if allocates_per_frame {
+                "new buffer per frame"
             } else {
-                "memory kept between frames"
+                "reused buffer"
             },
             gigabytes as f64 * 1e6 / micros as f64,
             cpu_us as f64 / 1e6 / gigabytes as f64
@@ -81,5 +81,5 @@ fn cpu_us() -> io::Result<u64> {
         .and_then(|field| field.parse::<u64>().ok());
     nanos
         .map(|nanos| nanos / 1_000)
-        .ok_or_else(|| io::Error::other("unreadable schedstat"))
+        .ok_or_else(|| io::Error::other("failed to parse /proc/thread-self/schedstat"))
 }

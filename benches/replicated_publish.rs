@@ -1,9 +1,11 @@
-//! What the replication protocol costs a leader's core: nanoseconds and allocations of `CoreState::step` for one
-//! published batch with two followers, from the request to the answer, all events of it together.
+//! Measures the cost of replication on the leader's core: the time and allocations in
+//! `CoreState::step` per published batch with two followers, summed over all events from request to
+//! response.
 //!
 //! `cargo run --release -p corelog-tests --example replicated_publish -- 200000` (batches)
 //!
-//! Three cores, each of its own broker, speak directly; disks answer at once and keep nothing.
+//! Three single-core brokers exchange messages in memory. Disk operations complete immediately and
+//! store nothing.
 #![allow(clippy::unwrap_used, clippy::panic)]
 
 use std::alloc::{GlobalAlloc, Layout, System};
@@ -13,35 +15,35 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use corelog_batch::{BatchBuilder, BatchOptions};
+use corelog_engine::batch_validation::VerifiedBatches;
 use corelog_engine::core_state::{CoreSettings, CoreState};
 use corelog_engine::disk::{DiskReply, DiskRequest};
 use corelog_engine::effect::{Effect, Effects, Event};
-use corelog_engine::identity::{
-    BrokerId, CoreIndex, LogId, PartitionId, PartitionIndex, ProcessId, TopicId,
+use corelog_engine::ids::{
+    BrokerId, CoreIndex, IncarnationId, LogId, PartitionId, PartitionIndex, TopicId,
 };
-use corelog_engine::metadata::decisions::{BrokerStart, begin_log, start_broker};
+use corelog_engine::metadata::decisions::{BrokerStart, initialize_log, start_broker};
 use corelog_engine::metadata::{
-    DEFAULT_TENANT, Image, LeaderAppointed, MetadataRecord, Office, PartitionAssignment,
+    DEFAULT_TENANT, Image, LeaderAssigned, Leadership, MetadataRecord, PartitionAssignment,
     Partitioner, ReplicaAssignment, TopicCreated, TopicSettings,
 };
-use corelog_engine::publish::VerifiedBatches;
 use corelog_engine::replication::ReplicaReport;
 use corelog_engine::request::{Publish, Request, RequestId, Response};
 use corelog_engine::time::{Monotonic, Now, Wall};
 
-/// Counts what this thread allocates.
-struct Counting;
+/// Counts allocations per thread.
+struct CountingAllocator;
 
 thread_local! {
     static ALLOCATIONS: Cell<u64> = const { Cell::new(0) };
 }
 
-// SAFETY: every call goes to the system's allocator as it came.
+// SAFETY: every call is forwarded unchanged to the system allocator.
 #[allow(unsafe_code)]
-unsafe impl GlobalAlloc for Counting {
+unsafe impl GlobalAlloc for CountingAllocator {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         ALLOCATIONS.with(|count| count.set(count.get() + 1));
-        // SAFETY: the caller's promises are passed on.
+        // SAFETY: the caller upholds the contract of `GlobalAlloc::alloc`.
         unsafe { System.alloc(layout) }
     }
 
@@ -52,7 +54,7 @@ unsafe impl GlobalAlloc for Counting {
 }
 
 #[global_allocator]
-static ALLOCATOR: Counting = Counting;
+static ALLOCATOR: CountingAllocator = CountingAllocator;
 
 const PARTITION: PartitionId = PartitionId {
     topic: TopicId([7; 16]),
@@ -63,26 +65,26 @@ const LEADER: u32 = 1;
 struct Cluster {
     cores: Vec<CoreState>,
     image: Image,
-    coming: VecDeque<(u32, Event)>,
-    begun: Instant,
+    pending_events: VecDeque<(u32, Event)>,
+    started_at: Instant,
     leader_time: Duration,
     leader_allocations: u64,
     leader_events: u64,
-    answered: u64,
+    acknowledged: u64,
 }
 
-fn log_of(broker: u32) -> LogId {
+fn broker_log_id(broker: u32) -> LogId {
     LogId([broker as u8; 16])
 }
 
 impl Cluster {
     fn new() -> Self {
         let mut image = Image::new();
-        let process = |broker: u32| ProcessId([broker as u8; 16]);
+        let incarnation = |broker: u32| IncarnationId([broker as u8; 16]);
         for broker in 1..=3 {
             let start = BrokerStart {
                 broker: BrokerId(broker),
-                process: process(broker),
+                incarnation: incarnation(broker),
                 zone: broker.to_string(),
                 cores: 1,
                 addresses: Vec::new(),
@@ -94,20 +96,20 @@ impl Cluster {
         let mut cluster = Self {
             cores: Vec::new(),
             image,
-            coming: VecDeque::new(),
-            begun: Instant::now(),
+            pending_events: VecDeque::new(),
+            started_at: Instant::now(),
             leader_time: Duration::ZERO,
             leader_allocations: 0,
             leader_events: 0,
-            answered: 0,
+            acknowledged: 0,
         };
         for broker in 1..=3 {
             let mut settings = CoreSettings::new(BrokerId(broker), CoreIndex(0));
-            settings.process = process(broker);
+            settings.incarnation = incarnation(broker);
             let mut effects = Effects::new();
             let core = CoreState::new(settings, cluster.image.clone(), cluster.now(), &mut effects);
             cluster.cores.push(core);
-            cluster.perform(broker, effects);
+            cluster.apply_effects(broker, effects);
         }
         cluster.commit(MetadataRecord::TopicCreated(TopicCreated {
             topic: PARTITION.topic,
@@ -122,7 +124,7 @@ impl Cluster {
                 replicas: (1..=3)
                     .map(|broker| ReplicaAssignment {
                         broker: BrokerId(broker),
-                        log_id: log_of(broker),
+                        log_id: broker_log_id(broker),
                         core: CoreIndex(0),
                     })
                     .collect(),
@@ -133,40 +135,40 @@ impl Cluster {
     }
 
     fn now(&self) -> Now {
-        let us = self.begun.elapsed().as_micros() as u64 + 1_000_000_000;
+        let us = self.started_at.elapsed().as_micros() as u64 + 1_000_000_000;
         Now {
             monotonic: Monotonic(us),
             wall: Wall(us / 1_000),
         }
     }
 
-    /// Records something and lets all brokers hear it.
+    /// Commits a metadata record and delivers it to all brokers.
     fn commit(&mut self, record: MetadataRecord) {
         if self.image.apply(&record).is_ok() {
             for broker in 1..=3 {
-                let heard = Event::Metadata(record.clone());
-                self.coming.push_back((broker, heard));
+                let event = Event::Metadata(record.clone());
+                self.pending_events.push_back((broker, event));
             }
         }
     }
 
     fn run(&mut self) {
-        while let Some((broker, event)) = self.coming.pop_front() {
+        while let Some((broker, event)) = self.pending_events.pop_front() {
             let now = self.now();
             let mut effects = Effects::new();
             let before = ALLOCATIONS.get();
-            let begun = Instant::now();
+            let started_at = Instant::now();
             self.cores[broker as usize - 1].step(event, now, &mut effects);
             if broker == LEADER {
-                self.leader_time += begun.elapsed();
+                self.leader_time += started_at.elapsed();
                 self.leader_allocations += ALLOCATIONS.get() - before;
                 self.leader_events += 1;
             }
-            self.perform(broker, effects);
+            self.apply_effects(broker, effects);
         }
     }
 
-    fn perform(&mut self, broker: u32, effects: Effects) {
+    fn apply_effects(&mut self, broker: u32, effects: Effects) {
         for effect in effects {
             match effect {
                 Effect::Disk {
@@ -174,24 +176,29 @@ impl Cluster {
                 } => {
                     let reply = match request {
                         DiskRequest::List { .. } => DiskReply::Files(None),
-                        DiskRequest::Read { .. } => panic!("nothing was kept: {request:?}"),
+                        DiskRequest::Read { .. } => {
+                            panic!("unexpected read from the stub disk: {request:?}")
+                        }
                         _ => DiskReply::Done,
                     };
                     let result = Ok(reply);
                     let done = Event::Disk { operation, result };
-                    self.coming.push_back((broker, done));
+                    self.pending_events.push_back((broker, done));
                 }
-                Effect::Reply { answer, .. } => {
-                    assert!(matches!(answer, Ok(Response::Published(_))), "{answer:?}");
-                    self.answered += 1;
+                Effect::Reply { response, .. } => {
+                    assert!(
+                        matches!(response, Ok(Response::Published(_))),
+                        "{response:?}"
+                    );
+                    self.acknowledged += 1;
                 }
-                Effect::Propose(MetadataRecord::LogBegun {
+                Effect::Propose(MetadataRecord::LogInitialized {
                     partition,
                     log_id,
-                    maker,
+                    creator,
                 }) => {
                     let records =
-                        begin_log(&self.image, partition, log_id, maker).unwrap_or_default();
+                        initialize_log(&self.image, partition, log_id, creator).unwrap_or_default();
                     records.into_iter().for_each(|record| self.commit(record));
                 }
                 Effect::Propose(record) => self.commit(record),
@@ -199,30 +206,30 @@ impl Cluster {
                     broker: to,
                     message,
                     ..
-                } => self.coming.push_back((to.0, Event::Peer(message))),
-                Effect::TellControl(partition, log_id, report) => {
-                    self.control(partition, log_id, &report);
+                } => self.pending_events.push_back((to.0, Event::Peer(message))),
+                Effect::ReportToController(partition, log_id, report) => {
+                    self.handle_report(partition, log_id, &report);
                 }
                 Effect::Report(_) => {}
             }
         }
     }
 
-    /// Elects the first broker as soon as its promise is there.
-    fn control(&mut self, partition: PartitionId, log_id: LogId, report: &ReplicaReport) {
+    /// Stands in for the controller: elects [`LEADER`] as soon as its promise arrives.
+    fn handle_report(&mut self, partition: PartitionId, log_id: LogId, report: &ReplicaReport) {
         match report {
-            ReplicaReport::Promised(promised) if log_id == log_of(LEADER) => {
-                let known = self.image.partition(partition).unwrap();
-                if known.office == Office::Vacant {
-                    let appointed = LeaderAppointed {
+            ReplicaReport::Promised(promised) if log_id == broker_log_id(LEADER) => {
+                let metadata = self.image.partition(partition).unwrap();
+                if metadata.leadership == Leadership::Vacant {
+                    let assignment = LeaderAssigned {
                         partition,
                         epoch: promised.epoch,
                         broker: BrokerId(LEADER),
                         log_id,
-                        process: promised.process,
+                        incarnation: promised.incarnation,
                         without_promises: false,
                     };
-                    self.commit(MetadataRecord::LeadersAppointed(vec![appointed]));
+                    self.commit(MetadataRecord::LeadersAssigned(vec![assignment]));
                 }
             }
             ReplicaReport::Established { epoch } => {
@@ -236,14 +243,14 @@ impl Cluster {
     fn publish(&mut self, id: u64, batch: Bytes) {
         let request = Request::Publish(Publish {
             partition: PARTITION,
-            batches: VerifiedBatches::own(batch),
+            batches: VerifiedBatches::from_internal(batch),
             leader_epoch: None,
             deadline: Monotonic(u64::MAX),
-            follows_refused: false,
+            follows_rejected: false,
             ignores_min_insync: false,
         });
         let id = RequestId(id);
-        self.coming
+        self.pending_events
             .push_back((LEADER, Event::Request { id, request }));
     }
 }
@@ -258,8 +265,8 @@ fn batch(bytes: usize) -> Bytes {
 }
 
 fn main() {
-    let wanted = std::env::args().nth(1);
-    let batches = wanted.and_then(|count| count.parse().ok());
+    let argument = std::env::args().nth(1);
+    let batches = argument.and_then(|count| count.parse().ok());
     let batches: u64 = batches.unwrap_or(200_000);
     for (bytes, in_flight) in [(1_000, 1), (1_000, 16), (100_000, 4)] {
         let mut cluster = Cluster::new();
@@ -267,7 +274,7 @@ fn main() {
         let mut id = 0;
         let mut measure = |cluster: &mut Cluster, batches: u64| {
             (cluster.leader_time, cluster.leader_allocations) = (Duration::ZERO, 0);
-            (cluster.leader_events, cluster.answered) = (0, 0);
+            (cluster.leader_events, cluster.acknowledged) = (0, 0);
             for _ in 0..batches / in_flight {
                 for _ in 0..in_flight {
                     id += 1;
@@ -278,13 +285,13 @@ fn main() {
         };
         measure(&mut cluster, batches / 10);
         measure(&mut cluster, batches);
-        let answered = cluster.answered;
-        assert_eq!(answered, batches / in_flight * in_flight);
+        let acknowledged = cluster.acknowledged;
+        assert_eq!(acknowledged, batches / in_flight * in_flight);
         println!(
-            "{bytes} bytes, {in_flight} at a time: {} ns, {:.1} allocations, {:.1} events a batch",
-            cluster.leader_time.as_nanos() as u64 / answered,
-            cluster.leader_allocations as f64 / answered as f64,
-            cluster.leader_events as f64 / answered as f64
+            "{bytes} bytes, {in_flight} in flight: {} ns, {:.1} allocations, {:.1} events per batch",
+            cluster.leader_time.as_nanos() as u64 / acknowledged,
+            cluster.leader_allocations as f64 / acknowledged as f64,
+            cluster.leader_events as f64 / acknowledged as f64
         );
     }
 }

@@ -1,4 +1,4 @@
-//! The file that `tune calibrate` writes, and others read.
+//! Reads and writes the output file of `tune calibrate`.
 
 use std::fs::{self, File};
 use std::io::{self, Read, Write};
@@ -8,113 +8,125 @@ use corelog_tuning::calibration::{CALIBRATION_FORMAT, Calibration, Cell};
 
 use crate::failure::Failure;
 
-/// A calibration is some hundred kilobytes; this is more than one can be.
+/// Size limit. A real calibration file is a few hundred kilobytes.
 const FILE_BYTES_MAX: u64 = 16 << 20;
 
-/// A calibration out of its file, and the file's text.
+/// Reads a calibration and returns it with the text of the file.
 ///
 /// # Errors
-/// If the file cannot be read or holds no calibration that this version knows, or one that has measured nothing yet; the
+/// Fails if the file is unreadable, invalid, in an unsupported format, or has no measurements. The
 /// message names the file.
 pub fn read(file: &Path) -> Result<(Calibration, String), Failure> {
-    let (calibration, text) = read_begun(file)?;
+    let (calibration, text) = read_partial(file)?;
     if calibration.cells.is_empty() {
         return Err(Failure::usage(format!(
-            "{} holds no measurement yet: go on with `corelog tune calibrate`",
+            "{} contains no measurements yet; resume with `corelog tune calibrate`",
             file.display()
         )));
     }
     Ok((calibration, text))
 }
 
-/// As [`read`], also of a calibration that has measured nothing yet.
+/// Like [`read`], but accepts a calibration without measurements.
 ///
 /// # Errors
-/// As [`read`].
-pub fn read_begun(file: &Path) -> Result<(Calibration, String), Failure> {
-    let named =
+/// Fails if the file is unreadable, invalid, or in an unsupported format.
+pub fn read_partial(file: &Path) -> Result<(Calibration, String), Failure> {
+    let file_error =
         |error: &dyn std::fmt::Display| Failure::usage(format!("{}: {error}", file.display()));
-    let opened = File::open(file).map_err(|error| match error.kind() {
+    let reader = File::open(file).map_err(|error| match error.kind() {
         io::ErrorKind::NotFound => {
-            named(&"there is no such file; `corelog tune calibrate` writes one")
+            file_error(&"no such file; create it with `corelog tune calibrate`")
         }
-        _ => named(&error),
+        _ => file_error(&error),
     })?;
     let mut text = String::new();
-    // Devices do not tell how long they are.
-    let read = opened.take(FILE_BYTES_MAX + 1).read_to_string(&mut text);
-    read.map_err(|error| named(&error))?;
+    // Limit the read itself, because device files report no length.
+    let read = reader.take(FILE_BYTES_MAX + 1).read_to_string(&mut text);
+    read.map_err(|error| file_error(&error))?;
     if text.len() as u64 > FILE_BYTES_MAX {
-        return Err(named(&"too large for a calibration"));
+        return Err(file_error(&"too large for a calibration file"));
     }
-    let calibration = parse(&text).map_err(|error| named(&error))?;
+    let calibration = parse(&text).map_err(|error| file_error(&error))?;
     Ok((calibration, text))
 }
 
-/// Writes a calibration in place of what the file held. Whoever reads it meanwhile, or after a crash, finds the one or the
-/// other whole.
+/// Replaces the file atomically, so that a concurrent reader or a crash never exposes a partial
+/// write.
 ///
 /// # Errors
-/// If the folder or the disk does not take it.
+/// Fails if the calibration cannot be serialized or the file cannot be written.
 pub fn write(file: &Path, calibration: &Calibration) -> Result<(), Failure> {
     let text = toml::to_string(calibration)
-        .map_err(|error| Failure::new(format!("the calibration cannot be written: {error}")))?;
-    let mut name = file.as_os_str().to_owned();
-    name.push(".new");
+        .map_err(|error| Failure::new(format!("failed to serialize the calibration: {error}")))?;
+    let mut temp_path = file.as_os_str().to_owned();
+    temp_path.push(".new");
     let replace = || -> io::Result<()> {
-        let mut new = File::create(&name)?;
-        new.write_all(text.as_bytes())?;
-        new.sync_all()?;
-        fs::rename(&name, file)
+        let mut temp_file = File::create(&temp_path)?;
+        temp_file.write_all(text.as_bytes())?;
+        temp_file.sync_all()?;
+        fs::rename(&temp_path, file)
     };
     replace().map_err(|error| Failure::io(file.display(), &error))
 }
 
-/// A calibration out of its text. What is wrong is told in one line.
+/// Parses and validates a calibration. Errors are a single line.
 fn parse(text: &str) -> Result<Calibration, String> {
-    /// What every version has.
+    /// The fields common to all format versions.
     #[derive(serde::Deserialize)]
-    struct Head {
+    struct Header {
         format: Option<u32>,
     }
-    let one_line =
-        |error: toml::de::Error| format!("no calibration: {}", error.message().replace('\n', " "));
-    let head: Head = toml::from_str(text).map_err(one_line)?;
-    let calibration: Calibration = match head.format {
-        Some(CALIBRATION_FORMAT) => toml::from_str(text).map_err(one_line)?,
+    let parse_error = |error: toml::de::Error| {
+        format!(
+            "invalid calibration file: {}",
+            error.message().replace('\n', " ")
+        )
+    };
+    let header: Header = toml::from_str(text).map_err(parse_error)?;
+    let calibration: Calibration = match header.format {
+        Some(CALIBRATION_FORMAT) => toml::from_str(text).map_err(parse_error)?,
         Some(other) => {
             return Err(format!(
-                "a calibration of format {other}; this version reads format {CALIBRATION_FORMAT}"
+                "unsupported calibration format {other}; this version reads format {CALIBRATION_FORMAT}"
             ));
         }
-        None => return Err("no calibration: `corelog tune calibrate` writes one".to_owned()),
+        None => {
+            return Err(
+                "not a calibration file; create one with `corelog tune calibrate`".to_owned(),
+            );
+        }
     };
     if calibration.brokers.count == 0 || calibration.brokers.cores == 0 {
-        return Err("a calibration of no brokers, or of brokers without cores".to_owned());
+        return Err(
+            "invalid calibration file: brokers.count and brokers.cores must be at least 1"
+                .to_owned(),
+        );
     }
-    match calibration.cells.iter().position(|cell| !makes_sense(cell)) {
+    match calibration.cells.iter().position(|cell| !is_valid(cell)) {
         Some(index) => Err(format!(
-            "the calibration's cell {} holds numbers that make no sense",
+            "calibration cell {} contains invalid values",
             index + 1
         )),
         None => Ok(calibration),
     }
 }
 
-/// Whether its figures can be divided by, and its interval is one.
-fn makes_sense(cell: &Cell) -> bool {
+/// Whether all values are finite and non-negative, divisors are nonzero, and the interval bounds
+/// are ordered.
+fn is_valid(cell: &Cell) -> bool {
     let rate = cell.records_per_s;
-    let is_interval = 0.0 < rate.low && rate.low <= rate.median && rate.median <= rate.high;
+    let is_ordered = 0.0 < rate.low && rate.low <= rate.median && rate.median <= rate.high;
     let runs = cell.runs.iter();
-    let of_runs = runs.flat_map(|run| {
+    let run_values = runs.flat_map(|run| {
         [
             run.scheduled_records_per_s,
             run.records_per_s,
             run.broker_cpu_s_per_gb,
         ]
     });
-    let mut numbers = of_runs.chain([rate.high, cell.broker_cpu_s_per_gb]);
-    is_interval
+    let mut numbers = run_values.chain([rate.high, cell.broker_cpu_s_per_gb]);
+    is_ordered
         && cell.workload.record_bytes > 0
         && cell.workload.batch_bytes > 0
         && cell.workload.producers > 0
@@ -127,7 +139,7 @@ mod tests {
     #![allow(clippy::unwrap_used, clippy::panic)]
 
     use corelog_tuning::calibration::{
-        Brokers, Busy, Interval, Machine, Run, ServeSettings, Trial, Workload,
+        Brokers, Interval, Machine, Run, ServeSettings, Trial, Utilization, Workload,
     };
 
     use super::*;
@@ -137,9 +149,9 @@ mod tests {
             repetition: 1,
             scheduled_records_per_s: 1_000.0,
             records_per_s: 998.5,
-            busy: Busy {
+            busy: Utilization {
                 cores: 0.25,
-                ..Busy::default()
+                ..Utilization::default()
             },
             ..Run::default()
         };
@@ -155,9 +167,9 @@ mod tests {
                 durability: String::from("one disk"),
             },
             serve: ServeSettings {
-                gather_bytes: Some(65_536),
+                write_coalesce_bytes: Some(65_536),
                 trials: vec![Trial {
-                    setting: String::from("gather_bytes"),
+                    setting: String::from("write_coalesce_bytes"),
                     value: 65_536,
                     runs: vec![run; 2],
                 }],
@@ -186,32 +198,33 @@ mod tests {
     }
 
     #[test]
-    fn what_is_written_is_read_again() {
-        let folder = std::env::temp_dir().join(format!("calibration-file-{}", std::process::id()));
-        fs::create_dir_all(&folder).unwrap();
-        let file = folder.join("calibration.toml");
+    fn calibration_file_round_trips() {
+        let directory =
+            std::env::temp_dir().join(format!("calibration-file-{}", std::process::id()));
+        fs::create_dir_all(&directory).unwrap();
+        let file = directory.join("calibration.toml");
         let mut calibration = calibration();
         write(&file, &calibration).unwrap();
         assert_eq!(read(&file).unwrap().0, calibration);
         calibration.cells.clear();
         write(&file, &calibration).unwrap();
-        assert_eq!(read_begun(&file).unwrap().0, calibration);
-        let refused = read(&file).unwrap_err();
+        assert_eq!(read_partial(&file).unwrap().0, calibration);
+        let error = read(&file).unwrap_err();
         assert!(
-            refused.message.contains("tune calibrate"),
+            error.message.contains("tune calibrate"),
             "{}",
-            refused.message
+            error.message
         );
         assert_eq!(
-            fs::read_dir(&folder).unwrap().count(),
+            fs::read_dir(&directory).unwrap().count(),
             1,
-            "nothing is left beside it"
+            "the temporary file was left behind"
         );
-        fs::remove_dir_all(&folder).unwrap();
+        fs::remove_dir_all(&directory).unwrap();
     }
 
     #[test]
-    fn a_newer_format_and_numbers_without_sense_are_refused_by_name() {
+    fn rejects_newer_format_and_invalid_values() {
         let mut calibration = calibration();
         calibration.cells[0].records_per_s.low = 0.0;
         let text = toml::to_string(&calibration).unwrap();

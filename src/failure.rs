@@ -1,4 +1,4 @@
-//! Why a command did not succeed.
+//! The error type of all commands.
 
 use std::fmt;
 use std::io;
@@ -9,10 +9,10 @@ use crate::signals::CODE_INTERRUPTED;
 
 /// Exit code of a command that failed.
 const CODE_FAILED: u8 = 1;
-/// Exit code of a command line that makes no sense; clap's own.
+/// Exit code for a usage error, the same as clap's.
 const CODE_USAGE: u8 = 2;
 
-/// What went wrong and what to do, in one line, and the exit code.
+/// A command error: a one-line message with cause and remedy, and an exit code.
 #[derive(Debug)]
 pub struct Failure {
     pub message: String,
@@ -20,7 +20,7 @@ pub struct Failure {
 }
 
 impl Failure {
-    /// The command failed.
+    /// A general failure (exit code 1).
     pub fn new(message: impl Into<String>) -> Self {
         Self {
             message: message.into(),
@@ -28,7 +28,7 @@ impl Failure {
         }
     }
 
-    /// The command line or the configuration makes no sense.
+    /// An invalid command line or configuration (exit code 2).
     pub fn usage(message: impl Into<String>) -> Self {
         Self {
             message: message.into(),
@@ -36,7 +36,7 @@ impl Failure {
         }
     }
 
-    /// A signal ended the command before its work was done.
+    /// A signal interrupted the command before it completed (exit code 130).
     pub fn interrupted(message: impl Into<String>) -> Self {
         Self {
             message: message.into(),
@@ -44,9 +44,9 @@ impl Failure {
         }
     }
 
-    /// Reading or writing `what` failed.
-    pub fn io(what: impl fmt::Display, error: &io::Error) -> Self {
-        Self::new(format!("{what}: {error}"))
+    /// An I/O error, prefixed with `context`.
+    pub fn io(context: impl fmt::Display, error: &io::Error) -> Self {
+        Self::new(format!("{context}: {error}"))
     }
 }
 
@@ -56,7 +56,7 @@ impl From<ClientError> for Failure {
     }
 }
 
-/// A pipe whose reader has gone ends the command quietly.
+/// Converts an error on standard output. A broken pipe exits silently with code 0.
 impl From<io::Error> for Failure {
     fn from(error: io::Error) -> Self {
         if error.kind() == io::ErrorKind::BrokenPipe {
@@ -65,6 +65,6 @@ impl From<io::Error> for Failure {
                 code: 0,
             };
         }
-        Self::io("standard output", &error)
+        Self::io("failed to write to standard output", &error)
     }
 }

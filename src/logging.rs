@@ -3,14 +3,15 @@
 use anstream::ColorChoice;
 use corelog_shard::log_limiter::{LogLimiter, SuppressionReporter};
 use tracing::{Event, Subscriber};
+use tracing_subscriber::Layer;
+use tracing_subscriber::filter::Targets;
 use tracing_subscriber::layer::{Context, SubscriberExt};
 use tracing_subscriber::util::SubscriberInitExt;
-use tracing_subscriber::{EnvFilter, Layer};
 
 use crate::failure::Failure;
 
 /// openraft logs every failed RPC as an error, so it is off unless `CORELOG_LOG` names it.
-const LIBRARIES_LOGGED: &str = "openraft=off";
+const LIBRARY_DIRECTIVES: &str = "openraft=off";
 
 struct RateLimit(LogLimiter);
 
@@ -23,15 +24,18 @@ impl<S: Subscriber> Layer<S> for RateLimit {
 /// Installs the global subscriber. The caller keeps the reporter until the broker has stopped.
 pub fn init() -> Result<SuppressionReporter, Failure> {
     let (limiter, reporter) = LogLimiter::start()
-        .map_err(|error| Failure::io("starting the log rate limiter", &error))?;
+        .map_err(|error| Failure::io("failed to start the log rate limiter", &error))?;
     let directives = std::env::var("CORELOG_LOG").unwrap_or_else(|_| String::from("info"));
+    let filter: Targets = format!("{LIBRARY_DIRECTIVES},{directives}").parse().map_err(|error| {
+        Failure::usage(format!("invalid CORELOG_LOG {directives:?}: {error}; use for example \"info,openraft=warn\""))
+    })?;
     let format = tracing_subscriber::fmt::layer()
         .with_ansi(anstream::AutoStream::choice(&std::io::stderr()) != ColorChoice::Never)
         .with_writer(std::io::stderr);
     tracing_subscriber::registry()
         .with(format)
         .with(RateLimit(limiter))
-        .with(EnvFilter::new(format!("{LIBRARIES_LOGGED},{directives}")))
+        .with(filter)
         .init();
     Ok(reporter)
 }

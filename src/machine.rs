@@ -1,4 +1,4 @@
-//! The machine that something was measured on, and when.
+//! The machine description and timestamp that are recorded with measurements.
 
 use std::fs;
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -7,28 +7,28 @@ use corelog_tuning::calibration::Machine;
 
 use crate::command::time::format_time;
 
-/// This machine, as the kernel tells of it; what it does not tell stays empty.
-pub fn this_machine() -> Machine {
+/// Describes the local machine from `/proc`. Unavailable fields are empty or zero.
+pub fn current_machine() -> Machine {
     let cpus = std::thread::available_parallelism().map_or(0, usize::from);
-    let memory = field("/proc/meminfo", "MemTotal").unwrap_or_default();
+    let memory = read_proc_field("/proc/meminfo", "MemTotal").unwrap_or_default();
     let memory_kib: Option<u64> = memory.split(' ').next().and_then(|kib| kib.parse().ok());
     let kernel = fs::read_to_string("/proc/sys/kernel/osrelease").unwrap_or_default();
     Machine {
         cpus: u32::try_from(cpus).unwrap_or(u32::MAX),
-        cpu_model: field("/proc/cpuinfo", "model name").unwrap_or_default(),
+        cpu_model: read_proc_field("/proc/cpuinfo", "model name").unwrap_or_default(),
         memory_bytes: memory_kib.unwrap_or(0) << 10,
         kernel: kernel.trim().to_owned(),
     }
 }
 
-/// Now in UTC, as in `2026-12-19T08:30:00Z`.
+/// The current UTC time in RFC 3339 format, such as `2026-12-19T08:30:00Z`.
 pub fn utc_now() -> String {
-    let since = SystemTime::now().duration_since(UNIX_EPOCH);
-    format_time(since.map_or(0, |since| since.as_secs()))
+    let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH);
+    format_time(since_epoch.map_or(0, |since_epoch| since_epoch.as_secs()))
 }
 
-/// What stands behind the first line of this name and its colon.
-fn field(path: &str, name: &str) -> Option<String> {
+/// Returns the value of the first `name: value` line in a file.
+fn read_proc_field(path: &str, name: &str) -> Option<String> {
     let text = fs::read_to_string(path).ok()?;
     text.lines().find_map(|line| {
         let (key, value) = line.split_once(':')?;

@@ -1,7 +1,7 @@
-//! The corelog binary: a command line over the crates that do the work.
+//! The `corelog` binary: parses the command line and calls the library crates.
 
 mod bench;
-mod brokers;
+mod local_cluster;
 mod calibration_file;
 mod command;
 mod failure;
@@ -25,7 +25,7 @@ use crate::output::{FormatFlags, Output};
 #[global_allocator]
 static ALLOCATOR: IoAllocator<Jemalloc> = IoAllocator(Jemalloc);
 
-/// A distributed message queue: thread per core, honest acknowledgements.
+/// A Kafka-compatible, thread-per-core distributed log.
 #[derive(Debug, Parser)]
 #[command(name = "corelog", version)]
 struct CommandLine {
@@ -36,44 +36,47 @@ struct CommandLine {
 }
 
 #[derive(Debug, Subcommand)]
-#[allow(clippy::large_enum_variant, reason = "made once, matched at once")]
+#[allow(
+    clippy::large_enum_variant,
+    reason = "constructed once and matched immediately"
+)]
 enum Command {
-    /// Start a broker on this machine, for development: no configuration, loopback only.
+    /// Start a development broker on loopback, without configuration.
     Dev(command::broker::DevArguments),
-    /// Start a broker as it is configured: by a file, the environment and flags, and by defaults for all else.
+    /// Start a broker configured by a file, environment variables and flags.
     Serve(command::broker::ServeArguments),
     /// Create, list, describe and delete topics.
     #[command(subcommand)]
     Topic(command::topic::TopicCommand),
-    /// Publish lines of a file or of the standard input.
+    /// Publish each line of a file or standard input as a record.
     Publish(command::publish::PublishArguments),
     /// Print records of a topic.
     Consume(command::consume::ConsumeArguments),
     /// List, describe, reset and delete consumer groups.
     #[command(subcommand)]
     Group(command::group::GroupCommand),
-    /// Show how the brokers of a cluster stand, and change who keeps and leads what.
+    /// Show cluster status and manage brokers, replicas and leaders.
     #[command(subcommand)]
     Cluster(command::cluster::ClusterCommand),
     /// Read segment files without a broker.
     #[command(subcommand)]
     Log(command::log::LogCommand),
-    /// Put load on a broker and measure it.
+    /// Generate load and measure broker performance.
     #[command(subcommand)]
     Bench(bench::BenchCommand),
-    /// Measure the hardware through the broker's own code.
+    /// Measure the hardware, calibrate settings and plan capacity.
     #[command(subcommand)]
     Tune(command::tune::TuneCommand),
-    /// Print a script that completes command lines in a shell.
+    /// Print a shell completion script.
     Completion(command::shell::CompletionArguments),
     /// Write manual pages, one for each command.
     Man(command::shell::ManArguments),
 }
 
 fn main() -> ExitCode {
-    let line = CommandLine::parse();
-    let output = Output::new(line.format);
-    match run(line.command, &output) {
+    let command_line = CommandLine::parse();
+    let output = Output::new(command_line.format);
+    match run(command_line.command, &output) {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) => output.failure(&failure),
     }
@@ -105,12 +108,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_command_line_is_consistent() {
+    fn command_line_definition_is_consistent() {
         CommandLine::command().debug_assert();
     }
 
     #[test]
-    fn every_documented_command_is_understood() {
+    fn documented_commands_parse() {
         for line in [
             "corelog dev --data-dir d --cores 2 --kafka-port 0 --http-port 0 --json",
             "corelog serve --config f.toml",
@@ -122,7 +125,7 @@ mod tests {
             "corelog topic delete t",
             "corelog publish t --file f --key-field 1 --field-separator ,",
             "corelog publish t --key K",
-            "corelog consume t --group g --from earliest --max 5",
+            "corelog consume t --group g --from earliest --max-records 5",
             "corelog consume t --from 2026-01-02T03:04:05Z",
             "corelog consume t --from 17",
             "corelog group list",
@@ -141,7 +144,7 @@ mod tests {
             "corelog cluster cordon 2",
             "corelog cluster uncordon 2",
             "corelog cluster decommission 2 --wait",
-            "corelog cluster unsafe-recover t 0 --survivors 1,2 --lost-from 7",
+            "corelog cluster unsafe-recover t 0 --survivors 1,2 --accept-loss-from 7",
             "corelog log verify p",
             "corelog log inspect p --json",
             "corelog bench publish --bootstrap h:1 --topic t --partitions 4 --producers 2 \
@@ -170,7 +173,7 @@ mod tests {
     }
 
     #[test]
-    fn contradictions_and_nonsense_are_usage_errors() {
+    fn conflicting_or_invalid_arguments_are_usage_errors() {
         for line in [
             "corelog",
             "corelog publish",

@@ -1,5 +1,5 @@
-//! Tells the service that started this process how it stands: `READY=1` and the like, sent to the socket that the
-//! variable `NOTIFY_SOCKET` names (sd_notify(3)). Without the variable nothing is sent.
+//! Reports the broker's state to the service manager, as specified by sd_notify(3). Does nothing if
+//! `NOTIFY_SOCKET` is not set.
 
 use std::ffi::OsStr;
 use std::io;
@@ -7,15 +7,15 @@ use std::os::linux::net::SocketAddrExt;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 
-/// Where the socket stands.
-const VARIABLE: &str = "NOTIFY_SOCKET";
+/// The environment variable that holds the socket address.
+const SOCKET_VARIABLE: &str = "NOTIFY_SOCKET";
 
-/// What can be told.
+/// A service state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum State {
-    /// Everything is served.
+    /// All logs are open and the broker serves requests.
     Ready,
-    /// The end has begun.
+    /// Shutdown has started.
     Stopping,
 }
 
@@ -28,9 +28,10 @@ impl State {
     }
 }
 
-/// Tells it. Whoever is not there to hear it keeps no broker from its work.
-pub fn tell(state: State) {
-    if let Some(socket) = std::env::var_os(VARIABLE) {
+/// Sends a notification. Errors are ignored, because an absent service manager must not affect the
+/// broker.
+pub fn report(state: State) {
+    if let Some(socket) = std::env::var_os(SOCKET_VARIABLE) {
         let _ = send(&socket, state);
     }
 }
@@ -41,7 +42,7 @@ fn send(socket: &OsStr, state: State) -> io::Result<()> {
         _ => SocketAddr::from_pathname(socket)?,
     };
     let sender = UnixDatagram::unbound()?;
-    // The service's manager may be busy; a broker does not wait for it.
+    // A busy service manager must not block the broker.
     sender.set_nonblocking(true)?;
     sender.send_to_addr(state.message(), &address).map(drop)
 }
@@ -52,7 +53,7 @@ mod tests {
 
     use super::*;
 
-    fn heard(address: &SocketAddr, socket: &str) -> Vec<u8> {
+    fn round_trip(address: &SocketAddr, socket: &str) -> Vec<u8> {
         let receiver = UnixDatagram::bind_addr(address).unwrap();
         send(OsStr::new(socket), State::Ready).unwrap();
         let mut message = [0; 100];
@@ -61,13 +62,13 @@ mod tests {
     }
 
     #[test]
-    fn a_socket_is_a_path_or_an_abstract_name() {
+    fn supports_path_and_abstract_sockets() {
         let name = format!("corelog-notify-{}", std::process::id());
         let address = SocketAddr::from_abstract_name(&name).unwrap();
-        assert!(heard(&address, &format!("@{name}")).starts_with(b"READY=1\n"));
+        assert!(round_trip(&address, &format!("@{name}")).starts_with(b"READY=1\n"));
         let path = std::env::temp_dir().join(&name);
         let address = SocketAddr::from_pathname(&path).unwrap();
-        assert!(heard(&address, path.to_str().unwrap()).starts_with(b"READY=1\n"));
+        assert!(round_trip(&address, path.to_str().unwrap()).starts_with(b"READY=1\n"));
         std::fs::remove_file(&path).unwrap();
     }
 }

@@ -1,4 +1,4 @@
-//! What a command prints: text for people, JSON for programs, progress and colours only on a terminal.
+//! Command output as text or JSON. Progress bars and colors appear only on a terminal.
 
 use std::io::{self, IsTerminal, Write};
 use std::process::ExitCode;
@@ -10,22 +10,22 @@ use serde::Serialize;
 use crate::failure::Failure;
 use crate::table::Table;
 
-/// How a command writes its results.
+/// The output format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum Format {
-    /// For people: lists are tables.
+    /// Human-readable text and tables.
     Table,
-    /// For programs: one object, or one on each line.
+    /// One JSON object per line.
     Json,
 }
 
-/// Behind what is the command's own.
+/// Display order that lists global flags after a command's own flags.
 const LAST_IN_HELP: usize = 900;
 
-/// The flags that choose the format, for every command.
+/// Global flags that select the output format.
 #[derive(Args, Clone, Copy, Debug)]
 pub struct FormatFlags {
-    /// How results are written.
+    /// Output format.
     #[arg(
         long,
         global = true,
@@ -35,36 +35,36 @@ pub struct FormatFlags {
         default_value = "table"
     )]
     output: Format,
-    /// The same as --output json.
+    /// Shorthand for --output json.
     #[arg(long, global = true, display_order = LAST_IN_HELP, conflicts_with = "output")]
     json: bool,
 }
 
-/// Where a command's results go.
+/// Prints a command's results, notes and errors in the selected format.
 #[derive(Clone, Copy, Debug)]
 pub struct Output {
     json: bool,
 }
 
 impl Output {
-    /// In the format that the flags ask for.
+    /// Uses the format selected by `flags`.
     pub fn new(flags: FormatFlags) -> Self {
         Self {
             json: flags.json || flags.output == Format::Json,
         }
     }
 
-    /// For a command that is part of another one: shows no progress and says nothing beside its results.
+    /// Output without progress bars, for a command that runs inside another command.
     pub fn quiet() -> Self {
         Self { json: true }
     }
 
-    /// Whether programs read it.
+    /// Whether the format is JSON.
     pub fn is_json(self) -> bool {
         self.json
     }
 
-    /// Prints a list: one object on each line, or a table.
+    /// Prints a list as a table or as one JSON object per line.
     pub fn list<T: Serialize>(
         self,
         rows: &[T],
@@ -77,20 +77,21 @@ impl Output {
             .try_for_each(|row| self.result(row, |_| String::new()))
     }
 
-    /// Prints one result: the object on a line of its own, or the text.
+    /// Prints one result as text or as a line of JSON.
     pub fn result<T: Serialize>(
         self,
         object: &T,
         text: impl FnOnce(&T) -> String,
     ) -> Result<(), Failure> {
         if self.json {
-            let line = serde_json::to_string(object)
-                .map_err(|error| Failure::new(format!("result cannot be written: {error}")))?;
+            let line = serde_json::to_string(object).map_err(|error| {
+                Failure::new(format!("failed to serialize the result: {error}"))
+            })?;
             let mut out = io::stdout().lock();
             writeln!(out, "{line}")?;
             out.flush()?;
         } else {
-            // Takes colours out where nobody would see them.
+            // anstream strips colors if the output does not support them.
             let mut out = anstream::stdout().lock();
             writeln!(out, "{}", text(object))?;
             out.flush()?;
@@ -98,17 +99,17 @@ impl Output {
         Ok(())
     }
 
-    /// Says something beside the results, on the standard error.
+    /// Prints an informational message to standard error.
     pub fn note(self, text: &str) {
         let line = match self.json {
             true => serde_json::json!({ "note": text }).to_string(),
             false => text.to_owned(),
         };
-        // Nobody may be there to read it.
+        // Standard error may be closed.
         let _ = writeln!(io::stderr(), "{line}");
     }
 
-    /// Prints why the command failed and gives its exit code.
+    /// Prints the error and returns its exit code.
     pub fn failure(self, failure: &Failure) -> ExitCode {
         if failure.code != 0 {
             let line = if self.json {
@@ -121,8 +122,8 @@ impl Output {
         ExitCode::from(failure.code)
     }
 
-    /// A bar that shows how much of `total` is done, or a spinner without one. Hidden unless the standard
-    /// error is a terminal and people read the results.
+    /// Creates a progress bar, or a spinner if `total` is `None`. It is hidden if the format is
+    /// JSON or standard error is not a terminal.
     pub fn progress(self, total: Option<u64>, unit: Unit) -> ProgressBar {
         if self.json || !io::stderr().is_terminal() {
             return ProgressBar::hidden();
@@ -143,7 +144,7 @@ impl Output {
     }
 }
 
-/// What a progress bar counts.
+/// The unit of a progress bar.
 #[derive(Clone, Copy, Debug)]
 pub enum Unit {
     Bytes,

@@ -1,6 +1,8 @@
-//! The settings of `corelog serve`: one table, read from a TOML file, the environment and flags.
+//! The settings of `corelog serve`. One table defines the TOML keys, environment variables and
+//! flags.
 //!
-//! A flag wins over the environment, the environment over the file, the file over a calibration, that over the default.
+//! Precedence, highest first: flag, environment variable, configuration file, calibration file,
+//! default.
 
 mod auto;
 mod listeners;
@@ -14,7 +16,7 @@ use clap::Args;
 use serde::Deserialize;
 
 use corelog_shard::{
-    Capacity, ClusterOptions, FlowOptions, IoBackend, ProducerLimits, ResourceOptions, Secret,
+    Capacity, ClusterOptions, IoBackend, IoLimits, ProducerLimits, ResourceOptions, Secret,
     TOPIC_PARTITIONS_MAX, TopicLimits,
 };
 use corelog_tuning::calibration::ServeSettings;
@@ -24,7 +26,7 @@ use self::reference::SettingRow;
 use crate::calibration_file;
 use crate::failure::Failure;
 
-/// The shortest secret of a cluster.
+/// Minimum length of the cluster secret.
 const SECRET_BYTES_MIN: usize = 16;
 
 macro_rules! settings {
@@ -32,7 +34,7 @@ macro_rules! settings {
         $(#[doc = $doc:literal])+
         $key:ident: $ty:ty = $default:expr, $variable:literal, $applies:literal;
     )*) => {
-        /// Flags and environment variables, each of them optional.
+        /// Settings from flags and environment variables. All are optional.
         #[derive(Args, Clone, Debug, Default)]
         pub struct SettingFlags {
             $(
@@ -42,21 +44,21 @@ macro_rules! settings {
             )*
         }
 
-        /// A configuration file, each key of it optional.
+        /// Settings from a configuration file. All are optional.
         #[derive(Clone, Debug, Default, Deserialize)]
         #[serde(deny_unknown_fields)]
         struct SettingsFile {
             $($key: Option<$ty>,)*
         }
 
-        /// What a broker is started with.
+        /// The effective settings of a broker.
         #[derive(Clone, Debug, PartialEq, Eq)]
         pub struct Settings {
             $(
                 $(#[doc = $doc])+
                 pub $key: $ty,
             )*
-            /// Those that nobody but the calibration has set, as in a file.
+            /// The settings taken from the calibration file, each formatted as `key = value`.
             pub calibrated: Vec<String>,
         }
 
@@ -76,7 +78,7 @@ macro_rules! settings {
             }
         }
 
-        /// One row for each, in this order.
+        /// Returns one reference row per setting, in declaration order.
         fn rows() -> Vec<SettingRow> {
             vec![$({
                 let default: $ty = $default;
@@ -96,24 +98,24 @@ macro_rules! settings {
 }
 
 settings! {
-    /// Folder that holds everything. It is made if it is not there.
+    /// Data directory. Created if it does not exist.
     data_dir: PathBuf = PathBuf::from("/var/lib/corelog"), "CORELOG_DATA_DIR", "start";
-    /// Number of this broker, unique in its cluster.
-    broker: u32 = 1, "CORELOG_BROKER", "start";
-    /// Zone that this broker stands in.
+    /// Id of this broker, unique in its cluster.
+    broker_id: u32 = 1, "CORELOG_BROKER_ID", "start";
+    /// Availability zone of this broker.
     zone: String = String::from("a"), "CORELOG_ZONE", "start";
-    /// Cores to run on; 0 takes every CPU that the process may use, as far as its memory and open-file limits allow.
+    /// Number of cores; 0 uses all available CPUs, as far as the memory and open-file limits allow.
     cores: usize = 0, "CORELOG_CORES", "start";
-    /// Where Kafka clients connect.
+    /// Listen address for Kafka clients.
     kafka_listen: String = String::from("127.0.0.1:9092"), "CORELOG_KAFKA_LISTEN", "start";
-    /// Where HTTP clients connect.
+    /// Listen address for HTTP clients.
     http_listen: String = String::from("127.0.0.1:8080"), "CORELOG_HTTP_LISTEN", "start";
-    /// How many nodes this broker shows to Kafka clients that connect to `virtual_nodes_listen`: 1 to the number of cores, each
-    /// with cores of its own; 0 for no such listener.
+    /// Number of Kafka nodes that this broker advertises on `virtual_nodes_listen`, from 1 to the
+    /// number of cores. Each node has its own cores. 0 disables the listener.
     virtual_nodes: u16 = 0, "CORELOG_VIRTUAL_NODES", "start";
-    /// Where the first of them listens. The others have the ports behind this one.
+    /// Listen address of the first virtual node. The other nodes use consecutive ports.
     virtual_nodes_listen: String = String::from("127.0.0.1:9192"), "CORELOG_VIRTUAL_NODES_LISTEN", "start";
-    /// Host that clients are told to connect to; empty for the address of `kafka_listen`.
+    /// Host advertised to clients; empty for the host of `kafka_listen`.
     advertised_host: String = String::new(), "CORELOG_ADVERTISED_HOST", "start";
     /// Port advertised to Kafka clients, for use behind a port mapping; 0 for the port of `kafka_listen`.
     advertised_port: u16 = 0, "CORELOG_ADVERTISED_PORT", "start";
@@ -126,21 +128,23 @@ settings! {
     external_advertised_host: String = String::new(), "CORELOG_EXTERNAL_ADVERTISED_HOST", "start";
     /// Port advertised on the external listener; 0 for the port of `external_kafka_listen`.
     external_advertised_port: u16 = 0, "CORELOG_EXTERNAL_ADVERTISED_PORT", "start";
-    /// Where other brokers of the cluster connect; empty for a broker alone. The ports behind this one, one for each
-    /// core, are taken too.
+    /// Listen address for other brokers; empty for a standalone broker. The following ports are
+    /// also used, one per core.
     peer_listen: String = String::new(), "CORELOG_PEER_LISTEN", "start";
-    /// Host that other brokers are told to connect to; empty for the address of `peer_listen`, or for `advertised_host` where
-    /// that is `0.0.0.0` or `[::]`.
+    /// Host advertised to other brokers; empty for the host of `peer_listen`, or for
+    /// `advertised_host` if `peer_listen` is on `0.0.0.0` or `[::]`.
     peer_advertised_host: String = String::new(), "CORELOG_PEER_ADVERTISED_HOST", "start";
-    /// Brokers that are asked to take this one in, by their `peer_listen`, with commas between them; empty for the
-    /// first one. A broker with data uses them to find members whose addresses changed.
-    join: String = String::new(), "CORELOG_JOIN", "start";
-    /// File with a secret that all brokers of the cluster know, and nobody else.
+    /// Comma-separated `peer_listen` addresses of brokers to contact when joining the cluster;
+    /// empty for the first broker. A broker with data uses them to find members whose addresses
+    /// changed.
+    seed_brokers: String = String::new(), "CORELOG_SEED_BROKERS", "start";
+    /// File containing the shared secret with which brokers authenticate each other. Keep it
+    /// private.
     cluster_secret_file: PathBuf = PathBuf::new(), "CORELOG_CLUSTER_SECRET_FILE", "start";
-    /// Without a word from the control plane a leader takes publishes for this long, in milliseconds; it matters with
-    /// several brokers only.
+    /// How long a leader accepts publishes without contact with the control plane, in milliseconds.
+    /// Has no effect on a standalone broker.
     control_lease_ms: u64 = 600_000, "CORELOG_CONTROL_LEASE_MS", "start";
-    /// Allows listeners that other machines reach, although nobody proves who they are.
+    /// Allow client listeners on non-loopback addresses even though clients are not authenticated.
     allow_unauthenticated: bool = false, "CORELOG_ALLOW_UNAUTHENTICATED", "start";
     /// Memory budget of each core for requests, responses and the cache of recent batches, in bytes.
     /// `auto`: a quarter of the process's memory limit divided by `cores`, from 16 MiB to 1 GiB.
@@ -151,11 +155,11 @@ settings! {
     /// `auto`: a quarter of `memory_bytes_per_core`.
     group_bytes_per_core: AutoOr<usize> = AutoOr::Auto, "CORELOG_GROUP_BYTES_PER_CORE", "start";
     /// Free bytes on disk below which no topics or partitions are created.
-    /// `auto`: `disk_full_bytes` plus 5% of the volume (8 MiB to 1 GiB).
-    disk_low_bytes: AutoOr<u64> = AutoOr::Auto, "CORELOG_DISK_LOW_BYTES", "start";
+    /// `auto`: `disk_full_free_bytes` plus 5% of the volume (8 MiB to 1 GiB).
+    disk_low_free_bytes: AutoOr<u64> = AutoOr::Auto, "CORELOG_DISK_LOW_FREE_BYTES", "start";
     /// Free bytes on disk below which publishes are rejected; reads and deletion continue.
-    /// `auto`: 5% of the volume (8 MiB to 1 GiB), at most half of an explicit `disk_low_bytes`.
-    disk_full_bytes: AutoOr<u64> = AutoOr::Auto, "CORELOG_DISK_FULL_BYTES", "start";
+    /// `auto`: 5% of the volume (8 MiB to 1 GiB), at most half of an explicit `disk_low_free_bytes`.
+    disk_full_free_bytes: AutoOr<u64> = AutoOr::Auto, "CORELOG_DISK_FULL_FREE_BYTES", "start";
     /// Disk space that all logs together may allocate ahead of their data, in bytes.
     /// `auto`: 5% of the volume, at most 2 GiB per core.
     preallocation_bytes: AutoOr<u64> = AutoOr::Auto, "CORELOG_PREALLOCATION_BYTES", "start";
@@ -180,10 +184,10 @@ settings! {
     fetches_waiting_per_core_max: usize = 100_000, "CORELOG_FETCHES_WAITING_PER_CORE_MAX", "start";
     /// Maximum incremental fetch sessions of one Kafka connection; 0 disables them.
     fetch_sessions_per_connection_max: usize = 4, "CORELOG_FETCH_SESSIONS_PER_CONNECTION_MAX", "start";
-    /// Whether a topic comes into being when a client first names it.
+    /// Whether a topic is created automatically when a client first refers to it.
     auto_create_topics: bool = true, "CORELOG_AUTO_CREATE_TOPICS", "start";
-    /// Partitions of a topic that does not say how many.
-    partitions_default: u32 = 1, "CORELOG_PARTITIONS_DEFAULT", "start";
+    /// Default number of partitions of a new topic.
+    default_partitions: u32 = 1, "CORELOG_DEFAULT_PARTITIONS", "start";
     /// Retries of an idempotent producer are deduplicated for at least this long after its last append, in milliseconds.
     producer_horizon_ms: u64 = ProducerLimits::default().horizon_ms, "CORELOG_PRODUCER_HORIZON_MS", "start";
     /// Memory for the state of idempotent producers on each core, in bytes, in addition to `memory_bytes_per_core`. `auto`: an
@@ -192,43 +196,50 @@ settings! {
     /// Kernel interface for I/O: `io_uring`, `epoll` (with a thread pool for files), or `auto`, which prefers io_uring and falls
     /// back to epoll with a warning. Durability is the same.
     io_backend: IoBackend = IoBackend::Auto, "CORELOG_IO_BACKEND", "start";
-    /// How long a core looks for work before it sleeps, in microseconds.
-    spin_us: u64 = 0, "CORELOG_SPIN_US", "start";
-    /// Durable writes of one partition that may be under way: 1 to 64.
+    /// How long an idle core busy-polls before it sleeps, in microseconds.
+    busy_poll_us: u64 = 0, "CORELOG_BUSY_POLL_US", "start";
+    /// Maximum concurrent durable writes per partition, from 1 to 64.
     writes_in_flight_per_partition: usize = 4, "CORELOG_WRITES_IN_FLIGHT_PER_PARTITION", "start";
-    /// Largest durable write in bytes, from 64 KiB to 8 MiB.
+    /// Maximum size of a durable write in bytes, from 64 KiB to 8 MiB.
     write_bytes_max: usize = 8 << 20, "CORELOG_WRITE_BYTES_MAX", "start";
-    /// While a write of a partition is under way, less than this waits for the next one, in bytes, at most 8 MiB.
-    gather_bytes: usize = 256 << 10, "CORELOG_GATHER_BYTES", "start";
-    /// Bytes of requests that one Kafka connection may have unanswered, from 64 KiB to 1 GiB. Beyond that nothing more is
-    /// read from it.
+    /// While a partition has a write in flight, pending data below this size is coalesced into the
+    /// next write. In bytes, at most 8 MiB.
+    write_coalesce_bytes: usize = 256 << 10, "CORELOG_WRITE_COALESCE_BYTES", "start";
+    /// Maximum bytes of in-flight requests per Kafka connection, from 64 KiB to 1 GiB. At the
+    /// limit, the broker pauses reading from the connection.
     request_bytes_per_connection: usize = 32 << 20, "CORELOG_REQUEST_BYTES_PER_CONNECTION", "start";
-    /// What `corelog tune calibrate` has written on this machine; empty for none. Settings that stand there count where
-    /// nobody sets them otherwise.
+    /// File written by `corelog tune calibrate` on this machine; empty for none. Its values apply
+    /// to settings that are not set explicitly.
     calibration_file: PathBuf = PathBuf::new(), "CORELOG_CALIBRATION_FILE", "start";
 }
 
 impl Settings {
-    /// Flags, environment and the file, if there is one.
+    /// Merges flags, environment variables, the optional configuration file and the calibration.
     ///
     /// # Errors
-    /// A file that cannot be read, or settings that contradict each other.
+    /// Fails if a file cannot be read or parsed, or if the settings are invalid or inconsistent.
     pub fn load(flags: SettingFlags, config: Option<&Path>) -> Result<Self, Failure> {
         let file = match config {
             Some(path) => {
                 let text = fs::read_to_string(path).map_err(|error| {
-                    Failure::usage(format!("configuration {}: {error}", path.display()))
+                    Failure::usage(format!(
+                        "failed to read configuration file {}: {error}",
+                        path.display()
+                    ))
                 })?;
-                parse(&text).map_err(|what| {
-                    Failure::usage(format!("configuration {}: {what}", path.display()))
+                parse(&text).map_err(|error| {
+                    Failure::usage(format!(
+                        "invalid configuration file {}: {error}",
+                        path.display()
+                    ))
                 })?
             }
             None => SettingsFile::default(),
         };
-        let named = flags.calibration_file.as_ref();
-        let named = named.or(file.calibration_file.as_ref());
-        let calibration = match named.filter(|path| !path.as_os_str().is_empty()) {
-            Some(path) => calibrated(&calibration_file::read_begun(path)?.0.serve),
+        let calibration_path = flags.calibration_file.as_ref();
+        let calibration_path = calibration_path.or(file.calibration_file.as_ref());
+        let calibration = match calibration_path.filter(|path| !path.as_os_str().is_empty()) {
+            Some(path) => calibrated(&calibration_file::read_partial(path)?.0.serve),
             None => SettingsFile::default(),
         };
         let settings = Self::merge(flags, file, calibration);
@@ -245,8 +256,8 @@ impl Settings {
             producer_state_bytes: self.producer_state_bytes_per_core.value(),
             connections: self.connections_per_core_max.value(),
             open_files: self.open_files_per_core_max.value(),
-            disk_low_bytes: self.disk_low_bytes.value(),
-            disk_full_bytes: self.disk_full_bytes.value(),
+            disk_low_free_bytes: self.disk_low_free_bytes.value(),
+            disk_full_free_bytes: self.disk_full_free_bytes.value(),
             preallocation_bytes: self.preallocation_bytes.value(),
         }
     }
@@ -267,26 +278,26 @@ impl Settings {
         }
     }
 
-    /// How much flows at a time.
-    pub fn flow(&self) -> FlowOptions {
-        FlowOptions {
+    /// The configured limits on in-flight I/O.
+    pub fn flow(&self) -> IoLimits {
+        IoLimits {
             writes_in_flight_per_partition: self.writes_in_flight_per_partition,
             write_bytes_max: self.write_bytes_max,
-            gather_bytes: self.gather_bytes,
+            write_coalesce_bytes: self.write_coalesce_bytes,
             request_bytes_per_connection: self.request_bytes_per_connection,
         }
     }
 
-    /// How the broker belongs to a cluster; `None`: it is alone.
+    /// The cluster membership options, or `None` for a standalone broker.
     ///
     /// # Errors
-    /// An address that is none, or a secret that cannot be read.
+    /// Fails if an address is missing or invalid, or if the secret is unreadable or too short.
     pub fn cluster(&self) -> Result<Option<ClusterOptions>, Failure> {
         if self.peer_listen.is_empty() {
-            return match self.join.is_empty() {
+            return match self.seed_brokers.is_empty() {
                 true => Ok(None),
                 false => Err(Failure::usage(
-                    "join needs peer_listen: others have to reach this broker",
+                    "join requires peer_listen, so that other brokers can connect to this one",
                 )),
             };
         }
@@ -294,19 +305,20 @@ impl Settings {
         let path = self.cluster_secret_file.display();
         let secret = fs::read(&self.cluster_secret_file).map_err(|error| {
             Failure::usage(format!(
-                "cluster_secret_file = {path}: {error}; brokers with peer_listen prove to each other that they know \
-                 its content"
+                "failed to read cluster_secret_file = {path}: {error}; peer_listen requires a \
+                 shared secret to authenticate brokers"
             ))
         })?;
         if secret.trim_ascii().len() < SECRET_BYTES_MIN {
             return Err(Failure::usage(format!(
-                "cluster_secret_file = {path} holds less than {SECRET_BYTES_MIN} characters: anybody could guess it"
+                "the secret in cluster_secret_file = {path} is too short; use at least \
+                 {SECRET_BYTES_MIN} characters"
             )));
         }
         Ok(Some(ClusterOptions {
             listen: listener.bind,
             advertised_host: listener.advertised.host,
-            join: self.seeds()?,
+            seed_brokers: self.seeds()?,
             secret: Secret::new(&secret),
             control_lease_ms: self.control_lease_ms,
         }))
@@ -319,10 +331,10 @@ impl Settings {
         self.nodes()?;
         self.seeds()?;
         self.resources().check().map_err(Failure::usage)?;
-        self.check_flow()
+        self.check_ranges()
     }
 
-    fn check_flow(&self) -> Result<(), Failure> {
+    fn check_ranges(&self) -> Result<(), Failure> {
         let flow = self.flow();
         let bounds = [
             (
@@ -338,23 +350,27 @@ impl Settings {
             (
                 "writes_in_flight_per_partition",
                 flow.writes_in_flight_per_partition,
-                FlowOptions::WRITES_IN_FLIGHT,
+                IoLimits::WRITES_IN_FLIGHT,
             ),
             (
                 "write_bytes_max",
                 flow.write_bytes_max,
-                FlowOptions::WRITE_BYTES,
+                IoLimits::WRITE_BYTES,
             ),
-            ("gather_bytes", flow.gather_bytes, FlowOptions::GATHER_BYTES),
+            (
+                "write_coalesce_bytes",
+                flow.write_coalesce_bytes,
+                IoLimits::WRITE_COALESCE_BYTES,
+            ),
             (
                 "request_bytes_per_connection",
                 flow.request_bytes_per_connection,
-                FlowOptions::REQUEST_BYTES,
+                IoLimits::REQUEST_BYTES,
             ),
             (
-                "spin_us",
-                usize::try_from(self.spin_us).unwrap_or(usize::MAX),
-                SPIN_US,
+                "busy_poll_us",
+                usize::try_from(self.busy_poll_us).unwrap_or(usize::MAX),
+                SPIN_US_RANGE,
             ),
         ];
         match bounds
@@ -362,8 +378,8 @@ impl Settings {
             .find(|(_, value, bounds)| !bounds.contains(value))
         {
             Some((key, value, bounds)) => Err(Failure::usage(format!(
-                "{key} = {value}{} is out of bounds: {} to {}",
-                self.whence(key),
+                "{key} = {value}{} is out of range; expected {} to {}",
+                self.source_note(key),
                 bounds.start(),
                 bounds.end()
             ))),
@@ -371,28 +387,28 @@ impl Settings {
         }
     }
 
-    /// For values that nobody here has written.
-    fn whence(&self, key: &str) -> &'static str {
-        let is_of_key = |set: &String| set.split(' ').next() == Some(key);
-        match self.calibrated.iter().any(is_of_key) {
-            true => ", from the calibration_file,",
+    /// Returns a note for error messages if the value of `key` came from the calibration file.
+    fn source_note(&self, key: &str) -> &'static str {
+        let matches_key = |entry: &String| entry.split(' ').next() == Some(key);
+        match self.calibrated.iter().any(matches_key) {
+            true => " (from calibration_file)",
             false => "",
         }
     }
 }
 
-/// What `spin_us` may be. A core that looks for work for a second has none.
-const SPIN_US: RangeInclusive<usize> = 0..=1_000_000;
+/// Valid values of `busy_poll_us`. A core that has polled for a full second is idle.
+const SPIN_US_RANGE: RangeInclusive<usize> = 0..=1_000_000;
 
-/// What a calibration sets.
+/// Extracts the settings chosen by a calibration.
 fn calibrated(serve: &ServeSettings) -> SettingsFile {
     let size = |value: Option<u64>| value.and_then(|value| usize::try_from(value).ok());
     SettingsFile {
         tail_cache_bytes_per_core: size(serve.tail_cache_bytes_per_core).map(AutoOr::Value),
-        spin_us: serve.spin_us,
+        busy_poll_us: serve.busy_poll_us,
         writes_in_flight_per_partition: size(serve.writes_in_flight_per_partition),
         write_bytes_max: size(serve.write_bytes_max),
-        gather_bytes: size(serve.gather_bytes),
+        write_coalesce_bytes: size(serve.write_coalesce_bytes),
         request_bytes_per_connection: size(serve.request_bytes_per_connection),
         ..SettingsFile::default()
     }
@@ -419,59 +435,59 @@ mod tests {
     }
 
     #[test]
-    fn a_calibration_counts_where_nobody_sets_otherwise_and_is_named() {
+    fn calibration_fills_unset_settings_and_is_reported() {
         let flags = SettingFlags {
-            spin_us: Some(0),
+            busy_poll_us: Some(0),
             ..SettingFlags::default()
         };
-        let file = parse("gather_bytes = 4096").unwrap();
+        let file = parse("write_coalesce_bytes = 4096").unwrap();
         let serve = ServeSettings {
-            spin_us: Some(50),
-            gather_bytes: Some(65_536),
+            busy_poll_us: Some(50),
+            write_coalesce_bytes: Some(65_536),
             write_bytes_max: Some(1 << 20),
             ..ServeSettings::default()
         };
         let settings = Settings::merge(flags, file, calibrated(&serve));
-        assert_eq!(settings.spin_us, 0);
-        assert_eq!(settings.gather_bytes, 4_096);
+        assert_eq!(settings.busy_poll_us, 0);
+        assert_eq!(settings.write_coalesce_bytes, 4_096);
         assert_eq!(settings.write_bytes_max, 1 << 20);
         assert_eq!(settings.calibrated, ["write_bytes_max = 1048576"]);
     }
 
     #[test]
-    fn what_no_disk_or_connection_bears_is_refused_by_name() {
+    fn out_of_range_io_limits_are_rejected_with_their_key() {
         for key in [
             "writes_in_flight_per_partition",
             "write_bytes_max",
-            "gather_bytes",
+            "write_coalesce_bytes",
             "request_bytes_per_connection",
         ] {
             for value in ["0", "9000000000"] {
-                let refused = merged(SettingFlags::default(), &format!("{key} = {value}"));
-                assert!(refused.unwrap_err().message.contains(key));
+                let rejected = merged(SettingFlags::default(), &format!("{key} = {value}"));
+                assert!(rejected.unwrap_err().message.contains(key));
             }
         }
     }
 
     #[test]
-    fn defaults_are_those_of_a_broker_and_of_what_is_calibrated() {
+    fn defaults_match_broker_and_calibration_defaults() {
         let settings = merged(SettingFlags::default(), "").unwrap();
-        assert_eq!(settings.flow(), FlowOptions::default());
+        assert_eq!(settings.flow(), IoLimits::default());
         assert_eq!(settings.capacity(), Capacity::default());
-        for question in corelog_tuning::search::settings::QUESTIONS {
+        for tunable in corelog_tuning::search::settings::TUNABLES {
             let rows = rows();
-            let row = rows.iter().find(|row| row.key == question.setting).unwrap();
+            let row = rows.iter().find(|row| row.key == tunable.setting).unwrap();
             if row.default != "\"auto\"" {
-                assert_eq!(row.default, question.default.to_string(), "{}", row.key);
+                assert_eq!(row.default, tunable.default.to_string(), "{}", row.key);
             }
-            for value in question.values {
+            for value in tunable.values {
                 merged(SettingFlags::default(), &format!("{} = {value}", row.key)).unwrap();
             }
         }
     }
 
     #[test]
-    fn a_flag_wins_over_the_file_and_the_file_over_the_default() {
+    fn flag_overrides_file_and_file_overrides_default() {
         let flags = SettingFlags {
             cores: Some(7),
             ..SettingFlags::default()
@@ -479,23 +495,23 @@ mod tests {
         let settings = merged(flags, "cores = 3\nzone = \"b\"").unwrap();
         assert_eq!(settings.cores, 7);
         assert_eq!(settings.zone, "b");
-        assert_eq!(settings.partitions_default, 1);
+        assert_eq!(settings.default_partitions, 1);
     }
 
     #[test]
-    fn an_unknown_key_is_refused_by_name() {
+    fn unknown_key_is_rejected_with_its_name() {
         let error = parse("corse = 3").unwrap_err();
         assert!(error.contains("corse"), "{error}");
         assert!(error.contains("--print-settings"), "{error}");
     }
 
     #[test]
-    fn other_machines_are_refused_without_allow_unauthenticated() {
-        let open = "kafka_listen = \"10.0.0.1:9092\"";
-        let refused = merged(SettingFlags::default(), open).unwrap_err();
-        assert_eq!(refused.code, 2);
-        assert!(refused.message.contains("allow_unauthenticated"));
-        let allowed = format!("{open}\nallow_unauthenticated = true");
+    fn non_loopback_listener_requires_allow_unauthenticated() {
+        let exposed = "kafka_listen = \"10.0.0.1:9092\"";
+        let rejected = merged(SettingFlags::default(), exposed).unwrap_err();
+        assert_eq!(rejected.code, 2);
+        assert!(rejected.message.contains("allow_unauthenticated"));
+        let allowed = format!("{exposed}\nallow_unauthenticated = true");
         let settings = merged(SettingFlags::default(), &allowed).unwrap();
         assert_eq!(
             settings.kafka_listener().unwrap().advertised.host,
@@ -504,12 +520,12 @@ mod tests {
     }
 
     #[test]
-    fn a_listener_on_every_address_needs_a_host_to_tell() {
-        let open = "kafka_listen = \"0.0.0.0:9092\"\nallow_unauthenticated = true";
-        let refused = merged(SettingFlags::default(), open).unwrap_err();
-        assert!(refused.message.contains("advertised_host"));
-        let told = format!("{open}\nadvertised_host = \"queue.example\"");
-        let settings = merged(SettingFlags::default(), &told).unwrap();
+    fn wildcard_listener_requires_advertised_host() {
+        let exposed = "kafka_listen = \"0.0.0.0:9092\"\nallow_unauthenticated = true";
+        let rejected = merged(SettingFlags::default(), exposed).unwrap_err();
+        assert!(rejected.message.contains("advertised_host"));
+        let advertised = format!("{exposed}\nadvertised_host = \"queue.example\"");
+        let settings = merged(SettingFlags::default(), &advertised).unwrap();
         assert_eq!(
             settings.kafka_listener().unwrap().advertised.host,
             "queue.example"
@@ -546,10 +562,10 @@ mod tests {
     }
 
     #[test]
-    fn contradictions_are_refused() {
+    fn inconsistent_limits_are_rejected() {
         for text in [
             "memory_bytes_per_core = 1000",
-            "disk_full_bytes = 9000\ndisk_low_bytes = 1000",
+            "disk_full_free_bytes = 9000\ndisk_low_bytes = 1000",
             "memory_bytes_per_core = 20000000\ntail_cache_bytes_per_core = 30000000",
             "partitions_per_topic_max = 10001",
         ] {

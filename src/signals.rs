@@ -1,5 +1,5 @@
-//! Ending in order: the first SIGINT or SIGTERM asks for it, and so does the end of the terminal; the next one ends the process
-//! at once.
+//! Graceful shutdown. The first SIGINT or SIGTERM, or any SIGHUP, requests a shutdown. A second
+//! SIGINT or SIGTERM exits immediately.
 
 use std::future::pending;
 use std::io;
@@ -13,59 +13,59 @@ use tokio::sync::watch;
 
 use crate::failure::Failure;
 
-/// What a shell reports for a process that SIGINT ended.
+/// The exit code that shells report for a process terminated by SIGINT.
 pub const CODE_INTERRUPTED: u8 = 130;
 
-/// A runtime on this thread.
+/// Creates a current-thread tokio runtime.
 pub fn runtime() -> Result<Runtime, Failure> {
     Builder::new_current_thread()
         .enable_all()
         .build()
-        .map_err(|error| Failure::io("starting the runtime", &error))
+        .map_err(|error| Failure::io("failed to start the runtime", &error))
 }
 
-/// Tells whether a signal asked the process to end.
+/// A handle for observing whether a signal has requested shutdown.
 #[derive(Clone, Debug)]
 pub struct StopRequest {
     requested: watch::Receiver<bool>,
 }
 
 impl StopRequest {
-    /// Begins to listen, on the runtime that this is called on.
+    /// Installs the signal handlers on the current runtime.
     pub fn listen() -> Result<Self, Failure> {
-        let failed = |error: io::Error| Failure::io("listening for signals", &error);
+        let io_error = |error: io::Error| Failure::io("failed to install signal handlers", &error);
         let mut kinds = vec![SignalKind::interrupt(), SignalKind::terminate()];
-        // Under `nohup` the terminal may end.
+        // Under `nohup`, the process must outlive its terminal.
         if !is_hangup_ignored() {
             kinds.push(SignalKind::hangup());
         }
-        let (request, requested) = watch::channel(false);
-        let is_asked = Arc::new(AtomicBool::new(false));
+        let (sender, requested) = watch::channel(false);
+        let was_signaled = Arc::new(AtomicBool::new(false));
         for kind in kinds {
             let is_hangup = kind == SignalKind::hangup();
-            let signal = signal(kind).map_err(failed)?;
-            let is_asked = Arc::clone(&is_asked);
-            tokio::spawn(listen(signal, is_hangup, is_asked, request.clone()));
+            let signal = signal(kind).map_err(io_error)?;
+            let was_signaled = Arc::clone(&was_signaled);
+            tokio::spawn(listen(signal, is_hangup, was_signaled, sender.clone()));
         }
         Ok(Self { requested })
     }
 
-    /// Whether the process was asked to end.
+    /// Whether shutdown has been requested.
     pub fn is_requested(&self) -> bool {
         *self.requested.borrow()
     }
 
-    /// Returns once the process was asked to end.
+    /// Waits until shutdown is requested.
     pub async fn until_requested(&self) {
         let mut requested = self.requested.clone();
         if requested.wait_for(|requested| *requested).await.is_err() {
-            // Nobody listens for signals any more.
+            // The signal tasks are gone, so no request can arrive.
             pending().await
         }
     }
 }
 
-/// Whether whoever started the process has it ignore SIGHUP, the first bit of the mask.
+/// Whether the process inherited an ignored SIGHUP, which is bit 0 of the `SigIgn` mask.
 fn is_hangup_ignored() -> bool {
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
     let ignored = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
@@ -73,19 +73,20 @@ fn is_hangup_ignored() -> bool {
     matches!(ignored, Some(Ok(mask)) if mask & 1 != 0)
 }
 
-/// A terminal that ends says so several times, and others may ask as well then: that is one request.
+/// Handles one kind of signal. SIGHUP never counts toward a forced exit, because a closing terminal
+/// can send it repeatedly and together with other signals.
 async fn listen(
     mut signal: Signal,
     is_hangup: bool,
-    is_asked: Arc<AtomicBool>,
-    request: watch::Sender<bool>,
+    was_signaled: Arc<AtomicBool>,
+    sender: watch::Sender<bool>,
 ) {
     while signal.recv().await.is_some() {
-        request.send_replace(true);
-        if !is_hangup && is_asked.swap(true, Ordering::Relaxed) {
+        sender.send_replace(true);
+        if !is_hangup && was_signaled.swap(true, Ordering::Relaxed) {
             process::exit(CODE_INTERRUPTED.into());
         }
     }
-    // The sender stays: whoever waits for a request goes on waiting.
+    // Keep the sender alive so that receivers continue to wait.
     pending().await
 }

@@ -1,79 +1,79 @@
-//! Lists as people read them: columns that are aligned, numbers to the right, and a colour for what needs a look.
+//! Text tables with aligned columns, right-aligned numbers and colored status cells.
 
 use std::fmt;
 
 use anstyle::{AnsiColor, Style};
 
-/// Blanks between two columns.
+/// Spaces between columns.
 const GAP: usize = 2;
-/// What stands where there is nothing to tell.
-const NOTHING: &str = "-";
+/// The text of an empty cell.
+const PLACEHOLDER: &str = "-";
 
-/// What a cell says of how things stand.
+/// The status of a cell, which selects its color.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Tone {
-    /// Nothing.
+pub enum Severity {
+    /// No color.
     #[default]
     Plain,
-    /// All is well.
+    /// Healthy (green).
     Good,
-    /// Somebody should look.
+    /// Needs attention (yellow).
     Warning,
-    /// Something is broken.
+    /// Failed (red).
     Bad,
 }
 
-impl Tone {
+impl Severity {
     fn style(self) -> Style {
-        let colour = match self {
+        let color = match self {
             Self::Plain => return Style::new(),
             Self::Good => AnsiColor::Green,
             Self::Warning => AnsiColor::Yellow,
             Self::Bad => AnsiColor::Red,
         };
-        colour.on_default()
+        color.on_default()
     }
 }
 
-/// One cell.
+/// A table cell.
 #[derive(Clone, Debug)]
 pub struct Cell {
     text: String,
-    tone: Tone,
+    severity: Severity,
 }
 
-/// A cell of this text; empty text is told as nothing.
+/// Creates a cell. Empty text is shown as `-`.
 pub fn cell(text: impl ToString) -> Cell {
     let text = text.to_string();
     Cell {
         text: if text.is_empty() {
-            NOTHING.to_owned()
+            PLACEHOLDER.to_owned()
         } else {
             text
         },
-        tone: Tone::Plain,
+        severity: Severity::Plain,
     }
 }
 
-/// A cell of what may not be there.
-pub fn cell_if(text: Option<impl ToString>) -> Cell {
+/// Creates a cell from an optional value. `None` is shown as `-`.
+pub fn optional_cell(text: Option<impl ToString>) -> Cell {
     cell(text.map_or_else(String::new, |text| text.to_string()))
 }
 
-/// Several values as the text of one cell.
+/// Joins values with commas.
 pub fn comma_separated(values: &[impl ToString]) -> String {
     let texts: Vec<String> = values.iter().map(ToString::to_string).collect();
     texts.join(",")
 }
 
 impl Cell {
-    /// The same cell in this tone.
-    pub fn toned(self, tone: Tone) -> Self {
-        Self { tone, ..self }
+    /// Sets the severity of the cell.
+    pub fn with_severity(self, severity: Severity) -> Self {
+        Self { severity, ..self }
     }
 
     fn is_number(&self) -> bool {
-        self.text == NOTHING || self.text.parse::<f64>().is_ok()
+        self.text == PLACEHOLDER || self.text.parse::<f64>().is_ok()
     }
 
     fn width(&self) -> usize {
@@ -81,21 +81,22 @@ impl Cell {
     }
 }
 
-/// A table with a head. It is written with colours; whoever prints it takes them out where they do not belong.
+/// A table with a header row. `Display` always emits ANSI colors; the output stream strips them if
+/// necessary.
 #[derive(Clone, Debug)]
 pub struct Table {
-    head: Vec<Cell>,
+    header: Vec<Cell>,
     rows: Vec<Vec<Cell>>,
 }
 
 impl Table {
-    /// A table with these columns; each row has a cell for each of them.
+    /// Creates a table from column names and rows.
     pub fn new<const COLUMNS: usize>(
-        head: [&str; COLUMNS],
+        header: [&str; COLUMNS],
         rows: impl IntoIterator<Item = [Cell; COLUMNS]>,
     ) -> Self {
         Self {
-            head: head.into_iter().map(cell).collect(),
+            header: header.into_iter().map(cell).collect(),
             rows: rows.into_iter().map(Vec::from).collect(),
         }
     }
@@ -103,27 +104,31 @@ impl Table {
 
 impl fmt::Display for Table {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let columns = self.head.iter().enumerate().map(|(index, head)| {
+        let columns = self.header.iter().enumerate().map(|(index, header)| {
             let cells = || self.rows.iter().filter_map(move |row| row.get(index));
             let width = cells().map(Cell::width).max().unwrap_or(0);
             let is_number = !self.rows.is_empty() && cells().all(Cell::is_number);
-            (width.max(head.width()), is_number)
+            (width.max(header.width()), is_number)
         });
         let columns: Vec<(usize, bool)> = columns.collect();
         let bold = Style::new().bold();
-        for (index, row) in std::iter::once(&self.head).chain(&self.rows).enumerate() {
+        for (index, row) in std::iter::once(&self.header).chain(&self.rows).enumerate() {
             if index > 0 {
                 writeln!(formatter)?;
             }
-            let mut blanks = 0;
+            let mut pending_spaces = 0;
             for (cell, (width, is_number)) in row.iter().zip(&columns) {
-                let style = if index == 0 { bold } else { cell.tone.style() };
-                let missing = width - cell.width();
-                let before = if *is_number { missing } else { 0 };
-                // Blanks are written only before something, so that no line ends in them.
-                write!(formatter, "{:1$}", "", blanks + before)?;
+                let style = if index == 0 {
+                    bold
+                } else {
+                    cell.severity.style()
+                };
+                let padding = width - cell.width();
+                let left_padding = if *is_number { padding } else { 0 };
+                // Defer padding until the next cell to avoid trailing whitespace.
+                write!(formatter, "{:1$}", "", pending_spaces + left_padding)?;
                 write!(formatter, "{style}{}{style:#}", cell.text)?;
-                blanks = GAP + missing - before;
+                pending_spaces = GAP + padding - left_padding;
             }
         }
         Ok(())
@@ -135,12 +140,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn columns_are_aligned_and_numbers_stand_to_the_right() {
+    fn columns_are_padded_and_numbers_right_aligned() {
         let table = Table::new(
             ["TOPIC", "LAG", "STATE"],
             [
                 [cell("orders"), cell(1_200), cell("up")],
-                [cell("é"), cell_if(None::<u64>), cell("")],
+                [cell("é"), optional_cell(None::<u64>), cell("")],
             ],
         );
         let plain = anstream::adapter::strip_str(&table.to_string()).to_string();
@@ -151,8 +156,11 @@ mod tests {
     }
 
     #[test]
-    fn a_tone_is_a_colour_and_does_not_move_its_neighbours() {
-        let table = Table::new(["A", "B"], [[cell("down").toned(Tone::Bad), cell("x")]]);
+    fn color_does_not_affect_alignment() {
+        let table = Table::new(
+            ["A", "B"],
+            [[cell("down").with_severity(Severity::Bad), cell("x")]],
+        );
         let text = table.to_string();
         assert!(text.contains("\u{1b}[31mdown\u{1b}[0m  x"), "{text:?}");
     }

@@ -1,12 +1,12 @@
 #!/usr/bin/env python3
-"""Apache Kafka on this machine, installed from Maven Central.
+"""Installs Apache Kafka from Maven Central and runs it locally.
 
     benches/peers/kafka.py --one                                       one broker
-    benches/peers/kafka.py --one --user alice:alice-secret             with users, for SASL/PLAIN and both SCRAMs
-    benches/peers/kafka.py --one --user alice:alice-secret --tls       with listeners for TLS as well
+    benches/peers/kafka.py --one --user alice:alice-secret             with users, for SASL/PLAIN and SCRAM
+    benches/peers/kafka.py --one --user alice:alice-secret --tls       with additional TLS listeners
 
-Prints one line of JSON once clients can come: their address for each kind of listener, and the processes. It runs
-until SIGTERM or Ctrl-C, and whatever it started ends with it.
+When the brokers are ready, prints one JSON line with the listener addresses and process IDs. Runs until SIGTERM or
+Ctrl-C, then stops the brokers.
 """
 
 import argparse
@@ -18,15 +18,15 @@ import signal
 import sys
 import tempfile
 
-from processes import HERE, INSTALLED, end, free_ports, listens, run, start, wait_for
+from processes import HERE, INSTALLED, terminate_all, free_ports, is_listening, run, start, wait_for
 
 PROGRAMS = INSTALLED / "kafka"
 CLASSES = ["-cp", f"{PROGRAMS}/libraries/*"]
 CLUSTER_ID = "corelogPeersKafka00000"
-# What Kafka's own start script gives its brokers.
+# The JVM options of Kafka's start script.
 JVM = ["-server", "-XX:+UseG1GC", "-XX:MaxGCPauseMillis=20", "-XX:InitiatingHeapOccupancyPercent=35"]
 JVM += ["-XX:+ExplicitGCInvokesConcurrent", "-Djava.awt.headless=true"]
-# For programs that end soon, and for a broker that is to be there quickly.
+# JVM options that minimize startup time.
 JVM_QUICK = ["-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", "-Xshare:auto"]
 PASSWORD = "corelog-peers"
 PLAIN = "org.apache.kafka.common.security.plain.PlainLoginModule required"
@@ -34,29 +34,29 @@ SCRAM = "org.apache.kafka.common.security.scram.ScramLoginModule required"
 
 
 def install():
-    """Puts Kafka below target/, once for each version; the answer is the version."""
+    """Installs the pinned Kafka version under target/ if necessary, and returns the version."""
     manifest = HERE / "kafka/pom.xml"
-    wanted, mark = manifest.read_text(), PROGRAMS / "installed.xml"
+    wanted, marker = manifest.read_text(), PROGRAMS / "installed.xml"
     INSTALLED.mkdir(parents=True, exist_ok=True)
     with open(INSTALLED / "kafka.lock", "w") as lock:
-        # Whoever comes second finds it installed.
+        # Serialize concurrent installations.
         fcntl.flock(lock, fcntl.LOCK_EX)
-        if not mark.exists() or mark.read_text() != wanted:
+        if not marker.exists() or marker.read_text() != wanted:
             shutil.rmtree(PROGRAMS, ignore_errors=True)
             PROGRAMS.mkdir()
             run("mvn", "--batch-mode", "--quiet", "-Dstyle.color=never", "--file", manifest,
                 f"-DbuildDirectory={PROGRAMS}", "compile")
-            mark.write_text(wanted)
+            marker.write_text(wanted)
     (broker,) = PROGRAMS.glob("libraries/kafka-server-[0-9]*.jar")
     return broker.stem.removeprefix("kafka-server-")
 
 
 class Kafka:
-    """Brokers that are controllers as well, in folders of their own below `folder`. `cpus`: those of each in turn."""
+    """A cluster of combined broker/controller nodes under `directory`. `cpus` holds one CPU list per broker."""
 
-    def __init__(self, folder, count=3, settings=None, heap_mb=1024, cpus=None, users=None, tls=False, ports=(), quick=False):
-        self.folder, self.cpus = pathlib.Path(folder), cpus
-        self.folder.mkdir(parents=True, exist_ok=True)
+    def __init__(self, directory, count=3, settings=None, heap_mb=1024, cpus=None, users=None, tls=False, ports=(), quick=False):
+        self.directory, self.cpus = pathlib.Path(directory), cpus
+        self.directory.mkdir(parents=True, exist_ok=True)
         kinds = ["PLAINTEXT"]
         kinds += ["SASL_PLAINTEXT"] if users else []
         kinds += ["SSL"] if tls else []
@@ -83,59 +83,59 @@ class Kafka:
             "group.initial.rebalance.delay.ms": 0,
         }
         if users:
-            self.settings |= with_users(users, kinds)
+            self.settings |= sasl_settings(users, kinds)
         if tls:
-            self.settings |= self.with_certificate()
+            self.settings |= self.tls_settings()
         self.settings |= settings or {}
         self.controllers, self.users = controllers, users or {}
         self.processes = []
 
-    def begin(self):
-        """Formats the folders, starts the brokers, and waits until they listen."""
+    def start_cluster(self):
+        """Formats the log directories, starts the brokers and waits until they accept connections."""
         for index, listeners in enumerate(self.listeners):
-            own = self.folder / f"broker-{index + 1}"
-            own.mkdir(exist_ok=True)
+            broker_dir = self.directory / f"broker-{index + 1}"
+            broker_dir.mkdir(exist_ok=True)
             addresses = [f"{kind}://127.0.0.1:{port}" for kind, port in listeners.items()]
             lines = self.settings | {
                 "node.id": index + 1,
-                "log.dirs": own / "data",
+                "log.dirs": broker_dir / "data",
                 "listeners": ",".join([*addresses, f"CONTROLLER://127.0.0.1:{self.controllers[index]}"]),
                 "advertised.listeners": ",".join(addresses),
             }
-            (own / "server.properties").write_text("".join(f"{name}={value}\n" for name, value in lines.items()))
+            (broker_dir / "server.properties").write_text("".join(f"{name}={value}\n" for name, value in lines.items()))
             scram = [f"--add-scram=SCRAM-SHA-{bits}=[name={name},password={password}]"
                      for name, password in self.users.items() for bits in (256, 512)]
             run("java", *JVM_QUICK, "-Dorg.slf4j.simpleLogger.defaultLogLevel=error", *CLASSES, "kafka.tools.StorageTool",
-                "format", "--cluster-id", CLUSTER_ID, "--config", own / "server.properties", *scram)
+                "format", "--cluster-id", CLUSTER_ID, "--config", broker_dir / "server.properties", *scram)
         for index in range(len(self.listeners)):
             self.processes.append(self.start(index))
         for listeners in self.listeners:
             for port in listeners.values():
-                wait_for(f"Kafka in {self.folder}", lambda: listens(port), self.processes)
+                wait_for(f"Kafka in {self.directory}", lambda: is_listening(port), self.processes)
 
     def start(self, index):
-        own = self.folder / f"broker-{index + 1}"
-        command = ["java", *self.jvm, *CLASSES, "kafka.Kafka", own / "server.properties"]
-        return start(command, own / "log", self.cpus and self.cpus[index % len(self.cpus)], cwd=own)
+        broker_dir = self.directory / f"broker-{index + 1}"
+        command = ["java", *self.jvm, *CLASSES, "kafka.Kafka", broker_dir / "server.properties"]
+        return start(command, broker_dir / "log", self.cpus and self.cpus[index % len(self.cpus)], cwd=broker_dir)
 
-    def with_certificate(self):
-        """A certificate for this machine, which clients find in `certificate.pem`."""
-        store, shown = self.folder / "certificate.p12", self.folder / "certificate.pem"
+    def tls_settings(self):
+        """Creates a self-signed certificate, exports it to `certificate.pem` and returns the TLS settings."""
+        store, pem = self.directory / "certificate.p12", self.directory / "certificate.pem"
         keytool = ["keytool", "-keystore", store, "-storepass", PASSWORD, "-alias", "broker"]
         if not store.exists():
             run(*keytool, "-genkeypair", "-keyalg", "EC", "-storetype", "PKCS12", "-dname", "CN=localhost", "-validity", "3650",
                 "-ext", "san=dns:localhost,ip:127.0.0.1", "-ext", "bc:c=ca:false")
-            run(*keytool, "-exportcert", "-rfc", "-file", shown)
+            run(*keytool, "-exportcert", "-rfc", "-file", pem)
         return {"ssl.keystore.location": store, "ssl.keystore.password": PASSWORD, "ssl.keystore.type": "PKCS12"}
 
     def bootstrap(self, kind="PLAINTEXT"):
         return ",".join(f"127.0.0.1:{listeners[kind]}" for listeners in self.listeners)
 
     def stop(self):
-        end(self.processes)
+        terminate_all(self.processes)
 
 
-def with_users(users, kinds):
+def sasl_settings(users, kinds):
     known = " ".join(f'user_{name}="{password}"' for name, password in users.items())
     settings = {"sasl.enabled.mechanisms": "PLAIN,SCRAM-SHA-256,SCRAM-SHA-512"}
     for kind in kinds:
@@ -151,37 +151,37 @@ def with_users(users, kinds):
 
 def main():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--one", action="store_true", help="one broker in place of three")
-    parser.add_argument("--folder", type=pathlib.Path, help="a folder for its data, which goes when it ends")
-    parser.add_argument("--user", action="append", default=[], metavar="NAME:PASSWORD", help="may be given more than once")
-    parser.add_argument("--tls", action="store_true", help="listeners with a certificate of this machine's own")
-    parser.add_argument("--port", type=int, help="of the first listener; without it, free ones")
-    parser.add_argument("--set", action="append", default=[], metavar="NAME=VALUE", help="a broker's setting")
+    parser.add_argument("--one", action="store_true", help="start one broker instead of three")
+    parser.add_argument("--folder", type=pathlib.Path, help="parent of the temporary data directory")
+    parser.add_argument("--user", action="append", default=[], metavar="NAME:PASSWORD", help="add a SASL user (repeatable)")
+    parser.add_argument("--tls", action="store_true", help="add TLS listeners with a self-signed certificate")
+    parser.add_argument("--port", type=int, help="port of the first listener (default: a free port)")
+    parser.add_argument("--set", action="append", default=[], metavar="NAME=VALUE", help="override a broker setting")
     arguments = parser.parse_args()
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(0))
     install()
     if arguments.folder:
         arguments.folder.mkdir(parents=True, exist_ok=True)
-    folder = pathlib.Path(tempfile.mkdtemp(prefix="kafka-", dir=arguments.folder))
+    directory = pathlib.Path(tempfile.mkdtemp(prefix="kafka-", dir=arguments.folder))
     kafka = None
     try:
         kafka = Kafka(
-            folder, 1 if arguments.one else 3, dict(one.split("=", 1) for one in arguments.set), heap_mb=512,
-            users=dict(one.split(":", 1) for one in arguments.user), tls=arguments.tls,
+            directory, 1 if arguments.pair else 3, dict(pair.split("=", 1) for pair in arguments.set), heap_mb=512,
+            users=dict(pair.split(":", 1) for pair in arguments.user), tls=arguments.tls,
             ports=[arguments.port] if arguments.port else [], quick=True,
         )
-        kafka.begin()
-        told = {kind.lower(): kafka.bootstrap(kind) for kind in kafka.listeners[0]}
+        kafka.start_cluster()
+        endpoints = {kind.lower(): kafka.bootstrap(kind) for kind in kafka.listeners[0]}
         if arguments.tls:
-            told["certificate"] = str(folder / "certificate.pem")
-        print(json.dumps(told | {"pids": [process.pid for process in kafka.processes]}), flush=True)
+            endpoints["certificate"] = str(directory / "certificate.pem")
+        print(json.dumps(endpoints | {"pids": [process.pid for process in kafka.processes]}), flush=True)
         signal.pause()
     except KeyboardInterrupt:
         pass
     finally:
         if kafka:
             kafka.stop()
-        shutil.rmtree(folder, ignore_errors=True)
+        shutil.rmtree(directory, ignore_errors=True)
 
 
 if __name__ == "__main__":

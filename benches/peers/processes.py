@@ -1,4 +1,4 @@
-"""Programs of the peers: where they are installed, which ports and CPUs they get, and that they end with whoever started them."""
+"""Process management for the benchmarks: install paths, ports, CPU affinity and cleanup."""
 
 import ctypes
 import os
@@ -17,63 +17,63 @@ PR_SET_PDEATHSIG = 1
 LIBC = ctypes.CDLL(None)
 
 
-def say(text):
+def emit(text):
     print(text, flush=True)
 
 
-def note(text):
+def progress(text):
     print(text, file=sys.stderr, flush=True)
 
 
-def end_with_parent():
-    """Called in a new process: it is killed when this one ends, however that comes about."""
+def kill_on_parent_exit():
+    """Makes the kernel kill the calling process when its parent exits."""
     LIBC.prctl(PR_SET_PDEATHSIG, signal.SIGKILL)
 
 
-def attempt(*command, **options):
-    """Runs a command to its end, with nothing of it shown."""
-    options = {"capture_output": True, "text": True, "preexec_fn": end_with_parent} | options
+def try_run(*command, **options):
+    """Runs a command to completion and captures its output."""
+    options = {"capture_output": True, "text": True, "preexec_fn": kill_on_parent_exit} | options
     return subprocess.run([str(word) for word in command], **options)
 
 
 def run(*command, **options):
-    """A command's output; its complaint is the last thing that is seen if it fails."""
-    done = attempt(*command, **options)
-    if done.returncode:
-        sys.exit(f"{' '.join(map(str, command))}\n{done.stdout}{done.stderr}")
-    return done.stdout
+    """Returns a command's stdout. If the command fails, prints its output and exits."""
+    completed = try_run(*command, **options)
+    if completed.returncode:
+        sys.exit(f"{' '.join(map(str, command))}\n{completed.stdout}{completed.stderr}")
+    return completed.stdout
 
 
 def start(command, log, cpus=None, **options):
-    """Starts a program on these CPUs."""
+    """Starts a process pinned to `cpus` and appends its output to `log`."""
 
     def prepare():
-        end_with_parent()
+        kill_on_parent_exit()
         if cpus:
             os.sched_setaffinity(0, cpus)
 
-    with open(log, "a") as told:
-        options = {"stdout": told, "stderr": told, "stdin": subprocess.DEVNULL} | options
+    with open(log, "a") as log_file:
+        options = {"stdout": log_file, "stderr": log_file, "stdin": subprocess.DEVNULL} | options
         return subprocess.Popen([str(word) for word in command], preexec_fn=prepare, **options)
 
 
-def end(processes, patience_s=20):
-    """Ends processes in order, and those that take too long at once."""
+def terminate_all(processes, timeout_s=20):
+    """Sends SIGTERM to the processes, then SIGKILL to any still running after `timeout_s`."""
     for process in processes:
         if process.poll() is None:
             process.send_signal(signal.SIGCONT)
             process.terminate()
-    until = time.monotonic() + patience_s
+    deadline = time.monotonic() + timeout_s
     for process in processes:
         try:
-            process.wait(max(0.01, until - time.monotonic()))
+            process.wait(max(0.01, deadline - time.monotonic()))
         except subprocess.TimeoutExpired:
             process.kill()
             process.wait()
 
 
-def shares(cpus, brokers_count):
-    """The CPUs of each broker in turn, as many for each, and those of the load: a quarter, at least one."""
+def split_cpus(cpus, brokers_count):
+    """Returns equal-sized CPU lists for the brokers, and a quarter of the CPUs (at least one) for the load generator."""
     count = max(1, len(cpus) // 4)
     load, brokers = cpus[-count:], cpus[:-count] or cpus
     each = len(brokers) // brokers_count
@@ -83,47 +83,47 @@ def shares(cpus, brokers_count):
 
 
 def cpu_list(text):
-    """`0-3,8` as numbers."""
-    found = []
+    """Parses a CPU list such as `0-3,8`."""
+    result = []
     for part in text.split(","):
         first, _, last = part.partition("-")
-        found += range(int(first), int(last or first) + 1)
-    return found
+        result += range(int(first), int(last or first) + 1)
+    return result
 
 
-# Ports that the system does not give out by itself.
+# Stay below the ephemeral port range.
 next_port = 20_000 + os.getpid() % 1_000 * 10
 
 
 def free_ports(count):
-    """Ports in a row that nobody listens at, each given out once."""
+    """Allocates `count` consecutive unused ports."""
     global next_port
-    found = []
-    while len(found) < count:
+    result = []
+    while len(result) < count:
         if next_port >= 32_000:
-            next_port, found = 20_000, []
+            next_port, result = 20_000, []
         next_port += 1
-        with socket.socket() as tried:
-            tried.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        with socket.socket() as probe:
+            probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
             try:
-                tried.bind(("127.0.0.1", next_port))
-                found.append(next_port)
+                probe.bind(("127.0.0.1", next_port))
+                result.append(next_port)
             except OSError:
-                found = []
-    return found
+                result = []
+    return result
 
 
-def wait_for(what, is_so, processes=(), patience_s=120, every_s=0.05):
-    """Waits until something is so; what it returned is the answer."""
-    until = time.monotonic() + patience_s
-    while not (found := is_so()):
-        if time.monotonic() > until or any(process.poll() is not None for process in processes):
-            sys.exit(f"{what}: it does not come to that")
-        time.sleep(every_s)
-    return found
+def wait_for(label, condition, processes=(), timeout_s=120, interval_s=0.05):
+    """Polls `condition` and returns its first truthy result. Exits on timeout or if one of `processes` exits."""
+    deadline = time.monotonic() + timeout_s
+    while not (result := condition()):
+        if time.monotonic() > deadline or any(process.poll() is not None for process in processes):
+            sys.exit(f"failed waiting for {label}: a process exited or {timeout_s} s elapsed")
+        time.sleep(interval_s)
+    return result
 
 
-def listens(port):
+def is_listening(port):
     try:
         socket.create_connection(("127.0.0.1", port), 1).close()
         return True

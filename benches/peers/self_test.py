@@ -1,13 +1,13 @@
 #!/usr/bin/env python3
-"""What is said of figures, and who gets which CPUs. Needs nothing installed: benches/peers/self_test.py"""
+"""Tests the statistics and CPU assignment. Has no dependencies: benches/peers/self_test.py"""
 
 import unittest
 
-from processes import cpu_list, shares
-from report import interval, judge, rises, table
+from processes import cpu_list, split_cpus
+from report import interval, check_targets, is_rising, table
 
 
-def found(records_per_s, p99_us=3_000):
+def result(records_per_s, p99_us=3_000):
     return {
         "large": {"records_per_s": records_per_s, "broker_cpu_s_per_gb": 2.0},
         "same_rate": {"ack_us": {"p99": p99_us}},
@@ -15,42 +15,42 @@ def found(records_per_s, p99_us=3_000):
 
 
 class SelfTest(unittest.TestCase):
-    def test_an_interval_gives_up_ends_only_once_there_are_runs_enough(self):
+    def test_interval_trims_extremes_only_with_enough_runs(self):
         self.assertEqual(interval([3, 1, 2]), (2, 1, 3))
         self.assertEqual(interval([5, 1, 2, 3, 4]), (3, 1, 5))
         self.assertEqual(interval(range(1, 9)), (4.5, 2, 7))
 
-    def test_ratios_are_those_of_the_same_turn(self):
-        judged = judge([found(300), found(900), found(30)] * 2, [found(100), found(200), found(10)] * 2)
-        by_name = {what: (median, low, high, is_met) for what, _, median, low, high, is_met in judged}
+    def test_ratios_use_paired_runs(self):
+        checks = check_targets([result(300), result(900), result(30)] * 2, [result(100), result(200), result(10)] * 2)
+        by_name = {label: (median, low, high, is_met) for label, _, median, low, high, is_met in checks}
         self.assertEqual(by_name["records/s, batches of 100 kB, 3 of 3 in sync"], (3, 3, 4.5, True))
         self.assertEqual(by_name["CPU per GB, batches of 100 kB, 3 of 3 in sync"], (1, 1, 1, False))
 
-    def test_a_pause_in_its_rise_does_not_make_a_system_warm(self):
+    def test_brief_plateau_does_not_end_warm_up(self):
         # Kafka, on a busy machine.
         rates = [248, 1510, 2228, 2376, 2772, 3242, 3712, 3589, 3638, 3787, 4257, 4059, 4628, 5544]
-        self.assertTrue(all(rises(rates[:count]) for count in range(1, len(rates) + 1)))
-        self.assertFalse(rises([50, 64, 61, 54, 60, 62]))
+        self.assertTrue(all(is_rising(rates[:count]) for count in range(1, len(rates) + 1)))
+        self.assertFalse(is_rising([50, 64, 61, 54, 60, 62]))
 
-    def test_a_few_runs_are_no_verdict(self):
-        self.assertEqual({is_met for *_, is_met in judge([found(900)] * 4, [found(1)] * 4)}, {None})
+    def test_too_few_runs_give_no_verdict(self):
+        self.assertEqual({is_met for *_, is_met in check_targets([result(900)] * 4, [result(1)] * 4)}, {None})
 
-    def test_a_latency_has_to_be_a_third(self):
-        quick, slow = [found(1, 1_000)] * 5, [found(1, 2_900)] * 5
-        is_met = {what: met for what, *_, met in judge(quick, slow)}
-        self.assertFalse(is_met["p99 of acknowledgements at the same rate, 3 of 3 in sync"])
+    def test_latency_target_is_one_third(self):
+        quick, slow = [result(1, 1_000)] * 5, [result(1, 2_900)] * 5
+        is_met = {label: met for label, *_, met in check_targets(quick, slow)}
+        self.assertFalse(is_met["p99 ack latency at the same rate, 3 of 3 in sync"])
 
-    def test_what_was_not_measured_is_left_out(self):
-        text = table({"one": "One", "two": "Two"}, {"one": [found(1_000)], "two": [{}]})
+    def test_table_omits_missing_measurements(self):
+        text = table({"one": "One", "two": "Two"}, {"one": [result(1_000)], "two": [{}]})
         self.assertIn("| publish in batches of 100 kB: records/s | 1,000 |  |", text)
-        self.assertIn("acknowledged after, p99 ms | 3.00 |", text)
+        self.assertIn("ack latency, p99 ms | 3.00 |", text)
         self.assertNotIn("catch-up", text)
 
-    def test_brokers_get_as_many_cpus_each_and_the_load_its_own(self):
-        self.assertEqual(shares([4], 3), ([[4]], [4]))
-        self.assertEqual(shares([0, 1], 3), ([[0]], [1]))
-        self.assertEqual(shares([0, 1, 2], 3), ([[0], [1]], [2]))
-        self.assertEqual(shares(cpu_list("0-7"), 3), ([[0, 1], [2, 3], [4, 5]], [6, 7]))
+    def test_cpus_are_split_between_brokers_and_load_generator(self):
+        self.assertEqual(split_cpus([4], 3), ([[4]], [4]))
+        self.assertEqual(split_cpus([0, 1], 3), ([[0]], [1]))
+        self.assertEqual(split_cpus([0, 1, 2], 3), ([[0], [1]], [2]))
+        self.assertEqual(split_cpus(cpu_list("0-7"), 3), ([[0, 1], [2, 3], [4, 5]], [6, 7]))
         self.assertEqual(cpu_list("0-2,8"), [0, 1, 2, 8])
 
 

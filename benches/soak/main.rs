@@ -1,14 +1,17 @@
-//! Two cores under disk, network and cross-core load at once, watched for stalls.
+//! Runs two cores under concurrent disk, network and cross-core load and detects stalls.
 //!
 //! `cargo run --release -p corelog-shard --example soak -- --seconds 600 --folder <on a real disk>`
 //!
-//! A stall is a timer, or a message from the other core, that a reactor served more than 50 ms
-//! late. Beside each core a plain thread, pinned to the same CPU, sleeps and wakes as well, and
-//! keeps what the kernel says of the core's thread. A stall that the plain thread saw too, or during
-//! which the core's thread (for a message: either core's) stood in the CPU's queue, is the
-//! machine's; so is one that the thread spent blocked in the kernel, as far as a plain program's
-//! direct write waited for the disk as long. Any other is the reactor's, and one of those ends the
-//! program with status 1.
+//! A stall is a timer or cross-core message that a reactor handles more than 50 ms late. Each core
+//! has a monitor thread, pinned to the same CPU, that wakes periodically and samples the kernel's
+//! scheduler statistics for the core's thread. A stall is attributed to the machine if:
+//!
+//! - the monitor thread was also delayed;
+//! - the core's thread (for a message, either core's) was waiting in the run queue; or
+//! - the thread was blocked in the kernel, and an independent direct write waited as long for the
+//!   disk.
+//!
+//! Any other stall is attributed to the reactor and makes the program exit with status 1.
 
 use std::cell::{Cell, RefCell};
 use std::fs;
@@ -24,22 +27,22 @@ use bytes::{Bytes, BytesMut};
 use corelog_shard::uring::channel::{Receiver, Reply, Sender, bounded, reply};
 use corelog_shard::uring::{
     Connector, CoreOptions, DirectBuffer, DirectFile, Listener, MachineShare, SocketOptions,
-    Stream, WriteOrder, check_locked_memory, clock, directory, next_turn, place_cores, run_core,
-    sleep, spawn_background, spawn_local,
+    Stream, SyncMode, check_locked_memory, clock, directory, place_cores, run_core, sleep,
+    spawn_background, spawn_local, yield_now,
 };
 
-mod watch;
+mod monitor;
 
-use watch::{Late, STALL_US, Seen, probe_disk, report, thread_path, watch};
+use monitor::{CoreResults, LateEvent, STALL_US, probe_disk, report, sample_thread, thread_path};
 
-/// Messages of a burst between cores.
+/// Messages per cross-core burst.
 const BURST: usize = 300;
 
-/// Files each core appends to, and bytes of each.
+/// Number and size of the files that each core appends to.
 const FILES: usize = 4;
 const FILE_BYTES: u64 = 32 << 20;
 
-/// Connections from each core to the other, and bytes of a frame.
+/// Number of connections from each core to the other, and the frame size.
 const CONNECTIONS: usize = 4;
 const FRAME_BYTES: usize = 256 << 10;
 
@@ -55,133 +58,131 @@ struct Ping {
 fn main() -> io::Result<()> {
     let Settings {
         seconds,
-        folder,
+        directory,
         order,
-    } = settings_from(std::env::args().skip(1))?;
+    } = parse_settings(std::env::args().skip(1))?;
     check_locked_memory(2, IO_MEMORY_BYTES).map_err(io::Error::other)?;
     let placement = place_cores(2, MachineShare::WHOLE, None)?;
-    if let Some(notice) = &placement.notice {
+    if let Some(notice) = &placement.warning {
         println!("{notice}");
     }
     let (to_first, first_inbox) = bounded::<Ping>(1024);
     let (to_second, second_inbox) = bounded::<Ping>(1024);
-    let (address_of_first, first_address) = reply::<SocketAddr>();
-    let (address_of_second, second_address) = reply::<SocketAddr>();
-    let (first_meets, second_awaits) = bounded::<()>(4);
-    let (second_meets, first_awaits) = bounded::<()>(4);
+    let (first_address_sender, first_address) = reply::<SocketAddr>();
+    let (second_address_sender, second_address) = reply::<SocketAddr>();
+    let (first_signal, second_receiver) = bounded::<()>(4);
+    let (second_signal, first_receiver) = bounded::<()>(4);
     let stop = Arc::new(AtomicBool::new(false));
     let mut cores = Vec::new();
-    let mut watchers = Vec::new();
-    let ends = [
+    let mut monitors = Vec::new();
+    let endpoints = [
         (
             to_second,
             first_inbox,
-            address_of_first,
+            first_address_sender,
             second_address,
-            Meeting(first_meets, first_awaits),
+            Barrier(first_signal, first_receiver),
         ),
         (
             to_first,
             second_inbox,
-            address_of_second,
+            second_address_sender,
             first_address,
-            Meeting(second_meets, second_awaits),
+            Barrier(second_signal, second_receiver),
         ),
     ];
-    for (index, (outbox, inbox, own_address, other_address, meeting)) in
-        ends.into_iter().enumerate()
+    for (index, (outbox, inbox, address_sender, peer_address, barrier)) in
+        endpoints.into_iter().enumerate()
     {
         let cpu = placement.cpus.get(index).copied().flatten();
         let options = CoreOptions {
             cpu,
-            spin_us: if placement.may_spin { 50 } else { 0 },
+            busy_poll_us: if placement.may_spin { 50 } else { 0 },
             io_memory_bytes: IO_MEMORY_BYTES,
             name: format!("core-{index}"),
             ..CoreOptions::default()
         };
-        let folder = folder.join(format!("core-{index}"));
-        let (name_to, name) = std::sync::mpsc::channel();
+        let directory = directory.join(format!("core-{index}"));
+        let (path_sender, path_receiver) = std::sync::mpsc::channel();
         let core = run_core(options, move || async move {
             let listener = Listener::bind(
                 SocketAddr::from(([127, 0, 0, 1], 0)),
                 SocketOptions::default(),
             )?;
-            let _ = own_address.send(listener.local_address());
-            let other_address = other_address.await.map_err(io::Error::other)?;
-            let _ = name_to.send(thread_path()?);
-            let load = Load {
+            let _ = address_sender.send(listener.local_address());
+            let peer_address = peer_address.await.map_err(io::Error::other)?;
+            let _ = path_sender.send(thread_path()?);
+            let load = Workload {
                 outbox,
                 inbox,
                 listener,
-                other_address,
-                folder,
+                peer_address,
+                directory,
                 order,
-                meeting,
+                barrier,
             };
             load.run(Duration::from_secs(seconds)).await
         })?;
         cores.push(core);
         let stop = Arc::clone(&stop);
-        watchers.push(std::thread::spawn(move || {
-            let thread = name.recv().unwrap_or_default();
-            watch(cpu, &thread, &stop)
+        monitors.push(std::thread::spawn(move || {
+            let thread = path_receiver.recv().unwrap_or_default();
+            sample_thread(cpu, &thread, &stop)
         }));
     }
     let prober = {
-        let (path, stop) = (folder.join("probe"), Arc::clone(&stop));
-        fs::create_dir_all(&folder)?;
+        let (path, stop) = (directory.join("probe"), Arc::clone(&stop));
+        fs::create_dir_all(&directory)?;
         std::thread::spawn(move || probe_disk(&path, &stop))
     };
-    let mut seen = Vec::new();
+    let mut results = Vec::new();
     for core in cores {
-        seen.push(core.join()??);
+        results.push(core.join()??);
     }
     stop.store(true, Ordering::Relaxed);
-    let mut watched = Vec::new();
-    for watcher in watchers {
-        watched.push(
-            watcher
+    let mut samples = Vec::new();
+    for monitor in monitors {
+        samples.push(
+            monitor
                 .join()
-                .map_err(|_| io::Error::other("a watcher panicked"))?,
+                .map_err(|_| io::Error::other("monitor thread panicked"))?,
         );
     }
     let probes = prober
         .join()
-        .map_err(|_| io::Error::other("the prober panicked"))??;
-    let mut reactors_fault = 0;
-    for (index, seen) in seen.iter().enumerate() {
-        reactors_fault += report(index, seconds, seen, &watched, &probes);
+        .map_err(|_| io::Error::other("disk probe thread panicked"))??;
+    let mut reactor_stalls = 0;
+    for (index, results) in results.iter().enumerate() {
+        reactor_stalls += report(index, seconds, results, &samples, &probes);
     }
-    if reactors_fault > 0 {
-        println!(
-            "verdict: FAILED, {reactors_fault} stalls above 50 ms that the machine does not explain"
-        );
+    if reactor_stalls > 0 {
+        println!("result: FAILED, {reactor_stalls} stalls above 50 ms attributed to the reactor");
         std::process::exit(1);
     }
-    println!("verdict: passed, no stall above 50 ms that the machine does not explain");
-    fs::remove_dir_all(&folder)
+    println!("result: passed, no stall above 50 ms attributed to the reactor");
+    fs::remove_dir_all(&directory)
 }
 
 struct Settings {
     seconds: u64,
-    folder: PathBuf,
-    order: WriteOrder,
+    directory: PathBuf,
+    order: SyncMode,
 }
 
-fn settings_from(mut arguments: impl Iterator<Item = String>) -> io::Result<Settings> {
-    let order = WriteOrder::SyncedWrites;
+fn parse_settings(mut arguments: impl Iterator<Item = String>) -> io::Result<Settings> {
+    let order = SyncMode::SyncedWrites;
     let mut settings = Settings {
         seconds: 120,
-        folder: PathBuf::from("target/soak"),
+        directory: PathBuf::from("target/soak"),
         order,
     };
     while let Some(name) = arguments.next() {
         let value = arguments.next().unwrap_or_default();
         match (name.as_str(), value.as_str()) {
             ("--seconds", _) => settings.seconds = value.parse().map_err(io::Error::other)?,
-            ("--folder", _) => settings.folder = PathBuf::from(value),
-            ("--durable", "synced-writes") => settings.order = WriteOrder::SyncedWrites,
-            ("--durable", "write-then-sync") => settings.order = WriteOrder::WriteThenSync,
+            ("--folder", _) => settings.directory = PathBuf::from(value),
+            ("--durable", "synced-writes") => settings.order = SyncMode::SyncedWrites,
+            ("--durable", "write-then-sync") => settings.order = SyncMode::WriteThenSync,
             _ => {
                 let expected =
                     "expected --seconds, --folder or --durable synced-writes|write-then-sync";
@@ -192,35 +193,35 @@ fn settings_from(mut arguments: impl Iterator<Item = String>) -> io::Result<Sett
     Ok(settings)
 }
 
-/// One core's load.
-struct Load {
+/// The workload of one core.
+struct Workload {
     outbox: Sender<Ping>,
     inbox: Receiver<Ping>,
     listener: Listener,
-    other_address: SocketAddr,
-    folder: PathBuf,
-    order: WriteOrder,
-    meeting: Meeting,
+    peer_address: SocketAddr,
+    directory: PathBuf,
+    order: SyncMode,
+    barrier: Barrier,
 }
 
-/// Lets both cores begin, and end, together.
-struct Meeting(Sender<()>, Receiver<()>);
+/// Synchronizes the start and the end of the two cores.
+struct Barrier(Sender<()>, Receiver<()>);
 
-impl Meeting {
-    async fn meet(&self) -> io::Result<()> {
+impl Barrier {
+    async fn wait(&self) -> io::Result<()> {
         self.0
             .send(())
             .await
-            .map_err(|_| io::Error::other("the other core is gone"))?;
+            .map_err(|_| io::Error::other("the other core has exited"))?;
         self.1.recv().await.map_err(io::Error::other)
     }
 }
 
-/// What the tasks of a core note down.
+/// Measurements shared by the tasks of one core.
 #[derive(Default)]
-struct Notes {
-    until_us: Cell<u64>,
-    late: RefCell<Vec<Late>>,
+struct Recorder {
+    deadline_us: Cell<u64>,
+    late_events: RefCell<Vec<LateEvent>>,
     timer_us: RefCell<Vec<u64>>,
     one_way_us: RefCell<Vec<u64>>,
     burst_us: RefCell<Vec<u64>>,
@@ -230,17 +231,17 @@ struct Notes {
     received: Cell<u64>,
 }
 
-impl Notes {
-    fn goes_on(&self) -> bool {
-        clock::monotonic().0 < self.until_us.get()
+impl Recorder {
+    fn is_running(&self) -> bool {
+        clock::monotonic().0 < self.deadline_us.get()
     }
 
-    fn lateness(&self, kind: &'static str, due_us: u64, figures: &RefCell<Vec<u64>>) {
+    fn record_delay(&self, kind: &'static str, due_us: u64, latencies: &RefCell<Vec<u64>>) {
         let served_us = clock::monotonic().0;
         let late_us = served_us.saturating_sub(due_us);
-        figures.borrow_mut().push(late_us);
+        latencies.borrow_mut().push(late_us);
         if late_us > STALL_US {
-            self.late.borrow_mut().push(Late {
+            self.late_events.borrow_mut().push(LateEvent {
                 due_us,
                 served_us,
                 kind,
@@ -249,95 +250,96 @@ impl Notes {
     }
 }
 
-impl Load {
-    async fn run(self, duration: Duration) -> io::Result<Seen> {
+impl Workload {
+    async fn run(self, duration: Duration) -> io::Result<CoreResults> {
         let Self {
             outbox,
             inbox,
             listener,
-            other_address,
-            folder,
+            peer_address,
+            directory,
             order,
-            meeting,
+            barrier,
         } = self;
-        directory::create_all(&folder).await?;
+        directory::create_all(&directory).await?;
         let mut files = Vec::new();
         for index in 0..FILES {
-            files.push(written_file(&folder, index, order).await?);
+            files.push(zero_filled_file(&directory, index, order).await?);
         }
-        // One that is still writing its files would answer nobody.
-        meeting.meet().await?;
-        let notes = Rc::new(Notes::default());
-        notes
-            .until_us
+        // A core that is still creating its files cannot respond yet.
+        barrier.wait().await?;
+        let recorder = Rc::new(Recorder::default());
+        recorder
+            .deadline_us
             .set(clock::monotonic().0 + duration.as_micros() as u64);
-        spawn_local(answer_pings(inbox, Rc::clone(&notes))).detach();
-        spawn_local(accept(listener, Rc::clone(&notes))).detach();
-        spawn_background(compute_in_turns(Rc::clone(&notes))).detach();
+        spawn_local(serve_pings(inbox, Rc::clone(&recorder))).detach();
+        spawn_local(accept(listener, Rc::clone(&recorder))).detach();
+        spawn_background(run_background_load(Rc::clone(&recorder))).detach();
         let mut tasks = vec![
-            spawn_local(watch_timer(Rc::clone(&notes))),
+            spawn_local(measure_timer_delay(Rc::clone(&recorder))),
             spawn_local(ping_in_bursts(
                 outbox.clone(),
                 Duration::from_millis(2),
-                Rc::clone(&notes),
+                Rc::clone(&recorder),
             )),
-            // The same with pauses that let both reactors fall asleep.
+            // This pause is long enough for both reactors to go to sleep.
             spawn_local(ping_in_bursts(
                 outbox,
                 Duration::from_millis(37),
-                Rc::clone(&notes),
+                Rc::clone(&recorder),
             )),
         ];
         for file in files {
-            tasks.push(spawn_local(append(file, Rc::clone(&notes))));
+            tasks.push(spawn_local(append(file, Rc::clone(&recorder))));
         }
         for _ in 0..CONNECTIONS {
-            tasks.push(spawn_local(send_frames(other_address, Rc::clone(&notes))));
+            tasks.push(spawn_local(send_frames(peer_address, Rc::clone(&recorder))));
         }
         for task in tasks {
             task.await?;
         }
-        // The other core may still wait for answers.
-        meeting.meet().await?;
-        Ok(Seen {
-            late: notes.late.take(),
-            figures: vec![
-                ("timer of 1 ms, lateness", notes.timer_us.take()),
-                (
-                    "message from the other core, one way",
-                    notes.one_way_us.take(),
-                ),
-                ("300 messages and their replies", notes.burst_us.take()),
-                ("256 KiB frame and its answer", notes.frame_us.take()),
-                ("durable append of 4..64 KiB", notes.write_us.take()),
+        // The other core may still be waiting for responses.
+        barrier.wait().await?;
+        Ok(CoreResults {
+            late_events: recorder.late_events.take(),
+            latencies: vec![
+                ("delay of a 1 ms timer", recorder.timer_us.take()),
+                ("cross-core message, one way", recorder.one_way_us.take()),
+                ("300-message burst, round trip", recorder.burst_us.take()),
+                ("256 KiB frame, round trip", recorder.frame_us.take()),
+                ("durable append of 4..64 KiB", recorder.write_us.take()),
             ],
-            bytes: [notes.written.get(), notes.received.get()],
+            bytes: [recorder.written.get(), recorder.received.get()],
         })
     }
 }
 
-async fn watch_timer(notes: Rc<Notes>) -> io::Result<()> {
-    while notes.goes_on() {
+async fn measure_timer_delay(recorder: Rc<Recorder>) -> io::Result<()> {
+    while recorder.is_running() {
         let due_us = clock::monotonic().0 + 1_000;
         sleep(Duration::from_millis(1)).await;
-        notes.lateness("a timer", due_us, &notes.timer_us);
+        recorder.record_delay("a timer", due_us, &recorder.timer_us);
     }
     Ok(())
 }
 
-async fn answer_pings(inbox: Receiver<Ping>, notes: Rc<Notes>) {
+async fn serve_pings(inbox: Receiver<Ping>, recorder: Rc<Recorder>) {
     while let Ok(ping) = inbox.recv().await {
-        notes.lateness("a message", ping.sent_us, &notes.one_way_us);
+        recorder.record_delay("a message", ping.sent_us, &recorder.one_way_us);
         let _ = ping.pong.send(clock::monotonic().0);
     }
 }
 
-async fn ping_in_bursts(outbox: Sender<Ping>, pause: Duration, notes: Rc<Notes>) -> io::Result<()> {
-    while notes.goes_on() {
-        let begin = clock::monotonic().0;
-        let mut answers = Vec::with_capacity(BURST);
+async fn ping_in_bursts(
+    outbox: Sender<Ping>,
+    pause: Duration,
+    recorder: Rc<Recorder>,
+) -> io::Result<()> {
+    while recorder.is_running() {
+        let started_at = clock::monotonic().0;
+        let mut responses = Vec::with_capacity(BURST);
         for _ in 0..BURST {
-            let (pong, answer) = reply();
+            let (pong, response) = reply();
             let ping = Ping {
                 sent_us: clock::monotonic().0,
                 pong,
@@ -345,29 +347,33 @@ async fn ping_in_bursts(outbox: Sender<Ping>, pause: Duration, notes: Rc<Notes>)
             outbox
                 .send(ping)
                 .await
-                .map_err(|_| io::Error::other("the other core is gone"))?;
-            answers.push(answer);
+                .map_err(|_| io::Error::other("the other core has exited"))?;
+            responses.push(response);
         }
-        for answer in answers {
-            let answered_us = answer.await.map_err(io::Error::other)?;
-            let late_us = clock::monotonic().0.saturating_sub(answered_us);
+        for response in responses {
+            let replied_us = response.await.map_err(io::Error::other)?;
+            let late_us = clock::monotonic().0.saturating_sub(replied_us);
             if late_us > STALL_US {
-                notes.lateness("a reply", answered_us, &notes.burst_us);
+                recorder.record_delay("a reply", replied_us, &recorder.burst_us);
             }
         }
-        notes
+        recorder
             .burst_us
             .borrow_mut()
-            .push(clock::monotonic().0 - begin);
+            .push(clock::monotonic().0 - started_at);
         sleep(pause).await;
     }
     Ok(())
 }
 
-async fn written_file(folder: &Path, index: usize, order: WriteOrder) -> io::Result<DirectFile> {
+async fn zero_filled_file(
+    directory: &Path,
+    index: usize,
+    order: SyncMode,
+) -> io::Result<DirectFile> {
     let name = format!("log-{index}");
-    directory::remove(&folder.join(&name)).await?;
-    let file = DirectFile::create(folder, name, order).await?;
+    directory::remove(&directory.join(&name)).await?;
+    let file = DirectFile::create(directory, name, order).await?;
     for position in (0..FILE_BYTES).step_by(1 << 20) {
         file.write_at(DirectBuffer::zeroed(1 << 20), position)
             .await?;
@@ -376,21 +382,21 @@ async fn written_file(folder: &Path, index: usize, order: WriteOrder) -> io::Res
     Ok(file)
 }
 
-async fn append(file: DirectFile, notes: Rc<Notes>) -> io::Result<()> {
+async fn append(file: DirectFile, recorder: Rc<Recorder>) -> io::Result<()> {
     let mut position = 0;
     let mut length = 4 << 10;
-    while notes.goes_on() {
-        let begin = clock::monotonic().0;
+    while recorder.is_running() {
+        let started_at = clock::monotonic().0;
         file.write_at_durable(DirectBuffer::zeroed(length), position)
             .await?;
-        notes
+        recorder
             .write_us
             .borrow_mut()
-            .push(clock::monotonic().0 - begin);
-        notes.written.set(notes.written.get() + length as u64);
+            .push(clock::monotonic().0 - started_at);
+        recorder.written.set(recorder.written.get() + length as u64);
         if length == 64 << 10 {
             let read = file.read_at(position, length).await?;
-            assert_eq!(read.len(), length, "a short read of what was just written");
+            assert_eq!(read.len(), length, "short read of the range just written");
         }
         position += length as u64;
         length = if length == 64 << 10 {
@@ -405,57 +411,57 @@ async fn append(file: DirectFile, notes: Rc<Notes>) -> io::Result<()> {
     Ok(())
 }
 
-async fn accept(listener: Listener, notes: Rc<Notes>) -> io::Result<()> {
+async fn accept(listener: Listener, recorder: Rc<Recorder>) -> io::Result<()> {
     loop {
         let stream = listener.accept().await?.into_stream()?;
-        spawn_local(serve(stream, Rc::clone(&notes))).detach();
+        spawn_local(serve(stream, Rc::clone(&recorder))).detach();
     }
 }
 
-async fn serve(stream: Stream, notes: Rc<Notes>) -> io::Result<()> {
+async fn serve(stream: Stream, recorder: Rc<Recorder>) -> io::Result<()> {
     let mut frame = BytesMut::with_capacity(FRAME_BYTES);
     loop {
         frame.clear();
         stream.read_exact_into(&mut frame, FRAME_BYTES).await?;
-        notes
+        recorder
             .received
-            .set(notes.received.get() + FRAME_BYTES as u64);
+            .set(recorder.received.get() + FRAME_BYTES as u64);
         stream
             .write_all(frame.get(..64).unwrap_or_default())
             .await?;
     }
 }
 
-async fn send_frames(address: SocketAddr, notes: Rc<Notes>) -> io::Result<()> {
+async fn send_frames(address: SocketAddr, recorder: Rc<Recorder>) -> io::Result<()> {
     let stream = Connector::default()
         .connect(address, Duration::from_secs(10))
         .await?;
     let frame = Bytes::from(vec![0x5A; FRAME_BYTES / 4]);
-    let mut answer = [0; 64];
-    while notes.goes_on() {
-        let begin = clock::monotonic().0;
+    let mut response = [0; 64];
+    while recorder.is_running() {
+        let started_at = clock::monotonic().0;
         let mut parts = [frame.clone(), frame.clone(), frame.clone(), frame.clone()];
         stream.write_all_parts(&mut parts).await?;
-        stream.read_exact(&mut answer).await?;
-        notes
+        stream.read_exact(&mut response).await?;
+        recorder
             .frame_us
             .borrow_mut()
-            .push(clock::monotonic().0 - begin);
+            .push(clock::monotonic().0 - started_at);
     }
     Ok(())
 }
 
-/// Background work as it is to be: short turns, with the reactor in between.
-async fn compute_in_turns(notes: Rc<Notes>) {
+/// Simulates well-behaved background work, which yields to the reactor after each short time slice.
+async fn run_background_load(recorder: Rc<Recorder>) {
     let mut state = 1_u64;
-    while notes.goes_on() {
+    while recorder.is_running() {
         for _ in 0..20_000 {
             state = state
                 .wrapping_mul(6_364_136_223_846_793_005)
                 .wrapping_add(1);
         }
         std::hint::black_box(state);
-        next_turn().await;
+        yield_now().await;
         sleep(Duration::from_micros(500)).await;
     }
 }

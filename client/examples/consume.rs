@@ -1,7 +1,11 @@
-//! Reads a topic from its beginning to its present end.
+//! Consumes a topic from the earliest offset to the current end.
 //!
-//! `cargo run -p corelog-client --features tokio --example consume`, beside `corelog dev` and after
-//! `corelog topic create orders --partitions 4`.
+//! Start `corelog dev`, then run:
+//!
+//! ```sh
+//! corelog topic create orders --partitions 4
+//! cargo run -p corelog-client --features tokio --example consume
+//! ```
 
 use corelog_client::core::{ConsumerSettings, StartAt};
 use corelog_client::tokio::{Client, Consumer};
@@ -15,7 +19,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let mut consumer = Consumer::new(client, ConsumerSettings::default());
     consumer.assign_topic("orders", StartAt::Earliest).await?;
     let mut count = 0;
-    // Half a second without records: that was all.
+    // Stop after 500 ms without records.
     while let Some(batch) = consumer.next(500).await? {
         count += batch.records.len();
     }

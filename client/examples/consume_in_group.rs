@@ -1,7 +1,13 @@
-//! Reads as a member of a group, which shares out the partitions and remembers how far it has read.
+//! Consumes as a member of a consumer group, which assigns partitions and stores committed offsets.
 //!
-//! `cargo run -p corelog-client --features tokio --example consume_in_group`, beside `corelog dev` and after
-//! `corelog topic create orders --partitions 4`. Run it twice: the second time only what is new is read.
+//! Start `corelog dev`, then run:
+//!
+//! ```sh
+//! corelog topic create orders --partitions 4
+//! cargo run -p corelog-client --features tokio --example consume_in_group
+//! ```
+//!
+//! A second run reads only new records.
 
 use corelog_client::core::{ConsumerSettings, GroupSettings, StartAt};
 use corelog_client::tokio::{Client, Consumer};
@@ -20,12 +26,13 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
         match consumer.next(1_000).await? {
             Some(batch) => {
                 count += batch.records.len();
-                // Only what was committed is not read again.
+                // Uncommitted records are delivered again after a restart or rebalance.
                 consumer.commit().await?;
             }
-            None => match consumer.trouble() {
-                // The topic is missing, or the group waits for another member: one that has died is given up after its session timeout.
-                Some(trouble) => eprintln!("{trouble}"),
+            None => match consumer.stall_reason() {
+                // For example, the topic does not exist, or a rebalance is waiting for the session
+                // of a failed member to expire.
+                Some(reason) => eprintln!("{reason}"),
                 None if consumer.is_at_end() => break,
                 None => {}
             },

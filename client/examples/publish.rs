@@ -1,9 +1,13 @@
-//! Publishes one record, and tells what came of it.
+//! Publishes one record and handles each possible outcome.
 //!
-//! `cargo run -p corelog-client --features tokio --example publish`, beside `corelog dev` and after
-//! `corelog topic create orders --partitions 4`.
+//! Start `corelog dev`, then run:
+//!
+//! ```sh
+//! corelog topic create orders --partitions 4
+//! cargo run -p corelog-client --features tokio --example publish
+//! ```
 
-use corelog_client::core::{ProducerSettings, PublishError, RecordToPublish};
+use corelog_client::core::{ProducerRecord, ProducerSettings, PublishError};
 use corelog_client::tokio::{Client, Producer};
 use corelog_client::transport::ClientSettings;
 
@@ -14,22 +18,22 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let client = Client::connect(&bootstrap, ClientSettings::default()).await?;
     let producer = Producer::start(client, ProducerSettings::default());
 
-    let order = RecordToPublish {
+    let order = ProducerRecord {
         key: Some(b"customer-7"),
         value: Some(b"one tea"),
-        // Without an id of your own the producer makes one.
+        // Optional: the producer generates an id by default.
         message_id: Some("order-4711"),
         timeout_ms: Some(10_000),
-        ..RecordToPublish::to("orders")
+        ..ProducerRecord::to("orders")
     };
     match producer.publish(&order).await {
         Ok(receipt) => println!(
             "stored in partition {} at offset {:?}, durability: {}",
             receipt.partition, receipt.offset, receipt.durability
         ),
-        Err(PublishError::No(failure)) => println!("not stored, publish it again: {failure}"),
+        Err(PublishError::Failed(failure)) => println!("not stored, safe to retry: {failure}"),
         Err(PublishError::Unknown(failure)) => {
-            println!("stored or not, look for order-4711 before you publish it again: {failure}");
+            println!("outcome unknown, check for order-4711 before retrying: {failure}");
         }
     }
     Ok(())

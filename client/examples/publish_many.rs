@@ -1,9 +1,13 @@
-//! Publishes from many tasks at once, and ten thousand records from one.
+//! Publishes from concurrent tasks, in bulk from one task, and without waiting.
 //!
-//! `cargo run -p corelog-client --features tokio --example publish_many`, beside `corelog dev` and after
-//! `corelog topic create orders --partitions 4`.
+//! Start `corelog dev`, then run:
+//!
+//! ```sh
+//! corelog topic create orders --partitions 4
+//! cargo run -p corelog-client --features tokio --example publish_many
+//! ```
 
-use corelog_client::core::{ProducerSettings, PublishRefusal, RecordToPublish};
+use corelog_client::core::{EnqueueError, ProducerRecord, ProducerSettings};
 use corelog_client::tokio::{Client, Producer};
 use corelog_client::transport::ClientSettings;
 
@@ -14,16 +18,16 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let client = Client::connect(&bootstrap, ClientSettings::default()).await?;
     let producer = Producer::start(client, ProducerSettings::default());
 
-    // As in a server: each request waits for its own record, and they share batches.
+    // Request handlers: each task awaits its own record, and the records share batches.
     let mut customers = Vec::new();
     for customer in 0..100 {
         let producer = producer.clone();
         customers.push(tokio::spawn(async move {
             let key = format!("customer-{customer}");
-            let record = RecordToPublish {
+            let record = ProducerRecord {
                 key: Some(key.as_bytes()),
                 value: Some(b"one tea"),
-                ..RecordToPublish::to("orders")
+                ..ProducerRecord::to("orders")
             };
             producer.publish(&record).await
         }));
@@ -33,13 +37,13 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     }
     println!("100 tasks have published");
 
-    // As in an import: records are taken one after the other, and what came of them is heard later.
+    // Bulk import: enqueue all records first, then await their outcomes.
     let mut deliveries = Vec::new();
     for number in 0..10_000 {
         let value = format!("order {number}");
-        let record = RecordToPublish {
+        let record = ProducerRecord {
             value: Some(value.as_bytes()),
-            ..RecordToPublish::to("orders")
+            ..ProducerRecord::to("orders")
         };
         // Waits while the buffer is full.
         deliveries.push(producer.enqueue(&record).await?);
@@ -49,14 +53,14 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     }
     println!("10000 records are stored");
 
-    // As in a sensor, whose readings are worth less than its time: without waiting, or not at all.
-    match producer.try_enqueue(&RecordToPublish::to("orders")) {
+    // Telemetry: drop the record instead of waiting for buffer space.
+    match producer.try_enqueue(&ProducerRecord::to("orders")) {
         Ok(delivery) => drop(delivery),
-        Err(PublishRefusal::Full { .. }) => println!("left out, since the buffer is full"),
-        Err(refusal) => return Err(refusal.into()),
+        Err(EnqueueError::BufferFull { .. }) => println!("record dropped: the buffer is full"),
+        Err(error) => return Err(error.into()),
     }
 
-    // Before a program ends: nobody waits for the last one.
+    // Flush before exiting, because the last delivery was not awaited.
     producer.flush().await;
     Ok(())
 }

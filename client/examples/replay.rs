@@ -1,7 +1,11 @@
-//! Reads one partition again from its beginning while the others wait, and then goes on with all.
+//! Replays one partition from the earliest offset while the other partitions are paused.
 //!
-//! `cargo run -p corelog-client --features tokio --example replay`, beside `corelog dev` and after
-//! `corelog topic create orders --partitions 4`.
+//! Start `corelog dev`, then run:
+//!
+//! ```sh
+//! corelog topic create orders --partitions 4
+//! cargo run -p corelog-client --features tokio --example replay
+//! ```
 
 use corelog_client::core::{ConsumerSettings, StartAt};
 use corelog_client::tokio::{Client, Consumer};
@@ -17,7 +21,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
         .partitions
         .keys()
         .copied()
-        .filter(|one| *one != 0)
+        .filter(|partition| *partition != 0)
         .collect();
     let mut consumer = Consumer::new(client, ConsumerSettings::default());
     consumer.assign_topic("orders", StartAt::Latest).await?;
@@ -26,13 +30,13 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
         consumer.pause("orders", *partition)?;
     }
     consumer.seek("orders", 0, StartAt::Earliest)?;
-    let mut again = 0;
+    let mut replayed = 0;
     while let Some(batch) = consumer.next(500).await? {
-        again += batch.records.len();
+        replayed += batch.records.len();
     }
     for partition in &others {
         consumer.resume("orders", *partition)?;
     }
-    println!("{again} records of partition 0 were read again");
+    println!("{replayed} records of partition 0 were read again");
     Ok(())
 }

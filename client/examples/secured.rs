@@ -1,8 +1,11 @@
-//! Connects with TLS, logs in, and tells who leads a topic's partitions.
+//! Connects with TLS, authenticates with SCRAM, and prints the partition metadata of a topic.
 //!
-//! `BROKER=broker.example.com:9093 CORELOG_USER=alice CORELOG_PASSWORD=... cargo run -p corelog-client --features
-//! tokio,tls,credentials --example secured`. `AUTHORITIES=ca.pem` names a file with the authorities to trust, if the
-//! machine does not know them.
+//! ```sh
+//! BROKER=broker.example.com:9093 CORELOG_USER=alice CORELOG_PASSWORD=... \
+//!     cargo run -p corelog-client --features tokio,tls,credentials --example secured
+//! ```
+//!
+//! Set `AUTHORITIES=ca.pem` to use a CA file instead of the system trust store.
 
 use corelog_client::core::{Credentials, Mechanism};
 use corelog_client::tokio::Client;
@@ -11,7 +14,7 @@ use corelog_client::transport::{ClientSettings, Tls, TlsSettings};
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let tls = Tls::new(&TlsSettings {
-        authorities_file: std::env::var_os("AUTHORITIES").map(Into::into),
+        ca_file: std::env::var_os("AUTHORITIES").map(Into::into),
         ..TlsSettings::default()
     })?;
     let user = std::env::var("CORELOG_USER")?;

@@ -1,11 +1,15 @@
-//! A producer and a consumer for each core, on monoio: nothing is shared between cores, and there are no locks.
+//! Runs one producer and one consumer per core on monoio, without shared state or locks.
 //!
-//! `cargo run -p corelog-client --features monoio --example thread_per_core`, beside `corelog dev` and after
-//! `corelog topic create orders --partitions 4`.
+//! Start `corelog dev`, then run:
+//!
+//! ```sh
+//! corelog topic create orders --partitions 4
+//! cargo run -p corelog-client --features monoio --example thread_per_core
+//! ```
 
 use std::thread;
 
-use corelog_client::core::{ConsumerSettings, ProducerSettings, RecordToPublish, StartAt};
+use corelog_client::core::{ConsumerSettings, ProducerRecord, ProducerSettings, StartAt};
 use corelog_client::monoio::{Client, Consumer, Producer};
 use corelog_client::transport::{ClientError, ClientSettings};
 use monoio::{IoUringDriver, RuntimeBuilder};
@@ -19,26 +23,26 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
                     .enable_timer()
                     .build()
                     .map_err(|error| error.to_string())?;
-                let worked = runtime.block_on(work(core, cores));
-                worked.map_err(|error| error.to_string())
+                let result = runtime.block_on(run_core(core, cores));
+                result.map_err(|error| error.to_string())
             })
         })
         .collect();
     for thread in threads {
-        thread.join().map_err(|_| "a core has panicked")??;
+        thread.join().map_err(|_| "a worker thread panicked")??;
     }
     Ok(())
 }
 
-async fn work(core: usize, cores: usize) -> Result<(), ClientError> {
+async fn run_core(core: usize, cores: usize) -> Result<(), ClientError> {
     let bootstrap = std::env::var("CORELOG_BOOTSTRAP");
     let bootstrap = bootstrap.unwrap_or_else(|_| "127.0.0.1:9092".to_owned());
     let client = Client::connect(&bootstrap, ClientSettings::default()).await?;
     let producer = Producer::start(client, ProducerSettings::default());
     let value = format!("from core {core}");
-    let record = RecordToPublish {
+    let record = ProducerRecord {
         value: Some(value.as_bytes()),
-        ..RecordToPublish::to("orders")
+        ..ProducerRecord::to("orders")
     };
     let receipt = producer.publish(&record).await?;
     println!("core {core}: published to partition {}", receipt.partition);

@@ -1,6 +1,6 @@
-//! Creates a topic, looks at it, and deletes it.
+//! Creates, describes and deletes a topic.
 //!
-//! `cargo run -p corelog-client --features tokio --example topics`, beside `corelog dev`.
+//! Start `corelog dev`, then run `cargo run -p corelog-client --features tokio --example topics`.
 
 use corelog_client::tokio::Client;
 use corelog_client::transport::{ClientSettings, NewTopic};

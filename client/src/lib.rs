@@ -1,19 +1,22 @@
-//! The native client: publish to and consume from corelog, or any broker that speaks Kafka's wire.
+//! A Rust client for corelog and other brokers that implement the Kafka protocol.
 //!
-//! - [`core`] is pure: requests to bytes, bytes to answers, records to batches, positions to fetches, with
-//!   time as an argument. It can stand on any transport.
-//! - `transport` puts it on sockets, once for every runtime: a client, a producer and a consumer.
-//! - `tokio` and `monoio` (features of the same names) name those three for a runtime. Both have the same API.
+//! - [`core`] contains the sans-I/O state machines for connections, producers, consumers and
+//!   groups. They take the time as an argument and work with any transport.
+//! - `transport` runs them on sockets. Its client, producer and consumer are generic over the
+//!   runtime.
+//! - `tokio` and `monoio`, enabled by the features of the same names, provide type aliases for each
+//!   runtime. Their APIs are identical.
 //!
-//! | feature | what |
+//! | Feature | Description |
 //! | --- | --- |
-//! | `tokio`, `monoio` | the runtimes, one or both |
-//! | `compression` (unless left out) | batches under gzip, snappy, LZ4 and Zstandard |
-//! | `tls` | TLS on both runtimes, with the machine's authorities or your own, and certificates of clients |
-//! | `credentials` | users and passwords: PLAIN, SCRAM-SHA-256 and SCRAM-SHA-512 |
+//! | `tokio`, `monoio` | Runtime support; enable one or both |
+//! | `compression` (default) | gzip, Snappy, LZ4 and Zstandard |
+//! | `tls` | TLS on both runtimes, with system or custom CAs and client certificates |
+//! | `credentials` | SASL authentication: PLAIN, SCRAM-SHA-256 and SCRAM-SHA-512 |
 //!
-//! A record's outcome is never guessed: it is [`Yes`](core::Outcome::Yes), [`No`](core::Outcome::No) or
-//! [`Unknown`](core::Outcome::Unknown). Memory is bounded: a full producer refuses or lets wait.
+//! Every record has an explicit outcome: [`Stored`](core::Outcome::Stored),
+//! [`Failed`](core::Outcome::Failed) or [`Unknown`](core::Outcome::Unknown). Memory use is bounded:
+//! a producer with a full buffer rejects the record or makes the caller wait.
 
 pub mod core;
 #[cfg(feature = "monoio")]
@@ -23,7 +26,7 @@ pub mod tokio;
 #[cfg(any(feature = "monoio", feature = "tokio"))]
 pub mod transport;
 
-/// Record batches, for those who read or build them themselves.
+/// Record batch encoding and decoding.
 pub use corelog_batch as batch;
-/// The wire protocol, for requests that this client has no name for.
+/// Kafka protocol messages, for requests that have no dedicated client method.
 pub use corelog_wire as wire;

@@ -1,10 +1,9 @@
-//! The client on monoio, for programs with one thread per core: the types of [`crate::transport`] under names
-//! without a parameter.
+//! Aliases of the [`crate::transport`] types for monoio, a thread-per-core runtime.
 //!
-//! One client per core: nothing here crosses threads, and there are no locks. The runtime needs its timer
-//! (`RuntimeBuilder::enable_timer`). Names are resolved on the thread that asks, which blocks it meanwhile; addresses in
-//! numbers are not looked up. Its timers are served when the core has nothing else to do, so that a busy core
-//! notices timeouts late.
+//! Use one client per core: these types stay on one thread and use no locks. The runtime must have
+//! its timer enabled (`RuntimeBuilder::enable_timer`). DNS resolution blocks the calling thread; IP
+//! addresses need no resolution. monoio fires timers only when idle, so a busy core detects
+//! timeouts late.
 //!
 //! ```no_run
 //! use corelog_client::monoio::Client;
@@ -57,25 +56,28 @@ impl Sealed for Monoio {}
 impl Runtime for Monoio {
     type Stream = TcpStreamPoll;
     type Sleep = Sleep;
-    type Opening = Pin<Box<dyn Future<Output = Result<BrokerConnection, ClientError>>>>;
+    type Connecting = Pin<Box<dyn Future<Output = Result<BrokerConnection, ClientError>>>>;
 
-    fn open(address: String, settings: ClientSettings) -> Self::Opening {
+    fn open(address: String, settings: ClientSettings) -> Self::Connecting {
         Box::pin(transport::open(address, settings))
     }
     type Exclusive<T> = RefCell<T>;
 
     async fn connect(address: &str) -> io::Result<TcpStreamPoll> {
-        let mut last = io::Error::new(io::ErrorKind::NotFound, "the name has no address");
+        let mut last_error = io::Error::new(
+            io::ErrorKind::NotFound,
+            "host name resolved to no addresses",
+        );
         for address in address.to_socket_addrs()? {
             match TcpStream::connect_addr(address).await {
                 Ok(stream) => {
                     stream.set_nodelay(true)?;
                     return stream.into_poll_io();
                 }
-                Err(error) => last = error,
+                Err(error) => last_error = error,
             }
         }
-        Err(last)
+        Err(last_error)
     }
 
     fn sleep_until(at: Instant) -> Sleep {
@@ -92,7 +94,7 @@ impl<T> Exclusive<T> for RefCell<T> {
         Self::new(value)
     }
 
-    fn with<O>(&self, act: impl FnOnce(&mut T) -> O) -> O {
-        act(&mut self.borrow_mut())
+    fn with<O>(&self, action: impl FnOnce(&mut T) -> O) -> O {
+        action(&mut self.borrow_mut())
     }
 }

@@ -1,6 +1,7 @@
-//! The client on tokio: the types of [`crate::transport`] under names without a parameter.
+//! Aliases of the [`crate::transport`] types for tokio.
 //!
-//! They work on whichever tokio runtime polls them, with one thread or many, if it has I/O and time enabled.
+//! They work on current-thread and multi-thread runtimes that have the I/O and time drivers
+//! enabled.
 
 use std::io;
 use std::pin::Pin;
@@ -34,9 +35,9 @@ impl Sealed for Tokio {}
 impl Runtime for Tokio {
     type Stream = TcpStream;
     type Sleep = Sleep;
-    type Opening = Pin<Box<dyn Future<Output = Result<BrokerConnection, ClientError>> + Send>>;
+    type Connecting = Pin<Box<dyn Future<Output = Result<BrokerConnection, ClientError>> + Send>>;
 
-    fn open(address: String, settings: ClientSettings) -> Self::Opening {
+    fn open(address: String, settings: ClientSettings) -> Self::Connecting {
         Box::pin(transport::open(address, settings))
     }
     type Exclusive<T> = Mutex<T>;
@@ -61,7 +62,7 @@ impl<T> Exclusive<T> for Mutex<T> {
         Self::new(value)
     }
 
-    fn with<O>(&self, act: impl FnOnce(&mut T) -> O) -> O {
-        act(&mut self.lock().unwrap_or_else(PoisonError::into_inner))
+    fn with<O>(&self, action: impl FnOnce(&mut T) -> O) -> O {
+        action(&mut self.lock().unwrap_or_else(PoisonError::into_inner))
     }
 }

@@ -1,4 +1,4 @@
-//! How often the producer allocates: for each batch, not for each record.
+//! Checks that the producer allocates per batch, not per record.
 #![cfg(feature = "tokio")]
 #![allow(clippy::unwrap_used, clippy::panic)]
 
@@ -10,23 +10,23 @@ use allocation_counter::measure;
 const RECORDS: u64 = 63 * 200;
 
 #[test]
-fn the_core_allocates_for_batches_and_not_for_records() {
+fn core_allocates_per_batch_not_per_record() {
     let mut core = steady::Core::new();
     core.publish(RECORDS);
-    let counted = measure(|| core.publish(RECORDS));
-    let per_record = counted.count_total as f64 / RECORDS as f64;
-    assert!(per_record < 0.2, "{per_record} allocations a record");
+    let allocations = measure(|| core.publish(RECORDS));
+    let per_record = allocations.count_total as f64 / RECORDS as f64;
+    assert!(per_record < 0.2, "{per_record} allocations per record");
 }
 
 #[test]
-fn a_producer_that_tells_of_each_record_allocates_for_less_than_half_of_them() {
+fn producer_averages_under_half_an_allocation_per_record() {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
         .unwrap();
     let producer = runtime.block_on(steady::start());
     runtime.block_on(steady::publish(&producer, RECORDS));
-    let counted = measure(|| runtime.block_on(steady::publish(&producer, RECORDS)));
-    let per_record = counted.count_total as f64 / RECORDS as f64;
-    assert!(per_record < 0.5, "{per_record} allocations a record");
+    let allocations = measure(|| runtime.block_on(steady::publish(&producer, RECORDS)));
+    let per_record = allocations.count_total as f64 / RECORDS as f64;
+    assert!(per_record < 0.5, "{per_record} allocations per record");
 }

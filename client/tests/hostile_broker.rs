@@ -1,5 +1,5 @@
-//! A broker that lies: it ends connections, cuts answers, claims absurd lengths and answers what nobody asked. The
-//! client goes on when the broker is honest again, on either runtime.
+//! Tests against a broker that disconnects, truncates responses, and sends invalid lengths and
+//! unsolicited responses. The client must recover on both runtimes once the faults stop.
 #![cfg(all(feature = "monoio", feature = "tokio"))]
 #![allow(clippy::unwrap_used, clippy::panic)]
 
@@ -18,7 +18,7 @@ use std::time::{Duration, Instant};
 use bytes::BytesMut;
 use corelog_client::batch::{BatchBuilder, BatchOptions};
 use corelog_client::core::{
-    ConsumerSettings, GroupSettings, ProducerSettings, RecordToPublish, StartAt,
+    ConsumerSettings, GroupSettings, ProducerRecord, ProducerSettings, StartAt,
 };
 use corelog_client::transport::{Client, ClientError, ClientSettings, Consumer, Producer, Runtime};
 use corelog_client::wire::frame::{decode_request_header, encode_any_response, take_frame};
@@ -38,55 +38,55 @@ use runtimes::on_both_runtimes;
 const TOPIC: &str = "t";
 const RECORDS: usize = 3;
 const MEMBER: &str = "m";
-/// How often the broker lies before it is honest.
-const LIES: usize = 3;
+/// The number of faults injected before the broker behaves correctly.
+const FAULT_COUNT: usize = 3;
 
-/// What comes in place of an answer.
+/// A fault that replaces a normal response.
 #[derive(Clone, Copy, Debug)]
-enum Lie {
-    /// Nothing: the connection ends.
-    End,
-    /// Half of it, and the connection ends.
-    Half,
-    /// Its head, with a body of noise.
-    Noise,
-    /// It claims to be 2 GiB long.
-    Huge,
-    /// It claims to be shorter than nothing.
-    Negative,
-    /// It answers another request.
-    OtherRequest,
-    /// It comes twice.
-    Twice,
-    /// Nothing, and the connection stays.
-    Silence,
-    /// The group's coordinator is another broker.
-    Elsewhere,
+enum Fault {
+    /// Closes the connection without responding.
+    Disconnect,
+    /// Sends half of the response, then closes the connection.
+    Truncated,
+    /// Sends a valid header with an invalid body.
+    GarbageBody,
+    /// Sends a frame length of 2 GiB.
+    HugeLength,
+    NegativeLength,
+    WrongCorrelationId,
+    /// Sends the response twice.
+    Duplicate,
+    /// Keeps the connection open without responding.
+    NoResponse,
+    NotCoordinator,
 }
 
-const ALL_LIES: [Lie; 8] = [
-    Lie::End,
-    Lie::Half,
-    Lie::Noise,
-    Lie::Huge,
-    Lie::Negative,
-    Lie::OtherRequest,
-    Lie::Twice,
-    Lie::Silence,
+const TRANSPORT_FAULTS: [Fault; 8] = [
+    Fault::Disconnect,
+    Fault::Truncated,
+    Fault::GarbageBody,
+    Fault::HugeLength,
+    Fault::NegativeLength,
+    Fault::WrongCorrelationId,
+    Fault::Duplicate,
+    Fault::NoResponse,
 ];
 
-/// Serves everybody until the process ends, and lies about `about` the first few times. Returns where it listens.
-fn serve(about: ApiKey, lie: Lie, lies: usize) -> String {
+/// Starts a broker that runs until the process exits and injects `fault` into the first
+/// `fault_count` requests of `target_api`. Returns its address.
+fn serve(target_api: ApiKey, fault: Fault, fault_count: usize) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap();
-    let told = Arc::new(AtomicUsize::new(0));
+    let request_count = Arc::new(AtomicUsize::new(0));
     thread::spawn(move || {
         for stream in listener.incoming() {
-            let (stream, told) = (stream.unwrap(), told.clone());
+            let (stream, request_count) = (stream.unwrap(), request_count.clone());
             thread::spawn(move || {
-                // A connection that ends is what this is about.
-                let _ = answer_all(stream, address.port(), |api| {
-                    (api == about && told.fetch_add(1, Ordering::Relaxed) < lies).then_some(lie)
+                // Disconnects are expected in these tests.
+                let _ = serve_connection(stream, address.port(), |api| {
+                    (api == target_api
+                        && request_count.fetch_add(1, Ordering::Relaxed) < fault_count)
+                        .then_some(fault)
                 });
             });
         }
@@ -94,10 +94,10 @@ fn serve(about: ApiKey, lie: Lie, lies: usize) -> String {
     address.to_string()
 }
 
-fn answer_all(
+fn serve_connection(
     mut stream: TcpStream,
     port: u16,
-    lies: impl Fn(ApiKey) -> Option<Lie>,
+    next_fault: impl Fn(ApiKey) -> Option<Fault>,
 ) -> io::Result<()> {
     let (mut received, mut chunk) = (BytesMut::new(), [0; 4_096]);
     loop {
@@ -105,36 +105,38 @@ fn answer_all(
             let (header, body) = decode_request_header(frame, DecodeLimits::REQUEST).unwrap();
             let request =
                 AnyRequest::decode(header.api, header.version, body, DecodeLimits::REQUEST);
-            let lie = lies(header.api);
-            let response = match lie {
-                Some(Lie::Elsewhere) => elsewhere(&request.unwrap()),
-                _ => honest(&request.unwrap(), port),
+            let fault = next_fault(header.api);
+            let response = match fault {
+                Some(Fault::NotCoordinator) => not_coordinator_response(&request.unwrap()),
+                _ => valid_response(&request.unwrap(), port),
             };
-            let answer = encode_any_response(header.correlation_id, header.version, &response);
-            let mut answer = answer.unwrap().into_bytes().to_vec();
-            let half = answer.len() / 2;
-            match lie {
-                None | Some(Lie::Elsewhere) => stream.write_all(&answer)?,
-                Some(Lie::End) => return Ok(()),
-                Some(Lie::Half) => return stream.write_all(&answer[..half]),
-                Some(Lie::Noise) => {
-                    answer[8..].fill(0xa5);
-                    stream.write_all(&answer)?;
+            let encoded = encode_any_response(header.correlation_id, header.version, &response);
+            let mut encoded = encoded.unwrap().into_bytes().to_vec();
+            let half = encoded.len() / 2;
+            match fault {
+                None | Some(Fault::NotCoordinator) => stream.write_all(&encoded)?,
+                Some(Fault::Disconnect) => return Ok(()),
+                Some(Fault::Truncated) => return stream.write_all(&encoded[..half]),
+                Some(Fault::GarbageBody) => {
+                    encoded[8..].fill(0xa5);
+                    stream.write_all(&encoded)?;
                 }
-                Some(Lie::Huge) => {
-                    answer[..4].copy_from_slice(&i32::MAX.to_be_bytes());
-                    stream.write_all(&answer)?;
+                Some(Fault::HugeLength) => {
+                    encoded[..4].copy_from_slice(&i32::MAX.to_be_bytes());
+                    stream.write_all(&encoded)?;
                 }
-                Some(Lie::Negative) => {
-                    answer[..4].copy_from_slice(&i32::MIN.to_be_bytes());
-                    stream.write_all(&answer)?;
+                Some(Fault::NegativeLength) => {
+                    encoded[..4].copy_from_slice(&i32::MIN.to_be_bytes());
+                    stream.write_all(&encoded)?;
                 }
-                Some(Lie::OtherRequest) => {
-                    answer[4..8].copy_from_slice(&i32::MAX.to_be_bytes());
-                    stream.write_all(&answer)?;
+                Some(Fault::WrongCorrelationId) => {
+                    encoded[4..8].copy_from_slice(&i32::MAX.to_be_bytes());
+                    stream.write_all(&encoded)?;
                 }
-                Some(Lie::Twice) => stream.write_all(&[&answer[..], &answer[..]].concat())?,
-                Some(Lie::Silence) => {}
+                Some(Fault::Duplicate) => {
+                    stream.write_all(&[&encoded[..], &encoded[..]].concat())?
+                }
+                Some(Fault::NoResponse) => {}
             }
         }
         match stream.read(&mut chunk)? {
@@ -144,8 +146,8 @@ fn answer_all(
     }
 }
 
-/// One topic with one partition that holds a few records, and takes all.
-fn honest(request: &AnyRequest, port: u16) -> AnyResponse {
+/// Models one topic with one partition, which holds a few records and accepts every batch.
+fn valid_response(request: &AnyRequest, port: u16) -> AnyResponse {
     match request {
         AnyRequest::ApiVersions(_) => {
             AnyResponse::ApiVersions(ApiVersionsResponse::advertising(|_| true))
@@ -168,13 +170,13 @@ fn honest(request: &AnyRequest, port: u16) -> AnyResponse {
             ..MetadataResponse::default()
         }),
         AnyRequest::Fetch(request) => {
-            let from = request.topics[0].partitions[0].fetch_offset;
+            let fetch_offset = request.topics[0].partitions[0].fetch_offset;
             let mut builder = BatchBuilder::new(BatchOptions::default());
             for _ in 0..RECORDS {
                 builder.append(1, None, Some(b"value"), &[]).unwrap();
             }
             let batch = builder.build().unwrap().freeze();
-            if from > 0 {
+            if fetch_offset > 0 {
                 thread::sleep(Duration::from_millis(10));
             }
             AnyResponse::Fetch(FetchResponse {
@@ -182,7 +184,7 @@ fn honest(request: &AnyRequest, port: u16) -> AnyResponse {
                     topic: TOPIC.into(),
                     partitions: vec![FetchPartitionData {
                         high_watermark: RECORDS as i64,
-                        records: if from == 0 {
+                        records: if fetch_offset == 0 {
                             Records::from(batch)
                         } else {
                             Records::default()
@@ -209,12 +211,12 @@ fn honest(request: &AnyRequest, port: u16) -> AnyResponse {
             }],
             ..ProduceResponse::default()
         }),
-        other => of_group(other, port),
+        other => group_response(other, port),
     }
 }
 
-/// A group in which everybody is alone.
-fn of_group(request: &AnyRequest, port: u16) -> AnyResponse {
+/// Models a group in which the requester is the only member.
+fn group_response(request: &AnyRequest, port: u16) -> AnyResponse {
     match request {
         AnyRequest::FindCoordinator(_) => AnyResponse::FindCoordinator(FindCoordinatorResponse {
             host: "127.0.0.1".into(),
@@ -250,11 +252,11 @@ fn of_group(request: &AnyRequest, port: u16) -> AnyResponse {
         }),
         AnyRequest::OffsetCommit(_) => AnyResponse::OffsetCommit(OffsetCommitResponse::default()),
         AnyRequest::LeaveGroup(_) => AnyResponse::LeaveGroup(LeaveGroupResponse::default()),
-        other => panic!("not scripted: {other:?}"),
+        other => panic!("unexpected request: {other:?}"),
     }
 }
 
-fn elsewhere(request: &AnyRequest) -> AnyResponse {
+fn not_coordinator_response(request: &AnyRequest) -> AnyResponse {
     let error_code = ErrorCode::NOT_COORDINATOR;
     match request {
         AnyRequest::OffsetCommit(request) => AnyResponse::OffsetCommit(OffsetCommitResponse {
@@ -272,7 +274,7 @@ fn elsewhere(request: &AnyRequest) -> AnyResponse {
             error_code,
             ..LeaveGroupResponse::default()
         }),
-        other => panic!("not scripted: {other:?}"),
+        other => panic!("unexpected request: {other:?}"),
     }
 }
 
@@ -293,25 +295,27 @@ fn consumer_settings() -> ConsumerSettings {
     }
 }
 
-on_both_runtimes!(a_broker_that_cannot_greet_is_an_error_and_no_more());
-async fn a_broker_that_cannot_greet_is_an_error_and_no_more<R: Runtime>() {
-    for lie in ALL_LIES {
-        let address = serve(ApiKey::ApiVersions, lie, usize::MAX);
+on_both_runtimes!(failed_handshake_returns_error());
+async fn failed_handshake_returns_error<R: Runtime>() {
+    for fault in TRANSPORT_FAULTS {
+        let address = serve(ApiKey::ApiVersions, fault, usize::MAX);
         let connected = Client::<R>::connect(&address, settings()).await;
-        let error = connected.expect_err(&format!("{lie:?}"));
+        let error = connected.expect_err(&format!("{fault:?}"));
         let expected = matches!(
             error,
-            ClientError::Broken { .. } | ClientError::Protocol { .. } | ClientError::Timeout { .. }
+            ClientError::Disconnected { .. }
+                | ClientError::Protocol { .. }
+                | ClientError::Timeout { .. }
         );
-        assert!(expected, "{lie:?}: {error}");
+        assert!(expected, "{fault:?}: {error}");
     }
 }
 
-on_both_runtimes!(a_consumer_outlives_every_lie());
-async fn a_consumer_outlives_every_lie<R: Runtime>() {
-    for lie in ALL_LIES {
-        for about in [ApiKey::Fetch, ApiKey::Metadata] {
-            let address = serve(about, lie, LIES);
+on_both_runtimes!(consumer_recovers_from_every_fault());
+async fn consumer_recovers_from_every_fault<R: Runtime>() {
+    for fault in TRANSPORT_FAULTS {
+        for target_api in [ApiKey::Fetch, ApiKey::Metadata] {
+            let address = serve(target_api, fault, FAULT_COUNT);
             let mut client = Client::<R>::connect(&address, settings()).await;
             while client.is_err() {
                 client = Client::connect(&address, settings()).await;
@@ -321,44 +325,46 @@ async fn a_consumer_outlives_every_lie<R: Runtime>() {
             let mut records = 0;
             while records < RECORDS {
                 let read = consumer.next(10_000).await;
-                let batch = read.unwrap_or_else(|error| panic!("{lie:?} about {about:?}: {error}"));
+                let batch =
+                    read.unwrap_or_else(|error| panic!("{fault:?} on {target_api:?}: {error}"));
                 records += batch.map_or(0, |batch| batch.records.len());
             }
-            assert_eq!(records, RECORDS, "{lie:?} about {about:?}");
+            assert_eq!(records, RECORDS, "{fault:?} on {target_api:?}");
         }
     }
 }
 
-// As where most of a cluster is down: the others lead, but nobody hands out producer ids.
-on_both_runtimes!(records_are_taken_while_there_is_no_producer_id());
-async fn records_are_taken_while_there_is_no_producer_id<R: Runtime>() {
-    let address = serve(ApiKey::InitProducerId, Lie::End, usize::MAX);
+// Models a lost controller quorum: partitions still have leaders, but producer ids cannot be
+// allocated.
+on_both_runtimes!(records_are_enqueued_without_producer_id());
+async fn records_are_enqueued_without_producer_id<R: Runtime>() {
+    let address = serve(ApiKey::InitProducerId, Fault::Disconnect, usize::MAX);
     let client = Client::<R>::connect(&address, settings()).await.unwrap();
     let producer = Producer::start(client, ProducerSettings::default());
-    let record = RecordToPublish {
+    let record = ProducerRecord {
         value: Some(b"value"),
         timeout_ms: Some(5_000),
-        ..RecordToPublish::to(TOPIC)
+        ..ProducerRecord::to(TOPIC)
     };
     assert!(producer.enqueue(&record).await.is_ok());
 }
 
-on_both_runtimes!(a_member_of_a_group_outlives_every_lie());
-async fn a_member_of_a_group_outlives_every_lie<R: Runtime>() {
-    let abouts = [
+on_both_runtimes!(group_member_recovers_from_every_fault());
+async fn group_member_recovers_from_every_fault<R: Runtime>() {
+    let target_apis = [
         ApiKey::FindCoordinator,
         ApiKey::JoinGroup,
         ApiKey::SyncGroup,
         ApiKey::OffsetFetch,
         ApiKey::OffsetCommit,
     ];
-    for (lie, about) in ALL_LIES
+    for (fault, target_api) in TRANSPORT_FAULTS
         .iter()
-        .flat_map(|lie| abouts.map(|about| (*lie, about)))
+        .flat_map(|fault| target_apis.map(|target_api| (*fault, target_api)))
     {
-        let address = serve(about, lie, LIES);
+        let address = serve(target_api, fault, FAULT_COUNT);
         let mut consumer = member::<R>(&address, settings()).await;
-        // What the coordinator says wrong is told; whoever asks again goes on.
+        // A malformed coordinator response returns an error, and the next call recovers.
         let mut errors = 0;
         let mut records = 0;
         while records < RECORDS || consumer.commit().await.is_err() {
@@ -366,16 +372,17 @@ async fn a_member_of_a_group_outlives_every_lie<R: Runtime>() {
                 Ok(batch) => records += batch.map_or(0, |batch| batch.records.len()),
                 Err(_) => errors += 1,
             }
-            assert!(errors <= LIES, "{lie:?} about {about:?}");
+            assert!(errors <= FAULT_COUNT, "{fault:?} on {target_api:?}");
         }
     }
 }
 
-on_both_runtimes!(commits_and_leaves_reach_a_coordinator_that_moves());
-async fn commits_and_leaves_reach_a_coordinator_that_moves<R: Runtime>() {
-    for lie in [Lie::End, Lie::Elsewhere] {
-        for about in [ApiKey::OffsetCommit, ApiKey::LeaveGroup] {
-            let mut consumer = member::<R>(&serve(about, lie, LIES), settings()).await;
+on_both_runtimes!(commit_and_leave_follow_coordinator_change());
+async fn commit_and_leave_follow_coordinator_change<R: Runtime>() {
+    for fault in [Fault::Disconnect, Fault::NotCoordinator] {
+        for target_api in [ApiKey::OffsetCommit, ApiKey::LeaveGroup] {
+            let mut consumer =
+                member::<R>(&serve(target_api, fault, FAULT_COUNT), settings()).await;
             while consumer.next(10).await.unwrap().is_none() {}
             consumer.commit().await.unwrap();
             consumer.leave().await.unwrap();
@@ -383,39 +390,39 @@ async fn commits_and_leaves_reach_a_coordinator_that_moves<R: Runtime>() {
     }
 }
 
-on_both_runtimes!(whoever_looks_in_rarely_joins_all_the_same());
-async fn whoever_looks_in_rarely_joins_all_the_same<R: Runtime>() {
-    let address = serve(ApiKey::Fetch, Lie::End, 0);
+on_both_runtimes!(consumer_joins_despite_infrequent_polls());
+async fn consumer_joins_despite_infrequent_polls<R: Runtime>() {
+    let address = serve(ApiKey::Fetch, Fault::Disconnect, 0);
     let mut consumer = member::<R>(&address, ClientSettings::default()).await;
-    let mut looks = 0;
+    let mut polls = 0;
     while consumer.positions().next().is_none() {
-        assert!(looks < 60, "{consumer:?}");
+        assert!(polls < 60, "{consumer:?}");
         assert!(consumer.next(0).await.unwrap().is_none());
-        // By then its coordinator counts as silent.
+        // Sleep past the coordinator timeout.
         R::sleep_until(Instant::now() + Duration::from_millis(1_100)).await;
-        looks += 1;
+        polls += 1;
     }
 }
 
-on_both_runtimes!(whoever_waits_briefly_again_and_again_finds_the_broker_that_answers());
-async fn whoever_waits_briefly_again_and_again_finds_the_broker_that_answers<R: Runtime>() {
-    // Connections to the first one are never answered.
-    let silent = TcpListener::bind("127.0.0.1:0").unwrap();
-    let living = serve(ApiKey::Fetch, Lie::End, 0);
-    let both = format!("{},{living}", silent.local_addr().unwrap());
-    let mut client = Client::<R>::connect(&both, settings()).await.unwrap();
+on_both_runtimes!(broker_discovery_survives_repeated_cancellation());
+async fn broker_discovery_survives_repeated_cancellation<R: Runtime>() {
+    // The first bootstrap address never responds.
+    let unresponsive = TcpListener::bind("127.0.0.1:0").unwrap();
+    let live = serve(ApiKey::Fetch, Fault::Disconnect, 0);
+    let bootstrap = format!("{},{live}", unresponsive.local_addr().unwrap());
+    let mut client = Client::<R>::connect(&bootstrap, settings()).await.unwrap();
     let mut waits = 0;
-    let mut answers = 0;
-    while answers < 3 {
+    let mut responses = 0;
+    while responses < 3 {
         assert!(waits < 60, "{client:?}");
         let wait_ms = [0, 100][waits % 2];
-        let mut over = pin!(R::sleep_until(
+        let mut timeout = pin!(R::sleep_until(
             Instant::now() + Duration::from_millis(wait_ms)
         ));
-        let mut asked = pin!(client.refresh(None));
-        answers += poll_fn(|context| match asked.as_mut().poll(context) {
-            Poll::Ready(answer) => Poll::Ready(usize::from(answer.is_ok())),
-            Poll::Pending => over.as_mut().poll(context).map(|()| 0),
+        let mut refresh = pin!(client.refresh_metadata(None));
+        responses += poll_fn(|context| match refresh.as_mut().poll(context) {
+            Poll::Ready(response) => Poll::Ready(usize::from(response.is_ok())),
+            Poll::Pending => timeout.as_mut().poll(context).map(|()| 0),
         })
         .await;
         waits += 1;
@@ -435,10 +442,10 @@ async fn member<R: Runtime>(address: &str, settings: ClientSettings) -> Consumer
     consumer
 }
 
-on_both_runtimes!(a_producer_outlives_every_lie());
-async fn a_producer_outlives_every_lie<R: Runtime>() {
-    for lie in ALL_LIES {
-        let address = serve(ApiKey::Produce, lie, LIES);
+on_both_runtimes!(producer_recovers_from_every_fault());
+async fn producer_recovers_from_every_fault<R: Runtime>() {
+    for fault in TRANSPORT_FAULTS {
+        let address = serve(ApiKey::Produce, fault, FAULT_COUNT);
         let client = Client::<R>::connect(&address, settings()).await.unwrap();
         let producer_settings = ProducerSettings {
             retry_backoff_ms: 1,
@@ -446,11 +453,11 @@ async fn a_producer_outlives_every_lie<R: Runtime>() {
             ..ProducerSettings::default()
         };
         let producer = Producer::start(client, producer_settings);
-        let record = RecordToPublish {
+        let record = ProducerRecord {
             value: Some(b"value"),
-            ..RecordToPublish::to(TOPIC)
+            ..ProducerRecord::to(TOPIC)
         };
         let outcome = producer.publish(&record).await;
-        assert!(outcome.is_ok(), "{lie:?}: {outcome:?}");
+        assert!(outcome.is_ok(), "{fault:?}: {outcome:?}");
     }
 }

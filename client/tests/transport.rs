@@ -6,7 +6,7 @@ use std::collections::VecDeque;
 
 use bytes::BytesMut;
 use corelog_client::core::{
-    ConnectionSettings, Durability, ProducerSettings, PublishError, PublishFailure, RecordToPublish,
+    ConnectionSettings, Durability, ProducerRecord, ProducerSettings, PublishError, PublishFailure,
 };
 use corelog_client::tokio::{BrokerConnection, Client, Producer};
 use corelog_client::transport::{ClientError, ClientSettings};
@@ -20,23 +20,23 @@ use corelog_client::wire::{
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 
-/// What the broker does with the next Produce.
+/// The broker's reaction to the next Produce request.
 #[derive(Clone, Copy, Debug)]
 enum Step {
-    Answer(ErrorCode),
-    /// Closes the connection without an answer.
+    Respond(ErrorCode),
+    /// Closes the connection without responding.
     Close,
-    /// Never answers.
-    Silence,
+    /// Keeps the connection open without responding.
+    NoResponse,
 }
 
-/// Sequences of the batches of partition 0 in the order in which they came.
-type Seen = Vec<i32>;
+/// The base sequences received for partition 0, in arrival order.
+type Sequences = Vec<i32>;
 
-/// Serves one connection after another until the script has been played and the client is gone.
-async fn serve(listener: TcpListener, mut script: VecDeque<Step>) -> Seen {
+/// Serves connections according to the script, until no request has arrived for 200 polls.
+async fn serve(listener: TcpListener, mut script: VecDeque<Step>) -> Sequences {
     let port = listener.local_addr().unwrap().port();
-    let mut seen = Seen::new();
+    let mut sequences = Sequences::new();
     let (sender, mut received) = tokio::sync::mpsc::channel::<TcpStream>(8);
     tokio::spawn(async move {
         while let Ok((stream, _)) = listener.accept().await {
@@ -72,17 +72,17 @@ async fn serve(listener: TcpListener, mut script: VecDeque<Step>) -> Seen {
                         let data = &request.topic_data[0].partition_data[0];
                         let batch = data.records.to_bytes();
                         let parsed = corelog_client::batch::BatchHeader::parse(&batch).unwrap();
-                        seen.push(parsed.base_sequence);
-                        match script.pop_front().unwrap_or(Step::Answer(ErrorCode::NONE)) {
+                        sequences.push(parsed.base_sequence);
+                        match script.pop_front().unwrap_or(Step::Respond(ErrorCode::NONE)) {
                             Step::Close => {
                                 keep = false;
                                 continue;
                             }
-                            Step::Silence => continue,
-                            Step::Answer(code) => produced(code),
+                            Step::NoResponse => continue,
+                            Step::Respond(code) => produce_response(code),
                         }
                     }
-                    other => answer(&other, port),
+                    other => response_to(&other, port),
                 };
                 let bytes =
                     encode_any_response(header.correlation_id, header.version, &response).unwrap();
@@ -97,10 +97,10 @@ async fn serve(listener: TcpListener, mut script: VecDeque<Step>) -> Seen {
         idle = if was_idle { idle + 1 } else { 0 };
         tokio::time::sleep(std::time::Duration::from_millis(1)).await;
     }
-    seen
+    sequences
 }
 
-fn produced(error_code: ErrorCode) -> AnyResponse {
+fn produce_response(error_code: ErrorCode) -> AnyResponse {
     AnyResponse::Produce(ProduceResponse {
         responses: vec![TopicProduceResponse {
             name: "t".into(),
@@ -115,7 +115,7 @@ fn produced(error_code: ErrorCode) -> AnyResponse {
     })
 }
 
-fn answer(request: &AnyRequest, port: u16) -> AnyResponse {
+fn response_to(request: &AnyRequest, port: u16) -> AnyResponse {
     match request {
         AnyRequest::ApiVersions(_) => {
             AnyResponse::ApiVersions(ApiVersionsResponse::advertising(|_| true))
@@ -152,14 +152,15 @@ fn answer(request: &AnyRequest, port: u16) -> AnyResponse {
             }],
             ..DescribeConfigsResponse::default()
         }),
-        other => panic!("not scripted: {other:?}"),
+        other => panic!("unexpected request: {other:?}"),
     }
 }
 
 type Outcome = Result<Option<i64>, PublishError>;
 
-/// Publishes two records, each in a batch of its own, over the script. Returns their offsets.
-async fn publish(script: &[Step], settings: ProducerSettings) -> (Vec<Outcome>, Seen) {
+/// Publishes two records in separate batches. Returns their outcomes and the sequences that the
+/// broker received.
+async fn publish(script: &[Step], settings: ProducerSettings) -> (Vec<Outcome>, Sequences) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap().to_string();
     let broker = tokio::spawn(serve(listener, script.iter().copied().collect()));
@@ -172,9 +173,9 @@ async fn publish(script: &[Step], settings: ProducerSettings) -> (Vec<Outcome>, 
     let producer = Producer::start(client, settings);
     let mut outcomes = Vec::new();
     for value in ["one", "two"] {
-        let record = RecordToPublish {
+        let record = ProducerRecord {
             value: Some(value.as_bytes()),
-            ..RecordToPublish::to("t")
+            ..ProducerRecord::to("t")
         };
         let published = producer.publish(&record).await;
         outcomes.push(published.map(|receipt| {
@@ -199,39 +200,43 @@ const STORED: Outcome = Ok(Some(9));
 
 #[tokio::test]
 async fn records_are_acknowledged_over_a_socket() {
-    let (outcomes, seen) = publish(&[], settings()).await;
+    let (outcomes, sequences) = publish(&[], settings()).await;
     assert_eq!(outcomes, [STORED, STORED]);
-    assert_eq!(seen, [0, 1]);
+    assert_eq!(sequences, [0, 1]);
 }
 
 #[tokio::test]
-async fn a_broken_connection_is_opened_anew_and_the_batch_keeps_its_sequence() {
-    let (outcomes, seen) = publish(&[Step::Close, Step::Close], settings()).await;
+async fn batch_keeps_sequence_after_reconnect() {
+    let (outcomes, sequences) = publish(&[Step::Close, Step::Close], settings()).await;
     assert_eq!(outcomes, [STORED, STORED]);
-    assert_eq!(seen, [0, 0, 0, 1]);
+    assert_eq!(sequences, [0, 0, 0, 1]);
 }
 
 #[tokio::test]
-async fn a_broker_that_falls_silent_is_given_up_and_asked_again() {
-    let (outcomes, seen) = publish(&[Step::Silence], settings()).await;
+async fn batch_is_resent_after_request_timeout() {
+    let (outcomes, sequences) = publish(&[Step::NoResponse], settings()).await;
     assert_eq!(outcomes, [STORED, STORED]);
-    assert_eq!(seen, [0, 0, 1]);
+    assert_eq!(sequences, [0, 0, 1]);
 }
 
 #[tokio::test]
-async fn a_refusal_is_told_and_the_next_record_goes_on() {
-    let script = [Step::Answer(ErrorCode::MESSAGE_TOO_LARGE)];
-    let (outcomes, seen) = publish(&script, settings()).await;
-    let refused = PublishFailure::Refused {
+async fn rejected_record_does_not_block_next_record() {
+    let script = [Step::Respond(ErrorCode::MESSAGE_TOO_LARGE)];
+    let (outcomes, sequences) = publish(&script, settings()).await;
+    let rejected = PublishFailure::Rejected {
         code: ErrorCode::MESSAGE_TOO_LARGE,
         message: None,
     };
-    assert_eq!(outcomes, [Err(PublishError::No(refused)), STORED]);
-    assert_eq!(seen, [0, 0], "in another epoch, from 0 on");
+    assert_eq!(outcomes, [Err(PublishError::Failed(rejected)), STORED]);
+    assert_eq!(
+        sequences,
+        [0, 0],
+        "the sequence restarts at 0 in the new epoch"
+    );
 }
 
 #[tokio::test]
-async fn a_lost_answer_before_the_delivery_timeout_is_unknown() {
+async fn lost_responses_yield_unknown_outcome_at_delivery_timeout() {
     let settings = ProducerSettings {
         delivery_timeout_ms: 300,
         ..settings()
@@ -244,7 +249,7 @@ async fn a_lost_answer_before_the_delivery_timeout_is_unknown() {
 }
 
 #[tokio::test]
-async fn what_is_no_broker_is_named_and_what_is_not_there_too() {
+async fn http_port_and_closed_port_return_distinct_errors() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap().to_string();
     let other = tokio::spawn(async move {

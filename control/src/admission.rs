@@ -26,15 +26,15 @@ use tokio::sync::Notify;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::belonging::{self, DOUBLED_PATIENCE, PeerOptions};
 use crate::control::stopped;
 use crate::database::Database;
 use crate::error::ControlError;
-use crate::exchange::{Question, Reply};
-use crate::hello::Lane;
+use crate::handshake::ConnectionKind;
+use crate::join::{self, DUPLICATE_TIMEOUT, PeerOptions};
 use crate::log_storage::blocking;
 use crate::network::Network;
-use crate::types::{Group, LogId, Membership, Vote};
+use crate::rpc::{Request, Response};
+use crate::types::{LogId, Membership, TypeConfig, Vote};
 use crate::validation::{Invalid, Position};
 
 /// Interval between status exchanges, and the timeout of a status request.
@@ -43,7 +43,7 @@ const STATUS_INTERVAL: Duration = Duration::from_secs(1);
 /// Interval between status exchanges during the startup check.
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
-/// How long a starting member waits for the remaining voters once it could go on without them.
+/// How long a starting member waits for the remaining voters once it could proceed without them.
 const GRACE_PERIOD: Duration = Duration::from_secs(2);
 
 /// A peer that was silent for this long counts as down.
@@ -101,7 +101,7 @@ struct Recipient {
 
 impl Status {
     /// Describes the proof, if there is any, that the recipient `node` has lost state.
-    fn rollback_of(&self, node: u64, generation: u64, position: Position) -> Option<String> {
+    fn rollback_proof(&self, node: u64, generation: u64, position: Position) -> Option<String> {
         let (peer, seen) = (self.broker, self.recipient?);
         if seen.generation > generation {
             let seen = seen.generation;
@@ -137,12 +137,12 @@ struct State {
     failure: Option<ControlError>,
 }
 
-/// See the module.
+/// The rollback detection and Raft admission state of this member.
 pub(crate) struct Admission {
     node: u64,
     address: String,
     seeds: Vec<String>,
-    raft: Raft<Group>,
+    raft: Raft<TypeConfig>,
     database: Database,
     /// Has connections of its own, so that a status never waits behind Raft traffic.
     network: Network,
@@ -155,7 +155,7 @@ impl Admission {
     pub(crate) fn new(
         node: u64,
         peers: &PeerOptions,
-        raft: Raft<Group>,
+        raft: Raft<TypeConfig>,
         database: Database,
         network: &Network,
         stored: MemberState,
@@ -163,7 +163,7 @@ impl Admission {
         Self {
             node,
             address: peers.advertised.clone(),
-            seeds: peers.join.clone(),
+            seeds: peers.seeds.clone(),
             raft,
             database,
             network: network.with_separate_connections(),
@@ -213,7 +213,7 @@ impl Admission {
     /// Read from the store, because Raft's metrics may lag behind an acknowledgement.
     async fn position(&self) -> Result<Position, ControlError> {
         let read = blocking(&self.database, |database| {
-            let (_, log) = database.log_ends()?;
+            let (_, log) = database.log_bounds()?;
             let vote = database.vote()?.unwrap_or_default().leader_id;
             Ok(Position { vote, log })
         });
@@ -235,8 +235,7 @@ impl Admission {
                 vote: metrics.vote.leader_id,
                 log,
             },
-            is_leader: belonging::leader(&metrics)
-                .is_some_and(|id| u64::from(id.get()) == self.node),
+            is_leader: join::leader(&metrics).is_some_and(|id| u64::from(id.get()) == self.node),
             is_intact,
             is_voter: is_intact
                 && !stored.is_joining
@@ -276,7 +275,7 @@ impl Admission {
         from: u64,
         request: &Status,
         is_duplicate: bool,
-    ) -> Result<Reply, Invalid> {
+    ) -> Result<Response, Invalid> {
         if request.broker != from {
             return Err(format!("the status is that of broker {}", request.broker));
         }
@@ -289,7 +288,7 @@ impl Admission {
             acknowledged: self.network.acknowledged.get(from),
             is_duplicate,
         });
-        Ok(Reply::Status(Box::new(Status {
+        Ok(Response::Status(Box::new(Status {
             recipient,
             ..self.status()
         })))
@@ -328,17 +327,17 @@ impl Admission {
 
     /// Sends this member's status to all addresses at once, and returns the valid responses.
     async fn exchange(&self, addresses: BTreeSet<String>) -> Vec<Status> {
-        let request = Arc::new(Question::Status(Box::new(self.status())));
+        let request = Arc::new(Request::Status(Box::new(self.status())));
         let mut requests = JoinSet::new();
         for address in addresses {
-            if let Some(line) = self.network.line(&address, Lane::Consensus) {
+            if let Some(client) = self.network.client(&address, ConnectionKind::Consensus) {
                 let request = Arc::clone(&request);
-                requests.spawn(async move { line.ask(&request, STATUS_INTERVAL).await });
+                requests.spawn(async move { client.call(&request, STATUS_INTERVAL).await });
             }
         }
         let mut responses = Vec::new();
         while let Some(response) = requests.join_next().await {
-            if let Ok(Ok(Reply::Status(status))) = response {
+            if let Ok(Ok(Response::Status(status))) = response {
                 match self.record(&status) {
                     Ok(()) => responses.push(*status),
                     Err(reason) => self.network.counters.reject(status.broker, &reason),
@@ -359,7 +358,7 @@ impl Admission {
     /// Checks a store with existing state. Waits for another voter, if there is one.
     ///
     /// # Errors
-    /// [`ControlError::RolledBack`], [`ControlError::Doubled`], [`ControlError::Storage`].
+    /// [`ControlError::RolledBack`], [`ControlError::DuplicateBrokerId`], [`ControlError::Storage`].
     pub(crate) async fn check(&self) -> Result<(), ControlError> {
         let (stored, position) = (self.stored(), self.position().await?);
         let mut responses = BTreeMap::new();
@@ -372,8 +371,8 @@ impl Admission {
                 .iter()
                 .any(|peer| peer.recipient.is_some_and(|own| own.is_duplicate))
             {
-                if duplicate_since.get_or_insert_with(Instant::now).elapsed() >= DOUBLED_PATIENCE {
-                    return Err(ControlError::Doubled(self.node));
+                if duplicate_since.get_or_insert_with(Instant::now).elapsed() >= DUPLICATE_TIMEOUT {
+                    return Err(ControlError::DuplicateBrokerId(self.node));
                 }
                 sleep(RETRY_INTERVAL).await;
                 continue;
@@ -386,7 +385,7 @@ impl Admission {
                         .then(|| "detected before this start".to_string())
                 };
                 if let Some(proof) = peer
-                    .rollback_of(self.node, stored.generation, position)
+                    .rollback_proof(self.node, stored.generation, position)
                     .or_else(earlier)
                 {
                     return self.mark_rolled_back(proof).await;
@@ -513,11 +512,11 @@ impl Admission {
 
     /// Runs after admission. Stops Raft if this process turns out to be rolled back or replaced.
     pub(crate) async fn run(self: Arc<Self>) {
-        let ended = tokio::select! {
-            ended = self.monitor() => ended,
-            ended = self.persist() => ended,
+        let result = tokio::select! {
+            result = self.monitor() => result,
+            result = self.persist() => result,
         };
-        if let Err(error) = ended {
+        if let Err(error) = result {
             tracing::error!(%error, "stopping the control plane");
             self.lock().failure = Some(error);
         }
@@ -527,8 +526,8 @@ impl Admission {
     async fn persist(&self) -> Result<(), ControlError> {
         let mut advanced_at = Instant::now();
         loop {
-            let left = GENERATION_INTERVAL.saturating_sub(advanced_at.elapsed());
-            let _ = timeout(left, self.write_now.notified()).await;
+            let remaining = GENERATION_INTERVAL.saturating_sub(advanced_at.elapsed());
+            let _ = timeout(remaining, self.write_now.notified()).await;
             let is_due = advanced_at.elapsed() >= GENERATION_INTERVAL;
             if is_due {
                 advanced_at = Instant::now();
@@ -564,12 +563,12 @@ impl Admission {
                 let is_replaced = recorded.is_none_or(|node| node.addr != self.address);
                 replaced = if is_replaced { replaced + 1 } else { 0 };
                 if replaced >= REPLACED_EXCHANGES && recorded.is_some() {
-                    return Err(ControlError::Doubled(self.node));
+                    return Err(ControlError::DuplicateBrokerId(self.node));
                 }
                 let position = self.position().await?;
                 if !is_replaced
                     && position.vote == leader.position.vote
-                    && let Some(proof) = leader.rollback_of(self.node, u64::MAX, position)
+                    && let Some(proof) = leader.rollback_proof(self.node, u64::MAX, position)
                 {
                     return self.mark_rolled_back(proof).await;
                 }

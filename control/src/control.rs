@@ -1,4 +1,4 @@
-//! Opening the control plane, and what others do with it.
+//! Startup, shutdown and the public API of the control plane.
 
 use std::collections::{BTreeMap, HashMap};
 use std::path::PathBuf;
@@ -7,95 +7,95 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use corelog_engine::identity::{BrokerId, ProcessId, TopicId};
-use corelog_engine::metadata::{Broker, Image, MetadataRecord, Refusal};
+use corelog_engine::ids::{BrokerId, IncarnationId, TopicId};
+use corelog_engine::metadata::{Broker, DetailedRejection, Image, MetadataRecord};
 use openraft::{BasicNode, Config, Raft, SnapshotPolicy};
 use tokio::sync::{Mutex, mpsc, oneshot, watch};
 use tokio::task::JoinHandle;
 
 use crate::admission::{Admission, MemberState};
-use crate::belonging::{self, Newcomer, PeerOptions};
-use crate::callers::Callers;
 use crate::counters::FaultCounters;
-use crate::database::Release;
+use crate::database::CloseHandle;
 use crate::discovery;
 use crate::error::ControlError;
-use crate::exchange::{Question, Reply};
-use crate::hello::{Caller, Lane};
-use crate::line::Identity;
+use crate::handshake::{Caller, ConnectionKind};
+use crate::incarnations::Incarnations;
+use crate::join::{self, JoiningMember, PeerOptions};
 use crate::log_storage::LogStorage;
 use crate::members::{Candidate, Members};
 use crate::network::Network;
-use crate::proposer::{Proposer, Wish};
+use crate::proposer::{PendingProposal, Proposer};
 use crate::quorum::{self, QuorumDescription};
+use crate::rpc::{Request, Response};
+use crate::rpc_client::Identity;
 use crate::server::{Inbound, Server};
-use crate::state_machine::{AppliedIndex, Following, Shared};
+use crate::state_machine::{AppliedIndex, Shared, Subscription};
 use crate::store::Store;
-use crate::types::Group;
+use crate::types::TypeConfig;
 use crate::validation::Receiver;
 
 /// Name of the redb file within the directory.
 pub const METADATA_FILE_NAME: &str = "metadata.redb";
 
-/// Entries that the log keeps before its snapshot, for brokers that are behind: one that needs the snapshot itself
-/// has to start again.
-const ENTRIES_KEPT: u64 = 100_000;
+/// Log entries retained before the snapshot, for lagging brokers. A broker that needs the snapshot
+/// itself has to restart.
+const RETAINED_ENTRIES: u64 = 100_000;
 
-/// A group of one elects itself at once; this long it may take to say that something is wrong.
-const ELECTION_WAIT: Duration = Duration::from_secs(30);
+/// A standalone broker elects itself immediately, so reaching this timeout indicates a failure.
+const STANDALONE_ELECTION_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// What the control plane does for others. Behind a pointer consensus is compiled once, with this crate, and not again in each
-/// that waits for it.
-pub type Work<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
+/// A boxed future. Boxing compiles the Raft code once, in this crate, instead of in every crate
+/// that awaits it.
+pub type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
-/// How the control plane runs.
+/// Options for [`Control::open`].
 #[derive(Clone, Debug)]
 pub struct ControlOptions {
-    /// Where the metadata is kept; made if it is not there.
+    /// The directory of the metadata store. Created if it does not exist.
     pub directory: PathBuf,
-    /// This broker.
+    /// The id of this broker.
     pub broker: BrokerId,
-    /// A snapshot is taken, and the log before it removed, after this many entries.
+    /// The number of entries after which a snapshot is taken and the log before it is purged.
     pub snapshot_entries: u64,
     /// Entries that a member of a cluster keeps before its snapshot.
-    pub entries_kept: u64,
+    pub retained_entries: u64,
     /// Receives the counts of faults.
     pub counters: Arc<FaultCounters>,
-    /// Most proposals that may wait.
-    pub proposals_waiting_max: usize,
-    /// Most applied records that may wait for one follower.
-    pub records_waiting_max: usize,
-    /// How it reaches other brokers; `None`: it is a group of one.
+    /// Maximum number of queued proposals.
+    pub pending_proposals_max: usize,
+    /// Maximum number of applied records queued for one subscriber.
+    pub pending_records_max: usize,
+    /// Cluster options, or `None` for a standalone broker.
     pub peers: Option<PeerOptions>,
 }
 
 impl ControlOptions {
-    /// The usual ones.
+    /// Returns the default options for a standalone broker.
     pub fn new(directory: impl Into<PathBuf>, broker: BrokerId) -> Self {
         Self {
             directory: directory.into(),
             broker,
             snapshot_entries: 5_000,
-            entries_kept: ENTRIES_KEPT,
+            retained_entries: RETAINED_ENTRIES,
             counters: Arc::default(),
-            proposals_waiting_max: 16_384,
-            records_waiting_max: 16_384,
+            pending_proposals_max: 16_384,
+            pending_records_max: 16_384,
             peers: None,
         }
     }
 }
 
-/// The control plane of one broker; clones are handles to the same. Dropping all of them without
-/// [`Control::shutdown`] loses nothing.
+/// A cloneable handle to the control plane of one broker. Dropping all handles without
+/// [`Control::shutdown`] loses no data.
 #[derive(Clone)]
 pub struct Control {
-    raft: Raft<Group>,
+    raft: Raft<TypeConfig>,
     shared: Shared,
-    wishes: mpsc::Sender<Wish>,
+    proposals: mpsc::Sender<PendingProposal>,
     overloads: Arc<AtomicU64>,
-    records_waiting_max: usize,
+    pending_records_max: usize,
     tasks: Arc<Vec<JoinHandle<()>>>,
-    release: Release,
+    close_handle: CloseHandle,
     members: Members,
     network: Network,
     peers: Option<(Caller, mpsc::Sender<Inbound>)>,
@@ -105,39 +105,44 @@ pub struct Control {
 }
 
 impl Control {
-    /// Opens the metadata of a broker. One that is new makes a group of one, or joins the group that its options
-    /// name.
+    /// Opens the metadata store of a broker. A new broker creates a single-member group, or joins
+    /// the group of its seed brokers.
     ///
-    /// Alone, it comes back when everything that was ever answered is in the image. One of several comes back when
-    /// somebody leads the group, and what was answered may still be on its way: it is in the image once something that
-    /// this broker proposes is. A member whose store is corrupt or rolled back is rebuilt from the others first.
+    /// On a standalone broker, this returns once the image contains every acknowledged record. In a
+    /// cluster, it returns once the group has a leader; the image may lag until a proposal of this
+    /// broker has been applied. A member whose store is corrupt or rolled back is first rebuilt
+    /// from its peers.
     ///
     /// # Errors
-    /// [`ControlError::InUse`], [`ControlError::OtherBroker`], [`ControlError::Decode`] (also for what
-    /// a newer build has written), [`ControlError::Storage`], [`ControlError::Unreachable`],
-    /// [`ControlError::Corrupt`], [`ControlError::Doubled`].
-    pub fn open(options: ControlOptions) -> Work<'static, Result<Self, ControlError>> {
-        Box::pin(Self::open_group(options))
+    /// [`ControlError::InUse`], [`ControlError::BrokerIdMismatch`], [`ControlError::Decode`] (also
+    /// for data written by a newer build), [`ControlError::Storage`],
+    /// [`ControlError::Unreachable`], [`ControlError::Corrupt`],
+    /// [`ControlError::DuplicateBrokerId`].
+    pub fn open(options: ControlOptions) -> BoxFuture<'static, Result<Self, ControlError>> {
+        Box::pin(Self::open_inner(options))
     }
 
-    async fn open_group(mut options: ControlOptions) -> Result<Self, ControlError> {
+    async fn open_inner(mut options: ControlOptions) -> Result<Self, ControlError> {
         let Store {
             database,
             state_machine,
             member,
         } = Store::open(&options).await?;
         if let Some(peers) = &mut options.peers {
-            peers.join.extend(member.seeds.iter().cloned());
+            peers.seeds.extend(member.seeds.iter().cloned());
         }
-        let has_seeds = options.peers.as_ref().is_some_and(|it| !it.join.is_empty());
+        let has_seeds = options
+            .peers
+            .as_ref()
+            .is_some_and(|it| !it.seeds.is_empty());
         if !has_seeds
             && (!member.seeds.is_empty() || database.must_join().map_err(ControlError::Storage)?)
         {
-            let remedy = "this broker must rejoin its cluster: set `join`";
+            let remedy = "this broker must rejoin its cluster: set `seed_brokers`";
             return Err(ControlError::Unreachable(remedy.into()));
         }
         let log = LogStorage(database.clone());
-        let release = log.0.release();
+        let close_handle = log.0.close_handle();
         let shared = state_machine.shared();
         let node = u64::from(options.broker.0);
         let config = Arc::new(config(&options)?);
@@ -153,7 +158,7 @@ impl Control {
         let (peers, admission) = match (&options.peers, identity) {
             (Some(peers), Some(identity)) => {
                 let is_new = !raft.is_initialized().await.map_err(stopped)?;
-                let takes_part = Arc::new(AtomicBool::new(false));
+                let is_admitted = Arc::new(AtomicBool::new(false));
                 let admission = Arc::new(Admission::new(
                     node,
                     peers,
@@ -167,15 +172,15 @@ impl Control {
                     members: members.clone(),
                     identity: Arc::clone(&identity),
                     inbound: peers.inbound.clone(),
-                    takes_part: Arc::clone(&takes_part),
-                    callers: Callers::default(),
+                    is_admitted: Arc::clone(&is_admitted),
+                    incarnations: Incarnations::default(),
                     admission: Arc::clone(&admission),
                     receiver: Arc::new(Mutex::new(Receiver::new(raft.clone(), database))),
                     counters: Arc::clone(&options.counters),
                 };
-                let listener = belonging::listen(peers.listen).await?;
+                let listener = join::listen(peers.listen).await?;
                 tasks.push(tokio::spawn(server.run(listener)));
-                let newcomer = Newcomer {
+                let joining = JoiningMember {
                     raft: &raft,
                     members: &members,
                     network: &network,
@@ -184,7 +189,7 @@ impl Control {
                     admission: &admission,
                 };
                 let recorded = members.nodes().into_values().map(|node| node.addr);
-                let candidates = recorded.chain(peers.join.iter().cloned()).collect();
+                let candidates = recorded.chain(peers.seeds.iter().cloned()).collect();
                 if !is_new {
                     let search = discovery::run(
                         raft.clone(),
@@ -194,18 +199,18 @@ impl Control {
                     );
                     tasks.push(tokio::spawn(search));
                 }
-                let mut joined = newcomer.prepare(is_new).await;
+                let mut joined = joining.prepare(is_new).await;
                 if joined.is_ok() {
-                    takes_part.store(true, Ordering::Release);
+                    is_admitted.store(true, Ordering::Release);
                     tasks.push(tokio::spawn(Arc::clone(&admission).run()));
-                    joined = newcomer.belong().await;
+                    joined = joining.join().await;
                 }
                 if let Err(error) = joined {
                     tasks.iter().for_each(JoinHandle::abort);
                     raft.shutdown().await.map_err(stopped)?;
                     let seeds = admission.addresses().into_iter().collect();
                     drop(admission);
-                    release.wait().await?;
+                    close_handle.wait().await?;
                     return match error {
                         ControlError::RolledBack(_) => Self::rebuild(options, seeds).await,
                         error => Err(error),
@@ -213,28 +218,28 @@ impl Control {
                 }
                 admission.on_joined();
                 (
-                    Some((own_caller(&identity), peers.inbound.clone())),
+                    Some((local_caller(&identity), peers.inbound.clone())),
                     Some(admission),
                 )
             }
             _ => {
-                lead(&raft, node).await?;
+                become_standalone_leader(&raft, node).await?;
                 (None, None)
             }
         };
-        let (wishes, waiting) = mpsc::channel(options.proposals_waiting_max);
-        let proposer = Proposer::new(raft.clone(), network.clone(), shared.clone(), waiting);
+        let (proposals, proposal_rx) = mpsc::channel(options.pending_proposals_max);
+        let proposer = Proposer::new(raft.clone(), network.clone(), shared.clone(), proposal_rx);
         tasks.push(tokio::spawn(proposer.run()));
-        let (led_by, leader) = watch::channel(None);
-        tasks.push(tokio::spawn(belonging::watch_leader(raft.clone(), led_by)));
+        let (leader_tx, leader) = watch::channel(None);
+        tasks.push(tokio::spawn(join::watch_leader(raft.clone(), leader_tx)));
         Ok(Self {
             raft,
             shared,
-            wishes,
+            proposals,
             overloads: Arc::default(),
-            records_waiting_max: options.records_waiting_max,
+            pending_records_max: options.pending_records_max,
             tasks: Arc::new(tasks),
-            release,
+            close_handle,
             members,
             network,
             peers,
@@ -278,12 +283,12 @@ impl Control {
         }
     }
 
-    /// Who leads the group, as far as this broker has heard; it also says when that changes.
+    /// Watches the Raft leader as known to this broker.
     pub fn leader(&self) -> watch::Receiver<Option<BrokerId>> {
         self.leader.clone()
     }
 
-    /// Comes back if the group ends here by itself, which it does after a failure only.
+    /// Completes with the cause when the local Raft instance stops after a failure.
     pub fn failed(&self) -> impl Future<Output = ControlError> + use<> {
         let mut leader = self.leader();
         let admission = self.admission.clone();
@@ -292,19 +297,20 @@ impl Control {
             let failure = admission
                 .upgrade()
                 .and_then(|admission| admission.take_failure());
-            failure.unwrap_or_else(|| {
-                stopped("it has failed; look for errors of the disk that holds the metadata")
-            })
+            failure.unwrap_or_else(|| stopped("Raft failed; check the metadata disk for errors"))
         }
     }
 
-    /// Lets those brokers vote that stand in different zones and live, if this one leads the group. Of those that are
-    /// `gone`, their processes have ended: whoever was decommissioned belongs to the group no more.
-    pub fn spread_voters<'a>(&'a self, gone: &'a HashMap<BrokerId, ProcessId>) -> Work<'a, ()> {
-        Box::pin(self.choose_voters(gone))
+    /// Spreads the voters over live brokers in different zones, and removes decommissioned brokers
+    /// whose current incarnation is in `exited`. Does nothing unless this broker is the leader.
+    pub fn rebalance_voters<'a>(
+        &'a self,
+        exited: &'a HashMap<BrokerId, IncarnationId>,
+    ) -> BoxFuture<'a, ()> {
+        Box::pin(self.rebalance_voters_inner(exited))
     }
 
-    async fn choose_voters(&self, gone: &HashMap<BrokerId, ProcessId>) {
+    async fn rebalance_voters_inner(&self, exited: &HashMap<BrokerId, IncarnationId>) {
         let leader = *self.leader.borrow();
         let is_leader = self.peers.as_ref().map(|(own, _)| own.broker) == leader;
         if is_leader && leader.is_some() {
@@ -313,15 +319,16 @@ impl Control {
                     broker: u64::from(id.get()),
                     zone: broker.zone.clone(),
                     is_live: !broker.fenced,
-                    has_left: broker.has_left() && broker.process == gone.get(&id).copied(),
+                    has_left: broker.is_decommissioned()
+                        && broker.incarnation == exited.get(&id).copied(),
                 };
                 image.brokers().map(candidate).collect()
             });
-            self.members.spread_voters(&candidates).await;
+            self.members.rebalance_voters(&candidates).await;
         }
     }
 
-    /// The brokers of the group with where they are reached, and whether they vote.
+    /// Returns `(broker, address, is_voter)` for each member of the group.
     pub fn members(&self) -> Vec<(BrokerId, String, bool)> {
         let voters = self.members.voters();
         let nodes = self.members.nodes().into_iter();
@@ -332,80 +339,82 @@ impl Control {
         nodes.map(member).collect()
     }
 
-    /// Says something to a broker of the group, this one included, and waits for its answer. The group only carries
-    /// it.
+    /// Sends an opaque message to a member, which may be this broker, and returns its response.
     ///
     /// # Errors
-    /// [`ControlError::Unreachable`]: it may have been heard all the same.
-    pub async fn ask(
+    /// [`ControlError::Unreachable`]. The message may still have been delivered.
+    pub async fn call(
         &self,
         broker: BrokerId,
-        content: Vec<u8>,
-        patience: Duration,
+        payload: Vec<u8>,
+        timeout: Duration,
     ) -> Result<Vec<u8>, ControlError> {
         let unreachable =
-            |why: String| ControlError::Unreachable(format!("broker {broker}: {why}"));
+            |reason: String| ControlError::Unreachable(format!("broker {broker}: {reason}"));
         let Some((own, inbound)) = &self.peers else {
-            return Err(unreachable("the group has one member".into()));
+            return Err(unreachable("this broker is standalone".into()));
         };
         if own.broker == broker {
-            let (answer, answered) = oneshot::channel();
-            let letter = Inbound::Letter {
+            let (response, response_rx) = oneshot::channel();
+            let message = Inbound::Message {
                 from: *own,
-                content,
-                answer,
+                payload,
+                response,
             };
-            let heard = async {
-                inbound.send(letter).await.map_err(stopped)?;
-                answered.await.map_err(stopped)
+            let round_trip = async {
+                inbound.send(message).await.map_err(stopped)?;
+                response_rx.await.map_err(stopped)
             };
-            let late = |_| unreachable("it did not answer in time".into());
-            return tokio::time::timeout(patience, heard).await.map_err(late)?;
+            let timed_out = |_| unreachable("request timed out".into());
+            return tokio::time::timeout(timeout, round_trip)
+                .await
+                .map_err(timed_out)?;
         }
         let nodes = self.members.nodes();
         let id = u64::from(broker.get());
-        let line = nodes
-            .get(&id)
-            .and_then(|node| self.network.member_line(id, node, Lane::Messages));
-        let line = line.ok_or_else(|| unreachable("it does not belong to the group".into()))?;
-        match line.ask(&Question::Letter(content), patience).await {
-            Ok(Reply::Letter(answer)) => Ok(answer),
-            Ok(_) => Err(unreachable("it answered something else".into())),
+        let client = nodes.get(&id).and_then(|node| {
+            self.network
+                .member_client(id, node, ConnectionKind::Messages)
+        });
+        let client = client.ok_or_else(|| unreachable("not a member of the cluster".into()))?;
+        match client.call(&Request::Message(payload), timeout).await {
+            Ok(Response::Message(response)) => Ok(response),
+            Ok(_) => Err(unreachable("unexpected response type".into())),
             Err(error) => Err(unreachable(error.to_string())),
         }
     }
 
-    /// Topics that were deleted while this broker was down, or just before: something of them may be left here. They are
-    /// told once.
+    /// Returns the topics that were deleted while this broker was down, or shortly before, and may
+    /// still have local data. Later calls return an empty list.
     pub fn take_deleted_topics(&self) -> Vec<TopicId> {
-        self.shared.take_gone()
+        self.shared.take_deleted_topics()
     }
 
     /// The replication progress of the metadata log, from the leader.
     ///
     /// # Errors
     /// [`ControlError::Unreachable`] if no leader has a quorum.
-    pub fn describe_quorum(&self) -> Work<'_, Result<QuorumDescription, ControlError>> {
+    pub fn describe_quorum(&self) -> BoxFuture<'_, Result<QuorumDescription, ControlError>> {
         Box::pin(quorum::describe(&self.raft, &self.network))
     }
 
-    /// Reads the image as it is applied now.
+    /// Calls `read` with the current image.
     pub fn read<T>(&self, read: impl FnOnce(&Image) -> T) -> T {
         self.shared.read(read)
     }
 
-    /// Says how far the log is applied, and when it goes on.
+    /// Watches the index of the last applied entry.
     pub fn applied(&self) -> watch::Receiver<AppliedIndex> {
         self.shared.applied()
     }
 
-    /// A copy of the image, and every record after it.
-    pub fn follow(&self) -> Following {
-        self.shared.follow(self.records_waiting_max)
+    /// Returns a copy of the image and a stream of all later records.
+    pub fn subscribe(&self) -> Subscription {
+        self.shared.subscribe(self.pending_records_max)
     }
 
-    /// How many entries the log keeps; a snapshot removes those before it.
-    pub fn log_entries_kept(&self) -> u64 {
+    /// The number of log entries that have not been purged after a snapshot.
+    pub fn retained_log_entries(&self) -> u64 {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow();
         let end = metrics.last_log_index.map_or(0, |index| index + 1);
@@ -413,13 +422,13 @@ impl Control {
         end.saturating_sub(start)
     }
 
-    /// How many proposals have been turned away with [`ControlError::Overloaded`].
+    /// The number of proposals rejected with [`ControlError::Overloaded`].
     pub fn overloads(&self) -> u64 {
         self.overloads.load(Ordering::Relaxed)
     }
 
-    /// Stores records; comes back when they are durable and applied. They stand in one entry, in
-    /// order; the first that does not fit the image ends them, those before it stand.
+    /// Stores `records` in order in one log entry, and returns once they are durable and applied.
+    /// If a record cannot be applied to the image, only the records before it are stored.
     ///
     /// # Errors
     /// See [`ControlError`].
@@ -431,56 +440,58 @@ impl Control {
         decided.map(|(index, ())| index)
     }
 
-    /// Runs a decision on the image that has every record proposed before, stores its records, and
-    /// comes back with what else it gave when they are durable and applied. Decisions run one after
-    /// another and must not block.
+    /// Runs `decision` on an image that includes all earlier proposals, and stores the records that
+    /// it returns. Returns the decision's value once they are durable and applied. Decisions run
+    /// sequentially and must not block.
     ///
     /// # Errors
-    /// [`ControlError::Refused`] with the decision's refusal; else see [`ControlError`].
+    /// [`ControlError::Rejected`] if the decision fails; otherwise see [`ControlError`].
     pub async fn decide<T, F>(&self, decision: F) -> Result<(AppliedIndex, T), ControlError>
     where
         T: Send + 'static,
-        F: FnOnce(&Image) -> Result<(Vec<MetadataRecord>, T), Refusal> + Send + 'static,
+        F: FnOnce(&Image) -> Result<(Vec<MetadataRecord>, T), DetailedRejection> + Send + 'static,
     {
-        let (give, given) = oneshot::channel();
-        let (answer, answered) = oneshot::channel();
-        let wish = Wish {
+        let (value_tx, value_rx) = oneshot::channel();
+        let (response_tx, response_rx) = oneshot::channel();
+        let proposal = PendingProposal {
             decision: Box::new(move |image| {
                 let (records, value) = decision(image)?;
-                // Whoever asked may have gone; the decision stands all the same.
-                let _ = give.send(value);
+                // The decision takes effect even if the caller has stopped waiting.
+                let _ = value_tx.send(value);
                 Ok(records)
             }),
-            answer,
+            response_tx,
         };
-        self.wishes.try_send(wish).map_err(|error| match error {
-            mpsc::error::TrySendError::Full(_) => {
-                self.overloads.fetch_add(1, Ordering::Relaxed);
-                ControlError::Overloaded
-            }
-            mpsc::error::TrySendError::Closed(_) => stopped("it was shut down"),
-        })?;
-        let index = answered.await.map_err(stopped)??;
-        Ok((index, given.await.map_err(stopped)?))
+        self.proposals
+            .try_send(proposal)
+            .map_err(|error| match error {
+                mpsc::error::TrySendError::Full(_) => {
+                    self.overloads.fetch_add(1, Ordering::Relaxed);
+                    ControlError::Overloaded
+                }
+                mpsc::error::TrySendError::Closed(_) => stopped("shutdown requested"),
+            })?;
+        let index = response_rx.await.map_err(stopped)??;
+        Ok((index, value_rx.await.map_err(stopped)?))
     }
 
-    /// Ends it in order; afterwards the metadata may be opened again. Proposals that wait get
+    /// Shuts down and closes the store, which may then be reopened. Pending proposals fail with
     /// [`ControlError::Stopped`].
     ///
     /// # Errors
-    /// [`ControlError::Stopped`] if it had ended by a failure.
-    pub fn shutdown(self) -> Work<'static, Result<(), ControlError>> {
-        Box::pin(self.end())
+    /// [`ControlError::Stopped`] if the control plane had already failed.
+    pub fn shutdown(self) -> BoxFuture<'static, Result<(), ControlError>> {
+        Box::pin(self.shutdown_inner())
     }
 
-    async fn end(self) -> Result<(), ControlError> {
+    async fn shutdown_inner(self) -> Result<(), ControlError> {
         self.tasks.iter().for_each(JoinHandle::abort);
-        self.release.hurry();
-        self.shared.dismiss_followers();
+        self.close_handle.cancel_retries();
+        self.shared.close_subscriptions();
         self.raft.shutdown().await.map_err(stopped)?;
-        let release = self.release.clone();
+        let close_handle = self.close_handle.clone();
         drop(self);
-        release.wait().await
+        close_handle.wait().await
     }
 }
 
@@ -488,23 +499,24 @@ pub(crate) fn stopped(error: impl std::fmt::Display) -> ControlError {
     ControlError::Stopped(error.to_string())
 }
 
-/// How this broker says things to itself.
-fn own_caller(identity: &Identity) -> Caller {
+/// The sender of messages from this broker to itself.
+fn local_caller(identity: &Identity) -> Caller {
     Caller {
         cluster: identity.cluster,
         broker: identity.broker,
-        process: identity.process,
-        lane: Lane::Messages,
+        incarnation: identity.incarnation,
+        kind: ConnectionKind::Messages,
     }
 }
 
-/// Heartbeats go to nobody in a group of one; a slow tick keeps an idle broker idle.
+/// A standalone broker sends no heartbeats, so it uses a slow tick to save CPU while idle.
 fn config(options: &ControlOptions) -> Result<Config, ControlError> {
-    let is_alone = options.peers.is_none();
-    let (heartbeat, election, entries_kept) = match is_alone {
+    let is_standalone = options.peers.is_none();
+    let (heartbeat, election, retained_entries) = match is_standalone {
         true => (1_000, (3_000, 6_000), 0),
-        // Another one leads after the longest of these times and one between the two: 0.75 to 1 s.
-        false => (100, (250, 500), options.entries_kept),
+        // Failover takes the maximum election timeout plus a random one from this range: 0.75 to 1
+        // s.
+        false => (100, (250, 500), options.retained_entries),
     };
     let config = Config {
         cluster_name: "corelog".to_string(),
@@ -514,16 +526,16 @@ fn config(options: &ControlOptions) -> Result<Config, ControlError> {
         // Includes a sync on the receiver, for which the default of 200 ms is too short.
         install_snapshot_timeout: 10_000,
         snapshot_policy: SnapshotPolicy::LogsSinceLast(options.snapshot_entries),
-        max_in_snapshot_log_to_keep: entries_kept,
+        max_in_snapshot_log_to_keep: retained_entries,
         // A member of a cluster campaigns only after `Admission` has checked it.
-        enable_elect: is_alone,
+        enable_elect: is_standalone,
         ..Config::default()
     };
     config.validate().map_err(stopped)
 }
 
 /// Becomes the leader and waits until everything committed before is applied.
-async fn lead(raft: &Raft<Group>, node: u64) -> Result<(), ControlError> {
+async fn become_standalone_leader(raft: &Raft<TypeConfig>, node: u64) -> Result<(), ControlError> {
     if raft.is_initialized().await.map_err(stopped)? {
         let voters = raft.with_raft_state(|state| {
             let membership = state.membership_state.effective();
@@ -532,11 +544,12 @@ async fn lead(raft: &Raft<Group>, node: u64) -> Result<(), ControlError> {
         let members = voters.await.map_err(stopped)?;
         if members.len() > 1 {
             return Err(ControlError::Unreachable(format!(
-                "brokers {members:?} lead this cluster together: set peer_listen and cluster_secret_file"
+                "the metadata belongs to a cluster with voters {members:?}: set peer_listen and \
+                 cluster_secret_file"
             )));
         }
         if !members.contains(&node) {
-            return Err(ControlError::OtherBroker {
+            return Err(ControlError::BrokerIdMismatch {
                 broker: node,
                 members,
             });
@@ -546,8 +559,8 @@ async fn lead(raft: &Raft<Group>, node: u64) -> Result<(), ControlError> {
         let members = BTreeMap::from([(node, BasicNode::default())]);
         raft.initialize(members).await.map_err(stopped)?;
     }
-    let wait = raft.wait(Some(ELECTION_WAIT));
-    wait.current_leader(node, "a group of one leads itself")
+    let wait = raft.wait(Some(STANDALONE_ELECTION_TIMEOUT));
+    wait.current_leader(node, "standalone broker elects itself")
         .await
         .map_err(stopped)?;
     raft.ensure_linearizable().await.map_err(stopped)?;
@@ -560,12 +573,12 @@ mod tests {
 
     use super::*;
     use crate::database::Database;
-    use crate::entry_bytes;
+    use crate::entry_codec;
     use crate::types::{Entry, LogId, Proposal};
 
-    /// Consensus reads everything that it has to apply at once.
+    /// openraft reads all unapplied entries in one call.
     #[tokio::test]
-    async fn a_start_applies_a_log_of_many_thousand_entries() {
+    async fn startup_applies_a_log_of_20_000_entries() {
         let name = format!("corelog-control-many-{}", std::process::id());
         let directory = std::env::temp_dir().join(name);
         let _ = std::fs::remove_dir_all(&directory);
@@ -580,13 +593,13 @@ mod tests {
                 log_id: LogId::new(CommittedLeaderId::new(leader.term, leader.node_id), index),
                 payload: EntryPayload::Normal(Proposal::default()),
             };
-            (index, entry_bytes::encode(&entry).unwrap())
+            (index, entry_codec::encode(&entry).unwrap())
         };
         let entries: Vec<_> = (first..first + 20_000).map(encode).collect();
         database.append(&entries).unwrap();
-        let release = database.release();
+        let close_handle = database.close_handle();
         drop(database);
-        release.wait().await.unwrap();
+        close_handle.wait().await.unwrap();
         let control = Control::open(options).await.unwrap();
         assert!(control.applied().borrow().0 >= first + 20_000 - 1);
         let _ = std::fs::remove_dir_all(&directory);

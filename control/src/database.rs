@@ -1,9 +1,9 @@
-//! The redb file: log entries, the vote, how far the log is purged, and the newest snapshot.
+//! The redb file that holds the log entries, the vote, the last purged log id and the latest
+//! snapshot.
 //!
-//! Every write is one transaction that is on stable storage when it returns; only how far the log is
-//! known to be committed may be forgotten. Calls block and belong on the blocking threads of the
-//! runtime. After a failed write redb refuses every further one, so a
-//! failed sync is final here too.
+//! Every write is one transaction and is durable when it returns, except for the commit index.
+//! Calls block, so they must run on the runtime's blocking threads. redb rejects all writes after
+//! one has failed, which makes a failed sync fatal.
 
 use std::fs::{self, File, OpenOptions};
 use std::io;
@@ -23,9 +23,9 @@ use serde::de::DeserializeOwned;
 use tokio::sync::watch;
 
 use crate::admission::MemberState;
-use crate::entry_bytes;
+use crate::entry_codec;
 use crate::error::ControlError;
-use crate::patient_file::PatientFile;
+use crate::retrying_file::RetryingFile;
 use crate::types::{Entry, LogId, SnapshotMeta, Vote};
 
 const LOG: TableDefinition<'_, u64, &[u8]> = TableDefinition::new("log");
@@ -42,50 +42,50 @@ const MUST_JOIN: &str = "must_join";
 
 const FORMAT_VERSION: u32 = 1;
 
-/// Pages that redb may keep in memory, in bytes; the image itself is kept by its readers.
+/// Size of redb's page cache in bytes. It can be small because readers keep the image in memory.
 const CACHE_BYTES: usize = 8 << 20;
 
-/// What the file's name ends with until it is made.
-const UNFINISHED: &str = "new";
+/// Extension of the file while it is being created.
+const TEMP_EXTENSION: &str = "new";
 
 /// Extension of the file that the last rebuild replaced.
-const DISCARDED: &str = "discarded";
+const DISCARDED_EXTENSION: &str = "discarded";
 
-/// Longest wait for the last user of a file that is to be closed.
-const CLOSE_WAIT: Duration = Duration::from_secs(10);
+/// Timeout for the last handle to the file to be dropped at shutdown.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// What failed, in words: it ends in an error of the consensus library, which keeps text only.
+/// An error message. openraft's storage errors preserve only text.
 pub(crate) type Failure = String;
 
 /// The open file; clones share it.
 #[derive(Clone)]
 pub(crate) struct Database(Arc<OpenFile>);
 
-/// The open file, and then the sign that it is closed: fields go in this order.
+/// Field order matters: `redb` must be dropped before `closed` signals that the file is closed.
 struct OpenFile {
     redb: Redb,
     closed: watch::Sender<()>,
-    is_ending: Arc<AtomicBool>,
+    is_shutting_down: Arc<AtomicBool>,
 }
 
-/// Knows when the last user of the file has let go of it and it is closed.
+/// Waits for the file to close without keeping it open.
 #[derive(Clone)]
-pub(crate) struct Release {
+pub(crate) struct CloseHandle {
     closed: watch::Receiver<()>,
-    is_ending: Arc<AtomicBool>,
+    is_shutting_down: Arc<AtomicBool>,
 }
 
-impl Release {
-    /// Writes that wait for room on the disk fail from now on.
-    pub(crate) fn hurry(&self) {
-        self.is_ending.store(true, Ordering::Relaxed);
+impl CloseHandle {
+    /// Makes writes fail on a full disk instead of retrying.
+    pub(crate) fn cancel_retries(&self) {
+        self.is_shutting_down.store(true, Ordering::Relaxed);
     }
 
     /// # Errors
-    /// [`ControlError::Stopped`] if somebody holds on to it.
+    /// [`ControlError::Stopped`] if the file is still open after [`CLOSE_TIMEOUT`].
     pub(crate) async fn wait(mut self) -> Result<(), ControlError> {
-        // Nothing is ever sent, so what ends the wait is the end of the sender.
-        let closed = tokio::time::timeout(CLOSE_WAIT, self.closed.changed()).await;
+        // No value is ever sent, so this completes when the sender is dropped.
+        let closed = tokio::time::timeout(CLOSE_TIMEOUT, self.closed.changed()).await;
         closed
             .map(|_| ())
             .map_err(|_| ControlError::Stopped("the metadata file is still in use".to_string()))
@@ -100,7 +100,7 @@ fn storage_failure(path: &Path, error: &dyn std::fmt::Display) -> ControlError {
     ControlError::Storage(format!("{}: {error}", path.display()))
 }
 
-fn folder_of(path: &Path) -> &Path {
+fn parent_directory(path: &Path) -> &Path {
     path.parent().unwrap_or(Path::new("."))
 }
 
@@ -124,48 +124,48 @@ fn is_corruption(error: &DatabaseError) -> bool {
 }
 
 impl Database {
-    /// Opens the file, or makes it durably. Repairs what a crash has left.
+    /// Opens the file and runs crash recovery, or creates the file durably.
     ///
-    /// A new one is made under another name: whoever ended while making it would leave something that can neither be
-    /// read nor be taken for empty.
+    /// A new file is initialized under a temporary name. Otherwise a crash during creation would
+    /// leave a file that is indistinguishable from a corrupt store.
     pub(crate) fn open(path: &Path) -> Result<Self, ControlError> {
         let storage = |error: io::Error| storage_failure(path, &error);
-        fs::create_dir_all(folder_of(path)).map_err(storage)?;
+        fs::create_dir_all(parent_directory(path)).map_err(storage)?;
         if !path.try_exists().map_err(storage)? {
-            let unfinished = path.with_extension(UNFINISHED);
-            remove_if_present(&unfinished).map_err(storage)?;
-            drop(Self::open_or_make(&unfinished)?);
-            fs::rename(&unfinished, path).map_err(storage)?;
+            let temp_path = path.with_extension(TEMP_EXTENSION);
+            remove_if_present(&temp_path).map_err(storage)?;
+            drop(Self::open_or_create(&temp_path)?);
+            fs::rename(&temp_path, path).map_err(storage)?;
         }
-        Self::open_or_make(path)
+        Self::open_or_create(path)
     }
 
     /// Atomically replaces the closed file with one that contains only `member`, and keeps the old one for inspection.
     pub(crate) fn replace(path: &Path, member: &MemberState) -> Result<(), ControlError> {
         let storage = |error: io::Error| storage_failure(path, &error);
-        let (unfinished, discarded) = (
-            path.with_extension(UNFINISHED),
-            path.with_extension(DISCARDED),
+        let (temp_path, discarded) = (
+            path.with_extension(TEMP_EXTENSION),
+            path.with_extension(DISCARDED_EXTENSION),
         );
-        remove_if_present(&unfinished).map_err(storage)?;
-        let saved = Self::open_or_make(&unfinished)?.save_member_state(member);
+        remove_if_present(&temp_path).map_err(storage)?;
+        let saved = Self::open_or_create(&temp_path)?.save_member_state(member);
         saved.map_err(ControlError::Storage)?;
         remove_if_present(&discarded).map_err(storage)?;
         fs::hard_link(path, &discarded).map_err(storage)?;
-        fs::rename(&unfinished, path).map_err(storage)
+        fs::rename(&temp_path, path).map_err(storage)
     }
 
-    fn open_or_make(path: &Path) -> Result<Self, ControlError> {
+    fn open_or_create(path: &Path) -> Result<Self, ControlError> {
         let storage = |error: &dyn std::fmt::Display| storage_failure(path, error);
         let mut builder = Builder::new();
         builder.set_cache_size(CACHE_BYTES);
-        // Without the check redb trusts a cleanly closed file, and may panic on a damaged page.
+        // Without the check redb trusts a cleanly closed file, and may panic on a corrupt page.
         builder.set_check_integrity_on_open(true);
         let mut options = OpenOptions::new();
         let options = options.read(true).write(true).create(true).truncate(false);
         let file = options.open(path).map_err(|error| storage(&error))?;
-        let is_ending = Arc::new(AtomicBool::new(false));
-        let redb = PatientFile::new(file, Arc::clone(&is_ending))
+        let is_shutting_down = Arc::new(AtomicBool::new(false));
+        let redb = RetryingFile::new(file, Arc::clone(&is_shutting_down))
             .and_then(|file| builder.create_with_backend(file))
             .map_err(|error| match error {
                 DatabaseError::DatabaseAlreadyOpen => ControlError::InUse(path.to_path_buf()),
@@ -177,26 +177,25 @@ impl Database {
         let database = Self(Arc::new(OpenFile {
             redb,
             closed: watch::Sender::new(()),
-            is_ending,
+            is_shutting_down,
         }));
         database.check_format().map_err(|error| storage(&error))?;
-        let synced = File::open(folder_of(path)).and_then(|directory| directory.sync_all());
+        let synced = File::open(parent_directory(path)).and_then(|directory| directory.sync_all());
         synced.map_err(|error| storage(&error))?;
         Ok(database)
     }
 
-    /// Tells when the file is closed.
-    pub(crate) fn release(&self) -> Release {
-        Release {
+    pub(crate) fn close_handle(&self) -> CloseHandle {
+        CloseHandle {
             closed: self.0.closed.subscribe(),
-            is_ending: Arc::clone(&self.0.is_ending),
+            is_shutting_down: Arc::clone(&self.0.is_shutting_down),
         }
     }
 
-    /// The tables exist and have a format that this build knows.
+    /// Creates the tables if necessary, and checks that this build supports their format version.
     fn check_format(&self) -> Result<(), Failure> {
-        let version = self.write(|log_and_state| {
-            let state = &mut log_and_state.state;
+        let version = self.write(|tables| {
+            let state = &mut tables.state;
             let stored = state.get(FORMAT).map_err(failure)?;
             let stored = stored.map(|bytes| bytes.value().to_vec());
             if let Some(bytes) = stored {
@@ -209,8 +208,8 @@ impl Database {
         match <[u8; 4]>::try_from(version.as_slice()).map(u32::from_le_bytes) {
             Ok(FORMAT_VERSION) => Ok(()),
             Ok(version) if version > FORMAT_VERSION => Err(format!(
-                "the metadata store has format version {version}, this build reads up to \
-                 {FORMAT_VERSION}: start a newer corelog on it"
+                "the metadata store has format version {version}, but this build supports up to \
+                 {FORMAT_VERSION}: use a newer corelog"
             )),
             _ => Err("the metadata store has no readable format version".into()),
         }
@@ -227,8 +226,8 @@ impl Database {
             let mut last = purged;
             for entry in log.iter().map_err(failure)? {
                 let (index, bytes) = entry.map_err(failure)?;
-                is_newer = entry_bytes::is_newer(bytes.value());
-                let id = entry_bytes::decode(index.value(), bytes.value())?.log_id;
+                is_newer = entry_codec::is_newer(bytes.value());
+                let id = entry_codec::decode(index.value(), bytes.value())?.log_id;
                 if id.index != last.next_index() || Some(id) <= last {
                     return Err(format!("log entry {id} does not follow its predecessor"));
                 }
@@ -266,7 +265,7 @@ impl Database {
             .unwrap_or_default())
     }
 
-    /// One durable transaction.
+    /// Runs `change` in one durable transaction.
     fn write<T>(
         &self,
         change: impl FnOnce(&mut Tables<'_>) -> Result<T, Failure>,
@@ -295,7 +294,7 @@ impl Database {
         Ok(result)
     }
 
-    /// Stores entries behind those that are there.
+    /// Appends encoded entries, each with its index.
     pub(crate) fn append(&self, entries: &[(u64, Vec<u8>)]) -> Result<(), Failure> {
         self.write(|tables| {
             for (index, bytes) in entries {
@@ -306,40 +305,40 @@ impl Database {
         })
     }
 
-    /// Removes the entries from `index` on.
+    /// Removes the entries at and after `index`.
     pub(crate) fn truncate(&self, index: u64) -> Result<(), Failure> {
         self.write(|tables| {
-            let kept = tables.log.retain_in(index.., |_, _| false);
-            kept.map_err(failure)
+            let result = tables.log.retain_in(index.., |_, _| false);
+            result.map_err(failure)
         })
     }
 
-    /// Removes the entries up to and with `upto`, and remembers it.
-    pub(crate) fn purge(&self, upto: &LogId) -> Result<(), Failure> {
-        let bytes = to_bytes(upto)?;
+    /// Removes the entries up to and including `last`, and records it as the last purged entry.
+    pub(crate) fn purge(&self, last: &LogId) -> Result<(), Failure> {
+        let bytes = to_bytes(last)?;
         self.write(|tables| {
             let inserted = tables.state.insert(PURGED, bytes.as_slice());
             inserted.map_err(failure)?;
-            let kept = tables.log.retain_in(..=upto.index, |_, _| false);
-            kept.map_err(failure)
+            let result = tables.log.retain_in(..=last.index, |_, _| false);
+            result.map_err(failure)
         })
     }
 
     /// The last purged and the last stored entry.
-    pub(crate) fn log_ends(&self) -> Result<(Option<LogId>, Option<LogId>), Failure> {
+    pub(crate) fn log_bounds(&self) -> Result<(Option<LogId>, Option<LogId>), Failure> {
         let purged = self.state(PURGED)?;
         let purged = purged.as_deref().map(from_bytes::<LogId>).transpose()?;
         let transaction = self.0.redb.begin_read().map_err(failure)?;
         let log = transaction.open_table(LOG).map_err(failure)?;
         let last = match log.last().map_err(failure)? {
-            Some((index, bytes)) => Some(entry_bytes::decode(index.value(), bytes.value())?.log_id),
+            Some((index, bytes)) => Some(entry_codec::decode(index.value(), bytes.value())?.log_id),
             None => purged,
         };
         Ok((purged, last))
     }
 
-    /// Entries in this range. Consensus wants all of them at once; a snapshot is taken often enough
-    /// that they are few.
+    /// Reads the entries in `range`. openraft requires all of them at once; regular snapshots bound
+    /// their number.
     pub(crate) fn entries(&self, range: impl RangeBounds<u64>) -> Result<Vec<Entry>, Failure> {
         let transaction = self.0.redb.begin_read().map_err(failure)?;
         let log = transaction.open_table(LOG).map_err(failure)?;
@@ -349,7 +348,7 @@ impl Database {
         let mut entries = Vec::new();
         for entry in stored {
             let (index, bytes) = entry.map_err(failure)?;
-            entries.push(entry_bytes::decode(index.value(), bytes.value())?);
+            entries.push(entry_codec::decode(index.value(), bytes.value())?);
         }
         Ok(entries)
     }
@@ -367,8 +366,8 @@ impl Database {
         vote.as_deref().map(from_bytes).transpose()
     }
 
-    /// Notes how far the log is known to be committed. It becomes durable with the next entry: a
-    /// start that finds an older one applies the rest when it leads.
+    /// Stores the commit index without a sync; it becomes durable with the next entry. A member
+    /// that restarts with an older value applies the remaining entries after the election.
     pub(crate) fn save_committed(&self, committed: Option<LogId>) -> Result<(), Failure> {
         let bytes = to_bytes(&committed)?;
         self.write_with(Durability::None, |tables| {
@@ -383,7 +382,7 @@ impl Database {
         Ok(committed.transpose()?.flatten())
     }
 
-    /// Stores a snapshot in place of the one before.
+    /// Stores a snapshot, replacing the previous one.
     pub(crate) fn save_snapshot(&self, meta: &SnapshotMeta, image: &[u8]) -> Result<(), Failure> {
         let (last, meta) = (meta.last_log_id, to_bytes(meta)?);
         self.write(|tables| {
@@ -430,7 +429,7 @@ impl Database {
 
     /// Whether the store is still empty after [`Self::clear_for_join`].
     pub(crate) fn must_join(&self) -> Result<bool, Failure> {
-        Ok(self.state(MUST_JOIN)?.is_some() && self.log_ends()?.1.is_none())
+        Ok(self.state(MUST_JOIN)?.is_some() && self.log_bounds()?.1.is_none())
     }
 
     fn replace_all(&self, state: &[(&str, &[u8])]) -> Result<(), Failure> {
@@ -458,7 +457,7 @@ impl Database {
                 Ok(Some((from_bytes(meta.value())?, image.value().to_vec())))
             }
             (None, None) => Ok(None),
-            _ => Err("one half of the metadata snapshot is missing".into()),
+            _ => Err("the metadata snapshot is missing its header or its data".into()),
         }
     }
 
@@ -489,19 +488,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_store_whose_making_was_cut_off_is_made_anew_and_one_that_cannot_be_read_is_not() {
+    fn open_recovers_from_interrupted_creation_but_rejects_a_corrupt_store() {
         let name = format!("corelog-control-database-{}", std::process::id());
-        let folder = std::env::temp_dir().join(name);
-        let _ = fs::remove_dir_all(&folder);
-        fs::create_dir_all(&folder).unwrap();
-        let path = folder.join("metadata.redb");
-        let unfinished = path.with_extension(UNFINISHED);
-        fs::write(&unfinished, [0; 4096]).unwrap();
+        let directory = std::env::temp_dir().join(name);
+        let _ = fs::remove_dir_all(&directory);
+        fs::create_dir_all(&directory).unwrap();
+        let path = directory.join("metadata.redb");
+        let temp_path = path.with_extension(TEMP_EXTENSION);
+        fs::write(&temp_path, [0; 4096]).unwrap();
         drop(Database::open(&path).unwrap());
-        assert!(!unfinished.exists());
+        assert!(!temp_path.exists());
         drop(Database::open(&path).unwrap());
         fs::write(&path, [0; 4096]).unwrap();
-        assert!(Database::open(&path).is_err(), "unreadable is not empty");
-        fs::remove_dir_all(&folder).unwrap();
+        assert!(
+            Database::open(&path).is_err(),
+            "a corrupt store must not open as empty"
+        );
+        fs::remove_dir_all(&directory).unwrap();
     }
 }

@@ -13,17 +13,17 @@ use std::io;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use corelog_engine::identity::BrokerId;
+use corelog_engine::ids::BrokerId;
 use corelog_engine::metadata::{BROKERS_MAX, STRING_BYTES_MAX};
 use openraft::Raft;
 use tokio::net::lookup_host;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-use crate::exchange::{Question, encode, read_frame, write_frame};
-use crate::hello::{HelloError, Lane};
-use crate::line::{CONNECT_PATIENCE, Identity, connect, handshake_error};
-use crate::types::Group;
+use crate::handshake::{ConnectionKind, HandshakeError};
+use crate::rpc::{Request, encode, read_frame, write_frame};
+use crate::rpc_client::{CONNECT_TIMEOUT, Identity, connect, handshake_error};
+use crate::types::TypeConfig;
 
 const ANNOUNCE_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -55,7 +55,7 @@ impl AddressBook {
 
 /// Announces `advertised` to all `peers` until the membership records it and a new entry is applied, which proves a quorum.
 pub(crate) async fn run(
-    raft: Raft<Group>,
+    raft: Raft<TypeConfig>,
     identity: Arc<Identity>,
     advertised: String,
     peers: BTreeSet<String>,
@@ -63,11 +63,11 @@ pub(crate) async fn run(
     let task = |peer| announce_repeatedly(Arc::clone(&identity), advertised.clone(), peer);
     let _tasks: JoinSet<()> = peers.into_iter().map(task).collect();
     let mut metrics = raft.metrics();
-    let log_end = metrics.borrow().last_log_index;
+    let log_end_offset = metrics.borrow().last_log_index;
     let is_done = metrics.wait_for(|now| {
         let own = now.membership_config.membership().get_node(&now.id);
         own.is_some_and(|node| node.addr == advertised)
-            && now.last_applied.map(|it| it.index) > log_end
+            && now.last_applied.map(|it| it.index) > log_end_offset
     });
     // An error means that Raft has stopped.
     let _ = is_done.await;
@@ -79,12 +79,12 @@ async fn announce_repeatedly(identity: Arc<Identity>, advertised: String, peer: 
         // One name may stand for all brokers.
         for address in lookup_host(&peer).await.into_iter().flatten() {
             let announced = announce(&identity, &advertised, address.to_string());
-            if let Ok(Err(error)) = timeout(CONNECT_PATIENCE, announced).await
+            if let Ok(Err(error)) = timeout(CONNECT_TIMEOUT, announced).await
                 && let Some(error) = handshake_error(&error)
                 && logged.replace(error) != Some(error)
             {
                 let remedy = match error {
-                    HelloError::Cluster => {
+                    HandshakeError::Cluster => {
                         "; after `corelog cluster recover`, a former member must start with an empty data directory"
                     }
                     _ => "",
@@ -97,10 +97,10 @@ async fn announce_repeatedly(identity: Arc<Identity>, advertised: String, peer: 
 }
 
 async fn announce(identity: &Identity, advertised: &str, address: String) -> io::Result<()> {
-    let mut peer = connect(&address, identity, Lane::Consensus).await?;
+    let mut peer = connect(&address, identity, ConnectionKind::Consensus).await?;
     if let Some(broker) = peer.broker.filter(|broker| *broker != identity.broker) {
         identity.discovered.insert(broker, address);
-        let request = encode(&Question::Announce(advertised.to_owned()))?;
+        let request = encode(&Request::Announce(advertised.to_owned()))?;
         write_frame(&mut peer.stream, 0, &request).await?;
         read_frame(&mut peer.stream).await?;
     }

@@ -5,13 +5,13 @@
 use std::io::ErrorKind;
 use std::time::Duration;
 
-use corelog_engine::identity::BrokerId;
+use corelog_engine::ids::BrokerId;
 use openraft::Raft;
 use tokio::time::{Instant, sleep_until, timeout};
 
-use crate::hello::Lane;
-use crate::line::{Identity, connect};
-use crate::types::Group;
+use crate::handshake::ConnectionKind;
+use crate::rpc_client::{Identity, connect};
+use crate::types::TypeConfig;
 
 /// Timeout for the connection attempt that confirms the exit.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(250);
@@ -25,7 +25,7 @@ const ROUNDS_MS: [(u64, u64); 2] = [(0, 15), (130, 100)];
 
 /// Campaigns if `disconnected` is the current leader and no longer accepts connections.
 pub(crate) async fn replace_exited_leader(
-    raft: &Raft<Group>,
+    raft: &Raft<TypeConfig>,
     identity: &Identity,
     disconnected: BrokerId,
 ) {
@@ -59,7 +59,11 @@ pub(crate) async fn replace_exited_leader(
 
 /// One broken connection is not enough evidence: a needless campaign would depose a healthy leader.
 async fn has_exited(address: &str, identity: &Identity) -> bool {
-    let probe = timeout(PROBE_TIMEOUT, connect(address, identity, Lane::Consensus)).await;
+    let probe = timeout(
+        PROBE_TIMEOUT,
+        connect(address, identity, ConnectionKind::Consensus),
+    )
+    .await;
     // The listener of an exiting process resets the connections in its backlog.
     matches!(probe, Ok(Err(error)) if matches!(error.kind(), ErrorKind::ConnectionRefused | ErrorKind::ConnectionReset))
 }

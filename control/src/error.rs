@@ -1,45 +1,46 @@
-//! What can go wrong with the control plane.
+//! Errors of the control plane.
 
 use std::fmt;
 use std::path::PathBuf;
 
-use corelog_engine::metadata::{ApplyError, DecodeError, Refusal};
+use corelog_engine::metadata::{ApplyError, DecodeError, DetailedRejection};
 
-/// Why a proposal was not applied, or the control plane not opened.
+/// An error from opening the control plane or from a proposal.
 #[derive(Debug)]
 pub enum ControlError {
-    /// The decision refused; nothing has changed.
-    Refused(Refusal),
-    /// The record does not fit the image; it has changed nothing.
+    /// The decision rejected the request. The metadata is unchanged.
+    Rejected(DetailedRejection),
+    /// A record is invalid for the current image and had no effect.
     NotApplied(ApplyError),
-    /// Another member's record came between: the record was refused where it was applied.
-    Overtaken(String),
-    /// Too many proposals are waiting already.
+    /// A record was committed but not applied, because a concurrent change by another member
+    /// invalidated it.
+    Conflict(String),
+    /// The proposal queue is full.
     Overloaded,
-    /// A proposal is larger than one log entry may be, in bytes.
+    /// The proposal exceeds the maximum entry size. Contains its size in bytes.
     TooLarge(usize),
-    /// The control plane has stopped; what was proposed may or may not have been stored.
+    /// The control plane has stopped. The proposal may or may not have been stored.
     Stopped(String),
-    /// Nobody leads the group now, or a broker cannot be reached. What was proposed is not stored.
+    /// The group has no leader, or a broker is unreachable. The proposal was not stored.
     Unreachable(String),
-    /// Whoever leads the group did not answer: what was proposed may or may not have been stored.
-    Unanswered(String),
+    /// The leader did not confirm the proposal, which may or may not have been stored.
+    OutcomeUnknown(String),
     /// Another process has the metadata open.
     InUse(PathBuf),
-    /// Another process runs under this broker's number.
-    Doubled(u64),
+    /// Another running process has this broker id.
+    DuplicateBrokerId(u64),
     /// The data directory is older than a state that another member has seen.
     RolledBack(String),
     /// The metadata store fails its integrity checks.
     Corrupt(String),
     /// The metadata belongs to another broker.
-    OtherBroker {
-        /// The broker that opened it.
+    BrokerIdMismatch {
+        /// The broker that opened the store.
         broker: u64,
-        /// The brokers it belongs to.
+        /// The voters recorded in the store.
         members: Vec<u64>,
     },
-    /// Stored bytes are not what they should be.
+    /// Stored metadata cannot be decoded.
     Decode(DecodeError),
     /// The metadata store cannot be read or written.
     Storage(String),
@@ -48,27 +49,32 @@ pub enum ControlError {
 impl fmt::Display for ControlError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Refused(refusal) => refusal.fmt(f),
+            Self::Rejected(rejection) => rejection.fmt(f),
             Self::NotApplied(error) => error.fmt(f),
-            Self::Overtaken(why) => write!(f, "overtaken by another change: {why}"),
-            Self::Overloaded => f.write_str("too many metadata changes are waiting; try again"),
-            Self::TooLarge(bytes) => {
-                write!(f, "a metadata change of {bytes} bytes is above the limit")
+            Self::Conflict(reason) => {
+                write!(f, "conflict with a concurrent metadata change: {reason}")
             }
-            Self::Stopped(why) => write!(f, "the control plane has stopped: {why}"),
-            Self::Unreachable(why) => write!(f, "the control plane cannot be reached: {why}"),
-            Self::Unanswered(why) => write!(
+            Self::Overloaded => f.write_str("too many pending metadata changes; try again"),
+            Self::TooLarge(bytes) => {
+                write!(
+                    f,
+                    "metadata change of {bytes} bytes exceeds the maximum entry size"
+                )
+            }
+            Self::Stopped(reason) => write!(f, "the control plane has stopped: {reason}"),
+            Self::Unreachable(reason) => write!(f, "the control plane cannot be reached: {reason}"),
+            Self::OutcomeUnknown(reason) => write!(
                 f,
-                "the control plane did not answer, and may have done it or not: {why}"
+                "no response from the controller; the change may or may not have been applied: {reason}"
             ),
             Self::InUse(path) => write!(
                 f,
                 "{} is open in another process: stop that broker first",
                 path.display()
             ),
-            Self::Doubled(broker) => write!(
+            Self::DuplicateBrokerId(broker) => write!(
                 f,
-                "another process runs as broker {broker} of this cluster: give each broker a number of its own"
+                "another process is running as broker {broker} in this cluster: give each broker a unique id"
             ),
             Self::RolledBack(proof) => write!(
                 f,
@@ -76,16 +82,16 @@ impl fmt::Display for ControlError {
             ),
             Self::Corrupt(reason) => write!(
                 f,
-                "the metadata store is corrupt ({reason}): set `join` to other brokers of the cluster to rebuild it, \
+                "the metadata store is corrupt ({reason}): set `seed_brokers` to other brokers of the cluster to rebuild it, \
                  or restore the data directory of a single broker from a backup"
             ),
-            Self::OtherBroker { broker, members } => write!(
+            Self::BrokerIdMismatch { broker, members } => write!(
                 f,
-                "the metadata belongs to broker {members:?}, this is broker {broker}: start it with \
-                 its own data directory"
+                "the metadata belongs to broker {members:?}, but this is broker {broker}: start \
+                 it with its own data directory"
             ),
             Self::Decode(error) => error.fmt(f),
-            Self::Storage(why) => write!(f, "the metadata store failed: {why}"),
+            Self::Storage(reason) => write!(f, "the metadata store failed: {reason}"),
         }
     }
 }

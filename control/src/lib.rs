@@ -1,39 +1,39 @@
-//! The consensus group: puts metadata records in one order, keeps them durably, and hands them to
-//! whoever follows.
+//! The Raft control plane: orders metadata records, stores them durably, and delivers them to
+//! subscribers.
 //!
-//! It decides nothing: what a record means stands in `corelog_engine::metadata`, and decisions are
-//! functions from there that [`Control::decide`] runs one after another on the newest image. It runs
-//! on the tokio runtime of a broker's support thread. The way of a record is the same in a group of one and in a larger
-//! one: proposed, appended, durable, committed, applied. Between brokers the group also carries letters, which it does
-//! not read.
+//! This crate contains no policy. `corelog_engine::metadata` defines the records and the decision
+//! functions, which [`Control::decide`] runs sequentially on the latest image. The control plane
+//! runs on the tokio runtime of the broker's support thread. A record takes the same path in a
+//! standalone broker as in a cluster: it is proposed, appended, synced, committed and applied. The
+//! control plane also transports opaque controller messages between brokers.
 //!
 //! Invariants:
 //!
-//! 1. A record is answered once it is on stable storage and applied, not before.
-//! 2. Decisions see every record that was proposed before them.
-//! 3. A follower gets the records after its image in order, none twice and none left out; a slow one
-//!    holds applying back.
-//! 4. Log entries and votes are durable before consensus hears that they are stored.
+//! 1. A record is acknowledged only after it is on stable storage and applied.
+//! 2. A decision sees every record that was proposed before it.
+//! 3. A subscriber receives each record after its initial image exactly once and in order. A slow
+//!    subscriber delays the state machine.
+//! 4. Log entries and votes are durable before they are reported to Raft as stored.
 #![cfg_attr(test, allow(clippy::unwrap_used, clippy::panic))]
 
 mod admission;
-mod belonging;
-mod callers;
+mod join;
+mod incarnations;
 mod control;
 mod counters;
 mod database;
 mod early_election;
 mod discovery;
-mod entry_bytes;
+mod entry_codec;
 mod error;
-mod exchange;
-pub mod hello;
-mod line;
+mod rpc;
+pub mod handshake;
+mod rpc_client;
 mod log_storage;
 mod members;
 mod network;
 mod offline;
-mod patient_file;
+mod retrying_file;
 mod proposer;
 mod quorum;
 mod server;
@@ -43,11 +43,11 @@ mod store;
 mod types;
 mod validation;
 
-pub use belonging::{PeerOptions, cluster_of};
-pub use control::{Control, ControlOptions, METADATA_FILE_NAME, Work};
+pub use control::{BoxFuture, Control, ControlOptions, METADATA_FILE_NAME};
 pub use counters::FaultCounters;
 pub use error::ControlError;
+pub use join::{PeerOptions, discover_cluster_id};
 pub use offline::{OfflineStore, StoredState};
 pub use quorum::{QuorumDescription, QuorumMember};
 pub use server::Inbound;
-pub use state_machine::{AppliedIndex, AppliedRecord, Following};
+pub use state_machine::{AppliedIndex, AppliedRecord, Subscription};

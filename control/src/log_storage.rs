@@ -1,4 +1,4 @@
-//! What consensus asks of its log, on redb.
+//! openraft's log storage interface, implemented on redb.
 
 use std::fmt::Debug;
 use std::ops::RangeBounds;
@@ -7,27 +7,27 @@ use openraft::storage::{LogFlushed, RaftLogStorage};
 use openraft::{AnyError, LogState, OptionalSend, RaftLogReader};
 
 use crate::database::{Database, Failure};
-use crate::entry_bytes;
-use crate::types::{Entry, Group, LogId, StorageError, StorageIoError, Vote};
+use crate::entry_codec;
+use crate::types::{Entry, LogId, StorageError, StorageIoError, TypeConfig, Vote};
 
-/// The log and the vote. Consensus calls it one call after another, so writes do not overtake.
+/// Stores the log and the vote. openraft calls it sequentially, so writes are never reordered.
 #[derive(Clone)]
 pub(crate) struct LogStorage(pub(crate) Database);
 
-/// Runs `work` where it may block.
+/// Runs `work` on tokio's blocking thread pool.
 pub(crate) async fn blocking<T: Send + 'static>(
     database: &Database,
     work: impl FnOnce(&Database) -> Result<T, Failure> + Send + 'static,
 ) -> Result<T, AnyError> {
     let database = database.clone();
-    let done = tokio::task::spawn_blocking(move || work(&database)).await;
-    match done {
+    let joined = tokio::task::spawn_blocking(move || work(&database)).await;
+    match joined {
         Ok(result) => result.map_err(AnyError::error),
         Err(error) => Err(AnyError::error(error)),
     }
 }
 
-impl RaftLogReader<Group> for LogStorage {
+impl RaftLogReader<TypeConfig> for LogStorage {
     async fn try_get_log_entries<RB: RangeBounds<u64> + Clone + Debug + OptionalSend>(
         &mut self,
         range: RB,
@@ -38,12 +38,12 @@ impl RaftLogReader<Group> for LogStorage {
     }
 }
 
-impl RaftLogStorage<Group> for LogStorage {
+impl RaftLogStorage<TypeConfig> for LogStorage {
     type LogReader = Self;
 
-    async fn get_log_state(&mut self) -> Result<LogState<Group>, StorageError> {
-        let ends = blocking(&self.0, Database::log_ends).await;
-        let (last_purged_log_id, last_log_id) = ends.map_err(StorageIoError::read_logs)?;
+    async fn get_log_state(&mut self) -> Result<LogState<TypeConfig>, StorageError> {
+        let bounds = blocking(&self.0, Database::log_bounds).await;
+        let (last_purged_log_id, last_log_id) = bounds.map_err(StorageIoError::read_logs)?;
         Ok(LogState {
             last_purged_log_id,
             last_log_id,
@@ -78,13 +78,13 @@ impl RaftLogStorage<Group> for LogStorage {
     async fn append<I>(
         &mut self,
         entries: I,
-        callback: LogFlushed<Group>,
+        callback: LogFlushed<TypeConfig>,
     ) -> Result<(), StorageError>
     where
         I: IntoIterator<Item = Entry> + OptionalSend,
         I::IntoIter: OptionalSend,
     {
-        let encode = |entry: Entry| Ok((entry.log_id.index, entry_bytes::encode(&entry)?));
+        let encode = |entry: Entry| Ok((entry.log_id.index, entry_codec::encode(&entry)?));
         let encoded: Result<Vec<_>, Failure> = entries.into_iter().map(encode).collect();
         let encoded =
             encoded.map_err(|error| StorageIoError::write_logs(AnyError::error(error)))?;
@@ -102,8 +102,8 @@ impl RaftLogStorage<Group> for LogStorage {
     }
 
     async fn truncate(&mut self, log_id: LogId) -> Result<(), StorageError> {
-        let cut = blocking(&self.0, move |database| database.truncate(log_id.index)).await;
-        cut.map_err(|error| StorageIoError::write_logs(error).into())
+        let truncated = blocking(&self.0, move |database| database.truncate(log_id.index)).await;
+        truncated.map_err(|error| StorageIoError::write_logs(error).into())
     }
 
     async fn purge(&mut self, log_id: LogId) -> Result<(), StorageError> {

@@ -1,8 +1,9 @@
-//! Who belongs to the group.
+//! Raft membership changes.
 //!
-//! Every broker follows the log. One, three or five of them vote: an even number would stop with as few losses as the
-//! odd one below it. Those that came first vote, and others take their turn only in pairs. Whoever was emptied for good
-//! and switched off belongs to it no more; should it start again, it joins anew.
+//! Every broker replicates the metadata log, and one, three or five of them vote. An even number of
+//! voters tolerates no more failures than the odd number below it, so the first brokers to join
+//! become voters and learners are promoted in pairs. A broker that was decommissioned and stopped
+//! is removed; it rejoins if it starts again.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -13,87 +14,94 @@ use openraft::{BasicNode, ChangeMembers, Raft};
 use tokio::sync::Mutex;
 use tokio::time::timeout;
 
-use crate::exchange::Reply;
-use crate::types::Group;
+use crate::rpc::Response;
+use crate::types::TypeConfig;
 use crate::validation::Acknowledged;
 
-/// Somebody who joins may get a vote at once if he has the log within this time. Else he gets it later.
-const CATCH_UP_PATIENCE: Duration = Duration::from_secs(2);
+/// A joining broker may be promoted immediately if it catches up within this time. Otherwise it is
+/// promoted later.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// So many entries behind the end one has the log.
+/// Maximum lag, in entries, at which a learner counts as caught up.
 const LAG_ENTRIES_MAX: u64 = 1_000;
 
-/// Changes the group, one change after another.
+/// Performs membership changes one at a time.
 #[derive(Clone)]
 pub(crate) struct Members {
-    raft: Raft<Group>,
+    raft: Raft<TypeConfig>,
     voters_max: usize,
-    changing: Arc<Mutex<()>>,
+    change_lock: Arc<Mutex<()>>,
     acknowledged: Acknowledged,
 }
 
 type ChangeError = RaftError<u64, ClientWriteError<u64, BasicNode>>;
 
 impl Members {
-    pub(crate) fn new(raft: Raft<Group>, voters_max: usize, acknowledged: Acknowledged) -> Self {
+    pub(crate) fn new(
+        raft: Raft<TypeConfig>,
+        voters_max: usize,
+        acknowledged: Acknowledged,
+    ) -> Self {
         Self {
             raft,
             voters_max,
-            changing: Arc::default(),
+            change_lock: Arc::default(),
             acknowledged,
         }
     }
 
-    /// A broker that has lost its memory is no member any more: it must not vote again where it has voted before, nor
-    /// count for entries that it had. The others have to be enough for that.
-    pub(crate) async fn forget(&self, broker: u64) -> Reply {
-        let _one = self.changing.lock().await;
+    /// Removes a broker that has lost its state, so that it neither votes twice in a term nor
+    /// counts toward the quorum for entries it has lost. Requires a quorum of the other voters.
+    pub(crate) async fn remove(&self, broker: u64) -> Response {
+        let _guard = self.change_lock.lock().await;
         if let Err(error) = self.raft.ensure_linearizable().await {
             return match error {
                 RaftError::APIError(CheckIsLeaderError::ForwardToLeader(to)) => {
-                    Reply::ElsewhereLed(to.leader_node.map(|node| node.addr))
+                    Response::NotLeader(to.leader_node.map(|node| node.addr))
                 }
-                error => Reply::Failed(error.to_string()),
+                error => Response::Failed(error.to_string()),
             };
         }
-        let own = BTreeSet::from([broker]);
+        let ids = BTreeSet::from([broker]);
         let change = match (
             self.nodes().contains_key(&broker),
             self.voters().contains(&broker),
         ) {
-            (false, _) => return Reply::Forgotten,
-            (true, true) => ChangeMembers::RemoveVoters(own),
-            (true, false) => ChangeMembers::RemoveNodes(own),
+            (false, _) => return Response::Removed,
+            (true, true) => ChangeMembers::RemoveVoters(ids),
+            (true, false) => ChangeMembers::RemoveNodes(ids),
         };
         match self.raft.change_membership(change, false).await {
-            Ok(_) => Reply::Forgotten,
-            Err(error) => Reply::Failed(error.to_string()),
+            Ok(_) => Response::Removed,
+            Err(error) => Response::Failed(error.to_string()),
         }
     }
 
-    /// A broker belongs to the group from now on, and is reached there. It votes as soon as that is of use and it has the log:
-    /// a group that needs somebody whom nobody has reached yet can decide nothing any more.
-    pub(crate) async fn join(&self, broker: u64, address: String) -> Reply {
+    /// Adds a broker as a learner, or updates its address. It is promoted only if voters are
+    /// missing and it has caught up, because a quorum that depends on an unreachable member could
+    /// never commit again.
+    pub(crate) async fn join(&self, broker: u64, address: String) -> Response {
         let joined = async {
-            self.take_in(broker, BasicNode::new(address)).await?;
+            self.add_or_update(broker, BasicNode::new(address)).await?;
             if self.voters_missing() > 0 {
-                let _ = timeout(CATCH_UP_PATIENCE, self.have_caught_up()).await;
+                let _ = timeout(CATCH_UP_TIMEOUT, self.wait_for_learners()).await;
             }
             self.add_voters().await
         };
         match joined.await {
-            Ok(()) => Reply::Joined,
+            Ok(()) => Response::Joined,
             Err(RaftError::APIError(ClientWriteError::ForwardToLeader(to))) => {
-                Reply::ElsewhereLed(to.leader_node.map(|node| node.addr))
+                Response::NotLeader(to.leader_node.map(|node| node.addr))
             }
-            Err(error) => Reply::Failed(error.to_string()),
+            Err(error) => Response::Failed(error.to_string()),
         }
     }
 
-    async fn take_in(&self, broker: u64, node: BasicNode) -> Result<(), ChangeError> {
-        let _one = self.changing.lock().await;
+    async fn add_or_update(&self, broker: u64, node: BasicNode) -> Result<(), ChangeError> {
+        let _guard = self.change_lock.lock().await;
         match self.nodes().get(&broker) {
-            // Its log is sent meanwhile: waiting for that here would keep out all others if it dies.
+            // Do not wait for replication under the lock: a learner that crashed would block all
+            // other changes.
             None => {
                 self.acknowledged.reset(broker);
                 self.raft.add_learner(broker, node, false).await?;
@@ -108,101 +116,103 @@ impl Members {
     }
 
     fn voters_missing(&self) -> usize {
-        let wanted = voters_wanted(self.nodes().len(), self.voters_max);
-        wanted.saturating_sub(self.voters().len())
+        let target = target_voter_count(self.nodes().len(), self.voters_max);
+        target.saturating_sub(self.voters().len())
     }
 
     async fn add_voters(&self) -> Result<(), ChangeError> {
-        let _one = self.changing.lock().await;
-        let (missing, learners) = (self.voters_missing(), self.learners_with_log());
+        let _guard = self.change_lock.lock().await;
+        let (missing, learners) = (self.voters_missing(), self.caught_up_learners());
         if missing > 0 && learners.len() >= missing {
             let next = learners.into_iter().take(missing).collect();
-            let more = ChangeMembers::AddVoterIds(next);
-            self.raft.change_membership(more, true).await?;
+            let change = ChangeMembers::AddVoterIds(next);
+            self.raft.change_membership(change, true).await?;
         }
         Ok(())
     }
 
-    /// Comes back once enough learners have the log to vote.
-    async fn have_caught_up(&self) {
+    /// Waits until enough learners have caught up to replace the missing voters.
+    async fn wait_for_learners(&self) {
         let mut metrics = self.raft.metrics();
-        while self.learners_with_log().len() < self.voters_missing() {
+        while self.caught_up_learners().len() < self.voters_missing() {
             if metrics.changed().await.is_err() {
                 return;
             }
         }
     }
 
-    /// Members without a vote that hold all of the log but its last entries, as far as this one knows, which leads.
-    fn learners_with_log(&self) -> BTreeSet<u64> {
+    /// The learners within [`LAG_ENTRIES_MAX`] entries of the log end. Empty unless this member is
+    /// the leader.
+    fn caught_up_learners(&self) -> BTreeSet<u64> {
         let voters = self.voters();
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow();
         let end = metrics.last_log_index.unwrap_or(0);
         let matched = metrics.replication.iter().flatten();
-        let near = matched.filter(|(_, log)| {
+        let caught_up = matched.filter(|(_, log)| {
             log.is_some_and(|log| log.index.saturating_add(LAG_ENTRIES_MAX) >= end)
         });
-        let near = near.map(|(id, _)| *id);
-        near.filter(|id| !voters.contains(id)).collect()
+        let caught_up = caught_up.map(|(id, _)| *id);
+        caught_up.filter(|id| !voters.contains(id)).collect()
     }
 
-    /// Lets others vote where that is better, see [`choose_voters`], and those go who have left for good. Only whoever
-    /// leads the group can.
-    pub(crate) async fn spread_voters(&self, brokers: &[Candidate]) {
-        let Ok(_one) = self.changing.try_lock() else {
+    /// Applies the result of [`choose_voters`] and removes decommissioned brokers. Succeeds only on
+    /// the leader.
+    pub(crate) async fn rebalance_voters(&self, brokers: &[Candidate]) {
+        let Ok(_guard) = self.change_lock.try_lock() else {
             return;
         };
         let (nodes, voters) = (self.nodes(), self.voters());
         let known = brokers.iter().filter(|it| nodes.contains_key(&it.broker));
         let known: Vec<&Candidate> = known.collect();
-        // Whoever has not started yet has no zone on record: another one's vote cannot be judged without it.
+        // The choice depends on the zones of all voters, and a voter has none until it has
+        // registered.
         if !voters
             .iter()
             .all(|id| known.iter().any(|it| it.broker == *id))
         {
             return;
         }
-        let (left, staying): (Vec<&Candidate>, Vec<&Candidate>) =
+        let (decommissioned, staying): (Vec<&Candidate>, Vec<&Candidate>) =
             known.into_iter().partition(|it| it.has_left);
-        let wanted = choose_voters(&staying, &voters, self.voters_max);
-        if wanted.is_empty() {
+        let target = choose_voters(&staying, &voters, self.voters_max);
+        if target.is_empty() {
             return;
         }
-        let learners = self.learners_with_log();
+        let learners = self.caught_up_learners();
         let is_ready = |id: &u64| voters.contains(id) || learners.contains(id);
-        if !wanted.iter().all(is_ready) {
+        if !target.iter().all(is_ready) {
             return;
         }
-        // Whoever led before may have died between the two steps of a change.
-        if wanted != voters || self.is_between_sets() {
-            tracing::info!(?voters, ?wanted, "others decide who leads what");
-            let changed = self.raft.change_membership(wanted, true).await;
+        // The previous leader may have failed during joint consensus.
+        if target != voters || self.is_joint_consensus() {
+            tracing::info!(?voters, ?target, "changing the voters of the control plane");
+            let changed = self.raft.change_membership(target, true).await;
             if let Err(error) = changed {
-                tracing::debug!(%error, "those who decide stay the same");
+                tracing::debug!(%error, "failed to change the voters");
                 return;
             }
         }
-        let left: BTreeSet<u64> = left.iter().map(|it| it.broker).collect();
-        if !left.is_empty() {
-            let gone = ChangeMembers::RemoveNodes(left.clone());
-            match self.raft.change_membership(gone, true).await {
+        let decommissioned: BTreeSet<u64> = decommissioned.iter().map(|it| it.broker).collect();
+        if !decommissioned.is_empty() {
+            let change = ChangeMembers::RemoveNodes(decommissioned.clone());
+            match self.raft.change_membership(change, true).await {
                 Ok(_) => {
-                    tracing::info!(brokers = ?left, "decommissioned brokers belong to the cluster no more")
+                    tracing::info!(brokers = ?decommissioned, "removed decommissioned brokers from the cluster")
                 }
-                Err(error) => tracing::debug!(%error, "decommissioned brokers stay"),
+                Err(error) => tracing::debug!(%error, "failed to remove decommissioned brokers"),
             }
         }
     }
 
-    fn is_between_sets(&self) -> bool {
+    fn is_joint_consensus(&self) -> bool {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow();
         let membership = metrics.membership_config.membership();
         membership.get_joint_config().len() > 1
     }
 
-    /// Where every member is reached.
+    /// The address of each member.
     pub(crate) fn nodes(&self) -> BTreeMap<u64, BasicNode> {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow();
@@ -210,7 +220,6 @@ impl Members {
         nodes.map(|(id, node)| (*id, node.clone())).collect()
     }
 
-    /// Who votes.
     pub(crate) fn voters(&self) -> BTreeSet<u64> {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow();
@@ -218,34 +227,34 @@ impl Members {
     }
 }
 
-/// A broker that could vote.
+/// A broker that may be chosen as a voter.
 #[derive(Clone, Debug)]
 pub struct Candidate {
-    /// Its number.
+    /// The broker id.
     pub broker: u64,
-    /// Its zone.
+    /// The broker's zone.
     pub zone: String,
-    /// Whether it lives.
+    /// Whether the broker is unfenced.
     pub is_live: bool,
-    /// Whether it was decommissioned, keeps nothing and is switched off.
+    /// Whether the broker is decommissioned, hosts no replicas and has stopped.
     pub has_left: bool,
 }
 
-/// Who is to vote: living ones first, in as many zones as there are, so that the loss of one zone takes as few as possible;
-/// of equal ones those who vote already.
+/// Chooses the voters. Prefers live brokers, then the zones with the fewest voters, so that a zone
+/// failure affects as few as possible, and then current voters.
 fn choose_voters(
     candidates: &[&Candidate],
     voters: &BTreeSet<u64>,
     voters_max: usize,
 ) -> BTreeSet<u64> {
-    let count = voters_wanted(candidates.len(), voters_max);
+    let count = target_voter_count(candidates.len(), voters_max);
     let mut chosen: Vec<&Candidate> = Vec::new();
     while chosen.len() < count {
-        let left = candidates
+        let remaining = candidates
             .iter()
-            .filter(|it| !chosen.iter().any(|one| one.broker == it.broker));
-        let next = left.min_by_key(|it| {
-            let in_zone = chosen.iter().filter(|one| one.zone == it.zone).count();
+            .filter(|it| !chosen.iter().any(|voter| voter.broker == it.broker));
+        let next = remaining.min_by_key(|it| {
+            let in_zone = chosen.iter().filter(|voter| voter.zone == it.zone).count();
             (
                 !it.is_live,
                 in_zone,
@@ -261,10 +270,11 @@ fn choose_voters(
     chosen.iter().map(|it| it.broker).collect()
 }
 
-/// How many of so many brokers vote: the largest odd number, up to the most that may.
-fn voters_wanted(brokers: usize, voters_max: usize) -> usize {
-    let most = brokers.min(voters_max);
-    most - usize::from(most.is_multiple_of(2) && most > 0)
+/// The largest odd number that exceeds neither `brokers` nor `voters_max`, or zero if there is
+/// none.
+fn target_voter_count(brokers: usize, voters_max: usize) -> usize {
+    let limit = brokers.min(voters_max);
+    limit - usize::from(limit.is_multiple_of(2) && limit > 0)
 }
 
 #[cfg(test)]
@@ -288,25 +298,27 @@ mod tests {
     }
 
     #[test]
-    fn each_zone_votes_once_where_there_are_enough() {
-        // Those that came first stand in two zones.
+    fn voters_are_spread_over_zones() {
+        // The initial voters cover only two zones.
         assert_eq!(chosen(&brokers("aabbcc", &[]), &[1, 2, 3]), [1, 3, 5]);
-        // Nothing changes without need.
+        // Voters that cannot be improved are kept.
         assert_eq!(chosen(&brokers("aabbcc", &[]), &[2, 4, 6]), [2, 4, 6]);
         assert_eq!(chosen(&brokers("abc", &[2]), &[1, 2, 3]), [1, 2, 3]);
     }
 
     #[test]
-    fn a_dead_voter_is_replaced_by_one_of_its_zone() {
+    fn dead_voter_is_replaced_from_the_same_zone() {
         assert_eq!(chosen(&brokers("aabbcc", &[4]), &[2, 4, 6]), [2, 3, 6]);
-        // With its zone gone another one has two.
+        // If a whole zone is down, another zone gets two voters.
         assert_eq!(chosen(&brokers("abcabc", &[2, 5]), &[1, 2, 3]), [1, 3, 4]);
     }
 
     #[test]
-    fn an_odd_number_votes() {
-        let wanted: Vec<usize> = (0..8).map(|brokers| voters_wanted(brokers, 5)).collect();
-        assert_eq!(wanted, [0, 1, 1, 3, 3, 5, 5, 5]);
-        assert_eq!(voters_wanted(9, 3), 3);
+    fn voter_count_is_odd() {
+        let target: Vec<usize> = (0..8)
+            .map(|brokers| target_voter_count(brokers, 5))
+            .collect();
+        assert_eq!(target, [0, 1, 1, 3, 3, 5, 5, 5]);
+        assert_eq!(target_voter_count(9, 3), 3);
     }
 }

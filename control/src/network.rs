@@ -1,4 +1,4 @@
-//! The way of consensus to other members.
+//! openraft's network interface, implemented on [`RpcClient`].
 
 use std::collections::HashMap;
 use std::io;
@@ -14,20 +14,21 @@ use openraft::raft::{
 use openraft::{BasicNode, RaftNetworkFactory};
 
 use crate::counters::FaultCounters;
-use crate::exchange::{Question, Reply};
-use crate::hello::Lane;
-use crate::line::{Identity, Line, Target};
-use crate::types::Group;
+use crate::handshake::ConnectionKind;
+use crate::rpc::{Request, Response};
+use crate::rpc_client::{Identity, RpcClient, Target};
+use crate::types::TypeConfig;
 use crate::validation::{Acknowledged, Invalid, Position, check_append_response, response_vote};
 
-/// A member that was not reached is tried again after this long.
-const AGAIN: Duration = Duration::from_millis(100);
+/// Delay before retrying an unreachable member.
+const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Lines to other members, by address and purpose. A group of one has no identity, and reaches nobody.
+/// RPC clients by target and connection kind. A standalone broker has no identity and creates no
+/// clients.
 #[derive(Clone)]
 pub(crate) struct Network {
     identity: Option<Arc<Identity>>,
-    lines: Arc<Mutex<HashMap<(Target, bool), Line>>>,
+    clients: Arc<Mutex<HashMap<(Target, bool), RpcClient>>>,
     pub(crate) acknowledged: Acknowledged,
     pub(crate) counters: Arc<FaultCounters>,
 }
@@ -36,7 +37,7 @@ impl Network {
     pub(crate) fn new(identity: Option<Arc<Identity>>, counters: Arc<FaultCounters>) -> Self {
         Self {
             identity,
-            lines: Arc::default(),
+            clients: Arc::default(),
             acknowledged: Acknowledged::default(),
             counters,
         }
@@ -45,7 +46,7 @@ impl Network {
     /// A handle that shares everything with this one except its connections.
     pub(crate) fn with_separate_connections(&self) -> Self {
         Self {
-            lines: Arc::default(),
+            clients: Arc::default(),
             ..self.clone()
         }
     }
@@ -58,68 +59,78 @@ impl Network {
             .collect()
     }
 
-    /// The line to an address, if there may be any.
-    pub(crate) fn line(&self, address: &str, lane: Lane) -> Option<Line> {
-        self.line_to(address, None, lane)
+    /// The client for `address`, or `None` on a standalone broker.
+    pub(crate) fn client(&self, address: &str, kind: ConnectionKind) -> Option<RpcClient> {
+        self.get_or_create_client(address, None, kind)
     }
 
-    /// The line to one specific member, which may have moved from its recorded address.
-    pub(crate) fn member_line(&self, id: u64, node: &BasicNode, lane: Lane) -> Option<Line> {
-        self.line_to(&node.addr, Some(id), lane)
+    /// The client for one specific member, which may have moved from its recorded address.
+    pub(crate) fn member_client(
+        &self,
+        id: u64,
+        node: &BasicNode,
+        kind: ConnectionKind,
+    ) -> Option<RpcClient> {
+        self.get_or_create_client(&node.addr, Some(id), kind)
     }
 
-    fn line_to(&self, address: &str, node: Option<u64>, lane: Lane) -> Option<Line> {
+    fn get_or_create_client(
+        &self,
+        address: &str,
+        node: Option<u64>,
+        kind: ConnectionKind,
+    ) -> Option<RpcClient> {
         let identity = self.identity.as_ref()?;
         let target = Target {
             address: address.to_owned(),
             node,
         };
-        let key = (target.clone(), lane == Lane::Consensus);
-        // A panic while the lock was held ends the process.
-        let mut lines = self.lines.lock().unwrap_or_else(PoisonError::into_inner);
-        let new = || Line::new(target, Arc::clone(identity), lane);
-        Some(lines.entry(key).or_insert_with(new).clone())
+        let key = (target.clone(), kind == ConnectionKind::Consensus);
+        // Poisoning can be ignored because a panic terminates the process.
+        let mut clients = self.clients.lock().unwrap_or_else(PoisonError::into_inner);
+        let new = || RpcClient::new(target, Arc::clone(identity), kind);
+        Some(clients.entry(key).or_insert_with(new).clone())
     }
 }
 
-impl RaftNetworkFactory<Group> for Network {
-    type Network = Member;
+impl RaftNetworkFactory<TypeConfig> for Network {
+    type Network = RaftClient;
 
-    async fn new_client(&mut self, target: u64, node: &BasicNode) -> Member {
-        Member {
+    async fn new_client(&mut self, target: u64, node: &BasicNode) -> RaftClient {
+        RaftClient {
             target,
             network: self.clone(),
-            line: self.member_line(target, node, Lane::Consensus),
+            client: self.member_client(target, node, ConnectionKind::Consensus),
         }
     }
 }
 
-/// One other member.
-pub(crate) struct Member {
+/// Sends Raft requests to one member.
+pub(crate) struct RaftClient {
     target: u64,
     network: Network,
-    line: Option<Line>,
+    client: Option<RpcClient>,
 }
 
-type Failed<E = openraft::error::Infallible> = RPCError<u64, BasicNode, RaftError<u64, E>>;
+type RpcError<E = openraft::error::Infallible> = RPCError<u64, BasicNode, RaftError<u64, E>>;
 
-impl Member {
-    async fn ask(&self, question: Question, option: &RPCOption) -> io::Result<Reply> {
-        match &self.line {
-            Some(line) => line.ask(&question, option.hard_ttl()).await,
-            None => Err(io::Error::other("the group has one member")),
+impl RaftClient {
+    async fn call(&self, request: Request, option: &RPCOption) -> io::Result<Response> {
+        match &self.client {
+            Some(client) => client.call(&request, option.hard_ttl()).await,
+            None => Err(io::Error::other("this broker is standalone")),
         }
     }
 
     /// Extracts the response and checks it. Raft treats a member that sends invalid responses as unreachable.
-    #[allow(clippy::result_large_err, reason = "consensus wants it so")]
-    fn read<T, E: std::error::Error>(
+    #[allow(clippy::result_large_err, reason = "openraft defines the error type")]
+    fn extract_response<T, E: std::error::Error>(
         &self,
-        replied: io::Result<Reply>,
-        read: impl FnOnce(Reply) -> Option<Result<T, RaftError<u64, E>>>,
+        reply_result: io::Result<Response>,
+        extract: impl FnOnce(Response) -> Option<Result<T, RaftError<u64, E>>>,
         check: impl FnOnce(&mut T) -> Result<(), Invalid>,
-    ) -> Result<T, Failed<E>> {
-        let error = match replied.map(read) {
+    ) -> Result<T, RpcError<E>> {
+        let error = match reply_result.map(extract) {
             Ok(Some(Ok(mut response))) => match check(&mut response) {
                 Ok(()) => return Ok(response),
                 Err(reason) => {
@@ -138,12 +149,12 @@ impl Member {
     }
 }
 
-impl RaftNetwork<Group> for Member {
+impl RaftNetwork<TypeConfig> for RaftClient {
     async fn append_entries(
         &mut self,
-        request: AppendEntriesRequest<Group>,
+        request: AppendEntriesRequest<TypeConfig>,
         option: RPCOption,
-    ) -> Result<AppendEntriesResponse<u64>, Failed> {
+    ) -> Result<AppendEntriesResponse<u64>, RpcError> {
         let sent = request.vote;
         let previous = Position {
             vote: sent.leader_id,
@@ -166,19 +177,19 @@ impl RaftNetwork<Group> for Member {
             }
             Ok(())
         };
-        let replied = self.ask(Question::Append(request), &option).await;
-        let read = |reply| match reply {
-            Reply::Append(result) => Some(result),
+        let reply_result = self.call(Request::Append(request), &option).await;
+        let extract = |reply| match reply {
+            Response::Append(result) => Some(result),
             _ => None,
         };
-        self.read(replied, read, check)
+        self.extract_response(reply_result, extract, check)
     }
 
     async fn install_snapshot(
         &mut self,
-        request: InstallSnapshotRequest<Group>,
+        request: InstallSnapshotRequest<TypeConfig>,
         option: RPCOption,
-    ) -> Result<InstallSnapshotResponse<u64>, Failed<InstallSnapshotError>> {
+    ) -> Result<InstallSnapshotResponse<u64>, RpcError<InstallSnapshotError>> {
         let (sent, is_last) = (request.vote, request.done);
         let installed = Position {
             vote: sent.leader_id,
@@ -191,33 +202,33 @@ impl RaftNetwork<Group> for Member {
             }
             Ok(())
         };
-        let replied = self.ask(Question::Snapshot(request), &option).await;
-        let read = |reply| match reply {
-            Reply::Snapshot(result) => Some(result),
+        let reply_result = self.call(Request::Snapshot(request), &option).await;
+        let extract = |reply| match reply {
+            Response::Snapshot(result) => Some(result),
             _ => None,
         };
-        self.read(replied, read, check)
+        self.extract_response(reply_result, extract, check)
     }
 
     async fn vote(
         &mut self,
         request: VoteRequest<u64>,
         option: RPCOption,
-    ) -> Result<VoteResponse<u64>, Failed> {
+    ) -> Result<VoteResponse<u64>, RpcError> {
         let sent = request.vote;
         let check = |response: &mut VoteResponse<u64>| {
             response.vote = response_vote(response.vote, sent, self.target)?;
             Ok(())
         };
-        let replied = self.ask(Question::Vote(request), &option).await;
-        let read = |reply| match reply {
-            Reply::Vote(result) => Some(result),
+        let reply_result = self.call(Request::Vote(request), &option).await;
+        let extract = |reply| match reply {
+            Response::Vote(result) => Some(result),
             _ => None,
         };
-        self.read(replied, read, check)
+        self.extract_response(reply_result, extract, check)
     }
 
     fn backoff(&self) -> Backoff {
-        Backoff::new(std::iter::repeat(AGAIN))
+        Backoff::new(std::iter::repeat(RETRY_INTERVAL))
     }
 }

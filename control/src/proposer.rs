@@ -1,109 +1,112 @@
-//! One task that turns waiting wishes into log entries: it runs their decisions one after another,
-//! each on an image that has all records before it, and stores what came together as one entry,
-//! with one sync.
+//! The task that batches pending proposals into log entries. It runs their decisions sequentially,
+//! each on an image that includes all earlier records, and stores each batch as one entry with one
+//! sync.
 //!
-//! A refusal waits for the entry too: it may rest on a record that is not stored yet.
+//! A rejection is also delayed until the entry commits, because it may depend on an earlier record
+//! of the same batch.
 
 use std::time::Duration;
 
-use corelog_engine::metadata::{Image, MetadataRecord, Refusal};
+use corelog_engine::metadata::{DetailedRejection, Image, MetadataRecord};
 use openraft::Raft;
 use openraft::error::{ClientWriteError, RaftError};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout;
 
 use crate::error::ControlError;
-use crate::exchange::{Question, Reply};
-use crate::hello::Lane;
+use crate::handshake::ConnectionKind;
 use crate::network::Network;
+use crate::rpc::{Request, Response};
 use crate::state_machine::{AppliedIndex, Shared};
-use crate::types::{Group, Proposal};
+use crate::types::{Proposal, TypeConfig};
 
-/// Largest body of one log entry, in bytes; a single decision may fill it alone.
+/// Maximum size of the records of one decision, in bytes.
 pub(crate) const ENTRY_BYTES_MAX: usize = 16 << 20;
 
-/// An entry takes no further decision above this size, in bytes.
-const ENTRY_BYTES_ENOUGH: usize = 1 << 20;
+/// A batch accepts no more decisions once it has reached this size in bytes.
+const ENTRY_BYTES_TARGET: usize = 1 << 20;
 
-/// Whoever leads the group is waited for this long.
-pub(crate) const LEADER_PATIENCE: Duration = Duration::from_secs(10);
+/// Timeout for the leader to commit a proposal.
+pub(crate) const LEADER_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// So many brokers are asked, one after another, who leads the group.
-const LEADERS_ASKED_MAX: usize = 3;
+/// Maximum number of leader redirects that a proposal follows.
+const FORWARD_ATTEMPTS_MAX: usize = 3;
 
-/// Most decisions in one entry.
+/// Maximum number of decisions in one entry.
 const DECISIONS_PER_ENTRY_MAX: usize = 4_096;
 
-/// A decision, run where its place among the others is settled.
-pub(crate) type Decision = Box<dyn FnOnce(&Image) -> Result<Vec<MetadataRecord>, Refusal> + Send>;
+/// A function that derives records from the image. It runs once its order among the proposals is
+/// fixed.
+pub(crate) type Decision =
+    Box<dyn FnOnce(&Image) -> Result<Vec<MetadataRecord>, DetailedRejection> + Send>;
 
-/// A decision and the one who waits for it.
-pub(crate) struct Wish {
+/// A queued decision and the channel for its result.
+pub(crate) struct PendingProposal {
     pub(crate) decision: Decision,
-    pub(crate) answer: oneshot::Sender<Result<AppliedIndex, ControlError>>,
+    pub(crate) response_tx: oneshot::Sender<Result<AppliedIndex, ControlError>>,
 }
 
-/// The task's state.
+/// The state of the proposer task.
 pub(crate) struct Proposer {
-    raft: Raft<Group>,
+    raft: Raft<TypeConfig>,
     network: Network,
     shared: Shared,
-    wishes: mpsc::Receiver<Wish>,
-    /// The applied image, plus what the entry in the making will change.
-    ahead: Image,
-    /// How far the log was applied in it.
-    ahead_at: AppliedIndex,
+    proposals: mpsc::Receiver<PendingProposal>,
+    /// The applied image plus the changes of the current batch.
+    speculative: Image,
+    /// The applied index that `speculative` is based on.
+    base_index: AppliedIndex,
 }
 
-/// An entry that is applied here: which, and the records that were refused.
-type Written = (AppliedIndex, Vec<(u32, String)>);
+/// The index of a locally applied entry, and its rejected records.
+type AppliedEntry = (AppliedIndex, Vec<(u32, String)>);
 
-/// An entry in the making.
+/// A log entry under construction.
 #[derive(Default)]
 struct Batch {
     records: Vec<u8>,
     record_count: u32,
-    waiting: Vec<Waiting>,
+    waiters: Vec<Waiter>,
 }
 
-struct Waiting {
-    answer: oneshot::Sender<Result<AppliedIndex, ControlError>>,
-    /// What is known already; `Ok` if it depends on the entry.
-    verdict: Result<(), ControlError>,
-    /// Its records by their numbers within the entry.
+struct Waiter {
+    response_tx: oneshot::Sender<Result<AppliedIndex, ControlError>>,
+    /// The result of the decision. `Ok` is provisional until the entry is applied.
+    result: Result<(), ControlError>,
+    /// The positions of the proposal's records within the entry.
     records: std::ops::Range<u32>,
 }
 
 impl Proposer {
     pub(crate) fn new(
-        raft: Raft<Group>,
+        raft: Raft<TypeConfig>,
         network: Network,
         shared: Shared,
-        wishes: mpsc::Receiver<Wish>,
+        proposals: mpsc::Receiver<PendingProposal>,
     ) -> Self {
-        let (ahead, ahead_at) = shared.copy();
+        let (speculative, base_index) = shared.clone_image();
         Self {
             raft,
             network,
             shared,
-            wishes,
-            ahead,
-            ahead_at,
+            proposals,
+            speculative,
+            base_index,
         }
     }
 
-    /// Until nobody can wish any more.
+    /// Runs until all senders of proposals are dropped.
     pub(crate) async fn run(mut self) {
-        while let Some(first) = self.wishes.recv().await {
-            // Other brokers write, too.
-            if *self.shared.applied().borrow() != self.ahead_at {
-                (self.ahead, self.ahead_at) = self.shared.copy();
+        while let Some(first) = self.proposals.recv().await {
+            // Other brokers may have appended entries.
+            if *self.shared.applied().borrow() != self.base_index {
+                (self.speculative, self.base_index) = self.shared.clone_image();
             }
             let mut batch = Batch::default();
-            batch.take(first, &mut self.ahead);
-            while batch.has_room() {
-                match self.wishes.try_recv() {
-                    Ok(wish) => batch.take(wish, &mut self.ahead),
+            batch.add(first, &mut self.speculative);
+            while batch.has_capacity() {
+                match self.proposals.try_recv() {
+                    Ok(proposal) => batch.add(proposal, &mut self.speculative),
                     Err(_) => break,
                 }
             }
@@ -114,110 +117,116 @@ impl Proposer {
     async fn store(&mut self, batch: Batch) {
         if batch.record_count == 0 {
             let index = *self.shared.applied().borrow();
-            batch.answer(index, &[]);
+            batch.complete(index, &[]);
             return;
         }
         let records = batch.records;
-        let waiting = Batch {
+        let pending = Batch {
             records: Vec::new(),
             ..batch
         };
         match self.write(records).await {
-            Ok((index, refused)) => {
-                // Unless something came in between, or was refused, the image ahead is the applied one now.
-                if refused.is_empty() && index.0 == self.ahead_at.0 + 1 {
-                    self.ahead_at = index;
+            Ok((index, rejected)) => {
+                // The speculative image equals the applied one unless another entry intervened or a
+                // record was rejected.
+                if rejected.is_empty() && index.0 == self.base_index.0 + 1 {
+                    self.base_index = index;
                 } else {
-                    (self.ahead, self.ahead_at) = self.shared.copy();
+                    (self.speculative, self.base_index) = self.shared.clone_image();
                 }
-                waiting.answer(index, &refused);
+                pending.complete(index, &rejected);
             }
             Err(error) => {
-                tracing::warn!(%error, "metadata records were not stored");
-                (self.ahead, self.ahead_at) = self.shared.copy();
-                waiting.fail(&error);
+                tracing::warn!(%error, "failed to store metadata records");
+                (self.speculative, self.base_index) = self.shared.clone_image();
+                pending.fail(&error);
             }
         }
     }
 
-    /// Stores one entry, through whoever leads the group, and waits until it is applied here.
-    async fn write(&self, records: Vec<u8>) -> Result<Written, ControlError> {
+    /// Commits one entry through the leader and waits until it is applied locally.
+    async fn write(&self, records: Vec<u8>) -> Result<AppliedEntry, ControlError> {
         let proposal = Proposal {
             records: records.clone(),
         };
-        // Without a majority whoever leads waits for one, perhaps for ever.
-        let written = timeout(LEADER_PATIENCE, self.raft.client_write(proposal)).await;
+        // A leader without a quorum would wait indefinitely.
+        let written = timeout(LEADER_TIMEOUT, self.raft.client_write(proposal)).await;
         let Ok(written) = written else {
-            return Err(ControlError::Unanswered(NO_MAJORITY.into()));
+            return Err(ControlError::OutcomeUnknown(NO_QUORUM.into()));
         };
         let mut next = match written {
             Ok(written) => {
-                return Ok((AppliedIndex(written.log_id.index), written.data.refused));
+                return Ok((AppliedIndex(written.log_id.index), written.data.rejected));
             }
             Err(RaftError::APIError(ClientWriteError::ForwardToLeader(to))) => {
                 to.leader_node.map(|node| node.addr)
             }
             Err(error) => return Err(ControlError::Stopped(error.to_string())),
         };
-        let question = Question::Propose(records);
-        for _ in 0..LEADERS_ASKED_MAX {
-            let line = next.and_then(|address| self.network.line(&address, Lane::Consensus));
-            let Some(line) = line else { break };
-            match line.ask(&question, LEADER_PATIENCE).await {
-                Ok(Reply::Proposed { index, refused }) => {
+        let request = Request::Propose(records);
+        for _ in 0..FORWARD_ATTEMPTS_MAX {
+            let client =
+                next.and_then(|address| self.network.client(&address, ConnectionKind::Consensus));
+            let Some(client) = client else { break };
+            match client.call(&request, LEADER_TIMEOUT).await {
+                Ok(Response::Proposed { index, rejected }) => {
                     let index = AppliedIndex(index);
                     let mut applied = self.shared.applied();
                     let reached = timeout(
-                        LEADER_PATIENCE,
+                        LEADER_TIMEOUT,
                         applied.wait_for(|reached| *reached >= index),
                     )
                     .await;
                     let reached = reached.map_err(|_| {
-                        ControlError::Unanswered(format!(
-                            "entry {} was not applied here in time",
+                        ControlError::OutcomeUnknown(format!(
+                            "timed out waiting for entry {} to be applied locally",
                             index.0
                         ))
                     })?;
                     reached.map_err(|error| ControlError::Stopped(error.to_string()))?;
-                    return Ok((index, refused));
+                    return Ok((index, rejected));
                 }
-                Ok(Reply::ElsewhereLed(leader)) => next = leader,
-                Ok(Reply::Failed(why)) => return Err(ControlError::Unanswered(why)),
-                Ok(_) => return Err(ControlError::Unanswered("another answer".into())),
-                Err(error) => return Err(ControlError::Unanswered(error.to_string())),
+                Ok(Response::NotLeader(leader)) => next = leader,
+                Ok(Response::Failed(reason)) => return Err(ControlError::OutcomeUnknown(reason)),
+                Ok(_) => {
+                    return Err(ControlError::OutcomeUnknown(
+                        "unexpected response type".into(),
+                    ));
+                }
+                Err(error) => return Err(ControlError::OutcomeUnknown(error.to_string())),
             }
         }
-        Err(ControlError::Unreachable("nobody leads it now".into()))
+        Err(ControlError::Unreachable("no controller is elected".into()))
     }
 }
 
-/// Why a leader does not answer in time.
-pub(crate) const NO_MAJORITY: &str = "too few members of the control plane answer its leader";
+/// The error message for a proposal that times out on the leader.
+pub(crate) const NO_QUORUM: &str = "the controller cannot reach a quorum of voters";
 
 impl Batch {
-    fn has_room(&self) -> bool {
-        self.records.len() < ENTRY_BYTES_ENOUGH && self.waiting.len() < DECISIONS_PER_ENTRY_MAX
+    fn has_capacity(&self) -> bool {
+        self.records.len() < ENTRY_BYTES_TARGET && self.waiters.len() < DECISIONS_PER_ENTRY_MAX
     }
 
-    /// Runs a decision and takes its records. The first that does not fit the image ends it; those
-    /// before it stand.
-    fn take(&mut self, wish: Wish, ahead: &mut Image) {
+    /// Runs a decision and adds its records, stopping at the first that cannot be applied to the
+    /// image.
+    fn add(&mut self, proposal: PendingProposal, speculative: &mut Image) {
         let first = self.record_count;
-        let verdict = match (wish.decision)(ahead) {
-            Err(refusal) => Err(ControlError::Refused(refusal)),
-            Ok(records) => self.take_records(&records, ahead),
+        let result = match (proposal.decision)(speculative) {
+            Err(rejection) => Err(ControlError::Rejected(rejection)),
+            Ok(records) => self.add_records(&records, speculative),
         };
-        self.waiting.push(Waiting {
-            answer: wish.answer,
-            verdict,
+        self.waiters.push(Waiter {
+            response_tx: proposal.response_tx,
+            result,
             records: first..self.record_count,
         });
     }
 
-    fn take_records(
+    fn add_records(
         &mut self,
         records: &[MetadataRecord],
-        ahead: &mut Image,
+        speculative: &mut Image,
     ) -> Result<(), ControlError> {
         let encoded: Vec<Vec<u8>> = records.iter().map(MetadataRecord::encode).collect();
         let bytes = encoded.iter().map(Vec::len).sum();
@@ -225,36 +234,40 @@ impl Batch {
             return Err(ControlError::TooLarge(bytes));
         }
         for (record, encoded) in records.iter().zip(encoded) {
-            ahead.apply(record).map_err(ControlError::NotApplied)?;
+            speculative
+                .apply(record)
+                .map_err(ControlError::NotApplied)?;
             self.records.extend_from_slice(&encoded);
             self.record_count += 1;
         }
         Ok(())
     }
 
-    fn answer(self, index: AppliedIndex, refused: &[(u32, String)]) {
-        for waiting in self.waiting {
-            let own = refused
+    fn complete(self, index: AppliedIndex, rejected: &[(u32, String)]) {
+        for waiter in self.waiters {
+            let conflict = rejected
                 .iter()
-                .find(|(number, _)| waiting.records.contains(number));
-            let answer = match (waiting.verdict, own) {
+                .find(|(position, _)| waiter.records.contains(position));
+            let response = match (waiter.result, conflict) {
                 (Err(error), _) => Err(error),
-                (Ok(()), Some((_, why))) => Err(ControlError::Overtaken(why.clone())),
+                (Ok(()), Some((_, reason))) => Err(ControlError::Conflict(reason.clone())),
                 (Ok(()), None) => Ok(index),
             };
-            // Whoever asked may have gone; the record stands all the same.
-            let _ = waiting.answer.send(answer);
+            // The records take effect even if the caller has stopped waiting.
+            let _ = waiter.response_tx.send(response);
         }
     }
 
     fn fail(self, error: &ControlError) {
-        for waiting in self.waiting {
-            let again = match error {
-                ControlError::Unreachable(why) => ControlError::Unreachable(why.clone()),
-                ControlError::Unanswered(why) => ControlError::Unanswered(why.clone()),
+        for waiter in self.waiters {
+            let cloned = match error {
+                ControlError::Unreachable(reason) => ControlError::Unreachable(reason.clone()),
+                ControlError::OutcomeUnknown(reason) => {
+                    ControlError::OutcomeUnknown(reason.clone())
+                }
                 other => ControlError::Stopped(other.to_string()),
             };
-            let _ = waiting.answer.send(Err(again));
+            let _ = waiter.response_tx.send(Err(cloned));
         }
     }
 }

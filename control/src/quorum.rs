@@ -6,10 +6,10 @@ use openraft::Raft;
 use serde::{Deserialize, Serialize};
 
 use crate::error::ControlError;
-use crate::exchange::{Question, Reply};
-use crate::hello::Lane;
+use crate::handshake::ConnectionKind;
 use crate::network::Network;
-use crate::types::Group;
+use crate::rpc::{Request, Response};
+use crate::types::TypeConfig;
 
 /// Timeout for the leader to confirm its leadership with a quorum.
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(2);
@@ -35,11 +35,11 @@ pub struct QuorumMember {
     /// Whether the member is a voter rather than a learner.
     pub is_voter: bool,
     /// The end of the member's log, or `None` if the member has not responded to this leader.
-    pub log_end: Option<u64>,
+    pub log_end_offset: Option<u64>,
 }
 
 /// Describes the quorum if this member leads it and a majority confirms that.
-pub(crate) async fn describe_as_leader(raft: &Raft<Group>) -> Option<QuorumDescription> {
+pub(crate) async fn describe_as_leader(raft: &Raft<TypeConfig>) -> Option<QuorumDescription> {
     let confirmed = tokio::time::timeout(CONFIRM_TIMEOUT, raft.ensure_linearizable());
     confirmed.await.ok()?.ok()?;
     let metrics = raft.metrics().borrow().clone();
@@ -48,7 +48,7 @@ pub(crate) async fn describe_as_leader(raft: &Raft<Group>) -> Option<QuorumDescr
     let members = membership.nodes().map(|(&broker, _)| QuorumMember {
         broker,
         is_voter: membership.voter_ids().any(|voter| voter == broker),
-        log_end: matched
+        log_end_offset: matched
             .get(&broker)
             .and_then(|last| Some(last.as_ref()?.index + 1)),
     });
@@ -62,7 +62,7 @@ pub(crate) async fn describe_as_leader(raft: &Raft<Group>) -> Option<QuorumDescr
 
 /// Describes the quorum, forwarding the request to the leader if necessary.
 pub(crate) async fn describe(
-    raft: &Raft<Group>,
+    raft: &Raft<TypeConfig>,
     network: &Network,
 ) -> Result<QuorumDescription, ControlError> {
     let metrics = raft.metrics().borrow().clone();
@@ -72,12 +72,12 @@ pub(crate) async fn describe(
             return describe_as_leader(raft).await;
         }
         let node = metrics.membership_config.membership().get_node(&leader)?;
-        let line = network.line(&node.addr, Lane::Messages)?;
-        match line
-            .ask(&Question::DescribeQuorum, 2 * CONFIRM_TIMEOUT)
+        let client = network.client(&node.addr, ConnectionKind::Messages)?;
+        match client
+            .call(&Request::DescribeQuorum, 2 * CONFIRM_TIMEOUT)
             .await
         {
-            Ok(Reply::Quorum(described)) => described,
+            Ok(Response::Quorum(described)) => described,
             _ => None,
         }
     };

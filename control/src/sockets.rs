@@ -1,4 +1,4 @@
-//! How connections between brokers are set up: a cut link is noticed soon.
+//! Socket options that detect a network partition between brokers quickly.
 
 use std::io::{self, ErrorKind};
 use std::time::Duration;
@@ -6,24 +6,25 @@ use std::time::Duration;
 use socket2::{SockRef, TcpKeepalive};
 use tokio::net::TcpStream;
 
-/// A connection on which nothing was confirmed for this long has ended. Left alone, the kernel would try again and again,
-/// at ever longer intervals, and a link that is whole again would stay silent for as long as it was cut.
-const SILENCE: Duration = Duration::from_secs(3);
+/// `TCP_USER_TIMEOUT`. Without it the kernel retransmits with exponential backoff, and a connection
+/// can stay stalled after a partition for as long as the partition lasted.
+const USER_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// After so long without a word the kernel asks whether the other side is still there.
-const ASKED_EVERY: Duration = Duration::from_secs(1);
+/// Idle time before the first keepalive probe, and the interval between probes.
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Sets a new connection up.
-pub(crate) fn prepare(stream: &TcpStream) -> io::Result<()> {
+/// Applies the options to a new connection.
+pub(crate) fn configure(stream: &TcpStream) -> io::Result<()> {
     stream.set_nodelay(true)?;
     let socket = SockRef::from(stream);
-    let keepalive = TcpKeepalive::new().with_time(ASKED_EVERY);
-    socket.set_tcp_keepalive(&keepalive.with_interval(ASKED_EVERY))?;
-    socket.set_tcp_user_timeout(Some(SILENCE))
+    let keepalive = TcpKeepalive::new().with_time(KEEPALIVE_INTERVAL);
+    socket.set_tcp_keepalive(&keepalive.with_interval(KEEPALIVE_INTERVAL))?;
+    socket.set_tcp_user_timeout(Some(USER_TIMEOUT))
 }
 
-/// Whether a connection ended because nothing came through, and not by the other side's doing.
-pub(crate) fn is_cut(error: &io::Error) -> bool {
+/// Whether a connection failed because the peer was unreachable, as opposed to being closed by the
+/// peer.
+pub(crate) fn is_network_failure(error: &io::Error) -> bool {
     matches!(
         error.kind(),
         ErrorKind::TimedOut | ErrorKind::HostUnreachable | ErrorKind::NetworkUnreachable

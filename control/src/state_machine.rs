@@ -1,9 +1,10 @@
-//! The image, as the committed log makes it, and those who follow it.
+//! The Raft state machine: applies committed entries to the metadata image and notifies
+//! subscribers.
 
 use std::io::Cursor;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use corelog_engine::identity::TopicId;
+use corelog_engine::ids::TopicId;
 use corelog_engine::metadata::{Image, MetadataRecord};
 use openraft::storage::RaftStateMachine;
 use openraft::{AnyError, EntryPayload, OptionalSend, RaftSnapshotBuilder};
@@ -14,19 +15,18 @@ use crate::error::ControlError;
 use crate::log_storage::blocking;
 use crate::offline::StoredState;
 use crate::types::{
-    Entry, Group, LogId, Membership, Outcome, Proposal, Snapshot, SnapshotMeta, StorageError,
-    StorageIoError,
+    Entry, LogId, Membership, Outcome, Proposal, Snapshot, SnapshotMeta, StorageError,
+    StorageIoError, TypeConfig,
 };
 
-/// How far the log is applied: the index of its last applied entry. One entry may carry several
-/// records.
+/// The index of the last applied log entry. One entry may contain several records.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct AppliedIndex(pub u64);
 
-/// A record as it was applied.
+/// A record that was applied to the image.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AppliedRecord {
-    /// The entry it stood in.
+    /// The index of the entry that contained the record.
     pub index: AppliedIndex,
     /// The record.
     pub record: MetadataRecord,
@@ -34,17 +34,17 @@ pub struct AppliedRecord {
 
 /// An image and every record applied after it.
 #[derive(Debug)]
-pub struct Following {
-    /// What was known at the start.
+pub struct Subscription {
+    /// The image at the start of the subscription.
     pub image: Image,
-    /// How far that image had come.
+    /// The last entry applied to `image`.
     pub index: AppliedIndex,
-    /// What came after, in order. Read it steadily: while it is full, nothing more is applied. It
-    /// ends when the control plane stops.
+    /// All later records, in order. The state machine blocks while this channel is full, so it must
+    /// be drained continuously. It closes when the control plane stops or installs a snapshot.
     pub records: mpsc::Receiver<AppliedRecord>,
 }
 
-/// The image and its followers, seen by the state machine and by readers.
+/// The image and its subscribers, shared between the state machine and readers.
 #[derive(Clone)]
 pub(crate) struct Shared {
     state: Arc<Mutex<State>>,
@@ -55,47 +55,48 @@ struct State {
     image: Image,
     last_applied: Option<LogId>,
     membership: Membership,
-    followers: Vec<mpsc::Sender<AppliedRecord>>,
-    /// Topics that were there at the start, or have been deleted since; until somebody asks for them.
-    gone: Option<Vec<TopicId>>,
+    subscribers: Vec<mpsc::Sender<AppliedRecord>>,
+    /// Topics that existed at startup or were deleted since. `None` after
+    /// [`Shared::take_deleted_topics`].
+    maybe_deleted: Option<Vec<TopicId>>,
 }
 
 impl Shared {
     fn new(image: Image, last_applied: Option<LogId>, membership: Membership) -> Self {
         let index = AppliedIndex(last_applied.map_or(0, |log_id| log_id.index));
-        let gone = Some(image.topics().map(|topic| topic.id).collect());
+        let maybe_deleted = Some(image.topics().map(|topic| topic.id).collect());
         Self {
             state: Arc::new(Mutex::new(State {
                 image,
                 last_applied,
                 membership,
-                followers: Vec::new(),
-                gone,
+                subscribers: Vec::new(),
+                maybe_deleted,
             })),
             applied: watch::Sender::new(index),
         }
     }
 
-    /// A panic while the lock was held ends the process in production, so a poisoned lock guards a
-    /// state that nobody relies on any more.
+    /// Poisoning can be ignored because a panic terminates the process in production.
     fn lock(&self) -> MutexGuard<'_, State> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Topics that were deleted before this is asked, since the last start or a little before it. They are told once.
-    pub(crate) fn take_gone(&self) -> Vec<TopicId> {
+    /// Returns the topics deleted since the snapshot that was loaded at startup. Later calls return
+    /// an empty list.
+    pub(crate) fn take_deleted_topics(&self) -> Vec<TopicId> {
         let mut state = self.lock();
-        let mut gone = state.gone.take().unwrap_or_default();
-        gone.retain(|topic| state.image.topic(*topic).is_none());
-        gone
+        let mut maybe_deleted = state.maybe_deleted.take().unwrap_or_default();
+        maybe_deleted.retain(|topic| state.image.topic(*topic).is_none());
+        maybe_deleted
     }
 
     pub(crate) fn read<T>(&self, read: impl FnOnce(&Image) -> T) -> T {
         read(&self.lock().image)
     }
 
-    /// A copy of the image, and how far it had come.
-    pub(crate) fn copy(&self) -> (Image, AppliedIndex) {
+    /// Returns a copy of the image and its applied index.
+    pub(crate) fn clone_image(&self) -> (Image, AppliedIndex) {
         let state = self.lock();
         let index = state.last_applied.map_or(0, |log_id| log_id.index);
         (state.image.clone(), AppliedIndex(index))
@@ -105,25 +106,25 @@ impl Shared {
         self.applied.subscribe()
     }
 
-    pub(crate) fn follow(&self, records_waiting_max: usize) -> Following {
-        let (sender, records) = mpsc::channel(records_waiting_max);
+    pub(crate) fn subscribe(&self, pending_records_max: usize) -> Subscription {
+        let (sender, records) = mpsc::channel(pending_records_max);
         let mut state = self.lock();
-        state.followers.push(sender);
-        Following {
+        state.subscribers.push(sender);
+        Subscription {
             image: state.image.clone(),
             index: AppliedIndex(state.last_applied.map_or(0, |log_id| log_id.index)),
             records,
         }
     }
 
-    /// Ends the followers' records.
-    pub(crate) fn dismiss_followers(&self) {
-        self.lock().followers.clear();
+    pub(crate) fn close_subscriptions(&self) {
+        self.lock().subscribers.clear();
     }
 
-    /// Applies one entry: what it answers, and what to tell to whom. The followers are those of the
-    /// moment of applying: one that comes later has the records in its image.
-    fn apply(&self, entry: Entry) -> Result<(Outcome, Told), AnyError> {
+    /// Applies one entry and returns its outcome and the notification to send. Subscribers are
+    /// captured under the same lock, because a later subscriber already has these records in its
+    /// image.
+    fn apply(&self, entry: Entry) -> Result<(Outcome, Notification), AnyError> {
         let index = AppliedIndex(entry.log_id.index);
         let mut state = self.lock();
         let mut outcome = Outcome::default();
@@ -135,43 +136,52 @@ impl Shared {
             }
             EntryPayload::Normal(proposal) => {
                 let decoded = decode(&proposal)?;
-                for (record, number) in decoded.into_iter().zip(0..) {
+                for (record, position) in decoded.into_iter().zip(0..) {
                     if let Err(error) = state.image.apply(&record) {
-                        outcome.refused.push((number, error.to_string()));
+                        outcome.rejected.push((position, error.to_string()));
                         continue;
                     }
-                    if let (MetadataRecord::TopicDeleted { topic, .. }, Some(gone)) =
-                        (&record, &mut state.gone)
+                    if let (MetadataRecord::TopicDeleted { topic, .. }, Some(maybe_deleted)) =
+                        (&record, &mut state.maybe_deleted)
                     {
-                        gone.push(*topic);
+                        maybe_deleted.push(*topic);
                     }
                     records.push(AppliedRecord { index, record });
                 }
             }
         }
         state.last_applied = Some(entry.log_id);
-        let followers = if records.is_empty() {
+        let subscribers = if records.is_empty() {
             Vec::new()
         } else {
-            state.followers.retain(|follower| !follower.is_closed());
-            state.followers.clone()
+            state
+                .subscribers
+                .retain(|subscriber| !subscriber.is_closed());
+            state.subscribers.clone()
         };
-        Ok((outcome, Told { records, followers }))
+        Ok((
+            outcome,
+            Notification {
+                records,
+                subscribers,
+            },
+        ))
     }
 }
 
-/// Records and those who hear of them.
-struct Told {
+/// Applied records and the subscribers that must receive them.
+struct Notification {
     records: Vec<AppliedRecord>,
-    followers: Vec<mpsc::Sender<AppliedRecord>>,
+    subscribers: Vec<mpsc::Sender<AppliedRecord>>,
 }
 
-impl Told {
-    /// Waits for room: a follower is never left behind, and one that is gone is passed over.
-    async fn tell(self) {
-        for follower in self.followers {
+impl Notification {
+    /// Waits for channel capacity, so that no subscriber misses a record. Skips closed
+    /// subscriptions.
+    async fn send(self) {
+        for subscriber in self.subscribers {
             for record in &self.records {
-                if follower.send(record.clone()).await.is_err() {
+                if subscriber.send(record.clone()).await.is_err() {
                     break;
                 }
             }
@@ -179,28 +189,28 @@ impl Told {
     }
 }
 
-/// All or none: an entry that this build cannot read must stop it, since it would go on with
-/// another image than the other members.
+/// Decodes all records or fails. A member that skipped an undecodable record would diverge from the
+/// others.
 pub(crate) fn decode(proposal: &Proposal) -> Result<Vec<MetadataRecord>, AnyError> {
     let mut rest = proposal.records.as_slice();
     let mut records = Vec::new();
     while !rest.is_empty() {
-        let (record, behind) =
+        let (record, tail) =
             MetadataRecord::decode_first(rest).map_err(|error| AnyError::new(&error))?;
         records.push(record);
-        rest = behind;
+        rest = tail;
     }
     Ok(records)
 }
 
-/// What consensus asks of the state it replicates.
+/// Implements openraft's state machine interface.
 pub(crate) struct StateMachine {
     database: Database,
     shared: Shared,
 }
 
 impl StateMachine {
-    /// Begins with the newest snapshot. Blocks.
+    /// Loads the latest snapshot. Blocks.
     pub(crate) fn load(database: Database) -> Result<Self, ControlError> {
         let snapshot = database.snapshot().map_err(ControlError::Storage)?;
         let shared = match snapshot {
@@ -239,7 +249,7 @@ impl StateMachine {
     }
 }
 
-impl RaftStateMachine<Group> for StateMachine {
+impl RaftStateMachine<TypeConfig> for StateMachine {
     type SnapshotBuilder = SnapshotBuilder;
 
     async fn applied_state(&mut self) -> Result<(Option<LogId>, Membership), StorageError> {
@@ -255,13 +265,13 @@ impl RaftStateMachine<Group> for StateMachine {
         let mut outcomes = Vec::new();
         for entry in entries {
             let log_id = entry.log_id;
-            let (outcome, told) = self
+            let (outcome, notification) = self
                 .shared
                 .apply(entry)
                 .map_err(|error| StorageIoError::apply(log_id, error))?;
             outcomes.push(outcome);
             self.shared.applied.send_replace(AppliedIndex(log_id.index));
-            told.tell().await;
+            notification.send().await;
         }
         Ok(outcomes)
     }
@@ -280,8 +290,8 @@ impl RaftStateMachine<Group> for StateMachine {
         Ok(Box::default())
     }
 
-    /// A follower of the image cannot be told of a jump, so all of them are dismissed and begin
-    /// again.
+    /// A snapshot cannot be delivered as records, so all subscriptions are closed and subscribers
+    /// must start over.
     async fn install_snapshot(
         &mut self,
         meta: &SnapshotMeta,
@@ -302,7 +312,7 @@ impl RaftStateMachine<Group> for StateMachine {
         state.image = image;
         state.last_applied = meta.last_log_id;
         state.membership = meta.last_membership.clone();
-        state.followers.clear();
+        state.subscribers.clear();
         let index = meta.last_log_id.map_or(0, |log_id| log_id.index);
         self.shared.applied.send_replace(AppliedIndex(index));
         Ok(())
@@ -318,7 +328,7 @@ impl RaftStateMachine<Group> for StateMachine {
     }
 }
 
-/// The image as it was when the snapshot was asked for.
+/// Holds the state at the time when the snapshot was requested.
 pub(crate) struct SnapshotBuilder {
     database: Database,
     image: Image,
@@ -326,7 +336,7 @@ pub(crate) struct SnapshotBuilder {
     membership: Membership,
 }
 
-impl RaftSnapshotBuilder<Group> for SnapshotBuilder {
+impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
     async fn build_snapshot(&mut self) -> Result<Snapshot, StorageError> {
         let snapshot_id = match self.last_applied {
             Some(log_id) => format!("{}-{}", log_id.leader_id, log_id.index),

@@ -24,7 +24,7 @@ impl Store {
         let seeds = options
             .peers
             .as_ref()
-            .map(|peers| peers.join.clone())
+            .map(|peers| peers.seeds.clone())
             .unwrap_or_default();
         match Self::load(options).await {
             Err(ControlError::Corrupt(reason)) if !seeds.is_empty() => {
@@ -93,7 +93,7 @@ impl Store {
             Ok(Err(ControlError::Decode(error)))
                 if !matches!(
                     error,
-                    DecodeError::Newer { .. } | DecodeError::UnknownKind(_)
+                    DecodeError::UnsupportedVersion { .. } | DecodeError::UnknownKind(_)
                 ) =>
             {
                 Err(ControlError::Corrupt(error.to_string()))

@@ -1,4 +1,4 @@
-//! The types that consensus is told to work with.
+//! The openraft type configuration and its aliases.
 
 use std::fmt;
 use std::io::Cursor;
@@ -7,26 +7,26 @@ use openraft::BasicNode;
 use serde::{Deserialize, Serialize};
 
 openraft::declare_raft_types!(
-    /// Metadata records in, refusals out.
-    pub(crate) Group:
+    /// Requests are metadata records, and responses list the rejected ones.
+    pub(crate) TypeConfig:
         D = Proposal,
         R = Outcome,
         NodeId = u64,
         Node = BasicNode,
-        Entry = openraft::Entry<Group>,
+        Entry = openraft::Entry<TypeConfig>,
         SnapshotData = Cursor<Vec<u8>>,
 );
 
-pub(crate) type Entry = openraft::Entry<Group>;
+pub(crate) type Entry = openraft::Entry<TypeConfig>;
 pub(crate) type LogId = openraft::LogId<u64>;
 pub(crate) type Membership = openraft::StoredMembership<u64, BasicNode>;
 pub(crate) type SnapshotMeta = openraft::SnapshotMeta<u64, BasicNode>;
-pub(crate) type Snapshot = openraft::Snapshot<Group>;
+pub(crate) type Snapshot = openraft::Snapshot<TypeConfig>;
 pub(crate) type StorageError = openraft::StorageError<u64>;
 pub(crate) type StorageIoError = openraft::StorageIOError<u64>;
 pub(crate) type Vote = openraft::Vote<u64>;
 
-/// Encoded metadata records, one behind the other: one entry of the log.
+/// The payload of a log entry: concatenated encoded metadata records.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Proposal {
     pub(crate) records: Vec<u8>,
@@ -38,9 +38,9 @@ impl fmt::Display for Proposal {
     }
 }
 
-/// Which records of an entry the image refused, by their number in it, and why. The others have
-/// been applied.
+/// The position and reason of each record in an entry that the image rejected. All other records
+/// were applied.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Outcome {
-    pub(crate) refused: Vec<(u32, String)>,
+    pub(crate) rejected: Vec<(u32, String)>,
 }

@@ -22,11 +22,11 @@ use openraft::{BasicNode, EntryPayload, LeaderId, LogIdOptionExt, Raft, Snapshot
 use serde::{Deserialize, Serialize};
 
 use crate::database::Database;
-use crate::exchange::Reply;
 use crate::log_storage::blocking;
 use crate::proposer::ENTRY_BYTES_MAX;
+use crate::rpc::Response;
 use crate::state_machine;
-use crate::types::{Group, LogId, Proposal, Snapshot, SnapshotMeta, Vote};
+use crate::types::{LogId, Proposal, Snapshot, SnapshotMeta, TypeConfig, Vote};
 
 /// Largest accepted term and log index. Incrementing either cannot overflow in practice.
 const NUMBER_MAX: u64 = 1 << 62;
@@ -179,14 +179,14 @@ fn check_membership(membership: &openraft::Membership<u64, BasicNode>) -> Result
 /// Passes valid requests of a leader to Raft. Requests are handled one at a time, so that no other request changes the
 /// log between a check and its use.
 pub(crate) struct Receiver {
-    raft: Raft<Group>,
+    raft: Raft<TypeConfig>,
     database: Database,
     /// The snapshot that is being received.
     partial: Option<(SnapshotMeta, Vec<u8>)>,
 }
 
 impl Receiver {
-    pub(crate) fn new(raft: Raft<Group>, database: Database) -> Self {
+    pub(crate) fn new(raft: Raft<TypeConfig>, database: Database) -> Self {
         Self {
             raft,
             database,
@@ -231,8 +231,8 @@ impl Receiver {
     pub(crate) async fn append(
         &mut self,
         from: u64,
-        mut request: AppendEntriesRequest<Group>,
-    ) -> Result<Reply, Invalid> {
+        mut request: AppendEntriesRequest<TypeConfig>,
+    ) -> Result<Response, Invalid> {
         let mut last = request.prev_log_id;
         check_sender(from, request.vote, true, last)?;
         for id in request.entries.iter().map(|entry| entry.log_id) {
@@ -245,7 +245,9 @@ impl Receiver {
         check_sender(from, request.vote, true, last)?;
         let (vote, committed) = self.vote_and_commit().await?;
         if request.vote < vote {
-            return Ok(Reply::Append(Ok(AppendEntriesResponse::HigherVote(vote))));
+            return Ok(Response::Append(Ok(AppendEntriesResponse::HigherVote(
+                vote,
+            ))));
         }
         let ids = request.entries.iter().map(|entry| entry.log_id);
         let ids: Vec<LogId> = request.prev_log_id.into_iter().chain(ids).collect();
@@ -277,11 +279,11 @@ impl Receiver {
         {
             request.leader_commit = None;
         }
-        Ok(Reply::Append(self.raft.append_entries(request).await))
+        Ok(Response::Append(self.raft.append_entries(request).await))
     }
 
     /// Whether the log has every entry of the request already, so that Raft ignores their payloads.
-    async fn has_all(&self, request: &AppendEntriesRequest<Group>) -> Result<bool, Invalid> {
+    async fn has_all(&self, request: &AppendEntriesRequest<TypeConfig>) -> Result<bool, Invalid> {
         let ids: Vec<LogId> = request.entries.iter().map(|entry| entry.log_id).collect();
         let (Some(first), Some(last)) = (ids.first(), ids.last()) else {
             return Ok(true);
@@ -297,8 +299,8 @@ impl Receiver {
     pub(crate) async fn snapshot(
         &mut self,
         from: u64,
-        chunk: InstallSnapshotRequest<Group>,
-    ) -> Result<Reply, Invalid> {
+        chunk: InstallSnapshotRequest<TypeConfig>,
+    ) -> Result<Response, Invalid> {
         let meta = chunk.meta;
         let last = meta.last_log_id.ok_or("a snapshot has no last entry")?;
         check_sender(from, chunk.vote, true, Some(last))?;
@@ -310,7 +312,7 @@ impl Receiver {
             "the membership of snapshot {last} is not part of it"
         );
         let (vote, committed) = self.vote_and_commit().await?;
-        let received = Reply::Snapshot(Ok(InstallSnapshotResponse { vote }));
+        let received = Response::Snapshot(Ok(InstallSnapshotResponse { vote }));
         if chunk.vote < vote {
             return Ok(received);
         }
@@ -330,7 +332,7 @@ impl Receiver {
                     got: at(chunk.offset),
                 };
                 let error = InstallSnapshotError::SnapshotMismatch(mismatch);
-                return Ok(Reply::Snapshot(Err(RaftError::APIError(error))));
+                return Ok(Response::Snapshot(Err(RaftError::APIError(error))));
             }
             bytes.truncate(chunk.offset as usize);
             require!(
@@ -349,7 +351,7 @@ impl Receiver {
             snapshot: Box::new(Cursor::new(bytes)),
         };
         let installed = self.raft.install_full_snapshot(chunk.vote, snapshot).await;
-        Ok(Reply::Snapshot(
+        Ok(Response::Snapshot(
             installed.map(Into::into).map_err(RaftError::Fatal),
         ))
     }

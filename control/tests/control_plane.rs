@@ -1,4 +1,5 @@
-//! The control plane over real files: what was answered is there after every way to end.
+//! Tests of a standalone control plane on real files, including durability across shutdown, drop
+//! and SIGKILL.
 #![allow(clippy::unwrap_used, clippy::panic)]
 
 use std::path::{Path, PathBuf};
@@ -6,7 +7,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 
 use corelog_control::{AppliedIndex, Control, ControlError, ControlOptions, METADATA_FILE_NAME};
 use corelog_engine::disk::DiskLevel;
-use corelog_engine::identity::{BrokerId, PartitionId, PartitionIndex, ProcessId};
+use corelog_engine::ids::{BrokerId, IncarnationId, PartitionId, PartitionIndex};
 use corelog_engine::metadata::decisions::{
     BrokerStart, TopicDefaults, TopicRequest, create_topic, grant_producer_ids, start_broker,
 };
@@ -56,10 +57,10 @@ fn random_id() -> [u8; 16] {
     id
 }
 
-fn start(process: u8) -> BrokerStart {
+fn start(incarnation: u8) -> BrokerStart {
     BrokerStart {
         broker: BROKER,
-        process: ProcessId([process; 16]),
+        incarnation: IncarnationId([incarnation; 16]),
         zone: "a".into(),
         cores: 2,
         addresses: Vec::new(),
@@ -76,8 +77,8 @@ fn topic(name: &str, partitions: i32) -> TopicRequest {
     }
 }
 
-async fn begin(control: &Control, process: u8) {
-    let start = start(process);
+async fn register_broker(control: &Control, incarnation: u8) {
+    let start = start(incarnation);
     control
         .decide(move |image| Ok((start_broker(image, &start)?, ())))
         .await
@@ -110,11 +111,11 @@ fn leader_epoch(image: &Image, name: &str) -> u32 {
 }
 
 #[test]
-fn a_restart_keeps_the_image() {
+fn restart_preserves_the_image() {
     let directory = Directory::new();
     let before = on_support_thread(async {
         let control = open(directory.path()).await;
-        begin(&control, 1).await;
+        register_broker(&control, 1).await;
         create(&control, "orders", 3).await.unwrap();
         let image = control.read(Image::clone);
         control.shutdown().await.unwrap();
@@ -126,14 +127,14 @@ fn a_restart_keeps_the_image() {
 }
 
 #[test]
-fn the_leader_epoch_rises_at_each_start() {
+fn leader_epoch_increases_at_each_start() {
     let directory = Directory::new();
     let mut epochs = Vec::new();
-    for process in 1..=3 {
+    for incarnation in 1..=3 {
         on_support_thread(async {
             let control = open(directory.path()).await;
-            begin(&control, process).await;
-            if process == 1 {
+            register_broker(&control, incarnation).await;
+            if incarnation == 1 {
                 create(&control, "orders", 1).await.unwrap();
             }
             epochs.push(control.read(|image| leader_epoch(image, "orders")));
@@ -143,12 +144,12 @@ fn the_leader_epoch_rises_at_each_start() {
 }
 
 #[test]
-fn what_was_answered_survives_a_drop_without_shutdown() {
+fn acknowledged_records_survive_drop_without_shutdown() {
     let directory = Directory::new();
     for round in 0..3 {
         on_support_thread(async {
             let control = open(directory.path()).await;
-            begin(&control, round).await;
+            register_broker(&control, round).await;
             for number in 0..round {
                 let known = |image: &Image| {
                     image
@@ -165,15 +166,15 @@ fn what_was_answered_survives_a_drop_without_shutdown() {
 }
 
 #[test]
-fn a_follower_gets_every_record_after_its_image_once_and_in_order() {
+fn subscriber_receives_each_later_record_once_in_order() {
     let directory = Directory::new();
     on_support_thread(async {
         let mut options = ControlOptions::new(directory.path(), BROKER);
-        options.records_waiting_max = 2;
+        options.pending_records_max = 2;
         let control = Control::open(options).await.unwrap();
-        begin(&control, 1).await;
+        register_broker(&control, 1).await;
         create(&control, "before", 1).await.unwrap();
-        let mut following = control.follow();
+        let mut subscription = control.subscribe();
         let proposer = control.clone();
         let proposals = tokio::spawn(async move {
             for number in 0..50 {
@@ -182,10 +183,10 @@ fn a_follower_gets_every_record_after_its_image_once_and_in_order() {
                     .unwrap();
             }
         });
-        let mut image = following.image;
-        let mut index = following.index;
+        let mut image = subscription.image;
+        let mut index = subscription.index;
         for number in 0..50 {
-            let applied = following.records.recv().await.unwrap();
+            let applied = subscription.records.recv().await.unwrap();
             assert!(applied.index > index);
             index = applied.index;
             match &applied.record {
@@ -197,20 +198,20 @@ fn a_follower_gets_every_record_after_its_image_once_and_in_order() {
             image.apply(&applied.record).unwrap();
         }
         proposals.await.unwrap();
-        assert!(following.records.try_recv().is_err());
+        assert!(subscription.records.try_recv().is_err());
         assert_eq!(image, control.read(Image::clone));
     });
 }
 
 #[test]
-fn a_follower_that_is_gone_holds_nobody_back() {
+fn dropped_subscriber_does_not_block_proposals() {
     let directory = Directory::new();
     on_support_thread(async {
         let mut options = ControlOptions::new(directory.path(), BROKER);
-        options.records_waiting_max = 1;
+        options.pending_records_max = 1;
         let control = Control::open(options).await.unwrap();
-        begin(&control, 1).await;
-        drop(control.follow());
+        register_broker(&control, 1).await;
+        drop(control.subscribe());
         for number in 0..5 {
             create(&control, &format!("topic-{number}"), 1)
                 .await
@@ -220,13 +221,13 @@ fn a_follower_that_is_gone_holds_nobody_back() {
 }
 
 #[test]
-fn a_thousand_proposals_at_once_share_few_entries() {
+fn concurrent_proposals_are_batched() {
     let directory = Directory::new();
     on_support_thread(async {
         let control = open(directory.path()).await;
-        begin(&control, 1).await;
+        register_broker(&control, 1).await;
         let before = *control.applied().borrow();
-        let began = std::time::Instant::now();
+        let started_at = std::time::Instant::now();
         let mut proposals = tokio::task::JoinSet::new();
         for _ in 0..1_000 {
             let control = control.clone();
@@ -237,7 +238,7 @@ fn a_thousand_proposals_at_once_share_few_entries() {
             });
         }
         let indexes = proposals.join_all().await;
-        println!("1,000 proposals at once took {:?}", began.elapsed());
+        println!("1,000 proposals at once took {:?}", started_at.elapsed());
         let last = indexes.iter().max().unwrap();
         assert!(last.0 - before.0 <= 10, "{} entries", last.0 - before.0);
         assert_eq!(control.read(|image| image.next_producer_id().0), 10_000);
@@ -245,7 +246,7 @@ fn a_thousand_proposals_at_once_share_few_entries() {
 }
 
 #[test]
-fn a_snapshot_takes_the_place_of_the_log_and_restarts_go_on_from_it() {
+fn snapshot_purges_the_log_and_is_loaded_on_restart() {
     let directory = Directory::new();
     let options = || {
         let mut options = ControlOptions::new(directory.path(), BROKER);
@@ -254,29 +255,29 @@ fn a_snapshot_takes_the_place_of_the_log_and_restarts_go_on_from_it() {
     };
     let mut before = on_support_thread(async {
         let control = Control::open(options()).await.unwrap();
-        begin(&control, 1).await;
+        register_broker(&control, 1).await;
         for number in 0..45 {
             create(&control, &format!("topic-{number}"), 2)
                 .await
                 .unwrap();
         }
         for _ in 0..1_000 {
-            if control.log_entries_kept() <= 20 {
+            if control.retained_log_entries() <= 20 {
                 break;
             }
             tokio::time::sleep(std::time::Duration::from_millis(10)).await;
         }
-        assert!(control.log_entries_kept() <= 20);
+        assert!(control.retained_log_entries() <= 20);
         let image = control.read(Image::clone);
         control.shutdown().await.unwrap();
         image
     });
-    for process in 2..5 {
+    for incarnation in 2..5 {
         on_support_thread(async {
             let control = Control::open(options()).await.unwrap();
             assert_eq!(before, control.read(Image::clone));
-            begin(&control, process).await;
-            create(&control, &format!("later-{process}"), 1)
+            register_broker(&control, incarnation).await;
+            create(&control, &format!("later-{incarnation}"), 1)
                 .await
                 .unwrap();
             before = control.read(Image::clone);
@@ -285,16 +286,16 @@ fn a_snapshot_takes_the_place_of_the_log_and_restarts_go_on_from_it() {
 }
 
 #[test]
-fn decisions_see_what_was_proposed_before_them() {
+fn decisions_see_earlier_proposals() {
     let directory = Directory::new();
     on_support_thread(async {
         let control = open(directory.path()).await;
-        begin(&control, 1).await;
+        register_broker(&control, 1).await;
         let both = tokio::join!(create(&control, "orders", 1), create(&control, "orders", 1));
         assert!(both.0.is_ok());
         match both.1 {
-            Err(ControlError::Refused(refusal)) => {
-                assert_eq!(refusal.rejection, Rejection::TopicAlreadyExists);
+            Err(ControlError::Rejected(rejection)) => {
+                assert_eq!(rejection.rejection, Rejection::TopicAlreadyExists);
             }
             other => panic!("{other:?}"),
         }
@@ -302,14 +303,14 @@ fn decisions_see_what_was_proposed_before_them() {
 }
 
 #[test]
-fn a_record_that_does_not_fit_is_refused_and_those_before_it_stand() {
+fn invalid_record_is_rejected_and_earlier_records_are_kept() {
     let directory = Directory::new();
     on_support_thread(async {
         let control = open(directory.path()).await;
-        begin(&control, 1).await;
+        register_broker(&control, 1).await;
         let grant = |first| MetadataRecord::ProducerIdBlockGranted {
             broker: BROKER,
-            first: corelog_engine::identity::ProducerId(first),
+            first: corelog_engine::ids::ProducerId(first),
             count: 10,
         };
         let result = control.propose(vec![grant(0), grant(0), grant(10)]).await;
@@ -320,11 +321,11 @@ fn a_record_that_does_not_fit_is_refused_and_those_before_it_stand() {
 }
 
 #[test]
-fn a_full_queue_answers_overloaded_and_counts_it() {
+fn full_queue_returns_overloaded_and_counts_it() {
     let directory = Directory::new();
     on_support_thread(async {
         let mut options = ControlOptions::new(directory.path(), BROKER);
-        options.proposals_waiting_max = 1;
+        options.pending_proposals_max = 1;
         let control = Control::open(options).await.unwrap();
         let (first, second) = tokio::join!(control.propose(vec![]), control.propose(vec![]));
         assert!(first.is_ok());
@@ -334,7 +335,7 @@ fn a_full_queue_answers_overloaded_and_counts_it() {
 }
 
 #[test]
-fn a_second_opener_and_another_broker_are_refused() {
+fn open_rejects_locked_store_and_wrong_broker_id() {
     let directory = Directory::new();
     on_support_thread(async {
         let control = open(directory.path()).await;
@@ -342,20 +343,20 @@ fn a_second_opener_and_another_broker_are_refused() {
         assert!(matches!(second, Err(ControlError::InUse(_))));
         control.shutdown().await.unwrap();
         let other = Control::open(ControlOptions::new(directory.path(), BrokerId(2))).await;
-        assert!(matches!(other, Err(ControlError::OtherBroker { .. })));
+        assert!(matches!(other, Err(ControlError::BrokerIdMismatch { .. })));
     });
 }
 
 #[test]
-fn after_shutdown_proposals_are_refused_and_followers_end() {
+fn shutdown_rejects_proposals_and_closes_subscriptions() {
     let directory = Directory::new();
     on_support_thread(async {
         let control = open(directory.path()).await;
-        let mut following = control.follow();
+        let mut subscription = control.subscribe();
         let handle = control.clone();
         tokio::spawn(async move { drop(handle) });
         control.clone().shutdown().await.unwrap();
-        assert!(following.records.recv().await.is_none());
+        assert!(subscription.records.recv().await.is_none());
         let result = control.propose(vec![]).await;
         assert!(matches!(result, Err(ControlError::Stopped(_))));
     });
@@ -366,7 +367,7 @@ fn corrupt_last_transaction_is_not_dropped_after_a_crash() {
     let directory = Directory::new();
     on_support_thread(async {
         let control = open(directory.path()).await;
-        begin(&control, 1).await;
+        register_broker(&control, 1).await;
         let path = directory.path().join(METADATA_FILE_NAME);
         let mut crashed = std::fs::read(&path).unwrap();
         control.shutdown().await.unwrap();
@@ -380,11 +381,11 @@ fn corrupt_last_transaction_is_not_dropped_after_a_crash() {
 }
 
 #[test]
-fn a_damaged_file_is_refused_and_not_taken_for_an_empty_one() {
+fn corrupt_file_is_not_opened_as_empty() {
     let directory = Directory::new();
     on_support_thread(async {
         let control = open(directory.path()).await;
-        begin(&control, 1).await;
+        register_broker(&control, 1).await;
         control.shutdown().await.unwrap();
         let path = directory.path().join(METADATA_FILE_NAME);
         let mut bytes = std::fs::read(&path).unwrap();
@@ -396,7 +397,7 @@ fn a_damaged_file_is_refused_and_not_taken_for_an_empty_one() {
 }
 
 #[test]
-fn an_idle_group_of_one_keeps_its_leader() {
+fn idle_standalone_broker_keeps_leadership() {
     let directory = Directory::new();
     on_support_thread(async {
         let control = open(directory.path()).await;
@@ -411,7 +412,7 @@ fn an_idle_group_of_one_keeps_its_leader() {
     });
 }
 
-/// Run by the test below in a process of its own, which ends by a kill.
+/// The child process of `acknowledged_records_survive_sigkill`.
 #[test]
 #[ignore = "the child of the kill test"]
 fn child_that_is_killed() {
@@ -422,7 +423,7 @@ fn child_that_is_killed() {
         let mut options = ControlOptions::new(directory, BROKER);
         options.snapshot_entries = 20;
         let control = Control::open(options).await.unwrap();
-        begin(&control, 1).await;
+        register_broker(&control, 1).await;
         for _ in 0..100_000 {
             let decided = control.decide(|image| Ok((grant_producer_ids(image, BROKER, 1)?, ())));
             decided.await.unwrap();
@@ -432,12 +433,12 @@ fn child_that_is_killed() {
 }
 
 #[test]
-fn what_was_answered_survives_a_kill() {
+fn acknowledged_records_survive_sigkill() {
     use std::io::{BufRead, BufReader};
     use std::process::{Command, Stdio};
 
     let directory = Directory::new();
-    let mut answered = 0_u64;
+    let mut acknowledged = 0_u64;
     for round in 1..=5 {
         let mut child = Command::new(std::env::current_exe().unwrap())
             .args([
@@ -452,55 +453,55 @@ fn what_was_answered_survives_a_kill() {
             .unwrap();
         let mut lines = BufReader::new(child.stdout.take().unwrap()).lines();
         let mut seen = 0;
-        for line in lines.by_ref() {
-            let line = line.unwrap();
-            if let Some((_, number)) = line.split_once("granted ") {
-                answered = number.parse().unwrap();
+        for client in lines.by_ref() {
+            let client = client.unwrap();
+            if let Some((_, number)) = client.split_once("granted ") {
+                acknowledged = number.parse().unwrap();
                 seen += 1;
             }
             if seen == 15 * round {
                 break;
             }
         }
-        assert!(seen > 0, "the child has answered nothing");
+        assert!(seen > 0, "the child acknowledged no proposal");
         child.kill().unwrap();
         child.wait().unwrap();
-        for line in lines.map_while(Result::ok) {
-            if let Some((_, number)) = line.split_once("granted ") {
-                answered = number.parse().unwrap_or(answered);
+        for client in lines.map_while(Result::ok) {
+            if let Some((_, number)) = client.split_once("granted ") {
+                acknowledged = number.parse().unwrap_or(acknowledged);
             }
         }
-        let kept = on_support_thread(async {
+        let stored = on_support_thread(async {
             let control = open(directory.path()).await;
-            let kept = control.read(|image| image.next_producer_id().0);
+            let stored = control.read(|image| image.next_producer_id().0);
             control.shutdown().await.unwrap();
-            kept
+            stored
         });
         assert!(
-            kept >= answered,
-            "{answered} were answered, {kept} are kept"
+            stored >= acknowledged,
+            "{acknowledged} acknowledged, but only {stored} stored"
         );
     }
 }
 
 #[test]
-fn ten_thousand_partitions_come_back_from_log_and_snapshot() {
+fn ten_thousand_partitions_survive_a_restart() {
     let directory = Directory::new();
     let count = |control: &Control| control.read(|image| image.partitions().count());
     on_support_thread(async {
         let control = open(directory.path()).await;
-        begin(&control, 1).await;
+        register_broker(&control, 1).await;
         create(&control, "wide", 10_000).await.unwrap();
         let topic = control.read(|image| image.topics().next().unwrap().clone());
-        let begun = topic.iter().map(|(partition, state)| {
+        let records = topic.iter().map(|(partition, state)| {
             let log_id = state.replicas[0].log_id;
-            MetadataRecord::LogBegun {
+            MetadataRecord::LogInitialized {
                 partition,
                 log_id,
-                maker: ProcessId::ZERO,
+                creator: IncarnationId::ZERO,
             }
         });
-        control.propose(begun.collect()).await.unwrap();
+        control.propose(records.collect()).await.unwrap();
         control.shutdown().await.unwrap();
     });
     on_support_thread(async {
@@ -510,6 +511,6 @@ fn ten_thousand_partitions_come_back_from_log_and_snapshot() {
             topic: control.read(|image| image.topics().next().unwrap().id),
             partition: PartitionIndex(9_999),
         };
-        assert!(control.read(|image| image.replica(last, BROKER).unwrap().begun));
+        assert!(control.read(|image| image.replica(last, BROKER).unwrap().initialized));
     });
 }

@@ -1,4 +1,4 @@
-//! Several brokers lead a cluster together: they join, go, come back, and carry each other's letters.
+//! Tests of a multi-broker Raft group: joining, leaving, restarting and message delivery.
 #![allow(clippy::unwrap_used, clippy::panic)]
 
 use std::collections::HashMap;
@@ -7,16 +7,18 @@ use std::path::PathBuf;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
-use corelog_control::hello::Secret;
-use corelog_control::{Control, ControlError, ControlOptions, Inbound, PeerOptions, cluster_of};
-use corelog_engine::identity::{BrokerId, ClusterId, ProcessId};
+use corelog_control::handshake::Secret;
+use corelog_control::{
+    Control, ControlError, ControlOptions, Inbound, PeerOptions, discover_cluster_id,
+};
+use corelog_engine::ids::{BrokerId, ClusterId, IncarnationId};
 use corelog_engine::metadata::decisions::{BrokerStart, start_broker};
 use corelog_engine::metadata::{Image, MetadataRecord};
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 
 const CLUSTER: ClusterId = ClusterId([5; 16]);
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 fn random_id() -> [u8; 16] {
     static NEXT: AtomicU32 = AtomicU32::new(1);
@@ -25,95 +27,95 @@ fn random_id() -> [u8; 16] {
     id
 }
 
-/// Where one broker keeps its metadata, and is reached.
-struct Place {
+/// The id, metadata directory and address of one broker.
+struct Node {
     broker: BrokerId,
     directory: PathBuf,
     address: SocketAddr,
 }
 
-impl Drop for Place {
+impl Drop for Node {
     fn drop(&mut self) {
         let _ = std::fs::remove_dir_all(&self.directory);
     }
 }
 
-fn places(count: u32) -> Vec<Place> {
-    let place = |number| {
+fn nodes(count: u32) -> Vec<Node> {
+    let node = |number| {
         let free = TcpListener::bind("127.0.0.1:0").unwrap();
         let id = u128::from_le_bytes(random_id());
         let name = format!("corelog-group-{}-{id}", std::process::id());
-        Place {
+        Node {
             broker: BrokerId(number),
             directory: std::env::temp_dir().join(name),
             address: free.local_addr().unwrap(),
         }
     };
-    (1..=count).map(place).collect()
+    (1..=count).map(node).collect()
 }
 
-fn options(place: &Place, join: Option<&Place>) -> (ControlOptions, mpsc::Receiver<Inbound>) {
-    let (inbound, heard) = mpsc::channel(100);
-    let mut options = ControlOptions::new(&place.directory, place.broker);
+fn options(node: &Node, join: Option<&Node>) -> (ControlOptions, mpsc::Receiver<Inbound>) {
+    let (inbound, inbound_rx) = mpsc::channel(100);
+    let mut options = ControlOptions::new(&node.directory, node.broker);
     options.peers = Some(PeerOptions {
-        listen: place.address,
-        advertised: place.address.to_string(),
+        listen: node.address,
+        advertised: node.address.to_string(),
         secret: Secret::new(b"secret"),
         cluster: CLUSTER,
-        process: ProcessId(random_id()),
-        join: join.iter().map(|first| first.address.to_string()).collect(),
+        incarnation: IncarnationId(random_id()),
+        seeds: join.iter().map(|first| first.address.to_string()).collect(),
         voters_max: 3,
         random_id,
         inbound,
     });
-    (options, heard)
+    (options, inbound_rx)
 }
 
-async fn open(place: &Place, join: Option<&Place>) -> (Control, mpsc::Receiver<Inbound>) {
-    let (options, heard) = options(place, join);
-    let opened = timeout(PATIENCE, Control::open(options)).await.unwrap();
-    (opened.unwrap(), heard)
+async fn open(node: &Node, join: Option<&Node>) -> (Control, mpsc::Receiver<Inbound>) {
+    let (options, inbound_rx) = options(node, join);
+    let opened = timeout(TIMEOUT, Control::open(options)).await.unwrap();
+    (opened.unwrap(), inbound_rx)
 }
 
-/// Tries until the control plane has taken it.
-async fn begin(control: &Control, broker: BrokerId) {
+/// Retries until the registration is committed.
+async fn register_broker(control: &Control, broker: BrokerId) {
     let start = BrokerStart {
         broker,
-        process: ProcessId(random_id()),
+        incarnation: IncarnationId(random_id()),
         zone: format!("zone-{broker}"),
         cores: 1,
         addresses: Vec::new(),
     };
-    let trying = async {
+    let attempts = async {
         loop {
             let start = start.clone();
             let decision = move |image: &Image| Ok((start_broker(image, &start)?, ()));
             match control.decide(decision).await {
                 Ok(_) => return,
-                Err(ControlError::Refused(refusal)) => panic!("{refusal}"),
+                Err(ControlError::Rejected(rejection)) => panic!("{rejection}"),
                 Err(_) => sleep(Duration::from_millis(20)).await,
             }
         }
     };
-    timeout(PATIENCE, trying).await.unwrap();
+    timeout(TIMEOUT, attempts).await.unwrap();
 }
 
-async fn until(what: &str, mut is_so: impl FnMut() -> bool) {
+async fn wait_until(description: &str, mut condition: impl FnMut() -> bool) {
     let waiting = async {
-        while !is_so() {
+        while !condition() {
             sleep(Duration::from_millis(10)).await;
         }
     };
-    timeout(PATIENCE, waiting).await.expect(what);
+    timeout(TIMEOUT, waiting).await.expect(description);
 }
 
-/// Starts a broker at each place; all but the first join it.
-async fn open_all(places: &[Place]) -> Vec<Control> {
+/// Starts all nodes, with the first as the seed of the others.
+async fn open_all(nodes: &[Node]) -> Vec<Control> {
     let mut controls = Vec::new();
-    for place in places {
-        let first = (place.broker != BrokerId(1)).then_some(&places[0]);
-        let (control, _) = open(place, first).await;
-        begin(&control, place.broker).await;
+    for node in nodes {
+        let first = (node.broker != BrokerId(1)).then_some(&nodes[0]);
+        let (control, _) = open(node, first).await;
+        register_broker(&control, node.broker).await;
         controls.push(control);
     }
     controls
@@ -124,65 +126,75 @@ fn brokers(control: &Control) -> usize {
 }
 
 #[tokio::test]
-async fn three_brokers_lead_together_and_go_on_without_any_one() {
-    let places = places(3);
-    let mut controls = open_all(&places).await;
+async fn three_voters_survive_the_loss_of_the_leader() {
+    let nodes = nodes(3);
+    let mut controls = open_all(&nodes).await;
     for control in &controls {
-        until("every broker knows all", || brokers(control) == 3).await;
-        until("three vote", || {
-            control.members().iter().filter(|one| one.2).count() == 3
+        wait_until("all brokers are registered", || brokers(control) == 3).await;
+        wait_until("three voters", || {
+            control.members().iter().filter(|member| member.2).count() == 3
         })
         .await;
     }
     let leader = controls[0].leader().borrow().unwrap();
-    let at = places.iter().position(|one| one.broker == leader).unwrap();
-    controls.remove(at).shutdown().await.unwrap();
-    // Whoever is left finds another leader, and takes the one that went back in.
-    begin(&controls[0], places[(at + 1) % 3].broker).await;
-    let (back, _) = open(&places[at], None).await;
-    let process = |control: &Control, at: usize| {
-        control.read(|image| image.broker(places[at].broker).and_then(|one| one.process))
+    let index = nodes
+        .iter()
+        .position(|member| member.broker == leader)
+        .unwrap();
+    controls.remove(index).shutdown().await.unwrap();
+    // The remaining voters elect a new leader, and the old leader rejoins.
+    register_broker(&controls[0], nodes[(index + 1) % 3].broker).await;
+    let (restarted, _) = open(&nodes[index], None).await;
+    let incarnation = |control: &Control, index: usize| {
+        control.read(|image| {
+            image
+                .broker(nodes[index].broker)
+                .and_then(|member| member.incarnation)
+        })
     };
-    begin(&back, places[at].broker).await;
-    let newest = process(&back, at);
-    until("the others hear of it", || {
+    register_broker(&restarted, nodes[index].broker).await;
+    let newest = incarnation(&restarted, index);
+    wait_until("the new incarnation is replicated", || {
         controls
             .iter()
-            .all(|control| process(control, at) == newest)
+            .all(|control| incarnation(control, index) == newest)
     })
     .await;
     for control in controls {
         control.shutdown().await.unwrap();
     }
-    back.shutdown().await.unwrap();
+    restarted.shutdown().await.unwrap();
 }
 
-/// An emptied disk must not vote again where it has voted before: the others let go of the member that it was.
+/// A wiped broker must not vote twice in a term, so the group removes it before it rejoins.
 #[tokio::test]
-async fn a_broker_that_lost_its_memory_joins_anew() {
-    let places = places(3);
-    let mut controls = open_all(&places).await;
+async fn wiped_broker_rejoins() {
+    let nodes = nodes(3);
+    let mut controls = open_all(&nodes).await;
     for round in 0..3 {
-        let emptied = &places[round];
+        let wiped = &nodes[round];
         controls.remove(0).shutdown().await.unwrap();
-        std::fs::remove_dir_all(&emptied.directory).unwrap();
-        let (back, _) = open(emptied, Some(&places[(round + 1) % 3])).await;
-        until("it knows all that was decided", || brokers(&back) == 3).await;
-        until("three vote again", || {
-            back.members().iter().filter(|one| one.2).count() == 3
+        std::fs::remove_dir_all(&wiped.directory).unwrap();
+        let (restarted, _) = open(wiped, Some(&nodes[(round + 1) % 3])).await;
+        wait_until("the wiped broker has caught up", || {
+            brokers(&restarted) == 3
         })
         .await;
-        begin(&back, emptied.broker).await;
-        controls.push(back);
+        wait_until("three voters after the rejoin", || {
+            restarted.members().iter().filter(|member| member.2).count() == 3
+        })
+        .await;
+        register_broker(&restarted, wiped.broker).await;
+        controls.push(restarted);
     }
     for control in controls {
         control.shutdown().await.unwrap();
     }
 }
 
-/// Has the control plane record what is not decided here.
-async fn record(controls: &[Control], records: Vec<MetadataRecord>) {
-    let trying = async {
+/// Commits records that the controller would normally produce.
+async fn commit(controls: &[Control], records: Vec<MetadataRecord>) {
+    let attempts = async {
         loop {
             for control in controls {
                 let records = records.clone();
@@ -193,133 +205,143 @@ async fn record(controls: &[Control], records: Vec<MetadataRecord>) {
             sleep(Duration::from_millis(20)).await;
         }
     };
-    timeout(PATIENCE, trying).await.unwrap();
+    timeout(TIMEOUT, attempts).await.unwrap();
 }
 
 #[tokio::test]
-async fn a_decommissioned_broker_leaves_the_group_and_may_come_back() {
-    let places = places(4);
-    let mut controls = open_all(&places).await;
-    until("every broker knows all", || brokers(&controls[0]) == 4).await;
-    // One of those that vote.
+async fn decommissioned_broker_is_removed_and_can_rejoin() {
+    let nodes = nodes(4);
+    let mut controls = open_all(&nodes).await;
+    wait_until("all brokers are registered", || brokers(&controls[0]) == 4).await;
+    // Broker 3 is a voter.
     let last = BrokerId(3);
-    let process = controls[0].read(|image| image.broker(last).unwrap().process.unwrap());
+    let incarnation = controls[0].read(|image| image.broker(last).unwrap().incarnation.unwrap());
     controls.remove(2).shutdown().await.unwrap();
-    let emptied = MetadataRecord::BrokerCordoned {
+    let cordoned = MetadataRecord::BrokerCordoned {
         broker: last,
         cordoned: true,
         draining: true,
     };
     let dead = MetadataRecord::BrokerFenced {
         broker: last,
-        process,
+        incarnation,
         fenced: true,
     };
-    record(&controls, vec![emptied, dead]).await;
+    commit(&controls, vec![cordoned, dead]).await;
     let members = |control: &Control| -> Vec<(u32, bool)> {
         let members = control.members().into_iter();
         members
-            .map(|(broker, _, votes)| (broker.0, votes))
+            .map(|(broker, _, is_voter)| (broker.0, is_voter))
             .collect()
     };
-    // One that is only cut off would never hear that it has to join again.
-    controls[0].spread_voters(&HashMap::new()).await;
+    // A broker that may only be partitioned is kept, because it would never learn that it has to
+    // rejoin.
+    controls[0].rebalance_voters(&HashMap::new()).await;
     assert_eq!(members(&controls[0]).len(), 4);
-    let gone = HashMap::from([(last, process)]);
+    let exited = HashMap::from([(last, incarnation)]);
     let leaving = async {
         while members(&controls[0]) != [(1, true), (2, true), (4, true)] {
             for control in &controls {
-                control.spread_voters(&gone).await;
+                control.rebalance_voters(&exited).await;
             }
             sleep(Duration::from_millis(20)).await;
         }
     };
-    timeout(PATIENCE, leaving).await.unwrap();
-    let (back, _) = open(&places[2], None).await;
-    begin(&back, last).await;
-    until("it follows again", || {
+    timeout(TIMEOUT, leaving).await.unwrap();
+    let (restarted, _) = open(&nodes[2], None).await;
+    register_broker(&restarted, last).await;
+    wait_until("the broker has rejoined as a learner", || {
         members(&controls[0]).contains(&(3, false))
     })
     .await;
 }
 
 #[tokio::test]
-async fn two_brokers_of_one_number_are_told_apart() {
-    let places = places(2);
-    let (first, mut heard) = open(&places[0], None).await;
-    let answering = tokio::spawn(async move {
-        while let Some(Inbound::Letter { answer, .. }) = heard.recv().await {
-            let _ = answer.send(Vec::new());
+async fn duplicate_broker_id_is_rejected() {
+    let nodes = nodes(2);
+    let (first, mut inbound_rx) = open(&nodes[0], None).await;
+    let responder = tokio::spawn(async move {
+        while let Some(Inbound::Message { response, .. }) = inbound_rx.recv().await {
+            let _ = response.send(Vec::new());
         }
     });
-    let (second, _) = open(&places[1], Some(&places[0])).await;
-    let living = tokio::spawn(async move {
+    let (second, _) = open(&nodes[1], Some(&nodes[0])).await;
+    let heartbeats = tokio::spawn(async move {
         loop {
-            let _ = second.ask(BrokerId(1), Vec::new(), PATIENCE).await;
+            let _ = second.call(BrokerId(1), Vec::new(), TIMEOUT).await;
             sleep(Duration::from_millis(200)).await;
         }
     });
-    let copies = self::places(1);
-    let copy = Place {
+    let spare_nodes = self::nodes(1);
+    let duplicate = Node {
         broker: BrokerId(2),
-        directory: copies[0].directory.clone(),
-        address: copies[0].address,
+        directory: spare_nodes[0].directory.clone(),
+        address: spare_nodes[0].address,
     };
-    let refused = timeout(PATIENCE, Control::open(options(&copy, Some(&places[0])).0)).await;
-    let refused = refused.unwrap().err().unwrap();
-    assert!(matches!(refused, ControlError::Doubled(2)), "{refused}");
-    living.abort();
-    answering.abort();
+    let rejected = timeout(
+        TIMEOUT,
+        Control::open(options(&duplicate, Some(&nodes[0])).0),
+    )
+    .await;
+    let rejected = rejected.unwrap().err().unwrap();
+    assert!(
+        matches!(rejected, ControlError::DuplicateBrokerId(2)),
+        "{rejected}"
+    );
+    heartbeats.abort();
+    responder.abort();
     first.shutdown().await.unwrap();
 }
 
 #[tokio::test]
-async fn letters_are_carried_and_the_end_of_a_process_is_told() {
-    let places = places(2);
-    let (first, mut heard) = open(&places[0], None).await;
-    let (second, _) = open(&places[1], Some(&places[0])).await;
-    let answering = tokio::spawn(async move {
-        let mut said = Vec::new();
+async fn messages_are_delivered_and_disconnect_is_reported() {
+    let nodes = nodes(2);
+    let (first, mut inbound_rx) = open(&nodes[0], None).await;
+    let (second, _) = open(&nodes[1], Some(&nodes[0])).await;
+    let responder = tokio::spawn(async move {
+        let mut received = Vec::new();
         loop {
-            match heard.recv().await.unwrap() {
-                Inbound::Letter {
+            match inbound_rx.recv().await.unwrap() {
+                Inbound::Message {
                     from,
-                    content,
-                    answer,
+                    payload,
+                    response,
                 } => {
-                    said.push((from.broker, content));
-                    answer.send(b"heard".to_vec()).unwrap();
+                    received.push((from.broker, payload));
+                    response.send(b"heard".to_vec()).unwrap();
                 }
-                Inbound::Gone(caller) => return (said, caller.broker),
+                Inbound::Disconnected(caller) => return (received, caller.broker),
             }
         }
     });
-    for (control, word) in [(&second, b"two"), (&first, b"one")] {
-        let answer = control.ask(BrokerId(1), word.to_vec(), PATIENCE).await;
-        assert_eq!(answer.unwrap(), b"heard");
+    for (control, message) in [(&second, b"two"), (&first, b"one")] {
+        let response = control.call(BrokerId(1), message.to_vec(), TIMEOUT).await;
+        assert_eq!(response.unwrap(), b"heard");
     }
-    let nobody = first.ask(BrokerId(9), Vec::new(), PATIENCE).await;
-    assert!(matches!(nobody, Err(ControlError::Unreachable(_))));
+    let unknown = first.call(BrokerId(9), Vec::new(), TIMEOUT).await;
+    assert!(matches!(unknown, Err(ControlError::Unreachable(_))));
     second.shutdown().await.unwrap();
-    let (said, gone) = timeout(PATIENCE, answering).await.unwrap().unwrap();
+    let (received, exited) = timeout(TIMEOUT, responder).await.unwrap().unwrap();
     let expected = [
         (BrokerId(2), b"two".to_vec()),
         (BrokerId(1), b"one".to_vec()),
     ];
-    assert_eq!((said, gone), (expected.to_vec(), BrokerId(2)));
+    assert_eq!((received, exited), (expected.to_vec(), BrokerId(2)));
 }
 
 #[tokio::test]
-async fn a_stranger_is_told_why_it_is_refused() {
-    let places = places(1);
-    let (control, _) = open(&places[0], None).await;
-    let addresses = [places[0].address.to_string()];
-    let ask = |secret: &'static [u8]| {
+async fn wrong_secret_is_rejected_with_a_reason() {
+    let nodes = nodes(1);
+    let (control, _) = open(&nodes[0], None).await;
+    let addresses = [nodes[0].address.to_string()];
+    let discover = |secret: &'static [u8]| {
         let addresses = addresses.clone();
-        async move { cluster_of(&addresses, BrokerId(2), &Secret::new(secret), random_id).await }
+        async move {
+            discover_cluster_id(&addresses, BrokerId(2), &Secret::new(secret), random_id).await
+        }
     };
-    assert_eq!(ask(b"secret").await.unwrap(), CLUSTER);
-    let refused = timeout(PATIENCE, ask(b"guessed")).await.unwrap();
-    assert!(refused.unwrap_err().to_string().contains("secrets differ"));
+    assert_eq!(discover(b"secret").await.unwrap(), CLUSTER);
+    let rejected = timeout(TIMEOUT, discover(b"guessed")).await.unwrap();
+    assert!(rejected.unwrap_err().to_string().contains("secrets differ"));
     control.shutdown().await.unwrap();
 }

@@ -1,4 +1,4 @@
-# Each alert fires when it should, and not for what passes by itself: promtool test rules docs/monitoring/alerts-test.yaml
+# Checks that alerts fire on faults and ignore transient conditions: promtool test rules docs/monitoring/alerts-test.yaml
 rule_files: [alerts.yaml]
 evaluation_interval: 1m
 
@@ -12,43 +12,43 @@ tests:
       - {series: 'corelog_core_ready{job="corelog", instance="a", core="1"}', values: "1x120"}
       - {series: 'corelog_cluster_leaderless_partitions{job="corelog", instance="a"}', values: "0x120"}
       - {series: 'corelog_cluster_under_replicated_partitions{job="corelog", instance="a"}', values: "0 0 7x5 0x120"}
-      # A broker was away for some minutes.
+      # A broker was down for a few minutes.
       - {series: 'corelog_follower_lag_records{job="corelog", instance="a", core="0"}', values: "0x85 90000x10 3x25"}
-      - {series: 'corelog_logs_stopped_total{job="corelog", instance="a", core="0"}', values: "0x120"}
-      - {series: 'corelog_batches_mended_total{job="corelog", instance="a", core="0"}', values: "0x120"}
-      - {series: 'corelog_logs_forgotten_total{job="corelog", instance="a", core="0"}', values: "0x120"}
+      - {series: 'corelog_log_failures_total{job="corelog", instance="a", core="0"}', values: "0x120"}
+      - {series: 'corelog_batches_repaired_total{job="corelog", instance="a", core="0"}', values: "0x120"}
+      - {series: 'corelog_replicas_lost_total{job="corelog", instance="a", core="0"}', values: "0x120"}
       - {series: 'corelog_disk_level{job="corelog", instance="a", level="low"}', values: "0x120"}
       - {series: 'corelog_disk_level{job="corelog", instance="a", level="full"}', values: "0x120"}
       - {series: 'corelog_timed_out_publishes_total{job="corelog", instance="a", core="0"}', values: "3x120"}
-      - {series: 'corelog_refusals_total{job="corelog", instance="a", core="0", reason="offset_out_of_range"}', values: "0+5x120"}
+      - {series: 'corelog_request_errors_total{job="corelog", instance="a", core="0", reason="offset_out_of_range"}', values: "0+5x120"}
       - {series: 'corelog_publish_duration_seconds_bucket{job="corelog", instance="a", core="0", le="0.01"}', values: "0+99x120"}
       - {series: 'corelog_publish_duration_seconds_bucket{job="corelog", instance="a", core="0", le="0.25"}', values: "0+100x120"}
       - {series: 'corelog_publish_duration_seconds_bucket{job="corelog", instance="a", core="0", le="+Inf"}', values: "0+100x120"}
-      # Behind, and catching up.
+      # The group lags but is catching up.
       - {series: 'corelog_group_lag_records{job="corelog", instance="a", group="billing", topic="orders"}', values: "9000-50x120"}
     promql_expr_test:
       - {expr: 'ALERTS{alertstate="firing"}', eval_time: 5m, exp_samples: []}
       - {expr: 'ALERTS{alertstate="firing"}', eval_time: 100m, exp_samples: []}
 
-  - name: a broker in every kind of trouble
+  - name: brokers with persistent faults
     interval: 1m
     input_series:
       - {series: 'up{job="corelog", instance="b"}', values: "0x120"}
-      # One core of two has ended: it is missing.
+      # One of two cores has exited, so its series is absent.
       - {series: 'corelog_cores{job="corelog", instance="a"}', values: "2x120"}
       - {series: 'corelog_core_ready{job="corelog", instance="a", core="0"}', values: "1x120"}
       - {series: 'corelog_cluster_leaderless_partitions{job="corelog", instance="a"}', values: "3x120"}
       - {series: 'corelog_cluster_under_replicated_partitions{job="corelog", instance="a"}', values: "7x120"}
       - {series: 'corelog_follower_lag_records{job="corelog", instance="a", core="0"}', values: "90000x120"}
-      - {series: 'corelog_logs_stopped_total{job="corelog", instance="a", core="0"}', values: "0x95 1x25"}
-      - {series: 'corelog_batches_mended_total{job="corelog", instance="a", core="0"}', values: "0x95 1x25"}
-      - {series: 'corelog_logs_forgotten_total{job="corelog", instance="a", core="0"}', values: "0x120"}
+      - {series: 'corelog_log_failures_total{job="corelog", instance="a", core="0"}', values: "0x95 1x25"}
+      - {series: 'corelog_batches_repaired_total{job="corelog", instance="a", core="0"}', values: "0x95 1x25"}
+      - {series: 'corelog_replicas_lost_total{job="corelog", instance="a", core="0"}', values: "0x120"}
       - {series: 'corelog_disk_level{job="corelog", instance="a", level="low"}', values: "0x120"}
       - {series: 'corelog_disk_level{job="corelog", instance="a", level="full"}', values: "1x120"}
       - {series: 'corelog_disk_level{job="corelog", instance="c", level="low"}', values: "1x120"}
       - {series: 'corelog_timed_out_publishes_total{job="corelog", instance="a", core="0"}', values: "0+1x120"}
-      - {series: 'corelog_refusals_total{job="corelog", instance="a", core="0", reason="throttling_quota_exceeded"}', values: "0+5x120"}
-      - {series: 'corelog_shard_refusals_total{job="corelog", instance="d", core="0", reason="core_queue_full"}', values: "0+5x120"}
+      - {series: 'corelog_request_errors_total{job="corelog", instance="a", core="0", reason="throttling_quota_exceeded"}', values: "0+5x120"}
+      - {series: 'corelog_admission_rejections_total{job="corelog", instance="d", core="0", reason="core_queue_full"}', values: "0+5x120"}
       - {series: 'corelog_publish_duration_seconds_bucket{job="corelog", instance="a", core="0", le="0.25"}', values: "0+90x120"}
       - {series: 'corelog_publish_duration_seconds_bucket{job="corelog", instance="a", core="0", le="0.5"}', values: "0+100x120"}
       - {series: 'corelog_publish_duration_seconds_bucket{job="corelog", instance="a", core="0", le="+Inf"}', values: "0+100x120"}
@@ -63,7 +63,7 @@ tests:
           - {labels: '{alertname="CorelogPartitionsUnderReplicated", severity="ticket"}', value: 1}
           - {labels: '{alertname="CorelogFollowerBehind", severity="ticket"}', value: 1}
           - {labels: '{alertname="CorelogLogStopped", severity="page", instance="a"}', value: 1}
-          - {labels: '{alertname="CorelogDiskForgets", severity="ticket", instance="a"}', value: 1}
+          - {labels: '{alertname="CorelogReplicaDamaged", severity="ticket", instance="a"}', value: 1}
           - {labels: '{alertname="CorelogDiskFull", severity="page", instance="a"}', value: 1}
           - {labels: '{alertname="CorelogDiskLow", severity="ticket", instance="c"}', value: 1}
           - {labels: '{alertname="CorelogPublishesTimeOut", severity="page", instance="a"}', value: 1}
@@ -76,7 +76,7 @@ tests:
         eval_time: 100m
         exp_alerts:
           - exp_labels: {severity: ticket, instance: a}
-            exp_annotations: {summary: "a: one publish of a hundred waits longer than 475ms"}
+            exp_annotations: {summary: "a: p99 publish latency is 475ms"}
 
   - name: a brief loss of the quorum, then an isolated broker, then a lasting loss
     interval: 1m

@@ -1,9 +1,9 @@
-# Alert rules for Prometheus. What to do when one fires: docs/operations.md, "Alerts". What the metrics mean:
-# docs/metrics.md. Rules take brokers as targets of the job "corelog".
+# Prometheus alert rules. See "Alerts" in docs/operations.md for remedies and docs/metrics.md for the metrics.
+# The rules assume that brokers are scraped by the job "corelog".
 #
 #   promtool test rules docs/monitoring/alerts-test.yaml
 #
-# severity "page": records are refused, or the next fault would do that. "ticket": within the working day.
+# Severity "page": records are being rejected, or will be after one more fault. "ticket": handle within the working day.
 
 groups:
   - name: corelog
@@ -13,7 +13,7 @@ groups:
         for: 1m
         labels: {severity: page}
         annotations:
-          summary: "{{ $labels.instance }} does not answer"
+          summary: "{{ $labels.instance }} is not responding"
 
       - alert: CorelogQuorumLost
         expr: max by (job) (corelog_quorum_available) == 0
@@ -34,7 +34,7 @@ groups:
         for: 5m
         labels: {severity: page}
         annotations:
-          summary: "{{ $labels.instance }}: only {{ $value }} cores serve all that they own"
+          summary: "{{ $labels.instance }}: only {{ $value }} cores are ready"
 
       # An isolated broker counts every partition as leaderless, so the controller's count takes precedence.
       - alert: CorelogPartitionsLeaderless
@@ -59,41 +59,41 @@ groups:
         expr: max by (job) (min_over_time(corelog_follower_lag_records[15m])) > 10000
         labels: {severity: ticket}
         annotations:
-          summary: "a follower has lacked {{ $value }} committed records for 15 minutes"
+          summary: "a follower has lagged by at least {{ $value }} committed records for 15 minutes"
 
       - alert: CorelogLogStopped
-        expr: sum by (instance) (increase(corelog_logs_stopped_total[10m])) > 0
+        expr: sum by (instance) (increase(corelog_log_failures_total[10m])) > 0
         labels: {severity: page}
         annotations:
-          summary: "{{ $labels.instance }}: a disk error or damage has stopped a partition's log"
+          summary: "{{ $labels.instance }}: a disk error or corruption has stopped a partition's log"
 
-      - alert: CorelogDiskForgets
+      - alert: CorelogReplicaDamaged
         expr: >
-          sum by (instance) (increase(corelog_batches_mended_total[1h]))
-          + sum by (instance) (increase(corelog_logs_forgotten_total[1h])) > 0
+          sum by (instance) (increase(corelog_batches_repaired_total[1h]))
+          + sum by (instance) (increase(corelog_replicas_lost_total[1h])) > 0
         labels: {severity: ticket}
         annotations:
-          summary: "{{ $labels.instance }}: its disk had lost or changed what was written; other copies made it good"
+          summary: "{{ $labels.instance }}: lost or corrupt data on disk required repair from other replicas"
 
       - alert: CorelogDiskFull
         expr: corelog_disk_level{level="full"} == 1
         labels: {severity: page}
         annotations:
-          summary: "{{ $labels.instance }}: the disk is full, publishes are refused"
+          summary: "{{ $labels.instance }}: the disk is full; publishes are rejected"
 
       - alert: CorelogDiskLow
         expr: corelog_disk_level{level="low"} == 1
         for: 5m
         labels: {severity: ticket}
         annotations:
-          summary: "{{ $labels.instance }}: the disk is nearly full, no topics are made"
+          summary: "{{ $labels.instance }}: the disk is nearly full; topic creation is rejected"
 
       - alert: CorelogPublishesTimeOut
         expr: sum by (instance) (rate(corelog_timed_out_publishes_total[5m])) > 0
         for: 5m
         labels: {severity: page}
         annotations:
-          summary: "{{ $labels.instance }}: publishes end without an acknowledgement"
+          summary: "{{ $labels.instance }}: publishes are timing out"
 
       - alert: CorelogPublishesSlow
         expr: >
@@ -102,16 +102,16 @@ groups:
         for: 10m
         labels: {severity: ticket}
         annotations:
-          summary: "{{ $labels.instance }}: one publish of a hundred waits longer than {{ $value | humanizeDuration }}"
+          summary: "{{ $labels.instance }}: p99 publish latency is {{ $value | humanizeDuration }}"
 
       - alert: CorelogOverloaded
         expr: >
-          sum by (instance) (rate(corelog_refusals_total{reason=~"throttling_quota_exceeded|too_many_producers"}[5m])) > 0
-          or sum by (instance) (rate(corelog_shard_refusals_total{reason=~"core_queue_full|metadata_queue_full"}[5m])) > 0
+          sum by (instance) (rate(corelog_request_errors_total{reason=~"throttling_quota_exceeded|too_many_producers"}[5m])) > 0
+          or sum by (instance) (rate(corelog_admission_rejections_total{reason=~"core_queue_full|metadata_queue_full"}[5m])) > 0
         for: 10m
         labels: {severity: ticket}
         annotations:
-          summary: "{{ $labels.instance }}: requests are refused because a queue or the memory is full"
+          summary: "{{ $labels.instance }}: requests are rejected because a queue or the memory budget is full"
 
       - alert: CorelogGroupFallsBehind
         expr: >

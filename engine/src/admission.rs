@@ -1,25 +1,25 @@
-//! Who may do what, and whether there is room for it now. Every request passes one [`authorize`]
-//! and one [`admit`].
+//! Authorization and admission control. Every request passes through [`authorize`] and [`admit`]
+//! once.
 
 use alloc::string::String;
 
 use crate::disk::DiskLevel;
 use crate::rejection::Rejection;
 
-/// The tenant of every request until credentials exist.
+/// The tenant of unauthenticated requests.
 pub const DEFAULT_TENANT: &str = "default";
 
-/// On whose behalf a request is made.
+/// The identity on whose behalf a request is made.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Principal {
-    /// The tenant; comes from the credential, never from a body.
+    /// The tenant. It is derived from the credential, never from a request body.
     pub tenant: String,
-    /// The user or service within it.
+    /// The user or service name within the tenant.
     pub name: String,
 }
 
 impl Principal {
-    /// Whoever connects without a credential.
+    /// The principal of a client that connects without credentials.
     pub fn anonymous() -> Self {
         Self {
             tenant: String::from(DEFAULT_TENANT),
@@ -28,7 +28,7 @@ impl Principal {
     }
 }
 
-/// What a request wants to do.
+/// An operation that requires authorization.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Action<'a> {
     /// Read records or describe the topic.
@@ -37,20 +37,21 @@ pub enum Action<'a> {
     WriteTopic(&'a str),
     /// Create, alter or delete the topic.
     AlterTopic(&'a str),
-    /// Be a member of the group, read or commit its offsets.
+    /// Join the group, or read or commit its offsets.
     UseGroup(&'a str),
-    /// Describe the cluster; ask for producer ids.
+    /// Describe the cluster or allocate producer ids.
     UseCluster,
 }
 
-/// Prefix of topics that the broker keeps for itself.
+/// Name prefix of internal topics.
 pub const INTERNAL_PREFIX: &str = "__";
 
-/// Whether the principal may do this. Until access rules exist everyone of the default tenant may
-/// do everything, except write to or alter the broker's own topics.
+/// Checks whether `principal` may perform `action`. There are no ACLs yet: the default tenant may
+/// do anything except write to or alter internal topics.
 ///
 /// # Errors
-/// The refusal that the face answers with.
+/// An authorization failure for any other tenant, or [`Rejection::InvalidTopic`] for a change to an
+/// internal topic.
 pub fn authorize(principal: &Principal, action: Action<'_>) -> Result<(), Rejection> {
     if principal.tenant != DEFAULT_TENANT {
         return Err(match action {
@@ -68,54 +69,57 @@ pub fn authorize(principal: &Principal, action: Action<'_>) -> Result<(), Reject
     }
 }
 
-/// What a request would take up.
+/// Classifies a request by its use of disk space.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Load {
-    /// New topics or partitions.
+pub enum RequestClass {
+    /// Creation of topics or partitions.
     Creation,
     /// A publish.
     Publish,
-    /// A read, a deletion, or the groups' own bookkeeping: always let through.
+    /// A read, a deletion or a group coordinator write. Always admitted.
     Other,
 }
 
-/// Whether there is room for this now: first no new topics or partitions, then no publishes,
-/// always reads and deletion.
+/// Checks whether there is enough free disk space for a request.
 ///
 /// # Errors
-/// The refusal that the face answers with.
-pub fn admit(level: DiskLevel, load: Load) -> Result<(), Rejection> {
-    match (level, load) {
-        (DiskLevel::Low | DiskLevel::Full, Load::Creation) => Err(Rejection::PolicyViolation),
-        (DiskLevel::Full, Load::Publish) => Err(Rejection::StorageFull),
+/// [`Rejection::PolicyViolation`] for topic or partition creation on a low or full disk, and
+/// [`Rejection::StorageFull`] for a publish on a full disk.
+pub fn admit(level: DiskLevel, class: RequestClass) -> Result<(), Rejection> {
+    match (level, class) {
+        (DiskLevel::Low | DiskLevel::Full, RequestClass::Creation) => {
+            Err(Rejection::PolicyViolation)
+        }
+        (DiskLevel::Full, RequestClass::Publish) => Err(Rejection::StorageFull),
         _ => Ok(()),
     }
 }
 
-/// A core's budget of bytes: frames being read, requests in work, and the tail cache.
+/// A core's memory budget for partially read frames, in-flight requests and the tail cache.
 ///
-/// Invariant: only [`ByteBudget::charge`] exceeds the limit, and what is released was reserved.
+/// Invariant: only [`ByteBudget::charge`] can exceed the limit, and only reserved or charged bytes
+/// are released.
 #[derive(Clone, Copy, Debug)]
 pub struct ByteBudget {
     limit_bytes: usize,
     used_bytes: usize,
-    refusals: u64,
+    rejections: u64,
 }
 
 impl ByteBudget {
-    /// A budget of `limit_bytes`, unused.
+    /// Creates a budget of `limit_bytes` with nothing reserved.
     pub const fn new(limit_bytes: usize) -> Self {
         Self {
             limit_bytes,
             used_bytes: 0,
-            refusals: 0,
+            rejections: 0,
         }
     }
 
-    /// Takes `bytes` if they fit; a refusal is counted.
+    /// Reserves `bytes`.
     ///
     /// # Errors
-    /// [`Rejection::Overloaded`] if they do not fit now.
+    /// [`Rejection::Overloaded`] if the reservation would exceed the limit. The failure is counted.
     pub fn reserve(&mut self, bytes: usize) -> Result<(), Rejection> {
         match self.used_bytes.checked_add(bytes) {
             Some(sum) if sum <= self.limit_bytes => {
@@ -123,21 +127,22 @@ impl ByteBudget {
                 Ok(())
             }
             _ => {
-                self.refusals += 1;
+                self.rejections += 1;
                 Err(Rejection::Overloaded)
             }
         }
     }
 
-    /// Takes `bytes` even if they do not fit. Reservations fail until usage is below the limit again.
+    /// Reserves `bytes` even if that exceeds the limit. Other reservations fail until usage is
+    /// below the limit again.
     pub fn charge(&mut self, bytes: usize) {
         self.used_bytes += bytes;
     }
 
-    /// Gives `bytes` back.
+    /// Returns `bytes` to the budget.
     ///
     /// # Panics
-    /// If more is given back than was taken.
+    /// If more bytes are released than are reserved.
     pub fn release(&mut self, bytes: usize) {
         assert!(
             bytes <= self.used_bytes,
@@ -146,19 +151,19 @@ impl ByteBudget {
         self.used_bytes -= bytes;
     }
 
-    /// What is taken now.
+    /// The number of bytes currently reserved.
     pub const fn used_bytes(&self) -> usize {
         self.used_bytes
     }
 
-    /// The most that may be taken.
+    /// The limit, in bytes.
     pub const fn limit_bytes(&self) -> usize {
         self.limit_bytes
     }
 
-    /// How often there was no room.
-    pub const fn refusals(&self) -> u64 {
-        self.refusals
+    /// The number of failed reservations.
+    pub const fn rejections(&self) -> u64 {
+        self.rejections
     }
 }
 
@@ -167,42 +172,42 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_short_disk_refuses_creation_then_publishes_and_never_reads() {
-        assert!(admit(DiskLevel::Normal, Load::Creation).is_ok());
-        assert!(admit(DiskLevel::Low, Load::Creation).is_err());
-        assert!(admit(DiskLevel::Low, Load::Publish).is_ok());
+    fn low_disk_rejects_creation_then_publishes_but_never_reads() {
+        assert!(admit(DiskLevel::Normal, RequestClass::Creation).is_ok());
+        assert!(admit(DiskLevel::Low, RequestClass::Creation).is_err());
+        assert!(admit(DiskLevel::Low, RequestClass::Publish).is_ok());
         assert_eq!(
-            admit(DiskLevel::Full, Load::Publish),
+            admit(DiskLevel::Full, RequestClass::Publish),
             Err(Rejection::StorageFull)
         );
-        assert!(admit(DiskLevel::Full, Load::Other).is_ok());
+        assert!(admit(DiskLevel::Full, RequestClass::Other).is_ok());
     }
 
     #[test]
-    fn a_budget_never_gives_more_than_it_has() {
+    fn budget_rejects_reservations_above_limit() {
         let mut budget = ByteBudget::new(10);
         assert!(budget.reserve(7).is_ok());
         assert_eq!(budget.reserve(4), Err(Rejection::Overloaded));
         assert_eq!(budget.reserve(usize::MAX), Err(Rejection::Overloaded));
         budget.release(7);
         assert!(budget.reserve(10).is_ok());
-        assert_eq!(budget.refusals(), 2);
+        assert_eq!(budget.rejections(), 2);
     }
 
     #[test]
-    fn nobody_writes_to_the_brokers_own_topics() {
-        let someone = Principal::anonymous();
+    fn internal_topic_writes_and_other_tenants_are_rejected() {
+        let anonymous = Principal::anonymous();
         assert_eq!(
-            authorize(&someone, Action::WriteTopic("__consumer_offsets")),
+            authorize(&anonymous, Action::WriteTopic("__consumer_offsets")),
             Err(Rejection::InvalidTopic)
         );
-        assert!(authorize(&someone, Action::ReadTopic("__consumer_offsets")).is_ok());
-        let stranger = Principal {
+        assert!(authorize(&anonymous, Action::ReadTopic("__consumer_offsets")).is_ok());
+        let other_tenant = Principal {
             tenant: String::from("other"),
             name: String::new(),
         };
         assert_eq!(
-            authorize(&stranger, Action::UseGroup("g")),
+            authorize(&other_tenant, Action::UseGroup("g")),
             Err(Rejection::GroupAuthorizationFailed)
         );
     }

@@ -1,24 +1,28 @@
-//! Bad bytes found where good ones were written.
+//! The error type for corrupt data on disk.
 
 use alloc::string::String;
 use core::fmt;
 
 use crate::disk::FileId;
-use crate::identity::Position;
+use crate::ids::Position;
 
-/// Bytes that are not what they should be. It stops the replica they belong to, and nothing else.
+/// Corrupt data in a log file. It affects only the replica that owns the file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Corruption {
-    /// The file.
+    /// The corrupt file.
     pub file: FileId,
-    /// Where in it.
+    /// The byte position in the file.
     pub position: Position,
-    /// What was wrong, for the operator.
-    pub what: String,
+    /// A description of the problem for the operator.
+    pub reason: String,
 }
 
 impl fmt::Display for Corruption {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} at byte {}: {}", self.file, self.position, self.what)
+        write!(
+            f,
+            "{} at byte {}: {}",
+            self.file, self.position, self.reason
+        )
     }
 }

@@ -1,13 +1,13 @@
-//! What the engine asks of a disk, and what it hears back.
+//! Disk requests issued by the engine, and their results.
 //!
-//! The engine names files and positions and decides what must be durable before what; whoever
-//! performs the requests (the shard's reactor, or the simulator's virtual disk) chooses nothing.
+//! The engine chooses the files, the positions and the order in which writes become durable. The
+//! executor (the shard's reactor or the simulator's virtual disk) only performs the requests.
 //!
 //! Invariants:
-//! 1. A [`DiskRequest::Write`] starts at a multiple of [`BLOCK_BYTES`], and is
-//!    padded with zeros to a multiple of it by the performer.
-//! 2. At most one write in flight covers a block.
-//! 3. A request is answered once, and only after what it promises holds on stable storage.
+//! 1. A [`DiskRequest::Write`] starts at a multiple of [`BLOCK_BYTES`], and the executor pads it
+//!    with zeros to a block boundary.
+//! 2. At most one in-flight write covers a given block.
+//! 3. A request completes once, and only after its durability guarantee is met.
 
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -15,13 +15,14 @@ use core::fmt;
 
 use bytes::Bytes;
 
-use crate::identity::{Offset, PartitionId, Position};
+use crate::ids::{Offset, PartitionId, Position};
 use crate::limits::BLOCK_BYTES;
 
 /// A file of one partition's log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum LogFile {
-    /// The two-slot file of log id, promise, checkpoint, history and log start.
+    /// The two-slot file that stores the log id, promised epoch, checkpoint, epoch history and log
+    /// start offset.
     State,
     /// A segment, named by its first offset.
     Segment(Offset),
@@ -31,21 +32,22 @@ pub enum LogFile {
     TimeIndex(Offset),
     /// A closed segment's checksum, length and last append time.
     Seal(Offset),
-    /// The producer table as it stood at this offset.
+    /// A snapshot of the producer table at this offset.
     Producers(Offset),
 }
 
-/// A file below the data directory. The path names topic id and partition, never a core.
+/// Identifies a file in the data directory. Its path contains the topic id and partition, and is
+/// independent of the owning core.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct FileId {
-    /// The partition whose folder holds the file.
+    /// The partition whose directory contains the file.
     pub partition: PartitionId,
-    /// Which file of it.
+    /// The file within that directory.
     pub file: LogFile,
 }
 
 impl LogFile {
-    /// The file's name within its partition's folder.
+    /// The file name within the partition directory.
     pub fn name(&self) -> String {
         match self {
             Self::State => String::from("state"),
@@ -57,12 +59,12 @@ impl LogFile {
         }
     }
 
-    /// The file of this name, or `None` for a name that is none of ours.
+    /// Parses a file name. Returns `None` if it is not the name of a log file.
     pub fn from_name(name: &str) -> Option<Self> {
         if name == "state" {
             return Some(Self::State);
         }
-        let (digits, ending) = name.split_once('.')?;
+        let (digits, extension) = name.split_once('.')?;
         if digits.len() != 20 || !digits.bytes().all(|byte| byte.is_ascii_digit()) {
             return None;
         }
@@ -72,7 +74,7 @@ impl LogFile {
                 .ok()
                 .filter(|offset| *offset <= i64::MAX as u64)?,
         );
-        match ending {
+        match extension {
             "log" => Some(Self::Segment(offset)),
             "index" => Some(Self::OffsetIndex(offset)),
             "timeindex" => Some(Self::TimeIndex(offset)),
@@ -83,15 +85,15 @@ impl LogFile {
     }
 }
 
-/// A partition's folder, relative to the data directory.
-pub fn folder_path(partition: &PartitionId) -> String {
+/// The path of a partition directory, relative to the data directory.
+pub fn directory_path(partition: &PartitionId) -> String {
     alloc::format!("topics/{}/{}", partition.topic, partition.partition)
 }
 
 impl FileId {
     /// The path, relative to the data directory.
     pub fn path(&self) -> String {
-        alloc::format!("{}/{}", folder_path(&self.partition), self.file.name())
+        alloc::format!("{}/{}", directory_path(&self.partition), self.file.name())
     }
 }
 
@@ -101,116 +103,118 @@ impl fmt::Display for FileId {
     }
 }
 
-/// Pairs a request with its answer. Unique within one core's life.
+/// Correlates a disk request with its result. Unique for the lifetime of a core.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct OperationId(pub u64);
 
-/// What blocks ahead of the log's end are (docs/performance.md, "How a file grows").
+/// How blocks past the end of the log are preallocated (`docs/performance.md`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Space {
-    /// Written with zeros: a durable write into them changes nothing but their bytes. As dear as
-    /// data, and worth it below small writes.
-    Written,
-    /// Reserved and not written: costs next to nothing, and saves a large write the search for room.
+pub enum Preallocation {
+    /// Written with zeros, so that a later durable write needs no file system metadata update. This
+    /// costs as much as writing data, and pays off for small writes.
+    ZeroFilled,
+    /// Reserved but not written. This is nearly free, and saves large writes the block allocation.
     Reserved,
 }
 
-/// What to do on the disk.
+/// A disk operation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum DiskRequest {
-    /// List the files of a partition's folder with their sizes. Answer: [`DiskReply::Files`].
+    /// Lists the files in a partition directory with their sizes. Returns [`DiskReply::Files`].
     List {
         /// The partition.
         partition: PartitionId,
     },
-    /// Make the partition's folder if it is missing, and this empty file in it; write the first
-    /// `written_bytes` bytes of it with zeros; then make file, folder and every new parent
-    /// durable. An existing file is an error. Answer: [`DiskReply::Done`].
+    /// Creates a file, and the partition directory if it is missing. Writes `zeroed_bytes` zeros,
+    /// then syncs the file, its directory and every new parent directory. Fails if the file exists.
+    /// Returns [`DiskReply::Done`].
     Create {
-        /// The file to make.
+        /// The file to create.
         file: FileId,
-        /// How much of it to write with zeros; a multiple of [`BLOCK_BYTES`].
-        written_bytes: u64,
+        /// The number of zero bytes to write; a multiple of [`BLOCK_BYTES`].
+        zeroed_bytes: u64,
     },
-    /// Read past every cache. Short only at the end of the file. Answer: [`DiskReply::Bytes`].
+    /// Reads from a file, bypassing all caches. The read is short only at the end of the file.
+    /// Returns [`DiskReply::Bytes`].
     Read {
         /// The file.
         file: FileId,
-        /// Any position; the performer aligns.
+        /// The start position. It need not be aligned.
         position: Position,
-        /// How many bytes.
+        /// The number of bytes to read.
         length_bytes: usize,
     },
-    /// Write, and answer once it is on stable storage. Answer: [`DiskReply::Done`].
+    /// Writes to a file. Returns [`DiskReply::Done`] once the data is on stable storage.
     Write {
         /// The file.
         file: FileId,
-        /// A multiple of [`BLOCK_BYTES`].
+        /// The start position; a multiple of [`BLOCK_BYTES`].
         position: Position,
-        /// Written one behind the other, then zeros up to a whole block.
+        /// The buffers, written consecutively and padded with zeros to a block boundary.
         parts: Vec<Bytes>,
     },
-    /// Have blocks at hand from `from` to `to` that read as zeros. Need not be durable: recovery
-    /// takes zeros and absent bytes alike. Answer: [`DiskReply::Done`], also where the file system
-    /// cannot reserve.
+    /// Preallocates the range `from..to`, which then reads as zeros. This need not be durable,
+    /// because recovery treats zeros and missing bytes alike. Returns [`DiskReply::Done`], even if
+    /// the file system does not support reservation.
     Extend {
         /// The file.
         file: FileId,
-        /// A multiple of [`BLOCK_BYTES`], at or above the end of every write issued so far.
+        /// The start of the range: a multiple of [`BLOCK_BYTES`], at or above the end of every
+        /// write issued so far.
         from: Position,
-        /// A multiple of [`BLOCK_BYTES`].
+        /// The end of the range; a multiple of [`BLOCK_BYTES`].
         to: Position,
-        /// What the blocks are to be.
-        space: Space,
+        /// How to preallocate the blocks.
+        mode: Preallocation,
     },
-    /// Make what the file holds durable (data and size). Answer: [`DiskReply::Done`].
+    /// Makes the file's data and size durable. Returns [`DiskReply::Done`].
     Sync {
         /// The file.
         file: FileId,
     },
-    /// Cut the file to this length, durably. Answer: [`DiskReply::Done`].
+    /// Durably truncates a file. Returns [`DiskReply::Done`].
     Truncate {
         /// The file.
         file: FileId,
-        /// Its new length.
+        /// The new length.
         length_bytes: u64,
     },
-    /// Write a small file whole: aside, synced, renamed over, folder synced. Answer:
-    /// [`DiskReply::Done`].
+    /// Atomically replaces a small file: writes and syncs a temporary file, renames it, and syncs
+    /// the directory. Returns [`DiskReply::Done`].
     Replace {
         /// The file.
         file: FileId,
-        /// Its whole content.
+        /// The new content.
         content: Bytes,
     },
-    /// Remove files (missing ones are no error), then sync the folder. Answer: [`DiskReply::Done`].
+    /// Removes files, ignoring missing ones, then syncs the directory. Returns [`DiskReply::Done`].
     Remove {
         /// The partition.
         partition: PartitionId,
-        /// Its files to remove, in this order.
+        /// The files, in order of removal.
         files: Vec<LogFile>,
     },
-    /// Remove the partition's whole folder, durably. Answer: [`DiskReply::Done`].
-    RemoveFolder {
+    /// Durably removes a partition directory and its contents. Returns [`DiskReply::Done`].
+    RemoveDirectory {
         /// The partition.
         partition: PartitionId,
     },
-    /// Nothing of the disk: come back in a later turn. Long computing is cut with it, so that others
-    /// get on in between. Answer: [`DiskReply::Done`].
-    Turn {
+    /// Performs no I/O and completes in a later reactor iteration. Long computations use it to let
+    /// other tasks run. Returns [`DiskReply::Done`].
+    Yield {
         /// The partition.
         partition: PartitionId,
     },
 }
 
 impl DiskRequest {
-    /// Whose files it asks for.
+    /// The partition that the request applies to.
     pub fn partition(&self) -> PartitionId {
         match self {
             Self::List { partition }
             | Self::Remove { partition, .. }
-            | Self::Turn { partition }
-            | Self::RemoveFolder { partition } => *partition,
+            | Self::Yield { partition }
+            | Self::RemoveDirectory { partition } => *partition,
             Self::Create { file, .. }
             | Self::Read { file, .. }
             | Self::Write { file, .. }
@@ -223,7 +227,7 @@ impl DiskRequest {
 }
 
 impl DiskRequest {
-    /// The bytes a write carries, without padding; zero for the others.
+    /// The size of a write in bytes, excluding padding. Zero for other requests.
     pub fn write_bytes(&self) -> usize {
         match self {
             Self::Write { parts, .. } => parts.iter().map(Bytes::len).sum(),
@@ -231,7 +235,7 @@ impl DiskRequest {
         }
     }
 
-    /// Asserts invariant 1, where the request is made and where it is performed.
+    /// Asserts invariant 1. Called both when a request is issued and when it is executed.
     ///
     /// # Panics
     /// If a position or length is not aligned.
@@ -248,49 +252,51 @@ impl DiskRequest {
                 );
                 assert!(from < to, "empty extension");
             }
-            Self::Create { written_bytes, .. } => {
-                assert_eq!(written_bytes % block, 0, "unaligned creation")
+            Self::Create { zeroed_bytes, .. } => {
+                assert_eq!(zeroed_bytes % block, 0, "unaligned creation")
             }
             _ => {}
         }
     }
 }
 
-/// What a request brought.
+/// The result of a successful disk request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum DiskReply {
-    /// It is done, and durable where that was asked.
+    /// The operation completed, and is durable if the request requires it.
     Done,
-    /// The bytes read; fewer than asked only at the file's end.
+    /// The bytes read. Shorter than requested only at the end of the file.
     Bytes(Bytes),
-    /// The folder's files with their sizes, sorted; `None` if there is no such folder. Names that
-    /// are none of ours are left out (and left alone).
+    /// The sorted files of the directory with their sizes in bytes, or `None` if the directory does
+    /// not exist. Files with unrecognized names are ignored.
     Files(Option<Vec<(LogFile, u64)>>),
 }
 
-/// Why a request failed. Unreadable is never taken for empty: only [`DiskError::Missing`] says that
-/// a file is not there.
+/// The error of a disk request. An unreadable file is never treated as empty: only
+/// [`DiskError::Missing`] means that a file does not exist.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum DiskError {
-    /// There is no such file.
+    /// The file does not exist.
     Missing,
-    /// No room. For a write this is as final as [`DiskError::Failed`]: what of it stands is unknown.
+    /// The disk is full. For a write this is as fatal as [`DiskError::Failed`], because an unknown
+    /// part of the data was written.
     Full,
-    /// The device or file system refused; for writes and syncs final for that log.
+    /// The device or file system returned an error. A failed write or sync stops the log.
     Failed(String),
 }
 
 /// The result of one request.
 pub type DiskResult = Result<DiskReply, DiskError>;
 
-/// How much room there is, by the thresholds of the configuration. Reads and deletion always go on.
+/// Free disk space relative to the configured thresholds. Reads and deletions are allowed at every
+/// level.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum DiskLevel {
-    /// Enough.
+    /// There is enough free space.
     #[default]
     Normal,
-    /// No new topics or partitions.
+    /// New topics and partitions are rejected.
     Low,
-    /// No publishes either (retryable).
+    /// Publishes are also rejected, with a retriable error.
     Full,
 }

@@ -1,110 +1,113 @@
-//! Events that reach a core, and effects that leave it: both small closed enums.
+//! The inputs (events) and outputs (effects) of a core's state machine.
 
 use alloc::vec::Vec;
 
 use crate::disk::{DiskLevel, DiskRequest, DiskResult, OperationId};
 use crate::group::RebalanceEvent;
-use crate::identity::{BrokerId, CoreIndex, LogId, Offset, PartitionId};
+use crate::ids::{BrokerId, CoreIndex, LogId, Offset, PartitionId};
 use crate::metadata::MetadataRecord;
 use crate::replication::{ControlRequest, PeerMessage, ReplicaReport};
-use crate::request::{Answer, Request, RequestId};
+use crate::request::{Request, RequestId, RequestResult};
 use crate::time::Wall;
 
-/// What happened.
+/// An input to a core's state machine.
 #[derive(Debug)]
 pub enum Event {
-    /// A client's request, or its part for this core.
+    /// A client request, or the part of one that this core owns.
     Request {
-        /// Chosen by the asker.
+        /// The request id, chosen by the caller.
         id: RequestId,
-        /// What is asked.
+        /// The request.
         request: Request,
     },
-    /// The asker needs an answer to its waiting fetch now, or is gone. Other requests ignore it.
-    Hurry(RequestId),
-    /// A disk request came back.
+    /// The caller needs a response now, or has disconnected. Completes a waiting fetch or cancels a
+    /// pending group request. Ignored for other requests.
+    CompleteEarly(RequestId),
+    /// A disk request completed.
     Disk {
-        /// Which.
+        /// The id of the disk request.
         operation: OperationId,
-        /// With what.
+        /// The result.
         result: DiskResult,
     },
-    /// The next record of the metadata log, in order, none left out.
+    /// The next record of the metadata log. Records arrive in order and without gaps.
     Metadata(MetadataRecord),
-    /// Another replica says something.
+    /// A message from another replica.
     Peer(PeerMessage),
-    /// The control plane asks something of a replica here.
+    /// A request from the controller to a local replica.
     Control(PartitionId, ControlRequest),
-    /// Whoever leads the control plane answered this broker, at this time by its own clock.
-    ControlAnswered(Wall),
-    /// There is more or less room on the disk.
+    /// The controller responded to this broker, at the given time on the controller's clock.
+    ControllerResponded(Wall),
+    /// The level of free disk space changed.
     DiskLevel(DiskLevel),
     /// Free disk space has changed how many bytes this core's logs may preallocate.
     PreallocationLimit(u64),
     /// Time has passed; see `CoreState::next_wake`.
     Tick,
-    /// Finish: refuse new publishes, write checkpoints, mark logs clean. `CoreState::is_stopped`
-    /// says when.
+    /// Starts a graceful shutdown: the core rejects new publishes, writes checkpoints and marks its
+    /// logs clean. `CoreState::is_stopped` reports completion.
     Stop,
 }
 
-/// What to do.
+/// An action that the runtime must perform for a core.
 #[derive(Debug)]
 pub enum Effect {
     /// Perform a disk request and report [`Event::Disk`].
     Disk {
-        /// Goes back with the result.
+        /// The id to return with the result.
         operation: OperationId,
-        /// What to do.
+        /// The operation.
         request: DiskRequest,
-        /// Foreground work goes first; background work runs in paced turns.
+        /// Whether this is background work, which is paced and has lower priority.
         background: bool,
     },
-    /// Answer a request, exactly once.
+    /// Respond to a request. Emitted exactly once per request.
     Reply {
-        /// Which.
+        /// The request id.
         id: RequestId,
-        /// With what.
-        answer: Answer,
+        /// The response or error.
+        response: RequestResult,
     },
-    /// Ask the control plane for a metadata record; it comes back as [`Event::Metadata`].
+    /// Propose a metadata record to the control plane. Once committed, it arrives as
+    /// [`Event::Metadata`].
     Propose(MetadataRecord),
-    /// Say something to a replica on another broker.
+    /// Send a message to a replica on another broker.
     Send {
-        /// On which broker.
+        /// The destination broker.
         broker: BrokerId,
-        /// The core that owns the replica there.
+        /// The core that owns the replica on that broker.
         core: CoreIndex,
-        /// What.
+        /// The message.
         message: PeerMessage,
     },
-    /// Tell whoever leads the control plane about a replica here.
-    TellControl(PartitionId, LogId, ReplicaReport),
-    /// Tell the operator.
+    /// Report the state of a local replica to the controller.
+    ReportToController(PartitionId, LogId, ReplicaReport),
+    /// Log an event for the operator.
     Report(Report),
 }
 
-/// Something an operator should hear of.
+/// An event of interest to operators.
 #[derive(Clone, Debug)]
 pub enum Report {
-    /// A partition's log is stopped.
+    /// A partition's log has stopped, for the given reason.
     LogStopped(PartitionId, alloc::string::String),
-    /// A batch of a partition had rotted, and was put back from another replica's copy.
-    BatchMended(PartitionId, Offset),
-    /// A partition's producer snapshot was lost, as is said, and its table made from the log.
+    /// The corrupt batch at this offset was repaired from another replica.
+    BatchRepaired(PartitionId, Offset),
+    /// A partition's producer snapshot was unusable for the given reason, and the producer table
+    /// was rebuilt from the log.
     ProducersRebuilt(PartitionId, alloc::string::String),
     /// A consumer group started or completed a rebalance.
     Rebalance(RebalanceEvent),
-    /// Recovery of a partition is done.
+    /// Recovery of a partition completed.
     Recovered {
-        /// Which.
+        /// The partition.
         partition: PartitionId,
         /// Bytes read above the checkpoint.
         scanned_bytes: u64,
-        /// Bytes cut from the tail.
-        cut_bytes: u64,
+        /// Bytes truncated from the end of the log.
+        truncated_bytes: u64,
     },
 }
 
-/// Effects of one step, in the order in which they were decided.
+/// The effects of one step, in the order in which they were emitted.
 pub type Effects = Vec<Effect>;

@@ -9,7 +9,7 @@
 
 use alloc::collections::BTreeMap;
 
-use crate::identity::{BrokerId, PartitionId, ProcessId};
+use crate::ids::{BrokerId, IncarnationId, PartitionId};
 use crate::metadata::{Image, Replica};
 use crate::time::Monotonic;
 
@@ -20,16 +20,21 @@ pub const WINDOW_MS: u64 = 1_500;
 /// The most recent disconnect of each broker.
 #[derive(Debug, Default)]
 pub struct FailoverTracker {
-    /// The process that disconnected, and the end of its window.
-    disconnects: BTreeMap<BrokerId, (ProcessId, Monotonic)>,
+    /// The incarnation that disconnected, and the end of its window.
+    disconnects: BTreeMap<BrokerId, (IncarnationId, Monotonic)>,
 }
 
 impl FailoverTracker {
     /// Records that a broker process closed its last connection to this broker, which usually means that it exited.
-    pub fn record_disconnect(&mut self, broker: BrokerId, process: ProcessId, now: Monotonic) {
+    pub fn record_disconnect(
+        &mut self,
+        broker: BrokerId,
+        incarnation: IncarnationId,
+        now: Monotonic,
+    ) {
         self.disconnects.retain(|_, (_, until)| now < *until);
         self.disconnects
-            .insert(broker, (process, now.plus_ms(WINDOW_MS)));
+            .insert(broker, (incarnation, now.plus_ms(WINDOW_MS)));
     }
 
     /// The time after which no failover is pending; `None` if it has passed.
@@ -48,8 +53,8 @@ impl FailoverTracker {
                 .disconnects
                 .get(&replica.broker)
                 .zip(image.broker(replica.broker));
-            recorded.is_some_and(|((process, until), broker)| {
-                now < *until && broker.process == Some(*process)
+            recorded.is_some_and(|((incarnation, until), broker)| {
+                now < *until && broker.incarnation == Some(*incarnation)
             })
         };
         let is_live = |replica: &Replica| {
@@ -59,10 +64,10 @@ impl FailoverTracker {
                     .is_some_and(|broker| !broker.fenced)
         };
         // Until its epoch is established, a new leader may not know of its assignment and would reject requests.
-        let has_leader = image.leader_in_office(partition).is_some_and(is_live)
+        let has_leader = image.active_leader(partition).is_some_and(is_live)
             && partition.established_epoch == partition.leader_epoch;
         !has_leader
             && partition.replicas.iter().any(is_disconnected)
-            && partition.is_fenced_by(is_live)
+            && partition.has_fence_quorum(is_live)
     }
 }

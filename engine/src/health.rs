@@ -13,7 +13,7 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 
 use crate::disk::DiskLevel;
-use crate::identity::{BrokerId, LeaderEpoch, LogId, PartitionId};
+use crate::ids::{BrokerId, LeaderEpoch, LogId, PartitionId};
 use crate::metadata::{Image, Partition, Replica, VoterSet, commit_quorum};
 use crate::time::Monotonic;
 
@@ -201,7 +201,7 @@ impl ClusterView {
     ) -> bool {
         let report = self.degraded.get(&(id, partition.leader_epoch));
         replica.votes.established
-            && !replica.struck
+            && !replica.marked_lost
             && self.is_online(image, replica.broker)
             && report.is_none_or(|report| !report.lagging.contains(&replica.log_id))
     }
@@ -213,10 +213,11 @@ impl ClusterView {
         id: PartitionId,
         partition: &Partition,
     ) -> Option<BrokerId> {
-        let leader = image.leader_in_office(partition)?.broker;
+        let leader = image.active_leader(partition)?.broker;
         let voters = partition.voters(VoterSet::Elected);
         let quorum = commit_quorum(voters.clone().count());
-        let online = voters.filter(|voter| !voter.struck && self.is_online(image, voter.broker));
+        let online =
+            voters.filter(|voter| !voter.marked_lost && self.is_online(image, voter.broker));
         let report = self.degraded.get(&(id, partition.leader_epoch));
         let is_active = self.is_online(image, leader)
             && online.count() >= quorum

@@ -1,10 +1,10 @@
-//! Every decision of a corelog broker, as pure synchronous state.
+//! The decision logic of a corelog broker, as pure synchronous state machines.
 //!
-//! The crate is `no_std`: it has no clock, no file, no socket, no thread, no randomness and no
-//! runtime. Time, random ids and byte buffers come in as arguments; what is to be done leaves as
-//! [`effect::Effect`]s. The simulator drives exactly the structs that run in production.
+//! The crate is `no_std` and has no access to clocks, files, sockets, threads, randomness or a
+//! runtime. Time, random ids and byte buffers are passed in as arguments, and I/O is requested
+//! through [`effect::Effect`]s. The simulator drives the same structs that run in production.
 //!
-//! Modules stand in the order of their dependencies.
+//! Modules are declared in dependency order.
 #![no_std]
 
 extern crate alloc;
@@ -12,13 +12,13 @@ extern crate alloc;
 extern crate std;
 
 pub mod limits;
-pub mod identity;
+pub mod ids;
 pub mod time;
 pub mod disk;
 pub mod corruption;
 pub mod rejection;
 pub mod admission;
-pub mod publish;
+pub mod batch_validation;
 pub mod metadata;
 pub mod producer;
 pub mod log;

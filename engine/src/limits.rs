@@ -1,6 +1,6 @@
-//! Every bound in one place. Each is checked before memory is reserved.
+//! Size, count and time limits. Sizes and counts are checked before memory is allocated.
 
-/// Direct I/O works in blocks of this many bytes; positions and lengths of writes are multiples.
+/// Block size for direct I/O, in bytes. The position and length of every write are multiples of it.
 pub const BLOCK_BYTES: usize = 4096;
 
 /// Largest frame accepted on the Kafka and HTTP listeners, in bytes. One produce request may carry
@@ -16,8 +16,8 @@ pub const BATCH_BYTES_DEFAULT: usize = (1 << 20) + 12;
 /// Longest value of a topic setting, in bytes: the longest string in non-flexible Kafka messages.
 pub const SETTING_VALUE_BYTES_MAX: usize = i16::MAX as usize;
 
-/// Largest body that one compressed batch may open to, in bytes.
-pub const BATCH_OPENED_BYTES_MAX: usize = 64 << 20;
+/// Maximum decompressed size of a batch body, in bytes.
+pub const BATCH_DECOMPRESSED_BYTES_MAX: usize = 64 << 20;
 
 /// Largest record published over HTTP (key, value and headers), in bytes.
 pub const INLINE_BYTES_MAX: usize = 256 << 10;
@@ -25,7 +25,8 @@ pub const INLINE_BYTES_MAX: usize = 256 << 10;
 /// Longest topic name, in bytes (Kafka's own limit).
 pub const TOPIC_NAME_BYTES_MAX: usize = 249;
 
-/// Most partitions of one topic that the metadata format allows. `partitions_per_topic_max` can lower it.
+/// Maximum number of partitions per topic that the metadata format allows.
+/// `partitions_per_topic_max` can lower it.
 pub const TOPIC_PARTITIONS_MAX: u32 = 10_000;
 
 /// Default of the setting `topics_max`.
@@ -34,48 +35,50 @@ pub const TOPICS_MAX: u32 = 100_000;
 /// Default of the setting `partitions_per_broker_max`.
 pub const BROKER_PARTITIONS_MAX: u32 = 100_000;
 
-/// Slots for each partition at a topic's creation.
+/// Number of key slots per partition when a topic is created.
 pub const SLOTS_PER_PARTITION: u32 = 64;
 
-/// Partitions of the internal topic of group offsets.
+/// Number of partitions of the internal offsets topic.
 pub const OFFSETS_TOPIC_PARTITIONS: u32 = 16;
 
-/// Most producers in one partition's table. This is a format limit: a snapshot, at up to 136 bytes per producer, must
-/// fit in one replication frame. The capacity is set by [`crate::producer::ProducerLimits`].
+/// Maximum number of producers in one partition's table. This is a format limit: a snapshot, at up
+/// to 136 bytes per producer, must fit in one replication frame. The capacity is set by
+/// [`crate::producer::ProducerLimits`].
 pub const PRODUCERS_PER_PARTITION_MAX: usize = 100_000;
 
-/// Batches remembered per producer for recognizing repeats (Kafka: five).
+/// Number of recent batches tracked per producer for duplicate detection, as in Kafka.
 pub const PRODUCER_BATCHES: usize = 5;
 
-/// Most producers for which one core remembers that a batch was refused.
-pub const REFUSED_BATCHES_PER_CORE_MAX: usize = 4_096;
+/// Maximum number of producers for which a core tracks a rejected batch.
+pub const REJECTED_BATCHES_PER_CORE_MAX: usize = 4_096;
 
-/// The same for one connection, whose batches may be refused before a core hears of them.
-pub const REFUSED_BATCHES_PER_CONNECTION_MAX: usize = 256;
+/// Maximum number of producers for which a connection tracks a batch that was rejected before it
+/// reached the owning core.
+pub const REJECTED_BATCHES_PER_CONNECTION_MAX: usize = 256;
 
-/// Most publishes of one partition that may wait for durability.
+/// Maximum number of publishes per partition that are waiting to become durable.
 pub const PUBLISHES_WAITING_PER_PARTITION_MAX: usize = 4_096;
 
-/// Most bytes of one partition that may wait for their durable write.
+/// Maximum number of bytes per partition that are waiting to be written.
 pub const STAGED_BYTES_PER_PARTITION_MAX: usize = 64 << 20;
 
-/// Most bytes in one durable write.
+/// Maximum size of one durable write, in bytes.
 pub const WRITE_BYTES_MAX: usize = 8 << 20;
 
 /// Default of the setting `fetches_waiting_per_core_max`.
 pub const FETCHES_WAITING_PER_CORE_MAX: usize = 100_000;
 
-/// Most bytes one fetch answer may carry.
+/// Maximum size of a fetch response, in bytes.
 pub const FETCH_BYTES_MAX: usize = 64 << 20;
 
-/// Most bytes that one read of the disk brings for a fetch. Larger ones would keep durable writes waiting in
-/// the device's queue.
+/// Maximum size of one disk read for a fetch, in bytes. Larger reads would delay durable writes in
+/// the device queue.
 pub const DISK_READ_BYTES_MAX: usize = 2 << 20;
 
-/// Most stretches of logs that one core has read before somebody asked for them.
-pub const STRETCHES_AHEAD_MAX: usize = 32;
+/// Maximum number of readahead ranges per core.
+pub const READAHEAD_RANGES_MAX: usize = 32;
 
-/// Longest wait of a fetch, in milliseconds.
+/// Maximum wait time of a fetch, in milliseconds.
 pub const FETCH_WAIT_MS_MAX: u64 = 300_000;
 
 /// Default of the setting `groups_per_core_max`.
@@ -96,72 +99,78 @@ pub const SESSION_TIMEOUT_MS: core::ops::RangeInclusive<u32> = 500..=1_800_000;
 /// Default of `message.timestamp.after.max.ms`, as in Kafka: one hour.
 pub const TIMESTAMP_AHEAD_MS_DEFAULT: u64 = 3_600_000;
 
-/// Size to which a segment grows before it rolls, in bytes, unless its topic says otherwise.
+/// Default size at which a segment rolls, in bytes. A topic can override it.
 pub const SEGMENT_BYTES_DEFAULT: u64 = 1 << 30;
 
-/// First stretch of a new segment that is written with zeros, in bytes.
+/// Size of the first zero-filled range of a new segment, in bytes.
 pub const EXTEND_BYTES_MIN: u64 = 64 << 10;
 
-/// Largest stretch written with zeros at a time, in bytes. A write that reaches into it waits for it.
+/// Maximum size of one zero-fill, in bytes. A write that overlaps the range waits for the zero-fill
+/// to complete.
 pub const EXTEND_BYTES_MAX: u64 = 4 << 20;
 
-/// First and largest stretch reserved at a time, in bytes.
+/// Initial and maximum size of one space reservation, in bytes.
 pub const RESERVE_BYTES: (u64, u64) = (16 << 20, 128 << 20);
 
-/// One sparse index entry stands for at least this many bytes of log.
+/// Minimum number of log bytes between two sparse index entries.
 pub const INDEX_INTERVAL_BYTES: u64 = 16 << 10;
 
-/// A recovery checkpoint is due after this many bytes appended.
+/// Number of appended bytes after which a recovery checkpoint is due.
 pub const CHECKPOINT_INTERVAL_BYTES: u64 = 64 << 20;
 
-/// Partitions that one core recovers at the same time.
-pub const RECOVERIES_AT_ONCE_MAX: usize = 64;
+/// Maximum number of partitions that one core recovers concurrently.
+pub const CONCURRENT_RECOVERIES_MAX: usize = 64;
 
 /// Bytes read at a time by recovery and other scans.
 pub const SCAN_READ_BYTES: usize = 1 << 20;
 
-/// Bytes that a look-up by time opens and looks at in one turn, about.
-pub const LOOK_UP_TURN_BYTES: usize = 256 << 10;
+/// Approximate number of bytes that a timestamp lookup decompresses and scans before it yields.
+pub const LOOKUP_STEP_BYTES: usize = 256 << 10;
 
-/// Most look-ups by time that one core has in work; each may hold one opened batch.
-pub const LOOK_UPS_AT_ONCE_MAX: usize = 4;
+/// Maximum number of concurrent timestamp lookups per core. Each may hold one decompressed batch.
+pub const CONCURRENT_LOOKUPS_MAX: usize = 4;
 
-/// Most look-ups by time that wait on one core for others to end.
-pub const LOOK_UPS_WAITING_MAX: usize = 10_000;
+/// Maximum number of queued timestamp lookups per core.
+pub const LOOKUPS_WAITING_MAX: usize = 10_000;
 
-/// Most requests to delete records that wait on one core for their logs.
+/// Maximum number of pending DeleteRecords requests per core.
 pub const DELETIONS_WAITING_MAX: usize = 10_000;
 
-/// How long a request to delete records waits for those who keep them, in milliseconds.
+/// How long a DeleteRecords request waits for the replicas, in milliseconds.
 pub const DELETION_WAIT_MS: u64 = 20_000;
 
-/// Producer ids handed to a broker with one metadata record.
+/// Number of producer ids allocated to a broker by one metadata record.
 pub const PRODUCER_ID_BLOCK: u64 = 1_000;
 
-/// Numbers of which one becomes a producer id. A broker cannot know who has given out the id that a publish names: another one, or itself before
-/// its data was removed. Whoever has such an id, or made one up, must not meet the next producer's.
+/// Size of the range from which each producer id is picked. A client may use an id that it
+/// invented, or that was issued by another broker or by this one before its data was removed. The
+/// broker cannot detect this, so ids are sparse to avoid a collision with the next new producer.
 pub const PRODUCER_ID_SPREAD: u64 = 1 << 20;
 
-/// Most bytes on their way to one follower that it has not acknowledged.
+/// Maximum number of unacknowledged bytes in flight to one follower.
 pub const REPLICATION_WINDOW_BYTES: usize = 16 << 20;
 
 /// A follower that has not caught up with its leader for this many milliseconds is out of sync, and does not count for `min.insync.replicas`.
 pub const REPLICA_LAG_MS_MAX: u64 = 5_000;
 
-/// Bytes read at a time for a follower that is behind, and the most in one append of more than one batch.
+/// Size of one read for a lagging follower, in bytes. Also the maximum size of an append that
+/// contains several batches.
 pub const CATCH_UP_READ_BYTES: usize = 1 << 20;
 
-/// Most bytes on their way to one follower that is behind, for each partition.
+/// Maximum number of bytes in flight to a lagging follower, per partition.
 pub const CATCH_UP_WINDOW_BYTES: usize = 4 * CATCH_UP_READ_BYTES;
 
-/// Reads for followers that are behind that one core has in work. Live traffic goes on beside them.
-pub const CATCH_UP_READS_AT_ONCE_MAX: usize = 4;
+/// Maximum number of concurrent reads for lagging followers per core, so that live traffic is not
+/// starved.
+pub const CONCURRENT_CATCH_UP_READS_MAX: usize = 4;
 
-/// Most appends of one partition that wait on a follower for a cut or an entry to be durable.
+/// Maximum number of appends per partition that a follower queues while a truncation or an epoch
+/// entry becomes durable.
 pub const APPENDS_WAITING_MAX: usize = 256;
 
-/// Most bytes of them. More than a leader has on its way, so that it is only met by doubled ones.
+/// Maximum total size of the appends that a follower queues per partition, in bytes. It exceeds the
+/// leader's window, so only duplicate appends can reach it.
 pub const APPENDS_WAITING_BYTES_MAX: usize = 2 * REPLICATION_WINDOW_BYTES + BATCH_BYTES_MAX;
 
-/// Most entries of an epoch history, on disk and in a message.
+/// Maximum number of entries in an epoch history, on disk and in a message.
 pub const HISTORY_ENTRIES_MAX: usize = 1_000;

@@ -1,7 +1,8 @@
-//! Requests to one core, and its answers. One request concerns what one core owns: whoever accepts
-//! a client's request splits it by owner and joins the answers.
+//! Requests to a core, and their responses. A request covers only state that one core owns: the
+//! protocol handler splits a client request by owner and merges the responses.
 //!
-//! Brokers ask each other, too, and the other one may be of the build before: what is new comes last in its enum.
+//! Brokers also forward these requests to peers that may run the previous version, so new enum
+//! variants must be added last.
 
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -9,89 +10,89 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::identity::{
+use crate::batch_validation::VerifiedBatches;
+use crate::ids::{
     BrokerId, Generation, LeaderEpoch, LogId, Offset, PartitionId, Producer, Sequence,
 };
-use crate::publish::VerifiedBatches;
 use crate::rejection::Rejection;
 use crate::time::Monotonic;
 
-/// Pairs a request with its answer; chosen by the asker, unique on the core that it asks.
+/// Correlates a request with its response. Chosen by the caller, and unique on the target core.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct RequestId(pub u64);
 
 /// A request to the core that owns the partition or coordinates the group.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum Request {
-    /// Append to a partition; answered when the topic's durability contract is met.
+    /// Append to a partition. Completes when the topic's durability requirement is met.
     Publish(Publish),
-    /// Read from partitions of this core, waiting for data if asked.
+    /// Read from partitions of this core, optionally waiting for data.
     Fetch(Fetch),
-    /// Look up an offset by time or by name.
+    /// Look up an offset by timestamp, or the earliest or latest offset.
     FindOffset(FindOffset),
-    /// Find where an epoch ends.
+    /// Look up the end offset of a leader epoch.
     FindEpochEnd(FindEpochEnd),
-    /// Log start, end, size of a partition.
+    /// Return the offsets and size of a partition.
     DescribePartition(PartitionId),
-    /// Everything about groups that this core coordinates.
+    /// A request to a group coordinator on this core.
     Group(GroupRequest),
-    /// How far the copies of a partition are, as its leader knows.
+    /// Return the replication progress of a partition's replicas, as seen by its leader.
     DescribeReplicas(PartitionId),
-    /// Delete the records before this offset; `None`: all that is committed.
+    /// Delete the records before this offset, or all committed records if it is `None`.
     DeleteRecords(PartitionId, Option<Offset>),
-    /// Who publishes to a partition.
+    /// List the active producers of a partition.
     DescribeProducers(PartitionId),
 }
 
-/// One answer, or one refusal of the whole request.
-pub type Answer = Result<Response, Rejection>;
+/// A response, or an error that applies to the entire request.
+pub type RequestResult = Result<Response, Rejection>;
 
-/// The answers to [`Request`]s, variant by variant.
+/// The response to a [`Request`].
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum Response {
-    /// To [`Request::Publish`].
+    /// Response to [`Request::Publish`].
     Published(Published),
-    /// To [`Request::Fetch`].
+    /// Response to [`Request::Fetch`].
     Fetched(Vec<FetchedPartition>),
-    /// To [`Request::FindOffset`].
+    /// Response to [`Request::FindOffset`].
     OffsetFound(FoundOffset),
-    /// To [`Request::FindEpochEnd`]; `None` where history does not tell.
+    /// Response to [`Request::FindEpochEnd`]. `None` if the epoch history does not cover the epoch.
     EpochEnd(Option<EpochEnd>),
-    /// To [`Request::DescribePartition`].
+    /// Response to [`Request::DescribePartition`].
     Partition(PartitionDescription),
-    /// To [`Request::Group`].
+    /// Response to [`Request::Group`].
     Group(GroupResponse),
-    /// To [`Request::DescribeReplicas`]: the leader's log and those of its followers, each with the end up to which it
-    /// durably holds the leader's log; `None` where that has not been heard.
+    /// Response to [`Request::DescribeReplicas`]: for the leader and each follower, the offset up
+    /// to which it durably matches the leader's log, or `None` if it has not reported one.
     Replicas(Vec<(LogId, Option<Offset>)>),
-    /// To [`Request::DeleteRecords`]: the oldest retained offset now.
+    /// Response to [`Request::DeleteRecords`]: the new log start offset.
     RecordsDeleted(Offset),
-    /// To [`Request::DescribeProducers`]: each that is remembered, by id.
+    /// Response to [`Request::DescribeProducers`]: all tracked producers, ordered by id.
     Producers(Vec<ActiveProducer>),
 }
 
 /// One partition's part of a publish.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Publish {
-    /// Where to.
+    /// The target partition.
     pub partition: PartitionId,
-    /// What, as the producer built it, checked on the core that accepted it.
+    /// The producer's batches, validated on the core that received them.
     pub batches: VerifiedBatches,
-    /// The epoch the client believes in, if it said.
+    /// The current leader epoch according to the client, if provided.
     pub leader_epoch: Option<LeaderEpoch>,
-    /// When the asker gives up; the outcome is then unknown.
+    /// When the request times out. Its outcome is then unknown.
     pub deadline: Monotonic,
-    /// Whether an earlier batch of its producer was refused before this core heard of it, and has not come again
-    /// ([`crate::producer::RefusedBatches`]).
+    /// Whether an earlier batch of this producer was rejected before it reached this core and has
+    /// not been resent ([`crate::producer::RejectedBatches`]).
     #[serde(skip)]
-    pub follows_refused: bool,
+    pub follows_rejected: bool,
     /// Set for `acks=0` and `acks=1`, to which `min.insync.replicas` does not apply. A majority is still required.
     /// Not serialized, because Kafka requests are never forwarded.
     #[serde(skip)]
     pub ignores_min_insync: bool,
 }
 
-/// The durability that an answered publish has reached.
+/// The durability of an acknowledged publish.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Durability {
     /// On stable storage of one broker.
@@ -109,7 +110,7 @@ impl Durability {
         }
     }
 
-    /// The name in topic configuration and in answers.
+    /// The name used in topic configuration and in responses.
     pub const fn name(self) -> &'static str {
         match self {
             Self::OneDisk => "one-disk",
@@ -118,240 +119,244 @@ impl Durability {
     }
 }
 
-/// A publish that is kept.
+/// The acknowledgment of a stored publish.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Published {
-    /// Offset of the first record; for a repeat the original one.
+    /// The offset of the first record. For a duplicate, the offset of the original.
     pub first_offset: Offset,
     /// The oldest retained offset.
-    pub log_start: Offset,
-    /// When the log has its own append time, that; else `None`.
+    pub log_start_offset: Offset,
+    /// The broker's append time if the topic uses `LogAppendTime`.
     pub append_time_ms: Option<u64>,
-    /// The epoch in which it was appended.
+    /// The leader epoch in which the records were appended.
     pub leader_epoch: LeaderEpoch,
-    /// What the acknowledgement means.
+    /// The durability that the acknowledgment guarantees.
     pub durability: Durability,
-    /// Whether this was a repeat of a batch stored before.
-    pub repeat: bool,
+    /// Whether the batch was a duplicate of one already stored.
+    pub is_duplicate: bool,
 }
 
 /// A read over partitions of one core.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Fetch {
-    /// In the order in which they are served; the asker rotates it between requests.
+    /// The partitions, in the order in which they are served. The caller rotates the order between
+    /// requests.
     pub partitions: Vec<FetchPartition>,
-    /// Answer as soon as this much is there; 0 and 1 both mean "anything".
+    /// The fetch completes as soon as this many bytes are available. 0 and 1 both mean any data.
     pub bytes_min: usize,
-    /// At most this much in all; the first batch goes out even when it is larger.
+    /// Maximum total size of the batches. The first batch is returned even if it is larger.
     pub bytes_max: usize,
-    /// Answer by then in any case.
+    /// When the fetch completes regardless of the available data.
     pub wait_until: Monotonic,
-    /// Where the reader stands, if it goes to a replica in its own zone when it is told of one (KIP-392). Never told to
-    /// other brokers: whoever passes a fetch on wants the leader's answer.
+    /// The consumer's zone, if it can be redirected to a replica in that zone (KIP-392). Not
+    /// serialized, because the leader must serve a forwarded fetch.
     #[serde(skip)]
-    pub reader_zone: Option<String>,
+    pub client_zone: Option<String>,
 }
 
 /// One partition of a [`Fetch`].
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub struct FetchPartition {
-    /// Which.
+    /// The partition.
     pub partition: PartitionId,
-    /// From where; the batch that contains it is served whole.
+    /// The fetch offset. The entire batch that contains it is returned.
     pub offset: Offset,
-    /// At most this much from it.
+    /// Maximum number of bytes from this partition.
     pub bytes_max: usize,
-    /// The epoch the client believes in, if it said (KIP-320).
+    /// The current leader epoch according to the client, if provided (KIP-320).
     pub leader_epoch: Option<LeaderEpoch>,
-    /// The epoch of the last record that the asker has, if it wants to be told where its log leaves
-    /// this one (KIP-595).
+    /// The epoch of the last record that the caller fetched, for divergence detection (KIP-595).
     pub last_fetched_epoch: Option<LeaderEpoch>,
 }
 
-/// One partition's part of a fetch answer.
+/// One partition of a fetch response.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct FetchedPartition {
-    /// Which.
+    /// The partition.
     pub partition: PartitionId,
-    /// Records or refusal.
-    pub result: Result<Fetched, FetchRefusal>,
+    /// The records or an error.
+    pub result: Result<Fetched, FetchRejection>,
 }
 
 /// Records of one partition.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Fetched {
-    /// The commit watermark: the first offset not yet readable.
-    pub watermark: Offset,
+    /// The high watermark: the first offset that is not yet readable.
+    pub high_watermark: Offset,
     /// The oldest retained offset.
-    pub log_start: Offset,
-    /// Whole batches, in order, by reference.
+    pub log_start_offset: Offset,
+    /// Complete batches in offset order, sharing the underlying buffers.
     pub batches: Vec<Bytes>,
-    /// Where what the asker has leaves this log; nothing was read then.
+    /// The point at which the caller's log diverges from this one. If set, `batches` is empty.
     pub diverging: Option<EpochEnd>,
-    /// A broker in the reader's zone that has what it asked for; nothing was read then.
+    /// A broker in the consumer's zone that has the requested records. If set, `batches` is empty.
     #[serde(skip)]
-    pub nearer_broker: Option<BrokerId>,
+    pub preferred_replica: Option<BrokerId>,
 }
 
-/// Why a partition was not read, and what is there.
+/// A fetch error for one partition, with the readable offset range.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub struct FetchRefusal {
-    /// Why.
+pub struct FetchRejection {
+    /// The error.
     pub rejection: Rejection,
-    /// The oldest retained offset, where known.
-    pub log_start: Option<Offset>,
-    /// The first offset not yet readable, where known.
-    pub watermark: Option<Offset>,
+    /// The oldest retained offset, if known.
+    pub log_start_offset: Option<Offset>,
+    /// The high watermark, if known.
+    pub high_watermark: Option<Offset>,
 }
 
 /// Looks up one offset of one partition.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub struct FindOffset {
-    /// Which.
+    /// The partition.
     pub partition: PartitionId,
-    /// By what.
-    pub by: OffsetQuery,
-    /// The epoch the client believes in, if it said.
+    /// The offset to look up.
+    pub query: OffsetQuery,
+    /// The current leader epoch according to the client, if provided.
     pub leader_epoch: Option<LeaderEpoch>,
 }
 
-/// What an offset is looked up by.
+/// The target of an offset lookup.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum OffsetQuery {
     /// The oldest retained record (Kafka: -2).
     Earliest,
-    /// The commit watermark (Kafka: -1).
+    /// The high watermark (Kafka: -1).
     Latest,
-    /// The record with the highest time stamp (Kafka: -3).
+    /// The record with the highest timestamp (Kafka: -3).
     MaxTimestamp,
-    /// The first record with a time stamp at or past this.
+    /// The first record with a timestamp at or after this one, in milliseconds since the Unix
+    /// epoch.
     AtOrAfterMs(u64),
 }
 
-/// The answer to [`FindOffset`].
+/// The response to [`FindOffset`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FoundOffset {
-    /// `None` where no record has such a time stamp.
+    /// The offset, or `None` if no record matches the timestamp.
     pub offset: Option<Offset>,
-    /// The found record's time stamp, where a record was looked for.
+    /// The record's timestamp, for lookups by timestamp.
     pub timestamp_ms: Option<u64>,
-    /// The epoch of the found record.
+    /// The record's leader epoch.
     pub leader_epoch: Option<LeaderEpoch>,
 }
 
-/// Looks up where an epoch of one partition ends (KIP-101, KIP-320).
+/// Looks up the end offset of a partition's leader epoch (KIP-101, KIP-320).
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub struct FindEpochEnd {
-    /// Which.
+    /// The partition.
     pub partition: PartitionId,
-    /// The epoch.
+    /// The epoch to look up.
     pub epoch: LeaderEpoch,
-    /// The epoch the client believes in, if it said.
+    /// The current leader epoch according to the client, if provided.
     pub leader_epoch: Option<LeaderEpoch>,
 }
 
-/// An epoch and the first offset behind it.
+/// A leader epoch and its end offset.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EpochEnd {
-    /// The newest epoch that is not newer than the one asked about.
+    /// The highest epoch that is less than or equal to the requested one.
     pub epoch: LeaderEpoch,
-    /// Where it ends.
+    /// The exclusive end offset of that epoch.
     pub end: Offset,
 }
 
-/// What a partition holds.
+/// The offsets and size of a partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PartitionDescription {
-    /// Its leader's epoch.
+    /// The current leader epoch.
     pub leader_epoch: LeaderEpoch,
     /// The oldest retained offset.
-    pub log_start: Offset,
+    pub log_start_offset: Offset,
     /// The first offset not yet readable.
-    pub watermark: Offset,
-    /// Where the log ends, committed or not.
-    pub log_end: Offset,
-    /// What the retained log takes, in bytes, without space written ahead.
+    pub high_watermark: Offset,
+    /// The log end offset, including uncommitted records.
+    pub log_end_offset: Offset,
+    /// The size of the retained log in bytes, excluding preallocated space.
     pub log_bytes: u64,
 }
 
-/// A producer, as a partition knows it.
+/// The state of a producer in one partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ActiveProducer {
-    /// Its id and newest epoch.
+    /// The producer id and its latest epoch.
     pub producer: Producer,
-    /// The sequence of its last record, if that is known.
+    /// The sequence of the last record, if known.
     pub last_sequence: Option<Sequence>,
-    /// When it was last appended to the log, in milliseconds.
+    /// The time of the last append, in milliseconds since the Unix epoch.
     pub appended_ms: u64,
 }
 
-/// A request about a group, to the core that owns its partition of the offsets topic.
+/// A group request, sent to the core that owns the group's partition of the offsets topic.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct GroupRequest {
-    /// The partition of the offsets topic that keeps the group.
+    /// The partition of the offsets topic that stores the group.
     pub coordinator: PartitionId,
-    /// The group; empty only where an action is about no single group.
+    /// The group id. Empty only for [`GroupAction::List`].
     pub group: String,
-    /// What to do.
+    /// The operation.
     pub action: GroupAction,
 }
 
-/// What to do with a group. The classic protocol of Kafka (join, sync, heartbeat, leave).
+/// A group operation. Membership uses Kafka's classic protocol (join, sync, heartbeat, leave).
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum GroupAction {
-    /// Become a member, or stay one in the next generation. Waits for the others.
+    /// Join or rejoin the group. Waits for the other members.
     Join(Join),
-    /// Give (as leader) or take the assignment. Waits for the leader.
+    /// Receive the assignment, which the group leader provides in its own sync. Waits for the
+    /// leader.
     Sync(Sync),
-    /// Stay a member.
+    /// Renew the member's session.
     Heartbeat(MemberFence),
-    /// Stop being members. Each with its static id, if it has one.
+    /// Remove members from the group.
     Leave(Vec<LeavingMember>),
-    /// Store offsets.
+    /// Commit offsets.
     Commit(Commit),
-    /// Read stored offsets.
-    Committed(OffsetsWanted),
-    /// State and members.
+    /// Read committed offsets.
+    FetchOffsets(OffsetFetch),
+    /// Describe the group's state and members.
     Describe,
-    /// All groups of this coordinator partition.
+    /// List all groups of this coordinator partition.
     List,
     /// Remove an empty group and its offsets.
     Delete,
-    /// Remove stored offsets of a group without members.
+    /// Delete committed offsets of an empty group.
     DeleteOffsets(Vec<PartitionId>),
-    /// Remove stored offsets that no member goes by, as whoever asks has seen in this generation.
-    DeleteUnreadOffsets(Generation, Vec<PartitionId>),
+    /// Delete committed offsets. The caller has verified that no member of the given generation
+    /// subscribes to their topics.
+    DeleteUnsubscribedOffsets(Generation, Vec<PartitionId>),
 }
 
-/// Joins a group.
+/// A JoinGroup request.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Join {
     /// Empty for a member that has no id yet.
     pub member_id: String,
-    /// The id a new member gets, if one is needed: random, made by the asker.
+    /// The id to assign if the member is new. The caller generates it randomly.
     pub new_member_id: String,
-    /// Static members (KIP-345) keep this over restarts.
+    /// The group instance id of a static member, which is stable across restarts (KIP-345).
     pub instance_id: Option<String>,
-    /// Whether the asker must come back with its id first (KIP-394; Kafka from version 4 on).
+    /// Whether a new member must rejoin with its assigned id (KIP-394; JoinGroup version 4 and
+    /// later).
     pub member_id_required: bool,
-    /// Gone without a heartbeat for this long, the member is removed.
+    /// The member is removed if it sends no heartbeat for this long.
     pub session_timeout_ms: u32,
-    /// A rebalance waits this long for members to join again.
+    /// How long a rebalance waits for the member to rejoin.
     pub rebalance_timeout_ms: u32,
-    /// "consumer", or what else the client uses.
+    /// The protocol type, such as "consumer".
     pub protocol_type: String,
-    /// What the member can do, in its order of preference, with its metadata.
+    /// The supported protocols with their metadata, in order of preference.
     pub protocols: Vec<(String, Bytes)>,
-    /// For descriptions.
+    /// The client id. Used only in group descriptions.
     pub client_id: String,
-    /// For descriptions.
+    /// The client host. Used only in group descriptions.
     pub client_host: String,
 }
 
-/// Gives or takes an assignment.
+/// A SyncGroup request.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Sync {
-    /// Who asks.
+    /// The requesting member.
     pub fence: MemberFence,
     /// If given, must match the group's.
     pub protocol_type: Option<String>,
@@ -361,93 +366,94 @@ pub struct Sync {
     pub assignments: Vec<(String, Bytes)>,
 }
 
-/// Names a member of one generation; an older one is refused.
+/// Identifies a member and its generation, so that stale members can be fenced.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MemberFence {
     /// The generation.
     pub generation: Generation,
-    /// The member.
+    /// The member id.
     pub member_id: String,
-    /// Its static id, if it has one.
+    /// The group instance id of a static member.
     pub instance_id: Option<String>,
 }
 
-/// A member that leaves.
+/// A member in a LeaveGroup request.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LeavingMember {
-    /// Its id; may be empty for a static member.
+    /// The member id. May be empty for a static member.
     pub member_id: String,
-    /// Its static id, if it has one.
+    /// The group instance id of a static member.
     pub instance_id: Option<String>,
 }
 
-/// Stores offsets.
+/// An OffsetCommit request.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Commit {
-    /// `None`: an administrator or a consumer without a group session; accepted only while the
-    /// group has no members.
+    /// The committing member. `None` for an admin client or a standalone consumer, which may commit
+    /// only while the group is empty.
     pub fence: Option<MemberFence>,
-    /// What to store.
+    /// The offsets to commit.
     pub offsets: Vec<OffsetToCommit>,
 }
 
-/// One partition's offset to store.
+/// The offset to commit for one partition.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OffsetToCommit {
-    /// Which.
+    /// The partition.
     pub partition: PartitionId,
     /// The next offset to process.
     pub offset: Offset,
     /// The epoch of the last processed record, if known.
     pub leader_epoch: Option<LeaderEpoch>,
-    /// The client's own note.
+    /// Opaque client metadata.
     pub metadata: String,
 }
 
-/// Which stored offsets to read.
+/// An OffsetFetch request.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct OffsetsWanted {
-    /// A member's fence, if it named one.
+pub struct OffsetFetch {
+    /// The requesting member, if provided.
     pub fence: Option<MemberFence>,
-    /// `None`: all of the group.
+    /// The partitions to read, or `None` for all partitions with committed offsets.
     pub partitions: Option<Vec<PartitionId>>,
 }
 
-/// The answers to [`GroupAction`]s.
+/// The response to a [`GroupAction`].
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum GroupResponse {
-    /// To a join.
+    /// Response to [`GroupAction::Join`].
     Joined(Joined),
-    /// A join that must come back with this member id ([`Rejection::MemberIdRequired`]).
+    /// The client must rejoin with this member id ([`Rejection::MemberIdRequired`]).
     MemberIdRequired(String),
-    /// To a sync.
+    /// Response to [`GroupAction::Sync`].
     Synced {
-        /// The member's part.
+        /// The member's assignment.
         assignment: Bytes,
         /// The group's protocol type.
         protocol_type: String,
         /// The chosen protocol.
         protocol: String,
     },
-    /// To a heartbeat.
-    Alive,
-    /// To a leave, member by member.
+    /// Response to [`GroupAction::Heartbeat`].
+    Heartbeat,
+    /// Response to [`GroupAction::Leave`], with one result per member.
     Left(Vec<Result<(), Rejection>>),
-    /// To a commit, partition by partition.
+    /// Response to [`GroupAction::Commit`], with one result per partition.
     Committed(Vec<(PartitionId, Result<(), Rejection>)>),
-    /// To a question for offsets: stored ones only.
+    /// Response to [`GroupAction::FetchOffsets`]. Partitions without a committed offset are
+    /// omitted.
     Offsets(Vec<CommittedOffset>),
-    /// To a description. A group that was never seen is `Dead` with no members.
+    /// Response to [`GroupAction::Describe`]. An unknown group is `Dead` and has no members.
     Described(GroupDescription),
-    /// To a listing.
+    /// Response to [`GroupAction::List`].
     Listed(Vec<GroupListing>),
-    /// To a removal.
+    /// Response to [`GroupAction::Delete`].
     Deleted,
-    /// To a removal of offsets, partition by partition.
+    /// Response to an offset deletion, with one result per partition.
     OffsetsDeleted(Vec<(PartitionId, Result<(), Rejection>)>),
 }
 
-/// A finished join.
+/// A successful JoinGroup response.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Joined {
     /// The new generation.
@@ -456,43 +462,44 @@ pub struct Joined {
     pub protocol_type: String,
     /// The chosen protocol.
     pub protocol: String,
-    /// The member that assigns.
+    /// The member id of the group leader, which computes the assignment.
     pub leader: String,
-    /// The asker's own id.
+    /// The caller's member id.
     pub member_id: String,
-    /// For the leader only: everyone, with metadata.
+    /// All members with their metadata. Empty unless the caller is the leader.
     pub members: Vec<JoinedMember>,
-    /// The leader is a returned static one and must not assign again (KIP-814).
+    /// Whether the leader is a restarted static member that must not compute a new assignment
+    /// (KIP-814).
     pub skip_assignment: bool,
 }
 
-/// A member as the leader of its group sees it.
+/// A member in the group leader's JoinGroup response.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct JoinedMember {
-    /// Its id.
+    /// The member id.
     pub member_id: String,
-    /// Its static id, if it has one.
+    /// The group instance id of a static member.
     pub instance_id: Option<String>,
-    /// Its metadata for the chosen protocol.
+    /// The member's metadata for the chosen protocol.
     pub metadata: Bytes,
 }
 
-/// A stored offset.
+/// A committed offset.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CommittedOffset {
-    /// Of which partition.
+    /// The partition.
     pub partition: PartitionId,
     /// The next offset to process.
     pub offset: Offset,
-    /// As given with it.
+    /// The leader epoch provided with the commit.
     pub leader_epoch: Option<LeaderEpoch>,
-    /// As given with it.
+    /// The metadata provided with the commit.
     pub metadata: String,
-    /// When it was stored.
+    /// The commit time, in milliseconds since the Unix epoch.
     pub commit_time_ms: u64,
 }
 
-/// Where a group stands.
+/// The state of a group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum GroupState {
     /// No members.
@@ -501,7 +508,7 @@ pub enum GroupState {
     PreparingRebalance,
     /// Waiting for the leader's assignment.
     CompletingRebalance,
-    /// Everyone has an assignment.
+    /// Every member has an assignment.
     Stable,
     /// No such group.
     Dead,
@@ -523,43 +530,43 @@ impl GroupState {
 /// A group, as described to administrators.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct GroupDescription {
-    /// Where it stands.
+    /// The group state.
     pub state: GroupState,
-    /// Its generation.
+    /// The current generation.
     pub generation: Generation,
-    /// Its protocol type, empty if it has none.
+    /// The protocol type; empty if there is none.
     pub protocol_type: String,
-    /// Its chosen protocol, empty if it has none.
+    /// The chosen protocol; empty if there is none.
     pub protocol: String,
-    /// Its members.
+    /// The members.
     pub members: Vec<MemberDescription>,
 }
 
 /// A member, as described to administrators.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct MemberDescription {
-    /// Its id.
+    /// The member id.
     pub member_id: String,
-    /// Its static id, if it has one.
+    /// The group instance id of a static member.
     pub instance_id: Option<String>,
-    /// As it gave it.
+    /// The client id from the member's join request.
     pub client_id: String,
-    /// Where it connected from.
+    /// The host that the member connected from.
     pub client_host: String,
-    /// Its metadata for the chosen protocol.
+    /// The member's metadata for the chosen protocol.
     pub metadata: Bytes,
-    /// What it was given.
+    /// The member's current assignment.
     pub assignment: Bytes,
 }
 
 /// A group in a listing.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GroupListing {
-    /// Its id.
+    /// The group id.
     pub group: String,
-    /// Its protocol type.
+    /// The protocol type.
     pub protocol_type: String,
-    /// Where it stands.
+    /// The group state.
     pub state: GroupState,
 }
 

@@ -1,7 +1,8 @@
-//! Bytes to requests and back: Kafka messages, HTTP routes and bodies, what brokers say to each other, configured sockets.
+//! Protocol handling for the Kafka API, the HTTP API and inter-broker messages, and socket
+//! configuration.
 //!
-//! Nothing here decides or runs anything: no task, no clock, no randomness. The shard reads and
-//! writes; the engine decides.
+//! This crate only converts between bytes, requests and responses. It uses no tasks, clocks or
+//! randomness: the shard performs the I/O, and the engine makes the decisions.
 
 pub mod endpoint;
 pub mod http;

@@ -8,25 +8,28 @@ use std::time::Duration;
 
 use socket2::{Domain, Protocol, Socket, TcpKeepalive, Type};
 
-/// How a listener is set up. On Linux accepted connections inherit all of it but the backlog.
+/// Socket options of a listener. On Linux, accepted connections inherit all of them except the
+/// backlog.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ListenerOptions {
-    /// Where to listen; port 0 lets the system choose.
+    /// The address to bind. Port 0 selects a free port.
     pub address: SocketAddr,
-    /// Whether several sockets, one per core, may listen here and share the connections.
+    /// Whether to set `SO_REUSEPORT`, which lets one socket per core share the incoming
+    /// connections.
     pub reuse_port: bool,
-    /// Connections that may wait to be accepted.
+    /// Maximum number of connections waiting to be accepted.
     pub backlog: u32,
-    /// Size of the kernel's receive buffer, in bytes; `None` leaves the system's own tuning on.
+    /// Size of the kernel's receive buffer, in bytes. `None` keeps kernel autotuning.
     pub receive_buffer_bytes: Option<usize>,
-    /// Size of the kernel's send buffer, in bytes; likewise.
+    /// Size of the kernel's send buffer, in bytes. `None` keeps kernel autotuning.
     pub send_buffer_bytes: Option<usize>,
-    /// An idle connection is probed after this, so that peers that vanished are noticed.
+    /// Idle time before TCP keepalive probes are sent to detect dead peers.
     pub keepalive: Option<Duration>,
 }
 
 impl ListenerOptions {
-    /// One socket for the address, 1,024 waiting connections, the system's buffers, probes after a minute.
+    /// Returns the defaults: no port sharing, a backlog of 1,024, autotuned buffers, and keepalive
+    /// after 60 seconds.
     pub const fn new(address: SocketAddr) -> Self {
         Self {
             address,
@@ -39,29 +42,31 @@ impl ListenerOptions {
     }
 }
 
-/// A listener that could not be set up.
+/// A failure to set up a listener.
 #[derive(Debug)]
 pub struct ListenError {
-    /// Where it should have listened.
+    /// The requested address.
     pub address: SocketAddr,
-    /// What was being done.
+    /// The operation that failed.
     pub step: &'static str,
-    /// What the system says.
+    /// The operating system error.
     pub source: io::Error,
 }
 
 impl fmt::Display for ListenError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let advice = match self.source.kind() {
+        let hint = match self.source.kind() {
             io::ErrorKind::AddrInUse => {
-                "; another process listens there: stop it or choose another port"
+                "; stop the process that is using this port or choose another port"
             }
-            io::ErrorKind::AddrNotAvailable => "; no interface of this machine has that address",
+            io::ErrorKind::AddrNotAvailable => {
+                "; no network interface on this host has that address"
+            }
             io::ErrorKind::PermissionDenied => "; choose a port above 1023",
             _ => "",
         };
         let (step, address, source) = (self.step, self.address, &self.source);
-        write!(f, "cannot {step} {address}: {source}{advice}")
+        write!(f, "cannot {step} {address}: {source}{hint}")
     }
 }
 
@@ -71,17 +76,17 @@ impl Error for ListenError {
     }
 }
 
-/// Opens a listener. `SO_REUSEADDR` is always set, so that a restarted broker need not wait for old
-/// connections to time out, and `TCP_NODELAY` too: answers are written whole.
+/// Opens a listener. Always sets `SO_REUSEADDR`, so that a restarted broker need not wait for old
+/// connections to time out, and `TCP_NODELAY`, because responses are written in full.
 ///
-/// The listener is blocking; a reactor that wants another mode sets it.
+/// The listener is in blocking mode. The caller may change that.
 ///
 /// # Errors
 ///
 /// [`ListenError`] with the step that failed.
 pub fn listen(options: &ListenerOptions) -> Result<TcpListener, ListenError> {
     let address = options.address;
-    let failed = |step| {
+    let error_in_step = |step| {
         move |source| ListenError {
             address,
             step,
@@ -93,11 +98,13 @@ pub fn listen(options: &ListenerOptions) -> Result<TcpListener, ListenError> {
         Type::STREAM,
         Some(Protocol::TCP),
     )
-    .map_err(failed("open a socket for"))?;
-    configure(&socket, options).map_err(failed("configure the socket for"))?;
-    socket.bind(&address.into()).map_err(failed("bind"))?;
+    .map_err(error_in_step("open a socket for"))?;
+    configure(&socket, options).map_err(error_in_step("configure the socket for"))?;
+    socket
+        .bind(&address.into())
+        .map_err(error_in_step("bind"))?;
     let backlog = i32::try_from(options.backlog).unwrap_or(i32::MAX);
-    socket.listen(backlog).map_err(failed("listen on"))?;
+    socket.listen(backlog).map_err(error_in_step("listen on"))?;
     Ok(socket.into())
 }
 
@@ -107,7 +114,7 @@ fn configure(socket: &Socket, options: &ListenerOptions) -> io::Result<()> {
         socket.set_reuse_port(true)?;
     }
     socket.set_tcp_nodelay(true)?;
-    // Before listening: a window scale is agreed on with the first packet.
+    // Must precede `listen`, because the window scale is negotiated in the TCP handshake.
     if let Some(bytes) = options.receive_buffer_bytes {
         socket.set_recv_buffer_size(bytes)?;
     }
@@ -135,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn accepted_connections_have_the_listeners_options() {
+    fn accepted_connections_inherit_listener_options() {
         let options = ListenerOptions {
             receive_buffer_bytes: Some(64 << 10),
             send_buffer_bytes: Some(32 << 10),
@@ -147,13 +154,13 @@ mod tests {
         let socket = SockRef::from(&accepted);
         assert!(socket.tcp_nodelay().unwrap());
         assert!(socket.keepalive().unwrap());
-        // Linux doubles what was asked for, to pay for its own bookkeeping.
+        // Linux doubles the requested size to allow for bookkeeping overhead.
         assert_eq!(socket.recv_buffer_size().unwrap(), 128 << 10);
         assert_eq!(socket.send_buffer_size().unwrap(), 64 << 10);
     }
 
     #[test]
-    fn a_taken_port_is_named_with_what_to_do() {
+    fn address_in_use_error_includes_port_and_remedy() {
         let listener = listen(&loopback(0)).unwrap();
         let port = listener.local_addr().unwrap().port();
         let error = listen(&loopback(port)).unwrap_err();
@@ -166,7 +173,7 @@ mod tests {
     }
 
     #[test]
-    fn cores_may_share_a_port_when_asked() {
+    fn reuse_port_allows_multiple_listeners() {
         let shared = |port| ListenerOptions {
             reuse_port: true,
             ..loopback(port)
@@ -178,12 +185,12 @@ mod tests {
     }
 
     #[test]
-    fn a_restarted_listener_need_not_wait_for_old_connections() {
+    fn listener_rebinds_during_time_wait() {
         let listener = listen(&loopback(0)).unwrap();
         let address = listener.local_addr().unwrap();
         let client = TcpStream::connect(address).unwrap();
         let (accepted, _) = listener.accept().unwrap();
-        // Closed first by the server, so its side lingers in TIME_WAIT.
+        // The server closes first, so its side remains in TIME_WAIT.
         drop(accepted);
         drop(listener);
         drop(client);

@@ -1,4 +1,4 @@
-//! A broker: its cores, its support thread, its listeners, from start to end.
+//! Startup and shutdown of a broker: its cores, support thread and listeners.
 
 use std::fmt;
 use std::io;
@@ -8,9 +8,9 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use corelog_control::hello::Secret;
+use corelog_control::handshake::Secret;
 use corelog_engine::core_state::CoreSettings;
-use corelog_engine::identity::{BrokerId, CoreIndex, ProcessId};
+use corelog_engine::ids::{BrokerId, CoreIndex, IncarnationId};
 use corelog_engine::metadata::decisions::{BrokerStart, TopicDefaults};
 use corelog_engine::metadata::{Address, Image};
 use corelog_engine::producer::ProducerLimits;
@@ -18,99 +18,100 @@ use corelog_engine::replication::ReplicationSettings;
 use corelog_net::endpoint::{Endpoint, ListenerAddress};
 use corelog_net::kafka::{EXTERNAL_LISTENER, NODE_LISTENERS, NODE_STRIDE};
 
-use crate::accepting::accept;
-use crate::counts::ShardRefusal;
+use crate::acceptor::accept;
+use crate::counters::AdmissionRejection;
 use crate::data_directory::DataDirectory;
 use crate::disk::Disk;
-use crate::flow::FlowOptions;
+use crate::io_limits::IoLimits;
 use crate::links::{self, PeerIdentity};
 use crate::mesh::{
-    CoreSenders, Face, INBOX_MESSAGES_MAX, Inbox, SUPPORT_MESSAGES_MAX, ToCore, ToSupport,
+    CoreSenders, INBOX_MESSAGES_MAX, Inbox, Protocol, SUPPORT_MESSAGES_MAX, ToCore, ToSupport,
 };
 use crate::randomness::random_id;
 use crate::resources::{Capacity, ProcessLimits, ResourceOptions, Resources};
-use crate::shard::{FaceSettings, Shard};
+use crate::shard::{ApiSettings, Shard};
 use crate::support::startup::{PROGRESS_INTERVAL, StartupServer};
 use crate::support::{self, PeerSettings, SupportOptions, SupportThread};
 use crate::uring::channel::{Reply, Sender, bounded, reply};
 use crate::uring::{
     Accepted, BoundAddress, CoreHandle, CoreOptions, IoBackend, MachineShare, SocketOptions,
-    check_locked_memory, check_rings, clock, place_cores, run_core, spawn_local,
+    check_io_uring, check_locked_memory, clock, place_cores, run_core, spawn_local,
 };
 
-/// How long a graceful stop may take before it is given up; recovery then does the rest.
-const STOP_PATIENCE: Duration = Duration::from_secs(20);
+/// Timeout for a graceful shutdown. Logs that are not closed by then are recovered at the next
+/// start.
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// What a broker is started with.
+/// The configuration of a broker.
 #[derive(Clone, Debug)]
 pub struct BrokerOptions {
-    /// Where everything is kept.
+    /// The directory for logs and metadata.
     pub data_dir: PathBuf,
-    /// The broker's number.
+    /// The broker ID.
     pub broker: u32,
-    /// Its zone.
+    /// The broker's zone.
     pub zone: String,
-    /// How many cores it runs on.
+    /// The number of cores to run.
     pub cores: usize,
-    /// Which of the brokers on this machine it is.
+    /// The broker's position among the brokers that share this machine.
     pub machine_share: MachineShare,
-    /// Where it listens for Kafka clients; port 0 takes a free one.
+    /// The Kafka listener. Port 0 selects a free port.
     pub kafka: ListenerAddress,
     /// A second Kafka listener, for clients in another network.
     pub external_kafka: Option<ListenerAddress>,
-    /// Where it listens for HTTP; port 0 takes a free one.
+    /// The HTTP listener. Port 0 selects a free port.
     pub http: ListenerAddress,
-    /// The listener that shows clients several nodes; `None`: there is none.
-    pub nodes: Option<NodesOptions>,
+    /// The virtual node listener, if enabled.
+    pub nodes: Option<VirtualNodeOptions>,
     /// Memory, disk and connection limits.
     pub resources: ResourceOptions,
     /// Caps on topics, partitions, groups and fetches.
     pub capacity: Capacity,
-    /// Whether a topic is made when a client first names it.
+    /// Whether an unknown topic is created when a client first uses it.
     pub auto_create_topics: bool,
-    /// Partitions of a topic that does not say how many.
-    pub partitions_default: u32,
-    /// How long a core looks for work before it sleeps, in microseconds; only where each core has
-    /// a CPU of its own.
-    pub spin_us: u64,
+    /// The default partition count of new topics.
+    pub default_partitions: u32,
+    /// How long an idle core busy-polls before it sleeps, in microseconds. Applies only if every
+    /// core has a dedicated CPU.
+    pub busy_poll_us: u64,
     /// The kernel interface for I/O.
     pub io_backend: IoBackend,
-    /// How much flows at a time.
-    pub flow: FlowOptions,
+    /// Limits on in-flight disk writes and requests.
+    pub io_limits: IoLimits,
     /// See [`ProducerLimits::horizon_ms`].
     pub producer_horizon_ms: u64,
-    /// How it belongs to a cluster of several brokers; `None`: it is alone.
+    /// Cluster membership settings, or `None` for a standalone broker.
     pub cluster: Option<ClusterOptions>,
 }
 
-/// A listener for Kafka clients that shows them several nodes in place of one broker, each with a core of its own, or a share of
-/// them. Clients connect straight to whoever owns a partition.
+/// A Kafka listener that presents the broker as several nodes, each backed by one or more cores.
+/// Clients then connect directly to the node that owns a partition.
 #[derive(Clone, Copy, Debug)]
-pub struct NodesOptions {
-    /// Where the first node listens. The others have the ports behind it.
+pub struct VirtualNodeOptions {
+    /// The address of the first node. The other nodes use the following ports.
     pub first: SocketAddr,
-    /// How many there are: 1 to the number of cores.
+    /// The number of nodes, from 1 to the number of cores.
     pub count: u16,
 }
 
-/// How a broker belongs to a cluster of several.
+/// Settings of a broker in a multi-broker cluster.
 #[derive(Clone, Debug)]
 pub struct ClusterOptions {
-    /// Where its control plane listens for other brokers. Its cores take the ports behind this one.
+    /// The control plane's listen address. The cores use the following ports.
     pub listen: SocketAddr,
-    /// Host name or address that other brokers are told.
+    /// The host name or IP address advertised to other brokers.
     pub advertised_host: String,
-    /// Control planes of brokers that are asked to take it in, host and port; none for the first broker of a
+    /// Control plane addresses (`host:port`) of the seed brokers. Empty for the first broker of a
     /// cluster. Also used to find members whose addresses changed.
-    pub join: Vec<String>,
-    /// What all brokers of the cluster know, and nobody else.
+    pub seed_brokers: Vec<String>,
+    /// The shared secret that authenticates brokers to each other.
     pub secret: Secret,
-    /// A leader takes publishes for this long after the control plane's last answer, in milliseconds.
+    /// How long a leader accepts publishes after the controller's last response, in milliseconds.
     pub control_lease_ms: u64,
 }
 
 impl BrokerOptions {
-    /// The defaults, on loopback, with data below `data_dir`.
+    /// Returns the default options, with loopback listeners and data in `data_dir`.
     pub fn new(data_dir: impl Into<PathBuf>) -> Self {
         Self {
             data_dir: data_dir.into(),
@@ -125,10 +126,10 @@ impl BrokerOptions {
             resources: ResourceOptions::default(),
             capacity: Capacity::default(),
             auto_create_topics: true,
-            partitions_default: 1,
-            spin_us: 0,
+            default_partitions: 1,
+            busy_poll_us: 0,
             io_backend: IoBackend::Auto,
-            flow: FlowOptions::default(),
+            io_limits: IoLimits::default(),
             producer_horizon_ms: ProducerLimits::default().horizon_ms,
             cluster: None,
         }
@@ -140,24 +141,24 @@ impl BrokerOptions {
     }
 }
 
-/// Why a broker did not start, or ended.
+/// A failure to start or stop a broker.
 #[derive(Debug)]
 pub struct BrokerError {
-    what: String,
+    message: String,
 }
 
 impl fmt::Display for BrokerError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.what)
+        f.write_str(&self.message)
     }
 }
 
 impl std::error::Error for BrokerError {}
 
 impl BrokerError {
-    fn new(doing: &str, error: impl fmt::Display) -> Self {
+    fn new(operation: &str, error: impl fmt::Display) -> Self {
         Self {
-            what: format!("{doing}: {error}"),
+            message: format!("{operation}: {error}"),
         }
     }
 }
@@ -175,7 +176,7 @@ pub struct Broker {
     _directory: DataDirectory,
 }
 
-/// What one core's thread takes with it.
+/// The state that moves to a core's thread at startup.
 struct CoreSetup {
     settings: CoreSettings,
     image: Image,
@@ -183,97 +184,99 @@ struct CoreSetup {
     inbox: Inbox,
     senders: CoreSenders,
     to_support: Sender<ToSupport>,
-    faces: FaceSettings,
-    /// For Kafka clients and for HTTP.
-    faces_bound: Vec<(BoundAddress, Face)>,
+    api_settings: ApiSettings,
+    /// The Kafka and HTTP sockets.
+    client_sockets: Vec<(BoundAddress, Protocol)>,
     addresses: CoreAddresses,
     listening: Reply<io::Result<()>>,
 }
 
 impl Broker {
-    /// Starts a broker; comes back when it listens. Logs may still be opening: see
+    /// Starts a broker and returns once it is listening. Logs may still be opening: see
     /// [`Broker::is_ready`].
     ///
     /// # Errors
-    /// If the data directory, the metadata, a listener or a core is not to be had.
+    /// If the data directory or the metadata cannot be opened, a listener cannot be bound, or a
+    /// core fails to start.
     pub fn start(mut options: BrokerOptions) -> Result<Self, BrokerError> {
         let broker = BrokerId(options.broker);
-        let io_backend = match options.io_backend.try_ring(check_rings) {
+        let io_backend = match options.io_backend.try_ring(check_io_uring) {
             Ok(Some(())) => options.io_backend,
             Ok(None) => IoBackend::Epoll,
-            Err(error) => return Err(BrokerError::new("starting a core", error)),
+            Err(error) => return Err(BrokerError::new("failed to start a core", error)),
         };
-        check_nodes(&options).map_err(|what| BrokerError { what })?;
-        // A second broker on one folder hears that before anything of addresses, and a new folder is made only for a broker that
-        // has its addresses.
-        let is_there = DataDirectory::exists(&options.data_dir);
-        let directory = is_there.then(|| open_directory(&options)).transpose()?;
-        check_ports(&options).map_err(|what| BrokerError::new("listening", what))?;
-        let mut faces_bound = bind_client_listeners(&mut options)?;
+        check_nodes(&options).map_err(|message| BrokerError { message })?;
+        // An existing directory is locked before binding, so that a duplicate broker reports the
+        // lock conflict instead of a port conflict. A new directory is created only after binding
+        // succeeds.
+        let exists = DataDirectory::exists(&options.data_dir);
+        let directory = exists.then(|| open_directory(&options)).transpose()?;
+        check_ports(&options).map_err(|message| BrokerError::new("failed to listen", message))?;
+        let mut client_sockets = bind_client_listeners(&mut options)?;
         let (kafka, http) = (options.kafka.bind, options.http.bind);
-        let cores_bound = (0..options.cores).map(|index| CoreAddresses::take(&options, index));
-        let cores_bound = cores_bound.collect::<Result<Vec<_>, _>>()?;
-        let startup_server = faces_bound
+        let core_addresses = (0..options.cores).map(|index| CoreAddresses::bind(&options, index));
+        let core_addresses = core_addresses.collect::<Result<Vec<_>, _>>()?;
+        let startup_server = client_sockets
             .iter()
-            .find(|(_, face)| *face == Face::Http && options.cluster.is_some())
+            .find(|(_, protocol)| *protocol == Protocol::Http && options.cluster.is_some())
             .map(|(socket, _)| StartupServer::start(socket, broker))
             .transpose()
-            .map_err(|error| BrokerError::new("listening", error))?;
+            .map_err(|error| BrokerError::new("failed to listen", error))?;
         let directory = directory.map_or_else(|| open_directory(&options), Ok)?;
-        let resources = options
-            .resolve_resources()
-            .map_err(|error| BrokerError::new("reading the size of the data volume", error))?;
+        let resources = options.resolve_resources().map_err(|error| {
+            BrokerError::new("failed to read the size of the data volume", error)
+        })?;
         let placement = place_cores(
             options.cores,
             options.machine_share,
             Some(&options.data_dir),
         )
-        .map_err(|error| BrokerError::new("placing the cores", error))?;
-        let mut notices: Vec<String> = placement.notice.into_iter().collect();
+        .map_err(|error| BrokerError::new("failed to assign cores to CPUs", error))?;
+        let mut notices: Vec<String> = placement.warning.into_iter().collect();
         if io_backend != IoBackend::Epoll
             && let Err(shortfall) = check_locked_memory(options.cores, resources.io_memory_bytes)
         {
             notices.push(format!("disk I/O will be slower: {shortfall}"));
         }
         let defaults = TopicDefaults {
-            partitions: options.partitions_default,
+            partitions: options.default_partitions,
             limits: options.capacity.topics,
             ..TopicDefaults::default()
         };
-        let (to_support, wishes) = bounded(SUPPORT_MESSAGES_MAX);
+        let (to_support, support_inbox) = bounded(SUPPORT_MESSAGES_MAX);
         let (senders, inboxes): (CoreSenders, Vec<Inbox>) = (0..options.cores)
             .map(|_| bounded(INBOX_MESSAGES_MAX))
             .unzip();
         let support_options = support_options(&options, &directory, &defaults, resources);
-        let process = support_options.start.process;
+        let incarnation = support_options.start.incarnation;
         let peers = support_options.peers.clone();
-        let control_leader = Arc::clone(&support_options.control_leader);
+        let controller_id = Arc::clone(&support_options.controller_id);
         let control_faults = Arc::clone(&support_options.control_faults);
-        let (support, image) = support::start(support_options, wishes, senders.clone())
-            .map_err(|error| BrokerError::new("opening the metadata", error))?;
+        let (support, image) = support::start(support_options, support_inbox, senders.clone())
+            .map_err(|error| BrokerError::new("failed to open the metadata", error))?;
         drop(startup_server);
-        let mut faces = face_settings(&options, &directory, defaults, resources);
-        faces.peers = peers.map(|peers| peers.identity);
-        faces.control_leader = control_leader;
-        faces.control_faults = control_faults;
+        let mut api_settings = build_api_settings(&options, &directory, defaults, resources);
+        api_settings.peers = peers.map(|peers| peers.identity);
+        api_settings.controller_id = controller_id;
+        api_settings.control_faults = control_faults;
         let mut replication = ReplicationSettings::default();
         if let Some(cluster) = &options.cluster {
             replication.control_lease_ms = cluster.control_lease_ms;
         }
         let mut cores = Vec::with_capacity(options.cores);
         let mut listening = Vec::with_capacity(options.cores);
-        for (index, (inbox, addresses)) in inboxes.into_iter().zip(cores_bound).enumerate() {
-            let (ready, wait) = reply();
+        for (index, (inbox, addresses)) in inboxes.into_iter().zip(core_addresses).enumerate() {
+            let (ready, receiver) = reply();
             let core = CoreIndex(u16::try_from(index).unwrap_or(u16::MAX));
             let setup = CoreSetup {
                 settings: CoreSettings {
-                    process,
+                    incarnation,
                     producers: ProducerLimits {
                         horizon_ms: options.producer_horizon_ms,
                         memory_bytes: resources.producer_state_bytes,
                     },
                     replication,
-                    log: options.flow.log_settings(),
+                    log: options.io_limits.log_settings(),
                     ..resources.apply(&options.capacity, CoreSettings::new(broker, core))
                 },
                 image: image.clone(),
@@ -281,16 +284,16 @@ impl Broker {
                 inbox,
                 senders: senders.clone(),
                 to_support: to_support.clone(),
-                faces: faces.clone(),
-                // The first core listens for all of them.
-                faces_bound: std::mem::take(&mut faces_bound),
+                api_settings: api_settings.clone(),
+                // The first core accepts client connections for all cores.
+                client_sockets: std::mem::take(&mut client_sockets),
                 addresses,
                 listening: ready,
             };
             let core_options = CoreOptions {
                 cpu: placement.cpus.get(index).copied().flatten(),
-                spin_us: if placement.may_spin {
-                    options.spin_us
+                busy_poll_us: if placement.may_spin {
+                    options.busy_poll_us
                 } else {
                     0
                 },
@@ -300,14 +303,14 @@ impl Broker {
                 ..CoreOptions::default()
             };
             let handle = run_core(core_options, move || run(setup))
-                .map_err(|error| BrokerError::new("starting a core", error))?;
+                .map_err(|error| BrokerError::new("failed to start a core", error))?;
             cores.push(handle);
-            listening.push(wait);
+            listening.push(receiver);
         }
-        for wait in listening {
-            let listens = futures_lite::future::block_on(wait)
-                .map_err(|error| BrokerError::new("starting a core", error))?;
-            listens.map_err(|error| BrokerError::new("listening", error))?;
+        for receiver in listening {
+            let listen_result = futures_lite::future::block_on(receiver)
+                .map_err(|error| BrokerError::new("failed to start a core", error))?;
+            listen_result.map_err(|error| BrokerError::new("failed to listen", error))?;
         }
         Ok(Self {
             kafka,
@@ -321,17 +324,17 @@ impl Broker {
         })
     }
 
-    /// Where it listens for Kafka clients.
+    /// The bound address of the Kafka listener.
     pub fn kafka_address(&self) -> SocketAddr {
         self.kafka
     }
 
-    /// Where it listens for HTTP.
+    /// The bound address of the HTTP listener.
     pub fn http_address(&self) -> SocketAddr {
         self.http
     }
 
-    /// What the operator should hear about the cores' placement and memory.
+    /// Notices for the operator about CPU affinity and locked memory.
     pub fn notices(&self) -> &[String] {
         &self.notices
     }
@@ -339,54 +342,58 @@ impl Broker {
     /// Whether every log is open.
     pub fn is_ready(&self) -> bool {
         self.senders.iter().zip(&self.cores).all(|(sender, core)| {
-            let (answer, wait) = reply();
-            let asked = sender.try_send(ToCore::Report(answer)).is_ok();
-            asked && core.answer(wait).is_some_and(|report| report.is_ready)
+            let (reply_to, receiver) = reply();
+            let is_sent = sender.try_send(ToCore::Report(reply_to)).is_ok();
+            is_sent
+                && core
+                    .wait_for_reply(receiver)
+                    .is_some_and(|report| report.is_ready)
         })
     }
 
-    /// Comes back when a thread of the broker has ended, which none should before
-    /// [`Broker::stop`]; looks every so often.
+    /// Whether a thread of the broker has exited, which is a failure before [`Broker::stop`].
     pub fn has_failed(&self) -> bool {
         self.support.is_finished() || self.cores.iter().any(CoreHandle::is_finished)
     }
 
-    /// Stops in order: no new connections and publishes, every log checkpointed and marked clean.
+    /// Shuts down gracefully: rejects new connections and publishes, then checkpoints every log and
+    /// marks it clean.
     ///
     /// # Errors
-    /// If a thread did not end in order. What was acknowledged is safe all the same.
+    /// If a thread did not exit cleanly. Acknowledged records remain durable.
     pub fn stop(self) -> Result<(), BrokerError> {
-        let say = |core: &Sender<ToCore>, message| {
-            // One that has ended hears nothing, and is told of below.
+        let send = |core: &Sender<ToCore>, message| {
+            // Sending fails only if the core has exited, which the join below reports.
             let _ = futures_lite::future::block_on(core.send(message));
         };
-        let heard = self.senders.iter().map(|core| {
-            let (heard, wait) = reply();
-            say(core, ToCore::Stop(heard));
-            wait
+        let ack = self.senders.iter().map(|core| {
+            let (ack, receiver) = reply();
+            send(core, ToCore::Stop(ack));
+            receiver
         });
-        // Every core hears it before the first one finishes: last answers to clients say that they are the last.
-        for (core, wait) in self.cores.iter().zip(heard.collect::<Vec<_>>()) {
-            core.answer(wait);
+        // All cores must acknowledge the stop before any exits, so that final responses announce
+        // that the connection closes.
+        for (core, receiver) in self.cores.iter().zip(ack.collect::<Vec<_>>()) {
+            core.wait_for_reply(receiver);
         }
         for core in &self.senders {
-            say(core, ToCore::Finish);
+            send(core, ToCore::Finish);
         }
         let mut outcome = Ok(());
         for core in self.cores {
             if let Err(error) = core.join() {
-                outcome = Err(BrokerError::new("stopping a core", error));
+                outcome = Err(BrokerError::new("failed to stop a core", error));
             }
         }
         let _ = futures_lite::future::block_on(self.to_support.send(ToSupport::Stop));
         if let Err(error) = self.support.join() {
-            outcome = Err(BrokerError::new("stopping the support thread", error));
+            outcome = Err(BrokerError::new("failed to stop the support thread", error));
         }
         outcome
     }
 }
 
-/// Whether the nodes that clients are shown can be told apart, and have cores.
+/// Checks that every virtual node has a core, a unique ID and a port.
 fn check_nodes(options: &BrokerOptions) -> Result<(), String> {
     let Some(nodes) = options.nodes else {
         return Ok(());
@@ -394,16 +401,17 @@ fn check_nodes(options: &BrokerOptions) -> Result<(), String> {
     let ports_end = usize::from(nodes.first.port()) + usize::from(nodes.count);
     if !(1..=options.cores).contains(&usize::from(nodes.count)) {
         Err(format!(
-            "virtual_nodes = {}, and the broker has {} cores: each node needs one",
+            "virtual_nodes = {} must be between 1 and the number of cores ({})",
             nodes.count, options.cores
         ))
     } else if options.broker >= NODE_STRIDE {
         Err(format!(
-            "with virtual_nodes a broker's number is below {NODE_STRIDE}, since its other nodes have the numbers above"
+            "virtual_nodes requires a broker ID below {NODE_STRIDE}: higher IDs are reserved \
+             for virtual nodes"
         ))
     } else if nodes.first.port() == 0 || ports_end > usize::from(u16::MAX) + 1 {
         Err(format!(
-            "virtual_nodes_listen = {} has no port for each of {} nodes",
+            "virtual_nodes_listen = {} needs a fixed, consecutive port for each of {} nodes",
             nodes.first, nodes.count
         ))
     } else {
@@ -416,7 +424,7 @@ fn check_ports(options: &BrokerOptions) -> Result<(), String> {
     let kafka = options.kafka.bind;
     if kafka == options.http.bind && kafka.port() != 0 {
         return Err(format!(
-            "{kafka} is to serve both Kafka and HTTP: give each its own port"
+            "{kafka} is configured for both Kafka and HTTP: give each its own port"
         ));
     }
     if let Some(ClusterOptions { listen, .. }) = &options.cluster
@@ -433,17 +441,20 @@ fn check_ports(options: &BrokerOptions) -> Result<(), String> {
 /// Binds the client listeners and stores the bound ports in `options`.
 fn bind_client_listeners(
     options: &mut BrokerOptions,
-) -> Result<Vec<(BoundAddress, Face)>, BrokerError> {
+) -> Result<Vec<(BoundAddress, Protocol)>, BrokerError> {
     let listeners = [
-        (&mut options.kafka, Face::Kafka),
-        (&mut options.http, Face::Http),
+        (&mut options.kafka, Protocol::Kafka),
+        (&mut options.http, Protocol::Http),
     ];
-    let external = options.external_kafka.as_mut().map(|it| (it, Face::Kafka));
+    let external = options
+        .external_kafka
+        .as_mut()
+        .map(|it| (it, Protocol::Kafka));
     let mut sockets = Vec::new();
-    for (listener, face) in listeners.into_iter().chain(external) {
-        let socket = take_address(listener.bind, &SocketOptions::default())?;
+    for (listener, protocol) in listeners.into_iter().chain(external) {
+        let socket = bind_address(listener.bind, &SocketOptions::default())?;
         listener.bind = socket.address();
-        sockets.push((socket, face));
+        sockets.push((socket, protocol));
     }
     // The local port of a connection identifies its listener.
     let port = options.kafka.bind.port();
@@ -452,71 +463,78 @@ fn bind_client_listeners(
         .as_ref()
         .is_some_and(|it| it.bind.port() == port)
     {
-        let what = format!(
+        let message = format!(
             "kafka_listen and external_kafka_listen both use port {port}: give each its own port"
         );
-        return Err(BrokerError::new("listening", what));
+        return Err(BrokerError::new("failed to listen", message));
     }
     Ok(sockets)
 }
 
-/// Where one core listens for itself.
+/// The listener sockets that are specific to one core.
 struct CoreAddresses {
-    /// For Kafka clients that know it as a node.
+    /// The core's virtual node listener for Kafka clients.
     node: Option<BoundAddress>,
-    /// For cores of other brokers.
+    /// The listener for links from other brokers.
     links: Option<BoundAddress>,
 }
 
 impl CoreAddresses {
-    fn take(options: &BrokerOptions, index: usize) -> Result<Self, BrokerError> {
+    fn bind(options: &BrokerOptions, index: usize) -> Result<Self, BrokerError> {
         let index = u16::try_from(index).unwrap_or(u16::MAX);
-        let behind = |mut address: SocketAddr, ports: u16| {
+        let add_to_port = |mut address: SocketAddr, ports: u16| {
             address.set_port(address.port().saturating_add(ports));
             address
         };
         let node = options.nodes.filter(|nodes| index < nodes.count);
-        let node = node.map(|nodes| behind(nodes.first, index));
+        let node = node.map(|nodes| add_to_port(nodes.first, index));
         let links = options.cluster.as_ref();
-        let links = links.map(|cluster| behind(cluster.listen, index.saturating_add(1)));
-        let take = |address: Option<SocketAddr>, options: SocketOptions| {
+        let links = links.map(|cluster| add_to_port(cluster.listen, index.saturating_add(1)));
+        let bind = |address: Option<SocketAddr>, options: SocketOptions| {
             address
-                .map(|address| take_address(address, &options))
+                .map(|address| bind_address(address, &options))
                 .transpose()
         };
         Ok(Self {
-            node: take(node, SocketOptions::default())?,
-            links: take(links, SocketOptions::between_brokers())?,
+            node: bind(node, SocketOptions::default())?,
+            links: bind(links, SocketOptions::inter_broker())?,
         })
     }
 }
 
-fn take_address(address: SocketAddr, options: &SocketOptions) -> Result<BoundAddress, BrokerError> {
-    BoundAddress::take_patiently(address, options).map_err(|error| {
+fn bind_address(address: SocketAddr, options: &SocketOptions) -> Result<BoundAddress, BrokerError> {
+    BoundAddress::bind_with_retry(address, options).map_err(|error| {
         let remedy = match error.kind() {
             io::ErrorKind::AddrInUse => {
-                "; another program listens there: choose another port (`--kafka-port`, `--http-port`; 0 takes a free one)"
+                "; another program listens there: choose another port (`--kafka-port`, \
+                 `--http-port`; 0 selects a free port)"
             }
             _ => "",
         };
-        BrokerError::new("listening", format!("{address}: {error}{remedy}"))
+        BrokerError::new("failed to listen", format!("{address}: {error}{remedy}"))
     })
 }
 
-/// Opens the data directory. A new one is made, once the cluster is known that its broker joins, if it does.
+/// Opens or creates the data directory. A joining broker fetches the cluster ID before it creates
+/// the directory.
 fn open_directory(options: &BrokerOptions) -> Result<DataDirectory, BrokerError> {
     let broker = BrokerId(options.broker);
-    let joined = match &options.cluster {
-        Some(cluster) if !cluster.join.is_empty() && !DataDirectory::exists(&options.data_dir) => {
-            let found = support::find_cluster(&cluster.join, broker, &cluster.secret);
-            Some(found.map_err(|error| BrokerError::new("joining the cluster", error))?)
+    let joined_cluster = match &options.cluster {
+        Some(cluster)
+            if !cluster.seed_brokers.is_empty() && !DataDirectory::exists(&options.data_dir) =>
+        {
+            let cluster_id = support::find_cluster(&cluster.seed_brokers, broker, &cluster.secret);
+            Some(
+                cluster_id
+                    .map_err(|error| BrokerError::new("failed to join the cluster", error))?,
+            )
         }
         _ => None,
     };
-    let directory = DataDirectory::open(&options.data_dir, broker, joined, clock::wall());
+    let directory = DataDirectory::open(&options.data_dir, broker, joined_cluster, clock::wall());
     directory.map_err(|error| {
         let path = options.data_dir.display();
-        BrokerError::new(&format!("opening the data directory {path}"), error)
+        BrokerError::new(&format!("failed to open the data directory {path}"), error)
     })
 }
 
@@ -531,7 +549,7 @@ fn support_options(
         host: options.kafka.advertised.host.clone(),
         port,
     };
-    let process = ProcessId(random_id());
+    let incarnation = IncarnationId(random_id());
     let broker = BrokerId(options.broker);
     let mut addresses = vec![
         options.kafka.registration("kafka"),
@@ -559,7 +577,7 @@ fn support_options(
             secret: cluster.secret.clone(),
             cluster: directory.cluster(),
             broker,
-            process,
+            incarnation,
         },
         listen: cluster.listen,
         advertised: Endpoint {
@@ -567,16 +585,16 @@ fn support_options(
             port: cluster.listen.port(),
         }
         .to_string(),
-        join: cluster.join.clone(),
+        seed_brokers: cluster.seed_brokers.clone(),
     });
     SupportOptions {
-        control_leader: Arc::default(),
+        controller_id: Arc::default(),
         control_faults: Arc::default(),
         peers,
         data_dir: options.data_dir.clone(),
         start: BrokerStart {
             broker,
-            process,
+            incarnation,
             zone: options.zone.clone(),
             cores: u16::try_from(options.cores).unwrap_or(u16::MAX),
             addresses,
@@ -586,13 +604,13 @@ fn support_options(
     }
 }
 
-fn face_settings(
+fn build_api_settings(
     options: &BrokerOptions,
     directory: &DataDirectory,
     defaults: TopicDefaults,
     resources: Resources,
-) -> FaceSettings {
-    FaceSettings {
+) -> ApiSettings {
+    ApiSettings {
         cluster: directory.cluster().to_string(),
         broker: BrokerId(options.broker),
         zone: options.zone.clone(),
@@ -604,27 +622,27 @@ fn face_settings(
         virtual_nodes: options.nodes.map_or(0, |nodes| nodes.count),
         resources,
         fetch_sessions_max: options.capacity.fetch_sessions_per_connection,
-        request_bytes_per_connection: options.flow.request_bytes_per_connection,
+        request_bytes_per_connection: options.io_limits.request_bytes_per_connection,
         peers: None,
-        control_leader: Arc::default(),
+        controller_id: Arc::default(),
         control_faults: Arc::default(),
     }
 }
 
-/// The life of one core.
+/// The main loop of one core.
 async fn run(setup: CoreSetup) {
-    let disk = Disk::new(&setup.data_dir, setup.faces.resources.open_files);
+    let disk = Disk::new(&setup.data_dir, setup.api_settings.resources.open_files);
     let shard = Shard::new(
         setup.settings,
         setup.image,
         disk,
         setup.senders,
         setup.to_support,
-        setup.faces,
+        setup.api_settings,
     );
-    let listens = listen(&shard, setup.faces_bound, setup.addresses);
-    let failed = listens.is_err();
-    let _ = setup.listening.send(listens);
+    let listen_result = listen(&shard, setup.client_sockets, setup.addresses);
+    let failed = listen_result.is_err();
+    let _ = setup.listening.send(listen_result);
     if failed {
         return;
     }
@@ -633,11 +651,11 @@ async fn run(setup: CoreSetup) {
         if matches!(message, ToCore::Finish) {
             break;
         }
-        if let Some((accepted, face)) = shard.on_message(message) {
-            serve(&shard, accepted, face, None);
+        if let Some((accepted, protocol)) = shard.on_message(message) {
+            serve(&shard, accepted, protocol, None);
         }
     }
-    shard.finish(STOP_PATIENCE).await;
+    shard.finish(SHUTDOWN_TIMEOUT).await;
 }
 
 async fn log_recovery_progress(shard: Rc<Shard>) {
@@ -652,57 +670,67 @@ async fn log_recovery_progress(shard: Rc<Shard>) {
     }
 }
 
-/// Listens at all addresses that are this core's.
+/// Starts all listeners of this core.
 fn listen(
     shard: &Rc<Shard>,
-    faces_bound: Vec<(BoundAddress, Face)>,
+    client_sockets: Vec<(BoundAddress, Protocol)>,
     addresses: CoreAddresses,
 ) -> io::Result<()> {
     if let Some((identity, bound)) = shard.settings().peers.as_ref().zip(addresses.links) {
         links::listen(shard, identity, bound)?;
     }
-    for (bound, face) in faces_bound {
-        accept_for_all(shard, bound, face)?;
+    for (bound, protocol) in client_sockets {
+        accept_round_robin(shard, bound, protocol)?;
     }
     if let Some(bound) = addresses.node {
         let node = shard.core().get();
         accept(shard, bound, move |shard, accepted| {
-            serve(shard, accepted, Face::Kafka, Some(node));
+            serve(shard, accepted, Protocol::Kafka, Some(node));
         })?;
     }
     Ok(())
 }
 
-/// Deals connections to all cores in turn. The kernel's own spreading over several listeners goes by a hash of addresses,
-/// which is uneven for few connections.
-fn accept_for_all(shard: &Rc<Shard>, bound: BoundAddress, face: Face) -> io::Result<()> {
-    let mut turn = 0_usize;
+/// Distributes connections to the cores round-robin. `SO_REUSEPORT` would distribute them by
+/// address hash, which is uneven for few connections.
+fn accept_round_robin(
+    shard: &Rc<Shard>,
+    bound: BoundAddress,
+    protocol: Protocol,
+) -> io::Result<()> {
+    let mut sequence = 0_usize;
     accept(shard, bound, move |shard, accepted| {
-        shard.deal(turn, accepted, face);
-        turn = turn.wrapping_add(1);
+        shard.dispatch_connection(sequence, accepted, protocol);
+        sequence = sequence.wrapping_add(1);
     })
 }
 
 impl Shard {
-    fn deal(self: &Rc<Self>, turn: usize, accepted: Accepted, face: Face) {
-        let index = turn % self.core_senders().len();
+    fn dispatch_connection(
+        self: &Rc<Self>,
+        sequence: usize,
+        accepted: Accepted,
+        protocol: Protocol,
+    ) {
+        let index = sequence % self.core_senders().len();
         if index == usize::from(self.core().get()) {
-            serve(self, accepted, face, None);
+            serve(self, accepted, protocol, None);
         } else if let Some(core) = self.core_senders().get(index) {
-            // A core whose inbox is full would serve it late at best: the connection is closed.
-            if core.try_send(ToCore::Accepted(accepted, face)).is_err() {
-                self.counts.refuse(ShardRefusal::Connection);
+            // A core with a full inbox is overloaded, so the connection is closed.
+            if core.try_send(ToCore::Accepted(accepted, protocol)).is_err() {
+                self.counters
+                    .record_rejection(AdmissionRejection::Connection);
             }
         }
     }
 }
 
-fn serve(shard: &Rc<Shard>, accepted: Accepted, face: Face, node: Option<u16>) {
-    let slot = shard.connection_limit.accept(face);
-    let counted = shard.count_connection(face);
+fn serve(shard: &Rc<Shard>, accepted: Accepted, protocol: Protocol, node: Option<u16>) {
+    let slot = shard.connection_limit.accept(protocol);
+    let guard = shard.track_connection(protocol);
     let stream = match accepted.into_stream() {
         Ok(stream) => stream,
-        Err(error) => return tracing::debug!(%error, "a connection ended before it was served"),
+        Err(error) => return tracing::debug!(%error, "connection closed before it was served"),
     };
     let shard = Rc::clone(shard);
     spawn_local(async move {
@@ -711,13 +739,13 @@ fn serve(shard: &Rc<Shard>, accepted: Accepted, face: Face, node: Option<u16>) {
             shard.reject_connection();
         };
         let served = async {
-            match face {
-                Face::Kafka => crate::kafka::serve(&shard, stream, node, &slot).await,
-                Face::Http => crate::http::serve(&shard, stream, &slot).await,
+            match protocol {
+                Protocol::Kafka => crate::kafka::serve(&shard, stream, node, &slot).await,
+                Protocol::Http => crate::http::serve(&shard, stream, &slot).await,
             }
         };
         futures_lite::future::or(evicted, served).await;
-        drop(counted);
+        drop(guard);
     })
     .detach();
 }

@@ -11,7 +11,7 @@ use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
 use std::rc::Rc;
 
-use crate::mesh::Face;
+use crate::mesh::Protocol;
 use crate::stop_signal::{StopSignal, StopWait};
 
 /// The connection slots of one core.
@@ -44,7 +44,7 @@ impl ConnectionLimit {
     }
 
     /// Assigns a slot to a new connection, evicting a reserve connection if necessary.
-    pub fn accept(self: &Rc<Self>, protocol: Face) -> ConnectionSlot {
+    pub fn accept(self: &Rc<Self>, protocol: Protocol) -> ConnectionSlot {
         let slot = ConnectionSlot {
             limit: Rc::clone(self),
             protocol: protocol as usize,
@@ -74,7 +74,7 @@ impl ConnectionSlot {
         if reserve.len() > limit.reserve_max
             && let Some(oldest) = reserve.pop_front()
         {
-            oldest.give();
+            oldest.trigger();
         }
         is_admin
     }
@@ -107,11 +107,11 @@ mod tests {
     #[test]
     fn reserve_evicts_the_least_recently_used_connection_of_the_same_protocol() {
         let limit = ConnectionLimit::new(1, 2);
-        let [regular, active, idle] = [Face::Kafka; 3].map(|protocol| limit.accept(protocol));
-        let http = limit.accept(Face::Http);
+        let [regular, active, idle] = [Protocol::Kafka; 3].map(|protocol| limit.accept(protocol));
+        let http = limit.accept(Protocol::Http);
         assert!(active.admit(true));
-        let newest = limit.accept(Face::Kafka);
-        let evicted = [&regular, &active, &idle, &http].map(|slot| slot.eviction.is_given());
+        let newest = limit.accept(Protocol::Kafka);
+        let evicted = [&regular, &active, &idle, &http].map(|slot| slot.eviction.is_triggered());
         assert_eq!(evicted, [false, false, true, false]);
         assert!(!newest.admit(false));
         drop(regular);

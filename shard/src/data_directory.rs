@@ -1,18 +1,21 @@
-//! The data directory: whose it is, that only one process has it open, and which topics are being
-//! deleted.
+//! The data directory: its identity file, its process lock and its topic deletion markers.
 //!
-//! It blocks: it runs before the cores start, or on a thread for blocking calls.
+//! All functions block, so they run before the cores start or on a blocking thread.
 //!
-//! A deletion's life: a mark, durable → the metadata record → the answer; and behind it the cores remove
-//! their partitions' folders → the topic's folder goes → the mark goes. Whatever of it a crash cuts off
-//! is done at the next start: of a topic that is marked and that the metadata does not know the folder
-//! goes; of one that it knows the mark goes, for the record never came to be.
+//! Deleting a topic writes a durable marker, commits the metadata record and responds. In the
+//! background, the cores then remove the partition directories, after which the topic directory and
+//! finally the marker are removed.
+//!
+//! The next start resolves a deletion that a crash interrupted. If the marked topic is absent from
+//! the metadata, its directory is removed. Otherwise the record was never committed, and only the
+//! marker is removed.
 //!
 //! Invariants:
-//! 1. A folder is removed at a start only on its topic's mark, or where the metadata knows the partition and has
-//!    no replica of it here. That it does not know a topic says nothing by itself: unreadable or unknown is
-//!    never taken for deleted.
-//! 2. A mark goes only once the topic's folder is durably gone, or the metadata still has the topic.
+//! 1. Startup removes a directory only if its topic has a marker, or if the metadata contains the
+//!    partition without a replica on this broker. A topic that is merely unknown or unreadable is
+//!    never treated as deleted.
+//! 2. A marker is removed only after the topic directory is durably removed, or if the metadata
+//!    still contains the topic.
 
 pub mod recovery;
 
@@ -20,7 +23,7 @@ use std::fs::{self, File, OpenOptions, TryLockError};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
-use corelog_engine::identity::{BrokerId, ClusterId, PartitionId, PartitionIndex, TopicId};
+use corelog_engine::ids::{BrokerId, ClusterId, PartitionId, PartitionIndex, TopicId};
 use corelog_engine::metadata::identity_file::DataDirectoryIdentity;
 use corelog_engine::time::Wall;
 
@@ -32,16 +35,16 @@ const IDENTITY_NAME: &str = "corelog.identity";
 /// Name of the lock file.
 const LOCK_NAME: &str = "lock";
 
-/// The folder of the logs, a folder for each topic.
+/// The directory of the logs, with one subdirectory per topic.
 const TOPICS_NAME: &str = "topics";
 
-/// The folder of marks: an empty file for each topic that is being deleted, named by its id.
+/// The directory of deletion markers: empty files named by topic ID.
 const DELETING_NAME: &str = "deleting";
 
-/// Folders of partitions that the broker keeps no longer, until they are removed.
+/// The directory where logs that are no longer assigned to this broker await deletion.
 const REMOVED_NAME: &str = "removed";
 
-/// Longest identity file that is read, in bytes.
+/// Maximum size of the identity file, in bytes.
 const IDENTITY_BYTES_MAX: u64 = 4096;
 
 /// An open data directory; the lock is held until it is dropped.
@@ -53,43 +56,45 @@ pub struct DataDirectory {
 }
 
 impl DataDirectory {
-    /// Whether there is a directory that belongs to a broker.
+    /// Whether `path` contains an identity file.
     pub fn exists(path: &Path) -> bool {
         path.join(IDENTITY_NAME).exists()
     }
 
-    /// Whether what was there is there no more: somebody has removed it.
-    pub fn is_gone(path: &Path) -> bool {
-        let found = fs::metadata(path.join(IDENTITY_NAME));
-        found.is_err_and(|error| error.kind() == io::ErrorKind::NotFound)
+    /// Whether the identity file is missing. Other I/O errors do not count as removal.
+    pub fn is_removed(path: &Path) -> bool {
+        let metadata = fs::metadata(path.join(IDENTITY_NAME));
+        metadata.is_err_and(|error| error.kind() == io::ErrorKind::NotFound)
     }
 
-    /// Opens the directory of `broker`, making it if it is new: for the cluster that takes it in, or for a new one.
+    /// Opens or creates the directory of `broker`. A new directory belongs to `joined_cluster`, or
+    /// to a new cluster if that is `None`.
     ///
     /// # Errors
-    /// If another process has it open, it belongs to another broker or a newer build, its identity
-    /// cannot be read, or the file system refuses. Nothing is ever made over what cannot be read.
+    /// If the directory is locked by another process, belongs to another broker or a newer version,
+    /// has an unreadable identity file, or the file system fails. An unreadable directory is never
+    /// reinitialized.
     pub fn open(
         path: &Path,
         broker: BrokerId,
-        joined: Option<ClusterId>,
+        joined_cluster: Option<ClusterId>,
         now: Wall,
     ) -> io::Result<Self> {
         create_all(path)?;
         let lock = lock(path)?;
         recovery::reject_interrupted(path)?;
-        let identity = read_or_make_identity(path, broker, joined, now)?;
+        let identity = read_or_create_identity(path, broker, joined_cluster, now)?;
         if identity.broker != broker {
             return Err(io::Error::new(
                 io::ErrorKind::InvalidData,
                 format!(
-                    "{} belongs to broker {}, this is broker {broker}: start it with its own data directory",
+                    "{} belongs to broker {}, but this is broker {broker}: start it with its own data directory",
                     path.display(),
                     identity.broker
                 ),
             ));
         }
-        refuse_lost_metadata(path)?;
+        reject_missing_metadata(path)?;
         Ok(Self {
             path: path.to_path_buf(),
             identity,
@@ -97,12 +102,12 @@ impl DataDirectory {
         })
     }
 
-    /// Where it is.
+    /// The path of the directory.
     pub fn path(&self) -> &Path {
         &self.path
     }
 
-    /// The cluster it belongs to.
+    /// The ID of the cluster that the directory belongs to.
     pub fn cluster(&self) -> ClusterId {
         self.identity.cluster
     }
@@ -125,15 +130,15 @@ fn lock(path: &Path) -> io::Result<File> {
     Ok(lock)
 }
 
-fn read_or_make_identity(
+fn read_or_create_identity(
     path: &Path,
     broker: BrokerId,
-    joined: Option<ClusterId>,
+    joined_cluster: Option<ClusterId>,
     now: Wall,
 ) -> io::Result<DataDirectoryIdentity> {
     let name = path.join(IDENTITY_NAME);
     match fs::metadata(&name) {
-        Ok(found) if found.len() <= IDENTITY_BYTES_MAX => {
+        Ok(metadata) if metadata.len() <= IDENTITY_BYTES_MAX => {
             let bytes = fs::read(&name)?;
             DataDirectoryIdentity::decode(&bytes).map_err(|error| {
                 io::Error::new(
@@ -144,12 +149,15 @@ fn read_or_make_identity(
         }
         Ok(_) => Err(io::Error::new(
             io::ErrorKind::InvalidData,
-            format!("{} is no identity file", name.display()),
+            format!(
+                "{} is not an identity file: it exceeds {IDENTITY_BYTES_MAX} bytes",
+                name.display()
+            ),
         )),
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
-            refuse_orphaned(path)?;
+            reject_missing_identity(path)?;
             let identity = DataDirectoryIdentity {
-                cluster: joined.unwrap_or_else(|| ClusterId(random_id())),
+                cluster: joined_cluster.unwrap_or_else(|| ClusterId(random_id())),
                 broker,
                 created_at_ms: now.0,
             };
@@ -160,14 +168,16 @@ fn read_or_make_identity(
     }
 }
 
-/// A directory with logs or metadata but no identity has lost a file; it is not a new one.
-fn refuse_orphaned(path: &Path) -> io::Result<()> {
-    for kept in [TOPICS_NAME, "control"] {
-        if path.join(kept).exists() {
+/// Fails if the directory has logs or metadata: its identity file was lost and must not be
+/// regenerated.
+fn reject_missing_identity(path: &Path) -> io::Result<()> {
+    for name in [TOPICS_NAME, "control"] {
+        if path.join(name).exists() {
             return Err(io::Error::new(
                 io::ErrorKind::InvalidData,
                 format!(
-                    "{} has data but no {IDENTITY_NAME}: restore that file, or move the directory away to start anew",
+                    "{} has data but no {IDENTITY_NAME}: restore that file, or move the \
+                     directory away to start empty",
                     path.display()
                 ),
             ));
@@ -176,14 +186,13 @@ fn refuse_orphaned(path: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Logs without metadata are a loss, not a new broker: what would be made over them knows none of
-/// their topics.
-fn refuse_lost_metadata(path: &Path) -> io::Result<()> {
+/// Fails if logs exist without metadata. A new metadata store would not contain their topics.
+fn reject_missing_metadata(path: &Path) -> io::Result<()> {
     let metadata = path
         .join("control")
         .join(corelog_control::METADATA_FILE_NAME);
-    let is_there = match fs::metadata(&metadata) {
-        Ok(found) => found.len() > 0,
+    let exists = match fs::metadata(&metadata) {
+        Ok(stat) => stat.len() > 0,
         Err(error) if error.kind() == io::ErrorKind::NotFound => false,
         Err(error) => return Err(error),
     };
@@ -192,12 +201,12 @@ fn refuse_lost_metadata(path: &Path) -> io::Result<()> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => false,
         Err(error) => return Err(error),
     };
-    if has_topics && !is_there {
+    if has_topics && !exists {
         return Err(io::Error::new(
             io::ErrorKind::InvalidData,
             format!(
                 "{} is missing or empty, but there are topics. On a single broker, restore that file. In a cluster, \
-                 move the data directory away and start with `join` to rebuild this broker from the others",
+                 move the data directory away and start with `seed_brokers` to rebuild this broker from the others",
                 metadata.display()
             ),
         ));
@@ -205,128 +214,133 @@ fn refuse_lost_metadata(path: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Marks a topic as one that is being deleted, durably. Comes before the metadata record.
+/// Durably creates a topic's deletion marker. Must precede the metadata record.
 ///
 /// # Errors
-/// Whatever the file system says; there may be a mark or none then.
+/// File system errors. The marker may or may not exist afterward.
 pub fn mark_deletion(root: &Path, topic: TopicId) -> io::Result<()> {
-    let folder = root.join(DELETING_NAME);
-    create_all(&folder)?;
-    File::create(folder.join(topic.to_string()))?.sync_all()?;
-    File::open(&folder)?.sync_all()
+    let directory = root.join(DELETING_NAME);
+    create_all(&directory)?;
+    File::create(directory.join(topic.to_string()))?.sync_all()?;
+    File::open(&directory)?.sync_all()
 }
 
-/// As [`mark_deletion`], of a topic that is deleted already, if there is anything of it.
+/// Calls [`mark_deletion`] for an already deleted topic if its directory exists.
 ///
 /// # Errors
-/// As [`mark_deletion`].
-pub fn mark_if_there(root: &Path, topic: TopicId) -> io::Result<()> {
+/// See [`mark_deletion`].
+pub fn mark_deletion_if_exists(root: &Path, topic: TopicId) -> io::Result<()> {
     match root.join(TOPICS_NAME).join(topic.to_string()).exists() {
         true => mark_deletion(root, topic),
         false => Ok(()),
     }
 }
 
-/// Takes a topic's mark away, durably: it is not deleted, or nothing of it is left.
+/// Durably removes a topic's deletion marker after the deletion was aborted or completed.
 ///
 /// # Errors
-/// Whatever the file system says.
+/// File system errors.
 pub fn unmark_deletion(root: &Path, topic: TopicId) -> io::Result<()> {
-    let folder = root.join(DELETING_NAME);
-    missing_is_fine(fs::remove_file(folder.join(topic.to_string())))?;
-    missing_is_fine(File::open(&folder).and_then(|folder| folder.sync_all()))
+    let directory = root.join(DELETING_NAME);
+    ignore_not_found(fs::remove_file(directory.join(topic.to_string())))?;
+    ignore_not_found(File::open(&directory).and_then(|directory| directory.sync_all()))
 }
 
-/// Removes what is left of a topic that is marked, deleted, and no longer open on any core; then its
-/// mark.
+/// Removes the directory of a deleted topic, then its marker. No core may have the topic open.
 ///
 /// # Errors
-/// Whatever the file system says; the mark is still there then.
+/// File system errors. The marker remains in that case.
 pub fn finish_deletion(root: &Path, topic: TopicId) -> io::Result<()> {
     let topics = root.join(TOPICS_NAME);
-    missing_is_fine(fs::remove_dir_all(topics.join(topic.to_string())))?;
-    missing_is_fine(File::open(&topics).and_then(|topics| topics.sync_all()))?;
+    ignore_not_found(fs::remove_dir_all(topics.join(topic.to_string())))?;
+    ignore_not_found(File::open(&topics).and_then(|topics| topics.sync_all()))?;
     unmark_deletion(root, topic)
 }
 
-/// What a start finds of deletions and of folders.
+/// The result of [`scan_deletions`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Leftovers {
-    /// Topics whose deletion is in the metadata and is to be finished ([`finish_deletion`]).
+pub struct DeletionScan {
+    /// Topics that are deleted in the metadata and still need [`finish_deletion`].
     pub deleted: Vec<TopicId>,
-    /// Names beside the topics' folders that neither metadata nor a mark explains. They stay.
-    pub unexplained: Vec<String>,
+    /// Entries of the topics directory that have neither metadata nor a marker. They are not
+    /// removed.
+    pub unknown: Vec<String>,
 }
 
-/// Looks for deletions that the process before this one did not finish. A mark of a topic that the
-/// metadata, read to its end, still has is taken away.
+/// Finds deletions that the previous process did not finish, and removes the markers of topics that
+/// still exist. `is_known` must reflect the complete metadata log.
 ///
 /// # Errors
-/// Whatever the file system says.
-pub fn leftovers(root: &Path, is_known: impl Fn(TopicId) -> bool) -> io::Result<Leftovers> {
-    let mut found = Leftovers::default();
-    for name in names_in(&root.join(DELETING_NAME))? {
-        match topic_named(&name) {
+/// File system errors.
+pub fn scan_deletions(root: &Path, is_known: impl Fn(TopicId) -> bool) -> io::Result<DeletionScan> {
+    let mut scan = DeletionScan::default();
+    for name in list_names(&root.join(DELETING_NAME))? {
+        match parse_topic_id(&name) {
             Some(topic) if is_known(topic) => unmark_deletion(root, topic)?,
-            Some(topic) => found.deleted.push(topic),
+            Some(topic) => scan.deleted.push(topic),
             None => {}
         }
     }
-    for name in names_in(&root.join(TOPICS_NAME))? {
-        let topic = topic_named(&name);
-        let explains = |topic| is_known(topic) || found.deleted.contains(&topic);
-        if !topic.is_some_and(explains) {
-            found.unexplained.push(name);
+    for name in list_names(&root.join(TOPICS_NAME))? {
+        let topic = parse_topic_id(&name);
+        let is_expected = |topic| is_known(topic) || scan.deleted.contains(&topic);
+        if !topic.is_some_and(is_expected) {
+            scan.unknown.push(name);
         }
     }
-    Ok(found)
+    Ok(scan)
 }
 
-/// Puts the folders of partitions aside that this broker keeps no longer: they were taken from it while it was down.
-/// One durable rename each, so that a core can begin such a partition anew at any time; [`remove_put_aside`] takes
-/// its time. `is_kept` knows the topics of which it decides; others are left alone. Returns how many there were.
+/// Moves the logs of partitions that were reassigned while this broker was down to `removed/`, and
+/// returns their number.
+///
+/// Each move is one durable rename, so a core can recreate the partition without waiting for
+/// [`delete_unassigned_logs`]. Partitions for which `is_assigned` returns `None` are not moved.
 ///
 /// # Errors
-/// Whatever the file system says.
-pub fn put_aside(root: &Path, is_kept: impl Fn(PartitionId) -> Option<bool>) -> io::Result<usize> {
+/// File system errors.
+pub fn move_unassigned_logs(
+    root: &Path,
+    is_assigned: impl Fn(PartitionId) -> Option<bool>,
+) -> io::Result<usize> {
     let (topics, removed) = (root.join(TOPICS_NAME), root.join(REMOVED_NAME));
     let mut count = 0;
-    for topic in names_in(&topics)?
+    for topic in list_names(&topics)?
         .iter()
-        .filter_map(|name| topic_named(name))
+        .filter_map(|name| parse_topic_id(name))
     {
-        let folder = topics.join(topic.to_string());
-        let names = names_in(&folder)?;
-        let partitions = names.iter().filter_map(|name| partition_named(name));
-        let is_foreign = |partition: &PartitionIndex| {
+        let directory = topics.join(topic.to_string());
+        let names = list_names(&directory)?;
+        let partitions = names.iter().filter_map(|name| parse_partition_index(name));
+        let is_unassigned = |partition: &PartitionIndex| {
             let partition = *partition;
-            is_kept(PartitionId { topic, partition }) == Some(false)
+            is_assigned(PartitionId { topic, partition }) == Some(false)
         };
-        let mut any = false;
-        for partition in partitions.filter(is_foreign) {
+        let mut has_moved = false;
+        for partition in partitions.filter(is_unassigned) {
             create_all(&removed)?;
-            // An earlier one may still be there.
-            let aside = |number: u32| removed.join(format!("{topic}-{partition}-{number}"));
-            let free = (0..).map(aside).find(|path| !path.exists());
-            if let Some(free) = free {
-                fs::rename(folder.join(partition.to_string()), free)?;
-                any = true;
+            // An earlier log of the same partition may still await deletion.
+            let candidate = |number: u32| removed.join(format!("{topic}-{partition}-{number}"));
+            let destination = (0..).map(candidate).find(|path| !path.exists());
+            if let Some(destination) = destination {
+                fs::rename(directory.join(partition.to_string()), destination)?;
+                has_moved = true;
                 count += 1;
             }
         }
-        if any {
+        if has_moved {
             File::open(&removed)?.sync_all()?;
-            File::open(&folder)?.sync_all()?;
+            File::open(&directory)?.sync_all()?;
         }
     }
     Ok(count)
 }
 
-/// Deletes the logs that [`put_aside`] moved, except those for which `is_needed` holds. Returns the remaining directories.
+/// Deletes the logs that [`move_unassigned_logs`] moved, except those for which `is_needed` holds. Returns the remaining directories.
 ///
 /// # Errors
 /// File system errors. The next start deletes the rest.
-pub fn remove_put_aside(
+pub fn delete_unassigned_logs(
     root: &Path,
     is_needed: impl Fn(PartitionId) -> bool,
 ) -> io::Result<Vec<PathBuf>> {
@@ -334,28 +348,28 @@ pub fn remove_put_aside(
     let partition_of = |name: &str| {
         let (topic, partition) = name.rsplit_once('-')?.0.rsplit_once('-')?;
         Some(PartitionId {
-            topic: topic_named(topic)?,
-            partition: partition_named(partition)?,
+            topic: parse_topic_id(topic)?,
+            partition: parse_partition_index(partition)?,
         })
     };
-    let mut kept = Vec::new();
-    for name in names_in(&removed)? {
+    let mut retained = Vec::new();
+    for name in list_names(&removed)? {
         match partition_of(&name).map(&is_needed) {
-            Some(true) => kept.push(removed.join(name)),
+            Some(true) => retained.push(removed.join(name)),
             Some(false) => fs::remove_dir_all(removed.join(name))?,
             None => {}
         }
     }
-    if kept.is_empty() {
-        missing_is_fine(fs::remove_dir_all(removed))?;
+    if retained.is_empty() {
+        ignore_not_found(fs::remove_dir_all(removed))?;
     }
-    Ok(kept)
+    Ok(retained)
 }
 
-/// The names in a folder, in order; none if there is no folder. Names that are not UTF-8 are none of
-/// ours.
-fn names_in(folder: &Path) -> io::Result<Vec<String>> {
-    let entries = match fs::read_dir(folder) {
+/// Returns the sorted entry names of a directory, or none if it does not exist. Skips names that
+/// are not UTF-8, which the broker never creates.
+fn list_names(directory: &Path) -> io::Result<Vec<String>> {
+    let entries = match fs::read_dir(directory) {
         Ok(entries) => entries,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
         Err(error) => return Err(error),
@@ -368,37 +382,37 @@ fn names_in(folder: &Path) -> io::Result<Vec<String>> {
     Ok(names)
 }
 
-/// The topic whose id is written so, and in no other way.
-fn topic_named(name: &str) -> Option<TopicId> {
+/// Accepts only the canonical form of the ID.
+fn parse_topic_id(name: &str) -> Option<TopicId> {
     let number = u128::from_str_radix(name, 16).ok()?;
     let topic = TopicId(number.to_be_bytes());
     (topic.to_string() == name).then_some(topic)
 }
 
-/// The partition whose number is written so, and in no other way.
-fn partition_named(name: &str) -> Option<PartitionIndex> {
+/// Accepts only the canonical form of the index.
+fn parse_partition_index(name: &str) -> Option<PartitionIndex> {
     let number: u32 = name.parse().ok()?;
     (number.to_string() == name).then_some(PartitionIndex(number))
 }
 
-fn missing_is_fine(result: io::Result<()>) -> io::Result<()> {
+fn ignore_not_found(result: io::Result<()>) -> io::Result<()> {
     match result {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
         other => other,
     }
 }
 
-/// Writes a new file aside, syncs it, gives it its name, and syncs the folder.
-fn write_durably(folder: &Path, name: &str, content: &[u8]) -> io::Result<()> {
-    let aside = folder.join(format!("{name}.aside"));
-    let mut file = File::create(&aside)?;
+/// Writes a temporary file, syncs it, renames it and syncs the directory.
+fn write_durably(directory: &Path, name: &str, content: &[u8]) -> io::Result<()> {
+    let temporary = directory.join(format!("{name}.aside"));
+    let mut file = File::create(&temporary)?;
     file.write_all(content)?;
     file.sync_all()?;
-    fs::rename(&aside, folder.join(name))?;
-    File::open(folder)?.sync_all()
+    fs::rename(&temporary, directory.join(name))?;
+    File::open(directory)?.sync_all()
 }
 
-/// Makes a folder and its missing parents, and syncs the folder above each.
+/// Creates a directory and its missing ancestors, and syncs the parent of each.
 pub fn create_all(path: &Path) -> io::Result<()> {
     if path.is_dir() {
         return Ok(());
@@ -420,24 +434,24 @@ pub fn create_all(path: &Path) -> io::Result<()> {
 mod tests {
     use super::*;
 
-    const GONE: TopicId = TopicId([0x1d; 16]);
-    const KEPT: TopicId = TopicId([0x2d; 16]);
+    const DELETED: TopicId = TopicId([0x1d; 16]);
+    const LIVE: TopicId = TopicId([0x2d; 16]);
     const UNKNOWN: TopicId = TopicId([0x3d; 16]);
 
-    /// A data directory in memory or wherever temporary files are; removed at the end.
+    /// A temporary data directory, removed on drop.
     struct Scratch(PathBuf);
 
     impl Scratch {
-        /// With a folder of two partitions for each topic.
+        /// Creates two partition directories for each topic.
         fn new(name: &str) -> Self {
             let name = format!("corelog-deletions-{name}-{}", std::process::id());
             let root = std::env::temp_dir().join(name);
             let _ = fs::remove_dir_all(&root);
-            for topic in [GONE, KEPT, UNKNOWN] {
+            for topic in [DELETED, LIVE, UNKNOWN] {
                 for partition in 0..2 {
-                    let folder = root.join(format!("topics/{topic}/{partition}"));
-                    fs::create_dir_all(&folder).unwrap();
-                    fs::write(folder.join("state"), b"state").unwrap();
+                    let directory = root.join(format!("topics/{topic}/{partition}"));
+                    fs::create_dir_all(&directory).unwrap();
+                    fs::write(directory.join("state"), b"state").unwrap();
                 }
             }
             Self(root)
@@ -452,17 +466,17 @@ mod tests {
             fs::remove_dir_all(self.0.join(format!("topics/{topic}/{partition}"))).unwrap();
         }
 
-        fn marks(&self) -> Vec<String> {
-            names_in(&self.0.join(DELETING_NAME)).unwrap()
+        fn markers(&self) -> Vec<String> {
+            list_names(&self.0.join(DELETING_NAME)).unwrap()
         }
 
-        /// A start of the broker, whose metadata has these topics.
-        fn start(&self, known: &[TopicId]) -> Leftovers {
-            let found = leftovers(&self.0, |topic| known.contains(&topic)).unwrap();
-            for topic in &found.deleted {
+        /// Simulates a broker start with the `known` topics in the metadata.
+        fn start(&self, known: &[TopicId]) -> DeletionScan {
+            let scan = scan_deletions(&self.0, |topic| known.contains(&topic)).unwrap();
+            for topic in &scan.deleted {
                 finish_deletion(&self.0, *topic).unwrap();
             }
-            found
+            scan
         }
     }
 
@@ -472,115 +486,115 @@ mod tests {
         }
     }
 
-    /// The steps of a deletion, each of which a crash may come behind.
+    /// The steps of a deletion. A crash may follow any of them.
     const STEPS: [fn(&Scratch); 6] = [
-        |scratch| mark_deletion(&scratch.0, GONE).unwrap(),
-        // The metadata record is durable; on the disk nothing changes.
+        |scratch| mark_deletion(&scratch.0, DELETED).unwrap(),
+        // The metadata record is committed, which does not change these directories.
         |_| {},
-        |scratch| scratch.remove_partition(GONE, 1),
-        |scratch| scratch.remove_partition(GONE, 0),
-        |scratch| fs::remove_dir(scratch.0.join(format!("topics/{GONE}"))).unwrap(),
-        |scratch| unmark_deletion(&scratch.0, GONE).unwrap(),
+        |scratch| scratch.remove_partition(DELETED, 1),
+        |scratch| scratch.remove_partition(DELETED, 0),
+        |scratch| fs::remove_dir(scratch.0.join(format!("topics/{DELETED}"))).unwrap(),
+        |scratch| unmark_deletion(&scratch.0, DELETED).unwrap(),
     ];
 
     #[test]
-    fn a_deletion_cut_off_by_a_crash_is_finished_at_the_next_start() {
+    fn interrupted_deletion_completes_at_next_start() {
         for done in 2..=STEPS.len() {
             let scratch = Scratch::new(&format!("finished-{done}"));
             STEPS[..done].iter().for_each(|step| step(&scratch));
-            scratch.start(&[KEPT]);
-            assert_eq!(scratch.partitions(GONE), None, "behind step {done}");
-            assert!(scratch.marks().is_empty());
-            assert_eq!(scratch.partitions(KEPT), Some(2));
+            scratch.start(&[LIVE]);
+            assert_eq!(scratch.partitions(DELETED), None, "after step {done}");
+            assert!(scratch.markers().is_empty());
+            assert_eq!(scratch.partitions(LIVE), Some(2));
             assert_eq!(scratch.partitions(UNKNOWN), Some(2));
         }
     }
 
     #[test]
-    fn a_deletion_that_did_not_reach_the_metadata_has_not_happened() {
+    fn uncommitted_deletion_is_rolled_back() {
         for done in 0..=1 {
-            let scratch = Scratch::new(&format!("unhappened-{done}"));
+            let scratch = Scratch::new(&format!("uncommitted-{done}"));
             STEPS[..done].iter().for_each(|step| step(&scratch));
-            scratch.start(&[GONE, KEPT]);
-            assert_eq!(scratch.partitions(GONE), Some(2), "behind step {done}");
-            assert!(scratch.marks().is_empty());
-            // Nor does it happen later, should the metadata be lost or put back.
+            scratch.start(&[DELETED, LIVE]);
+            assert_eq!(scratch.partitions(DELETED), Some(2), "after step {done}");
+            assert!(scratch.markers().is_empty());
+            // The topic also survives if the metadata is later lost or rolled back.
             scratch.start(&[]);
-            assert_eq!(scratch.partitions(GONE), Some(2));
+            assert_eq!(scratch.partitions(DELETED), Some(2));
         }
     }
 
     #[test]
-    fn a_crash_while_a_deletion_is_finished_leaves_it_to_the_next_start() {
+    fn deletion_cleanup_resumes_after_a_second_crash() {
         let scratch = Scratch::new("twice");
         STEPS[..2].iter().for_each(|step| step(&scratch));
-        // Some of the files are gone.
-        fs::remove_file(scratch.0.join(format!("topics/{GONE}/0/state"))).unwrap();
+        // The cleanup has removed only some files.
+        fs::remove_file(scratch.0.join(format!("topics/{DELETED}/0/state"))).unwrap();
         assert_eq!(
-            leftovers(&scratch.0, |topic| topic == KEPT)
+            scan_deletions(&scratch.0, |topic| topic == LIVE)
                 .unwrap()
                 .deleted,
-            [GONE]
+            [DELETED]
         );
-        scratch.start(&[KEPT]);
-        assert_eq!(scratch.partitions(GONE), None);
-        assert_eq!(scratch.start(&[KEPT]).deleted, []);
+        scratch.start(&[LIVE]);
+        assert_eq!(scratch.partitions(DELETED), None);
+        assert_eq!(scratch.start(&[LIVE]).deleted, []);
     }
 
     #[test]
-    fn a_partition_taken_from_a_broker_while_it_was_down_leaves_nothing_behind() {
-        let scratch = Scratch::new("aside");
-        fs::write(scratch.0.join(format!("topics/{KEPT}/notes")), b"").unwrap();
-        let is_kept = |partition: PartitionId| match partition.topic {
-            KEPT => Some(partition.partition.0 == 0),
-            GONE => Some(true),
+    fn partition_reassigned_during_downtime_is_removed() {
+        let scratch = Scratch::new("reassigned");
+        fs::write(scratch.0.join(format!("topics/{LIVE}/notes")), b"").unwrap();
+        let is_assigned = |partition: PartitionId| match partition.topic {
+            LIVE => Some(partition.partition.0 == 0),
+            DELETED => Some(true),
             _ => None,
         };
-        assert_eq!(put_aside(&scratch.0, is_kept).unwrap(), 1);
-        // A core begins it anew, and it is taken again before the first one is removed.
-        fs::create_dir(scratch.0.join(format!("topics/{KEPT}/1"))).unwrap();
-        assert_eq!(put_aside(&scratch.0, is_kept).unwrap(), 1);
-        assert_eq!(put_aside(&scratch.0, is_kept).unwrap(), 0);
-        assert_eq!(names_in(&scratch.0.join(REMOVED_NAME)).unwrap().len(), 2);
-        let kept = remove_put_aside(&scratch.0, |id| id.topic == KEPT).unwrap();
-        assert_eq!(kept.iter().filter(|path| path.exists()).count(), 2);
-        remove_put_aside(&scratch.0, |_| false).unwrap();
-        remove_put_aside(&scratch.0, |_| false).unwrap();
+        assert_eq!(move_unassigned_logs(&scratch.0, is_assigned).unwrap(), 1);
+        // The partition is recreated and reassigned again before its first log is deleted.
+        fs::create_dir(scratch.0.join(format!("topics/{LIVE}/1"))).unwrap();
+        assert_eq!(move_unassigned_logs(&scratch.0, is_assigned).unwrap(), 1);
+        assert_eq!(move_unassigned_logs(&scratch.0, is_assigned).unwrap(), 0);
+        assert_eq!(list_names(&scratch.0.join(REMOVED_NAME)).unwrap().len(), 2);
+        let retained = delete_unassigned_logs(&scratch.0, |id| id.topic == LIVE).unwrap();
+        assert_eq!(retained.iter().filter(|path| path.exists()).count(), 2);
+        delete_unassigned_logs(&scratch.0, |_| false).unwrap();
+        delete_unassigned_logs(&scratch.0, |_| false).unwrap();
         assert!(!scratch.0.join(REMOVED_NAME).exists());
-        let left = names_in(&scratch.0.join(format!("topics/{KEPT}"))).unwrap();
-        assert_eq!(left, ["0", "notes"]);
-        let others = [GONE, UNKNOWN].map(|topic| scratch.partitions(topic));
+        let remaining = list_names(&scratch.0.join(format!("topics/{LIVE}"))).unwrap();
+        assert_eq!(remaining, ["0", "notes"]);
+        let others = [DELETED, UNKNOWN].map(|topic| scratch.partitions(topic));
         assert_eq!(others, [Some(2), Some(2)]);
     }
 
     #[test]
-    fn a_folder_that_nothing_explains_is_told_and_stays() {
-        let scratch = Scratch::new("unexplained");
+    fn unknown_directory_is_reported_and_kept() {
+        let scratch = Scratch::new("unknown");
         fs::create_dir(scratch.0.join("topics/lost+found")).unwrap();
         fs::create_dir(scratch.0.join(DELETING_NAME)).unwrap();
         let upper = UNKNOWN.to_string().to_uppercase();
-        for no_mark in ["notes", "3d", &upper, &format!("{UNKNOWN}.aside")] {
-            fs::write(scratch.0.join(DELETING_NAME).join(no_mark), b"").unwrap();
+        for invalid_marker in ["notes", "3d", &upper, &format!("{UNKNOWN}.aside")] {
+            fs::write(scratch.0.join(DELETING_NAME).join(invalid_marker), b"").unwrap();
         }
-        let found = scratch.start(&[KEPT, GONE]);
+        let scan = scratch.start(&[LIVE, DELETED]);
         let lost = String::from("lost+found");
-        assert_eq!(found.unexplained, [UNKNOWN.to_string(), lost]);
-        assert_eq!(found.deleted, []);
+        assert_eq!(scan.unknown, [UNKNOWN.to_string(), lost]);
+        assert_eq!(scan.deleted, []);
         assert_eq!(scratch.partitions(UNKNOWN), Some(2));
-        assert_eq!(scratch.marks().len(), 4);
+        assert_eq!(scratch.markers().len(), 4);
     }
 
     #[test]
-    fn a_topic_without_a_folder_is_deleted_too() {
-        let scratch = Scratch::new("unbegun");
-        let unbegun = TopicId([0x4d; 16]);
-        mark_deletion(&scratch.0, unbegun).unwrap();
-        mark_deletion(&scratch.0, unbegun).unwrap();
-        assert_eq!(scratch.start(&[KEPT, GONE]).deleted, [unbegun]);
-        assert!(scratch.marks().is_empty());
+    fn deletion_succeeds_without_a_topic_directory() {
+        let scratch = Scratch::new("uninitialized");
+        let uninitialized = TopicId([0x4d; 16]);
+        mark_deletion(&scratch.0, uninitialized).unwrap();
+        mark_deletion(&scratch.0, uninitialized).unwrap();
+        assert_eq!(scratch.start(&[LIVE, DELETED]).deleted, [uninitialized]);
+        assert!(scratch.markers().is_empty());
         fs::remove_dir_all(scratch.0.join(TOPICS_NAME)).unwrap();
-        mark_deletion(&scratch.0, unbegun).unwrap();
-        assert_eq!(scratch.start(&[]).deleted, [unbegun]);
-        assert!(scratch.marks().is_empty());
+        mark_deletion(&scratch.0, uninitialized).unwrap();
+        assert_eq!(scratch.start(&[]).deleted, [uninitialized]);
+        assert!(scratch.markers().is_empty());
     }
 }

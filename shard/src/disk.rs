@@ -1,6 +1,6 @@
-//! Performs the engine's disk requests on one core. Chooses nothing.
+//! Executes the engine's disk requests on one core.
 //!
-//! Invariant: a request is answered after what it promises holds on stable storage.
+//! Invariant: a request completes only after its durability guarantee holds on stable storage.
 
 use std::cell::RefCell;
 use std::collections::{HashMap, VecDeque};
@@ -8,23 +8,23 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use corelog_engine::disk::{
-    DiskError, DiskReply, DiskRequest, DiskResult, FileId, LogFile, Space, folder_path,
+    DiskError, DiskReply, DiskRequest, DiskResult, FileId, LogFile, Preallocation, directory_path,
 };
-use corelog_engine::identity::{PartitionId, Position};
+use corelog_engine::ids::{PartitionId, Position};
 
-use crate::folders::Folders;
-use crate::uring::directory::ASIDE_ENDING;
-use crate::uring::{DirectBuffer, DirectFile, WriteOrder, directory, next_turn};
+use crate::directories::Directories;
+use crate::uring::directory::TEMP_SUFFIX;
+use crate::uring::{DirectBuffer, DirectFile, SyncMode, directory, yield_now};
 
-/// Zeros are written ahead in pieces of this many bytes.
-const ZERO_PIECE_BYTES: u64 = 1 << 20;
+/// Size of each write when preallocating with zeros, in bytes.
+const ZERO_CHUNK_BYTES: u64 = 1 << 20;
 
-/// One core's way to the data directory.
+/// One core's handle to the data directory.
 #[derive(Debug)]
 pub struct Disk {
     root: PathBuf,
     open: RefCell<OpenFiles>,
-    folders: Folders,
+    directories: Directories,
     files_open_max: usize,
 }
 
@@ -35,12 +35,13 @@ struct OpenFiles {
 }
 
 impl Disk {
-    /// A way to the data directory at `root` that keeps up to `files_open_max` files open.
+    /// Creates a handle to the data directory at `root` that keeps up to `files_open_max` files
+    /// open.
     pub fn new(root: &Path, files_open_max: usize) -> Self {
         Self {
             root: root.to_path_buf(),
             open: RefCell::default(),
-            folders: Folders::new(root),
+            directories: Directories::new(root),
             files_open_max,
         }
     }
@@ -50,10 +51,9 @@ impl Disk {
         request.assert_aligned();
         match request {
             DiskRequest::List { partition } => self.list(&partition).await,
-            DiskRequest::Create {
-                file,
-                written_bytes,
-            } => done(self.create(file, written_bytes).await),
+            DiskRequest::Create { file, zeroed_bytes } => {
+                to_disk_result(self.create(file, zeroed_bytes).await)
+            }
             DiskRequest::Read {
                 file,
                 position,
@@ -63,72 +63,75 @@ impl Disk {
                 file,
                 position,
                 parts,
-            } => done(self.write(file, position, &parts).await),
+            } => to_disk_result(self.write(file, position, &parts).await),
             DiskRequest::Extend {
                 file,
                 from,
                 to,
-                space,
-            } => done(self.extend(file, from, to, space).await),
-            DiskRequest::Sync { file } => done(self.sync(file).await),
+                mode,
+            } => to_disk_result(self.extend(file, from, to, mode).await),
+            DiskRequest::Sync { file } => to_disk_result(self.sync(file).await),
             DiskRequest::Truncate { file, length_bytes } => {
-                done(self.truncate(file, length_bytes).await)
+                to_disk_result(self.truncate(file, length_bytes).await)
             }
             DiskRequest::Replace { file, content } => {
-                self.forget(&file);
-                done(self.replace(&file, content).await)
+                self.evict_file(&file);
+                to_disk_result(self.replace(&file, content).await)
             }
-            DiskRequest::Remove { partition, files } => done(self.remove(partition, &files).await),
-            DiskRequest::Turn { .. } => {
-                next_turn().await;
+            DiskRequest::Remove { partition, files } => {
+                to_disk_result(self.remove(partition, &files).await)
+            }
+            DiskRequest::Yield { .. } => {
+                yield_now().await;
                 Ok(DiskReply::Done)
             }
-            DiskRequest::RemoveFolder { partition } => {
-                self.open.borrow_mut().forget_partition(&partition);
-                self.folders.forget(&self.folder(&partition));
-                done(directory::remove_all(&self.folder(&partition)).await)
+            DiskRequest::RemoveDirectory { partition } => {
+                self.open.borrow_mut().evict_partition(&partition);
+                self.directories
+                    .invalidate(&self.partition_directory(&partition));
+                to_disk_result(directory::remove_all(&self.partition_directory(&partition)).await)
             }
         }
     }
 
-    fn folder(&self, partition: &PartitionId) -> PathBuf {
-        self.root.join(folder_path(partition))
+    fn partition_directory(&self, partition: &PartitionId) -> PathBuf {
+        self.root.join(directory_path(partition))
     }
 
     async fn list(&self, partition: &PartitionId) -> DiskResult {
-        let entries = match directory::list(&self.folder(partition)).await {
+        let entries = match directory::list(&self.partition_directory(partition)).await {
             Ok(entries) => entries,
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 return Ok(DiskReply::Files(None));
             }
             Err(error) => return Err(disk_error(&error)),
         };
-        let files = entries.iter().filter(|entry| !entry.is_folder);
-        // What a crash has left of a file that was being written: nothing else knows its name.
-        for left in files
+        let files = entries.iter().filter(|entry| !entry.is_directory);
+        // Remove temporary files left by a crash. No other code knows their names.
+        for temporary in files
             .clone()
-            .filter(|entry| entry.name.ends_with(ASIDE_ENDING))
+            .filter(|entry| entry.name.ends_with(TEMP_SUFFIX))
         {
-            let path = self.folder(partition).join(&left.name);
+            let path = self.partition_directory(partition).join(&temporary.name);
             if let Err(error) = directory::remove(&path).await {
-                tracing::warn!(path = %path.display(), %error, "a file written aside stays");
+                tracing::warn!(path = %path.display(), %error, "failed to remove a temporary file");
             }
         }
-        let known =
+        let log_files =
             files.filter_map(|entry| Some((LogFile::from_name(&entry.name)?, entry.length_bytes)));
-        let mut known: Vec<(LogFile, u64)> = known.collect();
-        known.sort_unstable();
-        Ok(DiskReply::Files(Some(known)))
+        let mut log_files: Vec<(LogFile, u64)> = log_files.collect();
+        log_files.sort_unstable();
+        Ok(DiskReply::Files(Some(log_files)))
     }
 
     async fn create(&self, id: FileId, written_bytes: u64) -> io::Result<()> {
-        let folder = self.folder(&id.partition);
-        self.folders.make(&folder).await?;
-        let file = DirectFile::create(&folder, id.file.name(), WriteOrder::SyncedWrites).await?;
-        zero(&file, 0, written_bytes).await?;
+        let directory = self.partition_directory(&id.partition);
+        self.directories.create(&directory).await?;
+        let file = DirectFile::create(&directory, id.file.name(), SyncMode::SyncedWrites).await?;
+        write_zeros(&file, 0, written_bytes).await?;
         file.fdatasync().await?;
-        self.folders.sync(&folder).await?;
-        self.keep(id, file);
+        self.directories.sync(&directory).await?;
+        self.cache_file(id, file);
         Ok(())
     }
 
@@ -136,16 +139,16 @@ impl Disk {
         if let Some(file) = self.open.borrow().by_id.get(&id) {
             return Ok(file.clone());
         }
-        let file = DirectFile::open(&self.root.join(id.path()), WriteOrder::SyncedWrites).await?;
-        self.keep(id, file.clone());
+        let file = DirectFile::open(&self.root.join(id.path()), SyncMode::SyncedWrites).await?;
+        self.cache_file(id, file.clone());
         Ok(file)
     }
 
-    fn keep(&self, id: FileId, file: DirectFile) {
-        self.open.borrow_mut().keep(id, file, self.files_open_max);
+    fn cache_file(&self, id: FileId, file: DirectFile) {
+        self.open.borrow_mut().insert(id, file, self.files_open_max);
     }
 
-    fn forget(&self, id: &FileId) {
+    fn evict_file(&self, id: &FileId) {
         self.open.borrow_mut().by_id.remove(id);
     }
 
@@ -178,14 +181,14 @@ impl Disk {
         id: FileId,
         from: Position,
         to: Position,
-        space: Space,
+        space: Preallocation,
     ) -> io::Result<()> {
         let file = self.file(id).await?;
         match space {
-            Space::Written => zero(&file, from.get(), to.get()).await,
-            Space::Reserved => match file.allocate(to.get()).await {
-                // Then the writes find the room for themselves.
-                Err(error) if cannot_reserve(&error) => Ok(()),
+            Preallocation::ZeroFilled => write_zeros(&file, from.get(), to.get()).await,
+            Preallocation::Reserved => match file.allocate(to.get()).await {
+                // Without `fallocate`, writes allocate their own blocks.
+                Err(error) if is_fallocate_unsupported(&error) => Ok(()),
                 result => result,
             },
         }
@@ -202,7 +205,9 @@ impl Disk {
     }
 
     async fn replace(&self, id: &FileId, content: bytes::Bytes) -> io::Result<()> {
-        self.folders.make(&self.folder(&id.partition)).await?;
+        self.directories
+            .create(&self.partition_directory(&id.partition))
+            .await?;
         directory::replace_small(&self.root.join(id.path()), content).await
     }
 
@@ -212,19 +217,19 @@ impl Disk {
                 partition,
                 file: *file,
             };
-            self.forget(&id);
+            self.evict_file(&id);
             directory::remove(&self.root.join(id.path())).await?;
         }
-        directory::sync_removal(&self.folder(&partition)).await
+        directory::sync_removal(&self.partition_directory(&partition)).await
     }
 }
 
 impl OpenFiles {
-    fn keep(&mut self, id: FileId, file: DirectFile, most: usize) {
+    fn insert(&mut self, id: FileId, file: DirectFile, capacity: usize) {
         if self.by_id.insert(id, file).is_none() {
             self.order.push_back(id);
         }
-        while self.by_id.len() > most || self.order.len() > 2 * most {
+        while self.by_id.len() > capacity || self.order.len() > 2 * capacity {
             let Some(oldest) = self.order.pop_front() else {
                 return;
             };
@@ -232,32 +237,31 @@ impl OpenFiles {
         }
     }
 
-    fn forget_partition(&mut self, partition: &PartitionId) {
+    fn evict_partition(&mut self, partition: &PartitionId) {
         self.by_id.retain(|id, _| id.partition != *partition);
     }
 }
 
-async fn zero(file: &DirectFile, from: u64, to: u64) -> io::Result<()> {
+async fn write_zeros(file: &DirectFile, from: u64, to: u64) -> io::Result<()> {
     let mut position = from;
     while position < to {
-        let piece = (to - position).min(ZERO_PIECE_BYTES);
-        file.write_at(DirectBuffer::zeroed(piece as usize), position)
+        let chunk_bytes = (to - position).min(ZERO_CHUNK_BYTES);
+        file.write_at(DirectBuffer::zeroed(chunk_bytes as usize), position)
             .await?;
-        position += piece;
+        position += chunk_bytes;
         if position < to {
-            next_turn().await;
+            yield_now().await;
         }
     }
     Ok(())
 }
 
-/// Whether the file system has no such thing as reserved blocks.
-fn cannot_reserve(error: &io::Error) -> bool {
+fn is_fallocate_unsupported(error: &io::Error) -> bool {
     error.kind() == io::ErrorKind::Unsupported
         || matches!(error.raw_os_error(), Some(libc::EOPNOTSUPP | libc::ENOSYS))
 }
 
-fn done(result: io::Result<()>) -> DiskResult {
+fn to_disk_result(result: io::Result<()>) -> DiskResult {
     result
         .map(|()| DiskReply::Done)
         .map_err(|error| disk_error(&error))

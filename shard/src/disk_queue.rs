@@ -1,138 +1,140 @@
-//! Which disk operations of a core are under way, and which wait.
+//! Schedules the disk operations of one core.
 //!
 //! Invariants:
-//! 1. At most [`IN_FLIGHT_MAX`] operations are under way, so that the cores of a broker do not fill the
-//!    device's queue: a submission that finds it full is handed to a kernel worker, or blocks the core.
-//! 2. Background work takes at most half of them and goes after everything else, so that removing and
-//!    recovering never keep a publish waiting for a place.
-//! 3. One large read is under way at a time, and the next one waits until the durable writes are done that were under way
-//!    when it began. The kernel serves reads first: two of 2 MiB at all times made durable writes of 100 kB wait for 26 ms
-//!    in place of 0.5 (docs/performance.md).
-//! 4. What waits is bounded by what the state asks for: a handful for each partition that the core owns, and
-//!    reads within the byte budget.
+//! 1. At most [`IN_FLIGHT_MAX`] operations are in flight, so that the cores do not fill the device
+//!    queue. A submission to a full queue is offloaded to a kernel worker or blocks the core.
+//! 2. Background work uses at most half of these slots and has the lowest priority, so that
+//!    deletion and recovery never make a publish wait for a slot.
+//! 3. At most one large read is in flight, and the next one waits for the durable writes that were
+//!    in flight when it started. The kernel prioritizes reads: two continuous 2 MiB reads raised
+//!    the latency of 100 kB durable writes from 0.5 ms to 26 ms (docs/performance.md).
+//! 4. The engine bounds the queue length: it issues a few operations per partition, plus reads
+//!    within the memory budget.
 
 use std::collections::VecDeque;
 
 use corelog_engine::disk::{DiskRequest, OperationId};
 
-/// Operations of one core that may be under way.
+/// Maximum operations in flight per core.
 pub const IN_FLIGHT_MAX: usize = 128;
-/// As many of them may be in the background.
+/// Maximum background operations in flight.
 const BACKGROUND_IN_FLIGHT_MAX: usize = IN_FLIGHT_MAX / 2;
-/// As many of them may remove folders: half of the threads that make such calls.
+/// Maximum directory removals in flight: half of the blocking pool's threads.
 const REMOVALS_IN_FLIGHT_MAX: usize = 4;
-/// As many of them may be large reads.
+/// Maximum large reads in flight.
 const LARGE_READS_IN_FLIGHT_MAX: usize = 1;
-/// From so many bytes on a read is a large one.
+/// Minimum size of a large read, in bytes.
 const LARGE_READ_BYTES: usize = 256 << 10;
 
-/// One operation.
+/// A queued disk operation.
 #[derive(Debug)]
-pub struct DiskWork {
-    /// What its completion is called.
+pub struct DiskOperation {
+    /// The ID reported with the completion.
     pub operation: OperationId,
-    /// What is to be done.
+    /// The request to execute.
     pub request: DiskRequest,
-    /// Whether it may wait for everything else.
+    /// Whether the operation has background priority.
     pub background: bool,
 }
 
-/// Who waits for whom.
+/// The scheduling class of an operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Class {
-    /// Writes that somebody waits for, and small reads.
+pub enum IoClass {
+    /// Latency-sensitive writes and small reads.
     Foreground,
-    /// Reads by those who catch up.
+    /// Catch-up reads.
     LargeRead,
-    /// Folders that go: each keeps a thread busy, which others need to make and open files.
+    /// Directory removals. Each occupies a blocking thread, which creating and opening files also
+    /// need.
     Removal,
-    /// What nobody waits for.
+    /// Operations that no request waits for.
     Background,
 }
 
-impl DiskWork {
-    /// Its class.
-    pub fn class(&self) -> Class {
+impl DiskOperation {
+    /// Returns the scheduling class.
+    pub fn class(&self) -> IoClass {
         match self.request {
-            // Writes stop where it begins until it is there.
-            DiskRequest::Extend { .. } => Class::Foreground,
-            DiskRequest::RemoveFolder { .. } => Class::Removal,
-            _ if self.background => Class::Background,
+            // Appends that reach the new range stall until it is allocated.
+            DiskRequest::Extend { .. } => IoClass::Foreground,
+            DiskRequest::RemoveDirectory { .. } => IoClass::Removal,
+            _ if self.background => IoClass::Background,
             DiskRequest::Read { length_bytes, .. } if length_bytes >= LARGE_READ_BYTES => {
-                Class::LargeRead
+                IoClass::LargeRead
             }
-            _ => Class::Foreground,
+            _ => IoClass::Foreground,
         }
     }
 }
 
 /// The operations of one class.
 #[derive(Debug, Default)]
-struct Lane {
+struct ClassQueue {
     in_flight: usize,
-    waiting: VecDeque<DiskWork>,
+    waiting: VecDeque<DiskOperation>,
 }
 
-/// The operations of one core.
+/// The disk scheduler of one core.
 #[derive(Debug, Default)]
 pub struct DiskQueue {
-    foreground: Lane,
-    large_reads: Lane,
-    removals: Lane,
-    background: Lane,
-    /// How many in the foreground have to end before the next large read begins.
-    foreground_due: usize,
+    foreground: ClassQueue,
+    large_reads: ClassQueue,
+    removals: ClassQueue,
+    background: ClassQueue,
+    /// Foreground operations that must complete before the next large read starts.
+    foreground_remaining: usize,
 }
 
 impl DiskQueue {
-    /// Takes an operation in. What [`DiskQueue::start`] gives next is to be begun at once.
-    pub fn offer(&mut self, work: DiskWork) {
-        self.lane(work.class()).waiting.push_back(work);
+    /// Queues an operation. The caller must then start the operations that
+    /// [`DiskQueue::start_next`] returns.
+    pub fn push(&mut self, work: DiskOperation) {
+        self.queue(work.class()).waiting.push_back(work);
     }
 
-    /// The next operation to begin, if there is room for one.
-    pub fn start(&mut self) -> Option<DiskWork> {
+    /// Dequeues the next operation that the limits allow, and counts it as in flight.
+    pub fn start_next(&mut self) -> Option<DiskOperation> {
         if self.in_flight() == IN_FLIGHT_MAX {
             return None;
         }
-        if let Some(work) = self.foreground.start(IN_FLIGHT_MAX) {
+        if let Some(work) = self.foreground.start_next(IN_FLIGHT_MAX) {
             return Some(work);
         }
-        if (self.foreground.in_flight == 0 || self.foreground_due == 0)
-            && let Some(work) = self.large_reads.start(LARGE_READS_IN_FLIGHT_MAX)
+        if (self.foreground.in_flight == 0 || self.foreground_remaining == 0)
+            && let Some(work) = self.large_reads.start_next(LARGE_READS_IN_FLIGHT_MAX)
         {
-            self.foreground_due = self.foreground.in_flight;
+            self.foreground_remaining = self.foreground.in_flight;
             return Some(work);
         }
-        let removal = self.removals.start(REMOVALS_IN_FLIGHT_MAX);
-        removal.or_else(|| self.background.start(BACKGROUND_IN_FLIGHT_MAX))
+        let removal = self.removals.start_next(REMOVALS_IN_FLIGHT_MAX);
+        removal.or_else(|| self.background.start_next(BACKGROUND_IN_FLIGHT_MAX))
     }
 
-    /// One that was begun is done.
+    /// Records the completion of an operation.
     ///
     /// # Panics
-    /// If none of its class was under way.
-    pub fn finish(&mut self, class: Class) {
-        let lane = self.lane(class);
+    /// If no operation of `class` is in flight.
+    pub fn finish(&mut self, class: IoClass) {
+        let queue = self.queue(class);
         assert!(
-            lane.in_flight > 0,
-            "invariant 1: an end without a beginning"
+            queue.in_flight > 0,
+            "invariant 1: finished an operation that was not started"
         );
-        lane.in_flight -= 1;
-        if class == Class::Foreground {
-            self.foreground_due = self.foreground_due.saturating_sub(1);
+        queue.in_flight -= 1;
+        if class == IoClass::Foreground {
+            self.foreground_remaining = self.foreground_remaining.saturating_sub(1);
         }
     }
 
-    /// How many are under way, and how many wait.
+    /// Returns the numbers of in-flight and queued operations.
     pub fn depths(&self) -> (usize, usize) {
-        let lanes = [
+        let queues = [
             &self.foreground,
             &self.large_reads,
             &self.removals,
             &self.background,
         ];
-        let waiting = lanes.iter().map(|lane| lane.waiting.len()).sum();
+        let waiting = queues.iter().map(|queue| queue.waiting.len()).sum();
         (self.in_flight(), waiting)
     }
 
@@ -141,18 +143,18 @@ impl DiskQueue {
         self.foreground.in_flight + self.large_reads.in_flight + others
     }
 
-    fn lane(&mut self, class: Class) -> &mut Lane {
+    fn queue(&mut self, class: IoClass) -> &mut ClassQueue {
         match class {
-            Class::Foreground => &mut self.foreground,
-            Class::LargeRead => &mut self.large_reads,
-            Class::Removal => &mut self.removals,
-            Class::Background => &mut self.background,
+            IoClass::Foreground => &mut self.foreground,
+            IoClass::LargeRead => &mut self.large_reads,
+            IoClass::Removal => &mut self.removals,
+            IoClass::Background => &mut self.background,
         }
     }
 }
 
-impl Lane {
-    fn start(&mut self, in_flight_max: usize) -> Option<DiskWork> {
+impl ClassQueue {
+    fn start_next(&mut self, in_flight_max: usize) -> Option<DiskOperation> {
         if self.in_flight >= in_flight_max {
             return None;
         }
@@ -164,55 +166,55 @@ impl Lane {
 
 #[cfg(test)]
 mod tests {
-    use corelog_engine::identity::{PartitionId, PartitionIndex, TopicId};
+    use corelog_engine::ids::{PartitionId, PartitionIndex, TopicId};
 
     use super::*;
 
-    fn work(operation: u64, background: bool) -> DiskWork {
+    fn work(operation: u64, background: bool) -> DiskOperation {
         let partition = PartitionId {
             topic: TopicId([1; 16]),
             partition: PartitionIndex(0),
         };
-        DiskWork {
+        DiskOperation {
             operation: OperationId(operation),
-            request: DiskRequest::Turn { partition },
+            request: DiskRequest::Yield { partition },
             background,
         }
     }
 
     fn started(queue: &mut DiskQueue) -> Vec<u64> {
-        std::iter::from_fn(|| queue.start())
+        std::iter::from_fn(|| queue.start_next())
             .map(|work| work.operation.0)
             .collect()
     }
 
     #[test]
-    fn no_more_is_under_way_than_may_and_ends_let_others_begin_in_order() {
+    fn in_flight_limit_holds_and_queued_operations_start_in_order() {
         let mut queue = DiskQueue::default();
         let max = IN_FLIGHT_MAX as u64;
         for operation in 0..max + 3 {
-            queue.offer(work(operation, false));
+            queue.push(work(operation, false));
         }
         assert_eq!(started(&mut queue), (0..max).collect::<Vec<_>>());
         assert_eq!(queue.depths(), (IN_FLIGHT_MAX, 3));
-        queue.finish(Class::Foreground);
-        queue.finish(Class::Foreground);
+        queue.finish(IoClass::Foreground);
+        queue.finish(IoClass::Foreground);
         assert_eq!(started(&mut queue), [max, max + 1]);
     }
 
     #[test]
-    fn background_work_takes_half_and_goes_last() {
+    fn background_work_gets_half_the_slots_and_lowest_priority() {
         let mut queue = DiskQueue::default();
         for operation in 0..IN_FLIGHT_MAX as u64 {
-            queue.offer(work(operation, true));
+            queue.push(work(operation, true));
         }
         assert_eq!(started(&mut queue).len(), BACKGROUND_IN_FLIGHT_MAX);
-        queue.offer(work(1_000, true));
-        queue.offer(work(1_001, false));
+        queue.push(work(1_000, true));
+        queue.push(work(1_001, false));
         assert_eq!(started(&mut queue), [1_001]);
-        queue.finish(Class::Background);
-        queue.offer(work(1_002, false));
-        // Room for one in the background again, and the other still goes first.
+        queue.finish(IoClass::Background);
+        queue.push(work(1_002, false));
+        // A background slot is free again, but the foreground operation still starts first.
         assert_eq!(
             started(&mut queue),
             [1_002, BACKGROUND_IN_FLIGHT_MAX as u64]
@@ -220,7 +222,7 @@ mod tests {
     }
 
     #[test]
-    fn large_reads_take_turns_with_everything_in_the_foreground() {
+    fn large_reads_alternate_with_foreground_operations() {
         let mut queue = DiskQueue::default();
         let read = |operation: u64, length_bytes: usize| {
             let mut work = work(operation, false);
@@ -230,38 +232,45 @@ mod tests {
             };
             work.request = DiskRequest::Read {
                 file,
-                position: corelog_engine::identity::Position(0),
+                position: corelog_engine::ids::Position(0),
                 length_bytes,
             };
             work
         };
         for operation in 0..4 {
-            queue.offer(read(operation, 1 << 20));
+            queue.push(read(operation, 1 << 20));
         }
-        queue.offer(read(4, 4_096));
-        queue.offer(work(5, false));
+        queue.push(read(4, 4_096));
+        queue.push(work(5, false));
         assert_eq!(started(&mut queue), [4, 5, 0]);
-        queue.finish(Class::LargeRead);
+        queue.finish(IoClass::LargeRead);
         assert!(
             started(&mut queue).is_empty(),
-            "two are still under way in the foreground"
+            "two foreground operations are still in flight"
         );
-        queue.finish(Class::Foreground);
-        assert!(started(&mut queue).is_empty(), "one is");
-        queue.finish(Class::Foreground);
+        queue.finish(IoClass::Foreground);
+        assert!(
+            started(&mut queue).is_empty(),
+            "one foreground operation is still in flight"
+        );
+        queue.finish(IoClass::Foreground);
         assert_eq!(started(&mut queue), [1]);
-        queue.finish(Class::LargeRead);
-        assert_eq!(started(&mut queue), [2], "nobody else is there");
+        queue.finish(IoClass::LargeRead);
+        assert_eq!(
+            started(&mut queue),
+            [2],
+            "no foreground operation is in flight"
+        );
     }
 
     #[test]
-    fn a_topic_that_goes_keeps_no_log_from_growing() {
+    fn topic_deletion_does_not_block_preallocation() {
         let mut queue = DiskQueue::default();
         let partition = work(0, true).request.partition();
         for operation in 0..100 {
             let mut removal = work(operation, true);
-            removal.request = DiskRequest::RemoveFolder { partition };
-            queue.offer(removal);
+            removal.request = DiskRequest::RemoveDirectory { partition };
+            queue.push(removal);
         }
         assert_eq!(started(&mut queue).len(), REMOVALS_IN_FLIGHT_MAX);
         let mut growth = work(1_000, true);
@@ -270,18 +279,18 @@ mod tests {
                 partition,
                 file: corelog_engine::disk::LogFile::State,
             },
-            from: corelog_engine::identity::Position(0),
-            to: corelog_engine::identity::Position(4_096),
-            space: corelog_engine::disk::Space::Reserved,
+            from: corelog_engine::ids::Position(0),
+            to: corelog_engine::ids::Position(4_096),
+            mode: corelog_engine::disk::Preallocation::Reserved,
         };
-        queue.offer(growth);
-        queue.offer(work(1_001, true));
+        queue.push(growth);
+        queue.push(work(1_001, true));
         assert_eq!(started(&mut queue), [1_000, 1_001]);
     }
 
     #[test]
     #[should_panic(expected = "invariant 1")]
-    fn an_end_without_a_beginning_is_noticed() {
-        DiskQueue::default().finish(Class::Foreground);
+    fn finish_without_start_panics() {
+        DiskQueue::default().finish(IoClass::Foreground);
     }
 }

@@ -1,12 +1,13 @@
-//! Requests to whoever leads a partition on another broker: clients over HTTP may ask any broker for anything. Kafka's
-//! find the leader themselves.
+//! Forwards requests to partition leaders on other brokers. HTTP clients may send any request to
+//! any broker, whereas Kafka clients find the leader themselves.
 //!
-//! One connection goes to each core that is asked, for all requests at a time.
+//! All requests to one remote core are multiplexed over one connection.
 //!
 //! Invariants:
-//! 1. Every request that was taken is answered once: by whoever leads, or here when the connection ends. A publish
-//!    that was sent and not answered is unknown, and said to be.
-//! 2. What waits to be sent, and for an answer, is bounded.
+//! 1. Every accepted request gets exactly one response: the leader's, or a local error when the
+//!    connection closes. A publish that was sent without a response is reported as having an
+//!    unknown outcome.
+//! 2. The send queue and the number of pending requests are bounded.
 
 use std::cell::RefCell;
 use std::collections::HashMap;
@@ -14,135 +15,148 @@ use std::io;
 use std::rc::Rc;
 
 use bytes::{Bytes, BytesMut};
-use corelog_control::hello::Lane;
-use corelog_engine::identity::{BrokerId, CoreIndex};
+use corelog_control::handshake::ConnectionKind;
+use corelog_engine::ids::{BrokerId, CoreIndex};
 use corelog_engine::rejection::Rejection;
-use corelog_engine::request::{Answer, Request, RequestId};
-use corelog_net::peer::requests::{self, FromLeader, ToLeader};
+use corelog_engine::request::{Request, RequestId, RequestResult};
+use corelog_net::peer::forward::{self, ForwardedRequest, ForwardedResponse};
 
-use crate::counts::ShardRefusal;
-use crate::links::{CONNECT_PATIENCE, PeerIdentity, connect, read_frame};
+use crate::counters::AdmissionRejection;
+use crate::links::{CONNECT_TIMEOUT, PeerIdentity, connect, read_frame};
 use crate::shard::Shard;
 use crate::uring::channel::{
     LocalReply, LocalReplyReceiver, Receiver, Sender, bounded, local_reply,
 };
 use crate::uring::{Stream, spawn_local, timeout};
 
-/// Most requests that wait for one core's answers.
+/// Maximum pending requests per remote core.
 const REQUESTS_MAX: usize = 4_096;
 
-/// Most frames that wait to be sent on one connection.
-const FRAMES_WAITING_MAX: usize = 1_024;
+/// Maximum queued frames per connection.
+const QUEUED_FRAMES_MAX: usize = 1_024;
 
-/// The core of a broker that owns a replica.
+/// The broker and core that own a replica.
 pub type Owner = (BrokerId, CoreIndex);
 
-/// One connection's requests.
+/// The send queue and pending requests of one connection.
 #[derive(Debug)]
-struct Lead {
+struct LeaderConnection {
     frames: Sender<Bytes>,
-    waiting: RefCell<HashMap<RequestId, LocalReply<Answer>>>,
+    pending: RefCell<HashMap<RequestId, LocalReply<RequestResult>>>,
 }
 
-impl Lead {
-    /// Nobody answers any more.
-    fn end(&self, rejection: Rejection) {
-        for (_, waiting) in self.waiting.borrow_mut().drain() {
-            drop(waiting.send(Err(rejection)));
+impl LeaderConnection {
+    fn fail_pending(&self, rejection: Rejection) {
+        for (_, reply) in self.pending.borrow_mut().drain() {
+            drop(reply.send(Err(rejection)));
         }
     }
 }
 
-/// What one core asks of others.
+/// One core's forwarding connections to other brokers.
 #[derive(Debug, Default)]
-pub struct Forwarding(RefCell<HashMap<Owner, Rc<Lead>>>);
+pub struct Forwarder(RefCell<HashMap<Owner, Rc<LeaderConnection>>>);
 
-impl Forwarding {
-    /// Asks a core of another broker.
+impl Forwarder {
+    /// Sends a request to a core of another broker.
     ///
     /// # Errors
-    /// [`Rejection::Overloaded`] if too much waits for it.
-    pub fn ask(
+    /// [`Rejection::Overloaded`] if too many requests are pending, or
+    /// [`Rejection::MessageTooLarge`] if the request cannot be encoded.
+    pub fn send_request(
         &self,
         shard: &Rc<Shard>,
         identity: &PeerIdentity,
-        to: Owner,
+        owner: Owner,
         (id, request): (RequestId, Request),
-    ) -> Result<LocalReplyReceiver<Answer>, Rejection> {
-        let mut leads = self.0.borrow_mut();
-        let lead = leads.entry(to).or_insert_with(|| {
-            let (frames, waiting) = bounded(FRAMES_WAITING_MAX);
-            let lead = Rc::new(Lead {
+    ) -> Result<LocalReplyReceiver<RequestResult>, Rejection> {
+        let mut connections = self.0.borrow_mut();
+        let connection = connections.entry(owner).or_insert_with(|| {
+            let (frames, queue) = bounded(QUEUED_FRAMES_MAX);
+            let connection = Rc::new(LeaderConnection {
                 frames,
-                waiting: RefCell::default(),
+                pending: RefCell::default(),
             });
             let (shard, identity) = (Rc::clone(shard), identity.clone());
-            spawn_local(keep(shard, identity, to, Rc::clone(&lead), waiting)).detach();
-            lead
+            spawn_local(run_connection(
+                shard,
+                identity,
+                owner,
+                Rc::clone(&connection),
+                queue,
+            ))
+            .detach();
+            connection
         });
         let now = shard.now().monotonic;
-        let frame = requests::encode_request(ToLeader::Request(id, Box::new(request)), now);
+        let frame = forward::encode_request(ForwardedRequest::Request(id, Box::new(request)), now);
         let frame = frame.map_err(|_| Rejection::MessageTooLarge)?;
-        let is_full = lead.waiting.borrow().len() >= REQUESTS_MAX;
-        if is_full || lead.frames.try_send(frame).is_err() {
-            shard.counts.refuse(ShardRefusal::LinkFull);
+        let is_full = connection.pending.borrow().len() >= REQUESTS_MAX;
+        if is_full || connection.frames.try_send(frame).is_err() {
+            shard
+                .counters
+                .record_rejection(AdmissionRejection::LinkFull);
             return Err(Rejection::Overloaded);
         }
-        let (answer, wait) = local_reply();
-        lead.waiting.borrow_mut().insert(id, answer);
-        Ok(wait)
+        let (reply, receiver) = local_reply();
+        connection.pending.borrow_mut().insert(id, reply);
+        Ok(receiver)
     }
 
-    /// The answer to a waiting fetch is wanted now.
-    pub fn hurry(&self, shard: &Shard, to: Owner, id: RequestId) {
-        let leads = self.0.borrow();
-        let lead = leads
-            .get(&to)
-            .filter(|lead| lead.waiting.borrow().contains_key(&id));
-        let frame = requests::encode_request(ToLeader::Hurry(id), shard.now().monotonic);
-        if let (Some(lead), Ok(frame)) = (lead, frame) {
-            // If there is no room for it the wait ends by itself, at its own time.
-            let _ = lead.frames.try_send(frame);
+    /// Requests an immediate response to a waiting fetch.
+    pub fn complete_early(&self, shard: &Shard, owner: Owner, id: RequestId) {
+        let connections = self.0.borrow();
+        let connection = connections
+            .get(&owner)
+            .filter(|connection| connection.pending.borrow().contains_key(&id));
+        let frame =
+            forward::encode_request(ForwardedRequest::CompleteEarly(id), shard.now().monotonic);
+        if let (Some(connection), Ok(frame)) = (connection, frame) {
+            // If the queue is full, the fetch completes at its own deadline.
+            let _ = connection.frames.try_send(frame);
         }
     }
 
-    /// The next request gets a connection of its own.
-    fn forget(&self, to: Owner, lead: &Rc<Lead>) {
-        let mut leads = self.0.borrow_mut();
-        if leads.get(&to).is_some_and(|known| Rc::ptr_eq(known, lead)) {
-            leads.remove(&to);
+    /// Removes a closed connection, so that the next request reconnects.
+    fn remove_connection(&self, owner: Owner, connection: &Rc<LeaderConnection>) {
+        let mut connections = self.0.borrow_mut();
+        if connections
+            .get(&owner)
+            .is_some_and(|current| Rc::ptr_eq(current, connection))
+        {
+            connections.remove(&owner);
         }
     }
 }
 
-/// Serves one connection until it ends.
-async fn keep(
+/// Opens one connection and drives it until it closes.
+async fn run_connection(
     shard: Rc<Shard>,
     identity: PeerIdentity,
-    to: Owner,
-    lead: Rc<Lead>,
+    owner: Owner,
+    connection: Rc<LeaderConnection>,
     frames: Receiver<Bytes>,
 ) {
-    let lane = Lane::Requests { core: to.1 };
-    let connected = timeout(CONNECT_PATIENCE, connect(&shard, &identity, to.0, lane)).await;
+    let lane = ConnectionKind::Requests { core: owner.1 };
+    let connected = timeout(CONNECT_TIMEOUT, connect(&shard, &identity, owner.0, lane)).await;
     let (rejection, error) = match connected {
         Some(Ok(stream)) => {
-            let error = talk(&shard, &stream, &lead, &frames).await;
+            let error = exchange_frames(&shard, &stream, &connection, &frames).await;
             (Rejection::RequestTimedOut, error)
         }
         Some(Err(error)) => (Rejection::NotLeader, error),
         None => (Rejection::NotLeader, io::ErrorKind::TimedOut.into()),
     };
-    tracing::debug!(broker = %to.0, core = %to.1, %error, "requests are passed on no more");
-    shard.forwarding().forget(to, &lead);
-    lead.end(rejection);
+    tracing::debug!(broker = %owner.0, core = %owner.1, %error, "forwarding connection closed");
+    shard.forwarder().remove_connection(owner, &connection);
+    connection.fail_pending(rejection);
 }
 
-/// Sends requests and takes answers; comes back with the reason why it ends.
-async fn talk(
+/// Sends requests and receives responses. Returns the error that closed the connection.
+async fn exchange_frames(
     shard: &Rc<Shard>,
     stream: &Stream,
-    lead: &Rc<Lead>,
+    connection: &Rc<LeaderConnection>,
     frames: &Receiver<Bytes>,
 ) -> io::Error {
     let sending = async {
@@ -153,67 +167,68 @@ async fn talk(
         }
         io::ErrorKind::BrokenPipe.into()
     };
-    let taking = async {
+    let receiving = async {
         let mut received = BytesMut::new();
         loop {
-            let answered = match read_frame(shard, stream, &mut received).await {
-                Ok(frame) => requests::decode_answer(&frame).map_err(io::Error::other),
+            let decoded = match read_frame(shard, stream, &mut received).await {
+                Ok(frame) => forward::decode_response(&frame).map_err(io::Error::other),
                 Err(error) => Err(error),
             };
-            match answered {
-                Ok(FromLeader { id, answer }) => {
-                    let waiting = lead.waiting.borrow_mut().remove(&id);
-                    if let Some(waiting) = waiting {
-                        // Whoever asked may have gone.
-                        drop(waiting.send(answer));
+            match decoded {
+                Ok(ForwardedResponse { id, result }) => {
+                    let reply = connection.pending.borrow_mut().remove(&id);
+                    if let Some(reply) = reply {
+                        // The caller may have been canceled.
+                        drop(reply.send(result));
                     }
                 }
                 Err(error) => return error,
             }
         }
     };
-    futures_lite::future::or(sending, taking).await
+    futures_lite::future::or(sending, receiving).await
 }
 
-/// Answers what another broker's core passes on, until its connection ends.
+/// Serves requests forwarded by another broker until the connection closes.
 ///
 /// # Errors
-/// The reason why it ends.
+/// Always returns the error that closed the connection.
 pub async fn serve(shard: &Rc<Shard>, stream: &Stream) -> io::Result<()> {
-    let (answers, answered) = bounded::<Bytes>(FRAMES_WAITING_MAX);
+    let (responses, response_queue) = bounded::<Bytes>(QUEUED_FRAMES_MAX);
     let writer = stream.clone();
-    let writing = spawn_local(async move {
-        while let Ok(frame) = answered.recv().await {
+    let write_task = spawn_local(async move {
+        while let Ok(frame) = response_queue.recv().await {
             if writer.write_all_parts(&mut [frame]).await.is_err() {
                 return;
             }
         }
     });
-    // The asker's numbers, and ours.
-    let asked: Rc<RefCell<HashMap<RequestId, RequestId>>> = Rc::default();
+    // Maps the remote core's request IDs to local ones.
+    let local_ids: Rc<RefCell<HashMap<RequestId, RequestId>>> = Rc::default();
     let mut received = BytesMut::new();
-    let ended = loop {
+    let close_error = loop {
         let frame = match read_frame(shard, stream, &mut received).await {
             Ok(frame) => frame,
             Err(error) => break error,
         };
-        match requests::decode_request(&frame, shard.now().monotonic) {
-            Ok(ToLeader::Hurry(id)) => {
-                let own = asked.borrow().get(&id).copied();
-                own.into_iter()
-                    .for_each(|own| shard.hurry(shard.core(), own));
+        match forward::decode_request(&frame, shard.now().monotonic) {
+            Ok(ForwardedRequest::CompleteEarly(id)) => {
+                let local_id = local_ids.borrow().get(&id).copied();
+                local_id
+                    .into_iter()
+                    .for_each(|local_id| shard.complete_early(shard.core(), local_id));
             }
-            Ok(ToLeader::Request(id, request)) => {
-                let waiting = shard.ask_core(shard.core(), *request);
-                asked.borrow_mut().insert(id, waiting.id());
-                let (answers, asked) = (answers.clone(), Rc::clone(&asked));
+            Ok(ForwardedRequest::Request(id, request)) => {
+                let pending = shard.send_to_core(shard.core(), *request);
+                local_ids.borrow_mut().insert(id, pending.id());
+                let (responses, local_ids) = (responses.clone(), Rc::clone(&local_ids));
                 spawn_local(async move {
-                    let answer = waiting.await;
-                    asked.borrow_mut().remove(&id);
-                    let frame = requests::encode_answer(&FromLeader { id, answer });
+                    let result = pending.await;
+                    local_ids.borrow_mut().remove(&id);
+                    let frame = forward::encode_response(&ForwardedResponse { id, result });
                     match frame {
-                        Ok(frame) => drop(answers.send(frame).await),
-                        Err(error) => tracing::error!(%error, "an answer was not passed back"),
+                        Ok(frame) => drop(responses.send(frame).await),
+                        Err(error) => tracing::error!(%error, "failed to encode the response to a forwarded request"),
                     }
                 })
                 .detach();
@@ -221,6 +236,6 @@ pub async fn serve(shard: &Rc<Shard>, stream: &Stream) -> io::Result<()> {
             Err(error) => break io::Error::other(error),
         }
     };
-    writing.cancel().await;
-    Err(ended)
+    write_task.cancel().await;
+    Err(close_error)
 }

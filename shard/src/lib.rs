@@ -1,18 +1,18 @@
-//! One core of a broker, many times: the reactor loop, the disk, the connections, the channels
-//! between cores. It performs what the engine decides and chooses nothing.
+//! The per-core runtime of a broker: the reactor loop, disk I/O, connections and the channels
+//! between cores. It executes the engine's effects and makes no policy decisions.
 //!
-//! Modules stand in the order of their dependencies.
+//! Modules are listed in dependency order.
 #![cfg_attr(test, allow(clippy::unwrap_used, clippy::panic))]
 
 pub mod uring;
 pub mod randomness;
 pub mod data_directory;
-mod folders;
-pub mod flow;
+mod directories;
+pub mod io_limits;
 pub mod disk;
 pub mod disk_queue;
 pub mod resources;
-pub mod counts;
+pub mod counters;
 pub mod log_limiter;
 pub mod mesh;
 pub mod support;
@@ -20,9 +20,9 @@ pub mod stop_signal;
 pub mod connection_limit;
 mod memory_pool;
 pub mod reservation;
-mod gate;
+mod semaphore;
 pub mod forwarding;
-mod accepting;
+mod acceptor;
 mod links;
 pub mod shard;
 pub mod kafka;
@@ -35,16 +35,16 @@ pub mod tune_probe;
 pub mod tune_net;
 pub mod tune_core;
 
-pub use broker::{Broker, BrokerError, BrokerOptions, ClusterOptions, NodesOptions};
-pub use corelog_control::hello::Secret;
+pub use broker::{Broker, BrokerError, BrokerOptions, ClusterOptions, VirtualNodeOptions};
+pub use corelog_control::handshake::Secret;
 pub use corelog_engine::limits::TOPIC_PARTITIONS_MAX;
 pub use corelog_engine::metadata::decisions::TopicLimits;
 pub use corelog_engine::producer::ProducerLimits;
 pub use corelog_net::endpoint::{Endpoint, ListenerAddress};
-pub use flow::FlowOptions;
+pub use io_limits::IoLimits;
 pub use resources::{Capacity, ProcessLimits, ResourceOptions};
 pub use tune_core::tune_core;
 pub use tune_disk::tune_disk;
-pub use tune_net::{answer_tune_net, tune_net};
+pub use tune_net::{serve_tune_net, tune_net};
 pub use tune_probe::tune_probe;
-pub use uring::{IoBackend, MachineShare, check_rings};
+pub use uring::{IoBackend, MachineShare, check_io_uring};

@@ -1,12 +1,12 @@
-//! The links of one core to cores of other brokers: what their replicas say to each other.
+//! Replication links from one core to the cores of other brokers.
 //!
-//! One link goes to each core that keeps replicas of partitions which this one keeps, too, and carries what all of them
-//! say. It comes about when something is first said, and anew after it broke. What cannot be sent is lost, as any
-//! message may be: the engine says again what matters.
+//! One link carries the messages of all partitions that two cores share. It connects on the first
+//! message and reconnects after a failure. Delivery is best effort: the engine retransmits when
+//! necessary.
 //!
 //! Invariants:
-//! 1. Nothing is decoded of whoever has not proved that it belongs to the cluster.
-//! 2. What waits for one link is bounded. What is too much is dropped, and counted.
+//! 1. No frame is decoded before the peer has authenticated.
+//! 2. Each send queue is bounded. Excess messages are dropped and counted.
 
 use std::cell::{Cell, RefCell};
 use std::collections::HashMap;
@@ -15,69 +15,72 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::{Buf, Bytes, BytesMut};
-use corelog_control::hello::{self, Caller, HelloError, Lane, Secret};
+use corelog_control::handshake::{self, Caller, ConnectionKind, HandshakeError, Secret};
 use corelog_engine::effect::Event;
-use corelog_engine::identity::{BrokerId, ClusterId, CoreIndex, ProcessId};
+use corelog_engine::ids::{BrokerId, ClusterId, CoreIndex, IncarnationId};
 use corelog_engine::limits::BATCH_BYTES_MAX;
 use corelog_engine::replication::{PeerBody, PeerMessage};
-use corelog_net::peer::frames::{self, LENGTH_BYTES};
+use corelog_net::peer::replication::{self, LENGTH_BYTES};
 
-use crate::accepting::accept;
-use crate::counts::ShardRefusal;
+use crate::acceptor::accept;
+use crate::counters::AdmissionRejection;
 use crate::forwarding;
 use crate::randomness::random_id;
 use crate::reservation::{Pool, Reservation};
 use crate::shard::Shard;
 use crate::uring::channel::{Receiver, Sender, bounded};
-use crate::uring::names::resolve;
+use crate::uring::dns::resolve;
 use crate::uring::{BoundAddress, Connector, SocketOptions, Stream, sleep, spawn_local, timeout};
 
-/// The listener under which the address of a broker's first core is known. Each further core has the next port.
+/// The listener name under which a broker registers the address of its first core. The other cores
+/// use the following ports.
 pub const LISTENER: &str = "peer";
 
-/// Most messages that wait for one link.
-const MESSAGES_WAITING_MAX: usize = 16_384;
+/// Maximum queued messages per link.
+const QUEUED_MESSAGES_MAX: usize = 16_384;
 
-/// Most bytes of batches that wait for one link: two of the largest batches leave space for other messages.
-const BYTES_WAITING_MAX: usize = 3 * BATCH_BYTES_MAX;
+/// Maximum queued bytes per link. Two batches of the maximum size still leave space for other
+/// messages.
+const QUEUED_BYTES_MAX: usize = 3 * BATCH_BYTES_MAX;
 
-/// So many bytes are gathered for one call, where messages wait.
-const GATHERED_BYTES: usize = 1 << 20;
+/// Queued messages are coalesced into one write until it reaches this size.
+const WRITE_COALESCE_BYTES: usize = 1 << 20;
 
-/// What a message takes beside its batches, about.
-const MESSAGE_BYTES: usize = 256;
+/// Approximate size of a message without its batches.
+const MESSAGE_OVERHEAD_BYTES: usize = 256;
 
-/// Connections to one core's peer port that have not said who they are. They take descriptors that logs need.
-const STRANGERS_MAX: usize = 128;
+/// Maximum unauthenticated connections to one core's peer port. They use file descriptors that logs
+/// need.
+const UNAUTHENTICATED_MAX: usize = 128;
 
-/// How long a connection may take to come about, and a greeting to come.
-pub const CONNECT_PATIENCE: Duration = Duration::from_secs(2);
+/// Timeout for connecting and for the handshake.
+pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// A core that was not reached is tried again after this long.
-const AGAIN: Duration = Duration::from_millis(50);
+/// Delay before reconnecting to a core.
+const RECONNECT_DELAY: Duration = Duration::from_millis(50);
 
-/// Bytes taken off a connection at a time where the next frame's length is not known yet: several small frames come with
-/// one call, and little of a large one is copied.
+/// Read size while the next frame's length is unknown. One read receives several small frames, and
+/// little of a large frame needs copying.
 const RECEIVE_BYTES: usize = 16 << 10;
 
-/// Who this broker is to others.
+/// The identity that this broker presents to its peers.
 #[derive(Clone, Debug)]
 pub struct PeerIdentity {
-    /// What all brokers of the cluster know.
+    /// The shared cluster secret.
     pub secret: Secret,
-    /// The cluster.
+    /// The cluster ID.
     pub cluster: ClusterId,
-    /// The broker.
+    /// The broker ID.
     pub broker: BrokerId,
-    /// This start of it.
-    pub process: ProcessId,
+    /// The ID of this broker process.
+    pub incarnation: IncarnationId,
 }
 
-/// One link that others are handed messages for.
+/// The sending end of a link's queue.
 #[derive(Clone, Debug)]
 struct Link {
     messages: Sender<PeerMessage>,
-    waiting_bytes: Rc<Cell<usize>>,
+    queued_bytes: Rc<Cell<usize>>,
 }
 
 /// All links of one core.
@@ -85,7 +88,7 @@ struct Link {
 pub struct Links(RefCell<HashMap<(BrokerId, CoreIndex), Link>>);
 
 impl Links {
-    /// Sends a message to a core of another broker, sooner or later or never.
+    /// Queues a message for a core of another broker. Delivery is not guaranteed.
     pub fn send(
         &self,
         shard: &Rc<Shard>,
@@ -95,66 +98,73 @@ impl Links {
     ) {
         let mut links = self.0.borrow_mut();
         let link = links.entry(to).or_insert_with(|| {
-            let (messages, waiting) = bounded(MESSAGES_WAITING_MAX);
-            let waiting_bytes = Rc::new(Cell::new(0));
-            let queue = Queue {
-                waiting,
-                bytes: Rc::clone(&waiting_bytes),
+            let (messages, queued) = bounded(QUEUED_MESSAGES_MAX);
+            let queued_bytes = Rc::new(Cell::new(0));
+            let queue = SendQueue {
+                queued,
+                bytes: Rc::clone(&queued_bytes),
             };
-            spawn_local(keep(Rc::clone(shard), identity.clone(), to, queue)).detach();
+            spawn_local(run_link(Rc::clone(shard), identity.clone(), to, queue)).detach();
             Link {
                 messages,
-                waiting_bytes,
+                queued_bytes,
             }
         });
-        let bytes = size_of(&message);
-        let waiting = link.waiting_bytes.get() + bytes;
-        if waiting > BYTES_WAITING_MAX || link.messages.try_send(message).is_err() {
-            return shard.counts.refuse(ShardRefusal::LinkFull);
+        let bytes = estimated_size(&message);
+        let queued = link.queued_bytes.get() + bytes;
+        if queued > QUEUED_BYTES_MAX || link.messages.try_send(message).is_err() {
+            return shard
+                .counters
+                .record_rejection(AdmissionRejection::LinkFull);
         }
-        link.waiting_bytes.set(waiting);
+        link.queued_bytes.set(queued);
     }
 }
 
-fn size_of(message: &PeerMessage) -> usize {
-    let carried = match &message.body {
+fn estimated_size(message: &PeerMessage) -> usize {
+    let payload_bytes = match &message.body {
         PeerBody::Append(append) => append.batches.iter().map(Bytes::len).sum(),
-        PeerBody::Restart(restart) => restart.producers.len(),
-        PeerBody::BatchCopy { batch } => batch.len(),
+        PeerBody::Reset(restart) => restart.producers.len(),
+        PeerBody::RepairResponse { batch } => batch.len(),
         _ => 0,
     };
-    MESSAGE_BYTES + carried
+    MESSAGE_OVERHEAD_BYTES + payload_bytes
 }
 
-/// What waits for a link.
-struct Queue {
-    waiting: Receiver<PeerMessage>,
+/// The receiving end of a link's queue.
+struct SendQueue {
+    queued: Receiver<PeerMessage>,
     bytes: Rc<Cell<usize>>,
 }
 
-impl Queue {
-    /// The next message, once there is one; `None` when nobody will send any.
+impl SendQueue {
+    /// Waits for the next message. Returns `None` when the queue is closed.
     async fn next(&self) -> Option<PeerMessage> {
-        let message = self.waiting.recv().await.ok()?;
+        let message = self.queued.recv().await.ok()?;
         self.release(&message);
         Some(message)
     }
 
-    /// The next message, if one is there.
-    fn take(&self) -> Option<PeerMessage> {
-        let message = self.waiting.try_recv().ok().flatten()?;
+    /// Returns the next message without waiting.
+    fn try_next(&self) -> Option<PeerMessage> {
+        let message = self.queued.try_recv().ok().flatten()?;
         self.release(&message);
         Some(message)
     }
 
     fn release(&self, message: &PeerMessage) {
-        let left = self.bytes.get().saturating_sub(size_of(message));
-        self.bytes.set(left);
+        let remaining = self.bytes.get().saturating_sub(estimated_size(message));
+        self.bytes.set(remaining);
     }
 }
 
-/// Keeps a link up as long as there is something to say.
-async fn keep(shard: Rc<Shard>, identity: PeerIdentity, to: (BrokerId, CoreIndex), queue: Queue) {
+/// Drives a link until its queue closes, connecting whenever a message is queued.
+async fn run_link(
+    shard: Rc<Shard>,
+    identity: PeerIdentity,
+    to: (BrokerId, CoreIndex),
+    queue: SendQueue,
+) {
     let mut first = None;
     loop {
         if first.is_none() {
@@ -163,35 +173,40 @@ async fn keep(shard: Rc<Shard>, identity: PeerIdentity, to: (BrokerId, CoreIndex
         if first.is_none() {
             return;
         }
-        let lane = Lane::Replicas { core: to.1 };
-        let connected = timeout(CONNECT_PATIENCE, connect(&shard, &identity, to.0, lane)).await;
+        let lane = ConnectionKind::Replicas { core: to.1 };
+        let connected = timeout(CONNECT_TIMEOUT, connect(&shard, &identity, to.0, lane)).await;
         let connected = connected.unwrap_or_else(|| Err(io::ErrorKind::TimedOut.into()));
         let error = match connected {
-            Ok(stream) => talk(&stream, &mut first, &queue).await,
+            Ok(stream) => send_messages(&stream, &mut first, &queue).await,
             Err(error) => {
-                // What waited is old by the time that somebody is there.
+                // Discard the queued messages, which would be stale by the time the peer is
+                // reachable.
                 first = None;
-                while queue.take().is_some() {}
+                while queue.try_next().is_some() {}
                 Err(error)
             }
         };
         let Err(error) = error else { return };
-        tracing::debug!(broker = %to.0, core = %to.1, %error, "no link to a core");
-        sleep(AGAIN).await;
+        tracing::debug!(broker = %to.0, core = %to.1, %error, "outgoing peer link failed");
+        sleep(RECONNECT_DELAY).await;
     }
 }
 
-/// Sends what there is until the link breaks, or nobody sends any more. `next` is what is to be sent first, now and the
-/// next time.
-async fn talk(stream: &Stream, next: &mut Option<PeerMessage>, queue: &Queue) -> io::Result<()> {
+/// Sends messages until the connection fails or the queue closes. `next` holds the first message to
+/// send, and preserves an unsent one across reconnects.
+async fn send_messages(
+    stream: &Stream,
+    next: &mut Option<PeerMessage>,
+    queue: &SendQueue,
+) -> io::Result<()> {
     let is_closed = Rc::new(Cell::new(false));
-    let (reader, told) = (stream.clone(), Rc::clone(&is_closed));
-    let watching = spawn_local(async move {
-        // The other side says nothing here: only the end comes.
+    let (reader, closed_flag) = (stream.clone(), Rc::clone(&is_closed));
+    let close_watcher = spawn_local(async move {
+        // The peer sends nothing on this connection, so the read completes only when it closes.
         let _ = reader.read(&mut [0; 1]).await;
-        told.set(true);
+        closed_flag.set(true);
     });
-    let ended = loop {
+    let result = loop {
         if next.is_none() {
             *next = queue.next().await;
         }
@@ -204,18 +219,18 @@ async fn talk(stream: &Stream, next: &mut Option<PeerMessage>, queue: &Queue) ->
         let mut parts = Vec::new();
         let mut bytes = 0;
         loop {
-            match frames::encode(message) {
+            match replication::encode(message) {
                 Ok(frame) => {
                     bytes += frame.iter().map(Bytes::len).sum::<usize>();
                     parts.extend(frame);
                 }
-                Err(error) => tracing::error!(%error, "a message of a replica was not sent"),
+                Err(error) => tracing::error!(%error, "failed to encode a replication message"),
             }
-            // What is taken is sent: whoever takes a message too many has lost it.
-            if bytes >= GATHERED_BYTES {
+            // Check the size before dequeuing, because a dequeued message cannot be put back.
+            if bytes >= WRITE_COALESCE_BYTES {
                 break;
             }
-            match queue.take() {
+            match queue.try_next() {
                 Some(more) => message = more,
                 None => break,
             }
@@ -224,21 +239,21 @@ async fn talk(stream: &Stream, next: &mut Option<PeerMessage>, queue: &Queue) ->
             break Err(error);
         }
     };
-    watching.cancel().await;
-    ended
+    close_watcher.cancel().await;
+    result
 }
 
-/// Connects to a core of another broker, and greets it.
+/// Connects to a core of another broker and performs the handshake.
 ///
 /// # Errors
-/// If it is not there, or does not take this broker for one of its cluster.
+/// If the broker is unknown or unreachable, or the handshake fails.
 pub async fn connect(
     shard: &Rc<Shard>,
     identity: &PeerIdentity,
     broker: BrokerId,
-    lane: Lane,
+    kind: ConnectionKind,
 ) -> io::Result<Stream> {
-    let (Lane::Replicas { core } | Lane::Requests { core }) = lane else {
+    let (ConnectionKind::Replicas { core } | ConnectionKind::Requests { core }) = kind else {
         return Err(io::ErrorKind::InvalidInput.into());
     };
     let address = shard.image(|image| image.broker(broker)?.address(LISTENER).cloned());
@@ -246,22 +261,22 @@ pub async fn connect(
     let port = address.port.checked_add(core.get());
     let port = port.ok_or(io::ErrorKind::AddrNotAvailable)?;
     let stream = connect_to_host(&address.host, port).await?;
-    let mut challenge = [0; hello::CHALLENGE_BYTES];
+    let mut challenge = [0; handshake::CHALLENGE_BYTES];
     stream.read_exact(&mut challenge).await?;
     let caller = Caller {
         cluster: identity.cluster,
         broker: identity.broker,
-        process: identity.process,
-        lane,
+        incarnation: identity.incarnation,
+        kind,
     };
-    let call = hello::call(&identity.secret, &challenge, &caller, random_id());
+    let call = handshake::request(&identity.secret, &challenge, &caller, random_id());
     let call = call.map_err(io::Error::other)?;
     stream.write_all(&call).await?;
-    let mut answer = [0; hello::ANSWER_BYTES];
-    stream.read_exact(&mut answer).await?;
-    let confirmed = hello::confirm(&identity.secret, &challenge, &call, &answer);
+    let mut response = [0; handshake::RESPONSE_BYTES];
+    stream.read_exact(&mut response).await?;
+    let confirmed = handshake::confirm(&identity.secret, &challenge, &call, &response);
     confirmed.map_err(io::Error::other)?;
-    if hello::has_broker_id(&challenge) {
+    if handshake::has_broker_id(&challenge) {
         let mut id = [0; 4];
         stream.read_exact(&mut id).await?;
         let id = BrokerId(u32::from_le_bytes(id));
@@ -278,13 +293,13 @@ pub async fn connect(
 /// Tries each address of `host`: a name may have IPv4 and IPv6 addresses while the broker listens on only one.
 async fn connect_to_host(host: &str, port: u16) -> io::Result<Stream> {
     let connector = Connector {
-        options: SocketOptions::between_brokers(),
+        options: SocketOptions::inter_broker(),
     };
     let addresses = resolve(host, port).await?;
     let count = u32::try_from(addresses.len()).unwrap_or(u32::MAX);
     let mut last_error = io::ErrorKind::AddrNotAvailable.into();
     for address in addresses {
-        match connector.connect(address, CONNECT_PATIENCE / count).await {
+        match connector.connect(address, CONNECT_TIMEOUT / count).await {
             Ok(stream) => return Ok(stream),
             Err(error) => last_error = error,
         }
@@ -292,83 +307,85 @@ async fn connect_to_host(host: &str, port: u16) -> io::Result<Stream> {
     Err(last_error)
 }
 
-/// Takes links from cores of other brokers at an address of this core's own.
+/// Accepts links from other brokers on this core's peer port.
 ///
 /// # Errors
-/// As [`accept`].
+/// See [`accept`].
 pub fn listen(shard: &Rc<Shard>, identity: &PeerIdentity, bound: BoundAddress) -> io::Result<()> {
     let identity = identity.clone();
-    let places = Rc::new(());
+    let permits = Rc::new(());
     accept(shard, bound, move |shard, accepted| {
         let (shard, identity) = (Rc::clone(shard), identity.clone());
-        let place = Rc::clone(&places);
-        if Rc::strong_count(&place) > STRANGERS_MAX {
-            return tracing::debug!(
-                "too many connections to the peer port have not said who they are"
-            );
+        let permit = Rc::clone(&permits);
+        if Rc::strong_count(&permit) > UNAUTHENTICATED_MAX {
+            return tracing::debug!("too many unauthenticated connections to the peer port");
         }
         spawn_local(async move {
             let served = match accepted.into_stream() {
-                Ok(stream) => serve(&shard, &identity, stream, place).await,
+                Ok(stream) => serve(&shard, &identity, stream, permit).await,
                 Err(error) => Err(error),
             };
             if let Err(error) = served {
-                tracing::debug!(%error, "a link from another broker's core ended");
+                tracing::debug!(%error, "incoming peer link closed");
             }
         })
         .detach();
     })
 }
 
-async fn greet(identity: &PeerIdentity, stream: &Stream) -> io::Result<Lane> {
+async fn accept_handshake(identity: &PeerIdentity, stream: &Stream) -> io::Result<ConnectionKind> {
     let nonce = random_id();
-    stream.write_all(&hello::challenge(nonce)).await?;
-    let mut call = [0; hello::CALL_BYTES];
+    stream.write_all(&handshake::challenge(nonce)).await?;
+    let mut call = [0; handshake::REQUEST_BYTES];
     stream.read_exact(&mut call).await?;
-    let (mut answer, caller) = hello::accept(&identity.secret, nonce, &call, identity.cluster);
-    if caller.is_ok() && hello::has_broker_id(&call) {
-        answer.extend(identity.broker.get().to_le_bytes());
+    let (mut response, caller) =
+        handshake::accept(&identity.secret, nonce, &call, identity.cluster);
+    if caller.is_ok() && handshake::has_broker_id(&call) {
+        response.extend(identity.broker.get().to_le_bytes());
     }
-    stream.write_all(&answer).await?;
-    Ok(caller.map_err(io::Error::other)?.lane)
+    stream.write_all(&response).await?;
+    Ok(caller.map_err(io::Error::other)?.kind)
 }
 
-/// `place`: one of [`STRANGERS_MAX`], until it is known who is there.
+/// Serves an incoming link. `permit` counts against [`UNAUTHENTICATED_MAX`] until the handshake
+/// ends.
 async fn serve(
     shard: &Rc<Shard>,
     identity: &PeerIdentity,
     stream: Stream,
-    place: Rc<()>,
+    permit: Rc<()>,
 ) -> io::Result<()> {
-    let greeted = timeout(CONNECT_PATIENCE, greet(identity, &stream)).await;
-    drop(place);
-    match greeted.unwrap_or_else(|| Err(io::ErrorKind::TimedOut.into()))? {
-        Lane::Replicas { core } if core == shard.core() => {}
-        Lane::Requests { core } if core == shard.core() => {
+    let handshake = timeout(CONNECT_TIMEOUT, accept_handshake(identity, &stream)).await;
+    drop(permit);
+    match handshake.unwrap_or_else(|| Err(io::ErrorKind::TimedOut.into()))? {
+        ConnectionKind::Replicas { core } if core == shard.core() => {}
+        ConnectionKind::Requests { core } if core == shard.core() => {
             return forwarding::serve(shard, &stream).await;
         }
-        _ => return Err(io::Error::other(HelloError::NotABroker)),
+        _ => return Err(io::Error::other(HandshakeError::NotABroker)),
     }
     let mut received = BytesMut::new();
     loop {
         let frame = read_frame(shard, &stream, &mut received).await?;
-        let message = frames::decode(frame).map_err(io::Error::other)?;
+        let message = replication::decode(frame).map_err(io::Error::other)?;
         shard.step(Event::Peer(message));
     }
 }
 
-/// The next frame without its length, alone in its memory: batches are kept for readers long after it, and a small one
-/// must not keep what it came with. `received` holds what came behind it.
+/// Reads the next frame and strips its length prefix. Any following bytes remain in `received`.
+///
+/// The frame gets its own allocation: batches stay cached for a long time, and a small one must not
+/// pin the receive buffer.
 pub async fn read_frame(
     shard: &Rc<Shard>,
     stream: &Stream,
     received: &mut BytesMut,
 ) -> io::Result<Bytes> {
     let length = loop {
-        if let Some(length) = frames::frame_length(received).map_err(io::Error::other)? {
+        if let Some(length) = replication::frame_length(received).map_err(io::Error::other)? {
             break length;
         }
-        // Nobody else holds any of it, so that this takes memory once.
+        // The buffer is never shared, so its allocation is reused.
         received.reserve(RECEIVE_BYTES);
         if stream.read_up_to(received, RECEIVE_BYTES).await? == 0 {
             return Err(io::ErrorKind::UnexpectedEof.into());
@@ -377,21 +394,21 @@ pub async fn read_frame(
     received.advance(LENGTH_BYTES);
     let missing = length.saturating_sub(received.len());
     if missing == 0 {
-        return Ok(take_whole(received, length));
+        return Ok(copy_frame(received, length));
     }
     // Waiting could deadlock: the requests that hold the memory may need a later frame of this link.
     // Forwarded requests are bounded by the budget of the broker that received them.
-    let room = Reservation::charged(shard, Pool::Unqueued, missing);
+    let reservation = Reservation::charged(shard, Pool::Unqueued, missing);
     let mut frame = BytesMut::with_capacity(length);
     frame.extend_from_slice(received);
     received.clear();
     stream.read_exact_into(&mut frame, missing).await?;
-    drop(room);
+    drop(reservation);
     Ok(frame.freeze())
 }
 
-/// The first `length` bytes, copied: what is behind them may then be let go, or filled anew.
-fn take_whole(received: &mut BytesMut, length: usize) -> Bytes {
+/// Copies out the first `length` bytes, so that the buffer can be freed or reused.
+fn copy_frame(received: &mut BytesMut, length: usize) -> Bytes {
     let frame = Bytes::copy_from_slice(&received[..length]);
     received.advance(length);
     frame
@@ -402,10 +419,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_small_frame_that_is_kept_keeps_no_more_memory_than_its_own() {
+    fn small_frame_does_not_retain_the_receive_buffer() {
         let mut received = BytesMut::with_capacity(RECEIVE_BYTES);
         received.extend_from_slice(b"first, second");
-        let frame = take_whole(&mut received, 5);
+        let frame = copy_frame(&mut received, 5);
         assert_eq!(frame, "first");
         assert_eq!(received, ", second");
         assert_eq!(frame.try_into_mut().unwrap().capacity(), 5);

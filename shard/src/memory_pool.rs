@@ -124,7 +124,7 @@ mod tests {
     }
 
     #[test]
-    fn cancelled_waiter_does_not_block_the_queue() {
+    fn canceled_waiter_does_not_block_the_queue() {
         let mut pool = MemoryPool::new(100);
         pool.charge(101);
         assert!(!acquire(&mut pool, 1, 1) && !acquire(&mut pool, 2, 1));

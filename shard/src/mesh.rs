@@ -1,104 +1,105 @@
-//! What travels between the cores of a broker, and between cores and the support thread. All of it
-//! over bounded channels.
+//! Messages between the cores of a broker, and between the cores and the support thread. All
+//! channels are bounded.
 
 use std::collections::HashMap;
 use std::sync::Arc;
 
 use corelog_control::QuorumDescription;
-use corelog_engine::controller::Wish;
+use corelog_engine::controller::AdminCommand;
 use corelog_engine::core_state::Counters;
 use corelog_engine::disk::DiskLevel;
 use corelog_engine::health::{BrokerHealth, ClusterView};
-use corelog_engine::identity::{BrokerId, LogId, PartitionId, ProcessId, Producer, TopicId};
+use corelog_engine::ids::{BrokerId, IncarnationId, LogId, PartitionId, Producer, TopicId};
 use corelog_engine::metadata::decisions::{TopicChange, TopicPlan, TopicRequest};
-use corelog_engine::metadata::{MetadataRecord, Refusal, TopicTag};
+use corelog_engine::metadata::{DetailedRejection, MetadataRecord, TopicTag};
 use corelog_engine::replication::{ControlRequest, PeerMessage, ReplicaReport};
-use corelog_engine::request::{Answer, PartitionDescription, Request, RequestId};
+use corelog_engine::request::{PartitionDescription, Request, RequestId, RequestResult};
 use corelog_engine::time::Wall;
 
-use crate::counts::Counted;
+use crate::counters::CounterValues;
 use crate::uring::Accepted;
 use crate::uring::channel::{Receiver, Reply, Sender};
 
-/// Messages that one core may have waiting. A full inbox refuses requests with `Overloaded`.
+/// Capacity of a core's inbox. When it is full, requests are rejected with `Overloaded`.
 pub const INBOX_MESSAGES_MAX: usize = 16_384;
 
-/// Wishes that may wait for the support thread.
+/// Capacity of the support thread's inbox.
 pub const SUPPORT_MESSAGES_MAX: usize = 65_536;
 
-/// Which protocol a connection speaks.
+/// The protocol of a client connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Face {
-    /// Kafka's.
+pub enum Protocol {
+    /// The Kafka wire protocol.
     Kafka,
     /// HTTP/1.1.
     Http,
 }
 
-/// To one core.
+/// A message to a core.
 #[derive(Debug)]
 pub enum ToCore {
-    /// A request about what this core owns.
+    /// A request for a partition or group that this core owns.
     Request {
-        /// Chosen by the asking core; its index stands in the upper bits.
+        /// Assigned by the sending core, whose index is in the upper bits.
         id: RequestId,
-        /// What is asked.
+        /// The request.
         request: Request,
-        /// Where the answer goes.
-        reply: Reply<Answer>,
+        /// The channel for the response.
+        reply: Reply<RequestResult>,
     },
-    /// The asker of a waiting fetch needs its answer now, or is gone.
-    Hurry(RequestId),
+    /// Completes a waiting fetch now, because its caller needs the response or was canceled.
+    CompleteEarly(RequestId),
     /// A connection to serve.
-    Accepted(Accepted, Face),
+    Accepted(Accepted, Protocol),
     /// The next record of the metadata log.
     Metadata(MetadataRecord),
-    /// Answered once everything before it in the inbox is done and every log is open.
+    /// Replied to once the core has handled all earlier messages and every log is open.
     Barrier(Reply<()>),
-    /// There is more or less room on the disk.
+    /// The free space level of the disk changed.
     DiskLevel(DiskLevel),
     /// Bytes that the core's logs may preallocate from now on.
     PreallocationLimit(u64),
     /// Replied to once the core has handled all earlier messages.
     Ping(Reply<()>),
-    /// A replica on another core of this broker says something.
+    /// A message from a replica on another core of this broker.
     Peer(PeerMessage),
-    /// The control plane asks something of a replica.
+    /// A controller request for a replica.
     Control(PartitionId, ControlRequest),
-    /// Whoever leads the control plane has heard this broker, at this time by its own clock.
-    ControlAnswered(Wall),
+    /// The controller acknowledged this broker's heartbeat at the given time on the controller's
+    /// clock.
+    HeartbeatAcked(Wall),
     /// A broker process closed its last connection to this broker.
-    PeerDisconnected(BrokerId, ProcessId),
-    /// Whether the core has nothing more of a deleted topic, on disk or in work.
-    HasLetGo(TopicId, Reply<bool>),
-    /// How the core stands.
+    PeerDisconnected(BrokerId, IncarnationId),
+    /// Queries whether the core has no files or in-flight operations left for a deleted topic.
+    IsTopicReleased(TopicId, Reply<bool>),
+    /// A request for the core's status.
     Report(Reply<CoreReport>),
     /// A request for the health of the core and of the partitions it leads.
     Health(Reply<BrokerHealth>),
     /// The latest observed state of the cluster.
     ClusterView(Arc<ClusterView>),
-    /// Take no more work; answered once the core's tasks can see it.
+    /// Stops accepting work. Replied to once the core's tasks can observe the stop signal.
     Stop(Reply<()>),
-    /// Finish and end.
+    /// Closes the logs and exits.
     Finish,
 }
 
-/// How one core stands, for metrics, health and descriptions.
+/// The status of one core, for metrics, health checks and describe requests.
 #[derive(Clone, Debug)]
 pub struct CoreReport {
     /// Whether every log is open and every coordinator has loaded.
     pub is_ready: bool,
     /// The I/O backend in use.
     pub io_backend: crate::uring::IoBackend,
-    /// Logs open, and logs in all.
+    /// The number of open logs and the total number of logs.
     pub opened: (usize, usize),
-    /// What was counted.
+    /// The engine's counters.
     pub counters: Counters,
-    /// What its faces counted.
-    pub counted: Counted,
-    /// Bytes taken of the core's budget, and the budget.
+    /// The counters of the Kafka and HTTP APIs.
+    pub shard_counters: CounterValues,
+    /// Usage and limit of the core's memory budget, in bytes.
     pub budget_bytes: (usize, usize),
-    /// Bytes of the tail cache.
+    /// Size of the tail cache, in bytes.
     pub tail_cache_bytes: usize,
     /// Memory that producer state uses, and its limit.
     pub producer_state_bytes: (usize, usize),
@@ -106,52 +107,57 @@ pub struct CoreReport {
     pub preallocated_bytes: u64,
     /// The connection limit, excluding the admin reserve.
     pub connections_max: usize,
-    /// Connections open on each face: Kafka, HTTP.
+    /// Open Kafka and HTTP connections, in that order.
     pub connections: (usize, usize),
-    /// What each partition holds.
+    /// The state of each local replica.
     pub partitions: HashMap<PartitionId, PartitionDescription>,
-    /// Committed records that the furthest follower of a partition led here lacks.
+    /// The largest follower lag among the partitions that this core leads, in committed records.
     pub follower_lag: u64,
-    /// Disk operations under way, and those that wait for one to end.
+    /// The numbers of in-flight and queued disk operations.
     pub disk_operations: (usize, usize),
-    /// Room on the disk.
+    /// The free space level of the disk.
     pub disk_level: DiskLevel,
 }
 
-/// A topic as it is from now on, or why not.
-pub type TopicAnswer = Result<TopicPlan, Refusal>;
+/// The result of creating or altering a topic.
+pub type TopicResult = Result<TopicPlan, DetailedRejection>;
 
-/// To the support thread.
+/// A message to the support thread.
 #[derive(Debug)]
 pub enum ToSupport {
-    /// A log has its first append; no answer but the record itself, in its turn.
-    LogBegins {
+    /// Records the first append to a log. There is no reply: the core receives the metadata record.
+    InitializeLog {
         /// The partition.
         partition: PartitionId,
-        /// The log.
+        /// The log ID.
         log_id: LogId,
-        /// The process that made it.
-        maker: ProcessId,
+        /// The broker incarnation that created the log.
+        creator: IncarnationId,
     },
-    /// A replica tells whoever leads the control plane something.
+    /// A replica's report to the controller.
     Report(PartitionId, LogId, ReplicaReport),
-    /// An operator wishes something of whoever leads the control plane.
-    Wish(Wish, Reply<Result<(), Refusal>>),
-    /// Describe the metadata quorum.
-    DescribeQuorum(Reply<Result<QuorumDescription, Refusal>>),
-    /// Make a topic. Answered once every core knows it.
-    CreateTopic(TopicRequest, Reply<TopicAnswer>),
-    /// Change a topic. Answered once every core knows it.
-    ChangeTopic(TopicChange, Reply<TopicAnswer>),
-    /// Delete a topic, if it still is what somebody has read. Answered once every core knows it.
-    DeleteTopic(TopicId, Option<TopicTag>, Reply<Result<(), Refusal>>),
-    /// A producer identity: a new one, or the next epoch of this one.
-    GrantProducer(Option<Producer>, Reply<Result<Producer, Refusal>>),
-    /// Finish and end.
+    /// An admin command for the controller.
+    AdminCommand(AdminCommand, Reply<Result<(), DetailedRejection>>),
+    /// Describes the metadata quorum.
+    DescribeQuorum(Reply<Result<QuorumDescription, DetailedRejection>>),
+    /// Creates a topic. Replied to once every core has applied the change.
+    CreateTopic(TopicRequest, Reply<TopicResult>),
+    /// Alters a topic. Replied to once every core has applied the change.
+    AlterTopic(TopicChange, Reply<TopicResult>),
+    /// Deletes a topic if it matches the optional tag. Replied to once every core has applied the
+    /// change.
+    DeleteTopic(
+        TopicId,
+        Option<TopicTag>,
+        Reply<Result<(), DetailedRejection>>,
+    ),
+    /// Allocates a producer ID, or bumps the epoch of the given producer.
+    InitProducer(Option<Producer>, Reply<Result<Producer, DetailedRejection>>),
+    /// Shuts down the thread.
     Stop,
 }
 
-/// The sending ends to every core of the broker, by core index.
+/// Senders for the inboxes of all cores, by core index.
 pub type CoreSenders = Vec<Sender<ToCore>>;
 
 /// One core's inbox.

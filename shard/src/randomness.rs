@@ -1,12 +1,15 @@
-//! The one place where the broker takes random bytes from the operating system.
+//! The broker's only source of operating system randomness.
 
-/// Sixteen bytes that nobody else has.
+/// Returns a random 128-bit ID.
 ///
 /// # Panics
-/// If the operating system has no randomness to give: no id made without it could be trusted.
+/// If the system's random number generator fails, because IDs would no longer be unique.
 pub fn random_id() -> [u8; 16] {
     let mut bytes = [0; 16];
     let filled = getrandom::fill(&mut bytes);
-    assert!(filled.is_ok(), "the operating system gives no random bytes");
+    assert!(
+        filled.is_ok(),
+        "failed to read random bytes from the operating system"
+    );
     bytes
 }

@@ -12,7 +12,7 @@ use std::cell::{RefCell, RefMut};
 use std::future::poll_fn;
 use std::rc::Rc;
 
-use crate::counts::Count;
+use crate::counters::Counter;
 use crate::memory_pool::{MemoryPool, Ticket};
 use crate::shard::Shard;
 
@@ -103,7 +103,7 @@ impl Reservation {
 
     /// Adds `bytes` if the core's budget as a whole has room for them now.
     pub fn try_grow(&mut self, bytes: usize) -> bool {
-        let has_grown = self.shard.take_budget(bytes);
+        let has_grown = self.shard.try_charge_budget(bytes);
         if has_grown {
             self.pool().charge(bytes);
             self.bytes += bytes;
@@ -111,7 +111,7 @@ impl Reservation {
         has_grown
     }
 
-    /// Waits until the reservation holds at least `bytes`. After the last call, or after cancelling one,
+    /// Waits until the reservation holds at least `bytes`. After the last call, or after canceling one,
     /// the caller must call [`Reservation::finish`] or drop the reservation.
     pub async fn grow_to(&mut self, bytes: usize) {
         let more = bytes.saturating_sub(self.bytes);
@@ -122,7 +122,7 @@ impl Reservation {
         poll_fn(|context| {
             let poll = self.pool().poll_acquire(self.ticket, more, context.waker());
             if poll.is_pending() && !std::mem::replace(&mut has_waited, true) {
-                self.shard.counts.count(Count::BudgetWait);
+                self.shard.counters.increment(Counter::BudgetWait);
             }
             poll
         })

@@ -10,7 +10,7 @@ use corelog_engine::metadata::decisions::TopicLimits;
 
 use crate::disk_queue::IN_FLIGHT_MAX;
 use crate::uring::process_limits::{memory_limit, raise_descriptor_limit};
-use crate::uring::{directory, nearest_folder};
+use crate::uring::{directory, nearest_existing_directory};
 
 /// Registered I/O memory of each core, in bytes, unless the memory budget is small.
 pub(crate) const IO_MEMORY_BYTES: usize = 32 << 20;
@@ -21,7 +21,7 @@ const MEMORY_BYTES_MIN: usize = 16 << 20;
 /// Descriptors set aside for rings, listeners, the control plane and directory syncs.
 const OTHER_DESCRIPTORS: usize = 256;
 
-/// What the operating system grants to one broker.
+/// The operating system's resource limits for one broker.
 #[derive(Clone, Copy, Debug)]
 pub struct ProcessLimits {
     /// Usable CPUs, given the affinity mask and the cgroup quota.
@@ -67,10 +67,10 @@ pub struct ResourceOptions {
     pub connections: Option<usize>,
     /// See [`Resources::open_files`].
     pub open_files: Option<usize>,
-    /// See [`Resources::disk_low_bytes`].
-    pub disk_low_bytes: Option<u64>,
-    /// See [`Resources::disk_full_bytes`].
-    pub disk_full_bytes: Option<u64>,
+    /// See [`Resources::disk_low_free_bytes`].
+    pub disk_low_free_bytes: Option<u64>,
+    /// See [`Resources::disk_full_free_bytes`].
+    pub disk_full_free_bytes: Option<u64>,
     /// See [`Resources::preallocation_bytes`].
     pub preallocation_bytes: Option<u64>,
 }
@@ -95,9 +95,9 @@ pub struct Resources {
     /// Log files that each core keeps open.
     pub open_files: usize,
     /// Free space below which new topics and partitions are rejected.
-    pub disk_low_bytes: u64,
+    pub disk_low_free_bytes: u64,
     /// Free space below which publishes are rejected.
-    pub disk_full_bytes: u64,
+    pub disk_full_free_bytes: u64,
     /// Space that all logs of the broker may allocate ahead of their data.
     pub preallocation_bytes: u64,
 }
@@ -120,9 +120,9 @@ impl ResourceOptions {
                 ));
             }
         }
-        match self.disk_full_bytes.zip(self.disk_low_bytes) {
+        match self.disk_full_free_bytes.zip(self.disk_low_free_bytes) {
             Some((full, low)) if full > low => Err(format!(
-                "disk_full_bytes = {full} must not exceed disk_low_bytes = {low}"
+                "disk_full_free_bytes = {full} must not exceed disk_low_free_bytes = {low}"
             )),
             _ => Ok(()),
         }
@@ -138,8 +138,8 @@ impl ResourceOptions {
         cores: usize,
         data_dir: &Path,
     ) -> io::Result<Resources> {
-        let existing = nearest_folder(data_dir).ok_or(io::ErrorKind::NotFound)?;
-        let volume_bytes = directory::space_now(&existing)?.total_bytes;
+        let existing = nearest_existing_directory(data_dir).ok_or(io::ErrorKind::NotFound)?;
+        let volume_bytes = directory::space_blocking(&existing)?.total_bytes;
         let resources = self.derive(limits, cores.max(1), volume_bytes);
         tracing::info!(
             cpus = limits.cpus,
@@ -156,8 +156,8 @@ impl ResourceOptions {
             producer_state_bytes_per_core = resources.producer_state_bytes,
             connections_per_core_max = resources.connections,
             open_files_per_core_max = resources.open_files,
-            disk_low_bytes = resources.disk_low_bytes,
-            disk_full_bytes = resources.disk_full_bytes,
+            disk_low_free_bytes = resources.disk_low_free_bytes,
+            disk_full_free_bytes = resources.disk_full_free_bytes,
             preallocation_bytes = resources.preallocation_bytes,
             "effective resource settings"
         );
@@ -192,8 +192,10 @@ impl ResourceOptions {
             .unwrap_or((memory_bytes / (32 << 10)).min(20_000));
 
         let full = (volume_bytes / 20).clamp(8 << 20, 1 << 30);
-        let full = self.disk_low_bytes.map_or(full, |low| full.min(low / 2));
-        let disk_full_bytes = self.disk_full_bytes.unwrap_or(full);
+        let full = self
+            .disk_low_free_bytes
+            .map_or(full, |low| full.min(low / 2));
+        let disk_full_free_bytes = self.disk_full_free_bytes.unwrap_or(full);
         let preallocation = (volume_bytes / 20).min((cores as u64).saturating_mul(2 << 30));
         Resources {
             memory_bytes,
@@ -209,10 +211,10 @@ impl ResourceOptions {
             connections: connections.min(usable.saturating_sub(open_files)).max(1),
             admin_connections,
             open_files,
-            disk_low_bytes: self
-                .disk_low_bytes
-                .unwrap_or(disk_full_bytes.saturating_add(full)),
-            disk_full_bytes,
+            disk_low_free_bytes: self
+                .disk_low_free_bytes
+                .unwrap_or(disk_full_free_bytes.saturating_add(full)),
+            disk_full_free_bytes,
             preallocation_bytes: self.preallocation_bytes.unwrap_or(preallocation),
         }
     }
@@ -268,7 +270,7 @@ impl Resources {
     /// It falls by halves, so that the cores are rarely notified.
     pub(crate) fn preallocation_limit(&self, free_bytes: u64) -> u64 {
         let mut limit = self.preallocation_bytes;
-        while limit > free_bytes.saturating_sub(self.disk_low_bytes) / 2 {
+        while limit > free_bytes.saturating_sub(self.disk_low_free_bytes) / 2 {
             limit /= 2;
         }
         limit
@@ -294,7 +296,7 @@ mod tests {
             (1 << 30, 256 << 20)
         );
         assert_eq!(
-            (derived.disk_low_bytes, derived.disk_full_bytes),
+            (derived.disk_low_free_bytes, derived.disk_full_free_bytes),
             (2 << 30, 1 << 30)
         );
         assert_eq!((derived.connections, derived.open_files), (20_000, 4_096));
@@ -317,21 +319,23 @@ mod tests {
         };
         let derived = options.derive(limits, 2, 1 << 30);
         assert_eq!(derived.memory_bytes, 64 << 20);
-        assert!(derived.disk_low_bytes < 128 << 20);
+        assert!(derived.disk_low_free_bytes < 128 << 20);
         let per_core = derived.connections + 2 * derived.admin_connections + derived.open_files;
         assert!(2 * (per_core + IN_FLIGHT_MAX) + OTHER_DESCRIPTORS <= 1_024);
     }
 
     #[test]
     fn one_configured_disk_threshold_moves_the_other() {
-        for (disk_low_bytes, disk_full_bytes) in [(Some(1_000), None), (None, Some(9 << 30))] {
+        for (disk_low_free_bytes, disk_full_free_bytes) in
+            [(Some(1_000), None), (None, Some(9 << 30))]
+        {
             let options = ResourceOptions {
-                disk_low_bytes,
-                disk_full_bytes,
+                disk_low_free_bytes,
+                disk_full_free_bytes,
                 ..ResourceOptions::default()
             };
             let derived = options.derive(SERVER, 1, 1 << 40);
-            assert!(derived.disk_full_bytes < derived.disk_low_bytes);
+            assert!(derived.disk_full_free_bytes < derived.disk_low_free_bytes);
         }
     }
 }

@@ -1,11 +1,12 @@
-//! One core of a broker: drives the engine's [`CoreState`] with what happens, performs what it
-//! decides, and asks other cores about what they own.
+//! The runtime of one core: feeds events to the engine's [`CoreState`], executes its effects and
+//! routes requests to other cores.
 //!
 //! Invariants:
-//! 1. The state is borrowed for one step at a time and never across a wait.
-//! 2. Request ids carry the asking core in their upper bits, so that they are unique on the core
-//!    that is asked.
-//! 3. Every request that was taken is answered once, or its asker learns that the core has ended.
+//! 1. The state is borrowed for one step at a time and never across an `.await`.
+//! 2. The upper bits of a request ID hold the index of the sending core, so IDs are unique on the
+//!    receiving core.
+//! 3. Every accepted request gets exactly one response, or its caller learns that the core has
+//!    exited.
 
 use std::cell::{Cell, RefCell};
 use std::collections::HashMap;
@@ -15,105 +16,104 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use corelog_control::QuorumDescription;
-use corelog_engine::admission::{Load, admit};
-use corelog_engine::controller::Wish;
+use corelog_engine::admission::{RequestClass, admit};
+use corelog_engine::batch_validation::{
+    BatchValidator, Progress, PublishRejection, PublishRules, VerifiedBatches,
+};
+use corelog_engine::controller::AdminCommand;
 use corelog_engine::core_state::{CoreSettings, CoreState};
 use corelog_engine::disk::DiskLevel;
 use corelog_engine::effect::{Effect, Effects, Event};
 use corelog_engine::failover::FailoverTracker;
 use corelog_engine::health::ClusterView;
-use corelog_engine::identity::{BrokerId, CoreIndex, Producer, TopicId};
+use corelog_engine::ids::{BrokerId, CoreIndex, Producer, TopicId};
 use corelog_engine::metadata::decisions::{TopicChange, TopicRequest};
-use corelog_engine::metadata::{Image, MetadataRecord, Refusal, TopicTag};
-use corelog_engine::publish::{
-    Inspection, Progress, PublishRefusal, PublishRules, VerifiedBatches,
-};
+use corelog_engine::metadata::{DetailedRejection, Image, MetadataRecord, TopicTag};
 use corelog_engine::rejection::Rejection;
 use corelog_engine::replica::Replica;
 use corelog_engine::replication::PeerMessage;
-use corelog_engine::request::{Answer, RequestId};
+use corelog_engine::request::{RequestId, RequestResult};
 use corelog_engine::time::{Monotonic, Now};
 
 use crate::connection_limit::ConnectionLimit;
-use crate::counts::{Counts, ShardRefusal};
+use crate::counters::{AdmissionRejection, ShardCounters};
 use crate::disk::Disk;
-use crate::disk_queue::{Class, DiskQueue, DiskWork};
-use crate::forwarding::Forwarding;
-use crate::gate::Gate;
+use crate::disk_queue::{DiskOperation, DiskQueue, IoClass};
+use crate::forwarding::Forwarder;
 use crate::links::Links;
-use crate::mesh::{CoreReport, CoreSenders, Face, ToCore, ToSupport, TopicAnswer};
+use crate::mesh::{CoreReport, CoreSenders, Protocol, ToCore, ToSupport, TopicResult};
 use crate::reservation::{Pool, Pools, Reservation};
+use crate::semaphore::Semaphore;
 use crate::stop_signal::{StopSignal, StopWait};
 use crate::uring::channel::{LocalReply, Reply, SendError, Sender, reply};
-use crate::uring::{blocking, clock, next_turn, sleep, spawn_background, spawn_local};
+use crate::uring::{blocking, clock, sleep, spawn_background, spawn_local, yield_now};
 
-mod asked;
-mod asking;
-mod face_settings;
+mod pending;
+mod routing;
+mod api_settings;
 mod reports;
-pub mod retrying;
+pub mod retry;
 
-pub use asked::Asked;
-pub use face_settings::FaceSettings;
-use reports::tell;
+pub use api_settings::ApiSettings;
+pub use pending::PendingResponse;
+use reports::log_report;
 
-/// The asking core stands above this bit of a request id.
+/// Bit position of the sending core's index in a request ID.
 const CORE_SHIFT: u32 = 48;
 
-/// Compressed bodies are opened this many bytes at a time.
-const INSPECTION_TURN_BYTES: usize = 256 << 10;
+/// Bytes that batch validation decompresses before it yields.
+const VALIDATION_SLICE_BYTES: usize = 256 << 10;
 
-/// A core that has stopped lets its HTTP connections take their last answers for this long, in
-/// milliseconds.
-const LAST_ANSWERS_MS: u64 = 500;
+/// How long a stopped core waits for clients to read their final responses, in milliseconds.
+const DRAIN_TIMEOUT_MS: u64 = 500;
 
-/// So many large batches are checked at a time: a compressed one may take some 100 MB that no budget counts, and a core is done with
-/// none sooner by having more of them in hand.
-const OPENED_AT_ONCE_MAX: usize = 4;
+/// Maximum large batches validated concurrently. A compressed batch may use about 100 MB outside
+/// the memory budget, and more concurrency would not make one core faster.
+const CONCURRENT_VALIDATIONS_MAX: usize = 4;
 
 /// Memory budget required for each of these batches beyond the first, in bytes.
-const BUDGET_PER_OPENED_BYTES: usize = 256 << 20;
+const BUDGET_PER_VALIDATION_BYTES: usize = 256 << 20;
 
 /// The cluster view is discarded at this age, in milliseconds: the support thread has stopped refreshing it.
 const CLUSTER_VIEW_MS_MAX: u64 = 10_000;
 
-enum Waiting {
-    Local(LocalReply<Answer>),
-    Remote(Reply<Answer>),
+enum Responder {
+    Local(LocalReply<RequestResult>),
+    Remote(Reply<RequestResult>),
 }
 
-/// One core. Its tasks share it by reference count.
+/// The runtime state of one core, shared by its tasks through an `Rc`.
 pub struct Shard {
     core: CoreIndex,
     state: RefCell<CoreState>,
-    /// Keyed by numbers of the broker's own: no client can choose ones that collide.
-    waiting: RefCell<HashMap<RequestId, Waiting, ahash::RandomState>>,
+    /// The broker generates the keys, so clients cannot cause hash collisions.
+    responders: RefCell<HashMap<RequestId, Responder, ahash::RandomState>>,
     next_id: Cell<u64>,
-    armed: Cell<Option<Monotonic>>,
+    timer_deadline: Cell<Option<Monotonic>>,
     cores: CoreSenders,
     support: Sender<ToSupport>,
     disk: Rc<Disk>,
     disk_queue: RefCell<DiskQueue>,
     spare_effects: RefCell<Vec<Effects>>,
-    /// Answered once every log is open.
+    /// Completed once every log is open.
     barriers: RefCell<Vec<Reply<()>>>,
-    level: Cell<DiskLevel>,
+    disk_level: Cell<DiskLevel>,
     /// The latest view and the time it arrived.
     cluster_view: RefCell<(Arc<ClusterView>, Monotonic)>,
     connections: [Cell<usize>; 2],
-    /// Kafka clients' requests without an answer.
-    answers_due: Cell<usize>,
-    /// Large batches that are being checked.
-    opening: Rc<Gate>,
+    /// Kafka requests whose response has not been sent.
+    kafka_requests_in_flight: Cell<usize>,
+    /// Limits concurrent validation and recompression of large batches.
+    validation_permits: Rc<Semaphore>,
     pub(crate) pools: Pools,
     pub(crate) connection_limit: Rc<ConnectionLimit>,
     stopping: Rc<StopSignal>,
     links: Links,
-    forwarding: Forwarding,
+    forwarder: Forwarder,
     pub(crate) failovers: RefCell<FailoverTracker>,
-    /// What the faces count.
-    pub counts: Counts,
-    settings: FaceSettings,
+    /// The counters of the Kafka and HTTP APIs.
+    pub counters: ShardCounters,
+    settings: ApiSettings,
 }
 
 impl std::fmt::Debug for Shard {
@@ -123,39 +123,39 @@ impl std::fmt::Debug for Shard {
 }
 
 impl Shard {
-    /// A core with what the image says it owns; opening begins at once.
+    /// Creates a core and starts opening the logs that `image` assigns to it.
     pub fn new(
         core: CoreSettings,
         image: Image,
         disk: Disk,
         cores: CoreSenders,
         support: Sender<ToSupport>,
-        settings: FaceSettings,
+        settings: ApiSettings,
     ) -> Rc<Self> {
         let index = core.core;
         let resources = settings.resources;
-        let opened_max = resources.memory_bytes.div_ceil(BUDGET_PER_OPENED_BYTES);
+        let validations_max = resources.memory_bytes.div_ceil(BUDGET_PER_VALIDATION_BYTES);
         let mut effects = Effects::new();
         let state = CoreState::new(core, image, clock::now(), &mut effects);
         let shard = Rc::new(Self {
             core: index,
             state: RefCell::new(state),
-            waiting: RefCell::new(HashMap::with_hasher(ahash::RandomState::with_seeds(
+            responders: RefCell::new(HashMap::with_hasher(ahash::RandomState::with_seeds(
                 1, 2, 3, 4,
             ))),
             next_id: Cell::new(0),
-            armed: Cell::new(None),
+            timer_deadline: Cell::new(None),
             cores,
             support,
             disk: Rc::new(disk),
             disk_queue: RefCell::default(),
             spare_effects: RefCell::default(),
             barriers: RefCell::default(),
-            level: Cell::new(DiskLevel::Normal),
+            disk_level: Cell::new(DiskLevel::Normal),
             cluster_view: RefCell::default(),
             connections: [Cell::new(0), Cell::new(0)],
-            answers_due: Cell::new(0),
-            opening: Gate::new(opened_max.min(OPENED_AT_ONCE_MAX)),
+            kafka_requests_in_flight: Cell::new(0),
+            validation_permits: Semaphore::new(validations_max.min(CONCURRENT_VALIDATIONS_MAX)),
             pools: Pools::new(resources.memory_bytes),
             connection_limit: ConnectionLimit::new(
                 resources.connections,
@@ -163,32 +163,32 @@ impl Shard {
             ),
             stopping: Rc::default(),
             links: Links::default(),
-            forwarding: Forwarding::default(),
+            forwarder: Forwarder::default(),
             failovers: RefCell::default(),
-            counts: Counts::default(),
+            counters: ShardCounters::default(),
             settings,
         });
         shard.perform(&mut effects);
-        shard.arm();
+        shard.arm_timer();
         shard
     }
 
-    /// Which core this is.
+    /// The index of this core.
     pub fn core(&self) -> CoreIndex {
         self.core
     }
 
-    /// What connections need to know.
-    pub fn settings(&self) -> &FaceSettings {
+    /// The settings for client connections.
+    pub fn settings(&self) -> &ApiSettings {
         &self.settings
     }
 
-    /// Both clocks.
+    /// The current monotonic and wall-clock time.
     pub fn now(&self) -> Now {
         clock::now()
     }
 
-    /// Reads what the cluster knows, as this core has heard it.
+    /// Reads this core's copy of the metadata image.
     pub fn image<T>(&self, read: impl FnOnce(&Image) -> T) -> T {
         read(self.state.borrow().image())
     }
@@ -202,26 +202,29 @@ impl Shard {
         }
     }
 
-    /// Whether there is room for this now. What is refused is counted.
+    /// Checks whether the current disk level admits `load`, and counts rejections.
     ///
     /// # Errors
-    /// The refusal.
-    pub fn admit(&self, load: Load) -> Result<(), Rejection> {
-        let admitted = admit(self.level.get(), load);
-        admitted.inspect_err(|_| self.counts.refuse(ShardRefusal::DiskLevel))
+    /// If free disk space is too low for the operation.
+    pub fn admit(&self, load: RequestClass) -> Result<(), Rejection> {
+        let admitted = admit(self.disk_level.get(), load);
+        admitted.inspect_err(|_| {
+            self.counters
+                .record_rejection(AdmissionRejection::DiskLevel)
+        })
     }
 
-    /// Whether the core takes no more work.
+    /// Whether the core has stopped accepting work.
     pub fn is_stopping(&self) -> bool {
-        self.stopping.is_given()
+        self.stopping.is_triggered()
     }
 
-    /// Ready once the core takes no more work.
+    /// Completes when the core stops accepting work.
     pub fn until_stopping(&self) -> StopWait {
         self.stopping.wait()
     }
 
-    /// Takes an event to its effects and performs them.
+    /// Passes an event to the engine and executes the resulting effects.
     pub fn step(self: &Rc<Self>, event: Event) {
         let mut effects = self.spare_effects.borrow_mut().pop().unwrap_or_default();
         self.state
@@ -229,13 +232,13 @@ impl Shard {
             .step(event, clock::now(), &mut effects);
         self.perform(&mut effects);
         self.spare_effects.borrow_mut().push(effects);
-        self.answer_barriers();
-        self.arm();
+        self.complete_barriers();
+        self.arm_timer();
     }
 
-    /// A new topic is only there once its logs are open: a publish that met one still opening
-    /// would be refused while later ones in flight are taken.
-    fn answer_barriers(&self) {
+    /// Barriers wait for the logs of a new topic to open. Otherwise a publish could be rejected by
+    /// an opening log while later pipelined publishes succeed.
+    fn complete_barriers(&self) {
         if self.barriers.borrow().is_empty() || !self.state.borrow().is_ready() {
             return;
         }
@@ -251,32 +254,32 @@ impl Shard {
                     operation,
                     request,
                     background,
-                } => self.disk_queue.borrow_mut().offer(DiskWork {
+                } => self.disk_queue.borrow_mut().push(DiskOperation {
                     operation,
                     request,
                     background,
                 }),
-                Effect::Reply { id, answer } => self.answer(id, answer),
+                Effect::Reply { id, response } => self.respond(id, response),
                 Effect::Propose(record) => self.propose(record),
                 Effect::Send {
                     broker,
                     core,
                     message,
-                } => self.send(broker, core, message),
-                Effect::TellControl(partition, log_id, report) => {
-                    // It is said again as long as it matters.
+                } => self.send_to_peer(broker, core, message),
+                Effect::ReportToController(partition, log_id, report) => {
+                    // The replica resends the report for as long as it is relevant.
                     let _ = self
                         .support
                         .try_send(ToSupport::Report(partition, log_id, report));
                 }
-                Effect::Report(report) => tell(&report),
+                Effect::Report(report) => log_report(&report),
             }
         }
-        self.perform_disk();
+        self.start_disk_operations();
     }
 
-    /// Carries what one replica says to another. A broker alone has nobody to say it to.
-    fn send(self: &Rc<Self>, broker: BrokerId, core: CoreIndex, message: PeerMessage) {
+    /// Sends a message to another replica. A standalone broker has no remote peers.
+    fn send_to_peer(self: &Rc<Self>, broker: BrokerId, core: CoreIndex, message: PeerMessage) {
         if broker == self.settings.broker {
             if let Some(inbox) = self.cores.get(usize::from(core.get())) {
                 let _ = inbox.try_send(ToCore::Peer(message));
@@ -286,133 +289,143 @@ impl Shard {
         }
     }
 
-    /// Begins what there is room for on the disk. Each that ends lets the next begin.
-    fn perform_disk(self: &Rc<Self>) {
+    /// Starts as many queued disk operations as the limits allow. Each completion calls this again.
+    fn start_disk_operations(self: &Rc<Self>) {
         loop {
-            // Not in the head of a loop: there the borrow would last through its body.
-            let Some(work) = self.disk_queue.borrow_mut().start() else {
+            // `while let` would hold the borrow through the loop body.
+            let Some(work) = self.disk_queue.borrow_mut().start_next() else {
                 return;
             };
             let shard = Rc::clone(self);
             let class = work.class();
-            let performed = async move {
+            let task = async move {
                 let result = shard.disk.perform(work.request).await;
                 shard.disk_queue.borrow_mut().finish(class);
                 let operation = work.operation;
                 shard.step(Event::Disk { operation, result });
             };
             match class {
-                Class::Removal | Class::Background => spawn_background(performed).detach(),
-                Class::Foreground | Class::LargeRead => spawn_local(performed).detach(),
+                IoClass::Removal | IoClass::Background => spawn_background(task).detach(),
+                IoClass::Foreground | IoClass::LargeRead => spawn_local(task).detach(),
             }
         }
     }
 
-    fn answer(&self, id: RequestId, answer: Answer) {
-        match self.waiting.borrow_mut().remove(&id) {
-            // An asker that is gone is no error: its connection ended.
-            Some(Waiting::Local(reply)) => drop(reply.send(answer)),
-            Some(Waiting::Remote(reply)) => drop(reply.send(answer)),
+    fn respond(&self, id: RequestId, response: RequestResult) {
+        match self.responders.borrow_mut().remove(&id) {
+            // The caller is gone if its connection closed, which is not an error.
+            Some(Responder::Local(reply)) => drop(reply.send(response)),
+            Some(Responder::Remote(reply)) => drop(reply.send(response)),
             None => {}
         }
     }
 
     fn propose(self: &Rc<Self>, record: MetadataRecord) {
-        let MetadataRecord::LogBegun {
+        let MetadataRecord::LogInitialized {
             partition,
             log_id,
-            maker,
+            creator,
         } = record
         else {
             return;
         };
         let support = self.support.clone();
-        let wish = ToSupport::LogBegins {
+        let message = ToSupport::InitializeLog {
             partition,
             log_id,
-            maker,
+            creator,
         };
-        if let Err(SendError::Full(wish)) = support.try_send(wish) {
-            // As many wait here as this core has partitions, at most.
-            spawn_local(async move { drop(support.send(wish).await) }).detach();
+        if let Err(SendError::Full(message)) = support.try_send(message) {
+            // These tasks are bounded by the number of partitions on this core.
+            spawn_local(async move { drop(support.send(message).await) }).detach();
         }
     }
 
-    /// Sees to it that the state's next tick comes in time.
-    fn arm(self: &Rc<Self>) {
+    /// Schedules the engine's next tick, unless an earlier one is already scheduled.
+    fn arm_timer(self: &Rc<Self>) {
         let next = self.state.borrow().next_wake();
-        if self.armed.get().is_some_and(|armed| armed <= next) {
+        if self
+            .timer_deadline
+            .get()
+            .is_some_and(|timer_deadline| timer_deadline <= next)
+        {
             return;
         }
-        self.armed.set(Some(next));
+        self.timer_deadline.set(Some(next));
         let shard = Rc::clone(self);
         spawn_local(async move {
             let wait_us = next.0.saturating_sub(clock::monotonic().0);
             sleep(Duration::from_micros(wait_us.max(100))).await;
-            if shard.armed.get() == Some(next) {
-                shard.armed.set(None);
+            if shard.timer_deadline.get() == Some(next) {
+                shard.timer_deadline.set(None);
                 shard.step(Event::Tick);
             }
         })
         .detach();
     }
 
-    /// A message from another core or the support thread. A connection is given back: it is served by whoever runs the core.
-    pub fn on_message(self: &Rc<Self>, message: ToCore) -> Option<(crate::uring::Accepted, Face)> {
+    /// Handles a message from another core or the support thread. An accepted connection is
+    /// returned for the caller to serve.
+    pub fn on_message(
+        self: &Rc<Self>,
+        message: ToCore,
+    ) -> Option<(crate::uring::Accepted, Protocol)> {
         match message {
             ToCore::Request { id, request, reply } => {
-                self.waiting.borrow_mut().insert(id, Waiting::Remote(reply));
+                self.responders
+                    .borrow_mut()
+                    .insert(id, Responder::Remote(reply));
                 self.step(Event::Request { id, request });
             }
-            ToCore::Hurry(id) => self.step(Event::Hurry(id)),
-            ToCore::Accepted(accepted, face) => return Some((accepted, face)),
+            ToCore::CompleteEarly(id) => self.step(Event::CompleteEarly(id)),
+            ToCore::Accepted(accepted, protocol) => return Some((accepted, protocol)),
             ToCore::Metadata(record) => self.step(Event::Metadata(record)),
             ToCore::Peer(message) => self.step(Event::Peer(message)),
             ToCore::Control(partition, request) => self.step(Event::Control(partition, request)),
-            ToCore::ControlAnswered(wall) => self.step(Event::ControlAnswered(wall)),
-            ToCore::PeerDisconnected(broker, process) => {
+            ToCore::HeartbeatAcked(wall) => self.step(Event::ControllerResponded(wall)),
+            ToCore::PeerDisconnected(broker, incarnation) => {
                 let mut failovers = self.failovers.borrow_mut();
-                failovers.record_disconnect(broker, process, clock::monotonic());
+                failovers.record_disconnect(broker, incarnation, clock::monotonic());
             }
             ToCore::Barrier(done) => {
                 self.barriers.borrow_mut().push(done);
-                self.answer_barriers();
+                self.complete_barriers();
             }
             ToCore::DiskLevel(level) => {
-                self.level.set(level);
+                self.disk_level.set(level);
                 self.step(Event::DiskLevel(level));
             }
             ToCore::PreallocationLimit(bytes) => self.step(Event::PreallocationLimit(bytes)),
             ToCore::Ping(reply) => drop(reply.send(())),
-            ToCore::HasLetGo(topic, reply) => {
-                let has = self.state.borrow().has_let_go(topic);
-                let _ = reply.send(has);
+            ToCore::IsTopicReleased(topic, reply) => {
+                let is_released = self.state.borrow().is_topic_removed(topic);
+                let _ = reply.send(is_released);
             }
             ToCore::Report(reply) => drop(reply.send(self.report())),
             ToCore::Health(reply) => drop(reply.send(self.state.borrow().health())),
             ToCore::ClusterView(view) => {
                 *self.cluster_view.borrow_mut() = (view, clock::monotonic())
             }
-            ToCore::Stop(heard) => {
-                self.stopping.give();
-                let _ = heard.send(());
+            ToCore::Stop(ack) => {
+                self.stopping.trigger();
+                let _ = ack.send(());
             }
-            // Whoever runs the core does.
+            // Handled by the core's main loop.
             ToCore::Finish => {}
         }
         None
     }
 
-    /// How this core stands.
+    /// Returns the status of this core.
     pub fn report(&self) -> CoreReport {
         let mut state = self.state.borrow_mut();
         let budget = (state.budget().used_bytes(), state.budget().limit_bytes());
         CoreReport {
             is_ready: state.is_ready() && !self.is_stopping(),
             io_backend: crate::uring::active_backend(),
-            opened: state.opened(),
+            opened: state.open_progress(),
             counters: state.counters().clone(),
-            counted: self.counts.counted(),
+            shard_counters: self.counters.snapshot(),
             budget_bytes: budget,
             tail_cache_bytes: state.tail_cache_bytes(),
             producer_state_bytes: state.producer_state_bytes(),
@@ -429,11 +442,11 @@ impl Shard {
                 .max()
                 .unwrap_or(0),
             disk_operations: self.disk_queue.borrow().depths(),
-            disk_level: self.level.get(),
+            disk_level: self.disk_level.get(),
         }
     }
 
-    /// How every core stands, by index; one that has ended is left out.
+    /// Returns the status of every core in index order, omitting cores that have exited.
     pub async fn report_all(&self) -> Vec<CoreReport> {
         let mut reports = Vec::with_capacity(self.cores.len());
         for (index, inbox) in self.cores.iter().enumerate() {
@@ -441,9 +454,9 @@ impl Shard {
                 reports.push(self.report());
                 continue;
             }
-            let (answer, wait) = reply();
-            if inbox.send(ToCore::Report(answer)).await.is_ok()
-                && let Ok(report) = wait.await
+            let (reply_to, receiver) = reply();
+            if inbox.send(ToCore::Report(reply_to)).await.is_ok()
+                && let Ok(report) = receiver.await
             {
                 reports.push(report);
             }
@@ -451,84 +464,95 @@ impl Shard {
         reports
     }
 
-    /// Makes a topic; answered once every core knows it and, if that does not take long, its partitions have leaders.
+    /// Creates a topic. Returns after every core has applied the change and after a bounded wait
+    /// for partition leaders.
     ///
     /// # Errors
-    /// The refusal.
-    pub async fn create_topic(self: &Rc<Self>, request: TopicRequest) -> TopicAnswer {
-        let is_trial = request.validate_only;
-        let plan = self.wish(|answer| ToSupport::CreateTopic(request, answer));
+    /// If the request is rejected or the control plane is unavailable.
+    pub async fn create_topic(self: &Rc<Self>, request: TopicRequest) -> TopicResult {
+        let validate_only = request.validate_only;
+        let plan = self.call_support(|reply_to| ToSupport::CreateTopic(request, reply_to));
         let plan = plan.await??;
-        if !is_trial {
-            retrying::wait_for_leaders(self, plan.topic, plan.partitions).await;
+        if !validate_only {
+            retry::wait_for_leaders(self, plan.topic, plan.partitions).await;
         }
         Ok(plan)
     }
 
-    /// Changes settings or the partition count of a topic; answered as [`Shard::create_topic`] is.
+    /// Alters the settings or the partition count of a topic. Waits like [`Shard::create_topic`].
     ///
     /// # Errors
-    /// The refusal.
-    pub async fn change_topic(self: &Rc<Self>, change: TopicChange) -> TopicAnswer {
-        let grows = change.partitions.is_some() && !change.validate_only;
-        let plan = self.wish(|answer| ToSupport::ChangeTopic(change, answer));
+    /// If the change is rejected or the control plane is unavailable.
+    pub async fn alter_topic(self: &Rc<Self>, change: TopicChange) -> TopicResult {
+        let adds_partitions = change.partitions.is_some() && !change.validate_only;
+        let plan = self.call_support(|reply_to| ToSupport::AlterTopic(change, reply_to));
         let plan = plan.await??;
-        if grows {
-            retrying::wait_for_leaders(self, plan.topic, plan.partitions).await;
+        if adds_partitions {
+            retry::wait_for_leaders(self, plan.topic, plan.partitions).await;
         }
         Ok(plan)
     }
 
-    /// Deletes a topic, if it still is what was `expected`; answered once every core knows it.
+    /// Deletes a topic. Returns after every core has applied the change.
     ///
     /// # Errors
-    /// The refusal.
+    /// If the deletion is rejected, for example because the topic does not match `expected`, or the
+    /// control plane is unavailable.
     pub async fn delete_topic(
         &self,
         topic: TopicId,
         expected: Option<TopicTag>,
-    ) -> Result<(), Refusal> {
-        self.wish(|answer| ToSupport::DeleteTopic(topic, expected, answer))
+    ) -> Result<(), DetailedRejection> {
+        self.call_support(|reply_to| ToSupport::DeleteTopic(topic, expected, reply_to))
             .await?
     }
 
-    /// Asks whoever leads the control plane to change who keeps or leads what; answered once that is recorded.
+    /// Sends a command that changes replica assignments or leadership to the controller. Returns
+    /// once the change is committed.
     ///
     /// # Errors
-    /// The refusal.
-    pub async fn change_cluster(&self, wish: Wish) -> Result<(), Refusal> {
-        self.wish(|answer| ToSupport::Wish(wish, answer)).await?
+    /// If the controller rejects the command or does not respond.
+    pub async fn run_admin_command(&self, command: AdminCommand) -> Result<(), DetailedRejection> {
+        self.call_support(|reply_to| ToSupport::AdminCommand(command, reply_to))
+            .await?
     }
 
     /// The replication progress of the metadata log.
     ///
     /// # Errors
     /// [`Rejection::RequestTimedOut`] if no controller has a quorum.
-    pub async fn describe_quorum(&self) -> Result<QuorumDescription, Refusal> {
-        self.wish(ToSupport::DescribeQuorum).await?
+    pub async fn describe_quorum(&self) -> Result<QuorumDescription, DetailedRejection> {
+        self.call_support(ToSupport::DescribeQuorum).await?
     }
 
-    /// A producer identity: a new one, or the next epoch of `previous`.
+    /// Allocates a producer ID, or bumps the epoch of `previous`.
     ///
     /// # Errors
-    /// The refusal.
-    pub async fn grant_producer(&self, previous: Option<Producer>) -> Result<Producer, Refusal> {
-        self.wish(|answer| ToSupport::GrantProducer(previous, answer))
+    /// If the request is rejected or the control plane is unavailable.
+    pub async fn init_producer(
+        &self,
+        previous: Option<Producer>,
+    ) -> Result<Producer, DetailedRejection> {
+        self.call_support(|reply_to| ToSupport::InitProducer(previous, reply_to))
             .await?
     }
 
-    async fn wish<T>(&self, make: impl FnOnce(Reply<T>) -> ToSupport) -> Result<T, Refusal> {
-        let (answer, wait) = reply();
-        match self.support.try_send(make(answer)) {
-            Ok(()) => wait
-                .await
-                .map_err(|_| Refusal::new(Rejection::RequestTimedOut, "the broker is stopping")),
+    async fn call_support<T>(
+        &self,
+        build_message: impl FnOnce(Reply<T>) -> ToSupport,
+    ) -> Result<T, DetailedRejection> {
+        let (reply_to, receiver) = reply();
+        match self.support.try_send(build_message(reply_to)) {
+            Ok(()) => receiver.await.map_err(|_| {
+                DetailedRejection::new(Rejection::RequestTimedOut, "the broker is stopping")
+            }),
             Err(SendError::Full(_)) => {
-                let what = "too many metadata changes are waiting; try again";
-                self.counts.refuse(ShardRefusal::MetadataQueueFull);
-                Err(Refusal::new(Rejection::Overloaded, what))
+                let message = "too many pending metadata changes; try again";
+                self.counters
+                    .record_rejection(AdmissionRejection::MetadataQueueFull);
+                Err(DetailedRejection::new(Rejection::Overloaded, message))
             }
-            Err(SendError::Closed(_)) => Err(Refusal::new(
+            Err(SendError::Closed(_)) => Err(DetailedRejection::new(
                 Rejection::CoordinatorUnavailable,
                 "the broker is stopping",
             )),
@@ -540,23 +564,26 @@ impl Shard {
     ///
     /// # Errors
     /// The first rule that the publish violates, or [`Rejection::Overloaded`] if the memory is not available.
-    pub async fn inspect(
+    pub async fn prepare_batches(
         self: &Rc<Self>,
         bytes: Bytes,
         mut rules: PublishRules,
         reservations: &mut Vec<Reservation>,
-    ) -> Result<VerifiedBatches, PublishRefusal> {
+    ) -> Result<VerifiedBatches, PublishRejection> {
         // Recompression holds the decompressed batch and its output at the same time.
         rules.decompressed_bytes_max = rules
             .decompressed_bytes_max
             .min(self.settings.resources.memory_bytes / 2);
-        let count = |_: &PublishRefusal| self.counts.refuse(ShardRefusal::BatchValidation);
+        let count = |_: &PublishRejection| {
+            self.counters
+                .record_rejection(AdmissionRejection::BatchValidation)
+        };
         let received_bytes = bytes.len();
         let batches = self.validate(bytes, rules).await.inspect_err(count)?;
         let Some(compression) = rules.compression.filter(|it| !batches.uses_codec(it.codec)) else {
             return Ok(batches);
         };
-        let _permit = self.opening.enter().await;
+        let _permit = self.validation_permits.acquire().await;
         let batches = blocking(move || batches.recompress(compression, rules.batch_bytes_max));
         let batches = batches.await.inspect_err(count)?;
         if batches.bytes().len() > received_bytes {
@@ -573,17 +600,17 @@ impl Shard {
         &self,
         bytes: Bytes,
         rules: PublishRules,
-    ) -> Result<VerifiedBatches, PublishRefusal> {
-        let mut inspection = Inspection::new(bytes, rules);
-        let mut place = None;
+    ) -> Result<VerifiedBatches, PublishRejection> {
+        let mut validator = BatchValidator::new(bytes, rules);
+        let mut permit = None;
         loop {
-            match inspection.turn(INSPECTION_TURN_BYTES)? {
+            match validator.step(VALIDATION_SLICE_BYTES)? {
                 Progress::Done(batches) => return Ok(batches),
-                Progress::More => next_turn().await,
+                Progress::More => yield_now().await,
             }
-            // Small batches are done by now.
-            if place.is_none() {
-                place = Some(self.opening.enter().await);
+            // Small batches finish in the first slice and need no permit.
+            if permit.is_none() {
+                permit = Some(self.validation_permits.acquire().await);
             }
         }
     }
@@ -600,7 +627,8 @@ impl Shard {
     pub fn exceeds_budget(&self, bytes: usize) -> bool {
         let limit = self.settings.resources.memory_bytes;
         if bytes > limit {
-            self.counts.refuse(ShardRefusal::AboveBudget);
+            self.counters
+                .record_rejection(AdmissionRejection::ExceedsBudget);
             tracing::warn!(
                 bytes,
                 limit,
@@ -614,7 +642,7 @@ impl Shard {
         self.state.borrow_mut().charge(bytes);
     }
 
-    pub(crate) fn take_budget(&self, bytes: usize) -> bool {
+    pub(crate) fn try_charge_budget(&self, bytes: usize) -> bool {
         self.state.borrow_mut().reserve(bytes).is_ok()
     }
 
@@ -624,7 +652,8 @@ impl Shard {
 
     /// Counts and logs a connection that is closed because of the connection limit.
     pub(crate) fn reject_connection(&self) {
-        self.counts.refuse(ShardRefusal::Connection);
+        self.counters
+            .record_rejection(AdmissionRejection::Connection);
         let limit = self.settings.resources.connections;
         tracing::warn!(
             limit,
@@ -638,66 +667,72 @@ impl Shard {
     }
 
     /// Counts an open connection until the guard is dropped.
-    pub fn count_connection(self: &Rc<Self>, face: Face) -> ConnectionCount {
-        let cell = &self.connections[face as usize];
+    pub fn track_connection(self: &Rc<Self>, protocol: Protocol) -> ConnectionGuard {
+        let cell = &self.connections[protocol as usize];
         cell.set(cell.get() + 1);
-        ConnectionCount {
+        ConnectionGuard {
             shard: Rc::clone(self),
-            face,
+            protocol,
         }
     }
 
-    /// Connections open on a face.
-    pub fn connections(&self, face: Face) -> usize {
-        self.connections[face as usize].get()
+    /// The number of open connections that use `protocol`.
+    pub fn connections(&self, protocol: Protocol) -> usize {
+        self.connections[protocol as usize].get()
     }
 
-    /// Finishes every log: refuses new publishes, writes checkpoints and clean marks. Comes back
-    /// when that is done and the last HTTP answers are taken, or after `patience`.
-    pub async fn finish(self: &Rc<Self>, patience: Duration) {
-        self.stopping.give();
+    /// Closes every log: rejects new publishes, then writes checkpoints and clean-shutdown markers.
+    /// Returns once the final responses are also sent, or after `timeout`.
+    pub async fn finish(self: &Rc<Self>, timeout: Duration) {
+        self.stopping.trigger();
         self.step(Event::Stop);
-        let end = self.now().monotonic.plus_ms(patience.as_millis() as u64);
-        while !self.state.borrow().is_stopped() && self.now().monotonic < end {
+        let deadline = self.now().monotonic.plus_ms(timeout.as_millis() as u64);
+        while !self.state.borrow().is_stopped() && self.now().monotonic < deadline {
             sleep(Duration::from_millis(1)).await;
         }
-        // Their connections end by themselves; a client that does not take its answer is not waited for.
-        let end = end.min(self.now().monotonic.plus_ms(LAST_ANSWERS_MS));
-        let is_awaited = || self.connections(Face::Http) + self.answers_due.get() > 0;
-        while is_awaited() && self.now().monotonic < end {
+        // Connections close on their own. The wait is bounded in case a client does not read its
+        // response.
+        let deadline = deadline.min(self.now().monotonic.plus_ms(DRAIN_TIMEOUT_MS));
+        let is_draining =
+            || self.connections(Protocol::Http) + self.kafka_requests_in_flight.get() > 0;
+        while is_draining() && self.now().monotonic < deadline {
             sleep(Duration::from_millis(1)).await;
         }
     }
 }
 
-/// An answer that a Kafka client waits for, counted until it is sent.
-pub struct AnswerDue(Rc<Shard>);
+/// Counts a Kafka request as in flight until the guard is dropped.
+pub struct InFlightGuard(Rc<Shard>);
 
-impl AnswerDue {
-    /// One more.
-    pub fn count(shard: &Rc<Shard>) -> Self {
-        shard.answers_due.set(shard.answers_due.get() + 1);
+impl InFlightGuard {
+    /// Increments the count.
+    pub fn new(shard: &Rc<Shard>) -> Self {
+        shard
+            .kafka_requests_in_flight
+            .set(shard.kafka_requests_in_flight.get() + 1);
         Self(Rc::clone(shard))
     }
 }
 
-impl Drop for AnswerDue {
+impl Drop for InFlightGuard {
     fn drop(&mut self) {
-        let due = self.0.answers_due.get();
-        self.0.answers_due.set(due.saturating_sub(1));
+        let in_flight = self.0.kafka_requests_in_flight.get();
+        self.0
+            .kafka_requests_in_flight
+            .set(in_flight.saturating_sub(1));
     }
 }
 
-/// An open connection, counted.
+/// Counts a connection as open until the guard is dropped.
 #[derive(Debug)]
-pub struct ConnectionCount {
+pub struct ConnectionGuard {
     shard: Rc<Shard>,
-    face: Face,
+    protocol: Protocol,
 }
 
-impl Drop for ConnectionCount {
+impl Drop for ConnectionGuard {
     fn drop(&mut self) {
-        let cell = &self.shard.connections[self.face as usize];
+        let cell = &self.shard.connections[self.protocol as usize];
         cell.set(cell.get().saturating_sub(1));
     }
 }

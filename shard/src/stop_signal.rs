@@ -1,4 +1,4 @@
-//! Tells the tasks of one core that it stops.
+//! A stop notification for the tasks of one core.
 
 use std::cell::{Cell, RefCell};
 use std::collections::HashMap;
@@ -7,56 +7,56 @@ use std::pin::Pin;
 use std::rc::Rc;
 use std::task::{Context, Poll, Waker};
 
-/// Given once, heard by everyone, also by those who ask afterwards.
+/// A one-shot signal that completes all current and future waiters.
 #[derive(Debug, Default)]
 pub struct StopSignal {
-    is_given: Cell<bool>,
-    next: Cell<u64>,
-    waiting: RefCell<HashMap<u64, Waker>>,
+    is_triggered: Cell<bool>,
+    next_id: Cell<u64>,
+    waiters: RefCell<HashMap<u64, Waker>>,
 }
 
 impl StopSignal {
-    /// Whether the core stops.
-    pub fn is_given(&self) -> bool {
-        self.is_given.get()
+    /// Whether the signal has been triggered.
+    pub fn is_triggered(&self) -> bool {
+        self.is_triggered.get()
     }
 
-    /// Gives it.
-    pub fn give(&self) {
-        self.is_given.set(true);
-        // Out of the cell first: whoever is woken may drop its wait at once.
-        let waiting = self.waiting.take();
-        waiting.into_values().for_each(Waker::wake);
+    /// Triggers the signal and wakes all waiters.
+    pub fn trigger(&self) {
+        self.is_triggered.set(true);
+        // Release the borrow first, because a woken task may drop its waiter immediately.
+        let waiters = self.waiters.take();
+        waiters.into_values().for_each(Waker::wake);
     }
 
-    /// Ready once it is given.
+    /// Completes once the signal is triggered.
     pub fn wait(self: &Rc<Self>) -> StopWait {
-        let number = self.next.get();
-        self.next.set(number.wrapping_add(1));
+        let id = self.next_id.get();
+        self.next_id.set(id.wrapping_add(1));
         StopWait {
             signal: Rc::clone(self),
-            number,
+            id,
         }
     }
 }
 
-/// One who waits for the signal. Takes no room when dropped.
+/// The future returned by [`StopSignal::wait`]. Dropping it deregisters its waker.
 #[derive(Debug)]
 pub struct StopWait {
     signal: Rc<StopSignal>,
-    number: u64,
+    id: u64,
 }
 
 impl Future for StopWait {
     type Output = ();
 
     fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<()> {
-        if self.signal.is_given() {
+        if self.signal.is_triggered() {
             return Poll::Ready(());
         }
-        let mut waiting = self.signal.waiting.borrow_mut();
-        waiting
-            .entry(self.number)
+        let mut waiters = self.signal.waiters.borrow_mut();
+        waiters
+            .entry(self.id)
             .and_modify(|waker| waker.clone_from(context.waker()))
             .or_insert_with(|| context.waker().clone());
         Poll::Pending
@@ -65,7 +65,7 @@ impl Future for StopWait {
 
 impl Drop for StopWait {
     fn drop(&mut self) {
-        let waker = self.signal.waiting.borrow_mut().remove(&self.number);
+        let waker = self.signal.waiters.borrow_mut().remove(&self.id);
         drop(waker);
     }
 }
@@ -76,30 +76,31 @@ mod tests {
 
     use super::*;
 
-    fn is_ready(wait: Pin<&mut StopWait>) -> bool {
-        wait.poll(&mut Context::from_waker(Waker::noop()))
+    fn is_ready(waiter: Pin<&mut StopWait>) -> bool {
+        waiter
+            .poll(&mut Context::from_waker(Waker::noop()))
             .is_ready()
     }
 
     #[test]
-    fn a_stop_is_heard_by_who_waits_and_by_who_comes_later() {
+    fn signal_completes_existing_and_later_waiters() {
         let signal = Rc::new(StopSignal::default());
         let mut early = pin!(signal.wait());
         assert!(!is_ready(early.as_mut()));
-        signal.give();
+        signal.trigger();
         assert!(is_ready(early.as_mut()));
         assert!(is_ready(pin!(signal.wait())));
     }
 
     #[test]
-    fn who_waits_no_longer_takes_no_room() {
+    fn dropped_waiter_is_deregistered() {
         let signal = Rc::new(StopSignal::default());
         {
-            let mut wait = pin!(signal.wait());
-            assert!(!is_ready(wait.as_mut()));
-            assert!(!is_ready(wait.as_mut()));
-            assert_eq!(signal.waiting.borrow().len(), 1);
+            let mut waiter = pin!(signal.wait());
+            assert!(!is_ready(waiter.as_mut()));
+            assert!(!is_ready(waiter.as_mut()));
+            assert_eq!(signal.waiters.borrow().len(), 1);
         }
-        assert!(signal.waiting.borrow().is_empty());
+        assert!(signal.waiters.borrow().is_empty());
     }
 }

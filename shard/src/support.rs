@@ -1,10 +1,11 @@
-//! The support thread: what is not the message path. It runs the control plane on tokio, hands its
-//! records to the cores in order, grants producer ids, and watches the room on the disk.
+//! The support thread, which handles work outside the data path. It runs the control plane on
+//! tokio, delivers metadata records to the cores in order, allocates producer IDs and monitors free
+//! disk space.
 
-mod controlling;
+mod controller;
 mod health_monitor;
 mod metadata_events;
-mod room;
+mod disk_monitor;
 pub(crate) mod startup;
 
 use std::collections::VecDeque;
@@ -17,29 +18,29 @@ use std::sync::atomic::AtomicU32;
 use std::thread;
 use std::time::Duration;
 
-use corelog_control::hello::Secret;
+use corelog_control::handshake::Secret;
 use corelog_control::{
-    AppliedIndex, AppliedRecord, Control, ControlError, ControlOptions, FaultCounters, Following,
-    Inbound, PeerOptions,
+    AppliedIndex, AppliedRecord, Control, ControlError, ControlOptions, FaultCounters, Inbound,
+    PeerOptions, Subscription,
 };
 use corelog_engine::disk::DiskLevel;
-use corelog_engine::identity::{
-    BrokerId, ClusterId, LogId, PartitionId, ProcessId, Producer, ProducerEpoch, ProducerId,
+use corelog_engine::ids::{
+    BrokerId, ClusterId, IncarnationId, LogId, PartitionId, Producer, ProducerEpoch, ProducerId,
     TopicId,
 };
 use corelog_engine::limits::{PRODUCER_ID_BLOCK, PRODUCER_ID_SPREAD};
 use corelog_engine::metadata::decisions::{
     self, BrokerStart, TopicChange, TopicDefaults, TopicPlan, TopicRequest,
 };
-use corelog_engine::metadata::{Image, MetadataRecord, Refusal, TopicTag};
+use corelog_engine::metadata::{DetailedRejection, Image, MetadataRecord, TopicTag};
 use corelog_engine::rejection::Rejection;
-use corelog_net::peer::letters::{Answer, Letter};
+use corelog_net::peer::controller::{ControllerMessage, ControllerResponse};
 use tokio::sync::{Mutex, mpsc, watch};
 
-use self::controlling::{keep_session, sit, tell_controller};
+use self::controller::{run_controller, run_heartbeats, send_to_controller};
+use self::disk_monitor::watch_space;
 use self::health_monitor::HealthMonitor;
-use self::room::watch_space;
-use crate::data_directory::{self, Leftovers};
+use crate::data_directory::{self, DeletionScan};
 use crate::links::PeerIdentity;
 use crate::mesh::{CoreSenders, ToCore, ToSupport};
 use crate::randomness::random_id;
@@ -47,88 +48,91 @@ use crate::resources::Resources;
 use crate::uring::channel::{Receiver, reply};
 use crate::uring::clock;
 
-/// Messages of other brokers that may wait.
+/// Capacity of the queue of messages from other brokers.
 const INBOUND_MAX: usize = 4_096;
 
-/// Most brokers that vote on metadata.
+/// Maximum voters in the metadata quorum.
 const CONTROL_VOTERS_MAX: usize = 3;
 
-/// A client's wish is tried for this long where others came in between.
-const WISH_PATIENCE: Duration = Duration::from_secs(10);
+/// How long a client's metadata change is retried after conflicts or while the controller is
+/// unreachable.
+const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// A proposal turned away for overload is tried again after this long.
-const RETRY: Duration = Duration::from_millis(20);
+/// Delay before a failed proposal is retried.
+const RETRY_DELAY: Duration = Duration::from_millis(20);
 
-/// Whether the cores have let go of a deleted topic is asked after this long first, and at most.
-const DELETION_CHECK: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(10));
+/// Initial and maximum delay between checks of whether the cores have released a deleted topic.
+const DELETION_BACKOFF: (Duration, Duration) =
+    (Duration::from_millis(100), Duration::from_secs(10));
 
-/// What the support thread is started with.
+/// The configuration of the support thread.
 #[derive(Clone, Debug)]
 pub struct SupportOptions {
     /// The data directory.
     pub data_dir: PathBuf,
-    /// This start of the broker.
+    /// The registration of this broker incarnation.
     pub start: BrokerStart,
-    /// What topics get that do not say otherwise.
+    /// Default settings for new topics.
     pub defaults: TopicDefaults,
     /// Disk thresholds and the preallocation budget.
     pub resources: Resources,
-    /// The number of the broker that leads the control plane, and one more; zero: nobody leads. Written by the support thread alone.
-    pub control_leader: Arc<AtomicU32>,
+    /// The controller's broker ID plus one, or zero if there is no controller. Only the support
+    /// thread writes it.
+    pub controller_id: Arc<AtomicU32>,
     /// Faults that the control plane has detected.
     pub control_faults: Arc<FaultCounters>,
-    /// How it belongs to a cluster of several brokers; `None`: it is alone.
+    /// Cluster membership settings, or `None` for a standalone broker.
     pub peers: Option<PeerSettings>,
 }
 
-/// How a broker's control plane belongs to a cluster of several.
+/// Control plane settings of a broker in a multi-broker cluster.
 #[derive(Clone, Debug)]
 pub struct PeerSettings {
-    /// Who this broker is to others.
+    /// The identity that this broker presents to its peers.
     pub identity: PeerIdentity,
-    /// Where its control plane listens.
+    /// The control plane's listen address.
     pub listen: SocketAddr,
-    /// Where others reach it: host and port.
+    /// The `host:port` advertised to other brokers.
     pub advertised: String,
-    /// Where a new broker asks to be taken in.
-    pub join: Vec<String>,
+    /// The addresses that a new broker contacts to join the cluster.
+    pub seed_brokers: Vec<String>,
 }
 
-/// The running thread.
+/// A handle to the support thread.
 #[derive(Debug)]
 pub struct SupportThread {
     thread: thread::JoinHandle<Result<(), ControlError>>,
 }
 
 impl SupportThread {
-    /// Waits for its end.
+    /// Waits for the thread to exit.
     ///
     /// # Errors
-    /// If the control plane did not end in order.
+    /// If the control plane failed or the thread panicked.
     pub fn join(self) -> io::Result<()> {
         match self.thread.join() {
-            Ok(ended) => ended.map_err(io::Error::other),
+            Ok(result) => result.map_err(io::Error::other),
             Err(_) => Err(io::Error::other("the support thread panicked")),
         }
     }
 
-    /// Whether it has ended.
+    /// Whether the thread has exited.
     pub fn is_finished(&self) -> bool {
         self.thread.is_finished()
     }
 }
 
-/// Starts the thread, opens the metadata, makes this start of the broker known, and returns the
-/// image that the cores begin with.
+/// Starts the thread, opens the metadata and registers this broker incarnation. Returns the initial
+/// metadata image for the cores.
 ///
 /// # Errors
-/// If the metadata cannot be opened, or refuses this broker.
+/// If the metadata cannot be opened or the registration is rejected.
 pub fn start(
     options: SupportOptions,
-    wishes: Receiver<ToSupport>,
+    inbox: Receiver<ToSupport>,
     cores: CoreSenders,
 ) -> io::Result<(SupportThread, Image)> {
-    let (give, given) = std::sync::mpsc::sync_channel(1);
+    let (image_sender, image_receiver) = std::sync::mpsc::sync_channel(1);
     let thread = thread::Builder::new()
         .name(String::from("support"))
         .spawn(move || {
@@ -138,53 +142,56 @@ pub fn start(
             let runtime = runtime.map_err(|error| ControlError::Storage(error.to_string()))?;
             runtime.block_on(async move {
                 match open(&options).await {
-                    Ok((control, following, heard)) => {
-                        let leftovers =
-                            leftovers(&options, &following.image, &control.take_deleted_topics());
-                        let _ = give.send(Ok(following.image));
-                        let records = following.records;
-                        let own = options.start.broker;
-                        let health = HealthMonitor::spawn(control.clone(), own, cores.clone());
-                        tokio::spawn(metadata_events::log_events(control.follow()));
+                    Ok((control, subscription, inbound_receiver)) => {
+                        let scan = scan_data_directory(
+                            &options,
+                            &subscription.image,
+                            &control.take_deleted_topics(),
+                        );
+                        let _ = image_sender.send(Ok(subscription.image));
+                        let records = subscription.records;
+                        let broker = options.start.broker;
+                        let health = HealthMonitor::spawn(control.clone(), broker, cores.clone());
+                        tokio::spawn(metadata_events::log_events(control.subscribe()));
                         if options.peers.is_some() {
-                            tokio::spawn(sit(
+                            tokio::spawn(run_controller(
                                 options.defaults.limits,
                                 control.clone(),
-                                own,
+                                broker,
                                 cores.clone(),
-                                heard,
+                                inbound_receiver,
                                 health.clone(),
                             ));
-                            let led_by = Arc::clone(&options.control_leader);
-                            tokio::spawn(keep_session(
+                            let controller_id = Arc::clone(&options.controller_id);
+                            tokio::spawn(run_heartbeats(
                                 control.clone(),
                                 cores.clone(),
-                                led_by,
+                                controller_id,
                                 health,
                             ));
                         }
-                        run(control, records, options, leftovers, wishes, cores).await
+                        run(control, records, options, scan, inbox, cores).await
                     }
                     Err(error) => {
-                        let _ = give.send(Err(io::Error::other(error.to_string())));
+                        let _ = image_sender.send(Err(io::Error::other(error.to_string())));
                         Err(error)
                     }
                 }
             })
         })?;
-    let image = given
+    let image = image_receiver
         .recv()
-        .map_err(|_| io::Error::other("the support thread ended before it started"))??;
+        .map_err(|_| io::Error::other("the support thread exited during startup"))??;
     Ok((SupportThread { thread }, image))
 }
 
 async fn open(
     options: &SupportOptions,
-) -> Result<(Control, Following, mpsc::Receiver<Inbound>), ControlError> {
+) -> Result<(Control, Subscription, mpsc::Receiver<Inbound>), ControlError> {
     let directory = options.data_dir.join("control");
     crate::data_directory::create_all(&directory)
         .map_err(|error| ControlError::Storage(error.to_string()))?;
-    let (inbound, heard) = mpsc::channel(INBOUND_MAX);
+    let (inbound, inbound_receiver) = mpsc::channel(INBOUND_MAX);
     let mut control_options = ControlOptions::new(directory, options.start.broker);
     control_options.counters = Arc::clone(&options.control_faults);
     control_options.peers = options.peers.as_ref().map(|peers| PeerOptions {
@@ -192,8 +199,8 @@ async fn open(
         advertised: peers.advertised.clone(),
         secret: peers.identity.secret.clone(),
         cluster: peers.identity.cluster,
-        process: peers.identity.process,
-        join: peers.join.clone(),
+        incarnation: peers.identity.incarnation,
+        seeds: peers.seed_brokers.clone(),
         voters_max: CONTROL_VOTERS_MAX,
         random_id,
         inbound,
@@ -201,7 +208,7 @@ async fn open(
     let control = Control::open(control_options).await?;
     let progress = tokio::spawn(startup::log_registration_wait(control.clone()));
     let start = options.start.clone();
-    decide(&control, None, move |image| {
+    decide_with_retry(&control, None, move |image| {
         Ok((decisions::start_broker(image, &start)?, ()))
     })
     .await?;
@@ -213,7 +220,7 @@ async fn open(
             let count = records.len();
             Ok((records, count))
         };
-        let (_, replicas) = decide(&control, None, mark).await?;
+        let (_, replicas) = decide_with_retry(&control, None, mark).await?;
         tracing::warn!(
             replicas,
             "discarded rolled-back replicas; copying them again from their leaders"
@@ -221,14 +228,14 @@ async fn open(
         control.clear_stale_replicas().await?;
     }
     let defaults = options.defaults.clone();
-    decide(&control, None, move |image| {
+    decide_with_retry(&control, None, move |image| {
         let records = decisions::ensure_offsets_topic(image, &defaults, &mut random_id)?;
         Ok((records, ()))
     })
     .await?;
     progress.abort();
-    let following = control.follow();
-    if let Some(recovery) = following.image.recoveries().last() {
+    let subscription = control.subscribe();
+    if let Some(recovery) = subscription.image.recoveries().last() {
         let request = &recovery.request;
         tracing::info!(
             time_ms = request.time.0,
@@ -238,117 +245,136 @@ async fn open(
             "this cluster was rebuilt after losing its quorum"
         );
     }
-    Ok((control, following, heard))
+    Ok((control, subscription, inbound_receiver))
 }
 
-/// Decides something, and again where others came in between or nobody leads the control plane, for so long at most.
-/// What may have been done without an answer is done again, too, if there is no such limit.
-async fn decide<T: Send + 'static>(
+/// Commits the records that `decision` returns. Retries until `timeout` after a conflicting change
+/// or while the controller is unreachable. Without a timeout, it also retries proposals whose
+/// outcome is unknown.
+async fn decide_with_retry<T: Send + 'static>(
     control: &Control,
-    patience: Option<Duration>,
-    decision: impl FnOnce(&Image) -> Result<(Vec<MetadataRecord>, T), Refusal> + Clone + Send + 'static,
+    timeout: Option<Duration>,
+    decision: impl FnOnce(&Image) -> Result<(Vec<MetadataRecord>, T), DetailedRejection>
+    + Clone
+    + Send
+    + 'static,
 ) -> Result<(AppliedIndex, T), ControlError> {
-    let until = patience.map(|patience| clock::monotonic().plus_ms(patience.as_millis() as u64));
+    let deadline = timeout.map(|timeout| clock::monotonic().plus_ms(timeout.as_millis() as u64));
     loop {
         let error = match control.decide(decision.clone()).await {
-            Ok(decided) => return Ok(decided),
+            Ok(result) => return Ok(result),
             Err(error) => error,
         };
-        let may_repeat = match error {
-            ControlError::Overtaken(_) | ControlError::Unreachable(_) => true,
-            ControlError::Unanswered(_) => patience.is_none(),
+        let is_retriable = match error {
+            ControlError::Conflict(_) | ControlError::Unreachable(_) => true,
+            ControlError::OutcomeUnknown(_) => timeout.is_none(),
             _ => false,
         };
-        if !may_repeat || until.is_some_and(|until| clock::monotonic() >= until) {
+        if !is_retriable || deadline.is_some_and(|deadline| clock::monotonic() >= deadline) {
             return Err(error);
         }
-        tokio::time::sleep(RETRY).await;
+        tokio::time::sleep(RETRY_DELAY).await;
     }
 }
 
-/// The cluster that a new broker asks to take it in. Waits until one of its brokers answers.
+/// Fetches the cluster ID for a new broker. Blocks until a seed broker responds.
 ///
 /// # Errors
-/// If it refuses this broker.
-pub fn find_cluster(join: &[String], broker: BrokerId, secret: &Secret) -> io::Result<ClusterId> {
+/// If the cluster rejects this broker.
+pub fn find_cluster(
+    seed_brokers: &[String],
+    broker: BrokerId,
+    secret: &Secret,
+) -> io::Result<ClusterId> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()?;
-    let found = runtime.block_on(corelog_control::cluster_of(join, broker, secret, random_id));
-    found.map_err(|error| io::Error::other(error.to_string()))
+    let cluster_id = runtime.block_on(corelog_control::discover_cluster_id(
+        seed_brokers,
+        broker,
+        secret,
+        random_id,
+    ));
+    cluster_id.map_err(|error| io::Error::other(error.to_string()))
 }
 
-/// What the process before this one left behind. The image has everything that was decided before.
-fn leftovers(options: &SupportOptions, image: &Image, deleted: &[TopicId]) -> Leftovers {
+/// Moves unassigned logs away and finds the deletions that the previous process did not finish.
+/// `image` must include all changes committed before this start.
+fn scan_data_directory(
+    options: &SupportOptions,
+    image: &Image,
+    deleted: &[TopicId],
+) -> DeletionScan {
     let broker = options.start.broker;
-    let is_kept = |partition| {
+    let is_assigned = |partition| {
         // If a recovery declared every replica lost, a local log may be the last copy and is left alone.
         image
             .partition(partition)?
             .replicas
             .iter()
-            .find(|it| !it.struck)?;
+            .find(|it| !it.marked_lost)?;
         Some(image.replica(partition, broker).is_some())
     };
-    match data_directory::put_aside(&options.data_dir, is_kept) {
+    match data_directory::move_unassigned_logs(&options.data_dir, is_assigned) {
         Ok(0) => {}
         Ok(count) => tracing::info!(
             count,
-            "partitions that other brokers keep now are removed here"
+            "removing partitions that were reassigned to other brokers"
         ),
         Err(error) => {
-            tracing::warn!(%error, "partitions that other brokers keep now could not all be put aside");
+            tracing::warn!(%error, "failed to move the logs of reassigned partitions");
         }
     }
     let is_known = |topic| image.topic(topic).is_some();
     for topic in deleted.iter().copied() {
-        let marked = data_directory::mark_if_there(&options.data_dir, topic);
+        let marked = data_directory::mark_deletion_if_exists(&options.data_dir, topic);
         if let Err(error) = marked {
-            tracing::warn!(%topic, %error, "a topic that was deleted meanwhile may leave its folder");
+            tracing::warn!(%topic, %error, "failed to write the marker for a deleted topic; its directory may remain");
         }
     }
-    let found = match data_directory::leftovers(&options.data_dir, is_known) {
-        Ok(found) => found,
+    let scan = match data_directory::scan_deletions(&options.data_dir, is_known) {
+        Ok(scan) => scan,
         Err(error) => {
-            tracing::warn!(%error, "deletions that a crash cut off are left to a later start");
-            return Leftovers::default();
+            tracing::warn!(%error, "failed to scan for interrupted topic deletions; retrying at the next start");
+            return DeletionScan::default();
         }
     };
-    if let Some(first) = found.unexplained.first() {
+    if let Some(first) = scan.unknown.first() {
         tracing::warn!(
-            folders = found.unexplained.len(),
+            directories = scan.unknown.len(),
             first,
-            "there are folders in topics/ that the metadata does not know; they are left alone"
+            "ignoring directories in topics/ that are not in the metadata"
         );
     }
-    found
+    scan
 }
 
-/// What the thread's tasks share.
+/// State shared by the tasks of the support thread.
 struct Support {
     control: Control,
     options: SupportOptions,
     cores: CoreSenders,
     distributed: watch::Receiver<AppliedIndex>,
     level: watch::Receiver<DiskLevel>,
-    /// Producer ids that the metadata has granted and nobody was given yet.
+    /// Ranges of producer IDs that are allocated to this broker and still unused.
     producer_ids: Mutex<VecDeque<(u64, u64)>>,
-    /// One at a time from its mark to its record, so that no other one takes the mark away.
-    deleting: Mutex<()>,
+    /// Held from writing a deletion marker until the record commits, so that a concurrent deletion
+    /// cannot remove the marker.
+    deletion_lock: Mutex<()>,
 }
 
 async fn run(
     control: Control,
     records: mpsc::Receiver<AppliedRecord>,
     options: SupportOptions,
-    leftovers: Leftovers,
-    wishes: Receiver<ToSupport>,
+    scan: DeletionScan,
+    inbox: Receiver<ToSupport>,
     cores: CoreSenders,
 ) -> Result<(), ControlError> {
     let (progress, distributed) = watch::channel(AppliedIndex(0));
-    let (watched, level) = watch::channel(DiskLevel::Normal);
+    let (level_sender, level) = watch::channel(DiskLevel::Normal);
     tokio::spawn(distribute(records, cores.clone(), progress));
-    tokio::spawn(watch_space(options.clone(), cores.clone(), watched));
+    tokio::spawn(watch_space(options.clone(), cores.clone(), level_sender));
     let support = Support {
         control: control.clone(),
         options,
@@ -356,41 +382,42 @@ async fn run(
         distributed,
         level,
         producer_ids: Mutex::default(),
-        deleting: Mutex::default(),
+        deletion_lock: Mutex::default(),
     };
     let support = Arc::new(support);
     tokio::spawn(Arc::clone(&support).delete_former_replicas());
     if support.options.peers.is_some() {
-        tokio::spawn(Arc::clone(&support).finish_deletions_of_others());
+        tokio::spawn(Arc::clone(&support).watch_topic_deletions());
     }
-    // No core has anything of these open.
-    for topic in leftovers.deleted {
+    // No core has these topics open.
+    for topic in scan.deleted {
         tokio::spawn(Arc::clone(&support).finish_deletion(topic));
     }
     let data_dir = support.options.data_dir.clone();
     let mut failed = pin!(futures_lite::future::or(
         control.failed(),
-        room::folder_gone(&data_dir)
+        disk_monitor::wait_for_directory_removal(&data_dir)
     ));
     loop {
-        let wish = tokio::select! {
-            wish = wishes.recv() => wish,
-            // It would go on with what it knows, and never hear of another leader, or write what nobody finds.
+        let message = tokio::select! {
+            message = inbox.recv() => message,
+            // Continuing would serve stale metadata and miss leader changes, or write to unlinked
+            // files.
             error = &mut failed => {
-                tracing::error!(%error, "this broker cannot go on");
+                tracing::error!(%error, "stopping the broker after a fatal error");
                 return control.shutdown().await.and(Err(error));
             }
         };
-        match wish {
+        match message {
             Ok(ToSupport::Stop) | Err(_) => break,
-            Ok(wish) => drop(tokio::spawn(Arc::clone(&support).serve(wish))),
+            Ok(message) => drop(tokio::spawn(Arc::clone(&support).serve(message))),
         }
     }
     control.shutdown().await
 }
 
-/// Hands every record to every core, in order. A slow core holds the others back, and with them
-/// the control plane: nobody misses a record.
+/// Delivers every metadata record to every core, in order. Records are never dropped, so a slow
+/// core delays the other cores and the control plane.
 async fn distribute(
     mut records: mpsc::Receiver<AppliedRecord>,
     cores: CoreSenders,
@@ -407,134 +434,145 @@ async fn distribute(
 }
 
 impl Support {
-    async fn serve(self: Arc<Self>, wish: ToSupport) {
-        match wish {
+    async fn serve(self: Arc<Self>, message: ToSupport) {
+        match message {
             ToSupport::Report(partition, log_id, report) => {
-                let letter = Letter::Report(partition, log_id, report);
-                tell_controller(self.control.clone(), letter).await;
+                let report_message = ControllerMessage::Report(partition, log_id, report);
+                send_to_controller(self.control.clone(), report_message).await;
             }
-            ToSupport::Wish(wish, reply) => {
-                let answered = tell_controller(self.control.clone(), Letter::Wish(wish)).await;
-                let _ = reply.send(match answered {
-                    Some(Answer::Wished(result)) => {
-                        result.map_err(|why| Refusal::new(Rejection::InvalidRequest, why))
+            ToSupport::AdminCommand(message, reply) => {
+                let response = send_to_controller(
+                    self.control.clone(),
+                    ControllerMessage::AdminCommand(message),
+                )
+                .await;
+                let _ = reply.send(match response {
+                    Some(ControllerResponse::CommandResult(result)) => {
+                        result.map_err(|reason| DetailedRejection::new(Rejection::InvalidRequest, reason))
                     }
-                    _ => Err(Refusal::new(
+                    _ => Err(DetailedRejection::new(
                         Rejection::NotController,
-                        "nobody who leads the control plane answered; it may be done or not",
+                        "no response from the controller; the command may or may not have been applied",
                     )),
                 });
             }
-            ToSupport::LogBegins {
+            ToSupport::InitializeLog {
                 partition,
                 log_id,
-                maker,
-            } => self.begin_log(partition, log_id, maker).await,
+                creator,
+            } => self.initialize_log(partition, log_id, creator).await,
             ToSupport::DescribeQuorum(reply) => {
-                let _ = reply.send(self.control.describe_quorum().await.map_err(refusal));
+                let _ = reply.send(self.control.describe_quorum().await.map_err(to_rejection));
             }
             ToSupport::CreateTopic(request, reply) => {
                 let _ = reply.send(self.create_topic(request).await);
             }
-            ToSupport::ChangeTopic(change, reply) => {
-                let _ = reply.send(self.change_topic(change).await);
+            ToSupport::AlterTopic(change, reply) => {
+                let _ = reply.send(self.alter_topic(change).await);
             }
             ToSupport::DeleteTopic(topic, expected, reply) => {
                 let _ = reply.send(self.delete_topic(topic, expected).await);
             }
-            ToSupport::GrantProducer(previous, reply) => {
-                let _ = reply.send(self.grant_producer(previous).await);
+            ToSupport::InitProducer(previous, reply) => {
+                let _ = reply.send(self.init_producer(previous).await);
             }
             ToSupport::Stop => {}
         }
     }
 
-    async fn begin_log(&self, partition: PartitionId, log_id: LogId, maker: ProcessId) {
+    async fn initialize_log(&self, partition: PartitionId, log_id: LogId, creator: IncarnationId) {
         loop {
-            let decided = decide(&self.control, None, move |image| {
-                Ok((decisions::begin_log(image, partition, log_id, maker)?, ()))
+            let result = decide_with_retry(&self.control, None, move |image| {
+                Ok((
+                    decisions::initialize_log(image, partition, log_id, creator)?,
+                    (),
+                ))
             });
-            match decided.await {
-                Err(ControlError::Overloaded) => tokio::time::sleep(RETRY).await,
-                // It was deleted meanwhile.
-                Err(ControlError::Refused(refusal))
-                    if refusal.rejection == Rejection::UnknownTopicOrPartition =>
+            match result.await {
+                Err(ControlError::Overloaded) => tokio::time::sleep(RETRY_DELAY).await,
+                // The topic was deleted concurrently.
+                Err(ControlError::Rejected(error))
+                    if error.rejection == Rejection::UnknownTopicOrPartition =>
                 {
                     return;
                 }
                 Err(error) => {
-                    return tracing::error!(%partition, %error, "the first append of a log was not recorded");
+                    return tracing::error!(%partition, %error, "failed to record log initialization in the metadata");
                 }
                 Ok(_) => return,
             }
         }
     }
 
-    async fn create_topic(&self, request: TopicRequest) -> Result<TopicPlan, Refusal> {
-        self.carry_out(move |image, defaults, level| {
+    async fn create_topic(&self, request: TopicRequest) -> Result<TopicPlan, DetailedRejection> {
+        self.commit_topic_plan(move |image, defaults, level| {
             decisions::create_topic(image, &request, defaults, level, &mut random_id)
         })
         .await
     }
 
-    async fn change_topic(&self, change: TopicChange) -> Result<TopicPlan, Refusal> {
-        self.carry_out(move |image, defaults, level| {
+    async fn alter_topic(&self, change: TopicChange) -> Result<TopicPlan, DetailedRejection> {
+        self.commit_topic_plan(move |image, defaults, level| {
             decisions::change_topic(image, &change, defaults, level, &mut random_id)
         })
         .await
     }
 
-    /// Records what a topic is to be, and waits until every core knows it.
-    async fn carry_out(
+    /// Commits a topic creation or change and waits until every core has applied it.
+    async fn commit_topic_plan(
         &self,
-        plan: impl FnOnce(&Image, &TopicDefaults, DiskLevel) -> Result<TopicPlan, Refusal>
+        plan: impl FnOnce(&Image, &TopicDefaults, DiskLevel) -> Result<TopicPlan, DetailedRejection>
         + Clone
         + Send
         + 'static,
-    ) -> Result<TopicPlan, Refusal> {
+    ) -> Result<TopicPlan, DetailedRejection> {
         let defaults = self.options.defaults.clone();
         let level = *self.level.borrow();
-        let decided = decide(&self.control, Some(WISH_PATIENCE), move |image| {
+        let result = decide_with_retry(&self.control, Some(PROPOSAL_TIMEOUT), move |image| {
             let mut plan = plan(image, &defaults, level)?;
             let records = std::mem::take(&mut plan.records);
-            let changes = !records.is_empty();
-            Ok((records, (plan, changes)))
+            let has_changes = !records.is_empty();
+            Ok((records, (plan, has_changes)))
         });
-        let (index, (plan, changes)) = decided.await.map_err(refusal)?;
-        if changes {
-            self.everyone_knows(index).await;
+        let (index, (plan, has_changes)) = result.await.map_err(to_rejection)?;
+        if has_changes {
+            self.wait_until_applied(index).await;
         }
         Ok(plan)
     }
 
-    /// See `data_directory` for what stands on the disk meanwhile.
+    /// See `data_directory` for the on-disk deletion protocol.
     async fn delete_topic(
         self: &Arc<Self>,
         topic: TopicId,
         expected: Option<TopicTag>,
-    ) -> Result<(), Refusal> {
-        let one = self.deleting.lock().await;
-        let is_there = |image: &Image| image.topic(topic).is_some();
-        if self.control.read(is_there)
-            && let Err(error) = self.on_disk(topic, data_directory::mark_deletion).await
+    ) -> Result<(), DetailedRejection> {
+        let guard = self.deletion_lock.lock().await;
+        let exists = |image: &Image| image.topic(topic).is_some();
+        if self.control.read(exists)
+            && let Err(error) = self
+                .run_blocking(topic, data_directory::mark_deletion)
+                .await
         {
-            // A disk that takes nothing more must still be able to delete. Only should a crash come
-            // before the folders are gone do they stay.
-            tracing::warn!(%topic, %error, "a deletion could not be marked");
+            // Deletion must work on a full disk. Without the marker, the directories leak only if
+            // the broker crashes before it removes them.
+            tracing::warn!(%topic, %error, "failed to write the topic deletion marker");
         }
-        let decided = decide(&self.control, Some(WISH_PATIENCE), move |image| {
+        let result = decide_with_retry(&self.control, Some(PROPOSAL_TIMEOUT), move |image| {
             Ok((decisions::delete_topic(image, topic, expected)?, ()))
         })
         .await;
-        if let Err(ControlError::Refused(_) | ControlError::Overloaded) = &decided
-            && self.control.read(is_there)
-            && let Err(error) = self.on_disk(topic, data_directory::unmark_deletion).await
+        if let Err(ControlError::Rejected(_) | ControlError::Overloaded) = &result
+            && self.control.read(exists)
+            && let Err(error) = self
+                .run_blocking(topic, data_directory::unmark_deletion)
+                .await
         {
-            tracing::warn!(%topic, %error, "the mark of a refused deletion stays until the next start");
+            tracing::warn!(%topic, %error, "failed to remove the marker of a rejected deletion; retrying at the next start");
         }
-        drop(one);
-        let (index, ()) = decided.map_err(refusal)?;
-        self.everyone_knows(index).await;
+        drop(guard);
+        let (index, ()) = result.map_err(to_rejection)?;
+        self.wait_until_applied(index).await;
         tokio::spawn(Arc::clone(self).finish_deletion(topic));
         Ok(())
     }
@@ -545,73 +583,80 @@ impl Support {
             let support = Arc::clone(&self);
             let deleted = tokio::task::spawn_blocking(move || {
                 let broker = support.options.start.broker;
-                data_directory::remove_put_aside(&support.options.data_dir, |id| {
+                data_directory::delete_unassigned_logs(&support.options.data_dir, |id| {
                     support
                         .control
-                        .read(|image| decisions::may_be_last_copy(image, id, broker))
+                        .read(|image| decisions::may_be_last_replica(image, id, broker))
                 })
             });
             match deleted.await.map_err(io::Error::other).flatten().as_deref() {
                 Ok([]) => return,
-                Ok(kept @ [first, ..]) => {
-                    tracing::warn!(logs = kept.len(), first = %first.display(), "keeping outdated logs until their partitions have been replicated again")
+                Ok(retained @ [first, ..]) => {
+                    tracing::warn!(logs = retained.len(), first = %first.display(), "keeping outdated logs until their partitions have been replicated again")
                 }
                 Err(error) => {
                     return tracing::warn!(%error, "failed to delete former replicas; retrying at the next start");
                 }
             }
-            tokio::time::sleep(DELETION_CHECK.1).await;
+            tokio::time::sleep(DELETION_BACKOFF.1).await;
         }
     }
 
-    /// What another broker's clients delete goes here, too.
-    async fn finish_deletions_of_others(self: Arc<Self>) {
-        let mut following = self.control.follow();
-        while let Some(applied) = following.records.recv().await {
+    /// Cleans up topics that were deleted through other brokers.
+    async fn watch_topic_deletions(self: Arc<Self>) {
+        let mut subscription = self.control.subscribe();
+        while let Some(applied) = subscription.records.recv().await {
             if let MetadataRecord::TopicDeleted { topic, .. } = applied.record {
-                if let Err(error) = self.on_disk(topic, data_directory::mark_deletion).await {
-                    tracing::warn!(%topic, %error, "a deletion could not be marked");
+                if let Err(error) = self
+                    .run_blocking(topic, data_directory::mark_deletion)
+                    .await
+                {
+                    tracing::warn!(%topic, %error, "failed to write the topic deletion marker");
                 }
                 tokio::spawn(Arc::clone(&self).finish_deletion(topic));
             }
         }
     }
 
-    /// Waits until no core has anything of a deleted topic, then removes what is left of it.
+    /// Waits until every core has released a deleted topic, then removes its directory.
     async fn finish_deletion(self: Arc<Self>, topic: TopicId) {
-        let (mut pause, pause_max) = DELETION_CHECK;
-        while !self.has_let_go(topic).await {
-            tokio::time::sleep(pause).await;
-            pause = (pause * 2).min(pause_max);
+        let (mut delay, delay_max) = DELETION_BACKOFF;
+        while !self.is_topic_released(topic).await {
+            tokio::time::sleep(delay).await;
+            delay = (delay * 2).min(delay_max);
         }
-        if let Err(error) = self.on_disk(topic, data_directory::finish_deletion).await {
-            tracing::warn!(%topic, %error, "what is left of a deleted topic is left to the next start");
+        if let Err(error) = self
+            .run_blocking(topic, data_directory::finish_deletion)
+            .await
+        {
+            tracing::warn!(%topic, %error, "failed to clean up a deleted topic; retrying at the next start");
         }
     }
 
-    async fn has_let_go(&self, topic: TopicId) -> bool {
+    async fn is_topic_released(&self, topic: TopicId) -> bool {
         for core in &self.cores {
-            let (answer, wait) = reply();
-            let asked = core.send(ToCore::HasLetGo(topic, answer)).await;
-            if asked.is_err() || !wait.await.unwrap_or(false) {
+            let (reply_to, receiver) = reply();
+            let sent = core.send(ToCore::IsTopicReleased(topic, reply_to)).await;
+            if sent.is_err() || !receiver.await.unwrap_or(false) {
                 return false;
             }
         }
         true
     }
 
-    async fn on_disk(
+    async fn run_blocking(
         &self,
         topic: TopicId,
-        act: fn(&Path, TopicId) -> io::Result<()>,
+        operation: fn(&Path, TopicId) -> io::Result<()>,
     ) -> io::Result<()> {
         let root = self.options.data_dir.clone();
-        let done = tokio::task::spawn_blocking(move || act(&root, topic)).await;
-        done.map_err(io::Error::other)?
+        let result = tokio::task::spawn_blocking(move || operation(&root, topic)).await;
+        result.map_err(io::Error::other)?
     }
 
-    /// Waits until every core has taken the entry in: what is answered after it is seen everywhere.
-    async fn everyone_knows(&self, index: AppliedIndex) {
+    /// Waits until every core has applied the entry, so that a client sees its change on any core
+    /// after the response.
+    async fn wait_until_applied(&self, index: AppliedIndex) {
         let mut distributed = self.distributed.clone();
         if distributed
             .wait_for(|reached| *reached >= index)
@@ -621,32 +666,37 @@ impl Support {
             return;
         }
         for core in &self.cores {
-            let (done, wait) = reply();
+            let (done, receiver) = reply();
             if core.send(ToCore::Barrier(done)).await.is_ok() {
-                let _ = wait.await;
+                let _ = receiver.await;
             }
         }
     }
 
-    /// A new id, or the next epoch of one; an id whose epochs are used up gives way to a new one.
-    async fn grant_producer(&self, previous: Option<Producer>) -> Result<Producer, Refusal> {
-        if let Some(known) = previous {
-            match self.raise_producer(known).await {
-                Ok(Some(raised)) => return Ok(raised),
+    /// Allocates a producer ID, or bumps the epoch of `previous`. A producer that has exhausted its
+    /// epochs gets a new ID.
+    async fn init_producer(
+        &self,
+        previous: Option<Producer>,
+    ) -> Result<Producer, DetailedRejection> {
+        if let Some(producer) = previous {
+            match self.bump_producer_epoch(producer).await {
+                Ok(Some(bumped)) => return Ok(bumped),
                 Ok(None) => {}
-                // It was given out by a cluster that is no more, under this address: the client goes on with a new one.
-                Err(refusal) if refusal.rejection == Rejection::UnknownProducer => {}
-                Err(refusal) => return Err(refusal),
+                // An earlier cluster at the same address issued this ID. The client continues with
+                // a new one.
+                Err(error) if error.rejection == Rejection::UnknownProducer => {}
+                Err(error) => return Err(error),
             }
         }
         let mut blocks = self.producer_ids.lock().await;
         if blocks.is_empty() {
-            blocks.push_back(self.grant_block().await?);
+            blocks.push_back(self.allocate_id_block().await?);
         }
         let Some(block) = blocks.front_mut() else {
             return Err(no_producer_ids());
         };
-        let id = ProducerId(block.0 + any_below(PRODUCER_ID_SPREAD));
+        let id = ProducerId(block.0 + random_below(PRODUCER_ID_SPREAD));
         block.0 += PRODUCER_ID_SPREAD;
         if block.0 == block.1 {
             blocks.pop_front();
@@ -657,48 +707,53 @@ impl Support {
         })
     }
 
-    async fn raise_producer(&self, known: Producer) -> Result<Option<Producer>, Refusal> {
-        let decided = decide(&self.control, Some(WISH_PATIENCE), move |image| {
-            let raised = decisions::raise_producer(image, known)?;
-            let records = raised.map(MetadataRecord::ProducerRaised);
-            Ok((records.into_iter().collect(), raised))
+    async fn bump_producer_epoch(
+        &self,
+        producer: Producer,
+    ) -> Result<Option<Producer>, DetailedRejection> {
+        let result = decide_with_retry(&self.control, Some(PROPOSAL_TIMEOUT), move |image| {
+            let bumped = decisions::bump_producer_epoch(image, producer)?;
+            let records = bumped.map(MetadataRecord::ProducerEpochBumped);
+            Ok((records.into_iter().collect(), bumped))
         });
-        let (_, raised) = decided.await.map_err(refusal)?;
-        Ok(raised)
+        let (_, bumped) = result.await.map_err(to_rejection)?;
+        Ok(bumped)
     }
 
-    async fn grant_block(&self) -> Result<(u64, u64), Refusal> {
+    async fn allocate_id_block(&self) -> Result<(u64, u64), DetailedRejection> {
         let broker = self.options.start.broker;
-        let numbers = PRODUCER_ID_BLOCK * PRODUCER_ID_SPREAD;
-        let decided = decide(&self.control, Some(WISH_PATIENCE), move |image| {
+        let block_size = PRODUCER_ID_BLOCK * PRODUCER_ID_SPREAD;
+        let result = decide_with_retry(&self.control, Some(PROPOSAL_TIMEOUT), move |image| {
             let first = image.next_producer_id().get();
             Ok((
-                decisions::grant_producer_ids(image, broker, numbers)?,
+                decisions::grant_producer_ids(image, broker, block_size)?,
                 first,
             ))
         });
-        let (_, first) = decided.await.map_err(refusal)?;
-        Ok((first, first + numbers))
+        let (_, first) = result.await.map_err(to_rejection)?;
+        Ok((first, first + block_size))
     }
 }
 
-/// A number that nobody can guess, from 0 up to `end`.
-fn any_below(end: u64) -> u64 {
+/// Returns an unpredictable number in `0..end`.
+fn random_below(end: u64) -> u64 {
     let [a, b, c, d, e, f, g, h, ..] = random_id();
     u64::from_le_bytes([a, b, c, d, e, f, g, h]) % end
 }
 
-fn no_producer_ids() -> Refusal {
-    Refusal::new(
+fn no_producer_ids() -> DetailedRejection {
+    DetailedRejection::new(
         Rejection::CoordinatorUnavailable,
-        "no producer ids are left",
+        "producer IDs are exhausted",
     )
 }
 
-fn refusal(error: ControlError) -> Refusal {
+fn to_rejection(error: ControlError) -> DetailedRejection {
     match error {
-        ControlError::Refused(refusal) => refusal,
-        ControlError::Overloaded => Refusal::new(Rejection::Overloaded, error.to_string()),
-        other => Refusal::new(Rejection::RequestTimedOut, other.to_string()),
+        ControlError::Rejected(rejection) => rejection,
+        ControlError::Overloaded => {
+            DetailedRejection::new(Rejection::Overloaded, error.to_string())
+        }
+        other => DetailedRejection::new(Rejection::RequestTimedOut, other.to_string()),
     }
 }

@@ -1,8 +1,9 @@
-//! Measures what one core pays for a record, with the broker's own code: connections, checks, log and disk.
+//! Measures one core's CPU cost per record, using the broker's own network, validation, log and
+//! disk code.
 //!
-//! Batches are the same ones again and again, and so stand in the processor's caches, as those do that have just come.
+//! The same batch is reused, so it stays in the CPU caches like a batch that was just received.
 
-mod appending;
+mod append;
 mod traffic;
 
 use std::hint::black_box;
@@ -11,21 +12,21 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use corelog_batch::{BatchBuilder, BatchOptions};
+use corelog_engine::batch_validation::{BatchValidator, Progress, PublishRules, VerifiedBatches};
 use corelog_engine::limits::BATCH_BYTES_MAX;
-use corelog_engine::publish::{Inspection, Progress, PublishRules, VerifiedBatches};
-use corelog_tuning::core_cost::{CoreCell, CoreFigure, CorePlan, Spent, Stage};
+use corelog_tuning::core_cost::{CoreCell, CoreMeasurement, CorePlan, CpuUsage, Stage};
 
-use crate::tune_disk::noise;
-use crate::tune_steps::{Steps, check_cores};
-use crate::uring::{CoreOptions, MachineShare, clock, directory, next_turn, place_cores, run_core};
+use crate::tune_disk::pseudorandom_bytes;
+use crate::tune_steps::{Steps, raise_locked_memory_limit};
+use crate::uring::{CoreOptions, MachineShare, clock, directory, place_cores, run_core, yield_now};
 
-/// Name of the folder that logs are written in, below the data directory. It is removed afterwards.
-const FOLDER_NAME: &str = "tune-core.tmp";
+/// The temporary subdirectory of the data directory that holds the logs.
+const DIRECTORY_NAME: &str = "tune-core.tmp";
 
-/// Looks at the clock are dearer than a small batch; so many go between two of them.
-const BATCHES_PER_LOOK: u64 = 16;
+/// Batches processed between clock reads, because reading the clock costs more than a small batch.
+const BATCHES_PER_CLOCK_READ: u64 = 16;
 
-/// One kind of batch, ready to be measured.
+/// The input for measuring one combination of record size and batch size.
 #[derive(Clone, Debug)]
 struct Sample {
     /// The batch as a producer sends it.
@@ -34,20 +35,21 @@ struct Sample {
     stage_ms: u64,
 }
 
-/// Measures with batches as planned, on the core that would be the broker's first; appends go to the disk of `data_dir`.
-/// `progress` hears how many steps of how many are done, and says whether to go on; what was measured is returned either
-/// way.
+/// Runs `plan` on the CPU of the broker's first core, appending to the disk that holds `data_dir`.
+///
+/// `progress` receives the completed and total step counts, and returns `false` to cancel. A
+/// canceled run returns its partial results.
 ///
 /// # Errors
-/// Whatever the file system, the network or the reactor says.
+/// File system, network and reactor errors.
 pub fn tune_core(
     data_dir: &Path,
     plan: CorePlan,
     progress: impl Fn(usize, usize) -> bool + Send + 'static,
-) -> io::Result<Vec<CoreFigure>> {
-    check_cores(1, CoreOptions::default().io_memory_bytes);
+) -> io::Result<Vec<CoreMeasurement>> {
+    raise_locked_memory_limit(1, CoreOptions::default().io_memory_bytes);
     std::fs::create_dir_all(data_dir)?;
-    let folder: PathBuf = data_dir.join(FOLDER_NAME);
+    let directory: PathBuf = data_dir.join(DIRECTORY_NAME);
     let placement = place_cores(1, MachineShare::WHOLE, Some(data_dir))?;
     let options = CoreOptions {
         name: String::from("tune-core"),
@@ -55,53 +57,53 @@ pub fn tune_core(
         ..CoreOptions::default()
     };
     run_core(options, move || async move {
-        directory::remove_all(&folder).await?;
-        directory::create(&folder).await?;
-        let figures = measure_all(&folder, &plan, progress).await;
-        directory::remove_all(&folder).await?;
-        figures
+        directory::remove_all(&directory).await?;
+        directory::create(&directory).await?;
+        let results = measure_all(&directory, &plan, progress).await;
+        directory::remove_all(&directory).await?;
+        results
     })?
     .join()?
 }
 
 async fn measure_all(
-    folder: &Path,
+    directory: &Path,
     plan: &CorePlan,
     progress: impl Fn(usize, usize) -> bool,
-) -> io::Result<Vec<CoreFigure>> {
+) -> io::Result<Vec<CoreMeasurement>> {
     let steps = Steps::new(plan.cells.len() * Stage::ALL.len(), progress);
-    let mut figures = Vec::with_capacity(plan.cells.len());
+    let mut results = Vec::with_capacity(plan.cells.len());
     for cell in &plan.cells {
         let sample = Sample::build(*cell, plan.stage_ms)?;
-        let mut spent = Vec::with_capacity(Stage::ALL.len());
+        let mut costs = Vec::with_capacity(Stage::ALL.len());
         for stage in Stage::ALL {
-            let Some(cost) = steps.perform(measure(stage, &sample, folder)).await? else {
-                return Ok(figures);
+            let Some(cost) = steps.perform(measure(stage, &sample, directory)).await? else {
+                return Ok(results);
             };
-            spent.push((stage, cost));
+            costs.push((stage, cost));
         }
-        figures.push(CoreFigure::new(
+        results.push(CoreMeasurement::new(
             cell.record_bytes,
             sample.batch.len(),
             sample.records,
-            &spent,
+            &costs,
         ));
     }
-    Ok(figures)
+    Ok(results)
 }
 
-async fn measure(stage: Stage, sample: &Sample, folder: &Path) -> io::Result<Spent> {
+async fn measure(stage: Stage, sample: &Sample, directory: &Path) -> io::Result<CpuUsage> {
     match stage {
         Stage::Receive => traffic::receive(sample).await,
-        Stage::Verify => repeat(sample, || verify(&sample.batch).map(drop)).await,
-        Stage::Append => appending::append(sample, folder).await,
+        Stage::Verify => measure_repeatedly(sample, || verify(&sample.batch).map(drop)).await,
+        Stage::Append => append::append(sample, directory).await,
         Stage::Send => traffic::send(sample).await,
         Stage::Checksum => {
             let checksum = || {
                 black_box(crc32c::crc32c(black_box(&sample.batch)));
                 Ok(())
             };
-            repeat(sample, checksum).await
+            measure_repeatedly(sample, checksum).await
         }
         Stage::Copy => {
             let mut copy = vec![0; sample.batch.len()];
@@ -109,27 +111,27 @@ async fn measure(stage: Stage, sample: &Sample, folder: &Path) -> io::Result<Spe
                 black_box(&mut copy).copy_from_slice(black_box(&sample.batch));
                 Ok(())
             };
-            repeat(sample, copying).await
+            measure_repeatedly(sample, copying).await
         }
     }
 }
 
 impl Sample {
     fn build(cell: CoreCell, stage_ms: u64) -> io::Result<Self> {
-        let value = noise(cell.record_bytes);
+        let value = pseudorandom_bytes(cell.record_bytes);
         let options = BatchOptions {
             batch_bytes_max: BATCH_BYTES_MAX,
             ..BatchOptions::default()
         };
         let mut builder = BatchBuilder::with_capacity(options, cell.batch_bytes);
-        let stamp_ms = i64::try_from(clock::wall().0).unwrap_or(i64::MAX);
+        let timestamp_ms = i64::try_from(clock::wall().0).unwrap_or(i64::MAX);
         let fits = |builder: &BatchBuilder| {
-            let next = builder.bytes_with(stamp_ms, None, Some(&value[..]), &[]);
+            let next = builder.bytes_with(timestamp_ms, None, Some(&value[..]), &[]);
             builder.is_empty() || next <= cell.batch_bytes
         };
         while fits(&builder) {
             builder
-                .append(stamp_ms, None, Some(&value[..]), &[])
+                .append(timestamp_ms, None, Some(&value[..]), &[])
                 .map_err(io::Error::other)?;
         }
         let records = usize::try_from(builder.record_count()).unwrap_or(1);
@@ -141,32 +143,35 @@ impl Sample {
     }
 }
 
-/// All that a broker checks of a publish.
+/// Runs the broker's batch validation.
 fn verify(batch: &Bytes) -> io::Result<VerifiedBatches> {
     let rules = PublishRules::PERMISSIVE;
-    // Nothing is compressed, so one turn is enough.
-    match Inspection::new(batch.clone(), rules).turn(usize::MAX) {
+    // The batch is uncompressed, so validation finishes in one call.
+    match BatchValidator::new(batch.clone(), rules).step(usize::MAX) {
         Ok(Progress::Done(batches)) => Ok(batches),
         other => Err(io::Error::other(format!(
-            "a batch built here is refused: {other:?}"
+            "generated batch failed validation: {other:?}"
         ))),
     }
 }
 
-/// Does something to one batch after the other, for as long as the sample says.
-async fn repeat(sample: &Sample, mut once: impl FnMut() -> io::Result<()>) -> io::Result<Spent> {
+/// Measures the CPU time of `operation`, called once per batch for the duration of a stage.
+async fn measure_repeatedly(
+    sample: &Sample,
+    mut operation: impl FnMut() -> io::Result<()>,
+) -> io::Result<CpuUsage> {
     let end_us = clock::monotonic().0 + sample.stage_ms * 1_000;
-    let mut spent = Spent::default();
+    let mut cost = CpuUsage::default();
     while clock::monotonic().0 < end_us {
-        let begun_ns = clock::thread_cpu_ns();
-        for _ in 0..BATCHES_PER_LOOK {
-            once()?;
+        let started_ns = clock::thread_cpu_ns();
+        for _ in 0..BATCHES_PER_CLOCK_READ {
+            operation()?;
         }
-        spent.cpu_ns += clock::thread_cpu_ns() - begun_ns;
-        spent.batches += BATCHES_PER_LOOK;
-        next_turn().await;
+        cost.cpu_ns += clock::thread_cpu_ns() - started_ns;
+        cost.batches += BATCHES_PER_CLOCK_READ;
+        yield_now().await;
     }
-    Ok(spent)
+    Ok(cost)
 }
 
 #[cfg(test)]
@@ -174,8 +179,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_stage_is_measured_and_nothing_is_left_behind() {
-        let folder = std::env::temp_dir().join(format!("tune-core-{}", std::process::id()));
+    fn measures_every_stage_and_removes_its_files() {
+        let directory = std::env::temp_dir().join(format!("tune-core-{}", std::process::id()));
         let plan = CorePlan {
             cells: vec![
                 CoreCell {
@@ -189,18 +194,18 @@ mod tests {
             ],
             stage_ms: 10,
         };
-        let figures = tune_core(&folder, plan, |_, _| true).unwrap();
-        let left = std::fs::read_dir(&folder).unwrap().count();
-        std::fs::remove_dir(&folder).unwrap();
-        assert_eq!(left, 0);
-        let [small, large] = &figures[..] else {
-            panic!("a figure for each cell: {figures:?}");
+        let results = tune_core(&directory, plan, |_, _| true).unwrap();
+        let remaining = std::fs::read_dir(&directory).unwrap().count();
+        std::fs::remove_dir(&directory).unwrap();
+        assert_eq!(remaining, 0);
+        let [small, large] = &results[..] else {
+            panic!("expected one result per configuration: {results:?}");
         };
         assert!(small.records_per_batch > 30 && small.batch_bytes <= 5_000);
         assert_eq!(large.records_per_batch, 1);
-        for figure in &figures {
-            assert_eq!(figure.costs.len(), Stage::ALL.len());
-            for cost in &figure.costs {
+        for result in &results {
+            assert_eq!(result.costs.len(), Stage::ALL.len());
+            for cost in &result.costs {
                 assert!(cost.ns_per_record > 0.0, "{cost:?}");
             }
         }

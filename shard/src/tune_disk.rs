@@ -5,66 +5,67 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
-use corelog_tuning::{DiskCell, DiskFigure, DiskPlan, DiskReport, Latencies};
+use corelog_tuning::{DiskCell, DiskMeasurement, DiskPlan, DiskReport, Latencies};
 
 use futures_lite::future::zip;
 
 use crate::resources::IO_MEMORY_BYTES;
-use crate::tune_steps::{Steps, check_cores};
+use crate::tune_steps::{Steps, raise_locked_memory_limit};
 use crate::uring::{
-    CoreOptions, DirectBuffer, DirectFile, FilledBuffer, MachineShare, WriteOrder, clock,
-    directory, next_turn, place_cores, run_core, spawn_local,
+    CoreOptions, DirectBuffer, DirectFile, FilledBuffer, MachineShare, SyncMode, clock, directory,
+    place_cores, run_core, spawn_local, yield_now,
 };
 
-/// Name of the file that is measured on, below the data directory. It is removed afterwards.
+/// The temporary file in the data directory that the measurement uses.
 const FILE_NAME: &str = "tune-disk.tmp";
 
-/// Blocks of this size keep a disk busy however they are handed over.
+/// Blocks of this size saturate a disk regardless of how they are submitted.
 const LARGE_BLOCK_BYTES: usize = 1 << 20;
 
-/// The file is written in pieces of this many bytes.
-const PIECE_BYTES: usize = 4 << 20;
+/// Size of the writes that fill the file, in bytes.
+const CHUNK_BYTES: usize = 4 << 20;
 
 #[derive(Clone, Copy)]
-enum Kind {
+enum OperationKind {
     Append,
     Read,
 }
 
 struct Measurement {
     file: DirectFile,
-    kind: Kind,
+    kind: OperationKind,
     cell: DiskCell,
     file_bytes: u64,
     end_us: u64,
-    next: Cell<u64>,
-    /// One operation at a time is handed to the kernel, as they come from many programs, and from fio. Small ones
-    /// that are handed over together cost a virtual disk less.
-    handing_over: Cell<bool>,
+    next_position: Cell<u64>,
+    /// Operations are submitted one at a time, as fio and independent programs do. Batched
+    /// submission would make small operations cheaper on a virtual disk.
+    is_submitting: Cell<bool>,
     latencies: RefCell<Latencies>,
-    /// What is written, again and again, since filling memory is no work of the disk. Neither zeros nor
-    /// anything that a device could fold.
+    /// Write buffers, reused so that filling them is not measured. Their content is incompressible.
     content: Vec<FilledBuffer>,
 }
 
-/// Measures durable appends and reads below `data_dir`. `progress` hears how many steps of how many are done, and says
-/// whether to go on; what was measured is returned either way.
+/// Measures durable appends and reads in `data_dir`.
+///
+/// `progress` receives the completed and total step counts, and returns `false` to cancel. A
+/// canceled run returns its partial results.
 ///
 /// # Errors
-/// Whatever the file system or the reactor says.
+/// File system and reactor errors.
 pub fn tune_disk(
     data_dir: &Path,
     plan: DiskPlan,
     progress: impl Fn(usize, usize) -> bool + Send + 'static,
 ) -> io::Result<DiskReport> {
-    check_cores(1, IO_MEMORY_BYTES);
+    raise_locked_memory_limit(1, IO_MEMORY_BYTES);
     std::fs::create_dir_all(data_dir)?;
-    let folder: PathBuf = data_dir.to_path_buf();
+    let directory: PathBuf = data_dir.to_path_buf();
     let options = CoreOptions {
         name: String::from("tune-disk"),
         io_memory_bytes: IO_MEMORY_BYTES,
-        // Where the broker's first core stands. Elsewhere an answer of some disks wakes one CPU, and that one the
-        // core's: 4 KiB take a quarter longer.
+        // Use the CPU of the broker's first core. On other CPUs, completions of some disks need a
+        // second wakeup, which makes 4 KiB operations 25% slower.
         cpu: place_cores(1, MachineShare::WHOLE, Some(data_dir))?
             .cpus
             .first()
@@ -73,14 +74,14 @@ pub fn tune_disk(
         ..CoreOptions::default()
     };
     run_core(options, move || async move {
-        let path = folder.join(FILE_NAME);
+        let path = directory.join(FILE_NAME);
         directory::remove(&path).await?;
-        let free_bytes = directory::space(&folder).await?.available_bytes;
+        let free_bytes = directory::space(&directory).await?.available_bytes;
         if free_bytes < plan.file_bytes {
-            let what = format!("{} MB are free", free_bytes / 1_000_000);
-            return Err(io::Error::new(io::ErrorKind::StorageFull, what));
+            let message = format!("only {} MB are free", free_bytes / 1_000_000);
+            return Err(io::Error::new(io::ErrorKind::StorageFull, message));
         }
-        let report = measure_all(&folder, &plan, progress).await;
+        let report = measure_all(&directory, &plan, progress).await;
         directory::remove(&path).await?;
         report
     })?
@@ -88,46 +89,46 @@ pub fn tune_disk(
 }
 
 async fn measure_all(
-    folder: &Path,
+    directory: &Path,
     plan: &DiskPlan,
     progress: impl Fn(usize, usize) -> bool,
 ) -> io::Result<DiskReport> {
-    let file = DirectFile::create(folder, FILE_NAME, WriteOrder::SyncedWrites).await?;
-    let content = noise(PIECE_BYTES);
+    let file = DirectFile::create(directory, FILE_NAME, SyncMode::SyncedWrites).await?;
+    let content = pseudorandom_bytes(CHUNK_BYTES);
     let steps = Steps::new(1 + 2 * plan.cells.len(), progress);
     let mut report = DiskReport::default();
     let filling = fill(&file, plan.file_bytes, &content);
-    let mut is_wanted = steps.perform(filling).await?.is_some();
+    let mut should_continue = steps.perform(filling).await?.is_some();
     for cell in &plan.cells {
-        for kind in [Kind::Append, Kind::Read] {
-            if !is_wanted {
+        for kind in [OperationKind::Append, OperationKind::Read] {
+            if !should_continue {
                 break;
             }
             let measuring = measure(&file, kind, *cell, plan, &content);
-            let figure = steps.perform(measuring).await?;
-            is_wanted = figure.is_some();
+            let result = steps.perform(measuring).await?;
+            should_continue = result.is_some();
             match kind {
-                Kind::Append => report.append.extend(figure),
-                Kind::Read => report.read.extend(figure),
+                OperationKind::Append => report.append.extend(result),
+                OperationKind::Read => report.read.extend(result),
             }
         }
     }
     Ok(report)
 }
 
-/// Writes the whole file once, so that appends find written extents.
+/// Writes the whole file once, so that appends go to initialized extents.
 async fn fill(file: &DirectFile, file_bytes: u64, content: &[u8]) -> io::Result<()> {
     let mut position = 0;
     while position < file_bytes {
         file.write_at(DirectBuffer::from_parts(&[content]), position)
             .await?;
-        position += PIECE_BYTES as u64;
+        position += CHUNK_BYTES as u64;
     }
     file.fdatasync().await
 }
 
-/// Bytes without a pattern, the same in every run (Marsaglia's xorshift, 2003).
-pub(crate) fn noise(length: usize) -> Rc<[u8]> {
+/// Returns deterministic pseudorandom bytes (Marsaglia's xorshift, 2003).
+pub(crate) fn pseudorandom_bytes(length: usize) -> Rc<[u8]> {
     let mut state = 0x9e37_79b9_7f4a_7c15_u64;
     let mut word = || {
         state ^= state << 13;
@@ -141,17 +142,18 @@ pub(crate) fn noise(length: usize) -> Rc<[u8]> {
 
 async fn measure(
     file: &DirectFile,
-    kind: Kind,
+    kind: OperationKind,
     cell: DiskCell,
     plan: &DiskPlan,
     content: &Rc<[u8]>,
-) -> io::Result<DiskFigure> {
-    // A buffer for each write in flight, as programs have that write to a disk. Reads find the memory free.
-    let written = match kind {
-        Kind::Append => cell.in_flight,
-        Kind::Read => 0,
+) -> io::Result<DiskMeasurement> {
+    // Each in-flight write has its own buffer, as in a real workload. Reads need that memory to be
+    // free.
+    let buffer_count = match kind {
+        OperationKind::Append => cell.in_flight,
+        OperationKind::Read => 0,
     };
-    let content = (0..written)
+    let content = (0..buffer_count)
         .map(|_| DirectBuffer::from_parts(&[&content[..cell.block_bytes]]).into())
         .collect();
     let start_us = clock::monotonic().0;
@@ -161,65 +163,65 @@ async fn measure(
         cell,
         file_bytes: plan.file_bytes,
         end_us: start_us + plan.cell_ms * 1_000,
-        next: Cell::new(0),
-        handing_over: Cell::new(false),
+        next_position: Cell::new(0),
+        is_submitting: Cell::new(false),
         latencies: RefCell::new(Latencies::new()),
         content,
     });
-    let lanes: Vec<_> = (0..cell.in_flight)
-        .map(|index| spawn_local(lane(Rc::clone(&measurement), index)))
+    let workers: Vec<_> = (0..cell.in_flight)
+        .map(|index| spawn_local(run_worker(Rc::clone(&measurement), index)))
         .collect();
-    for lane in lanes {
-        lane.await?;
+    for worker in workers {
+        worker.await?;
     }
     let elapsed_us = clock::monotonic().0 - start_us;
     let latencies = measurement.latencies.borrow();
-    Ok(DiskFigure::new(cell, &latencies, elapsed_us))
+    Ok(DiskMeasurement::new(cell, &latencies, elapsed_us))
 }
 
-/// One operation after the other until the time is over.
-async fn lane(measurement: Rc<Measurement>, index: usize) -> io::Result<()> {
+/// Issues operations sequentially until the measurement ends.
+async fn run_worker(measurement: Rc<Measurement>, index: usize) -> io::Result<()> {
     let block_bytes = measurement.cell.block_bytes;
     loop {
         if clock::monotonic().0 >= measurement.end_us {
             return Ok(());
         }
-        while measurement.handing_over.replace(true) {
-            next_turn().await;
+        while measurement.is_submitting.replace(true) {
+            yield_now().await;
         }
-        let begun_us = clock::monotonic().0;
-        let position = measurement.next.get();
-        let following = position + block_bytes as u64;
-        measurement
-            .next
-            .set(if following + block_bytes as u64 > measurement.file_bytes {
+        let started_us = clock::monotonic().0;
+        let position = measurement.next_position.get();
+        let next_position = position + block_bytes as u64;
+        measurement.next_position.set(
+            if next_position + block_bytes as u64 > measurement.file_bytes {
                 0
             } else {
-                following
-            });
+                next_position
+            },
+        );
         let operation = async {
             match measurement.kind {
-                Kind::Append => {
+                OperationKind::Append => {
                     let buffer = measurement.content[index].clone();
                     measurement.file.write_at_durable(buffer, position).await
                 }
-                Kind::Read => measurement
+                OperationKind::Read => measurement
                     .file
                     .read_at(position, block_bytes)
                     .await
                     .map(drop),
             }
         };
-        let handed_over = async {
+        let submitted = async {
             if measurement.cell.in_flight > 1 && block_bytes < LARGE_BLOCK_BYTES {
-                next_turn().await;
+                yield_now().await;
             }
-            measurement.handing_over.set(false);
+            measurement.is_submitting.set(false);
         };
-        zip(operation, handed_over).await.0?;
+        zip(operation, submitted).await.0?;
         measurement
             .latencies
             .borrow_mut()
-            .record(clock::monotonic().0 - begun_us);
+            .record(clock::monotonic().0 - started_us);
     }
 }

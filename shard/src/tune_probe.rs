@@ -1,4 +1,5 @@
-//! Reads what this machine says of itself and tries what no file tells. What it means is judged in `corelog_tuning::probe`.
+//! Reads system information from `/proc` and `/sys`, and tests the capabilities that they do not
+//! report. `corelog_tuning::probe` interprets the results.
 
 use std::fs::{self, File};
 use std::io::{self, Read};
@@ -7,57 +8,60 @@ use std::path::{Path, PathBuf};
 use std::thread;
 use std::time::Duration;
 
-use corelog_tuning::probe::readings::{TEXT_BYTES_MAX, WANTED, cgroup_limits};
-use corelog_tuning::probe::{Folder, Limits, Readings, Report, Shortfall, Tried};
+use corelog_tuning::probe::readings::{PATH_PATTERNS, TEXT_BYTES_MAX, cgroup_limit_paths};
+use corelog_tuning::probe::{DataDirectory, Limits, Readings, Report, RuntimeChecks, Shortfall};
 
 use crate::broker::BrokerOptions;
 use crate::resources::Resources;
-use crate::uring::{ask_for_ring, check_locked_memory, directory, nearest_folder, try_direct_io};
+use crate::uring::{
+    check_locked_memory, directory, nearest_existing_directory, probe_direct_io, probe_io_uring,
+};
 
-/// How long the host is watched for time that it gives to others. The kernel counts in steps of 10 ms.
-const WATCHED: Duration = Duration::from_secs(1);
+/// The interval over which CPU steal time is measured. The kernel counts it in 10 ms ticks.
+const STEAL_SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 
-const TIMES: &str = "/proc/stat";
+const PROC_STAT: &str = "/proc/stat";
 
-/// What this machine is for a broker with these options, and what of it will hurt. Takes a second.
+/// Describes this machine and the problems that a broker with `options` would have on it. Takes one
+/// second.
 ///
-/// Nothing is changed but this process's own limits, which are raised as a broker raises them. A data folder that is not
-/// there is not made: the nearest one above it is looked at.
+/// The only side effect is that the process raises its resource limits, as a broker does. If the
+/// data directory does not exist, its nearest existing ancestor is probed.
 ///
 /// # Errors
-/// If the data folder is something else, or no folder above it can be found.
+/// If the data directory path is not a directory or has no existing ancestor.
 pub fn tune_probe(options: &BrokerOptions) -> io::Result<Report> {
     match fs::metadata(&options.data_dir) {
-        Ok(found) if !found.is_dir() => return Err(io::ErrorKind::NotADirectory.into()),
+        Ok(metadata) if !metadata.is_dir() => return Err(io::ErrorKind::NotADirectory.into()),
         Err(error) if error.kind() == io::ErrorKind::NotADirectory => return Err(error),
         _ => {}
     }
-    let folder = nearest_folder(&options.data_dir)
+    let directory = nearest_existing_directory(&options.data_dir)
         .ok_or_else(|| io::Error::from(io::ErrorKind::NotFound))?
         .canonicalize()?;
     let readings = read_machine();
-    thread::sleep(WATCHED);
-    let device = fs::metadata(&folder)?.dev();
+    thread::sleep(STEAL_SAMPLE_INTERVAL);
+    let device = fs::metadata(&directory)?.dev();
     let resources = options.resolve_resources()?;
-    let tried = Tried {
-        stat_later: text_of(Path::new(TIMES)),
+    let checks = RuntimeChecks {
+        stat_later: read_text(Path::new(PROC_STAT)),
         device: (libc::major(device), libc::minor(device)),
-        io_uring: ask_for_ring(),
+        io_uring: probe_io_uring(),
         limits: limits(options, &resources),
-        folder: describe(&folder, &resources),
+        directory: describe(&directory, &resources),
     };
-    Ok(Report::new(&readings, tried))
+    Ok(Report::new(&readings, checks))
 }
 
-fn describe(folder: &Path, resources: &Resources) -> Folder {
-    let space = directory::space_now(folder).ok();
-    Folder {
-        path: folder.to_string_lossy().into_owned(),
+fn describe(directory: &Path, resources: &Resources) -> DataDirectory {
+    let space = directory::space_blocking(directory).ok();
+    DataDirectory {
+        path: directory.to_string_lossy().into_owned(),
         total_bytes: space.map(|space| space.total_bytes),
         available_bytes: space.map(|space| space.available_bytes),
-        low_bytes: resources.disk_low_bytes,
-        full_bytes: resources.disk_full_bytes,
-        direct_io: try_direct_io(folder),
+        low_bytes: resources.disk_low_free_bytes,
+        full_bytes: resources.disk_full_free_bytes,
+        direct_io: probe_direct_io(directory),
     }
 }
 
@@ -77,36 +81,42 @@ fn limits(options: &BrokerOptions, resources: &Resources) -> Limits {
 
 fn read_machine() -> Readings {
     let mut readings = Readings::default();
-    for path in WANTED.iter().flat_map(|pattern| matching(pattern)) {
+    for path in PATH_PATTERNS
+        .iter()
+        .flat_map(|pattern| expand_glob(pattern))
+    {
         read(&path, &mut readings);
     }
-    let groups = readings.text("/proc/self/cgroup").map(cgroup_limits);
-    for path in groups.unwrap_or_default() {
+    let cgroup_paths = readings.text("/proc/self/cgroup").map(cgroup_limit_paths);
+    for path in cgroup_paths.unwrap_or_default() {
         read(Path::new(&path), &mut readings);
     }
     readings
 }
 
-/// Paths of this form; a `*` stands for any one name. Not all of them need to be there.
-fn matching(pattern: &str) -> Vec<PathBuf> {
-    let mut found = vec![PathBuf::from("/")];
+/// Expands a pattern in which `*` matches one path component. The returned paths may not exist.
+fn expand_glob(pattern: &str) -> Vec<PathBuf> {
+    let mut paths = vec![PathBuf::from("/")];
     for part in pattern.split('/').skip(1) {
-        found = match part {
-            "*" => found.iter().flat_map(|folder| entries(folder)).collect(),
-            name => found.iter().map(|folder| folder.join(name)).collect(),
+        paths = match part {
+            "*" => paths
+                .iter()
+                .flat_map(|directory| entries(directory))
+                .collect(),
+            name => paths.iter().map(|directory| directory.join(name)).collect(),
         };
     }
-    found
+    paths
 }
 
-fn entries(folder: &Path) -> Vec<PathBuf> {
-    let listed = fs::read_dir(folder).into_iter().flatten();
+fn entries(directory: &Path) -> Vec<PathBuf> {
+    let listed = fs::read_dir(directory).into_iter().flatten();
     listed
         .filter_map(|entry| Some(entry.ok()?.path()))
         .collect()
 }
 
-/// Takes note of a link's target or a file's text. What cannot be read is left out.
+/// Records the target of a symbolic link or the content of a file. Skips unreadable paths.
 fn read(path: &Path, readings: &mut Readings) {
     let Some(name) = path.to_str() else {
         return;
@@ -115,12 +125,12 @@ fn read(path: &Path, readings: &mut Readings) {
         if let Ok(target) = path.canonicalize() {
             readings.add_link(name, target.to_string_lossy());
         }
-    } else if let Some(text) = text_of(path) {
+    } else if let Some(text) = read_text(path) {
         readings.add_text(name, text);
     }
 }
 
-fn text_of(path: &Path) -> Option<String> {
+fn read_text(path: &Path) -> Option<String> {
     let mut bytes = Vec::new();
     let file = File::open(path).ok()?;
     file.take(TEXT_BYTES_MAX).read_to_end(&mut bytes).ok()?;
@@ -132,24 +142,24 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_probe_changes_nothing_in_the_folder_and_finds_the_machine() {
-        let above = std::env::temp_dir().join(format!("tune-probe-{}", std::process::id()));
-        fs::create_dir(&above).unwrap();
-        let options = BrokerOptions::new(above.join("not-there"));
+    fn probe_describes_the_machine_without_creating_files() {
+        let parent = std::env::temp_dir().join(format!("tune-probe-{}", std::process::id()));
+        fs::create_dir(&parent).unwrap();
+        let options = BrokerOptions::new(parent.join("not-there"));
         let report = tune_probe(&options).unwrap();
-        let left = entries(&above);
-        fs::remove_dir(&above).unwrap();
-        assert!(left.is_empty(), "{left:?} was left behind");
+        let remaining = entries(&parent);
+        fs::remove_dir(&parent).unwrap();
+        assert!(remaining.is_empty(), "{remaining:?} was left behind");
         assert!(report.memory.total_bytes.is_some_and(|bytes| bytes > 0));
         assert!(!report.processors.usable.is_empty());
         assert!(report.system.kernel_version().is_some());
     }
 
     #[test]
-    fn a_star_stands_for_one_name() {
-        let found = matching("/proc/*/status");
-        let own = PathBuf::from(format!("/proc/{}/status", std::process::id()));
-        assert!(found.contains(&own));
-        assert!(found.iter().all(|path| path.ends_with("status")));
+    fn wildcard_matches_one_path_component() {
+        let paths = expand_glob("/proc/*/status");
+        let own_status = PathBuf::from(format!("/proc/{}/status", std::process::id()));
+        assert!(paths.contains(&own_status));
+        assert!(paths.iter().all(|path| path.ends_with("status")));
     }
 }

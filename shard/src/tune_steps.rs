@@ -1,4 +1,4 @@
-//! What all measurements share: they ask for what cores need, tell how far they are, and end when nobody wants them any more.
+//! Setup, progress reporting and cancellation shared by all measurements.
 
 use std::cell::Cell;
 use std::future::Future;
@@ -10,55 +10,56 @@ use futures_lite::future::or;
 use crate::uring::core::in_flight;
 use crate::uring::{check_locked_memory, sleep};
 
-/// How often whoever waits is asked whether to go on.
-const LOOK_EVERY: Duration = Duration::from_millis(50);
+/// How often the progress callback is called.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// How often a step that was given up is looked at for disk operations that still run.
-const REST: Duration = Duration::from_millis(1);
+/// How often a canceled step is checked for in-flight disk operations.
+const DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(1);
 
 /// Raises the locked-memory limit for this many cores, if possible.
-pub(crate) fn check_cores(cores: usize, io_memory_bytes: usize) {
-    // Where not enough may be locked they work all the same.
+pub(crate) fn raise_locked_memory_limit(cores: usize, io_memory_bytes: usize) {
+    // Cores also work with too little locked memory.
     let _ = check_locked_memory(cores, io_memory_bytes);
 }
 
-/// The steps of one measurement, one after the other.
+/// Runs the steps of one measurement sequentially.
 pub(crate) struct Steps<F> {
     progress: F,
     done: Cell<usize>,
-    all: usize,
+    total: usize,
 }
 
 impl<F: Fn(usize, usize) -> bool> Steps<F> {
-    /// So many steps. `progress` hears how many of how many are done, and says whether to go on.
-    pub(crate) fn new(all: usize, progress: F) -> Self {
+    /// Creates a run of `total` steps. `progress` receives the completed and total step counts, and
+    /// returns `false` to cancel.
+    pub(crate) fn new(total: usize, progress: F) -> Self {
         Self {
             progress,
             done: Cell::new(0),
-            all,
+            total,
         }
     }
 
-    /// Performs the next step; `None` if it was no longer wanted before its end. Nothing of it runs then any more.
+    /// Runs the next step. If it is canceled, waits for its I/O to complete and returns `None`.
     pub(crate) async fn perform<T>(
         &self,
         step: impl Future<Output = io::Result<T>>,
     ) -> io::Result<Option<T>> {
-        let until_unwanted = async {
-            while (self.progress)(self.done.get(), self.all) {
-                sleep(LOOK_EVERY).await;
+        let canceled = async {
+            while (self.progress)(self.done.get(), self.total) {
+                sleep(POLL_INTERVAL).await;
             }
             Ok(None)
         };
-        let performed = or(until_unwanted, async { step.await.map(Some) }).await;
-        if let Ok(Some(_)) = performed {
+        let result = or(canceled, async { step.await.map(Some) }).await;
+        if let Ok(Some(_)) = result {
             self.done.set(self.done.get() + 1);
         } else {
-            // Disk operations run to their end also when nobody waits for them.
+            // Disk operations continue after their futures are dropped.
             while in_flight() > 0 {
-                sleep(REST).await;
+                sleep(DRAIN_POLL_INTERVAL).await;
             }
         }
-        performed
+        result
     }
 }

@@ -1,7 +1,7 @@
-//! Brokers for a measurement: real processes of this very program, on a disk, gone with all their data afterwards.
+//! Temporary brokers for benchmarks: child processes of this executable with their data on disk.
 //!
-//! However the measurement ends, nothing is left running: brokers end when this process does. Their folder goes when
-//! [`MeasuredBrokers`] is dropped; should this process be killed before, the next measurement there removes it.
+//! The brokers always exit with this process. Their directory is removed when [`BenchCluster`] is
+//! dropped or, if this process is killed, by the next benchmark in the same location.
 
 use std::fs::{self, File};
 use std::os::unix::fs::MetadataExt;
@@ -11,35 +11,36 @@ use std::time::Duration;
 use clap::Args;
 
 use super::broker_process::BrokerProcesses;
-use crate::brokers::{Brokers, BrokersOptions, Running};
 use crate::failure::Failure;
+use crate::local_cluster::{BrokerInfo, LocalCluster, LocalClusterOptions};
 use crate::signals::StopRequest;
 
-/// How often brokers that start are looked at.
-const LOOK_EVERY: Duration = Duration::from_millis(50);
-/// How long they may take to start.
-const START_PATIENCE: Duration = Duration::from_secs(60);
-/// How names of folders begin that hold the data of measured brokers.
-const FOLDER_PREFIX: &str = "corelog-measured-";
-/// Held by whoever uses such a folder.
+/// How often starting brokers are checked for readiness.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// Timeout for the brokers to become ready.
+const START_TIMEOUT: Duration = Duration::from_secs(60);
+/// Name prefix of benchmark data directories.
+const DIRECTORY_PREFIX: &str = "corelog-measured-";
+/// Locked by the process that uses the directory.
 const LOCK_FILE: &str = "lock";
-/// Kinds of file systems that are not on a disk.
-const IN_MEMORY: [&str; 2] = ["tmpfs", "ramfs"];
+/// File system types that are not backed by a disk.
+const MEMORY_FILE_SYSTEMS: [&str; 2] = ["tmpfs", "ramfs"];
 
-/// How brokers for a measurement are started.
+/// Options for the brokers that a benchmark starts.
 #[derive(Args, Clone, Debug, Default)]
 pub struct BrokerArguments {
-    /// A folder on the disk to measure. The brokers keep their data in a folder below it, which is removed afterwards.
-    /// Without it one for temporary files is taken that is on a disk.
+    /// A directory on the disk to measure. The brokers use a subdirectory, which is removed
+    /// afterward. Defaults to a disk-backed temporary directory.
     #[arg(long)]
     pub data_dir: Option<PathBuf>,
-    /// Cores of each broker; 0 takes every CPU that it may use, or one for each of several brokers.
+    /// Cores per broker. With 0, a single broker uses all available CPUs and multiple brokers use
+    /// one each.
     #[arg(long, default_value_t = 0)]
     pub cores: usize,
-    /// A setting of the brokers, as in their configuration. May be given several times.
+    /// A broker setting, as in the configuration file. May be repeated.
     #[arg(long = "set", value_name = "KEY=VALUE", value_parser = parse_setting)]
     pub settings: Vec<(String, String)>,
-    /// CPUs that a broker may use, such as 0-3,8. Given several times it names those of each broker in turn.
+    /// CPUs that a broker may use, such as 0-3,8. Repeat to give each broker its own list.
     #[arg(long, value_name = "CPUS")]
     pub broker_cpus: Vec<String>,
 }
@@ -49,42 +50,42 @@ fn parse_setting(text: &str) -> Result<(String, String), String> {
         Some((key, value)) if !key.trim().is_empty() => {
             Ok((key.trim().to_owned(), value.trim().to_owned()))
         }
-        _ => Err("give KEY=VALUE, such as spin_us=50".to_owned()),
+        _ => Err("expected KEY=VALUE, such as busy_poll_us=50".to_owned()),
     }
 }
 
-/// A setting as an argument of `serve`.
+/// Formats a setting as a flag of `serve`.
 fn setting_argument((key, value): &(String, String)) -> String {
     format!("--{}={value}", key.replace('_', "-"))
 }
 
-/// Brokers that run for a measurement. Dropped, they are killed and their data is removed.
-pub struct MeasuredBrokers {
-    // Dropped in this order: nobody writes into the folder any more when it goes.
-    brokers: Brokers,
-    folder: MeasuringFolder,
+/// The brokers of a benchmark. Dropping this kills them and removes their data.
+pub struct BenchCluster {
+    // Drop order matters: the brokers must exit before their directory is removed.
+    brokers: LocalCluster,
+    directory: BenchDirectory,
     cores: usize,
 }
 
-impl MeasuredBrokers {
-    /// Starts one broker, or several in zones of their own (3 or 5), and waits until they are up: any one of several may
-    /// die then.
+impl BenchCluster {
+    /// Starts one broker, or 3 or 5 in separate zones, and waits until they are ready. A
+    /// multi-broker cluster then tolerates the loss of any one broker.
     ///
     /// # Errors
-    /// If they do not come up, or `stop` is requested before they do.
+    /// If the brokers fail to start, or `stop` is requested first.
     pub async fn start(
         count: u16,
         arguments: &BrokerArguments,
         stop: &StopRequest,
     ) -> Result<Self, Failure> {
-        let folder = MeasuringFolder::new(arguments.data_dir.as_deref())?;
+        let directory = BenchDirectory::new(arguments.data_dir.as_deref())?;
         let settings = arguments.settings.iter().map(setting_argument).collect();
         let cores = match (arguments.cores, count) {
             (0, 2..) => 1,
             (cores, _) => cores,
         };
-        let mut brokers = Brokers::start(&BrokersOptions {
-            folder: folder.path.clone(),
+        let mut brokers = LocalCluster::start(&LocalClusterOptions {
+            directory: directory.path.clone(),
             count,
             cores,
             kafka_port: 0,
@@ -92,89 +93,89 @@ impl MeasuredBrokers {
             peer_port: 0,
             arguments: vec![settings],
             cpus: arguments.broker_cpus.clone(),
-            is_measured: true,
+            is_benchmark: true,
         })?;
         let started = std::time::Instant::now();
-        while !brokers.are_up() {
+        while !brokers.is_ready() {
             if stop.is_requested() {
-                return Err(Failure::new("ended while the brokers started"));
+                return Err(Failure::new("interrupted while the brokers were starting"));
             }
-            if let Some((broker, _)) = brokers.newly_ended()?.first() {
+            if let Some((broker, _)) = brokers.take_exited()?.first() {
                 return Err(Failure::new(format!(
-                    "broker {} ended while it started",
+                    "broker {} exited during startup",
                     broker.id
                 )));
             }
-            if started.elapsed() > START_PATIENCE {
-                let trouble = brokers.trouble();
-                let trouble = trouble.as_deref().unwrap_or("not every copy is whole");
+            if started.elapsed() > START_TIMEOUT {
+                let reason = brokers.not_ready_reason();
+                let reason = reason.as_deref().unwrap_or("not all replicas are in sync");
                 return Err(Failure::new(format!(
-                    "the brokers take no requests after {} s; {trouble}; is there room where --data-dir points, and a CPU for each \
-                     of --cores?",
-                    START_PATIENCE.as_secs()
+                    "the brokers are not ready after {} s: {reason}; check that --data-dir has \
+                     free space and that --cores does not exceed the available CPUs",
+                    START_TIMEOUT.as_secs()
                 )));
             }
-            tokio::time::sleep(LOOK_EVERY).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
         Ok(Self {
             brokers,
-            folder,
+            directory,
             cores,
         })
     }
 
-    /// Where clients begin: every broker, with commas between them.
+    /// The comma-separated Kafka addresses of all brokers.
     pub fn bootstrap(&self) -> String {
-        let addresses = self.running().into_iter().map(|one| one.kafka);
+        let addresses = self.running().into_iter().map(|broker| broker.kafka);
         addresses.collect::<Vec<_>>().join(",")
     }
 
-    /// Each of them, also one that was killed.
-    pub fn running(&self) -> Vec<Running> {
-        self.brokers.running()
+    /// All brokers, including killed ones.
+    pub fn running(&self) -> Vec<BrokerInfo> {
+        self.brokers.broker_infos()
     }
 
-    /// Cores of each; 0 for every CPU that it may use.
-    #[allow(dead_code, reason = "for calibrations, which tell it")]
+    /// Cores per broker, or 0 for all available CPUs.
+    #[allow(dead_code, reason = "reported by calibration")]
     pub fn cores(&self) -> usize {
         self.cores
     }
 
-    /// Their processes, to see what they use.
+    /// The broker processes, for measuring resource usage.
     pub fn processes(&self) -> BrokerProcesses {
-        BrokerProcesses(self.running().iter().map(|one| one.pid).collect())
+        BrokerProcesses(self.running().iter().map(|broker| broker.pid).collect())
     }
 
-    /// The folder that holds their data and their logs.
-    pub fn folder(&self) -> &Path {
-        &self.folder.path
+    /// The directory that holds the brokers' data and log output.
+    pub fn directory(&self) -> &Path {
+        &self.directory.path
     }
 
-    /// Kills this broker, counted from 1.
+    /// Kills a broker. IDs start at 1.
     ///
     /// # Errors
-    /// If there is none.
+    /// If the broker does not exist.
     pub fn kill(&mut self, id: u32) -> Result<(), Failure> {
         self.brokers.kill(id)
     }
 
-    /// Starts a broker that was killed again, on the data that it has, with these settings beside its own. It takes
-    /// requests a while later: see [`crate::brokers::takes_requests`].
+    /// Restarts a killed broker on its existing data, with additional `arguments`. Does not wait
+    /// for readiness: see [`crate::brokers::is_broker_ready`].
     ///
     /// # Errors
-    /// If there is none, or it runs.
-    pub fn restart(&mut self, id: u32, arguments: &[String]) -> Result<Running, Failure> {
+    /// If the broker does not exist or is running.
+    pub fn restart(&mut self, id: u32, arguments: &[String]) -> Result<BrokerInfo, Failure> {
         self.brokers.restart(id, arguments)
     }
 
-    /// Whether a broker ended that was not killed.
+    /// Checks that no broker has exited unexpectedly.
     ///
     /// # Errors
-    /// What it complained of.
+    /// If a broker exited without being killed.
     pub fn check(&mut self) -> Result<(), Failure> {
-        match self.brokers.newly_ended()?.first() {
+        match self.brokers.take_exited()?.first() {
             Some((broker, _)) => Err(Failure::new(format!(
-                "broker {} ended by itself",
+                "broker {} exited unexpectedly",
                 broker.id
             ))),
             None => Ok(()),
@@ -182,57 +183,57 @@ impl MeasuredBrokers {
     }
 }
 
-/// A folder that goes when it is dropped.
+/// A temporary directory, removed on drop.
 #[derive(Debug)]
-struct MeasuringFolder {
+struct BenchDirectory {
     path: PathBuf,
-    /// Its lock tells others that it is in use, and is given up with this process however that ends.
+    /// Marks the directory as in use. The kernel releases the lock when this process exits.
     _lock: File,
 }
 
-impl MeasuringFolder {
-    fn new(below: Option<&Path>) -> Result<Self, Failure> {
-        let below = match below {
-            Some(folder) => {
-                fs::create_dir_all(folder)
-                    .map_err(|error| Failure::io(folder.display(), &error))?;
-                if let Some(kind) = kind_in_memory(folder) {
+impl BenchDirectory {
+    fn new(parent: Option<&Path>) -> Result<Self, Failure> {
+        let parent = match parent {
+            Some(directory) => {
+                fs::create_dir_all(directory)
+                    .map_err(|error| Failure::io(directory.display(), &error))?;
+                if let Some(kind) = memory_file_system(directory) {
                     return Err(Failure::usage(format!(
-                        "--data-dir {} is in memory ({kind}), where no record is safe and no figure holds: name a \
-                         folder on a disk",
-                        folder.display()
+                        "--data-dir {} is in memory ({kind}), so writes are not durable and \
+                         results would be misleading: use a directory on a disk",
+                        directory.display()
                     )));
                 }
-                folder.to_owned()
+                directory.to_owned()
             }
-            None => folder_on_disk()?,
+            None => temp_directory_on_disk()?,
         };
-        remove_left_over(&below);
-        let path = below.join(format!("{FOLDER_PREFIX}{}", std::process::id()));
-        let failed = |error: std::io::Error| Failure::io(path.display(), &error);
-        fs::create_dir_all(&path).map_err(failed)?;
-        let lock = File::create(path.join(LOCK_FILE)).map_err(failed)?;
+        remove_stale_directories(&parent);
+        let path = parent.join(format!("{DIRECTORY_PREFIX}{}", std::process::id()));
+        let to_failure = |error: std::io::Error| Failure::io(path.display(), &error);
+        fs::create_dir_all(&path).map_err(to_failure)?;
+        let lock = File::create(path.join(LOCK_FILE)).map_err(to_failure)?;
         lock.try_lock()
             .map_err(|error| Failure::new(format!("{}: {error}", path.display())))?;
         Ok(Self { path, _lock: lock })
     }
 }
 
-impl Drop for MeasuringFolder {
+impl Drop for BenchDirectory {
     fn drop(&mut self) {
-        // What cannot be removed now is by the next measurement.
+        // If this fails, the next benchmark removes the directory.
         let _ = fs::remove_dir_all(&self.path);
     }
 }
 
-/// Removes what measurements left that were killed.
-fn remove_left_over(below: &Path) {
-    let entries = fs::read_dir(below).into_iter().flatten().flatten();
+/// Removes the directories of benchmarks that were killed.
+fn remove_stale_directories(parent: &Path) {
+    let entries = fs::read_dir(parent).into_iter().flatten().flatten();
     for entry in entries {
         let is_ours = entry
             .file_name()
             .to_string_lossy()
-            .starts_with(FOLDER_PREFIX);
+            .starts_with(DIRECTORY_PREFIX);
         let lock = File::open(entry.path().join(LOCK_FILE));
         if is_ours && lock.is_ok_and(|lock| lock.try_lock().is_ok()) {
             let _ = fs::remove_dir_all(entry.path());
@@ -240,37 +241,37 @@ fn remove_left_over(below: &Path) {
     }
 }
 
-/// A folder for temporary files that is on a disk, or else this one.
-fn folder_on_disk() -> Result<PathBuf, Failure> {
+/// Returns a disk-backed temporary directory, falling back to the working directory.
+fn temp_directory_on_disk() -> Result<PathBuf, Failure> {
     let candidates = [std::env::temp_dir(), "/var/tmp".into(), ".".into()];
     let found = candidates
         .into_iter()
-        .find(|folder| folder.is_dir() && kind_in_memory(folder).is_none());
+        .find(|directory| directory.is_dir() && memory_file_system(directory).is_none());
     found.ok_or_else(|| {
-        Failure::usage("no folder for temporary files is on a disk: name one with --data-dir")
+        Failure::usage("no disk-backed temporary directory found: specify one with --data-dir")
     })
 }
 
-/// What kind of file system a folder is on, if that is in memory.
-fn kind_in_memory(folder: &Path) -> Option<&'static str> {
+/// Returns the file system type of a directory if it is memory-backed.
+fn memory_file_system(directory: &Path) -> Option<&'static str> {
     let mounts = fs::read_to_string("/proc/self/mountinfo").ok()?;
-    kind_of_device(&mounts, &device_of(folder)?)
+    memory_file_system_of_device(&mounts, &device_of(directory)?)
 }
 
-/// The device that a folder is on, as the kernel writes its numbers: `254:0`.
-pub fn device_of(folder: &Path) -> Option<String> {
-    let device = fs::metadata(folder).ok()?.dev();
+/// Returns the `major:minor` numbers of the device that holds a directory, such as `254:0`.
+pub fn device_of(directory: &Path) -> Option<String> {
+    let device = fs::metadata(directory).ok()?.dev();
     let major = (device >> 8) & 0xfff | (device >> 32) & !0xfff;
     let minor = device & 0xff | (device >> 12) & 0xfff_ff00;
     Some(format!("{major}:{minor}"))
 }
 
-/// As the kernel tells it: `36 35 0:31 / /tmp rw,nosuid shared:2 - tmpfs tmpfs rw`.
-fn kind_of_device(mounts: &str, device: &str) -> Option<&'static str> {
-    let own = |line: &&str| line.split(' ').nth(2) == Some(device);
-    let (_, kind) = mounts.lines().find(own)?.split_once(" - ")?;
+/// Parses `mountinfo` lines such as `36 35 0:31 / /tmp rw,nosuid shared:2 - tmpfs tmpfs rw`.
+fn memory_file_system_of_device(mounts: &str, device: &str) -> Option<&'static str> {
+    let matches_device = |line: &&str| line.split(' ').nth(2) == Some(device);
+    let (_, kind) = mounts.lines().find(matches_device)?.split_once(" - ")?;
     let kind = kind.split(' ').next()?;
-    IN_MEMORY.into_iter().find(|known| *known == kind)
+    MEMORY_FILE_SYSTEMS.into_iter().find(|known| *known == kind)
 }
 
 #[cfg(test)]
@@ -280,37 +281,37 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_folder_in_memory_is_known_as_such() {
+    fn memory_file_system_is_detected() {
         let mounts = "22 1 254:0 / / rw - ext4 /dev/vda rw\n36 35 0:31 / /tmp rw shared:2 - tmpfs tmpfs rw\n";
-        assert_eq!(kind_of_device(mounts, "0:31"), Some("tmpfs"));
-        assert_eq!(kind_of_device(mounts, "254:0"), None);
-        assert_eq!(kind_of_device(mounts, "0:3"), None);
+        assert_eq!(memory_file_system_of_device(mounts, "0:31"), Some("tmpfs"));
+        assert_eq!(memory_file_system_of_device(mounts, "254:0"), None);
+        assert_eq!(memory_file_system_of_device(mounts, "0:3"), None);
     }
 
     #[test]
-    fn a_folder_goes_with_its_owner_and_what_a_killed_one_left_with_the_next() {
-        let below = folder_on_disk()
+    fn directory_is_removed_on_drop_and_stale_ones_on_creation() {
+        let parent = temp_directory_on_disk()
             .unwrap()
-            .join(format!("measuring-folder-test-{}", std::process::id()));
-        let left = below.join(format!("{FOLDER_PREFIX}0"));
-        let foreign = below.join("foreign");
-        for folder in [&left, &foreign] {
-            fs::create_dir_all(folder).unwrap();
-            File::create(folder.join(LOCK_FILE)).unwrap();
+            .join(format!("bench-directory-test-{}", std::process::id()));
+        let stale = parent.join(format!("{DIRECTORY_PREFIX}0"));
+        let unrelated = parent.join("foreign");
+        for directory in [&stale, &unrelated] {
+            fs::create_dir_all(directory).unwrap();
+            File::create(directory.join(LOCK_FILE)).unwrap();
         }
-        let used = MeasuringFolder::new(Some(&below)).unwrap();
-        assert!(!left.exists() && foreign.exists() && used.path.exists());
-        remove_left_over(&below);
-        assert!(used.path.exists(), "it is in use");
+        let used = BenchDirectory::new(Some(&parent)).unwrap();
+        assert!(!stale.exists() && unrelated.exists() && used.path.exists());
+        remove_stale_directories(&parent);
+        assert!(used.path.exists(), "a locked directory must not be removed");
         drop(used);
-        assert_eq!(fs::read_dir(&below).unwrap().count(), 1);
-        fs::remove_dir_all(&below).unwrap();
+        assert_eq!(fs::read_dir(&parent).unwrap().count(), 1);
+        fs::remove_dir_all(&parent).unwrap();
     }
 
     #[test]
-    fn a_setting_becomes_a_flag() {
-        let setting = parse_setting("spin_us=50").unwrap();
-        assert_eq!(setting_argument(&setting), "--spin-us=50");
-        assert!(parse_setting("spin_us").is_err());
+    fn setting_is_converted_to_a_flag() {
+        let setting = parse_setting("busy_poll_us=50").unwrap();
+        assert_eq!(setting_argument(&setting), "--busy-poll-us=50");
+        assert!(parse_setting("busy_poll_us").is_err());
     }
 }

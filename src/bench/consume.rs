@@ -1,4 +1,4 @@
-//! `bench consume`: how fast batches come.
+//! `bench consume`: measures consumer throughput.
 
 use std::time::{Duration, Instant};
 
@@ -15,8 +15,8 @@ use crate::failure::Failure;
 use crate::output::{Output, Unit};
 use crate::signals::StopRequest;
 
-/// How long one look for batches lasts.
-const LOOK_MS: u64 = 200;
+/// Timeout of one poll for batches.
+const POLL_TIMEOUT_MS: u64 = 200;
 
 /// Arguments of `bench consume`.
 #[derive(Args, Debug)]
@@ -24,29 +24,30 @@ pub struct ConsumeArguments {
     /// The topic.
     #[arg(long)]
     topic: String,
-    /// Begin at the end instead of the oldest record.
+    /// Start at the latest offset instead of the earliest.
     #[arg(long)]
     tail: bool,
-    /// How long to measure at most, in seconds. From the oldest record on it ends at the end.
+    /// Maximum duration, in seconds. Without --tail, the benchmark also stops at the end of the
+    /// topic.
     #[arg(long, default_value_t = 30, value_parser = clap::value_parser!(u64).range(1..=SECONDS_MAX))]
     seconds: u64,
-    /// Most bytes of one partition in one answer.
+    /// Maximum bytes per partition in a fetch response.
     #[arg(long, default_value_t = 4 << 20, value_parser = clap::value_parser!(i32).range(1..))]
     partition_bytes: i32,
-    /// Most bytes in one answer.
+    /// Maximum bytes in a fetch response.
     #[arg(long, default_value_t = 16 << 20, value_parser = clap::value_parser!(i32).range(1..))]
     fetch_bytes: i32,
     /// Verify the checksum of every batch.
     #[arg(long)]
     verify: bool,
-    /// The broker's process on this machine, to report what it uses; of a cluster all, with commas between them.
+    /// Comma-separated process IDs of local brokers, for reporting their CPU and memory usage.
     #[arg(long, value_delimiter = ',')]
     broker_pid: Vec<u32>,
     #[command(flatten)]
     bootstrap: Bootstrap,
 }
 
-/// Consumes and prints the figures.
+/// Runs the benchmark and prints the results.
 pub async fn run(arguments: &ConsumeArguments, output: &Output) -> Result<(), Failure> {
     let stop = StopRequest::listen()?;
     let broker = BrokerProcesses::new(&arguments.broker_pid)?;
@@ -71,9 +72,9 @@ pub async fn run(arguments: &ConsumeArguments, output: &Output) -> Result<(), Fa
     let end = start + Duration::from_secs(arguments.seconds);
     let (mut records, mut batches, mut bytes) = (0_u64, 0_u64, 0_u64);
     let mut reached_end = false;
-    let mut last = start;
+    let mut last_batch_at = start;
     while Instant::now() < end && !stop.is_requested() {
-        match consumer.next_batch(LOOK_MS).await? {
+        match consumer.next_batch(POLL_TIMEOUT_MS).await? {
             Some(batch) => {
                 if arguments.verify {
                     verify_stored_batch(&batch.batch).map_err(|error| {
@@ -83,12 +84,12 @@ pub async fn run(arguments: &ConsumeArguments, output: &Output) -> Result<(), Fa
                         ))
                     })?;
                 }
-                let of_batch = u64::try_from(batch.header.record_count).unwrap_or(0);
-                records += of_batch;
+                let batch_records = u64::try_from(batch.header.record_count).unwrap_or(0);
+                records += batch_records;
                 batches += 1;
                 bytes += batch.batch.len() as u64;
-                last = Instant::now();
-                bar.inc(of_batch);
+                last_batch_at = Instant::now();
+                bar.inc(batch_records);
             }
             None if !arguments.tail && consumer.is_at_end() => {
                 reached_end = true;
@@ -98,8 +99,13 @@ pub async fn run(arguments: &ConsumeArguments, output: &Output) -> Result<(), Fa
         }
     }
     bar.finish_and_clear();
-    // At the end the time ends with the last batch, not with the look that found no more.
-    let elapsed = if reached_end { last } else { Instant::now() }.duration_since(start);
+    // Exclude the final empty poll from the measured time.
+    let elapsed = if reached_end {
+        last_batch_at
+    } else {
+        Instant::now()
+    }
+    .duration_since(start);
     let seconds = elapsed.as_secs_f64().max(1e-6);
     let (mut broker_cpu_s_per_gb, mut broker_rss_mb) = (None, None);
     if let Some(broker) = broker {

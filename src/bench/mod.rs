@@ -1,4 +1,5 @@
-//! `bench publish|consume|round-trip|run`: load and its measurement. It works against any broker that speaks Kafka's wire.
+//! `bench publish|consume|round-trip|run`: load generation and measurement for any Kafka-compatible
+//! broker.
 
 pub mod broker_process;
 pub mod brokers;
@@ -17,20 +18,21 @@ use crate::failure::Failure;
 use crate::output::Output;
 use crate::signals::runtime;
 
-/// Which load.
+/// The benchmark to run.
 #[derive(Debug, Subcommand)]
 pub enum BenchCommand {
-    /// Publish on schedule and measure acknowledgements.
+    /// Publish records and measure throughput and acknowledgment latency.
     Publish(publish::PublishArguments),
     /// Consume and measure throughput.
     Consume(consume::ConsumeArguments),
-    /// Publish on schedule, consume it, and measure how long records take to come.
+    /// Publish and consume records, and measure end-to-end latency.
     RoundTrip(round_trip::RoundTripArguments),
-    /// Run a scenario for a whole system: brokers, a load in phases, failures, and a check of every record.
+    /// Run a scenario: start brokers, apply load in phases, inject failures and verify every
+    /// record.
     Run(Box<scenario::RunArguments>),
 }
 
-/// Runs the command, on this thread alone: the broker needs the other CPUs.
+/// Runs the command on the current thread, leaving the other CPUs to the broker.
 pub fn run(command: &BenchCommand, output: &Output) -> Result<(), Failure> {
     runtime()?.block_on(async {
         match command {

@@ -1,5 +1,5 @@
-//! A timer that is exact to microseconds: the runtime's own rounds up to whole milliseconds, which would
-//! be charged to the broker.
+//! A timer with microsecond resolution. The tokio timer rounds up to milliseconds, which would
+//! inflate the measured broker latency.
 
 use std::io;
 use std::os::fd::OwnedFd;
@@ -20,52 +20,52 @@ const NEVER: Timespec = Timespec {
     tv_nsec: 0,
 };
 
-/// One timer.
+/// A reusable timer backed by a `timerfd`.
 #[derive(Debug)]
 pub struct PreciseTimer {
     timer: AsyncFd<OwnedFd>,
 }
 
 impl PreciseTimer {
-    /// A timer on this runtime.
+    /// Creates a timer on the current runtime.
     pub fn new() -> Result<Self, Failure> {
-        let failed = |error: io::Error| Failure::io("making a timer", &error);
+        let to_failure = |error: io::Error| Failure::io("failed to create a timer", &error);
         let flags = TimerfdFlags::NONBLOCK | TimerfdFlags::CLOEXEC;
         let timer = timerfd_create(TimerfdClockId::Monotonic, flags)
-            .map_err(|error| failed(error.into()))?;
-        // SAFETY: an `OwnedFd` is open and names the same file until it is dropped, and the `AsyncFd` owns it
-        // from here on.
+            .map_err(|error| to_failure(error.into()))?;
+        // SAFETY: an `OwnedFd` stays open and refers to the same file until it is dropped, and the
+        // `AsyncFd` takes ownership of it.
         #[allow(unsafe_code)]
         let timer = unsafe { AsyncFd::register_with_interest(timer, Interest::READABLE) };
-        let timer = timer.map_err(|error| failed(error.into()))?;
+        let timer = timer.map_err(|error| to_failure(error.into()))?;
         Ok(Self { timer })
     }
 
-    /// Waits until `at`.
-    pub async fn sleep_until(&self, at: Instant) -> Result<(), Failure> {
-        let failed = |error: io::Error| Failure::io("waiting for a timer", &error);
-        let left = at.saturating_duration_since(Instant::now());
-        if left.is_zero() {
+    /// Waits until `deadline`.
+    pub async fn sleep_until(&self, deadline: Instant) -> Result<(), Failure> {
+        let to_failure = |error: io::Error| Failure::io("failed to wait for a timer", &error);
+        let remaining = deadline.saturating_duration_since(Instant::now());
+        if remaining.is_zero() {
             return Ok(());
         }
         let value = Timespec {
-            tv_sec: i64::try_from(left.as_secs()).unwrap_or(i64::MAX),
-            tv_nsec: i64::from(left.subsec_nanos()),
+            tv_sec: i64::try_from(remaining.as_secs()).unwrap_or(i64::MAX),
+            tv_nsec: i64::from(remaining.subsec_nanos()),
         };
-        let once = Itimerspec {
+        let one_shot = Itimerspec {
             it_interval: NEVER,
             it_value: value,
         };
-        timerfd_settime(self.timer.get_ref(), TimerfdTimerFlags::empty(), &once)
-            .map_err(|error| failed(error.into()))?;
+        timerfd_settime(self.timer.get_ref(), TimerfdTimerFlags::empty(), &one_shot)
+            .map_err(|error| to_failure(error.into()))?;
         loop {
-            let mut ready = self.timer.readable().await.map_err(failed)?;
+            let mut ready = self.timer.readable().await.map_err(to_failure)?;
             let mut expirations = [0_u8; 8];
             match rustix::io::read(self.timer.get_ref(), &mut expirations) {
                 Ok(_) => return Ok(()),
                 Err(Errno::AGAIN) => ready.clear_ready(),
                 Err(Errno::INTR) => {}
-                Err(error) => return Err(failed(error.into())),
+                Err(error) => return Err(to_failure(error.into())),
             }
         }
     }
@@ -81,13 +81,13 @@ mod tests {
     use crate::signals::runtime;
 
     #[test]
-    fn it_never_wakes_before_its_time_and_can_be_used_again() {
+    fn timer_never_fires_early_and_is_reusable() {
         runtime().unwrap().block_on(async {
             let timer = PreciseTimer::new().unwrap();
             for micros in [0, 50, 3_000] {
-                let at = Instant::now() + Duration::from_micros(micros);
-                timer.sleep_until(at).await.unwrap();
-                assert!(Instant::now() >= at);
+                let deadline = Instant::now() + Duration::from_micros(micros);
+                timer.sleep_until(deadline).await.unwrap();
+                assert!(Instant::now() >= deadline);
             }
         });
     }

@@ -1,8 +1,8 @@
-//! One producer of the load: one connection, requests on schedule.
+//! A load generator that sends scheduled produce requests over one connection.
 //!
-//! With a rate, record i is due at start + i / rate, whatever the broker does, and its latency counts from
-//! there: a stall is charged to every record that it delayed. Without a rate, a request is due when it is
-//! sent, which is as soon as there is room in flight.
+//! With a fixed rate, record `i` is due at `start + i / rate` regardless of the broker's progress.
+//! Latency is measured from that time, which avoids coordinated omission. Without a rate, a request
+//! is sent as soon as the in-flight limit allows, and latency is measured from the send.
 
 use std::cell::RefCell;
 use std::collections::VecDeque;
@@ -10,7 +10,7 @@ use std::future::pending;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
-use corelog_client::core::{ConnectionSettings, Stamp};
+use corelog_client::core::{BatchStamp, ConnectionSettings};
 use corelog_client::tokio::BrokerConnection;
 use corelog_client::transport::wall_ms;
 use corelog_client::wire::{
@@ -20,42 +20,42 @@ use corelog_client::wire::{
 use hdrhistogram::Histogram;
 
 use super::precise_timer::PreciseTimer;
-use super::report::latencies;
-use super::round_trip::RoundTrips;
-use super::workload::{ANONYMOUS, SharedBatches};
+use super::report::latency_histogram;
+use super::round_trip::RoundTripTracker;
+use super::workload::{NO_PRODUCER, SharedBatches};
 use crate::failure::Failure;
 use crate::signals::StopRequest;
 
 const ACKS_ALL: i16 = -1;
 const BROKER_TIMEOUT_MS: i32 = 30_000;
 const CALL_TIMEOUT_MS: u64 = 10_000;
-/// How long a producer rests before it connects again.
-const RECONNECT_AFTER: Duration = Duration::from_millis(100);
-/// How long records that were due before the end are still sent and awaited.
-pub const GRACE: Duration = Duration::from_secs(10);
-/// Records of one request whose latencies are recorded one by one; more are represented by so many.
+/// Delay before reconnecting.
+const RECONNECT_DELAY: Duration = Duration::from_millis(100);
+/// How long after the end the producer keeps sending and awaiting records that were already due.
+pub const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
+/// Maximum latency samples per request. In larger requests, each sample represents several records.
 const SAMPLES_PER_REQUEST: u64 = 16;
 
-/// What all producers have in common.
+/// The settings and schedule of a producer.
 #[derive(Clone, Debug)]
 pub struct Plan {
     pub topic: WireString,
-    /// Records per second of one producer; `None`: as fast as there is room in flight.
+    /// Records per second per producer, or `None` to send as fast as the in-flight limit allows.
     pub rate: Option<f64>,
     pub in_flight: usize,
     pub linger: Duration,
     pub batches_per_request: usize,
     pub idempotent: bool,
-    /// When its first record is due after that, as a share of the time between two of them: above 0 and below 1. Producers whose
-    /// records were all due at once would make bursts that nobody asked for.
+    /// The delay of the first record after `start`, as a fraction of the record interval, strictly
+    /// between 0 and 1. Staggering the producers avoids artificial bursts.
     pub phase: f64,
     pub start: Instant,
-    /// The measurement goes from here
+    /// The start of the measurement, after the warm-up.
     pub measured_from: Instant,
-    /// up to here.
+    /// The end of the measurement.
     pub end: Instant,
-    /// Who is told of acknowledged batches, where their way to a consumer is measured.
-    pub trips: Option<Rc<RefCell<RoundTrips>>>,
+    /// Receives acknowledged batches when end-to-end latency is measured.
+    pub round_trips: Option<Rc<RefCell<RoundTripTracker>>>,
 }
 
 impl Plan {
@@ -63,13 +63,14 @@ impl Plan {
         at >= self.measured_from && at < self.end
     }
 
-    /// When a record of the schedule is due.
+    /// The time at which a record is due.
     fn due(&self, record: u64) -> Instant {
         let rate = self.rate.unwrap_or(f64::INFINITY);
         self.start + Duration::from_secs_f64((record as f64 + self.phase) / rate)
     }
 
-    /// When records that were sent together were due, in a few groups, and how many each stands for.
+    /// Samples the due times of records that were sent together. Each item is a time and the number
+    /// of records that it represents.
     fn due_times(&self, first: u64, records: u64, sent: Instant) -> DueTimes<'_> {
         DueTimes {
             plan: self,
@@ -113,14 +114,14 @@ impl Iterator for DueTimes<'_> {
     }
 }
 
-/// What one producer found.
+/// The results of one producer.
 #[derive(Debug)]
-pub struct Figures {
+pub struct ProducerStats {
     pub latencies: Histogram<u64>,
-    /// Acknowledged within the measurement.
+    /// Records acknowledged during the measurement.
     pub records: u64,
     pub requests: u64,
-    /// Records that were refused, lost or never sent.
+    /// Records that were rejected, unconfirmed or never sent.
     pub errors: u64,
     pub first_error: Option<String>,
 }
@@ -133,18 +134,19 @@ struct Target {
     next_sequence: i32,
 }
 
-/// A request that waits for its answer.
+/// A request that awaits its response.
 #[derive(Debug)]
-struct Sent {
-    /// Number of its first record in the schedule.
+struct InFlightRequest {
+    /// The index of the request's first record in the schedule.
     first: u64,
     records: u64,
-    at: Instant,
-    /// Partition, first record and number of records of each batch; only where their way to a consumer is measured.
+    sent_at: Instant,
+    /// The partition, first record and record count of each batch. Empty unless end-to-end latency
+    /// is measured.
     batches: Vec<(i32, u64, u64)>,
 }
 
-/// One producer.
+/// A benchmark producer.
 pub struct LoadProducer {
     plan: Plan,
     address: String,
@@ -152,16 +154,16 @@ pub struct LoadProducer {
     next_target: usize,
     connection: Option<BrokerConnection>,
     identity: (i64, i16),
-    /// The producer id is spent: a new one is asked for once nothing is in flight.
-    wants_identity: bool,
-    in_flight: VecDeque<Sent>,
+    /// A new producer ID must be requested once no request is in flight.
+    needs_producer_id: bool,
+    in_flight: VecDeque<InFlightRequest>,
     sent_records: u64,
     timer: PreciseTimer,
-    figures: Figures,
+    stats: ProducerStats,
 }
 
 impl LoadProducer {
-    /// A producer that is connected and has its producer id.
+    /// Connects to the broker and, if idempotent, obtains a producer ID.
     pub async fn connect(
         plan: Plan,
         address: String,
@@ -177,13 +179,13 @@ impl LoadProducer {
             targets: targets.collect(),
             next_target: 0,
             connection: None,
-            identity: ANONYMOUS,
-            wants_identity: plan.idempotent,
+            identity: NO_PRODUCER,
+            needs_producer_id: plan.idempotent,
             in_flight: VecDeque::new(),
             sent_records: 0,
             timer: PreciseTimer::new()?,
-            figures: Figures {
-                latencies: latencies()?,
+            stats: ProducerStats {
+                latencies: latency_histogram()?,
                 records: 0,
                 requests: 0,
                 errors: 0,
@@ -195,18 +197,19 @@ impl LoadProducer {
         Ok(producer)
     }
 
-    /// The plan's times, once all producers are connected.
+    /// Sets the schedule after all producers have connected.
     pub fn set_times(&mut self, start: Instant, measured_from: Instant, end: Instant) {
         self.plan.start = start;
         self.plan.measured_from = measured_from;
         self.plan.end = end;
     }
 
-    /// Publishes until the plan's end, or until it is told to stop, and what was due before that.
-    pub async fn run(mut self, stop: StopRequest) -> Result<Figures, Failure> {
-        let mut give_up = self.plan.end + GRACE;
-        let give_up_timer = tokio::time::sleep_until(give_up.into());
-        tokio::pin!(give_up_timer);
+    /// Publishes until the plan ends or a stop is requested, then drains the records that were
+    /// already due.
+    pub async fn run(mut self, stop: StopRequest) -> Result<ProducerStats, Failure> {
+        let mut deadline = self.plan.end + DRAIN_TIMEOUT;
+        let deadline_timer = tokio::time::sleep_until(deadline.into());
+        tokio::pin!(deadline_timer);
         let stopping = stop.until_requested();
         tokio::pin!(stopping);
         let mut is_stopped = false;
@@ -215,20 +218,20 @@ impl LoadProducer {
             if !is_stopped && stop.is_requested() {
                 is_stopped = true;
                 self.plan.end = self.plan.end.min(now);
-                give_up = self.plan.end + GRACE;
-                give_up_timer.as_mut().reset(give_up.into());
+                deadline = self.plan.end + DRAIN_TIMEOUT;
+                deadline_timer.as_mut().reset(deadline.into());
             }
-            if now >= give_up || (now >= self.plan.end && self.is_done()) {
+            if now >= deadline || (now >= self.plan.end && self.is_done()) {
                 break;
             }
-            if (self.connection.is_none() || self.wants_identity)
+            if (self.connection.is_none() || self.needs_producer_id)
                 && self.in_flight.is_empty()
-                && let Err(what) = self.prepare().await
+                && let Err(message) = self.prepare().await
             {
-                // Time goes on meanwhile, and with it the schedule.
-                self.first_error(what);
+                // The schedule keeps advancing during the outage.
+                self.record_error(message);
                 self.timer
-                    .sleep_until(Instant::now() + RECONNECT_AFTER)
+                    .sleep_until(Instant::now() + RECONNECT_DELAY)
                     .await?;
                 continue;
             }
@@ -241,38 +244,38 @@ impl LoadProducer {
                 }
             };
             let connection = self.connection.as_mut();
-            let answer = async {
+            let response = async {
                 match connection {
-                    Some(connection) => connection.answer().await,
+                    Some(connection) => connection.receive().await,
                     None => pending().await,
                 }
             };
             tokio::select! {
                 biased;
                 () = &mut stopping, if !is_stopped => {}
-                answer = answer => self.on_answer(answer),
+                response = response => self.on_response(response),
                 slept = sleep => slept?,
-                () = &mut give_up_timer => break,
+                () = &mut deadline_timer => break,
             }
         }
-        let lost: u64 = self.in_flight.iter().map(|sent| sent.records).sum();
+        let unconfirmed: u64 = self.in_flight.iter().map(|sent| sent.records).sum();
         let unsent = self
             .scheduled(self.plan.end)
             .saturating_sub(self.sent_records);
-        if lost + unsent > 0 {
-            self.figures.errors += lost + unsent;
-            self.first_error(format!(
-                "{lost} records had no answer and {unsent} could not be sent in time"
+        if unconfirmed + unsent > 0 {
+            self.stats.errors += unconfirmed + unsent;
+            self.record_error(format!(
+                "{unconfirmed} records got no response and {unsent} could not be sent in time"
             ));
         }
-        Ok(self.figures)
+        Ok(self.stats)
     }
 
     fn is_done(&self) -> bool {
         self.in_flight.is_empty() && self.sent_records >= self.scheduled(self.plan.end)
     }
 
-    /// Records that are due up to `at`; without a rate there is no schedule.
+    /// The number of records due by `at`, or zero without a rate.
     fn scheduled(&self, at: Instant) -> u64 {
         let Some(rate) = self.plan.rate else { return 0 };
         let elapsed_s = at
@@ -282,9 +285,10 @@ impl LoadProducer {
         (elapsed_s * rate + 1.0 - self.plan.phase) as u64
     }
 
-    /// Sends every request that is due and has room; the answer is when to look again, if by time.
+    /// Sends due requests up to the in-flight limit. Returns the next wakeup time, if a timer is
+    /// needed.
     fn send_due(&mut self, now: Instant) -> Result<Option<Instant>, Failure> {
-        if self.connection.is_none() || self.wants_identity {
+        if self.connection.is_none() || self.needs_producer_id {
             return Ok(None);
         }
         while self.in_flight.len() < self.plan.in_flight {
@@ -294,8 +298,8 @@ impl LoadProducer {
                 let lingers_until = self.plan.due(self.sent_records) + self.plan.linger;
                 let full_at = self.plan.due(self.sent_records + full - 1);
                 if waiting < full && (waiting == 0 || now < lingers_until) {
-                    let is_over = now >= self.plan.end && waiting == 0;
-                    return Ok((!is_over).then_some(full_at.min(lingers_until)));
+                    let is_finished = now >= self.plan.end && waiting == 0;
+                    return Ok((!is_finished).then_some(full_at.min(lingers_until)));
                 }
                 waiting.min(full)
             } else if now >= self.plan.end {
@@ -308,7 +312,7 @@ impl LoadProducer {
         Ok(None)
     }
 
-    /// Records that the next request takes when its batches are full.
+    /// The number of records in the next request if all its batches are full.
     fn full_request_records(&self) -> u64 {
         (0..self.plan.batches_per_request)
             .filter_map(|index| {
@@ -321,19 +325,19 @@ impl LoadProducer {
 
     fn send(&mut self, records: u64, now: Instant) -> Result<(), Failure> {
         let timestamp_ms = wall_ms();
-        let mut left = records;
+        let mut remaining = records;
         let mut sent_batches = Vec::new();
         let mut partition_data = Vec::with_capacity(self.plan.batches_per_request);
-        while left > 0 {
+        while remaining > 0 {
             let count = self.targets.len();
             let Some(target) = self.targets.get_mut(self.next_target) else {
                 break;
             };
             self.next_target = (self.next_target + 1) % count;
             let mut batches = target.batches.borrow_mut();
-            let of_batch = left.min(u64::from(batches.records_max()));
-            let of_batch_u32 = u32::try_from(of_batch).unwrap_or(u32::MAX);
-            let stamp = Stamp {
+            let batch_records = remaining.min(u64::from(batches.records_max()));
+            let batch_records_u32 = u32::try_from(batch_records).unwrap_or(u32::MAX);
+            let stamp = BatchStamp {
                 producer_id: self.identity.0,
                 producer_epoch: self.identity.1,
                 base_sequence: if self.plan.idempotent {
@@ -343,20 +347,20 @@ impl LoadProducer {
                 },
                 base_timestamp_ms: timestamp_ms,
             };
-            let batch = batches.batch(of_batch_u32, stamp)?;
+            let batch = batches.batch(batch_records_u32, stamp)?;
             target.next_sequence = target
                 .next_sequence
-                .wrapping_add(of_batch_u32.cast_signed())
+                .wrapping_add(batch_records_u32.cast_signed())
                 & i32::MAX;
             partition_data.push(PartitionProduceData {
                 index: target.partition,
                 records: batch,
             });
-            if self.plan.trips.is_some() {
-                let first = self.sent_records + records - left;
-                sent_batches.push((target.partition, first, of_batch));
+            if self.plan.round_trips.is_some() {
+                let first = self.sent_records + records - remaining;
+                sent_batches.push((target.partition, first, batch_records));
             }
-            left -= of_batch;
+            remaining -= batch_records;
         }
         let request = ProduceRequest {
             acks: ACKS_ALL,
@@ -371,29 +375,29 @@ impl LoadProducer {
         if let Some(connection) = &mut self.connection {
             connection.send(&request)?;
         }
-        self.in_flight.push_back(Sent {
+        self.in_flight.push_back(InFlightRequest {
             first: self.sent_records,
             records,
-            at: now,
+            sent_at: now,
             batches: sent_batches,
         });
         self.sent_records += records;
         Ok(())
     }
 
-    fn on_answer(
+    fn on_response(
         &mut self,
-        answer: Result<corelog_client::core::Answer, corelog_client::transport::ClientError>,
+        result: Result<corelog_client::core::ResponseFrame, corelog_client::transport::ClientError>,
     ) {
         let now = Instant::now();
         let connection = self.connection.as_ref();
-        let response = answer.and_then(|answer| match connection {
-            Some(connection) => connection.decode::<ProduceRequest>(answer),
+        let response = result.and_then(|result| match connection {
+            Some(connection) => connection.decode::<ProduceRequest>(result),
             None => Ok(ProduceResponse::default()),
         });
         let response = match response {
             Ok(response) => response,
-            Err(error) => return self.on_broken(&error.to_string()),
+            Err(error) => return self.on_disconnect(&error.to_string()),
         };
         let Some(sent) = self.in_flight.pop_front() else {
             return;
@@ -402,71 +406,71 @@ impl LoadProducer {
             .responses
             .iter()
             .flat_map(|topic| &topic.partition_responses);
-        if let Some(refused) = partitions.find(|partition| !partition.error_code.is_none()) {
-            let words = refused
+        if let Some(rejected) = partitions.find(|partition| !partition.error_code.is_none()) {
+            let detail = rejected
                 .error_message
                 .as_ref()
                 .map_or("", |message| message.as_str());
-            let what = format!(
-                "partition {}: {} {words}",
-                refused.index, refused.error_code
+            let description = format!(
+                "partition {}: {} {detail}",
+                rejected.index, rejected.error_code
             );
-            self.figures.errors += sent.records;
-            self.first_error(what);
-            self.wants_identity = self.plan.idempotent;
+            self.stats.errors += sent.records;
+            self.record_error(description);
+            self.needs_producer_id = self.plan.idempotent;
             return;
         }
-        if let Some(trips) = &self.plan.trips {
-            let answers = response.responses.iter();
-            for answer in answers.flat_map(|topic| &topic.partition_responses) {
+        if let Some(round_trips) = &self.plan.round_trips {
+            let responses = response.responses.iter();
+            for result in responses.flat_map(|topic| &topic.partition_responses) {
                 let batches = sent.batches.iter();
-                // A request holds at most one batch of a partition.
-                for (partition, first, records) in batches.filter(|one| one.0 == answer.index) {
-                    let due = self.plan.due_times(*first, *records, sent.at);
+                // A request holds at most one batch per partition.
+                for (partition, first, records) in batches.filter(|batch| batch.0 == result.index) {
+                    let due = self.plan.due_times(*first, *records, sent.sent_at);
                     let due = due.filter(|(due, _)| self.plan.is_measured(*due)).collect();
-                    trips
+                    round_trips
                         .borrow_mut()
-                        .acknowledged(*partition, answer.base_offset, due);
+                        .on_acknowledged(*partition, result.base_offset, due);
                 }
             }
         }
         self.record(&sent, now);
     }
 
-    fn on_broken(&mut self, what: &str) {
-        self.figures.errors += self.in_flight.iter().map(|sent| sent.records).sum::<u64>();
+    fn on_disconnect(&mut self, message: &str) {
+        self.stats.errors += self.in_flight.iter().map(|sent| sent.records).sum::<u64>();
         self.in_flight.clear();
-        self.first_error(what.to_owned());
+        self.record_error(message.to_owned());
         self.connection = None;
-        self.wants_identity = self.plan.idempotent;
+        self.needs_producer_id = self.plan.idempotent;
     }
 
-    fn record(&mut self, sent: &Sent, now: Instant) {
+    fn record(&mut self, sent: &InFlightRequest, now: Instant) {
         let plan = &self.plan;
         if plan.is_measured(now) {
-            self.figures.requests += 1;
+            self.stats.requests += 1;
         }
-        for (due, records) in plan.due_times(sent.first, sent.records, sent.at) {
-            // What was due before counts for nothing, also if it comes in time: it would raise the rate above the
-            // schedule's.
+        for (due, records) in plan.due_times(sent.first, sent.records, sent.sent_at) {
+            // Records that were due during the warm-up are excluded, because they would raise the
+            // measured rate above the scheduled rate.
             if plan.is_measured(now) && (plan.rate.is_none() || plan.is_measured(due)) {
-                self.figures.records += records;
+                self.stats.records += records;
             }
             if plan.is_measured(due) {
                 let latency = now.saturating_duration_since(due).as_micros();
                 let latency_us = u64::try_from(latency).unwrap_or(u64::MAX).max(1);
-                self.figures
+                self.stats
                     .latencies
                     .saturating_record_n(latency_us, records);
             }
         }
     }
 
-    fn first_error(&mut self, what: String) {
-        self.figures.first_error.get_or_insert(what);
+    fn record_error(&mut self, message: String) {
+        self.stats.first_error.get_or_insert(message);
     }
 
-    /// Connects if need be, and gets a producer id if one is wanted.
+    /// Connects and requests a producer ID, each if necessary.
     async fn prepare(&mut self) -> Result<(), String> {
         let settings = ConnectionSettings {
             client_id: WireString::from_static("corelog-bench"),
@@ -479,7 +483,7 @@ impl LoadProducer {
                 .await
                 .map_err(|error| error.to_string())?,
         };
-        if self.wants_identity {
+        if self.needs_producer_id {
             let request = InitProducerIdRequest {
                 transaction_timeout_ms: i32::MAX,
                 ..InitProducerIdRequest::default()
@@ -490,10 +494,13 @@ impl LoadProducer {
                 .map_err(|error| error.to_string())?;
             if !response.error_code.is_none() {
                 self.connection = Some(connection);
-                return Err(format!("a producer id: {}", response.error_code));
+                return Err(format!(
+                    "failed to obtain a producer ID: {}",
+                    response.error_code
+                ));
             }
             self.identity = (response.producer_id, response.producer_epoch);
-            self.wants_identity = false;
+            self.needs_producer_id = false;
             for target in &mut self.targets {
                 target.next_sequence = 0;
             }

@@ -1,21 +1,21 @@
-//! The figures.
+//! Benchmark results and their text format.
 
 use hdrhistogram::Histogram;
 use serde::Serialize;
 
 use crate::failure::Failure;
 
-/// Latencies up to an hour, to three digits.
+/// Histograms cover latencies of up to one hour.
 const LATENCY_US_MAX: u64 = 3_600_000_000;
-const DIGITS: u8 = 3;
+const SIGNIFICANT_DIGITS: u8 = 3;
 
 /// An empty histogram of microseconds.
-pub fn latencies() -> Result<Histogram<u64>, Failure> {
-    Histogram::new_with_bounds(1, LATENCY_US_MAX, DIGITS)
-        .map_err(|error| Failure::new(format!("histogram: {error}")))
+pub fn latency_histogram() -> Result<Histogram<u64>, Failure> {
+    Histogram::new_with_bounds(1, LATENCY_US_MAX, SIGNIFICANT_DIGITS)
+        .map_err(|error| Failure::new(format!("failed to create a histogram: {error}")))
 }
 
-/// Latencies in microseconds, over records.
+/// Per-record latency percentiles, in microseconds.
 #[derive(Debug, Serialize)]
 pub struct LatencyReport {
     pub p50: u64,
@@ -25,8 +25,8 @@ pub struct LatencyReport {
 }
 
 impl LatencyReport {
-    /// Of this histogram.
-    pub fn of(histogram: &Histogram<u64>) -> Self {
+    /// Summarizes a histogram.
+    pub fn from_histogram(histogram: &Histogram<u64>) -> Self {
         Self {
             p50: histogram.value_at_quantile(0.5),
             p99: histogram.value_at_quantile(0.99),
@@ -36,7 +36,7 @@ impl LatencyReport {
     }
 }
 
-/// What `bench publish` prints.
+/// The result of `bench publish`.
 #[derive(Debug, Serialize)]
 pub struct PublishReport {
     pub topic: String,
@@ -48,56 +48,57 @@ pub struct PublishReport {
     pub in_flight: usize,
     pub linger_ms: u64,
     pub keys: u64,
-    /// Records per second that were scheduled; none for `max`.
+    /// The target rate in records per second, or `None` for `max`.
     pub scheduled_records_per_s: Option<f64>,
     pub idempotent: bool,
     pub seconds: f64,
     pub records: u64,
     pub records_per_s: f64,
-    /// Values of records, 10^6 bytes per second.
+    /// Throughput of record values, in 10^6 bytes per second.
     pub mb_per_s: f64,
     pub requests: u64,
     pub ack_us: LatencyReport,
     pub errors: u64,
     pub first_error: Option<String>,
-    /// What an acknowledgement stands for.
+    /// The durability guarantee of an acknowledgment.
     pub durability: String,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub broker_cpu_s_per_gb: Option<f64>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub broker_rss_mb: Option<f64>,
-    /// CPU that this process used, in seconds: near `seconds` it was itself the limit.
+    /// CPU seconds used by the load generator. A value near `seconds` means that it was the
+    /// bottleneck.
     pub generator_cpu_s: f64,
 }
 
 impl PublishReport {
-    /// Whether anything came of it.
+    /// Checks that the benchmark produced a result.
     ///
     /// # Errors
-    /// If nothing was acknowledged.
+    /// If no record was acknowledged.
     pub fn check(&self) -> Result<(), Failure> {
         if self.records > 0 {
             return Ok(());
         }
         Err(Failure::new(format!(
-            "nothing was acknowledged; the first error: {}",
+            "no records were acknowledged; first error: {}",
             self.first_error.as_deref().unwrap_or("none")
         )))
     }
 }
 
-/// What `bench round-trip` prints.
+/// The result of `bench round-trip`.
 #[derive(Debug, Serialize)]
 pub struct RoundTripReport {
     #[serde(flatten)]
     pub publish: PublishReport,
-    /// From when records were due to when a consumer had them.
+    /// Latency from a record's scheduled send time until the consumer received it.
     pub round_trip_us: LatencyReport,
-    /// Acknowledged records that did not come to the consumer within ten seconds.
+    /// Acknowledged records that the consumer did not receive within ten seconds.
     pub unseen_records: u64,
 }
 
-/// What `bench consume` prints.
+/// The result of `bench consume`.
 #[derive(Debug, Serialize)]
 pub struct ConsumeReport {
     pub topic: String,
@@ -106,7 +107,7 @@ pub struct ConsumeReport {
     pub records: u64,
     pub batches: u64,
     pub records_per_s: f64,
-    /// Bytes of batches, 10^6 per second.
+    /// Throughput of whole batches, in 10^6 bytes per second.
     pub mb_per_s: f64,
     pub checksums_verified: bool,
     pub reached_end: bool,
@@ -116,10 +117,10 @@ pub struct ConsumeReport {
     pub broker_rss_mb: Option<f64>,
 }
 
-/// The figures of a publish as text.
+/// Formats the result of `bench publish`.
 pub fn publish_text(report: &PublishReport) -> String {
     let mut text = format!(
-        "{} records in {:.1} s: {:.0} records/s, {:.1} MB/s, {} requests\nacknowledged after (us): p50 {}, p99 \
+        "{} records in {:.1} s: {:.0} records/s, {:.1} MB/s, {} requests\nack latency (us): p50 {}, p99 \
          {}, p99.9 {}, max {}\nerrors: {}",
         report.records,
         report.seconds,
@@ -133,7 +134,7 @@ pub fn publish_text(report: &PublishReport) -> String {
         report.errors
     );
     if let Some(first) = &report.first_error {
-        text += &format!(" (the first: {first})");
+        text += &format!(" (first: {first})");
     }
     if let (Some(cpu), Some(rss)) = (report.broker_cpu_s_per_gb, report.broker_rss_mb) {
         text += &format!("\nbroker: {cpu:.2} CPU seconds per GB, {rss:.0} MB resident");
@@ -142,10 +143,10 @@ pub fn publish_text(report: &PublishReport) -> String {
     text
 }
 
-/// The figures of round trips as text.
+/// Formats the result of `bench round-trip`.
 pub fn round_trip_text(report: &RoundTripReport) -> String {
     format!(
-        "{}\nconsumed after (us): p50 {}, p99 {}, p99.9 {}, max {}\nacknowledged and not consumed: {}",
+        "{}\nend-to-end latency (us): p50 {}, p99 {}, p99.9 {}, max {}\nacknowledged and not consumed: {}",
         publish_text(&report.publish),
         report.round_trip_us.p50,
         report.round_trip_us.p99,
@@ -155,7 +156,7 @@ pub fn round_trip_text(report: &RoundTripReport) -> String {
     )
 }
 
-/// The figures of a consume as text.
+/// Formats the result of `bench consume`.
 pub fn consume_text(report: &ConsumeReport) -> String {
     format!(
         "{} records in {:.1} s: {:.0} records/s, {:.1} MB/s",

@@ -1,8 +1,9 @@
-//! `bench round-trip`: how long a record takes from when it is due to when a consumer has it.
+//! `bench round-trip`: measures the latency from a record's scheduled send time until it is
+//! consumed.
 //!
-//! A batch that comes back is known by its partition and offset: its acknowledgement tells them to the producer, the
-//! batch itself to the consumer, in either order. So the records need no mark, and what is published is what
-//! `bench publish` publishes.
+//! Acknowledgments and consumed batches are matched by partition and offset, and may arrive in
+//! either order. Records therefore need no marker, and the workload is identical to that of
+//! `bench publish`.
 
 use std::cell::RefCell;
 use std::collections::HashMap;
@@ -16,16 +17,16 @@ use corelog_client::core::{ConsumerSettings, StartAt};
 use corelog_client::tokio::Consumer;
 use hdrhistogram::Histogram;
 
-use super::producer::GRACE;
+use super::producer::DRAIN_TIMEOUT;
 use super::publish::{PublishArguments, measure, prepare_topic};
-use super::report::{LatencyReport, RoundTripReport, latencies, round_trip_text};
+use super::report::{LatencyReport, RoundTripReport, latency_histogram, round_trip_text};
 use crate::failure::Failure;
 use crate::output::Output;
 
-/// How long one look for batches lasts.
-const LOOK_MS: u64 = 200;
-/// Batches that may have been met on one side only; further ones are not measured, and counted as unseen.
-const HALVES_MAX: usize = 1 << 20;
+/// Timeout of one poll for batches.
+const POLL_TIMEOUT_MS: u64 = 200;
+/// Maximum unmatched batches. Further batches are not measured and count as unseen.
+const UNMATCHED_MAX: usize = 1 << 20;
 
 /// Arguments of `bench round-trip`.
 #[derive(Args, Debug)]
@@ -34,62 +35,63 @@ pub struct RoundTripArguments {
     publish: PublishArguments,
 }
 
-/// When records were due, and how many they are.
+/// Pairs of a due time and a record count.
 pub type DueRecords = Vec<(Instant, u64)>;
 
-/// Batches on their way, as producers and the consumer on this thread see them.
+/// Matches acknowledged and consumed batches. The producers and the consumer share it on one
+/// thread.
 #[derive(Debug)]
-pub struct RoundTrips {
-    halves: HashMap<(i32, i64), Half>,
+pub struct RoundTripTracker {
+    unmatched: HashMap<(i32, i64), UnmatchedBatch>,
     latencies: Histogram<u64>,
-    /// Measured records that are acknowledged and did not come yet.
+    /// Measured records that are acknowledged but not yet consumed.
     unseen_records: u64,
 }
 
-/// The side on which a batch was met first.
+/// A batch that has been either acknowledged or consumed, but not both.
 #[derive(Debug)]
-enum Half {
+enum UnmatchedBatch {
     Acknowledged(DueRecords),
-    Seen(Instant),
+    Consumed(Instant),
 }
 
-impl RoundTrips {
+impl RoundTripTracker {
     fn new() -> Result<Self, Failure> {
         Ok(Self {
-            halves: HashMap::new(),
-            latencies: latencies()?,
+            unmatched: HashMap::new(),
+            latencies: latency_histogram()?,
             unseen_records: 0,
         })
     }
 
-    /// A batch was acknowledged at this offset. `due` holds those of its records that are measured.
-    pub fn acknowledged(&mut self, partition: i32, base_offset: i64, due: DueRecords) {
+    /// Records the acknowledgment of a batch. `due` covers only the records within the measurement.
+    pub fn on_acknowledged(&mut self, partition: i32, base_offset: i64, due: DueRecords) {
         self.unseen_records += due.iter().map(|(_, records)| records).sum::<u64>();
-        let is_full = self.halves.len() >= HALVES_MAX;
-        match self.halves.entry((partition, base_offset)) {
-            Entry::Occupied(half) => {
-                if let Half::Seen(at) = half.remove() {
+        let is_full = self.unmatched.len() >= UNMATCHED_MAX;
+        match self.unmatched.entry((partition, base_offset)) {
+            Entry::Occupied(entry) => {
+                if let UnmatchedBatch::Consumed(at) = entry.remove() {
                     self.record(&due, at);
                 }
             }
-            Entry::Vacant(half) if !is_full => {
-                half.insert(Half::Acknowledged(due));
+            Entry::Vacant(entry) if !is_full => {
+                entry.insert(UnmatchedBatch::Acknowledged(due));
             }
             Entry::Vacant(_) => {}
         }
     }
 
-    /// A batch came to the consumer.
-    fn seen(&mut self, partition: i32, base_offset: i64, at: Instant) {
-        let is_full = self.halves.len() >= HALVES_MAX;
-        match self.halves.entry((partition, base_offset)) {
-            Entry::Occupied(half) => {
-                if let Half::Acknowledged(due) = half.remove() {
+    /// Records that the consumer received a batch.
+    fn on_consumed(&mut self, partition: i32, base_offset: i64, at: Instant) {
+        let is_full = self.unmatched.len() >= UNMATCHED_MAX;
+        match self.unmatched.entry((partition, base_offset)) {
+            Entry::Occupied(entry) => {
+                if let UnmatchedBatch::Acknowledged(due) = entry.remove() {
                     self.record(&due, at);
                 }
             }
-            Entry::Vacant(half) if !is_full => {
-                half.insert(Half::Seen(at));
+            Entry::Vacant(entry) if !is_full => {
+                entry.insert(UnmatchedBatch::Consumed(at));
             }
             Entry::Vacant(_) => {}
         }
@@ -105,7 +107,7 @@ impl RoundTrips {
     }
 }
 
-/// Publishes, consumes what was published, and prints both latencies.
+/// Runs the benchmark and prints the acknowledgment and end-to-end latencies.
 pub async fn run(arguments: &RoundTripArguments, output: &Output) -> Result<(), Failure> {
     let publish = &arguments.publish;
     let mut client = publish.bootstrap.connect().await?;
@@ -118,33 +120,35 @@ pub async fn run(arguments: &RoundTripArguments, output: &Output) -> Result<(), 
             .assign(&publish.topic, end.partition, start)
             .await?;
     }
-    let trips = Rc::new(RefCell::new(RoundTrips::new()?));
-    let watch = async {
+    let tracker = Rc::new(RefCell::new(RoundTripTracker::new()?));
+    let consume = async {
         loop {
-            if let Some(batch) = consumer.next_batch(LOOK_MS).await? {
+            if let Some(batch) = consumer.next_batch(POLL_TIMEOUT_MS).await? {
                 let (partition, offset) = (batch.partition, batch.header.base_offset);
-                trips.borrow_mut().seen(partition, offset, Instant::now());
+                tracker
+                    .borrow_mut()
+                    .on_consumed(partition, offset, Instant::now());
             }
         }
-        #[allow(unreachable_code, reason = "names the type of the errors above")]
+        #[allow(unreachable_code, reason = "specifies the error type of the block")]
         Ok::<(), Failure>(())
     };
-    let mut watch = pin!(watch);
+    let mut consume = pin!(consume);
     let published = tokio::select! {
-        broken = &mut watch => return broken,
-        published = measure(publish, output, Some(&trips), None) => published?,
+        result = &mut consume => return result,
+        published = measure(publish, output, Some(&tracker), None) => published?,
     };
-    let give_up = Instant::now() + GRACE;
-    while trips.borrow().unseen_records > 0 && Instant::now() < give_up {
-        if let Ok(broken) = tokio::time::timeout(Duration::from_millis(1), &mut watch).await {
-            return broken;
+    let deadline = Instant::now() + DRAIN_TIMEOUT;
+    while tracker.borrow().unseen_records > 0 && Instant::now() < deadline {
+        if let Ok(result) = tokio::time::timeout(Duration::from_millis(1), &mut consume).await {
+            return result;
         }
     }
-    let trips = trips.borrow();
+    let tracker = tracker.borrow();
     let report = RoundTripReport {
         publish: published,
-        round_trip_us: LatencyReport::of(&trips.latencies),
-        unseen_records: trips.unseen_records,
+        round_trip_us: LatencyReport::from_histogram(&tracker.latencies),
+        unseen_records: tracker.unseen_records,
     };
     output.result(&report, round_trip_text)?;
     report.publish.check()
@@ -157,25 +161,25 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_batch_is_measured_once_both_sides_have_met_it_in_either_order() {
-        let mut trips = RoundTrips::new().unwrap();
+    fn batch_is_measured_once_acknowledged_and_consumed_in_either_order() {
+        let mut tracker = RoundTripTracker::new().unwrap();
         let due = Instant::now();
         let at = due + Duration::from_millis(5);
-        trips.acknowledged(0, 10, vec![(due, 3)]);
-        assert_eq!((trips.unseen_records, trips.latencies.len()), (3, 0));
-        trips.seen(0, 10, at);
-        trips.seen(1, 10, at);
-        trips.acknowledged(1, 10, vec![(due, 2)]);
-        assert_eq!((trips.unseen_records, trips.latencies.len()), (0, 5));
-        assert_eq!(trips.latencies.value_at_quantile(0.5) / 10, 500);
-        assert!(trips.halves.is_empty());
+        tracker.on_acknowledged(0, 10, vec![(due, 3)]);
+        assert_eq!((tracker.unseen_records, tracker.latencies.len()), (3, 0));
+        tracker.on_consumed(0, 10, at);
+        tracker.on_consumed(1, 10, at);
+        tracker.on_acknowledged(1, 10, vec![(due, 2)]);
+        assert_eq!((tracker.unseen_records, tracker.latencies.len()), (0, 5));
+        assert_eq!(tracker.latencies.value_at_quantile(0.5) / 10, 500);
+        assert!(tracker.unmatched.is_empty());
     }
 
     #[test]
-    fn records_of_the_warm_up_count_for_nothing() {
-        let mut trips = RoundTrips::new().unwrap();
-        trips.acknowledged(0, 0, Vec::new());
-        trips.seen(0, 0, Instant::now());
-        assert_eq!((trips.latencies.len(), trips.halves.len()), (0, 0));
+    fn warm_up_records_are_not_measured() {
+        let mut tracker = RoundTripTracker::new().unwrap();
+        tracker.on_acknowledged(0, 0, Vec::new());
+        tracker.on_consumed(0, 0, Instant::now());
+        assert_eq!((tracker.latencies.len(), tracker.unmatched.len()), (0, 0));
     }
 }

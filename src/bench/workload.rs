@@ -1,20 +1,21 @@
-//! What is published: batches that are built once for each partition and get new headers for each use.
+//! The benchmark workload: batches that are built once per partition and get a new header for each
+//! use.
 
 use std::cell::RefCell;
 use std::num::NonZeroU32;
 use std::rc::Rc;
 
 use corelog_client::batch::{BatchBuilder, BatchOptions, BuildError, partition_for_key};
-use corelog_client::core::{PreparedBatch, Stamp};
+use corelog_client::core::{BatchStamp, PreparedBatch};
 use corelog_client::wire::Records;
 
 use crate::failure::Failure;
 
-/// Batches that several producers may share; all of them run on one thread.
+/// Batches shared by producers on the same thread.
 pub type SharedBatches = Rc<RefCell<PartitionBatches>>;
 
-/// The batches of each of `partitions`, without those to which no key belongs.
-pub fn batches_of_partitions(
+/// Builds the batches for each partition, omitting partitions that no key maps to.
+pub fn build_partition_batches(
     partitions: NonZeroU32,
     keys: u64,
     record_bytes: usize,
@@ -40,21 +41,22 @@ pub fn batches_of_partitions(
     Ok(all)
 }
 
-/// No producer id, epoch or sequence.
-pub const ANONYMOUS: (i64, i16) = (-1, -1);
+/// The producer ID and epoch of a non-idempotent producer.
+pub const NO_PRODUCER: (i64, i16) = (-1, -1);
 
-/// Batches by their number of records: entry k holds k + 1 records.
+/// Cached batches of one partition. Entry `k` holds `k + 1` records.
 #[derive(Debug)]
 pub struct PartitionBatches {
     keys: Vec<Vec<u8>>,
     record_bytes: usize,
     batch_bytes_max: usize,
-    by_records: Vec<Option<Rc<PreparedBatch>>>,
+    by_record_count: Vec<Option<Rc<PreparedBatch>>>,
 }
 
 impl PartitionBatches {
-    /// Batches of records with `record_bytes` random bytes as value. `keys`: how many different keys there
-    /// are in the topic, 0 for none. `None`: none of the keys belongs to this partition.
+    /// Prepares batches whose record values are `record_bytes` random bytes. `keys` is the number
+    /// of distinct keys in the topic, or 0 for no keys. Returns `None` if no key maps to this
+    /// partition.
     pub fn new(
         partition: i32,
         partitions: NonZeroU32,
@@ -62,42 +64,43 @@ impl PartitionBatches {
         record_bytes: usize,
         batch_bytes_max: usize,
     ) -> Result<Option<Self>, Failure> {
-        let of_partition = u32::try_from(partition).unwrap_or(0);
-        let keys_here: Vec<Vec<u8>> = (0..keys)
+        let partition_index = u32::try_from(partition).unwrap_or(0);
+        let partition_keys: Vec<Vec<u8>> = (0..keys)
             .map(|key| format!("key-{key:012}").into_bytes())
-            .filter(|key| partition_for_key(key, partitions) == of_partition)
+            .filter(|key| partition_for_key(key, partitions) == partition_index)
             .collect();
-        if keys > 0 && keys_here.is_empty() {
+        if keys > 0 && partition_keys.is_empty() {
             return Ok(None);
         }
         let mut batches = Self {
-            keys: keys_here,
+            keys: partition_keys,
             record_bytes,
             batch_bytes_max,
-            by_records: Vec::new(),
+            by_record_count: Vec::new(),
         };
         let records_max = batches.build(u32::MAX)?.record_count();
         batches
-            .by_records
+            .by_record_count
             .resize(usize::try_from(records_max).unwrap_or(1), None);
         Ok(Some(batches))
     }
 
     /// Records in a full batch.
     pub fn records_max(&self) -> u32 {
-        u32::try_from(self.by_records.len()).unwrap_or(u32::MAX)
+        u32::try_from(self.by_record_count.len()).unwrap_or(u32::MAX)
     }
 
-    /// A batch of this many records (at most a full one) with this header. Each size is built once.
-    pub fn batch(&mut self, records: u32, stamp: Stamp) -> Result<Records, Failure> {
+    /// Returns a batch of `records` records, capped at a full batch, with the header fields in
+    /// `stamp`. Each size is built once.
+    pub fn batch(&mut self, records: u32, stamp: BatchStamp) -> Result<Records, Failure> {
         let records = records.clamp(1, self.records_max());
         let index = records as usize - 1;
-        if let Some(Some(prepared)) = self.by_records.get(index) {
+        if let Some(Some(prepared)) = self.by_record_count.get(index) {
             return Ok(prepared.stamped(stamp));
         }
         let prepared = Rc::new(self.build(records)?);
         let stamped = prepared.stamped(stamp);
-        if let Some(slot) = self.by_records.get_mut(index) {
+        if let Some(slot) = self.by_record_count.get_mut(index) {
             *slot = Some(prepared);
         }
         Ok(stamped)
@@ -106,7 +109,7 @@ impl PartitionBatches {
     fn build(&self, records: u32) -> Result<PreparedBatch, Failure> {
         let mut value = vec![0; self.record_bytes];
         getrandom::fill(&mut value)
-            .map_err(|error| Failure::new(format!("random bytes: {error}")))?;
+            .map_err(|error| Failure::new(format!("failed to read random bytes: {error}")))?;
         let mut builder = BatchBuilder::new(BatchOptions {
             batch_bytes_max: self.batch_bytes_max,
             ..BatchOptions::default()
@@ -126,9 +129,12 @@ impl PartitionBatches {
                 }
             }
         }
-        let failed = |what: String| Failure::new(format!("building a batch: {what}"));
-        let batch = builder.build().map_err(|error| failed(error.to_string()))?;
-        PreparedBatch::new(batch.freeze()).map_err(|error| failed(error.to_string()))
+        let to_failure =
+            |message: String| Failure::new(format!("failed to build a batch: {message}"));
+        let batch = builder
+            .build()
+            .map_err(|error| to_failure(error.to_string()))?;
+        PreparedBatch::new(batch.freeze()).map_err(|error| to_failure(error.to_string()))
     }
 }
 
@@ -136,11 +142,11 @@ impl PartitionBatches {
 mod tests {
     #![allow(clippy::unwrap_used, clippy::panic)]
 
-    use corelog_client::batch::{BatchLimits, open, record_refs, verify_producer_batch};
+    use corelog_client::batch::{BatchLimits, decompress, record_refs, verify_producer_batch};
 
     use super::*;
 
-    const STAMP: Stamp = Stamp {
+    const STAMP: BatchStamp = BatchStamp {
         producer_id: 7,
         producer_epoch: 0,
         base_sequence: 5,
@@ -152,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_go_to_the_partition_that_every_client_puts_them_in() {
+    fn keys_follow_the_default_partitioner() {
         for partition in 0..4 {
             let mut batches = PartitionBatches::new(partition, four(), 100, 50, 10_000)
                 .unwrap()
@@ -160,7 +166,7 @@ mod tests {
             let records = batches.records_max();
             let batch = batches.batch(records, STAMP).unwrap().to_bytes();
             let header = verify_producer_batch(&batch, &BatchLimits::default()).unwrap();
-            let body = open(&batch, 1 << 20).unwrap();
+            let body = decompress(&batch, 1 << 20).unwrap();
             for record in record_refs(&header, &body) {
                 let key = record.unwrap().key.unwrap();
                 assert_eq!(partition_for_key(key, four()), partition as u32);
@@ -169,7 +175,7 @@ mod tests {
     }
 
     #[test]
-    fn a_partition_without_a_key_is_left_out() {
+    fn partition_without_keys_is_skipped() {
         let with_batches = (0..4)
             .filter(|partition| {
                 let batches = PartitionBatches::new(*partition, four(), 1, 50, 10_000);
@@ -180,7 +186,7 @@ mod tests {
     }
 
     #[test]
-    fn a_full_batch_keeps_to_its_size_and_smaller_ones_hold_what_is_asked() {
+    fn batches_respect_the_size_limit_and_requested_record_count() {
         let mut batches = PartitionBatches::new(0, four(), 0, 1_000, 16_000)
             .unwrap()
             .unwrap();
@@ -193,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn a_record_that_fits_no_batch_is_a_usage_error() {
+    fn oversized_record_is_a_usage_error() {
         let error = PartitionBatches::new(0, four(), 0, 1_000, 500).unwrap_err();
         assert_eq!(error.code, 2);
     }

@@ -1,4 +1,4 @@
-//! `dev` and `serve`: a broker in this process.
+//! `dev` and `serve`: run a broker in this process.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
@@ -6,71 +6,74 @@ use std::time::{Duration, Instant};
 
 use clap::Args;
 use corelog_shard::{
-    Broker, BrokerOptions, IoBackend, ListenerAddress, MachineShare, NodesOptions, ProcessLimits,
+    Broker, BrokerOptions, IoBackend, ListenerAddress, MachineShare, ProcessLimits,
+    VirtualNodeOptions,
 };
 use rustix::process::Signal;
 use serde::Serialize;
 
 use super::zones;
-use crate::brokers::PORTS_FILE;
 use crate::failure::Failure;
+use crate::local_cluster::PORTS_FILE;
 use crate::notify;
 use crate::output::Output;
-use crate::settings::reference::{ReferenceForm, reference};
+use crate::settings::reference::{ReferenceFormat, reference};
 use crate::settings::{SettingFlags, Settings};
 use crate::signals::{CODE_INTERRUPTED, StopRequest, runtime};
 
-/// How often the broker's threads and the signals are looked at.
-const LOOK_EVERY: Duration = Duration::from_millis(100);
-/// How often a start is looked at.
-const START_LOOK_EVERY: Duration = Duration::from_millis(2);
-/// What every acknowledged record has on one broker.
-const ONE_DISK: &str =
-    "every acknowledged record is on this machine's stable storage (one broker: no copies)";
-/// What it has in a cluster.
-const TWO_ZONES: &str =
-    "every acknowledged record is on stable storage in two zones, for topics with three copies";
+/// Interval between checks for failed broker threads and signals.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// Interval between checks for completed startup.
+const STARTUP_POLL_INTERVAL: Duration = Duration::from_millis(2);
+/// The durability guarantee of a standalone broker.
+const STANDALONE_DURABILITY: &str =
+    "every acknowledged record is on this machine's stable storage (single broker, no replication)";
+/// The durability guarantee of a cluster.
+const CLUSTER_DURABILITY: &str =
+    "every acknowledged record is on stable storage in two zones, for topics with three replicas";
 
 /// Arguments of `dev`.
 #[derive(Args, Debug)]
 pub struct DevArguments {
-    /// Folder that holds everything; it is made if it is not there.
+    /// Data directory. Created if it does not exist.
     #[arg(long, default_value = "corelog-data")]
     pub data_dir: PathBuf,
-    /// Cores to run on; 0 takes every CPU that the process may use, or one for each of several zones.
+    /// Cores per broker; 0 uses all available CPUs, or one core per broker with multiple zones.
     #[arg(long, default_value_t = 0)]
     pub cores: usize,
-    /// Port for Kafka clients on 127.0.0.1; 0 takes a free one. Further zones have the next ones.
+    /// Kafka port on 127.0.0.1; 0 picks a free port. Additional zones use consecutive ports.
     #[arg(long, default_value_t = 9092)]
     pub kafka_port: u16,
-    /// Port for HTTP clients on 127.0.0.1; 0 takes a free one. Further zones have the next ones.
+    /// HTTP port on 127.0.0.1; 0 picks a free port. Additional zones use consecutive ports.
     #[arg(long, default_value_t = 8080)]
     pub http_port: u16,
-    /// With several zones: first port on 127.0.0.1 by which the brokers reach each other; 0 takes free ones. Each zone takes 19.
+    /// First inter-broker port on 127.0.0.1, with multiple zones; 0 picks free ports. Each zone
+    /// reserves 19 ports.
     #[arg(long, default_value_t = 0)]
     pub peer_port: u16,
-    /// Nodes that each broker shows to Kafka clients on further ports, one for each core or for a share of them; 0 for none.
+    /// Virtual Kafka nodes per broker, each with its own port and one or more cores; 0 disables
+    /// them.
     #[arg(long, default_value_t = 0, value_parser = clap::value_parser!(u16).range(0..=1024))]
     pub virtual_nodes: u16,
-    /// Port of the first of them. The others, and those of further zones, have the next ones.
+    /// Port of the first virtual node. The other nodes of all zones use consecutive ports.
     #[arg(long, default_value_t = 9192, value_parser = clap::value_parser!(u16).range(1..=60000))]
     pub virtual_nodes_port: u16,
-    /// Zones, each with a broker in a process of its own: 1, 3 or 5.
+    /// Number of zones, each with one broker process: 1, 3 or 5.
     #[arg(long, default_value_t = 1, value_parser = zones::parse_zones)]
     pub zones: u16,
     /// Kernel interface for I/O: auto, io_uring or epoll.
     #[arg(long, env = "CORELOG_IO_BACKEND", default_value = "auto")]
     pub io_backend: IoBackend,
-    /// What `corelog tune calibrate` has written: its settings count here too.
+    /// Apply the settings in this file written by `corelog tune calibrate`.
     #[arg(long, env = "CORELOG_CALIBRATION_FILE")]
     pub calibration_file: Option<PathBuf>,
 }
 
 impl DevArguments {
-    /// The listener that shows several nodes, of the broker of that index.
-    pub fn nodes(&self, index: u16) -> Option<NodesOptions> {
+    /// The virtual node listener of the broker at `index`, if enabled.
+    pub fn nodes(&self, index: u16) -> Option<VirtualNodeOptions> {
         let port = self.virtual_nodes_port + index * self.virtual_nodes;
-        (self.virtual_nodes > 0).then_some(NodesOptions {
+        (self.virtual_nodes > 0).then_some(VirtualNodeOptions {
             first: SocketAddr::from((Ipv4Addr::LOCALHOST, port)),
             count: self.virtual_nodes,
         })
@@ -80,17 +83,18 @@ impl DevArguments {
 /// Arguments of `serve`.
 #[derive(Args, Debug)]
 pub struct ServeArguments {
-    /// The configuration, in TOML. Without one flags, environment and defaults count.
+    /// TOML configuration file. Without one, only flags, environment variables and defaults apply.
     #[arg(long, env = "CORELOG_CONFIG")]
     config: Option<PathBuf>,
-    /// Print every setting with its default and meaning, and end: as a configuration file, or as docs/configuration.md.
+    /// Print all settings with their defaults and descriptions, as TOML or Markdown, and exit.
     #[arg(long, value_enum, value_name = "AS", num_args = 0..=1, require_equals = true,
           default_missing_value = "toml")]
-    print_settings: Option<ReferenceForm>,
-    /// End when the standard input does: for whoever starts brokers as children.
+    print_settings: Option<ReferenceFormat>,
+    /// Stop when standard input closes. For brokers that run as child processes.
     #[arg(long, hide = true)]
     ends_with_input: bool,
-    /// Which of how many brokers this is that share the machine's CPUs, as "1/3": for whoever starts several.
+    /// This broker's share of the machine's CPUs, such as "1/3" for the first of three local
+    /// brokers.
     #[arg(long, hide = true, value_parser = parse_machine_share)]
     machine_share: Option<MachineShare>,
     #[command(flatten)]
@@ -104,15 +108,13 @@ fn parse_machine_share(text: &str) -> Result<MachineShare, String> {
     });
     match numbers {
         Some((index, brokers)) if index < brokers => Ok(MachineShare { index, brokers }),
-        _ => Err(String::from(
-            "a broker's number and how many there are, as 1/3",
-        )),
+        _ => Err(String::from("expected NUMBER/COUNT, such as 1/3")),
     }
 }
 
-/// What is printed once the broker listens.
+/// The summary printed once the broker is listening.
 #[derive(Debug, Serialize)]
-struct Started {
+struct StartupInfo {
     broker: u32,
     kafka: String,
     http: String,
@@ -122,32 +124,32 @@ struct Started {
     pid: u32,
 }
 
-/// Asks this process to end in order once nothing more can come from the standard input.
-fn end_with_input() {
+/// Sends SIGTERM to this process when standard input closes.
+fn stop_on_stdin_close() {
     std::thread::spawn(|| {
-        // Whatever comes is thrown away.
+        // Discard all input until EOF.
         let _ = std::io::copy(&mut std::io::stdin(), &mut std::io::sink());
         let _ = rustix::process::kill_process(rustix::process::getpid(), Signal::TERM);
     });
 }
 
-/// Runs a broker on loopback, or several in zones of their own.
+/// Runs a standalone broker or a multi-zone cluster on loopback.
 pub fn dev(arguments: &DevArguments, output: &Output) -> Result<(), Failure> {
     if arguments.zones > 1 {
         return zones::run(arguments, output);
     }
     if arguments.data_dir.join(PORTS_FILE).exists() {
         return Err(Failure::usage(format!(
-            "{} holds a cluster of several zones: give --zones, or another --data-dir",
+            "{} contains a multi-zone cluster; use --zones or a different --data-dir",
             arguments.data_dir.display()
         )));
     }
-    let calibrated = SettingFlags {
+    let flags = SettingFlags {
         calibration_file: arguments.calibration_file.clone(),
         ..SettingFlags::default()
     };
-    let settings = Settings::load(calibrated, None)?;
-    tell_calibrated(&settings, output);
+    let settings = Settings::load(flags, None)?;
+    report_calibrated_settings(&settings, output);
     run(
         BrokerOptions {
             cores: cores(arguments.cores),
@@ -155,8 +157,8 @@ pub fn dev(arguments: &DevArguments, output: &Output) -> Result<(), Failure> {
             http: ListenerAddress::loopback(arguments.http_port),
             nodes: arguments.nodes(0),
             resources: settings.resources(),
-            spin_us: settings.spin_us,
-            flow: settings.flow(),
+            busy_poll_us: settings.busy_poll_us,
+            io_limits: settings.flow(),
             producer_horizon_ms: settings.producer_horizon_ms,
             io_backend: arguments.io_backend,
             ..BrokerOptions::new(&arguments.data_dir)
@@ -167,17 +169,17 @@ pub fn dev(arguments: &DevArguments, output: &Output) -> Result<(), Failure> {
 
 /// Runs a broker from its configuration.
 pub fn serve(arguments: ServeArguments, output: &Output) -> Result<(), Failure> {
-    if let Some(form) = arguments.print_settings {
-        return print_settings(form, output);
+    if let Some(format) = arguments.print_settings {
+        return print_settings(format, output);
     }
     let settings = Settings::load(arguments.flags, arguments.config.as_deref())?;
-    tell_calibrated(&settings, output);
+    report_calibrated_settings(&settings, output);
     if arguments.ends_with_input {
-        end_with_input();
+        stop_on_stdin_close();
     }
     run(
         BrokerOptions {
-            broker: settings.broker,
+            broker: settings.broker_id,
             cores: cores(settings.cores),
             machine_share: arguments.machine_share.unwrap_or(MachineShare::WHOLE),
             kafka: settings.kafka_listener()?,
@@ -187,9 +189,9 @@ pub fn serve(arguments: ServeArguments, output: &Output) -> Result<(), Failure> 
             resources: settings.resources(),
             capacity: settings.capacity(),
             auto_create_topics: settings.auto_create_topics,
-            partitions_default: settings.partitions_default,
-            spin_us: settings.spin_us,
-            flow: settings.flow(),
+            default_partitions: settings.default_partitions,
+            busy_poll_us: settings.busy_poll_us,
+            io_limits: settings.flow(),
             producer_horizon_ms: settings.producer_horizon_ms,
             cluster: settings.cluster()?,
             io_backend: settings.io_backend,
@@ -200,26 +202,26 @@ pub fn serve(arguments: ServeArguments, output: &Output) -> Result<(), Failure> 
     )
 }
 
-/// Says what nobody but a calibration has set.
-fn tell_calibrated(settings: &Settings, output: &Output) {
+/// Prints the settings that were taken from the calibration file.
+fn report_calibrated_settings(settings: &Settings, output: &Output) {
     if !settings.calibrated.is_empty() {
         output.note(&format!(
-            "from the calibration {}: {}",
+            "settings from calibration file {}: {}",
             settings.calibration_file.display(),
             settings.calibrated.join(", ")
         ));
     }
 }
 
-/// One object for each setting, or all of them as one text.
-fn print_settings(form: ReferenceForm, output: &Output) -> Result<(), Failure> {
+/// Prints the settings reference as a document or as one JSON object per setting.
+fn print_settings(format: ReferenceFormat, output: &Output) -> Result<(), Failure> {
     let rows = reference();
     if output.is_json() {
         return rows
             .iter()
             .try_for_each(|row| output.result(row, |_| String::new()));
     }
-    output.result(&rows, |rows| form.write(rows).trim_end().to_owned())
+    output.result(&rows, |rows| format.render(rows).trim_end().to_owned())
 }
 
 /// Cores to run on: the configured number, or for 0 as many as the limits of the process allow.
@@ -230,34 +232,35 @@ pub fn cores(configured: usize) -> usize {
     }
 }
 
-/// Starts a broker and keeps it until a signal asks for its end.
+/// Runs a broker until a signal requests shutdown.
 fn run(options: BrokerOptions, output: &Output) -> Result<(), Failure> {
     let _log_reporter = crate::logging::init()?;
     let runtime = runtime()?;
-    // Listened for before the start, so that a signal during it is not lost.
+    // Install the handlers first, so that a signal during startup is not lost.
     let stop = runtime.block_on(async { StopRequest::listen() })?;
     let (broker_id, cores) = (options.broker, options.cores);
     let durability = match options.cluster {
-        Some(_) => TWO_ZONES,
-        None => ONE_DISK,
+        Some(_) => CLUSTER_DURABILITY,
+        None => STANDALONE_DURABILITY,
     };
     let data_dir = options.data_dir.display().to_string();
-    let starts = Instant::now();
-    let starting = std::thread::spawn(move || Broker::start(options));
+    let started_at = Instant::now();
+    let startup_thread = std::thread::spawn(move || Broker::start(options));
     runtime.block_on(async {
-        // A start may wait for other brokers. Nothing is served before it is done, so that it may end anywhere.
-        while !starting.is_finished() {
+        // Startup can block on other brokers. Exiting at any point is safe because no requests are
+        // served yet.
+        while !startup_thread.is_finished() {
             if stop.is_requested() {
                 std::process::exit(CODE_INTERRUPTED.into());
             }
-            tokio::time::sleep(START_LOOK_EVERY).await;
+            tokio::time::sleep(STARTUP_POLL_INTERVAL).await;
         }
     });
-    let started = starting.join();
-    let started = started.map_err(|_| Failure::new("the broker's start panicked"))?;
+    let started = startup_thread.join();
+    let started = started.map_err(|_| Failure::new("the broker panicked during startup"))?;
     let broker =
-        started.map_err(|error| Failure::new(format!("the broker did not start: {error}")))?;
-    let started = Started {
+        started.map_err(|error| Failure::new(format!("failed to start the broker: {error}")))?;
+    let started = StartupInfo {
         broker: broker_id,
         kafka: broker.kafka_address().to_string(),
         http: broker.http_address().to_string(),
@@ -282,40 +285,42 @@ fn run(options: BrokerOptions, output: &Output) -> Result<(), Failure> {
         .notices()
         .iter()
         .for_each(|notice| output.note(notice));
-    let failed = runtime.block_on(async {
-        let mut is_open = false;
+    let has_failed = runtime.block_on(async {
+        let mut is_ready = false;
         while !stop.is_requested() {
-            if !is_open && broker.is_ready() {
-                is_open = true;
-                notify::tell(notify::State::Ready);
+            if !is_ready && broker.is_ready() {
+                is_ready = true;
+                notify::report(notify::State::Ready);
                 output.note(&format!(
-                    "every log is open, {} ms after the start",
-                    starts.elapsed().as_millis()
+                    "ready: all logs opened in {} ms",
+                    started_at.elapsed().as_millis()
                 ));
             }
             if broker.has_failed() {
                 return true;
             }
-            tokio::time::sleep(LOOK_EVERY).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
         false
     });
-    if failed {
+    if has_failed {
         return Err(Failure::new(
-            "a thread of the broker ended; its reason stands above. Acknowledged records are safe: start again",
+            "a broker thread exited unexpectedly; see the log above. Acknowledged records are \
+             safe; restart the broker",
         ));
     }
-    notify::tell(notify::State::Stopping);
-    output.note("stopping: every log is closed in order; a second signal ends at once");
-    // A second signal must be heard while the broker stops on this thread.
-    let listening = std::thread::spawn(move || {
+    notify::report(notify::State::Stopping);
+    output.note("stopping: closing all logs; send a second signal to exit immediately");
+    // Keep the runtime running to handle a second signal while `stop` blocks this thread.
+    let signal_thread = std::thread::spawn(move || {
         runtime.block_on(std::future::pending::<()>());
     });
     let stopped = broker.stop();
-    drop(listening);
+    drop(signal_thread);
     stopped.map_err(|error| {
         Failure::new(format!(
-            "the broker did not stop in order: {error}. Acknowledged records are safe: the next start recovers"
+            "failed to shut down cleanly: {error}. Acknowledged records are safe and will be \
+             recovered on the next start"
         ))
     })
 }

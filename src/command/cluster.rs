@@ -2,7 +2,7 @@
 
 mod health;
 mod recovery;
-mod waiting;
+mod wait;
 
 use std::thread;
 use std::time::Duration;
@@ -13,92 +13,94 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::Bootstrap;
-use super::web::{HttpAddress, HttpBrokers};
+use super::http_client::{HttpAddress, HttpBrokers};
 use crate::failure::Failure;
 use crate::output::{Output, Unit};
 use crate::signals::runtime;
-use crate::table::{Table, Tone, cell, cell_if};
+use crate::table::{Severity, Table, cell, optional_cell};
 
-/// How often a broker that is being emptied is looked at.
-const LOOK_EVERY: Duration = Duration::from_millis(500);
+/// Interval between status requests while a broker is decommissioned.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 const NO_CONTROLLER: &str = "no controller: quorum lost";
 
-/// What to do with the cluster.
+/// Subcommands of `cluster`.
 #[derive(Debug, Subcommand)]
 pub enum ClusterCommand {
-    /// Show the brokers, what they lead, and partition counts. Exits with 1 if there is no controller.
-    Status(Reach),
+    /// Show the brokers and their leader and replica counts. Exits with 1 if there is no
+    /// controller.
+    Status(ConnectionArguments),
     /// Check the cluster. Exits with 0 if it is healthy, 3 if it is degraded and 1 if it is unavailable.
-    Health(Reach),
+    Health(ConnectionArguments),
     /// Wait until all replicas are in sync, so that the next broker can be stopped.
-    Wait(Reach),
-    /// Let another broker that has a copy lead a partition.
+    Wait(ConnectionArguments),
+    /// Transfer leadership of a partition to another replica.
     MoveLeader(MoveLeaderArguments),
-    /// Move a copy of a partition to a broker that has none.
+    /// Move a replica to a broker that does not host the partition yet.
     MoveReplica(MoveReplicaArguments),
-    /// Give a partition one copy more.
+    /// Add a replica to a partition.
     AddReplica(MoveLeaderArguments),
     /// Set the replicas of a partition: add, move, remove or reorder them.
     Reassign(ReassignArguments),
-    /// Call off copies of a partition that are on their way to other brokers.
+    /// Cancel the pending replica moves of a partition.
     CancelMoves(PartitionArguments),
-    /// Give a broker no new copies and no leaders while others can take them.
+    /// Stop assigning new replicas and leaders to a broker while other brokers are eligible.
     Cordon(BrokerArguments),
-    /// Let a broker have copies and leaders again.
+    /// Make a cordoned broker eligible for replicas and leaders again.
     Uncordon(BrokerArguments),
-    /// Move everything on a broker elsewhere, so that it can be switched off for good.
+    /// Move all replicas off a broker so that it can be removed permanently.
     Decommission(DecommissionArguments),
-    /// Go on with what is left of a partition after most of its copies are lost. Records may be lost.
+    /// Recover a partition from its surviving replicas after a majority is lost. Records may be
+    /// lost.
     UnsafeRecover(UnsafeRecoverArguments),
     /// Rebuild the control plane from a stopped broker's data directory after most brokers are lost. Records may be lost.
     Recover(recovery::RecoverArguments),
 }
 
-/// How to find the cluster.
+/// Arguments that locate the cluster.
 #[derive(Args, Clone, Debug)]
-pub struct Reach {
+pub struct ConnectionArguments {
     #[command(flatten)]
     bootstrap: Bootstrap,
     #[command(flatten)]
     address: HttpAddress,
 }
 
-impl Reach {
-    fn find(&self) -> Result<HttpBrokers, Failure> {
-        runtime()?.block_on(self.address.find(&self.bootstrap))
+impl ConnectionArguments {
+    fn discover(&self) -> Result<HttpBrokers, Failure> {
+        runtime()?.block_on(self.address.discover(&self.bootstrap))
     }
 }
 
-/// A partition, and a broker for it.
+/// Arguments of `move-leader` and `add-replica`.
 #[derive(Args, Debug)]
 pub struct MoveLeaderArguments {
-    /// The topic.
+    /// Topic name.
     topic: String,
-    /// The partition's number.
+    /// Partition number.
     partition: u32,
-    /// The broker.
+    /// Id of the target broker.
     #[arg(long, value_name = "BROKER")]
     to: u32,
     #[command(flatten)]
-    reach: Reach,
+    connection: ConnectionArguments,
 }
 
 /// Arguments of `move-replica`.
 #[derive(Args, Debug)]
 pub struct MoveReplicaArguments {
-    /// The topic.
+    /// Topic name.
     topic: String,
-    /// The partition's number.
+    /// Partition number.
     partition: u32,
-    /// The broker that has the copy.
+    /// Id of the broker that hosts the replica.
     #[arg(long, value_name = "BROKER")]
     from: u32,
-    /// The broker that gets it.
+    /// Id of the target broker.
     #[arg(long, value_name = "BROKER")]
     to: u32,
     #[command(flatten)]
-    reach: Reach,
+    connection: ConnectionArguments,
 }
 
 /// Arguments of `reassign`.
@@ -114,57 +116,59 @@ pub struct ReassignArguments {
 /// Arguments of `cancel-moves`.
 #[derive(Args, Debug)]
 pub struct PartitionArguments {
-    /// The topic.
+    /// Topic name.
     topic: String,
-    /// The partition's number.
+    /// Partition number.
     partition: u32,
     #[command(flatten)]
-    reach: Reach,
+    connection: ConnectionArguments,
 }
 
 /// Arguments of `cordon` and `uncordon`.
 #[derive(Args, Debug)]
 pub struct BrokerArguments {
-    /// The broker's number.
+    /// Broker id.
     broker: u32,
     #[command(flatten)]
-    reach: Reach,
+    connection: ConnectionArguments,
 }
 
 /// Arguments of `decommission`.
 #[derive(Args, Debug)]
 pub struct DecommissionArguments {
-    /// The broker's number.
+    /// Broker id.
     broker: u32,
-    /// Come back only once nothing is left on it.
+    /// Wait until the broker hosts no replicas.
     #[arg(long)]
     wait: bool,
     #[command(flatten)]
-    reach: Reach,
+    connection: ConnectionArguments,
 }
 
 /// Arguments of `unsafe-recover`.
 #[derive(Args, Debug)]
 pub struct UnsafeRecoverArguments {
-    /// The topic.
+    /// Topic name.
     topic: String,
-    /// The partition's number.
+    /// Partition number.
     partition: u32,
-    /// Brokers whose copies it goes on with, separated by commas. All others must be off for good.
+    /// Comma-separated brokers with surviving replicas. The other replicas must be permanently
+    /// offline.
     #[arg(long, value_delimiter = ',', required = true, value_name = "BROKERS")]
     survivors: Vec<u32>,
-    /// Records from this offset on may be lost; it is kept on record.
+    /// Accept that records from this offset onward may be lost. The offset is recorded in the
+    /// metadata.
     #[arg(long, value_name = "OFFSET")]
-    lost_from: u64,
+    accept_loss_from: u64,
     #[command(flatten)]
-    reach: Reach,
+    connection: ConnectionArguments,
 }
 
-/// `GET /v1/cluster`.
+/// The body of `GET /v1/cluster`.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct Status {
     cluster: String,
-    pub control_leader: Option<u32>,
+    pub controller_id: Option<u32>,
     pub brokers: Vec<Broker>,
     #[serde(default)]
     recoveries: Vec<RecoveryRecord>,
@@ -183,134 +187,142 @@ pub struct Broker {
     http: Option<String>,
     cores: u16,
     replicas: u32,
-    leads: u32,
+    leader_count: u32,
 }
 
 /// Runs the command.
 pub fn run(command: &ClusterCommand, output: &Output) -> Result<(), Failure> {
     match command {
-        ClusterCommand::Status(reach) => {
-            let status = status(&reach.find()?)?;
-            let printed = output.result(&status, status_text);
-            match status.control_leader {
+        ClusterCommand::Status(connection) => {
+            let status = status(&connection.discover()?)?;
+            let printed = output.result(&status, format_status);
+            match status.controller_id {
                 Some(_) => printed,
                 None => Err(Failure::new(format!(
                     "{NO_CONTROLLER}; start the missing brokers or restore the network between them"
                 ))),
             }
         }
-        ClusterCommand::Health(reach) => health::check(reach, output),
-        ClusterCommand::Wait(reach) => waiting::wait(reach, output),
-        ClusterCommand::MoveLeader(one) => {
-            let change = json!({ "change": "move_leader", "topic": one.topic, "partition": one.partition, "to": one.to });
-            wish(&one.reach, change, output)
+        ClusterCommand::Health(connection) => health::check(connection, output),
+        ClusterCommand::Wait(connection) => wait::wait(connection, output),
+        ClusterCommand::MoveLeader(arguments) => {
+            let change = json!({ "change": "move_leader", "topic": arguments.topic, "partition": arguments.partition, "to": arguments.to });
+            submit_change(&arguments.connection, change, output)
         }
-        ClusterCommand::MoveReplica(one) => {
+        ClusterCommand::MoveReplica(arguments) => {
             let change = json!({
-                "change": "move_replica", "topic": one.topic, "partition": one.partition, "from": one.from, "to": one.to,
+                "change": "move_replica", "topic": arguments.topic, "partition": arguments.partition, "from": arguments.from, "to": arguments.to,
             });
-            wish(&one.reach, change, output)
+            submit_change(&arguments.connection, change, output)
         }
-        ClusterCommand::AddReplica(one) => {
-            let change = json!({ "change": "add_replica", "topic": one.topic, "partition": one.partition, "to": one.to });
-            wish(&one.reach, change, output)
+        ClusterCommand::AddReplica(arguments) => {
+            let change = json!({ "change": "add_replica", "topic": arguments.topic, "partition": arguments.partition, "to": arguments.to });
+            submit_change(&arguments.connection, change, output)
         }
         ClusterCommand::Reassign(ReassignArguments { replicas, target }) => {
             let change = json!({ "change": "reassign", "topic": target.topic, "partition": target.partition, "replicas": replicas });
-            wish(&target.reach, change, output)
+            submit_change(&target.connection, change, output)
         }
-        ClusterCommand::CancelMoves(one) => {
-            let change =
-                json!({ "change": "cancel_moves", "topic": one.topic, "partition": one.partition });
-            wish(&one.reach, change, output)
+        ClusterCommand::CancelMoves(arguments) => {
+            let change = json!({ "change": "cancel_moves", "topic": arguments.topic, "partition": arguments.partition });
+            submit_change(&arguments.connection, change, output)
         }
-        ClusterCommand::Cordon(one) => {
-            let change = json!({ "change": "cordon", "broker": one.broker });
-            wish(&one.reach, change, output)
+        ClusterCommand::Cordon(arguments) => {
+            let change = json!({ "change": "cordon", "broker": arguments.broker });
+            submit_change(&arguments.connection, change, output)
         }
-        ClusterCommand::Uncordon(one) => {
-            let change = json!({ "change": "uncordon", "broker": one.broker });
-            wish(&one.reach, change, output)
+        ClusterCommand::Uncordon(arguments) => {
+            let change = json!({ "change": "uncordon", "broker": arguments.broker });
+            submit_change(&arguments.connection, change, output)
         }
-        ClusterCommand::Decommission(one) => {
-            let change = json!({ "change": "decommission", "broker": one.broker });
-            wish(&one.reach, change, output)?;
-            match one.wait {
-                true => wait_until_empty(one, output),
+        ClusterCommand::Decommission(arguments) => {
+            let change = json!({ "change": "decommission", "broker": arguments.broker });
+            submit_change(&arguments.connection, change, output)?;
+            match arguments.wait {
+                true => wait_until_empty(arguments, output),
                 false => Ok(()),
             }
         }
         ClusterCommand::Recover(arguments) => recovery::run(arguments, output),
-        ClusterCommand::UnsafeRecover(one) => {
+        ClusterCommand::UnsafeRecover(arguments) => {
             let change = json!({
-                "change": "unsafe_recover", "topic": one.topic, "partition": one.partition,
-                "survivors": one.survivors, "lost_from": one.lost_from,
+                "change": "unsafe_recover", "topic": arguments.topic, "partition": arguments.partition,
+                "survivors": arguments.survivors, "accept_loss_from": arguments.accept_loss_from,
             });
-            wish(&one.reach, change, output)
+            submit_change(&arguments.connection, change, output)
         }
     }
 }
 
 fn status(brokers: &HttpBrokers) -> Result<Status, Failure> {
     brokers.get_best("/v1/cluster", |status: &Status| {
-        u8::from(status.control_leader.is_none())
+        u8::from(status.controller_id.is_none())
     })
 }
 
-/// Has a change recorded, and says so.
-fn wish(reach: &Reach, change: Value, output: &Output) -> Result<(), Failure> {
-    reach.find()?.post("/v1/cluster/changes", &change)?;
+/// Submits a change to the controller and prints a confirmation.
+fn submit_change(
+    connection: &ConnectionArguments,
+    change: Value,
+    output: &Output,
+) -> Result<(), Failure> {
+    connection
+        .discover()?
+        .post("/v1/cluster/changes", &change)?;
     output.result(&change, |_| {
-        String::from("on record; `corelog cluster status` shows what becomes of it")
+        String::from("change accepted; follow its progress with `corelog cluster status`")
     })
 }
 
 fn wait_until_empty(arguments: &DecommissionArguments, output: &Output) -> Result<(), Failure> {
-    let brokers = arguments.reach.find()?;
+    let brokers = arguments.connection.discover()?;
     let replicas = || -> Result<u32, Failure> {
         let status = status(&brokers)?;
-        let own = status.brokers.iter().find(|one| one.id == arguments.broker);
-        Ok(own.map_or(0, |one| one.replicas))
+        let target = status
+            .brokers
+            .iter()
+            .find(|broker| broker.id == arguments.broker);
+        Ok(target.map_or(0, |broker| broker.replicas))
     };
-    let first = replicas()?;
-    let progress = output.progress(Some(u64::from(first)), Unit::Steps);
+    let initial = replicas()?;
+    let progress = output.progress(Some(u64::from(initial)), Unit::Steps);
     loop {
-        let left = replicas()?;
-        progress.set_position(u64::from(first.saturating_sub(left)));
-        if left == 0 {
+        let remaining = replicas()?;
+        progress.set_position(u64::from(initial.saturating_sub(remaining)));
+        if remaining == 0 {
             progress.finish_and_clear();
-            output.note("nothing is left on it: it can be switched off");
+            output.note("the broker hosts no replicas and can be shut down");
             return Ok(());
         }
-        thread::sleep(LOOK_EVERY);
+        thread::sleep(POLL_INTERVAL);
     }
 }
 
-fn status_text(status: &Status) -> String {
-    let leader = match status.control_leader {
-        Some(leader) => format!("broker {leader} is the controller"),
+fn format_status(status: &Status) -> String {
+    let controller = match status.controller_id {
+        Some(controller) => format!("broker {controller} is the controller"),
         None => String::from(NO_CONTROLLER),
     };
     let brokers = status.brokers.iter().map(|broker| {
-        let tone = match broker.state.as_str() {
-            "up" => Tone::Good,
-            "down" | "unreachable" => Tone::Bad,
-            _ => Tone::Warning,
+        let severity = match broker.state.as_str() {
+            "up" => Severity::Good,
+            "down" | "unreachable" => Severity::Bad,
+            _ => Severity::Warning,
         };
         [
             cell(broker.id),
             cell(&broker.zone),
-            cell(&broker.state).toned(tone),
-            cell(broker.leads),
+            cell(&broker.state).with_severity(severity),
+            cell(broker.leader_count),
             cell(broker.replicas),
             cell(broker.cores),
-            cell_if(broker.kafka.as_ref()),
-            cell_if(broker.http.as_ref()),
+            optional_cell(broker.kafka.as_ref()),
+            optional_cell(broker.http.as_ref()),
         ]
     });
     let brokers = Table::new(
         [
-            "BROKER", "ZONE", "STATE", "LEADS", "COPIES", "CORES", "KAFKA", "HTTP",
+            "BROKER", "ZONE", "STATE", "LEADERS", "REPLICAS", "CORES", "KAFKA", "HTTP",
         ],
         brokers,
     );
@@ -319,7 +331,7 @@ fn status_text(status: &Status) -> String {
         format!("{text}\n\n{record}")
     });
     format!(
-        "cluster {}: {leader}\n\n{brokers}\n\n{} partitions (including internal topics), {} leaderless, {} under-replicated",
+        "cluster {}: {controller}\n\n{brokers}\n\n{} partitions (including internal topics), {} leaderless, {} under-replicated",
         status.cluster, status.partitions, status.leaderless, status.under_replicated
     )
 }

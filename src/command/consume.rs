@@ -1,4 +1,4 @@
-//! `consume`: records to lines.
+//! `consume`: prints records, one per line.
 
 use std::io::{self, BufWriter, IsTerminal, StdoutLock, Write};
 use std::time::{Duration, Instant};
@@ -23,50 +23,50 @@ use crate::failure::Failure;
 use crate::output::{Output, Unit};
 use crate::signals::{StopRequest, runtime};
 
-/// How long one look for records lasts; signals are looked at in between.
-const LOOK_MS: u64 = 250;
+/// Timeout of one poll for records. Signals are checked between polls.
+const POLL_TIMEOUT_MS: u64 = 250;
 /// How often the topic is checked for added partitions, in milliseconds.
 const METADATA_MAX_AGE_MS: u64 = 2_000;
-/// Records are shown at the latest so long after they came, while more of them come.
-const FLUSH_EVERY: Duration = Duration::from_millis(100);
-/// A group's position is stored this often, in milliseconds, and at the end.
-const COMMIT_EVERY_MS: i64 = 1_000;
-/// How long reading waits for what there is to say of where it begins.
-const HINT_PATIENCE: Duration = Duration::from_secs(1);
-/// How long records wait for the position to be stored.
-const COMMIT_PATIENCE: Duration = Duration::from_secs(1);
-/// How long whoever asked the command to end waits for the position to be stored.
-const LAST_COMMIT_PATIENCE: Duration = Duration::from_secs(5);
+/// Maximum time that output stays buffered while records keep arriving.
+const FLUSH_INTERVAL: Duration = Duration::from_millis(100);
+/// Interval between offset commits, in milliseconds. Offsets are also committed on exit.
+const COMMIT_INTERVAL_MS: i64 = 1_000;
+/// Timeout for the group lookup in [`start_hint`].
+const HINT_TIMEOUT: Duration = Duration::from_secs(1);
+/// Maximum time that a periodic commit may delay output.
+const COMMIT_TIMEOUT: Duration = Duration::from_secs(1);
+/// Timeout for the commit on exit.
+const FINAL_COMMIT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Arguments of `consume`.
 #[derive(Args, Debug)]
 pub struct ConsumeArguments {
-    /// The topic.
+    /// Topic name.
     topic: String,
-    /// Read as a member of this group and store how far it is.
+    /// Join this consumer group and commit offsets.
     #[arg(long, value_parser = NonEmptyStringValueParser::new())]
     group: Option<String>,
-    /// Where to begin: earliest, latest, an offset, or a time such as 2026-01-31T12:00:00Z; latest without it. In a
-    /// group only for partitions in which the group has stored no position.
+    /// Start position: earliest, latest (the default), an offset, or a time such as
+    /// 2026-01-31T12:00:00Z. With --group, applies only to partitions without a committed offset.
     #[arg(long, value_parser = parse_start)]
     from: Option<StartAt>,
-    /// End after this many records.
+    /// Exit after this many records.
     #[arg(long)]
-    max: Option<u64>,
-    /// End when everything that is there has been read.
+    max_records: Option<u64>,
+    /// Exit after reaching the end of all partitions.
     #[arg(long)]
     exit_at_end: bool,
     /// Print the key and a tab before each value.
     #[arg(long)]
     print_key: bool,
-    /// Only this partition.
+    /// Read only this partition.
     #[arg(long, conflicts_with = "group")]
     partition: Option<i32>,
     #[command(flatten)]
     bootstrap: Bootstrap,
 }
 
-/// Earliest, latest, an offset, or a time.
+/// Parses a start position: `earliest`, `latest`, an offset, or a time.
 pub fn parse_start(text: &str) -> Result<StartAt, String> {
     match text {
         "earliest" => Ok(StartAt::Earliest),
@@ -74,7 +74,7 @@ pub fn parse_start(text: &str) -> Result<StartAt, String> {
         _ => match text.parse::<i64>() {
             Ok(offset) if offset >= 0 => Ok(StartAt::Offset(offset)),
             _ => parse_time_ms(text).map(StartAt::Time).ok_or_else(|| {
-                "give earliest, latest, an offset, or a time such as 2026-01-31T12:00:00Z"
+                "expected earliest, latest, an offset, or a time such as 2026-01-31T12:00:00Z"
                     .to_owned()
             }),
         },
@@ -89,12 +89,12 @@ pub fn run(arguments: &ConsumeArguments, output: &Output) -> Result<(), Failure>
 async fn consume(arguments: &ConsumeArguments, output: &Output) -> Result<(), Failure> {
     let stop = StopRequest::listen()?;
     let mut client = arguments.bootstrap.connect().await?;
-    let known = client.topic(&arguments.topic).await?;
+    let metadata = client.topic(&arguments.topic).await?;
     if let Some(partition) = arguments.partition {
-        check_partition(&arguments.topic, known, partition)?;
+        check_partition(&arguments.topic, metadata, partition)?;
     }
     if io::stderr().is_terminal()
-        && let Some(hint) = hint(arguments, &mut client).await
+        && let Some(hint) = start_hint(arguments, &mut client).await
     {
         output.note(hint);
     }
@@ -107,8 +107,8 @@ async fn consume(arguments: &ConsumeArguments, output: &Output) -> Result<(), Fa
     match (&arguments.group, arguments.partition) {
         (Some(group), _) => {
             let settings = GroupSettings {
-                // A batch is printed before the next one is asked for.
-                commits_before_rebalance: true,
+                // Safe because each batch is printed before the next poll.
+                commit_before_rebalance: true,
                 metadata_max_age_ms: METADATA_MAX_AGE_MS,
                 ..GroupSettings::new(group, &[&arguments.topic])
             };
@@ -121,117 +121,123 @@ async fn consume(arguments: &ConsumeArguments, output: &Output) -> Result<(), Fa
             consumer.assign_topic(&arguments.topic, from).await?;
         }
     }
-    let mut printing = Printing {
+    let mut printer = RecordPrinter {
         out: BufWriter::with_capacity(256 << 10, io::stdout().lock()),
         json: output.is_json(),
         print_key: arguments.print_key,
-        left: arguments.max.unwrap_or(u64::MAX),
+        remaining: arguments.max_records.unwrap_or(u64::MAX),
     };
-    let read = read(arguments, &mut consumer, &mut printing, &stop, output).await;
-    let flushed = printing.out.flush().map_err(Failure::from);
-    let ended = match read.and(flushed) {
-        Ok(()) if arguments.max.is_none() || printing.left > 0 => {
-            match commit_within(LAST_COMMIT_PATIENCE, &mut consumer).await {
+    let read_result = read_result(arguments, &mut consumer, &mut printer, &stop, output).await;
+    let flushed = printer.out.flush().map_err(Failure::from);
+    let result = match read_result.and(flushed) {
+        Ok(()) if arguments.max_records.is_none() || printer.remaining > 0 => {
+            match commit_within(FINAL_COMMIT_TIMEOUT, &mut consumer).await {
                 Ok(false) => Err(Failure::new(
-                    "how far the group has read could not be stored: what was printed last is read again",
+                    "failed to commit the group's offsets; the most recently printed records \
+                     will be delivered again",
                 )),
-                stored => stored.map(drop),
+                committed => committed.map(drop),
             }
         }
-        ended => ended,
+        result => result,
     };
-    // However it ended: until a member has left, nobody else gets its partitions.
-    let left = consumer.leave().await;
-    ended?;
-    Ok(left?)
+    // Leave even after an error, so that the partitions can be reassigned to other members.
+    let leave_result = consumer.leave().await;
+    result?;
+    Ok(leave_result?)
 }
 
-/// What whoever types may not expect of where reading begins.
-async fn hint(arguments: &ConsumeArguments, client: &mut Client) -> Option<&'static str> {
-    let begins_at_end = arguments.from.is_none_or(|from| from == StartAt::Latest);
+/// Returns a hint for interactive users if the start position may be unexpected.
+async fn start_hint(arguments: &ConsumeArguments, client: &mut Client) -> Option<&'static str> {
+    let starts_at_end = arguments.from.is_none_or(|from| from == StartAt::Latest);
     let Some(group) = &arguments.group else {
-        let hint = "only what comes from now on is shown; `--from earliest` shows what is there";
-        return begins_at_end.then_some(hint);
+        let hint = "showing new records only; use `--from earliest` to include existing records";
+        return starts_at_end.then_some(hint);
     };
-    // Nobody waits for a hint: a group that cannot be described now is told of when it is joined.
-    let described = timeout(HINT_PATIENCE, client.describe_group(group)).await;
+    // The hint is optional. Joining the group reports any persistent error.
+    let described = timeout(HINT_TIMEOUT, client.describe_group(group)).await;
     let (_, positions) = described.ok()?.ok()?;
     let mut positions = positions.iter();
-    let has_position = positions.any(|one| one.topic == arguments.topic && one.committed.is_some());
-    match has_position {
+    let has_committed_offset =
+        positions.any(|position| position.topic == arguments.topic && position.committed.is_some());
+    match has_committed_offset {
         true if arguments.from.is_some() => Some(
-            "the group goes on from where it is: --from counts where it has no position yet, and `corelog group reset` moves it",
+            "resuming from the group's committed offsets; --from applies only to partitions \
+             without one. Use `corelog group reset` to change them",
         ),
-        false if begins_at_end => Some(
-            "the group is new here and begins with what comes from now on; `--from earliest` would begin with what is there",
+        false if starts_at_end => Some(
+            "the group has no committed offsets for this topic and reads new records only; use \
+             `--from earliest` to include existing records",
         ),
         _ => None,
     }
 }
 
-/// A group begins where it was, whatever `--from` says: so the way on is another one.
-fn explain(arguments: &ConsumeArguments, error: ClientError) -> Failure {
+/// Suggests `group reset` for an out-of-range offset, because `--from` does not override committed
+/// offsets.
+fn with_reset_hint(arguments: &ConsumeArguments, error: ClientError) -> Failure {
     match (&arguments.group, &error) {
         (Some(group), ClientError::Fetch(FetchError::OutOfRange { topic, .. })) => {
             Failure::new(format!(
-                "{error}: `corelog group reset {group} --topic {topic} --to earliest` moves the group"
+                "{error}; reset the offsets with `corelog group reset {group} --topic {topic} --to earliest`"
             ))
         }
         _ => error.into(),
     }
 }
 
-async fn read(
+async fn read_result(
     arguments: &ConsumeArguments,
     consumer: &mut Consumer,
-    printing: &mut Printing<'_>,
+    printer: &mut RecordPrinter<'_>,
     stop: &StopRequest,
     output: &Output,
 ) -> Result<(), Failure> {
     let bar = output.progress(None, Unit::Steps);
     let mut committed_ms = wall_ms();
-    let mut in_trouble = false;
-    let mut flushed = Instant::now();
-    while printing.left > 0 && !stop.is_requested() {
-        let found = consumer.next(LOOK_MS).await;
-        let found = found.map_err(|error| explain(arguments, error))?;
-        if consumer.trouble().is_some() != in_trouble {
-            in_trouble = !in_trouble;
-            output.note(&match consumer.trouble() {
-                Some(trouble) => format!("{trouble}; trying again"),
-                None => "going on".to_owned(),
+    let mut is_stalled = false;
+    let mut flushed_at = Instant::now();
+    while printer.remaining > 0 && !stop.is_requested() {
+        let polled = consumer.next(POLL_TIMEOUT_MS).await;
+        let polled = polled.map_err(|error| with_reset_hint(arguments, error))?;
+        if consumer.stall_reason().is_some() != is_stalled {
+            is_stalled = !is_stalled;
+            output.note(&match consumer.stall_reason() {
+                Some(reason) => format!("{reason}; retrying"),
+                None => "resumed".to_owned(),
             });
         }
-        match found {
+        match polled {
             Some(batch) => {
-                let printed = printing.batch(&batch)?;
+                let printed = printer.print_batch(&batch)?;
                 bar.inc(printed as u64);
-                // What a group has got may be committed with the next call; others read along.
-                if arguments.group.is_some() || flushed.elapsed() >= FLUSH_EVERY {
-                    printing.out.flush()?;
-                    flushed = Instant::now();
+                // In a group, the next poll may commit this batch, so flush it first. Otherwise
+                // flush periodically for downstream readers.
+                if arguments.group.is_some() || flushed_at.elapsed() >= FLUSH_INTERVAL {
+                    printer.out.flush()?;
+                    flushed_at = Instant::now();
                 }
                 if printed < batch.records.len() {
-                    // Only what was printed is processed.
+                    // Commit only the records that were printed.
                     let next_offset = match batch.records.get(printed) {
                         Some(record) => record.offset(&batch.header),
                         None => batch.next_offset,
                     };
-                    printing.out.flush()?;
+                    printer.out.flush()?;
                     consumer
                         .commit_at(&batch.topic, batch.partition, next_offset)
                         .await?;
                     break;
                 }
-                if printing.left == 0 {
-                    printing.out.flush()?;
+                if printer.remaining == 0 {
+                    printer.out.flush()?;
                     consumer.commit().await?;
                     break;
                 }
             }
             None => {
-                printing.out.flush()?;
-                if reader_has_gone() {
+                printer.out.flush()?;
+                if is_stdout_closed() {
                     return Err(io::Error::from(io::ErrorKind::BrokenPipe).into());
                 }
                 if arguments.exit_at_end && consumer.is_at_end() {
@@ -239,10 +245,10 @@ async fn read(
                 }
             }
         }
-        if arguments.group.is_some() && wall_ms() - committed_ms >= COMMIT_EVERY_MS {
-            printing.out.flush()?;
-            // What is not stored now is stored next time.
-            commit_within(COMMIT_PATIENCE, consumer).await?;
+        if arguments.group.is_some() && wall_ms() - committed_ms >= COMMIT_INTERVAL_MS {
+            printer.out.flush()?;
+            // If this commit does not complete, the next one covers its offsets.
+            commit_within(COMMIT_TIMEOUT, consumer).await?;
             committed_ms = wall_ms();
         }
     }
@@ -250,48 +256,50 @@ async fn read(
     Ok(())
 }
 
-/// Stores how far the group has read; `false`: it forms anew, or nobody coordinates it.
-async fn commit_within(patience: Duration, consumer: &mut Consumer) -> Result<bool, Failure> {
-    match timeout(patience, consumer.commit()).await {
-        Err(_) | Ok(Err(ClientError::Group(GroupError::LeftBehind { .. }))) => Ok(false),
+/// Commits the group's offsets. Returns `false` on a timeout or a transient error, such as a
+/// rebalance or an unavailable coordinator.
+async fn commit_within(limit: Duration, consumer: &mut Consumer) -> Result<bool, Failure> {
+    match timeout(limit, consumer.commit()).await {
+        Err(_) | Ok(Err(ClientError::Group(GroupError::StaleGeneration { .. }))) => Ok(false),
         Ok(Err(error)) if error.is_retriable() => Ok(false),
         Ok(committed) => Ok(committed.map(|()| true)?),
     }
 }
 
-/// Whether nobody reads the standard output any more. Writing would tell, but there may be nothing to write for long.
-fn reader_has_gone() -> bool {
+/// Whether the reader of standard output has closed it. A write would detect this too, but an idle
+/// topic causes no writes.
+fn is_stdout_closed() -> bool {
     let out = io::stdout();
-    let mut looked = [PollFd::new(&out, PollFlags::empty())];
-    let found = poll(&mut looked, Some(&Timespec::default()));
-    found.is_ok() && looked.iter().any(|one| !one.revents().is_empty())
+    let mut fds = [PollFd::new(&out, PollFlags::empty())];
+    let polled = poll(&mut fds, Some(&Timespec::default()));
+    polled.is_ok() && fds.iter().any(|fd| !fd.revents().is_empty())
 }
 
-struct Printing<'a> {
+struct RecordPrinter<'a> {
     out: BufWriter<StdoutLock<'a>>,
     json: bool,
     print_key: bool,
-    left: u64,
+    remaining: u64,
 }
 
-impl Printing<'_> {
-    /// Prints a batch's records, as many as are still wanted, and says how many that were.
-    fn batch(&mut self, batch: &ConsumedRecords) -> io::Result<usize> {
+impl RecordPrinter<'_> {
+    /// Prints the records of a batch, up to the remaining limit, and returns the number printed.
+    fn print_batch(&mut self, batch: &ConsumedRecords) -> io::Result<usize> {
         let mut printed = 0;
         for record in &batch.records {
-            if self.left == 0 {
+            if self.remaining == 0 {
                 break;
             }
-            self.record(batch, record)?;
-            self.left -= 1;
+            self.print_record(batch, record)?;
+            self.remaining -= 1;
             printed += 1;
         }
         Ok(printed)
     }
 
-    fn record(&mut self, batch: &ConsumedRecords, record: &Record) -> io::Result<()> {
+    fn print_record(&mut self, batch: &ConsumedRecords, record: &Record) -> io::Result<()> {
         if self.json {
-            serde_json::to_writer(&mut self.out, &record_object(batch, record))?;
+            serde_json::to_writer(&mut self.out, &record_to_json(batch, record))?;
             return self.out.write_all(b"\n");
         }
         if self.print_key {
@@ -305,7 +313,7 @@ impl Printing<'_> {
     }
 }
 
-fn record_object(batch: &ConsumedRecords, record: &Record) -> Value {
+fn record_to_json(batch: &ConsumedRecords, record: &Record) -> Value {
     let mut object = Map::new();
     object.insert("topic".into(), json!(batch.topic.as_str()));
     object.insert("partition".into(), json!(batch.partition));
@@ -318,17 +326,17 @@ fn record_object(batch: &ConsumedRecords, record: &Record) -> Value {
     insert_bytes(&mut object, "value", record.value.as_deref());
     if !record.headers.is_empty() {
         let headers = record.headers.refs().map(|header| {
-            let mut of_header = Map::new();
-            insert_bytes(&mut of_header, "name", Some(header.key));
-            insert_bytes(&mut of_header, "value", header.value);
-            Value::Object(of_header)
+            let mut fields = Map::new();
+            insert_bytes(&mut fields, "name", Some(header.key));
+            insert_bytes(&mut fields, "value", header.value);
+            Value::Object(fields)
         });
         object.insert("headers".into(), headers.collect());
     }
     Value::Object(object)
 }
 
-/// Text under `name`, or other bytes in base64 under `name_base64`.
+/// Inserts valid UTF-8 under `name`, and other bytes as base64 under `name_base64`.
 fn insert_bytes(object: &mut Map<String, Value>, name: &str, bytes: Option<&[u8]>) {
     let text = bytes.map(std::str::from_utf8);
     match (text, bytes) {
@@ -348,7 +356,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_start_is_a_word_an_offset_or_a_time() {
+    fn parses_start_keyword_offset_and_time() {
         assert_eq!(parse_start("earliest"), Ok(StartAt::Earliest));
         assert_eq!(parse_start("latest"), Ok(StartAt::Latest));
         assert_eq!(parse_start("17"), Ok(StartAt::Offset(17)));
@@ -361,7 +369,7 @@ mod tests {
     }
 
     #[test]
-    fn bytes_that_are_no_text_are_printed_in_base64() {
+    fn non_utf8_bytes_are_printed_as_base64() {
         let mut object = Map::new();
         insert_bytes(&mut object, "value", Some(&[0xff, 0x00]));
         insert_bytes(&mut object, "key", None);

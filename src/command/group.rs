@@ -4,28 +4,28 @@ use std::collections::BTreeMap;
 
 use clap::{Args, Subcommand};
 use corelog_client::core::StartAt;
-use corelog_tuning::plan::quantity::counted;
+use corelog_tuning::plan::quantity::pluralize;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::Bootstrap;
 use super::consume::parse_start;
-use super::web::{HttpAddress, in_path};
+use super::http_client::{HttpAddress, encode_path_segment};
 use crate::failure::Failure;
 use crate::output::Output;
 use crate::signals::runtime;
-use crate::table::{Table, Tone, cell, cell_if};
+use crate::table::{Severity, Table, cell, optional_cell};
 
-/// What to do with groups.
+/// Subcommands of `group`.
 #[derive(Debug, Subcommand)]
 pub enum GroupCommand {
     /// List the groups.
     List(ListArguments),
-    /// Show members, positions and lag of a group.
+    /// Show the members, committed offsets and lag of a group.
     Describe(DescribeArguments),
-    /// Move a group without members to other offsets.
+    /// Reset the committed offsets of a group that has no members.
     Reset(ResetArguments),
-    /// Delete a group without members, and its positions.
+    /// Delete a group that has no members, including its committed offsets.
     Delete(DeleteArguments),
 }
 
@@ -39,7 +39,7 @@ pub struct ListArguments {
 /// Arguments of `describe`.
 #[derive(Args, Debug)]
 pub struct DescribeArguments {
-    /// The group.
+    /// Group id.
     group: String,
     #[command(flatten)]
     bootstrap: Bootstrap,
@@ -48,18 +48,18 @@ pub struct DescribeArguments {
 /// Arguments of `reset`.
 #[derive(Args, Debug)]
 pub struct ResetArguments {
-    /// The group.
+    /// Group id.
     group: String,
-    /// The topic whose positions move.
+    /// Topic whose offsets are reset.
     #[arg(long)]
     topic: String,
-    /// Where to: earliest, latest, an offset, or a time such as 2026-01-31T12:00:00Z.
+    /// New position: earliest, latest, an offset, or a time such as 2026-01-31T12:00:00Z.
     #[arg(long, value_parser = parse_start)]
     to: StartAt,
-    /// Only these partitions, separated by commas.
+    /// Reset only these partitions, separated by commas.
     #[arg(long, value_delimiter = ',')]
     partitions: Option<Vec<u32>>,
-    /// Only show from where to where each partition would go.
+    /// Show the current and new offsets without changing them.
     #[arg(long)]
     dry_run: bool,
     #[command(flatten)]
@@ -71,7 +71,7 @@ pub struct ResetArguments {
 /// Arguments of `delete`.
 #[derive(Args, Debug)]
 pub struct DeleteArguments {
-    /// The group.
+    /// Group id.
     group: String,
     #[command(flatten)]
     bootstrap: Bootstrap,
@@ -80,14 +80,14 @@ pub struct DeleteArguments {
 }
 
 #[derive(Serialize)]
-struct Deleted<'a> {
+struct DeletedGroup<'a> {
     group: &'a str,
     status: &'static str,
 }
 
-/// The answer to a reset.
+/// The response body of `offsets:reset`.
 #[derive(Debug, Serialize, Deserialize)]
-struct Reset {
+struct ResetResponse {
     topic: String,
     dry_run: bool,
     offsets: Vec<ResetPosition>,
@@ -101,35 +101,35 @@ struct ResetPosition {
 }
 
 #[derive(Serialize)]
-struct Listed {
+struct GroupListing {
     group: String,
     state: String,
     protocol_type: String,
 }
 
 #[derive(Serialize)]
-struct Described {
+struct GroupDescription {
     group: String,
     state: String,
-    members: Vec<DescribedMember>,
-    positions: Vec<DescribedPosition>,
+    members: Vec<MemberDescription>,
+    positions: Vec<PartitionPosition>,
     lag_records: i64,
 }
 
 #[derive(Serialize)]
-struct DescribedMember {
+struct MemberDescription {
     member: String,
     client: String,
     host: String,
 }
 
 #[derive(Serialize)]
-struct DescribedPosition {
+struct PartitionPosition {
     topic: String,
     partition: i32,
-    /// Who reads it now.
+    /// The member to which the partition is assigned.
     member: Option<String>,
-    /// `None` where the group has stored none.
+    /// The committed offset, if any.
     offset: Option<i64>,
     latest: Option<i64>,
     lag_records: Option<i64>,
@@ -150,16 +150,16 @@ pub fn run(command: &GroupCommand, output: &Output) -> Result<(), Failure> {
 async fn list(arguments: &ListArguments, output: &Output) -> Result<(), Failure> {
     let mut client = arguments.bootstrap.connect().await?;
     let groups = client.groups().await?;
-    let listed = groups.iter().map(|group| Listed {
+    let listings = groups.iter().map(|group| GroupListing {
         group: group.group_id.to_string(),
         state: group.group_state.to_string(),
         protocol_type: group.protocol_type.to_string(),
     });
-    output.list(&listed.collect::<Vec<_>>(), |listed| {
-        let rows = listed.iter();
+    output.list(&listings.collect::<Vec<_>>(), |listings| {
+        let rows = listings.iter();
         Table::new(
             ["GROUP", "STATE"],
-            rows.map(|one| [cell(&one.group), cell(&one.state)]),
+            rows.map(|listing| [cell(&listing.group), cell(&listing.state)]),
         )
     })
 }
@@ -170,44 +170,50 @@ async fn reset(arguments: &ResetArguments, output: &Output) -> Result<(), Failur
     if let (Some(partitions), Some(body)) = (&arguments.partitions, body.as_object_mut()) {
         body.insert("partitions".into(), json!(partitions));
     }
-    let brokers = arguments.address.find(&arguments.bootstrap).await?;
-    let path = format!("/v1/groups/{}/offsets:reset", in_path(&arguments.group));
-    let reset: Reset = brokers.post_for(&path, &body)?;
+    let brokers = arguments.address.discover(&arguments.bootstrap).await?;
+    let path = format!(
+        "/v1/groups/{}/offsets:reset",
+        encode_path_segment(&arguments.group)
+    );
+    let reset: ResetResponse = brokers.post_json(&path, &body)?;
     output.result(&reset, |reset| {
-        let rows = reset.offsets.iter().map(|one| {
+        let rows = reset.offsets.iter().map(|position| {
             [
-                cell(one.partition),
-                cell_if(one.previous_offset),
-                cell(one.offset),
+                cell(position.partition),
+                optional_cell(position.previous_offset),
+                cell(position.offset),
             ]
         });
         let table = Table::new(["PARTITION", "FROM", "TO"], rows);
-        let what = match reset.dry_run {
-            true => "nothing was changed; without --dry-run the group would be moved",
-            false => "the group was moved",
+        let summary = match reset.dry_run {
+            true => "dry run, no offsets were changed",
+            false => "offsets were reset",
         };
-        format!("topic {}: {what}\n\n{table}", reset.topic)
+        format!("topic {}: {summary}\n\n{table}", reset.topic)
     })
 }
 
-/// Where to, as HTTP says it.
+/// Converts a position to the `to` field of the HTTP request.
 fn reset_target(to: StartAt) -> Result<Value, Failure> {
-    let not_before_zero = |number: i64| {
+    let non_negative = |number: i64| {
         u64::try_from(number)
-            .map_err(|_| Failure::usage("--to lies before 1970, where no record is"))
+            .map_err(|_| Failure::usage("--to must not be earlier than 1970-01-01"))
     };
     Ok(match to {
         StartAt::Earliest => json!("earliest"),
         StartAt::Latest => json!("latest"),
-        StartAt::Offset(offset) => json!({ "offset": not_before_zero(offset)? }),
-        StartAt::Time(time_ms) => json!({ "time_ms": not_before_zero(time_ms)? }),
+        StartAt::Offset(offset) => json!({ "offset": non_negative(offset)? }),
+        StartAt::Time(time_ms) => json!({ "time_ms": non_negative(time_ms)? }),
     })
 }
 
 async fn delete(arguments: &DeleteArguments, output: &Output) -> Result<(), Failure> {
-    let brokers = arguments.address.find(&arguments.bootstrap).await?;
-    brokers.delete(&format!("/v1/groups/{}", in_path(&arguments.group)))?;
-    let deleted = Deleted {
+    let brokers = arguments.address.discover(&arguments.bootstrap).await?;
+    brokers.delete(&format!(
+        "/v1/groups/{}",
+        encode_path_segment(&arguments.group)
+    ))?;
+    let deleted = DeletedGroup {
         group: &arguments.group,
         status: "deleted",
     };
@@ -218,50 +224,50 @@ async fn delete(arguments: &DeleteArguments, output: &Output) -> Result<(), Fail
 
 async fn describe(arguments: &DescribeArguments, output: &Output) -> Result<(), Failure> {
     let mut client = arguments.bootstrap.connect().await?;
-    let (group, stored) = client.describe_group(&arguments.group).await?;
-    let mut positions: BTreeMap<(String, i32), DescribedPosition> = BTreeMap::new();
-    let mut topics: Vec<&String> = stored.iter().map(|one| &one.topic).collect();
+    let (group, group_offsets) = client.describe_group(&arguments.group).await?;
+    let mut positions: BTreeMap<(String, i32), PartitionPosition> = BTreeMap::new();
+    let mut topics: Vec<&String> = group_offsets.iter().map(|entry| &entry.topic).collect();
     topics.dedup();
     for topic in topics {
-        // The topic may be gone; its positions are shown all the same, without a lag.
+        // If the topic was deleted, its committed offsets are still shown, without lag.
         if let Ok(offsets) = client.partition_offsets(topic).await {
-            // Also those without a position: the group has all of them before it.
-            positions.extend(offsets.into_iter().map(|one| {
-                let position = DescribedPosition {
+            // For a partition without a committed offset, all records count as lag.
+            positions.extend(offsets.into_iter().map(|entry| {
+                let position = PartitionPosition {
                     topic: topic.clone(),
-                    partition: one.partition,
+                    partition: entry.partition,
                     member: None,
                     offset: None,
-                    latest: Some(one.latest),
-                    lag_records: Some(one.latest - one.earliest),
+                    latest: Some(entry.latest),
+                    lag_records: Some(entry.latest - entry.earliest),
                 };
-                ((topic.clone(), one.partition), position)
+                ((topic.clone(), entry.partition), position)
             }));
         }
     }
-    let members = group.members.iter().map(|member| DescribedMember {
+    let members = group.members.iter().map(|member| MemberDescription {
         member: member.member_id.to_string(),
         client: member.client_id.to_string(),
         host: member.client_host.to_string(),
     });
-    for one in stored {
-        let key = (one.topic.clone(), one.partition);
-        let position = positions.entry(key).or_insert(DescribedPosition {
-            topic: one.topic,
-            partition: one.partition,
+    for entry in group_offsets {
+        let key = (entry.topic.clone(), entry.partition);
+        let position = positions.entry(key).or_insert(PartitionPosition {
+            topic: entry.topic,
+            partition: entry.partition,
             member: None,
             offset: None,
             latest: None,
             lag_records: None,
         });
-        position.member = one.member;
-        if let Some(offset) = one.committed {
+        position.member = entry.member;
+        if let Some(offset) = entry.committed {
             position.offset = Some(offset);
             position.lag_records = position.latest.map(|latest| (latest - offset).max(0));
         }
     }
-    let positions: Vec<DescribedPosition> = positions.into_values().collect();
-    let described = Described {
+    let positions: Vec<PartitionPosition> = positions.into_values().collect();
+    let description = GroupDescription {
         group: arguments.group.clone(),
         state: group.group_state.to_string(),
         members: members.collect(),
@@ -271,39 +277,40 @@ async fn describe(arguments: &DescribeArguments, output: &Output) -> Result<(), 
             .sum(),
         positions,
     };
-    output.result(&described, describe_text)
+    output.result(&description, format_description)
 }
 
-fn describe_text(described: &Described) -> String {
-    let behind = match described.positions.is_empty() {
-        true => "nothing committed yet".to_owned(),
+fn format_description(description: &GroupDescription) -> String {
+    let lag = match description.positions.is_empty() {
+        true => "no committed offsets".to_owned(),
         false => format!(
             "{} behind",
-            counted(described.lag_records as u64, "record", "records")
+            pluralize(description.lag_records as u64, "record", "records")
         ),
     };
-    let mut text = format!("group {}: {}, {behind}", described.group, described.state);
-    if !described.members.is_empty() {
-        let members = described.members.iter();
-        let members = members.map(|one| [cell(&one.member), cell(&one.client), cell(&one.host)]);
+    let mut text = format!("group {}: {}, {lag}", description.group, description.state);
+    if !description.members.is_empty() {
+        let members = description.members.iter();
+        let members =
+            members.map(|entry| [cell(&entry.member), cell(&entry.client), cell(&entry.host)]);
         let table = Table::new(["MEMBER", "CLIENT", "HOST"], members);
         text += &format!("\n\n{table}");
     }
-    let positions = described.positions.iter().map(|one| {
-        let tone = match one.lag_records {
-            None | Some(0) => Tone::Plain,
-            Some(_) => Tone::Warning,
+    let positions = description.positions.iter().map(|entry| {
+        let severity = match entry.lag_records {
+            None | Some(0) => Severity::Plain,
+            Some(_) => Severity::Warning,
         };
         [
-            cell(&one.topic),
-            cell(one.partition),
-            cell_if(one.offset),
-            cell_if(one.latest),
-            cell_if(one.lag_records).toned(tone),
-            cell_if(one.member.as_ref()),
+            cell(&entry.topic),
+            cell(entry.partition),
+            optional_cell(entry.offset),
+            optional_cell(entry.latest),
+            optional_cell(entry.lag_records).with_severity(severity),
+            optional_cell(entry.member.as_ref()),
         ]
     });
-    if !described.positions.is_empty() {
+    if !description.positions.is_empty() {
         let table = Table::new(
             ["TOPIC", "PARTITION", "OFFSET", "LATEST", "LAG", "MEMBER"],
             positions,
@@ -320,7 +327,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_reset_goes_where_consume_would_begin() {
+    fn reset_accepts_same_positions_as_consume() {
         for (text, target) in [
             ("earliest", json!("earliest")),
             ("latest", json!("latest")),
@@ -330,7 +337,7 @@ mod tests {
             let to = parse_start(text).unwrap();
             assert_eq!(reset_target(to).unwrap(), target, "{text}");
         }
-        let before = parse_start("1969-12-31").unwrap();
-        assert_eq!(reset_target(before).unwrap_err().code, 2);
+        let before_epoch = parse_start("1969-12-31").unwrap();
+        assert_eq!(reset_target(before_epoch).unwrap_err().code, 2);
     }
 }

@@ -1,4 +1,4 @@
-//! `log verify|inspect`: segment files, read without a broker.
+//! `log verify|inspect`: reads segment files without a broker.
 
 use std::fs;
 use std::io::Read;
@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use bytes::{Bytes, BytesMut};
 use clap::{Args, Subcommand};
 use corelog_batch::{
-    BatchError, BatchHeader, Codec, HEADER_BYTES, open, peek_batch_bytes, scan_records,
+    BatchError, BatchHeader, Codec, HEADER_BYTES, decompress, peek_batch_bytes, scan_records,
     verify_stored_batch,
 };
 use serde::Serialize;
@@ -16,32 +16,32 @@ use crate::failure::Failure;
 use crate::output::{Output, Unit};
 
 const READ_BYTES: usize = 8 << 20;
-/// Largest batch that is believed while reading; above what the broker accepts.
+/// Limit on a batch length read from a file. Exceeds the broker's own limit.
 const BATCH_BYTES_MAX: usize = 64 << 20;
-/// Largest size that a compressed body may open to.
-const OPENED_BYTES_MAX: usize = 256 << 20;
+/// Maximum decompressed size of a batch.
+const DECOMPRESSED_BYTES_MAX: usize = 256 << 20;
 const SEGMENT_EXTENSION: &str = "log";
-/// Digits of a segment's name.
+/// Number of digits in a segment's file name.
 const OFFSET_DIGITS: usize = 20;
 
-/// What to do with segment files.
+/// Subcommands of `log`.
 #[derive(Debug, Subcommand)]
 pub enum LogCommand {
-    /// Verify every batch: checksum, records, and offsets that continue.
+    /// Verify the checksum, records and offset continuity of every batch.
     Verify(LogArguments),
     /// Print the header of every batch.
     Inspect(LogArguments),
 }
 
-/// Arguments of both.
+/// Arguments of `verify` and `inspect`.
 #[derive(Args, Debug)]
 pub struct LogArguments {
-    /// Segment files, or folders: all segments below them.
+    /// Segment files, or directories to search recursively.
     #[arg(required = true)]
     paths: Vec<PathBuf>,
 }
 
-/// What one segment holds.
+/// The summary of one segment.
 #[derive(Debug, Default, Serialize)]
 struct SegmentReport {
     segment: String,
@@ -50,12 +50,12 @@ struct SegmentReport {
     bytes: u64,
     first_offset: Option<i64>,
     next_offset: Option<i64>,
-    /// Zeros behind the last batch, written ahead of need.
+    /// Preallocated zeros after the last batch.
     preallocated_bytes: u64,
     problem: Option<String>,
 }
 
-/// One batch.
+/// The header fields and position of one batch.
 #[derive(Debug, Serialize)]
 struct BatchRow {
     segment: String,
@@ -84,8 +84,8 @@ pub fn run(command: &LogCommand, output: &Output) -> Result<(), Failure> {
     }
     if segments.is_empty() {
         return Err(Failure::new(format!(
-            "{}: there are no segments (*.{SEGMENT_EXTENSION}); give a segment, a partition's folder or a data \
-             directory",
+            "no segments (*.{SEGMENT_EXTENSION}) found in {}; specify a segment file, a \
+             partition directory or a data directory",
             arguments
                 .paths
                 .iter()
@@ -94,65 +94,67 @@ pub fn run(command: &LogCommand, output: &Output) -> Result<(), Failure> {
                 .join(", ")
         )));
     }
-    let sizes = segments.iter().map(|(_, bytes)| *bytes).sum();
-    let bar = output.progress(Some(sizes).filter(|_| !is_inspecting), Unit::Bytes);
-    let mut damaged = 0;
-    let mut before: Option<(PathBuf, Option<i64>)> = None;
+    let total_bytes = segments.iter().map(|(_, bytes)| *bytes).sum();
+    let bar = output.progress(Some(total_bytes).filter(|_| !is_inspecting), Unit::Bytes);
+    let mut corrupt_count = 0;
+    let mut previous: Option<(PathBuf, Option<i64>)> = None;
     for (path, _) in &segments {
         let mut on_batch = |row: BatchRow| match is_inspecting {
-            true => output.result(&row, row_text),
+            true => output.result(&row, format_row),
             false => {
                 bar.inc(row.bytes as u64);
                 Ok(())
             }
         };
         let mut report = match read_segment(path, &mut on_batch) {
-            // Retention has removed it since the folder was listed.
+            // Retention deleted the segment after the directory was listed.
             Err(_) if !path.exists() => continue,
             report => report?,
         };
-        // One without batches begins and ends where its name says.
-        let named = path
+        // An empty segment starts and ends at the offset in its file name.
+        let name_offset = path
             .file_stem()
             .and_then(|stem| stem.to_str()?.parse().ok());
-        let first_offset = report.first_offset.or(named);
-        let folder = path.parent().map(Path::to_path_buf).unwrap_or_default();
-        if let Some((last_folder, Some(expected))) = &before
-            && *last_folder == folder
+        let first_offset = report.first_offset.or(name_offset);
+        let directory = path.parent().map(Path::to_path_buf).unwrap_or_default();
+        if let Some((last_directory, Some(expected))) = &previous
+            && *last_directory == directory
             && first_offset.is_some_and(|first| first != *expected)
         {
-            let problem = format!("begins where the segment before it does not end, at {expected}");
+            let problem =
+                format!("does not start at offset {expected}, where the previous segment ends");
             report.problem.get_or_insert(problem);
         }
-        before = Some((folder, report.next_offset.or(named)));
-        damaged += u64::from(report.problem.is_some());
+        previous = Some((directory, report.next_offset.or(name_offset)));
+        corrupt_count += u64::from(report.problem.is_some());
         if !is_inspecting || report.problem.is_some() {
-            bar.suspend(|| output.result(&report, report_text))?;
+            bar.suspend(|| output.result(&report, format_report))?;
         }
     }
     bar.finish_and_clear();
-    if damaged == 0 {
+    if corrupt_count == 0 {
         return Ok(());
     }
     Err(Failure::new(format!(
-        "{damaged} of {} segments have a problem; keep copies of the files before anything else. A broker \
-         that runs may still be writing the last segment: stop it and look again",
+        "{corrupt_count} of {} segments failed verification; back up the files before changing \
+         anything. If the broker is running, it may still be writing the last segment: stop it \
+         and retry",
         segments.len()
     )))
 }
 
-/// Segments at or below `path` with their sizes, in the order of their paths.
+/// Collects the segments at or below `path` with their sizes, sorted by path.
 fn find_segments(path: &Path, found: &mut Vec<(PathBuf, u64)>) -> Result<(), Failure> {
-    let failed = |error| Failure::io(path.display(), &error);
-    let metadata = fs::symlink_metadata(path).map_err(failed)?;
+    let io_error = |error| Failure::io(path.display(), &error);
+    let metadata = fs::symlink_metadata(path).map_err(io_error)?;
     if metadata.is_file() {
         found.push((path.to_path_buf(), metadata.len()));
         return Ok(());
     }
     let mut entries = Vec::new();
-    for entry in fs::read_dir(path).map_err(failed)? {
-        let entry = entry.map_err(failed)?;
-        let kind = entry.file_type().map_err(failed)?;
+    for entry in fs::read_dir(path).map_err(io_error)? {
+        let entry = entry.map_err(io_error)?;
+        let kind = entry.file_type().map_err(io_error)?;
         if kind.is_dir() || (kind.is_file() && is_segment(&entry.path())) {
             entries.push(entry.path());
         }
@@ -163,10 +165,12 @@ fn find_segments(path: &Path, found: &mut Vec<(PathBuf, u64)>) -> Result<(), Fai
         .try_for_each(|entry| find_segments(entry, found))
 }
 
-/// Whether a file is named as segments are, by its first offset. Logs of another kind may lie beside them.
+/// Whether the file name is a base offset with the segment extension. Text logs use the same
+/// extension.
 fn is_segment(path: &Path) -> bool {
     let stem = path.file_stem().and_then(|stem| stem.to_str());
-    path.extension().is_some_and(|it| it == SEGMENT_EXTENSION)
+    path.extension()
+        .is_some_and(|extension| extension == SEGMENT_EXTENSION)
         && stem.is_some_and(|stem| {
             stem.len() == OFFSET_DIGITS && stem.bytes().all(|byte| byte.is_ascii_digit())
         })
@@ -178,46 +182,46 @@ fn read_segment(
     on_batch: &mut impl FnMut(BatchRow) -> Result<(), Failure>,
 ) -> Result<SegmentReport, Failure> {
     let name = path.display().to_string();
-    let failed = |error| Failure::io(&name, &error);
-    let mut file = fs::File::open(path).map_err(failed)?;
+    let io_error = |error| Failure::io(&name, &error);
+    let mut file = fs::File::open(path).map_err(io_error)?;
     let mut report = SegmentReport {
         segment: name.clone(),
         ..SegmentReport::default()
     };
-    let named = path
+    let name_offset = path
         .file_stem()
         .and_then(|stem| stem.to_str())
         .and_then(|stem| stem.parse::<i64>().ok());
-    let mut expected = named;
-    let mut held = BytesMut::new();
-    let mut is_at_end = false;
+    let mut expected = name_offset;
+    let mut buffer = BytesMut::new();
+    let mut is_eof = false;
     loop {
-        let wanted = match peek_batch_bytes(&held) {
+        let needed_bytes = match peek_batch_bytes(&buffer) {
             Some(bytes) => bytes.min(BATCH_BYTES_MAX),
             None => HEADER_BYTES,
         };
-        if held.len() < wanted && !is_at_end {
-            let start = held.len();
-            held.resize(start + READ_BYTES, 0);
-            let read = file.read(&mut held[start..]).map_err(failed)?;
-            held.truncate(start + read);
-            is_at_end = read == 0;
+        if buffer.len() < needed_bytes && !is_eof {
+            let start = buffer.len();
+            buffer.resize(start + READ_BYTES, 0);
+            let read = file.read(&mut buffer[start..]).map_err(io_error)?;
+            buffer.truncate(start + read);
+            is_eof = read == 0;
             continue;
         }
-        if held.iter().take(wanted).all(|byte| *byte == 0) {
-            let rest = zeros_to_the_end(&held, &mut file).map_err(failed)?;
+        if buffer.iter().take(needed_bytes).all(|byte| *byte == 0) {
+            let rest = count_trailing_zeros(&buffer, &mut file).map_err(io_error)?;
             match rest {
                 Ok(zeros) => report.preallocated_bytes = zeros,
-                Err(after) => {
+                Err(distance) => {
                     report.problem = Some(format!(
-                        "at position {}: bytes {after} behind the last batch are not zero",
+                        "at position {}: nonzero data {distance} bytes after the last batch",
                         report.bytes
                     ));
                 }
             }
             return Ok(report);
         }
-        let batch = held.split_to(wanted.min(held.len())).freeze();
+        let batch = buffer.split_to(needed_bytes.min(buffer.len())).freeze();
         match check_batch(&batch, expected) {
             Ok(header) => {
                 on_batch(row(&name, report.bytes, &header))?;
@@ -237,31 +241,32 @@ fn read_segment(
     }
 }
 
-/// How many zeros there are if nothing else follows; otherwise where something else begins.
-fn zeros_to_the_end(held: &[u8], file: &mut fs::File) -> std::io::Result<Result<u64, u64>> {
+/// Returns `Ok(length)` if `buffer` and the rest of the file are all zeros, and otherwise
+/// `Err(distance)` to the first nonzero byte.
+fn count_trailing_zeros(buffer: &[u8], file: &mut fs::File) -> std::io::Result<Result<u64, u64>> {
     let mut count = 0;
-    let mut piece = held.to_vec();
+    let mut chunk = buffer.to_vec();
     loop {
-        if let Some(other) = piece.iter().position(|byte| *byte != 0) {
-            return Ok(Err(count + other as u64));
+        if let Some(index) = chunk.iter().position(|byte| *byte != 0) {
+            return Ok(Err(count + index as u64));
         }
-        count += piece.len() as u64;
-        piece.clear();
-        file.take(READ_BYTES as u64).read_to_end(&mut piece)?;
-        if piece.is_empty() {
+        count += chunk.len() as u64;
+        chunk.clear();
+        file.take(READ_BYTES as u64).read_to_end(&mut chunk)?;
+        if chunk.is_empty() {
             return Ok(Ok(count));
         }
     }
 }
 
 fn check_batch(batch: &Bytes, expected: Option<i64>) -> Result<BatchHeader, String> {
-    let words = |error: BatchError| error.to_string();
-    let header = verify_stored_batch(batch).map_err(words)?;
-    let body = open(batch, OPENED_BYTES_MAX).map_err(words)?;
-    scan_records(&header, &body).map_err(words)?;
+    let to_message = |error: BatchError| error.to_string();
+    let header = verify_stored_batch(batch).map_err(to_message)?;
+    let body = decompress(batch, DECOMPRESSED_BYTES_MAX).map_err(to_message)?;
+    scan_records(&header, &body).map_err(to_message)?;
     match expected {
         Some(expected) if header.base_offset != expected => Err(format!(
-            "offset {} where {expected} is due",
+            "found offset {}, expected {expected}",
             header.base_offset
         )),
         _ => Ok(header),
@@ -287,9 +292,9 @@ fn row(segment: &str, position: u64, header: &BatchHeader) -> BatchRow {
     }
 }
 
-fn row_text(row: &BatchRow) -> String {
+fn format_row(row: &BatchRow) -> String {
     format!(
-        "{} @{}: offsets {} to {}, {} records, {} bytes, epoch {}, {}, producer {}/{} from {}",
+        "{} @{}: offsets {} to {}, {} records, {} bytes, epoch {}, {}, producer {}/{}, sequence {}",
         row.segment,
         row.position,
         row.base_offset,
@@ -304,7 +309,7 @@ fn row_text(row: &BatchRow) -> String {
     )
 }
 
-fn report_text(report: &SegmentReport) -> String {
+fn format_report(report: &SegmentReport) -> String {
     let offsets = match (report.first_offset, report.next_offset) {
         (Some(first), Some(next)) => format!("offsets {first} up to {next}"),
         _ => "no batches".to_owned(),
@@ -340,33 +345,33 @@ mod tests {
     }
 
     fn report(name: &str, bytes: &[u8]) -> SegmentReport {
-        let folder =
+        let directory =
             std::env::temp_dir().join(format!("corelog-log-{name}-{}", std::process::id()));
-        fs::create_dir_all(&folder).unwrap();
-        let path = folder.join("00000000000000000004.log");
+        fs::create_dir_all(&directory).unwrap();
+        let path = directory.join("00000000000000000004.log");
         fs::write(&path, bytes).unwrap();
         let report = read_segment(&path, &mut |_| Ok(())).unwrap();
-        fs::remove_dir_all(&folder).unwrap();
+        fs::remove_dir_all(&directory).unwrap();
         report
     }
 
     #[test]
-    fn a_text_log_beside_segments_is_none() {
-        let folder = std::env::temp_dir().join(format!("corelog-logs-{}", std::process::id()));
-        let partition = folder.join("zone-a/0");
+    fn text_logs_are_not_treated_as_segments() {
+        let directory = std::env::temp_dir().join(format!("corelog-logs-{}", std::process::id()));
+        let partition = directory.join("zone-a/0");
         fs::create_dir_all(&partition).unwrap();
         let segment = partition.join("00000000000000000004.log");
-        for file in [&segment, &folder.join("zone-a.log")] {
+        for file in [&segment, &directory.join("zone-a.log")] {
             fs::write(file, "text").unwrap();
         }
         let mut found = Vec::new();
-        find_segments(&folder, &mut found).unwrap();
-        fs::remove_dir_all(&folder).unwrap();
+        find_segments(&directory, &mut found).unwrap();
+        fs::remove_dir_all(&directory).unwrap();
         assert_eq!(found, [(segment, 4)]);
     }
 
     #[test]
-    fn a_whole_segment_with_zeros_behind_it_is_fine() {
+    fn segment_with_trailing_zeros_is_valid() {
         let bytes = [batch(4), batch(6), vec![0; 10_000]].concat();
         let report = report("whole", &bytes);
         assert_eq!(report.problem, None);
@@ -376,14 +381,14 @@ mod tests {
     }
 
     #[test]
-    fn an_offset_that_does_not_continue_is_a_problem() {
+    fn detects_offset_gap() {
         let report = report("gap", &[batch(4), batch(7)].concat());
-        assert!(report.problem.unwrap().contains("offset 7 where 6 is due"));
+        assert!(report.problem.unwrap().contains("offset 7, expected 6"));
         assert_eq!(report.batches, 1);
     }
 
     #[test]
-    fn a_flipped_bit_is_a_problem() {
+    fn detects_flipped_bit() {
         let mut bytes = [batch(4), batch(6)].concat();
         let last = bytes.len() - 1;
         bytes[last] ^= 1;
@@ -393,10 +398,10 @@ mod tests {
     }
 
     #[test]
-    fn a_torn_batch_and_bytes_behind_zeros_are_problems() {
+    fn detects_torn_batch_and_data_after_zeros() {
         let torn = [batch(4), batch(6)[..30].to_vec()].concat();
         assert!(report("torn", &torn).problem.is_some());
-        let behind = [batch(4), vec![0; 200], vec![7]].concat();
-        assert!(report("behind", &behind).problem.is_some());
+        let trailing_data = [batch(4), vec![0; 200], vec![7]].concat();
+        assert!(report("behind", &trailing_data).problem.is_some());
     }
 }

@@ -1,4 +1,4 @@
-//! One module for each family of commands.
+//! Subcommand implementations, one module per command group.
 
 pub mod broker;
 pub mod cluster;
@@ -11,7 +11,7 @@ pub mod time;
 pub mod topic;
 mod topic_changes;
 pub mod tune;
-pub mod web;
+pub mod http_client;
 pub mod zones;
 
 use clap::Args;
@@ -22,21 +22,21 @@ use corelog_shard::Endpoint;
 
 use crate::failure::Failure;
 
-/// Which broker to talk to.
+/// The Kafka addresses used to discover the cluster.
 #[derive(Args, Clone, Debug)]
 pub struct Bootstrap {
-    /// Brokers to ask first: HOST:PORT, or several separated by commas.
+    /// Bootstrap brokers, as a comma-separated list of HOST:PORT.
     #[arg(long, env = "CORELOG_BOOTSTRAP", default_value = "127.0.0.1:9092")]
     pub bootstrap: String,
 }
 
 impl Bootstrap {
-    /// A client of that cluster.
+    /// Connects a client with default settings.
     pub async fn connect(&self) -> Result<Client, Failure> {
         self.connect_with(ClientSettings::default()).await
     }
 
-    /// A client with other settings.
+    /// Connects a client with the given settings.
     pub async fn connect_with(&self, settings: ClientSettings) -> Result<Client, Failure> {
         let addresses = parse_addresses("--bootstrap", &self.bootstrap)?;
         Ok(Client::connect(&addresses.join(","), settings).await?)
@@ -46,19 +46,19 @@ impl Bootstrap {
 /// Validates the comma-separated `HOST:PORT` list given for `flag`.
 fn parse_addresses(flag: &str, text: &str) -> Result<Vec<String>, Failure> {
     match Endpoint::parse_list(text) {
-        Ok(list) if list.is_empty() => Err(Failure::usage(format!("{flag}: give HOST:PORT"))),
+        Ok(list) if list.is_empty() => Err(Failure::usage(format!("{flag}: expected HOST:PORT"))),
         Ok(list) => Ok(list.iter().map(Endpoint::to_string).collect()),
         Err(error) => Err(Failure::usage(format!("{flag}: {error}"))),
     }
 }
 
-/// Whether a topic has this partition.
-fn check_partition(topic: &str, known: &TopicMetadata, partition: i32) -> Result<(), Failure> {
-    if known.partitions.contains_key(&partition) {
+/// Returns a usage error if the topic does not have this partition.
+fn check_partition(topic: &str, metadata: &TopicMetadata, partition: i32) -> Result<(), Failure> {
+    if metadata.partitions.contains_key(&partition) {
         return Ok(());
     }
     Err(Failure::usage(format!(
-        "topic {topic} has {} partitions, counted from 0, and no {partition}",
-        known.partitions.len()
+        "topic {topic} has no partition {partition}; it has {} partitions, numbered from 0",
+        metadata.partitions.len()
     )))
 }

@@ -1,11 +1,11 @@
-//! `publish`: lines to records.
+//! `publish`: publishes each input line as a record.
 
 use std::collections::VecDeque;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use clap::Args;
-use corelog_client::core::{ProducerSettings, PublishError, Receipt, RecordToPublish};
+use corelog_client::core::{ProducerRecord, ProducerSettings, PublishError, Receipt};
 use corelog_client::tokio::{Delivery, Producer};
 use indicatif::ProgressBar;
 use serde::Serialize;
@@ -19,13 +19,13 @@ use crate::output::{Output, Unit};
 use crate::signals::{StopRequest, runtime};
 
 const READ_BYTES: usize = 256 << 10;
-/// How often signals are looked at while acknowledgements are awaited.
-const SETTLE_LOOK: Duration = Duration::from_millis(250);
-/// How long that goes on without a word.
-const SETTLE_SILENCE: Duration = Duration::from_secs(3);
-/// How long acknowledgements may still take once the end was asked for.
-const STOP_PATIENCE: Duration = Duration::from_secs(2);
-/// Most lines whose outcome is open or was not looked at.
+/// Interval between signal checks while waiting for acknowledgments.
+const DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// Time to wait for acknowledgments before printing a notice.
+const DRAIN_NOTICE_DELAY: Duration = Duration::from_secs(3);
+/// Time to wait for acknowledgments after a shutdown request.
+const STOP_TIMEOUT: Duration = Duration::from_secs(2);
+/// Maximum deliveries that are in flight or whose outcome has not been collected.
 const DELIVERIES_MAX: usize = 100_000;
 /// No topic accepts a longer line.
 const LINE_BYTES_MAX: usize = 32 << 20;
@@ -33,24 +33,24 @@ const LINE_BYTES_MAX: usize = 32 << 20;
 /// Arguments of `publish`.
 #[derive(Args, Debug)]
 pub struct PublishArguments {
-    /// The topic.
+    /// Topic name.
     topic: String,
-    /// The file to read; without it the standard input.
+    /// Input file. Defaults to standard input.
     #[arg(long)]
     file: Option<PathBuf>,
-    /// Which field of each line is its key, from 1. The record's value is the whole line.
+    /// Use this field of each line as the key, numbered from 1. The value is the whole line.
     #[arg(long, conflicts_with = "key", value_parser = clap::value_parser!(u32).range(1..))]
     key_field: Option<u32>,
-    /// What stands between fields; a tab without it.
+    /// Field separator. Defaults to a tab.
     #[arg(long, default_value = "\t", requires = "key_field")]
     field_separator: String,
-    /// One key for every record.
+    /// Use this key for all records.
     #[arg(long)]
     key: Option<String>,
-    /// The partition; without it the key's, or any.
+    /// Target partition. By default the key selects it; records without a key go to any partition.
     #[arg(long)]
     partition: Option<i32>,
-    /// Largest batch in bytes. A longer line is sent in its own batch.
+    /// Maximum batch size in bytes. A longer line is sent in its own batch.
     #[arg(long, default_value_t = 256 << 10)]
     batch_bytes: usize,
     /// How long a batch waits for more lines, in milliseconds.
@@ -60,7 +60,7 @@ pub struct PublishArguments {
     bootstrap: Bootstrap,
 }
 
-/// What came of it.
+/// Totals printed on exit.
 #[derive(Debug, Default, Serialize)]
 struct Summary {
     records: u64,
@@ -71,8 +71,8 @@ struct Summary {
 }
 
 impl Summary {
-    /// Records whose outcome was counted.
-    fn told(&self) -> u64 {
+    /// The number of records whose outcome has been recorded.
+    fn completed(&self) -> u64 {
         self.acknowledged + self.failed + self.unknown
     }
 }
@@ -81,7 +81,7 @@ impl Summary {
 pub fn run(arguments: &PublishArguments, output: &Output) -> Result<(), Failure> {
     let runtime = runtime()?;
     let published = runtime.block_on(publish(arguments, output));
-    // A read of the standard input may wait for ever, and cannot be called off.
+    // A read from standard input can block indefinitely and cannot be canceled.
     runtime.shutdown_background();
     published
 }
@@ -100,7 +100,7 @@ async fn publish(arguments: &PublishArguments, output: &Output) -> Result<(), Fa
         },
     );
     let bar = output.progress(total, Unit::Bytes);
-    let mut publishing = Publishing {
+    let mut publisher = Publisher {
         arguments,
         producer,
         deliveries: VecDeque::new(),
@@ -110,35 +110,35 @@ async fn publish(arguments: &PublishArguments, output: &Output) -> Result<(), Fa
     };
     let read = tokio::select! {
         biased;
-        // A line whose end has not been read is no record.
+        // A partially read line is discarded.
         () = stop.until_requested() => Ok(false),
-        read = publishing.read_lines(&mut source) => read.map(|()| true),
+        read = publisher.read_lines(&mut source) => read.map(|()| true),
     };
-    // What was taken is settled also when reading failed.
-    publishing.settle(&stop, output).await?;
-    publishing.bar.finish_and_clear();
-    let is_read = read.map_err(|failure| {
+    // Wait for the enqueued records even if reading failed.
+    publisher.drain(&stop, output).await?;
+    publisher.bar.finish_and_clear();
+    let reached_eof = read.map_err(|failure| {
         Failure::new(format!(
-            "{}; the {} lines before it were published, {} of them acknowledged",
-            failure.message, publishing.summary.records, publishing.summary.acknowledged
+            "{}; the preceding {} lines were sent and {} were acknowledged",
+            failure.message, publisher.summary.records, publisher.summary.acknowledged
         ))
     })?;
-    output.result(&publishing.summary, |summary| {
+    output.result(&publisher.summary, |summary| {
         format!(
             "{} records acknowledged of {} ({} bytes)",
             summary.acknowledged, summary.records, summary.bytes
         )
     })?;
-    match publishing.first_failure {
-        // Standard input has no other end where somebody types.
-        None if is_read || arguments.file.is_none() => Ok(()),
+    match publisher.first_failure {
+        // Ctrl-C is a normal way to end interactive input.
+        None if reached_eof || arguments.file.is_none() => Ok(()),
         None => Err(Failure::interrupted(format!(
             "interrupted after line {}: the rest of the file was not published",
-            publishing.summary.records
+            publisher.summary.records
         ))),
         Some(first) => Err(Failure::new(format!(
-            "{} records were not stored and of {} it is not known; the first: {first}",
-            publishing.summary.failed, publishing.summary.unknown
+            "{} records failed, {} unconfirmed; first error: {first}",
+            publisher.summary.failed, publisher.summary.unknown
         ))),
     }
 }
@@ -152,32 +152,32 @@ async fn open(arguments: &PublishArguments) -> Result<(Source, Option<u64>), Fai
             None,
         ));
     };
-    let failed = |error| Failure::io(path.display(), &error);
-    let file = File::open(path).await.map_err(failed)?;
-    let bytes = file.metadata().await.map_err(failed)?.len();
+    let io_error = |error| Failure::io(path.display(), &error);
+    let file = File::open(path).await.map_err(io_error)?;
+    let bytes = file.metadata().await.map_err(io_error)?.len();
     Ok((
         Box::new(BufReader::with_capacity(READ_BYTES, file)),
         Some(bytes),
     ))
 }
 
-struct Publishing<'a> {
+struct Publisher<'a> {
     arguments: &'a PublishArguments,
     producer: Producer,
-    /// Of the last lines, in their order.
+    /// Outstanding deliveries, in input order.
     deliveries: VecDeque<Delivery>,
     summary: Summary,
     first_failure: Option<String>,
     bar: ProgressBar,
 }
 
-impl Publishing<'_> {
+impl Publisher<'_> {
     async fn read_lines(&mut self, source: &mut Source) -> Result<(), Failure> {
         // The start of a line whose end has not been read yet.
-        let mut start: Vec<u8> = Vec::new();
+        let mut partial_line: Vec<u8> = Vec::new();
         loop {
             let chunk = source.fill_buf().await;
-            let chunk = chunk.map_err(|error| Failure::io("reading lines", &error))?;
+            let chunk = chunk.map_err(|error| Failure::io("failed to read input", &error))?;
             if chunk.is_empty() {
                 break;
             }
@@ -186,32 +186,32 @@ impl Publishing<'_> {
             while let Some(end) = rest.iter().position(|byte| *byte == b'\n') {
                 let (line, after) = rest.split_at(end);
                 rest = after.get(1..).unwrap_or_default();
-                if start.is_empty() {
-                    self.line(line).await?;
+                if partial_line.is_empty() {
+                    self.publish_line(line).await?;
                 } else {
-                    start.extend_from_slice(line);
-                    self.line(&start).await?;
-                    start.clear();
+                    partial_line.extend_from_slice(line);
+                    self.publish_line(&partial_line).await?;
+                    partial_line.clear();
                 }
             }
-            if start.len() + rest.len() > LINE_BYTES_MAX {
+            if partial_line.len() + rest.len() > LINE_BYTES_MAX {
                 return Err(Failure::new(format!(
                     "line {} is longer than {LINE_BYTES_MAX} bytes; is this a text file?",
                     self.summary.records + 1
                 )));
             }
-            start.extend_from_slice(rest);
+            partial_line.extend_from_slice(rest);
             source.consume(chunk_bytes);
             self.bar.inc(chunk_bytes as u64);
-            self.take_outcomes();
+            self.collect_outcomes();
         }
-        if !start.is_empty() {
-            self.line(&start).await?;
+        if !partial_line.is_empty() {
+            self.publish_line(&partial_line).await?;
         }
         Ok(())
     }
 
-    async fn line(&mut self, line: &[u8]) -> Result<(), Failure> {
+    async fn publish_line(&mut self, line: &[u8]) -> Result<(), Failure> {
         let arguments = self.arguments;
         let number = self.summary.records + 1;
         let key = match (&arguments.key, arguments.key_field) {
@@ -227,74 +227,80 @@ impl Publishing<'_> {
             }
             (None, None) => None,
         };
-        let record = RecordToPublish {
+        let record = ProducerRecord {
             partition: arguments.partition,
             key,
             value: Some(line),
-            ..RecordToPublish::to(&arguments.topic)
+            ..ProducerRecord::to(&arguments.topic)
         };
-        let taken = self.producer.enqueue(&record).await;
-        let delivery =
-            taken.map_err(|error| Failure::new(format!("line {number}: {}", error.failure())))?;
+        let enqueued = self.producer.enqueue(&record).await;
+        let delivery = enqueued
+            .map_err(|error| Failure::new(format!("line {number}: {}", error.failure())))?;
         self.deliveries.push_back(delivery);
         self.summary.records += 1;
         self.summary.bytes += line.len() as u64;
-        // A signal may end this wait: whatever was taken is counted by now, and what is waited for keeps its place.
+        // This wait is cancel safe: the new record is already counted, and the oldest delivery
+        // stays queued until it completes.
         if self.deliveries.len() > DELIVERIES_MAX
             && let Some(oldest) = self.deliveries.front_mut()
         {
             let outcome = oldest.await;
             self.deliveries.pop_front();
-            self.count(outcome);
+            self.record_outcome(outcome);
         }
         Ok(())
     }
 
-    /// Waits for what is not acknowledged yet. Whoever asks for the end meanwhile does not wait for long.
-    async fn settle(&mut self, stop: &StopRequest, output: &Output) -> Result<(), Failure> {
-        let began = Instant::now();
-        let mut asked_to_stop = None;
-        let mut is_told = false;
+    /// Waits for outstanding acknowledgments, for at most [`STOP_TIMEOUT`] after a shutdown
+    /// request.
+    async fn drain(&mut self, stop: &StopRequest, output: &Output) -> Result<(), Failure> {
+        let started_at = Instant::now();
+        let mut stop_requested_at = None;
+        let mut is_notice_printed = false;
         loop {
-            let settled = timeout(SETTLE_LOOK, self.producer.flush()).await;
-            self.take_outcomes();
-            if settled.is_ok() {
+            let flushed = timeout(DRAIN_POLL_INTERVAL, self.producer.flush()).await;
+            self.collect_outcomes();
+            if flushed.is_ok() {
                 return Ok(());
             }
-            if !is_told && began.elapsed() >= SETTLE_SILENCE {
-                is_told = true;
-                output.note("waiting for acknowledgements: the topic's brokers take no records now (see `corelog cluster health`); Ctrl-C gives up");
+            if !is_notice_printed && started_at.elapsed() >= DRAIN_NOTICE_DELAY {
+                is_notice_printed = true;
+                output.note(
+                    "waiting for acknowledgments: the topic's brokers are not accepting records \
+                 (see `corelog cluster health`); press Ctrl-C to abort",
+                );
             }
             if stop.is_requested() {
-                let asked = asked_to_stop.get_or_insert_with(Instant::now);
-                if asked.elapsed() >= STOP_PATIENCE {
-                    self.summary.unknown += self.summary.records - self.summary.told();
-                    self.first_failure
-                        .get_or_insert_with(|| String::from("not acknowledged before the end"));
+                let requested_at = stop_requested_at.get_or_insert_with(Instant::now);
+                if requested_at.elapsed() >= STOP_TIMEOUT {
+                    self.summary.unknown += self.summary.records - self.summary.completed();
+                    self.first_failure.get_or_insert_with(|| {
+                        String::from("interrupted while waiting for acknowledgment")
+                    });
                     return Ok(());
                 }
             }
         }
     }
 
-    /// Counts what is known of the oldest lines.
-    fn take_outcomes(&mut self) {
+    /// Records the outcomes of the completed deliveries at the front of the queue.
+    fn collect_outcomes(&mut self) {
         while let Some(oldest) = self.deliveries.front_mut()
             && let Some(outcome) = oldest.take_outcome()
         {
             self.deliveries.pop_front();
-            self.count(outcome);
+            self.record_outcome(outcome);
         }
     }
 
-    fn count(&mut self, outcome: Result<Receipt, PublishError>) {
-        let line = self.summary.told() + 1;
-        let count = match &outcome {
+    fn record_outcome(&mut self, outcome: Result<Receipt, PublishError>) {
+        let line = self.summary.completed() + 1;
+        let counter = match &outcome {
             Ok(_) => &mut self.summary.acknowledged,
-            Err(PublishError::No(_)) => &mut self.summary.failed,
+            Err(PublishError::Failed(_)) => &mut self.summary.failed,
             Err(PublishError::Unknown(_)) => &mut self.summary.unknown,
         };
-        *count += 1;
+        *counter += 1;
         if let Err(error) = outcome {
             let failure = error.failure();
             self.first_failure
@@ -303,7 +309,7 @@ impl Publishing<'_> {
     }
 }
 
-/// Field `number`, from 1.
+/// Returns field `number` of `line`, counting from 1.
 fn nth_field<'a>(line: &'a [u8], separator: &[u8], number: u32) -> Option<&'a [u8]> {
     let mut rest = line;
     for _ in 1..number {
@@ -312,13 +318,13 @@ fn nth_field<'a>(line: &'a [u8], separator: &[u8], number: u32) -> Option<&'a [u
     rest.get(..find(rest, separator).unwrap_or(rest.len()))
 }
 
-fn find(bytes: &[u8], sought: &[u8]) -> Option<usize> {
-    if sought.is_empty() {
+fn find(bytes: &[u8], needle: &[u8]) -> Option<usize> {
+    if needle.is_empty() {
         return None;
     }
     bytes
-        .windows(sought.len())
-        .position(|window| window == sought)
+        .windows(needle.len())
+        .position(|window| window == needle)
 }
 
 #[cfg(test)]
@@ -326,7 +332,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn fields_are_counted_from_one_and_a_missing_one_is_none() {
+    fn nth_field_is_one_based_and_none_if_missing() {
         let line = b"a, b, ,d";
         assert_eq!(nth_field(line, b", ", 1), Some(&b"a"[..]));
         assert_eq!(nth_field(line, b", ", 2), Some(&b"b"[..]));

@@ -1,4 +1,5 @@
-//! `completion` and `man`: what the definition of the command line is good for beside parsing.
+//! `completion` and `man`: generate shell completions and manual pages from the command-line
+//! definition.
 
 use std::fs;
 use std::io::{self, Write};
@@ -14,14 +15,14 @@ use crate::output::Output;
 /// Arguments of `completion`.
 #[derive(Args, Debug)]
 pub struct CompletionArguments {
-    /// The shell.
+    /// Target shell.
     #[arg(value_enum)]
-    shell: KnownShell,
+    shell: SupportedShell,
 }
 
-/// Shells whose completion is tried out.
+/// Shells whose completion scripts are tested.
 #[derive(Clone, Copy, Debug, ValueEnum)]
-enum KnownShell {
+enum SupportedShell {
     Bash,
     Zsh,
     Fish,
@@ -30,43 +31,54 @@ enum KnownShell {
 /// Arguments of `man`.
 #[derive(Args, Debug)]
 pub struct ManArguments {
-    /// Folder for the pages; it is made if it is not there.
-    folder: PathBuf,
+    /// Output directory. Created if it does not exist.
+    directory: PathBuf,
 }
 
 #[derive(Serialize)]
-struct Written {
+struct ManSummary {
     folder: String,
     pages: usize,
 }
 
-/// Prints a script that the shell reads.
-pub fn completion(mut line: Command, arguments: &CompletionArguments) -> Result<(), Failure> {
+/// Prints the completion script for a shell.
+pub fn completion(mut command: Command, arguments: &CompletionArguments) -> Result<(), Failure> {
     let shell = match arguments.shell {
-        KnownShell::Bash => Shell::Bash,
-        KnownShell::Zsh => Shell::Zsh,
-        KnownShell::Fish => Shell::Fish,
+        SupportedShell::Bash => Shell::Bash,
+        SupportedShell::Zsh => Shell::Zsh,
+        SupportedShell::Fish => Shell::Fish,
     };
     let mut script = Vec::new();
-    clap_complete::generate(shell, &mut line, "corelog", &mut script);
+    clap_complete::generate(shell, &mut command, "corelog", &mut script);
     io::stdout().lock().write_all(&script)?;
     Ok(())
 }
 
 /// Writes a manual page for each command.
-pub fn man(line: Command, arguments: &ManArguments, output: &Output) -> Result<(), Failure> {
-    let folder = arguments.folder.display().to_string();
-    let failed = |error: io::Error| Failure::io(format!("writing pages to {folder}"), &error);
-    fs::create_dir_all(&arguments.folder).map_err(failed)?;
-    let pages = pages(&line);
-    clap_mangen::generate_to(line, &arguments.folder).map_err(failed)?;
-    output.result(&Written { folder, pages }, |written| {
-        format!("{} pages in {}", written.pages, written.folder)
-    })
+pub fn man(command: Command, arguments: &ManArguments, output: &Output) -> Result<(), Failure> {
+    let directory = arguments.directory.display().to_string();
+    let io_error = |error: io::Error| {
+        Failure::io(
+            format!("failed to write manual pages to {directory}"),
+            &error,
+        )
+    };
+    fs::create_dir_all(&arguments.directory).map_err(io_error)?;
+    let pages = pages(&command);
+    clap_mangen::generate_to(command, &arguments.directory).map_err(io_error)?;
+    output.result(
+        &ManSummary {
+            folder: directory,
+            pages,
+        },
+        |summary| format!("wrote {} pages to {}", summary.pages, summary.folder),
+    )
 }
 
-/// This command and all that can be seen below it.
-fn pages(line: &Command) -> usize {
-    let below = line.get_subcommands().filter(|one| !one.is_hide_set());
-    1 + below.map(pages).sum::<usize>()
+/// Counts a command and its visible subcommands recursively.
+fn pages(command: &Command) -> usize {
+    let subcommands = command
+        .get_subcommands()
+        .filter(|subcommand| !subcommand.is_hide_set());
+    1 + subcommands.map(pages).sum::<usize>()
 }

@@ -5,17 +5,18 @@ use corelog_client::transport::{ClientError, ClientSettings, NewTopic};
 use serde::{Deserialize, Serialize};
 
 use super::Bootstrap;
+use super::http_client::{HttpAddress, encode_path_segment};
 use super::topic_changes::{AlterArguments, DeleteRecordsArguments, alter, delete_records};
-use super::web::{HttpAddress, in_path};
 use crate::failure::Failure;
 use crate::output::Output;
 use crate::signals::runtime;
-use crate::table::{Table, Tone, cell, cell_if, comma_separated};
+use crate::table::{Severity, Table, cell, comma_separated, optional_cell};
 
-/// Longer than partitions are without a leader where all is well. One that stays without is described all the same.
-const LEADER_PATIENCE_MS: u64 = 3_000;
+/// Exceeds the duration of a normal leader election. A partition that remains leaderless is still
+/// described.
+const LEADER_TIMEOUT_MS: u64 = 3_000;
 
-/// What to do with topics.
+/// Subcommands of `topic`.
 #[derive(Debug, Subcommand)]
 pub enum TopicCommand {
     /// Create a topic.
@@ -24,9 +25,9 @@ pub enum TopicCommand {
     List(ListArguments),
     /// Show partitions, leaders, in-sync replicas, offsets and settings of a topic.
     Describe(DescribeArguments),
-    /// Change settings of a topic, or give it more partitions.
+    /// Change the settings of a topic or add partitions.
     Alter(AlterArguments),
-    /// Delete the oldest records of a topic, whatever its retention.
+    /// Delete the oldest records of a topic, regardless of its retention.
     DeleteRecords(DeleteRecordsArguments),
     /// Delete a topic and all its records.
     Delete(NameArguments),
@@ -35,15 +36,15 @@ pub enum TopicCommand {
 /// Arguments of `create`.
 #[derive(Args, Debug)]
 pub struct CreateArguments {
-    /// The topic.
+    /// Topic name.
     topic: String,
-    /// How many partitions; without it the broker's default.
+    /// Number of partitions. Defaults to the broker's setting.
     #[arg(long, value_parser = clap::value_parser!(i32).range(1..))]
     partitions: Option<i32>,
-    /// How many replicas of each partition; without it the broker's default.
+    /// Number of replicas per partition. Defaults to the broker's choice.
     #[arg(long, value_parser = clap::value_parser!(i16).range(1..))]
     replication_factor: Option<i16>,
-    /// A setting by its Kafka name, such as retention.ms=86400000. May be given several times.
+    /// Topic setting by its Kafka name, such as retention.ms=86400000. May be repeated.
     #[arg(long = "config", value_name = "NAME=VALUE", value_parser = parse_config)]
     configs: Vec<(String, String)>,
     #[command(flatten)]
@@ -53,7 +54,7 @@ pub struct CreateArguments {
 /// Arguments of `list`.
 #[derive(Args, Debug)]
 pub struct ListArguments {
-    /// Also those that belong to the broker.
+    /// Include internal topics.
     #[arg(long)]
     internal: bool,
     #[command(flatten)]
@@ -72,83 +73,83 @@ pub struct DescribeArguments {
 /// Arguments of `delete`.
 #[derive(Args, Debug)]
 pub struct NameArguments {
-    /// The topic.
+    /// Topic name.
     topic: String,
     #[command(flatten)]
     bootstrap: Bootstrap,
 }
 
 #[derive(Serialize)]
-struct Changed<'a> {
+struct TopicChange<'a> {
     topic: &'a str,
     status: &'static str,
 }
 
 #[derive(Serialize)]
-struct Listed {
+struct TopicListing {
     topic: String,
     partitions: usize,
     internal: bool,
 }
 
 #[derive(Serialize)]
-struct Described {
+struct TopicDescription {
     topic: String,
     id: String,
-    partitions: Vec<DescribedPartition>,
-    settings: Vec<DescribedSetting>,
+    partitions: Vec<PartitionDescription>,
+    settings: Vec<SettingDescription>,
 }
 
 #[derive(Serialize)]
-struct DescribedPartition {
+struct PartitionDescription {
     partition: i32,
     leader: Option<i32>,
     leader_epoch: i32,
     replicas: Vec<i32>,
     in_sync_replicas: Vec<i32>,
-    /// Unknown while nobody leads it.
+    /// `None` while the partition has no leader.
     earliest: Option<i64>,
     latest: Option<i64>,
-    /// What is told over HTTP of each copy.
-    copies: Vec<Copy>,
+    /// Replica details from the HTTP API.
+    replica_states: Vec<ReplicaDescription>,
 }
 
-/// One copy of a partition.
+/// One replica of a partition.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-struct Copy {
+struct ReplicaDescription {
     broker: u32,
     zone: String,
     core: u16,
     role: String,
-    agreed_end: Option<u64>,
+    match_offset: Option<u64>,
 }
 
-/// `GET /v1/topics/TOPIC`, as far as Kafka's protocol does not tell it.
+/// The fields of `GET /v1/topics/TOPIC` that supplement the Kafka protocol.
 #[derive(Default, Deserialize)]
-struct TopicOverHttp {
+struct HttpTopic {
     id: String,
-    partition_states: Vec<PartitionOverHttp>,
+    partition_states: Vec<HttpPartition>,
 }
 
 #[derive(Deserialize)]
-struct PartitionOverHttp {
+struct HttpPartition {
     partition: i32,
-    log_start: Option<i64>,
-    watermark: Option<i64>,
-    replicas: Vec<Copy>,
+    log_start_offset: Option<i64>,
+    high_watermark: Option<i64>,
+    replicas: Vec<ReplicaDescription>,
 }
 
 #[derive(Serialize)]
-struct DescribedSetting {
+struct SettingDescription {
     name: String,
     value: Option<String>,
 }
 
-/// A setting and its value.
+/// Parses `NAME=VALUE`.
 pub(super) fn parse_config(text: &str) -> Result<(String, String), String> {
     let (name, value) = text
         .split_once('=')
-        .ok_or("give NAME=VALUE, such as retention.ms=86400000")?;
+        .ok_or("expected NAME=VALUE, such as retention.ms=86400000")?;
     Ok((name.to_owned(), value.to_owned()))
 }
 
@@ -176,44 +177,42 @@ async fn create(arguments: &CreateArguments, output: &Output) -> Result<(), Fail
             configs: arguments.configs.clone(),
         })
         .await?;
-    let changed = Changed {
+    let change = TopicChange {
         topic: &arguments.topic,
         status: "created",
     };
-    output.result(&changed, |changed| {
-        format!("created topic {}", changed.topic)
-    })
+    output.result(&change, |change| format!("created topic {}", change.topic))
 }
 
 async fn list(arguments: &ListArguments, output: &Output) -> Result<(), Failure> {
     let mut client = arguments.bootstrap.connect().await?;
-    client.refresh(None).await?;
+    client.refresh_metadata(None).await?;
     let topics = client.metadata().topics().iter();
     let shown = topics.filter(|(_, topic)| arguments.internal || !topic.is_internal);
-    let listed: Vec<Listed> = shown
-        .map(|(name, topic)| Listed {
+    let listings: Vec<TopicListing> = shown
+        .map(|(name, topic)| TopicListing {
             topic: name.clone(),
             partitions: topic.partitions.len(),
             internal: topic.is_internal,
         })
         .collect();
-    output.list(&listed, |listed| {
-        let rows = listed.iter();
+    output.list(&listings, |listings| {
+        let rows = listings.iter();
         Table::new(
             ["TOPIC", "PARTITIONS"],
-            rows.map(|one| [cell(&one.topic), cell(one.partitions)]),
+            rows.map(|listing| [cell(&listing.topic), cell(listing.partitions)]),
         )
     })
 }
 
 async fn describe(arguments: &DescribeArguments, output: &Output) -> Result<(), Failure> {
     let settings = ClientSettings {
-        leader_timeout_ms: LEADER_PATIENCE_MS,
+        leader_timeout_ms: LEADER_TIMEOUT_MS,
         ..ClientSettings::default()
     };
     let mut client = arguments.name.bootstrap.connect_with(settings).await?;
     let name = &arguments.name.topic;
-    // Where a partition has no leader, or one that does not answer, all offsets are asked over HTTP.
+    // If any leader is missing or unresponsive, all offsets come from the HTTP API instead.
     let offsets = match client.partition_offsets(name).await {
         Err(ClientError::NoLeader { .. }) => Vec::new(),
         Err(error) if error.is_retriable() => Vec::new(),
@@ -221,19 +220,23 @@ async fn describe(arguments: &DescribeArguments, output: &Output) -> Result<(), 
     };
     let settings = client.topic_settings(name).await?;
     let Some(topic) = client.metadata().topic(name) else {
-        return Err(Failure::new(format!("topic {name} was deleted meanwhile")));
+        return Err(Failure::new(format!(
+            "topic {name} was deleted while it was being described"
+        )));
     };
-    // Another broker may answer there, or nobody: then there is less to tell.
-    let told = arguments.address.find(&arguments.name.bootstrap).await;
-    let told = told
-        .and_then(|brokers| brokers.get::<TopicOverHttp>(&format!("/v1/topics/{}", in_path(name))));
-    let told = told.unwrap_or_default();
-    let is_same = told.id == topic.id.to_string();
+    // The HTTP address may be unreachable or belong to another cluster. In both cases the details
+    // are omitted.
+    let http_topic = arguments.address.discover(&arguments.name.bootstrap).await;
+    let http_topic = http_topic.and_then(|brokers| {
+        brokers.get::<HttpTopic>(&format!("/v1/topics/{}", encode_path_segment(name)))
+    });
+    let http_topic = http_topic.unwrap_or_default();
+    let is_same_topic = http_topic.id == topic.id.to_string();
     let partitions = topic.partitions.iter().map(|(partition, metadata)| {
-        let asked = offsets.iter().find(|one| one.partition == *partition);
-        let mut states = told.partition_states.iter().filter(|_| is_same);
-        let state = states.find(|one| one.partition == *partition);
-        DescribedPartition {
+        let kafka_offsets = offsets.iter().find(|entry| entry.partition == *partition);
+        let mut states = http_topic.partition_states.iter().filter(|_| is_same_topic);
+        let state = states.find(|entry| entry.partition == *partition);
+        PartitionDescription {
             partition: *partition,
             // Without a controller, Metadata still names a leader that is down.
             leader: metadata
@@ -242,41 +245,44 @@ async fn describe(arguments: &DescribeArguments, output: &Output) -> Result<(), 
             leader_epoch: metadata.leader_epoch,
             replicas: metadata.replicas.clone(),
             in_sync_replicas: metadata.in_sync_replicas.clone(),
-            earliest: asked.map_or(state.and_then(|one| one.log_start), |one| {
-                Some(one.earliest)
+            earliest: kafka_offsets
+                .map_or(state.and_then(|entry| entry.log_start_offset), |entry| {
+                    Some(entry.earliest)
+                }),
+            latest: kafka_offsets.map_or(state.and_then(|entry| entry.high_watermark), |entry| {
+                Some(entry.latest)
             }),
-            latest: asked.map_or(state.and_then(|one| one.watermark), |one| Some(one.latest)),
-            copies: state.map_or_else(Vec::new, |one| one.replicas.clone()),
+            replica_states: state.map_or_else(Vec::new, |entry| entry.replicas.clone()),
         }
     });
-    let described = Described {
+    let description = TopicDescription {
         topic: name.clone(),
         id: topic.id.to_string(),
         partitions: partitions.collect(),
         settings: settings
             .into_iter()
-            .map(|(name, value)| DescribedSetting { name, value })
+            .map(|(name, value)| SettingDescription { name, value })
             .collect(),
     };
-    output.result(&described, describe_text)
+    output.result(&description, format_description)
 }
 
-fn describe_text(described: &Described) -> String {
-    let partitions = described.partitions.iter().map(|one| {
-        let leader = cell_if(one.leader);
-        let in_sync = cell(comma_separated(&one.in_sync_replicas));
+fn format_description(description: &TopicDescription) -> String {
+    let partitions = description.partitions.iter().map(|entry| {
+        let leader = optional_cell(entry.leader);
+        let in_sync = cell(comma_separated(&entry.in_sync_replicas));
         [
-            cell(one.partition),
-            match one.leader {
+            cell(entry.partition),
+            match entry.leader {
                 Some(_) => leader,
-                None => leader.toned(Tone::Bad),
+                None => leader.with_severity(Severity::Bad),
             },
-            cell(one.leader_epoch),
-            cell_if(one.earliest),
-            cell_if(one.latest),
-            cell(comma_separated(&one.replicas)),
-            match one.in_sync_replicas.len() < one.replicas.len() {
-                true => in_sync.toned(Tone::Warning),
+            cell(entry.leader_epoch),
+            optional_cell(entry.earliest),
+            optional_cell(entry.latest),
+            cell(comma_separated(&entry.replicas)),
+            match entry.in_sync_replicas.len() < entry.replicas.len() {
+                true => in_sync.with_severity(Severity::Warning),
                 false => in_sync,
             },
         ]
@@ -293,58 +299,56 @@ fn describe_text(described: &Described) -> String {
         ],
         partitions,
     );
-    let copies = described.partitions.iter().flat_map(|one| {
-        one.copies.iter().map(|copy| {
+    let replicas = description.partitions.iter().flat_map(|entry| {
+        entry.replica_states.iter().map(|replica| {
             [
-                cell(one.partition),
-                cell(copy.broker),
-                cell(&copy.zone),
-                cell(copy.core),
-                cell(&copy.role),
-                cell_if(copy.agreed_end),
+                cell(entry.partition),
+                cell(replica.broker),
+                cell(&replica.zone),
+                cell(replica.core),
+                cell(&replica.role),
+                optional_cell(replica.match_offset),
             ]
         })
     });
-    let copies = Table::new(
+    let replicas = Table::new(
         [
             "PARTITION",
             "BROKER",
             "ZONE",
             "CORE",
             "ROLE",
-            "COPIED UP TO",
+            "MATCH OFFSET",
         ],
-        copies,
+        replicas,
     );
-    let settings = described.settings.iter();
+    let settings = description.settings.iter();
     let settings = Table::new(
         ["SETTING", "VALUE"],
-        settings.map(|one| [cell(&one.name), cell_if(one.value.as_ref())]),
+        settings.map(|entry| [cell(&entry.name), optional_cell(entry.value.as_ref())]),
     );
     let mut text = format!(
         "topic {} ({})\n\n{partitions}",
-        described.topic, described.id
+        description.topic, description.id
     );
-    if described
+    if description
         .partitions
         .iter()
-        .any(|one| !one.copies.is_empty())
+        .any(|entry| !entry.replica_states.is_empty())
     {
-        text += &format!("\n\n{copies}");
+        text += &format!("\n\n{replicas}");
     }
     text + &format!("\n\n{settings}")
 }
 
 async fn delete(arguments: &NameArguments, output: &Output) -> Result<(), Failure> {
     let mut client = arguments.bootstrap.connect().await?;
-    // Asked first for the sake of a clear answer about a topic that is not there.
+    // Look up the topic first for a clear error if it does not exist.
     client.topic(&arguments.topic).await?;
     client.delete_topic(&arguments.topic).await?;
-    let changed = Changed {
+    let change = TopicChange {
         topic: &arguments.topic,
         status: "deleted",
     };
-    output.result(&changed, |changed| {
-        format!("deleted topic {}", changed.topic)
-    })
+    output.result(&change, |change| format!("deleted topic {}", change.topic))
 }

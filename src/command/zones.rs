@@ -1,4 +1,4 @@
-//! `dev --zones`: a cluster on one machine, a broker in a process of its own for each zone.
+//! `dev --zones`: runs a local cluster with one broker process per zone.
 
 use std::path::Path;
 use std::time::Duration;
@@ -8,98 +8,100 @@ use corelog_shard::data_directory::DataDirectory;
 use serde::Serialize;
 
 use super::broker::DevArguments;
-use crate::brokers::{Brokers, BrokersOptions, Running, status};
 use crate::failure::Failure;
+use crate::local_cluster::{BrokerInfo, LocalCluster, LocalClusterOptions, status};
 use crate::output::Output;
 use crate::signals::{StopRequest, runtime};
 
-/// How often the brokers and the signals are looked at.
-const LOOK_EVERY: Duration = Duration::from_millis(50);
+/// Interval between checks of the broker processes and signals.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Reads the number of zones.
+/// Parses the number of zones.
 pub fn parse_zones(text: &str) -> Result<u16, String> {
     match text.parse() {
         Ok(zones @ (1 | 3 | 5)) => Ok(zones),
         _ => Err(String::from(
-            "1, 3 or 5: an even number stops with as few losses as the odd one below it",
+            "expected 1, 3 or 5; an even number of zones tolerates no more failures than the \
+             odd number below it",
         )),
     }
 }
 
-/// What is printed once all listen.
+/// The summary printed once all brokers are ready.
 #[derive(Debug, Serialize)]
-struct Cluster {
-    brokers: Vec<Running>,
-    control_leader: Option<u32>,
+struct ClusterInfo {
+    brokers: Vec<BrokerInfo>,
+    controller_id: Option<u32>,
 }
 
-/// Starts the brokers, and keeps them until a signal asks for their end.
+/// Runs the brokers until a signal requests shutdown.
 pub fn run(arguments: &DevArguments, output: &Output) -> Result<(), Failure> {
     let runtime = runtime()?;
     let stop = runtime.block_on(async { StopRequest::listen() })?;
-    let folder = &arguments.data_dir;
-    if DataDirectory::exists(folder) {
+    let directory = &arguments.data_dir;
+    if DataDirectory::exists(directory) {
         return Err(Failure::usage(format!(
-            "{} holds the data of a single broker: start it without --zones, or give another --data-dir",
-            folder.display()
+            "{} contains the data of a standalone broker; omit --zones or use a different --data-dir",
+            directory.display()
         )));
     }
-    let mut brokers = Brokers::start(&BrokersOptions {
-        // What brings a broker back is typed in another terminal, perhaps in another folder.
-        folder: std::path::absolute(folder)
-            .map_err(|error| Failure::io(folder.display(), &error))?,
+    let mut cluster = LocalCluster::start(&LocalClusterOptions {
+        // The printed restart command must work from any working directory.
+        directory: std::path::absolute(directory)
+            .map_err(|error| Failure::io(directory.display(), &error))?,
         count: arguments.zones,
         cores: arguments.cores.max(1),
         kafka_port: arguments.kafka_port,
         http_port: arguments.http_port,
         peer_port: arguments.peer_port,
         arguments: (0..arguments.zones)
-            .map(|index| further_arguments(arguments, index))
+            .map(|index| extra_arguments(arguments, index))
             .collect(),
         cpus: Vec::new(),
-        is_measured: false,
+        is_benchmark: false,
     })?;
-    let looked = runtime.block_on(async {
-        let mut is_told = false;
+    let result = runtime.block_on(async {
+        let mut is_info_printed = false;
         while !stop.is_requested() {
-            for (Running { id, zone, .. }, restart) in brokers.newly_ended()? {
-                let (running, all) = brokers.count_running();
-                let rest = match running * 2 > all {
-                    true => String::from("the others go on"),
+            for (BrokerInfo { id, zone, .. }, restart_command) in cluster.take_exited()? {
+                let (running, total) = cluster.count_running();
+                let impact = match running * 2 > total {
+                    true => String::from("the remaining brokers are still serving"),
                     false => format!(
-                        "and with {running} of {all} left nothing can be published until another one is back"
+                        "with {running} of {total} brokers running, publishing is unavailable \
+                         until a majority is restored"
                     ),
                 };
                 output.note(&format!(
-                    "broker {id} (zone {zone}) has ended, {rest}. In another terminal this brings it back, until it is stopped there:\n  {restart}"
+                    "broker {id} (zone {zone}) exited; {impact}. To restart it, run this in another terminal (and stop it there when done):\n  {restart_command}"
                 ));
             }
-            // Others may have been brought back from elsewhere.
-            if brokers.have_ended() && brokers.count_running().0 == 0 {
+            // Brokers may have been restarted manually.
+            if cluster.all_exited() && cluster.count_running().0 == 0 {
                 return Err(Failure::new(
-                    "every broker has ended; start again to go on with their data",
+                    "all brokers have exited; run the command again to restart them with their data",
                 ));
             }
-            if !is_told && brokers.are_up() {
-                is_told = true;
-                tell(brokers.running(), folder, output)?;
+            if !is_info_printed && cluster.is_ready() {
+                is_info_printed = true;
+                print_cluster_info(cluster.broker_infos(), directory, output)?;
             }
-            tokio::time::sleep(LOOK_EVERY).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
         Ok(())
     });
-    if looked.is_ok() {
+    if result.is_ok() {
         output
-            .note("stopping: every broker closes its logs in order; a second signal ends at once");
+            .note("stopping: the brokers are closing their logs; send a second signal to exit immediately");
     }
-    runtime.block_on(brokers.end());
-    looked
+    runtime.block_on(cluster.shutdown());
+    result
 }
 
-/// What a broker is told beside its place: the nodes that it shows, the I/O backend, and the calibration.
-fn further_arguments(arguments: &DevArguments, index: u16) -> Vec<String> {
+/// The `serve` arguments for a broker's virtual nodes, I/O backend and calibration file.
+fn extra_arguments(arguments: &DevArguments, index: u16) -> Vec<String> {
     let nodes = arguments.nodes(index).into_iter();
-    let told = nodes.flat_map(|nodes| {
+    let flags = nodes.flat_map(|nodes| {
         let listen = nodes.first.to_string();
         let count = nodes.count.to_string();
         [
@@ -110,27 +112,31 @@ fn further_arguments(arguments: &DevArguments, index: u16) -> Vec<String> {
         ]
     });
     let backend = Some(arguments.io_backend).filter(|backend| *backend != IoBackend::Auto);
-    let told = told.chain(backend.map(|backend| format!("--io-backend={}", backend.name())));
+    let flags = flags.chain(backend.map(|backend| format!("--io-backend={}", backend.name())));
     let calibration = arguments.calibration_file.iter().flat_map(|file| {
         [
             String::from("--calibration-file"),
             file.display().to_string(),
         ]
     });
-    told.chain(calibration).collect()
+    flags.chain(calibration).collect()
 }
 
-fn tell(running: Vec<Running>, folder: &Path, output: &Output) -> Result<(), Failure> {
-    let leader = |one: &Running| status(&one.http)?.control_leader;
-    let cluster = Cluster {
-        control_leader: running.iter().find_map(leader),
-        brokers: running,
+fn print_cluster_info(
+    brokers: Vec<BrokerInfo>,
+    directory: &Path,
+    output: &Output,
+) -> Result<(), Failure> {
+    let controller = |broker: &BrokerInfo| status(&broker.http)?.controller_id;
+    let cluster = ClusterInfo {
+        controller_id: brokers.iter().find_map(controller),
+        brokers,
     };
     output.result(&cluster, |cluster| {
-        let line = |one: &Running| {
+        let line = |broker: &BrokerInfo| {
             format!(
                 "\n  {}  zone {}  Kafka {}  HTTP http://{}/v1  process {}",
-                one.id, one.zone, one.kafka, one.http, one.pid
+                broker.id, broker.zone, broker.kafka, broker.http, broker.pid
             )
         };
         let lines: String = cluster.brokers.iter().map(line).collect();
@@ -138,7 +144,7 @@ fn tell(running: Vec<Running>, folder: &Path, output: &Output) -> Result<(), Fai
             "corelog: {} brokers are up{lines}\n  data        {}\n  durability  every acknowledged record is on \
              stable storage in two zones\n  stop        Ctrl-C",
             cluster.brokers.len(),
-            folder.display()
+            directory.display()
         )
     })
 }

@@ -2,7 +2,7 @@
 
 use std::net::{SocketAddr, ToSocketAddrs};
 
-use corelog_shard::{Endpoint, ListenerAddress, NodesOptions};
+use corelog_shard::{Endpoint, ListenerAddress, VirtualNodeOptions};
 
 use super::Settings;
 use crate::failure::Failure;
@@ -51,11 +51,11 @@ impl Settings {
     }
 
     /// The listener for virtual nodes, if one is configured.
-    pub fn nodes(&self) -> Result<Option<NodesOptions>, Failure> {
+    pub fn nodes(&self) -> Result<Option<VirtualNodeOptions>, Failure> {
         let first =
             self.resolve_for_clients(("virtual_nodes_listen", &self.virtual_nodes_listen))?;
         let count = self.virtual_nodes;
-        Ok((count > 0).then_some(NodesOptions { first, count }))
+        Ok((count > 0).then_some(VirtualNodeOptions { first, count }))
     }
 
     /// The listener for other brokers.
@@ -68,9 +68,9 @@ impl Settings {
         })
     }
 
-    /// The addresses in `join`. They are resolved on each connection attempt, since a name may not exist yet.
+    /// The addresses in `seed_brokers`. They are resolved on each connection attempt, since a name may not exist yet.
     pub(super) fn seeds(&self) -> Result<Vec<String>, Failure> {
-        let seeds = Endpoint::parse_list(&self.join)
+        let seeds = Endpoint::parse_list(&self.seed_brokers)
             .map_err(|error| Failure::usage(format!("join: {error}")))?;
         Ok(seeds.iter().map(Endpoint::to_string).collect())
     }

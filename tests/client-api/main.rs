@@ -1,6 +1,6 @@
-//! Compares a crate's public API with the listing that is kept of it, so that nobody breaks programs without seeing it.
+//! Compares a crate's public API with its checked-in listing to detect accidental breaking changes.
 //!
-//! `client-api RUSTDOC_JSON LISTING` compares; with a third argument, `write`, it writes the listing.
+//! Usage: `client-api RUSTDOC_JSON LISTING [write]`. With `write`, the listing is updated instead.
 
 use std::collections::BTreeSet;
 use std::error::Error;
@@ -11,35 +11,35 @@ use public_api::Builder;
 
 fn main() -> Result<ExitCode, Box<dyn Error>> {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
-    let [described, path, rest @ ..] = arguments.as_slice() else {
-        return Err("client-api RUSTDOC_JSON LISTING [write]".into());
+    let [rustdoc_json, path, rest @ ..] = arguments.as_slice() else {
+        return Err("usage: client-api RUSTDOC_JSON LISTING [write]".into());
     };
-    // What every type gets from the standard library says nothing.
-    let api = Builder::from_rustdoc_json(described)
+    // Blanket and auto trait implementations would only add noise.
+    let api = Builder::from_rustdoc_json(rustdoc_json)
         .omit_blanket_impls(true)
         .omit_auto_trait_impls(true)
         .build()?
         .to_string();
-    if rest.first().is_some_and(|word| word == "write") {
+    if rest.first().is_some_and(|argument| argument == "write") {
         fs::write(path, api)?;
         return Ok(ExitCode::SUCCESS);
     }
-    let kept = fs::read_to_string(path)?;
-    let now = BTreeSet::from_iter(api.lines());
-    let before = BTreeSet::from_iter(kept.lines());
-    for gone in before.difference(&now) {
-        println!("gone, which breaks programs that use it: {gone}");
+    let listing = fs::read_to_string(path)?;
+    let current = BTreeSet::from_iter(api.lines());
+    let recorded = BTreeSet::from_iter(listing.lines());
+    for removed in recorded.difference(&current) {
+        println!("removed (breaking change): {gone}");
     }
-    for new in now.difference(&before) {
-        println!("new: {new}");
+    for added in current.difference(&recorded) {
+        println!("added: {new}");
     }
-    if now == before {
-        println!("{} items, as in {path}", now.len());
+    if current == recorded {
+        println!("{} items match {path}", current.len());
         return Ok(ExitCode::SUCCESS);
     }
     println!(
-        "The API has changed. If that is meant, `CORELOG_WRITE_API=1 ./test --only client-api` writes it down, and what is \
-         gone belongs into CHANGELOG.md."
+        "The public API has changed. If this is intended, run `CORELOG_WRITE_API=1 ./test \
+         --only client-api` and list removed items in CHANGELOG.md."
     );
     Ok(ExitCode::FAILURE)
 }

@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""What no client library lets be seen, byte by byte, against a running broker: wire.py HOST:PORT"""
+"""Checks wire-level broker behavior that client libraries hide. Usage: wire.py HOST:PORT"""
 
 import socket
 import struct
@@ -52,44 +52,44 @@ class Connection:
         return self.correlation
 
     def receive(self, correlation):
-        length = struct.unpack(">i", self.exactly(4))[0]
-        data = self.exactly(length)
-        assert struct.unpack(">i", data[:4])[0] == correlation, "answers out of order"
+        length = struct.unpack(">i", self.read_exact(4))[0]
+        data = self.read_exact(length)
+        assert struct.unpack(">i", data[:4])[0] == correlation, "responses out of order"
         return Reader(data[4:])
 
-    def ask(self, api, version, body):
+    def request(self, api, version, body):
         return self.receive(self.send(api, version, body))
 
-    def exactly(self, count):
+    def read_exact(self, count):
         data = b""
         while len(data) < count:
             more = self.socket.recv(count - len(data))
-            assert more, "the connection ended"
+            assert more, "connection closed by the broker"
             data += more
         return data
 
 
 class Reader:
     def __init__(self, data):
-        self.data, self.at = data, 0
+        self.data, self.position = data, 0
 
     def take(self, layout):
-        values = struct.unpack_from(">" + layout, self.data, self.at)
-        self.at += struct.calcsize(">" + layout)
+        values = struct.unpack_from(">" + layout, self.data, self.position)
+        self.position += struct.calcsize(">" + layout)
         return values if len(values) > 1 else values[0]
 
     def text(self):
         return self.bytes(self.take("h")).decode()
 
     def bytes(self, count):
-        self.at += max(count, 0)
-        return self.data[self.at - max(count, 0) : self.at]
+        self.position += max(count, 0)
+        return self.data[self.position - max(count, 0) : self.position]
 
 
 def new_topic(connection, partitions):
     name = "wire-" + uuid.uuid4().hex[:12]
-    answer = connection.ask(CREATE_TOPICS, 1, struct.pack(">i", 1) + text(name) + struct.pack(">ihiii?", partitions, 1, 0, 0, 20_000, False))
-    assert answer.take("i") == 1 and answer.text() == name and answer.take("h") == 0
+    response = connection.request(CREATE_TOPICS, 1, struct.pack(">i", 1) + text(name) + struct.pack(">ihiii?", partitions, 1, 0, 0, 20_000, False))
+    assert response.take("i") == 1 and response.text() == name and response.take("h") == 0
     return name
 
 
@@ -97,23 +97,23 @@ def publish_body(topic, partition, records, acks=-1):
     return struct.pack(">hhii", -1, acks, 20_000, 1) + text(topic) + struct.pack(">iii", 1, partition, len(records)) + records
 
 
-def published(answer):
-    """Error and base offset of the one partition."""
-    assert answer.take("i") == 1
-    answer.text()
-    assert answer.take("i") == 1
-    _, error, offset = answer.take("ihq")
+def parse_produce(response):
+    """Returns the error code and base offset from a single-partition Produce response."""
+    assert response.take("i") == 1
+    response.text()
+    assert response.take("i") == 1
+    _, error, offset = response.take("ihq")
     return error, offset
 
 
 def publish(connection, topic, partition, value):
-    error, offset = published(connection.ask(PRODUCE, 7, publish_body(topic, partition, batch(value))))
+    error, offset = parse_produce(connection.request(PRODUCE, 7, publish_body(topic, partition, batch(value))))
     assert error == 0, error
     return offset
 
 
-def fetch_body(topic, partitions, session=0, epoch=-1, wait=0, least=1, most=1 << 20, forgotten=()):
-    body = struct.pack(">iiiibii", -1, wait, least, most, 0, session, epoch)
+def fetch_body(topic, partitions, session=0, epoch=-1, wait=0, min_bytes=1, max_bytes=1 << 20, forgotten=()):
+    body = struct.pack(">iiiibii", -1, wait, min_bytes, max_bytes, 0, session, epoch)
     body += struct.pack(">i", 1 if partitions else 0)
     if partitions:
         body += text(topic) + struct.pack(">i", len(partitions))
@@ -124,80 +124,80 @@ def fetch_body(topic, partitions, session=0, epoch=-1, wait=0, least=1, most=1 <
     return body + text("")
 
 
-def fetched(answer):
-    """Error, session and {partition: (error, bytes of records)}."""
-    _, error, session, topics = answer.take("ihii")
-    found = {}
+def parse_fetch(response):
+    """Returns (error code, session ID, {partition: (error code, record bytes)}) from a Fetch response."""
+    _, error, session, topics = response.take("ihii")
+    result = {}
     for _ in range(topics):
-        answer.text()
-        for _ in range(answer.take("i")):
-            partition, code, _, _, _, aborted, replica, length = answer.take("ihqqqiii")
+        response.text()
+        for _ in range(response.take("i")):
+            partition, code, _, _, _, aborted, replica, length = response.take("ihqqqiii")
             assert aborted <= 0 and replica == -1
-            found[partition] = (code, answer.bytes(length))
-    return error, session, found
+            result[partition] = (code, response.bytes(length))
+    return error, session, result
 
 
 def fetch(connection, *arguments, **named):
-    return fetched(connection.ask(FETCH, 11, fetch_body(*arguments, **named)))
+    return parse_fetch(connection.request(FETCH, 11, fetch_body(*arguments, **named)))
 
 
-def publishes_in_flight_keep_their_order():
+def pipelined_publishes_stay_ordered():
     connection = Connection()
     topic = new_topic(connection, 1)
     sent = [connection.send(PRODUCE, 7, publish_body(topic, 0, batch(b"%d" % number))) for number in range(200)]
-    assert [published(connection.receive(one)) for one in sent] == [(0, number) for number in range(200)]
+    assert [parse_produce(connection.receive(correlation)) for correlation in sent] == [(0, number) for number in range(200)]
 
 
-def a_publish_without_acks_is_kept_and_not_answered():
+def acks0_publish_is_stored_without_response():
     connection = Connection()
     topic = new_topic(connection, 1)
     connection.send(PRODUCE, 7, publish_body(topic, 0, batch(b"silent"), acks=0))
     assert publish(connection, topic, 0, b"answered") == 1
 
 
-def message_sets_are_refused_by_name():
+def legacy_and_invalid_batches_are_rejected():
     connection = Connection()
     topic = new_topic(connection, 1)
     old = bytearray(batch(b"v"))
     old[16] = 1
-    assert published(connection.ask(PRODUCE, 7, publish_body(topic, 0, bytes(old)))) == (43, -1)
+    assert parse_produce(connection.request(PRODUCE, 7, publish_body(topic, 0, bytes(old)))) == (43, -1)
     broken = bytearray(batch(b"v"))
     broken[-3] ^= 1
-    assert published(connection.ask(PRODUCE, 7, publish_body(topic, 0, bytes(broken)))) == (2, -1)
-    assert published(connection.ask(PRODUCE, 7, publish_body(topic, 0, b""))) == (87, -1)
+    assert parse_produce(connection.request(PRODUCE, 7, publish_body(topic, 0, bytes(broken)))) == (2, -1)
+    assert parse_produce(connection.request(PRODUCE, 7, publish_body(topic, 0, b""))) == (87, -1)
     assert publish(connection, topic, 0, b"v") == 0
 
 
-def a_session_tells_only_news():
+def fetch_session_returns_only_changes():
     connection = Connection()
     topic = new_topic(connection, 3)
-    error, session, found = fetch(connection, topic, [(0, 0), (1, 0), (2, 0)], epoch=0)
-    assert error == 0 and session > 0 and set(found) == {0, 1, 2}
+    error, session, result = fetch(connection, topic, [(0, 0), (1, 0), (2, 0)], epoch=0)
+    assert error == 0 and session > 0 and set(result) == {0, 1, 2}
     assert fetch(connection, topic, [], session=session, epoch=1) == (0, session, {})
     publish(connection, topic, 1, b"news")
-    error, _, found = fetch(connection, topic, [], session=session, epoch=2)
-    assert error == 0 and set(found) == {1} and b"news" in found[1][1]
-    # Moved past the news; another partition leaves.
+    error, _, result = fetch(connection, topic, [], session=session, epoch=2)
+    assert error == 0 and set(result) == {1} and b"news" in result[1][1]
+    # Advance partition 1 past the new record and remove partition 0 from the session.
     assert fetch(connection, topic, [(1, 1)], session=session, epoch=3, forgotten=[0]) == (0, session, {})
     publish(connection, topic, 0, b"forgotten")
     assert fetch(connection, topic, [], session=session, epoch=4) == (0, session, {})
     assert fetch(connection, topic, [], session=session, epoch=4)[0] == 71
     assert fetch(connection, topic, [], session=session + 1, epoch=5)[0] == 70
     assert fetch(Connection(), topic, [], session=session, epoch=5)[0] == 70
-    # The end of a session, said.
+    # Epoch -1 closes the session.
     assert fetch(connection, topic, [(2, 0)], session=session, epoch=-1)[0] == 0
     assert fetch(connection, topic, [], session=session, epoch=5)[0] == 70
 
 
-def a_waiting_fetch_hears_of_any_of_its_partitions():
+def long_poll_wakes_on_any_partition():
     reader, writer = Connection(), Connection()
     topic = new_topic(writer, 8)
     for partition in range(8):
         offsets = [(number, 1 if number < partition else 0) for number in range(8)]
-        asked = reader.send(FETCH, 11, fetch_body(topic, offsets, wait=40_000))
+        correlation = reader.send(FETCH, 11, fetch_body(topic, offsets, wait=40_000))
         publish(writer, topic, partition, b"v%d" % partition)
-        _, _, found = fetched(reader.receive(asked))
-        assert b"v%d" % partition in found[partition][1], found
+        _, _, result = parse_fetch(reader.receive(correlation))
+        assert b"v%d" % partition in result[partition][1], result
 
 
 def a_large_partition_does_not_starve_small_ones():
@@ -209,8 +209,8 @@ def a_large_partition_does_not_starve_small_ones():
         publish(connection, topic, partition, b"small")
     offsets, advanced = [0] * 10, set()
     for _ in range(20):
-        _, _, found = fetch(connection, topic, list(enumerate(offsets)), most=50_000)
-        for partition, (error, records) in found.items():
+        _, _, result = fetch(connection, topic, list(enumerate(offsets)), max_bytes=50_000)
+        for partition, (error, records) in result.items():
             assert error == 0
             if records:
                 advanced.add(partition)
@@ -218,23 +218,23 @@ def a_large_partition_does_not_starve_small_ones():
     assert advanced == set(range(10)), advanced
 
 
-def offsets_outside_the_log_are_refused_at_once():
+def out_of_range_fetch_fails_immediately():
     connection = Connection()
     topic = new_topic(connection, 2)
-    _, _, found = fetch(connection, topic, [(0, 7), (1, 0)], wait=40_000)
-    assert found[0][0] == 1 and found[1][0] == 0
+    _, _, result = fetch(connection, topic, [(0, 7), (1, 0)], wait=40_000)
+    assert result[0][0] == 1 and result[1][0] == 0
     assert fetch(connection, topic, [(9, 0)], wait=40_000)[2][9][0] == 3
     assert fetch(connection, topic + "x", [(0, 0)], wait=40_000)[2][0][0] == 3
 
 
 CHECKS = [
-    publishes_in_flight_keep_their_order,
-    a_publish_without_acks_is_kept_and_not_answered,
-    message_sets_are_refused_by_name,
-    a_session_tells_only_news,
-    a_waiting_fetch_hears_of_any_of_its_partitions,
+    pipelined_publishes_stay_ordered,
+    acks0_publish_is_stored_without_response,
+    legacy_and_invalid_batches_are_rejected,
+    fetch_session_returns_only_changes,
+    long_poll_wakes_on_any_partition,
     a_large_partition_does_not_starve_small_ones,
-    offsets_outside_the_log_are_refused_at_once,
+    out_of_range_fetch_fails_immediately,
 ]
 
 if __name__ == "__main__":

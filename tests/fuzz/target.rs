@@ -1,4 +1,5 @@
-//! Every target of `corelog_tests::fuzz`: each program is this file, and its name says which target it runs.
+//! The libFuzzer entry point for all targets of `corelog_tests::fuzz`. The binary name selects the
+//! target.
 #![no_main]
 
 use std::sync::LazyLock;
@@ -11,6 +12,6 @@ static TARGET: LazyLock<Option<Target>> = LazyLock::new(|| target_named(env!("CA
 fuzz_target!(|bytes: &[u8]| {
     match &*TARGET {
         Some(target) => (target.run)(bytes),
-        None => unreachable!("each program is named after a target"),
+        None => unreachable!("the binary name does not match a fuzz target"),
     }
 });

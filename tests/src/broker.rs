@@ -1,4 +1,4 @@
-//! A broker process under test: started on free ports over a data directory, killed, stopped and started again.
+//! Starts, stops, kills and restarts a broker process under test.
 
 use std::ffi::OsStr;
 use std::fs::{self, File, OpenOptions};
@@ -15,40 +15,41 @@ use crate::http::Connection;
 use crate::scratch::Scratch;
 use crate::zones::network::Host;
 
-/// Names the binary under test; `target/release/corelog` without it.
+/// Environment variable with the path of the binary under test. Defaults to
+/// `target/release/corelog`.
 pub const BINARY_VARIABLE: &str = "CORELOG_BIN";
 
-/// How long a broker may take until it is ready, and until it has stopped, before the test gives up.
-const PATIENCE: Duration = Duration::from_secs(60);
-/// How often a broker is asked whether it is ready.
-const POLL_PAUSE: Duration = Duration::from_millis(10);
-/// Where brokers under test get their ports. Nothing else of this project listens there.
-const FREE_PORTS: Range<u16> = 10_000..20_000;
-/// How many ports next to each other anybody asks for, at most.
+/// Timeout for broker startup and shutdown.
+const TIMEOUT: Duration = Duration::from_secs(60);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
+/// Ports for brokers under test. No other part of the project listens in this range.
+const PORT_RANGE: Range<u16> = 10_000..20_000;
+/// Maximum number of consecutive ports that a caller may request.
 const PORTS_MAX: usize = 16;
-/// How much of the log is shown when a test fails.
+/// Amount of broker log output printed when a test fails.
 const LOG_TAIL_BYTES: u64 = 16 << 10;
 
-/// How a broker is started.
+/// Broker startup options.
 #[derive(Clone, Debug, Default)]
 pub struct Options {
-    /// Cores that it runs on; 2 when 0.
+    /// Number of cores. 0 selects the default of 2.
     pub cores: usize,
-    /// Its data directory; a scratch directory without it.
+    /// Data directory. Defaults to a scratch directory.
     pub data_directory: Option<PathBuf>,
-    /// The program to run; [`binary`] without it.
+    /// The executable. Defaults to [`binary`].
     pub program: Option<PathBuf>,
-    /// Further arguments of `corelog dev`, or of `corelog serve` for a member of a cluster.
+    /// Extra arguments for `corelog dev`, or for `corelog serve` if the broker is a cluster member.
     pub arguments: Vec<String>,
-    /// Whether `arguments` make it a member of a cluster.
-    pub is_member: bool,
-    /// The host in a network under test that it runs on; this one without it.
+    /// Whether `arguments` configure the broker as a cluster member.
+    pub is_cluster_member: bool,
+    /// The test network host to run on. Defaults to the local host.
     pub host: Option<Host>,
     /// Shell commands to run first, in a private mount namespace: `ulimit`, `mount`. `$0` is the data directory.
     pub setup: Option<String>,
 }
 
-/// A broker process. It is killed when dropped; in a failing test the end of its log is printed first.
+/// A broker process, killed on drop. If the test is panicking, the tail of the broker log is
+/// printed first.
 #[derive(Debug)]
 pub struct Broker {
     options: Options,
@@ -64,17 +65,18 @@ impl Broker {
     /// Starts a broker and waits until it is ready.
     ///
     /// # Errors
-    /// When there is no binary, or it ends or is not ready in time; the end of its log is in the error.
+    /// Fails if the binary is missing, the process exits, or startup times out. The last two errors
+    /// include the log tail.
     pub fn start(options: Options) -> io::Result<Self> {
         let mut broker = Self::new(options)?;
         broker.restart()?;
         Ok(broker)
     }
 
-    /// A broker that does not run yet.
+    /// Creates a broker without starting it.
     ///
     /// # Errors
-    /// When there are no ports, or no scratch directory.
+    /// Fails if no ports are free or the scratch directory cannot be created.
     pub fn new(options: Options) -> io::Result<Self> {
         let [kafka_port, http_port] = free_ports()?;
         Ok(Self {
@@ -87,7 +89,7 @@ impl Broker {
         })
     }
 
-    /// The next process is one of this program.
+    /// Sets the executable for the next start.
     pub fn upgrade_to(&mut self, program: PathBuf) {
         self.options.program = Some(program);
     }
@@ -95,30 +97,30 @@ impl Broker {
     /// Adds a flag for the next start, or replaces its value.
     pub fn set_argument(&mut self, flag: &str, value: &str) {
         let arguments = &mut self.options.arguments;
-        match arguments.iter().position(|given| given == flag) {
+        match arguments.iter().position(|argument| argument == flag) {
             Some(index) => arguments[index + 1] = value.to_owned(),
             None => arguments.extend([flag, value].map(str::to_owned)),
         }
     }
 
-    /// Starts the process again on the same ports and data, and waits until it is ready; the answer is how long
-    /// that took.
+    /// Starts the process with the same ports and data directory, waits until it is ready, and
+    /// returns the startup time.
     ///
     /// # Errors
-    /// As [`Broker::start`].
+    /// See [`Broker::start`].
     pub fn restart(&mut self) -> io::Result<Duration> {
         let started = self.spawn()?;
         self.wait_ready()?;
         Ok(started.elapsed())
     }
 
-    /// Starts the process without waiting for anything.
+    /// Starts the process without waiting for readiness, and returns the start time.
     ///
     /// # Errors
-    /// When there is no binary or it runs already.
+    /// Fails if the binary is missing or the broker is already running.
     pub fn spawn(&mut self) -> io::Result<Instant> {
         if self.child.is_some() {
-            return Err(io::Error::other("the broker runs already"));
+            return Err(io::Error::other("the broker is already running"));
         }
         let log = OpenOptions::new()
             .create(true)
@@ -142,7 +144,7 @@ impl Broker {
             }
             (None, None) => Command::new(program),
         };
-        let listeners = match self.options.is_member {
+        let listeners = match self.options.is_cluster_member {
             true => [
                 ("--kafka-listen", self.kafka_address()),
                 ("--http-listen", self.http_address()),
@@ -153,7 +155,7 @@ impl Broker {
             ],
         };
         command
-            .arg(if self.options.is_member {
+            .arg(if self.options.is_cluster_member {
                 "serve"
             } else {
                 "dev"
@@ -162,7 +164,12 @@ impl Broker {
             .arg(self.data_directory())
             .args(["--cores", &cores.to_string()]);
         for (flag, value) in listeners {
-            if !self.options.arguments.iter().any(|given| given == flag) {
+            if !self
+                .options
+                .arguments
+                .iter()
+                .any(|argument| argument == flag)
+            {
                 command.args([flag, &value]);
             }
         }
@@ -179,50 +186,51 @@ impl Broker {
         Ok(started)
     }
 
-    /// Waits until `/health/ready` answers 200.
+    /// Waits until `/health/ready` returns 200.
     ///
     /// # Errors
-    /// When the process ends or the time does; the end of the log is in the error.
+    /// Fails if the process exits or the wait times out. The error includes the log tail.
     pub fn wait_ready(&mut self) -> io::Result<()> {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         loop {
             if self.is_ready() {
                 return Ok(());
             }
-            let ended = match &mut self.child {
+            let exit_status = match &mut self.child {
                 Some(child) => child.try_wait()?.map(|status| status.to_string()),
                 None => Some("not started".to_owned()),
             };
-            if ended.is_some() || Instant::now() > deadline {
-                let state = ended.unwrap_or_else(|| "not ready in time".to_owned());
+            if exit_status.is_some() || Instant::now() > deadline {
+                let state =
+                    exit_status.unwrap_or_else(|| "timed out waiting for readiness".to_owned());
                 let tail = self.log_tail();
                 return Err(io::Error::other(format!("broker: {state}; log:\n{tail}")));
             }
-            std::thread::sleep(POLL_PAUSE);
+            std::thread::sleep(POLL_INTERVAL);
         }
     }
 
-    /// Whether `/health/ready` answers 200 now.
+    /// Whether `/health/ready` currently returns 200.
     pub fn is_ready(&self) -> bool {
         Connection::open(&self.http_address())
             .and_then(|mut connection| connection.request("GET", "/health/ready", b""))
-            .is_ok_and(|answer| answer.status == 200)
+            .is_ok_and(|response| response.status == 200)
     }
 
-    /// A counter of `GET /metrics`, summed over cores and labels.
+    /// Returns a counter from `GET /metrics`, summed over cores and labels.
     ///
     /// # Errors
-    /// When the broker does not answer.
+    /// Fails if the broker does not respond.
     pub fn counter(&self, name: &str) -> io::Result<u64> {
         let mut connection = Connection::open(&self.http_address())?;
-        let answer = connection.request("GET", "/metrics", b"")?;
-        let text = String::from_utf8_lossy(&answer.body).into_owned();
-        let own = text.lines().filter_map(|line| {
+        let response = connection.request("GET", "/metrics", b"")?;
+        let text = String::from_utf8_lossy(&response.body).into_owned();
+        let values = text.lines().filter_map(|line| {
             let rest = line.strip_prefix(name)?;
             rest.starts_with(['{', ' '])
                 .then(|| rest.rsplit(' ').next())?
         });
-        Ok(own.filter_map(|value| value.parse::<u64>().ok()).sum())
+        Ok(values.filter_map(|value| value.parse::<u64>().ok()).sum())
     }
 
     /// `host:port` of the Kafka listener.
@@ -235,7 +243,7 @@ impl Broker {
         format!("{}:{}", self.ip_address(), self.http_port)
     }
 
-    /// Where all its listeners are.
+    /// The IP address of all listeners.
     pub fn ip_address(&self) -> Ipv4Addr {
         let host = self.options.host.as_ref();
         host.map_or(Ipv4Addr::LOCALHOST, |host| host.address)
@@ -243,23 +251,26 @@ impl Broker {
 
     /// The data directory.
     pub fn data_directory(&self) -> PathBuf {
-        let own = || self.scratch.path().join("data");
-        self.options.data_directory.clone().unwrap_or_else(own)
+        let default_path = || self.scratch.path().join("data");
+        self.options
+            .data_directory
+            .clone()
+            .unwrap_or_else(default_path)
     }
 
-    /// The segments of all partitions, in order of their names.
+    /// Returns the segment files of all partitions, sorted by file name.
     ///
     /// # Errors
-    /// When a folder cannot be read.
+    /// Fails if a directory cannot be read.
     pub fn segments(&self) -> io::Result<Vec<PathBuf>> {
-        let mut folders = vec![self.data_directory().join("topics")];
+        let mut directories = vec![self.data_directory().join("topics")];
         let mut segments = Vec::new();
-        while let Some(folder) = folders.pop() {
-            for entry in fs::read_dir(folder)? {
+        while let Some(directory) = directories.pop() {
+            for entry in fs::read_dir(directory)? {
                 let path = entry?.path();
                 if path.is_dir() {
-                    folders.push(path);
-                } else if path.extension().is_some_and(|ending| ending == "log") {
+                    directories.push(path);
+                } else if path.extension().is_some_and(|extension| extension == "log") {
                     segments.push(path);
                 }
             }
@@ -268,15 +279,15 @@ impl Broker {
         Ok(segments)
     }
 
-    /// The process id while it runs.
+    /// The process ID, if the broker is running.
     pub fn process_id(&self) -> Option<u32> {
         self.child.as_ref().map(Child::id)
     }
 
-    /// Kills the process with SIGKILL and waits for its end. Nothing happens when it does not run.
+    /// Sends SIGKILL and waits for the process to exit. Does nothing if the broker is not running.
     ///
     /// # Errors
-    /// When the process cannot be waited for.
+    /// Fails if the process cannot be killed or reaped.
     pub fn kill9(&mut self) -> io::Result<()> {
         if let Some(mut child) = self.child.take() {
             child.kill()?;
@@ -285,54 +296,55 @@ impl Broker {
         Ok(())
     }
 
-    /// Sends SIGTERM and waits for the end.
+    /// Sends SIGTERM and waits for the process to exit.
     ///
     /// # Errors
-    /// When it does not run, or did not end in time and had to be killed.
+    /// Fails if the broker is not running, or if shutdown timed out and the process was killed.
     pub fn stop(&mut self) -> io::Result<ExitStatus> {
         let Some(child) = &mut self.child else {
-            return Err(io::Error::other("the broker does not run"));
+            return Err(io::Error::other("the broker is not running"));
         };
         signal(child.id(), libc::SIGTERM)?;
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         while Instant::now() < deadline {
             if let Some(status) = child.try_wait()? {
                 self.child = None;
                 return Ok(status);
             }
-            std::thread::sleep(POLL_PAUSE);
+            std::thread::sleep(POLL_INTERVAL);
         }
         self.kill9()?;
         Err(io::Error::other("the broker did not stop on SIGTERM"))
     }
 
-    /// Sends the process a signal, such as SIGSTOP.
+    /// Sends a signal, such as SIGSTOP, to the process.
     ///
     /// # Errors
-    /// When it does not run.
-    pub fn signal(&self, number: i32) -> io::Result<()> {
+    /// Fails if the broker is not running.
+    pub fn signal(&self, signal_number: i32) -> io::Result<()> {
         let id = self.process_id();
         signal(
-            id.ok_or_else(|| io::Error::other("the broker does not run"))?,
-            number,
+            id.ok_or_else(|| io::Error::other("the broker is not running"))?,
+            signal_number,
         )
     }
 
-    /// Where standard output and error of all runs go.
+    /// The file that collects stdout and stderr across restarts.
     pub fn log_path(&self) -> PathBuf {
         self.scratch.path().join("broker.log")
     }
 
-    /// The end of the log.
+    /// Returns the tail of the broker's log output.
     pub fn log_tail(&self) -> String {
-        read_tail(&self.log_path()).unwrap_or_else(|error| format!("no log: {error}"))
+        read_tail(&self.log_path())
+            .unwrap_or_else(|error| format!("failed to read the broker log: {error}"))
     }
 }
 
 impl Drop for Broker {
     fn drop(&mut self) {
         if std::thread::panicking() {
-            eprintln!("--- end of the broker's log ---\n{}", self.log_tail());
+            eprintln!("--- broker log tail ---\n{}", self.log_tail());
         }
         let _ = self.kill9();
     }
@@ -347,20 +359,21 @@ fn read_tail(path: &Path) -> io::Result<String> {
     Ok(String::from_utf8_lossy(&bytes).into_owned())
 }
 
-fn signal(process_id: u32, number: i32) -> io::Result<()> {
-    // SAFETY: a plain system call; the process is our own child and not waited for yet, so its id is not reused.
+fn signal(process_id: u32, signal_number: i32) -> io::Result<()> {
+    // SAFETY: `kill` takes no pointers. The target is an unreaped child, so its ID cannot have been
+    // reused.
     #[allow(unsafe_code)]
-    let sent = unsafe { libc::kill(process_id as libc::pid_t, number) };
-    if sent == 0 {
+    let result = unsafe { libc::kill(process_id as libc::pid_t, signal_number) };
+    if result == 0 {
         return Ok(());
     }
     Err(io::Error::last_os_error())
 }
 
-/// The binary under test.
+/// Returns the path of the binary under test.
 ///
 /// # Errors
-/// NotFound with the way to build it.
+/// Returns `NotFound`, with build instructions, if the binary is missing.
 pub fn binary() -> io::Result<PathBuf> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
     let path = std::env::var_os(BINARY_VARIABLE)
@@ -375,29 +388,29 @@ pub fn binary() -> io::Result<PathBuf> {
     Err(io::Error::new(io::ErrorKind::NotFound, reason))
 }
 
-/// Ports that nothing listens on, next to each other.
+/// Returns `COUNT` consecutive free ports.
 ///
-/// They lie below the range from which the system takes the near ends of outgoing connections: a broker that is down
-/// finds its port free when it comes back. No two calls of one process give the same.
+/// The ports are below the ephemeral range, so an outgoing connection cannot take one while its
+/// broker is down. Calls within one process return distinct ports.
 ///
 /// # Errors
-/// When there are none.
+/// Returns `AddrInUse` if no such ports are free.
 pub fn free_ports<const COUNT: usize>() -> io::Result<[u16; COUNT]> {
     static NEXT: AtomicUsize = AtomicUsize::new(0);
-    let own = std::process::id() as usize * 64;
-    // The same for every count: otherwise calls for other counts would come to the same ports.
-    let places = FREE_PORTS.len() - PORTS_MAX;
-    for _ in 0..places / COUNT {
-        let begin = own + NEXT.fetch_add(COUNT, Ordering::Relaxed);
+    let process_offset = std::process::id() as usize * 64;
+    // The modulus must not depend on `COUNT`, or calls with different counts could overlap.
+    let candidate_count = PORT_RANGE.len() - PORTS_MAX;
+    for _ in 0..candidate_count / COUNT {
+        let start = process_offset + NEXT.fetch_add(COUNT, Ordering::Relaxed);
         let ports = std::array::from_fn(|index| {
-            let place = begin % places + index;
-            FREE_PORTS.start + place as u16
+            let offset = start % candidate_count + index;
+            PORT_RANGE.start + offset as u16
         });
         let is_free = |port: &u16| TcpListener::bind(("127.0.0.1", *port)).is_ok();
         if ports.iter().all(is_free) {
             return Ok(ports);
         }
     }
-    let reason = format!("no {COUNT} ports next to each other are free");
+    let reason = format!("failed to find {COUNT} consecutive free ports");
     Err(io::Error::new(io::ErrorKind::AddrInUse, reason))
 }

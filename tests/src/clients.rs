@@ -1,7 +1,8 @@
-//! Clients in their own languages. Each has a program with the same command line and the same JSON, so that whoever
-//! drives them does not know what they are written in; `docs/KAFKA.md` tells what they are asked and what they say.
+//! Runs third-party Kafka clients. Each client has a driver program with the same command line and
+//! JSON output, so tests are independent of the client's language. `docs/kafka.md` describes the
+//! interface.
 
-// A client that fails is a failed test, and what it complained of belongs to it.
+// A client failure fails the test, with the client's stderr in the panic message.
 #![allow(clippy::panic)]
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -15,193 +16,205 @@ use std::time::{Duration, Instant};
 use serde::Deserialize;
 use serde_json::Value;
 
-/// Names the folder that has a program for each client, under the client's name.
+/// Environment variable with the directory of the driver programs, each named after its client.
 pub const PROGRAMS_VARIABLE: &str = "CORELOG_CLIENTS";
 
-/// How long a client may take for anything.
-const PATIENCE: Duration = Duration::from_secs(120);
+/// Timeout for any client operation.
+const TIMEOUT: Duration = Duration::from_secs(120);
 
-/// How often a client is looked at.
-const LOOK: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// A client library.
 #[derive(Debug)]
 pub struct Client {
-    /// The name of its program.
+    /// Name of the driver program.
     pub name: &'static str,
-    /// Calls of an admin that it does not have, by the first of those that go together.
-    pub lacks: &'static [&'static str],
+    /// Unsupported admin calls. A set of related calls is identified by its first call.
+    pub unsupported: &'static [&'static str],
 }
 
-/// All codecs. Every client has them.
+/// The compression codecs. Every client supports all of them.
 pub const CODECS: [&str; 5] = ["none", "gzip", "snappy", "lz4", "zstd"];
 
-/// Every client that is driven.
+/// All clients under test.
 pub const CLIENTS: [Client; 8] = [
     Client {
         name: "kcat",
-        lacks: &["create", "groups", "delete-group"],
+        unsupported: &["create", "groups", "delete-group"],
     },
-    Client::whole("confluent-kafka"),
-    Client::whole("kafka-python"),
+    Client::fully_supported("confluent-kafka"),
+    Client::fully_supported("kafka-python"),
     Client {
         name: "aiokafka",
-        lacks: &["delete-group"],
+        unsupported: &["delete-group"],
     },
-    Client::whole("kafkajs"),
-    Client::whole("franz-go"),
-    Client::whole("sarama"),
-    Client::whole("java"),
+    Client::fully_supported("kafkajs"),
+    Client::fully_supported("franz-go"),
+    Client::fully_supported("sarama"),
+    Client::fully_supported("java"),
 ];
 
-/// A record as a client read it.
+/// A record consumed by a client.
 #[derive(Clone, Debug, Deserialize, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Record {
-    /// The partition that holds it.
+    /// Partition index.
     pub partition: i32,
-    /// Its offset there.
+    /// Offset within the partition.
     pub offset: i64,
-    /// Its time.
+    /// Timestamp in milliseconds since the Unix epoch.
     pub time_ms: i64,
-    /// Its key.
+    /// Record key.
     pub key: String,
-    /// Its value; a deletion has none.
+    /// Record value, or `None` for a tombstone.
     pub value: Option<String>,
-    /// Its headers.
+    /// Record headers.
     pub headers: BTreeMap<String, String>,
 }
 
-/// What a producer of a test sends, once for each codec: the same as the programs make of their command line.
+/// A producer workload, sent once per codec. Mirrors the records that the drivers generate from
+/// their arguments.
 #[derive(Clone, Copy, Debug)]
 pub struct Load<'a> {
-    /// Where to.
+    /// Destination topic.
     pub topic: &'a str,
-    /// What keys and values begin with.
+    /// Prefix of all keys and values.
     pub prefix: &'a str,
-    /// With which codecs, one after another.
+    /// Compression codecs, used in order.
     pub codecs: &'a [&'a str],
-    /// How many records of each; one deletion more follows.
+    /// Records per codec, excluding one trailing tombstone.
     pub count: usize,
-    /// How long it waits after each.
+    /// Pause after each record.
     pub pause_ms: u64,
 }
 
 impl Load<'_> {
-    /// How many records it sends.
+    /// Total number of records, including tombstones.
     pub fn len(&self) -> usize {
         self.codecs.len() * (self.count + 1)
     }
 
-    /// Whether it sends none.
+    /// Whether the workload has no records.
     pub fn is_empty(&self) -> bool {
         self.codecs.is_empty()
     }
 
-    /// The values of a key in the order in which they are sent; deletions are not among them.
+    /// The values of each key in send order, excluding tombstones.
     fn values(&self) -> BTreeMap<String, Vec<String>> {
         let mut values: BTreeMap<String, Vec<String>> = BTreeMap::new();
-        let filling = "x".repeat(100);
+        let padding = "x".repeat(100);
         for codec in self.codecs {
             for number in 0..self.count {
                 let key = format!("{}-{}", self.prefix, number % 10);
-                let value = format!("{} {codec} {number} {filling}", self.prefix);
+                let value = format!("{} {codec} {number} {padding}", self.prefix);
                 values.entry(key).or_default().push(value);
             }
         }
         values
     }
 
-    /// Everything was read once, and each key in order.
+    /// Asserts that every record was consumed exactly once, and in order within its key.
     ///
     /// # Panics
-    /// If not.
-    pub fn check(&self, read: &[Record]) {
-        let mut own: Vec<&Record> = read
+    /// If a record is missing, duplicated or out of order.
+    pub fn check(&self, consumed: &[Record]) {
+        let mut records: Vec<&Record> = consumed
             .iter()
-            .filter(|one| one.key.starts_with(&format!("{}-", self.prefix)))
+            .filter(|record| record.key.starts_with(&format!("{}-", self.prefix)))
             .collect();
-        own.sort();
-        let deleted = own.iter().filter(|one| one.value.is_none()).count();
-        assert_eq!(deleted, self.codecs.len(), "deletions of {}", self.prefix);
-        let mut found: BTreeMap<String, Vec<String>> = BTreeMap::new();
-        for one in own {
-            if let Some(value) = &one.value {
-                let codec = one.headers.get("codec").map(String::as_str);
-                assert_eq!(value.split(' ').nth(1), codec, "{one:?}");
-                found
-                    .entry(one.key.clone())
+        records.sort();
+        let deleted = records
+            .iter()
+            .filter(|record| record.value.is_none())
+            .count();
+        assert_eq!(
+            deleted,
+            self.codecs.len(),
+            "tombstone count for {}",
+            self.prefix
+        );
+        let mut actual: BTreeMap<String, Vec<String>> = BTreeMap::new();
+        for record in records {
+            if let Some(value) = &record.value {
+                let codec = record.headers.get("codec").map(String::as_str);
+                assert_eq!(value.split(' ').nth(1), codec, "{record:?}");
+                actual
+                    .entry(record.key.clone())
                     .or_default()
                     .push(value.clone());
             }
         }
         for (key, expected) in self.values() {
-            let found = found.remove(&key).unwrap_or_default();
-            let short = |values: &[String]| -> Vec<String> {
-                let names = values.iter().map(|one| one.split(" x").next());
+            let actual = actual.remove(&key).unwrap_or_default();
+            let abbreviate = |values: &[String]| -> Vec<String> {
+                let names = values.iter().map(|record| record.split(" x").next());
                 names.flatten().map(str::to_owned).collect()
             };
             assert!(
-                found == expected,
+                actual == expected,
                 "key {key} of {}: {:?}, expected {:?}",
                 self.topic,
-                short(&found),
-                short(&expected)
+                abbreviate(&actual),
+                abbreviate(&expected)
             );
         }
     }
 }
 
 impl Client {
-    const fn whole(name: &'static str) -> Self {
-        Self { name, lacks: &[] }
+    const fn fully_supported(name: &'static str) -> Self {
+        Self {
+            name,
+            unsupported: &[],
+        }
     }
 
-    /// Whether it has that call.
-    pub fn has(&self, call: &str) -> bool {
-        !self.lacks.contains(&call)
+    /// Whether the client supports an admin call.
+    pub fn supports(&self, call: &str) -> bool {
+        !self.unsupported.contains(&call)
     }
 
-    /// Sends all of it, and comes back once it is acknowledged.
+    /// Produces the workload and waits until it is acknowledged.
     ///
     /// # Panics
     /// If the client fails.
     pub fn produce(&self, brokers: &str, load: &Load) {
         let codecs = load.codecs.join(",");
         let (count, pause) = (load.count.to_string(), load.pause_ms.to_string());
-        let words = [load.topic, load.prefix, &codecs, &count, &pause];
-        let mut process = Process::start(self, "produce", brokers, &words);
-        // Whatever it tells has somebody who could hear it.
+        let arguments = [load.topic, load.prefix, &codecs, &count, &pause];
+        let mut process = Process::start(self, "produce", brokers, &arguments);
+        // Keep the pipe open so that the client's writes to stdout succeed.
         let _output = process.take_output();
         process.wait();
     }
 
-    /// Begins to read a topic from its start: all of it, or as a member of a group.
+    /// Starts consuming a topic from the beginning, either all partitions or as a member of
+    /// `group`.
     ///
     /// # Panics
-    /// If there is no such program.
+    /// If the driver program is missing.
     pub fn consume(&self, brokers: &str, topic: &str, group: Option<&str>) -> Consumer {
         self.start_consumer(brokers, &[topic, group.unwrap_or("-"), "0"])
     }
 
-    /// As [`Client::consume`], all of a topic from a time on.
+    /// Starts consuming all partitions of a topic from a timestamp.
     ///
     /// # Panics
-    /// If there is no such program.
+    /// If the driver program is missing.
     pub fn consume_from(&self, brokers: &str, topic: &str, time_ms: i64) -> Consumer {
         self.start_consumer(brokers, &[topic, "-", &time_ms.to_string()])
     }
 
-    fn start_consumer(&self, brokers: &str, words: &[&str]) -> Consumer {
-        let mut process = Process::start(self, "consume", brokers, words);
-        let heard = Arc::new(Mutex::new(Heard::default()));
+    fn start_consumer(&self, brokers: &str, arguments: &[&str]) -> Consumer {
+        let mut process = Process::start(self, "consume", brokers, arguments);
+        let state = Arc::new(Mutex::new(ConsumerState::default()));
         let output = process.take_output();
-        let hearing = Arc::clone(&heard);
+        let reader_state = Arc::clone(&state);
         thread::spawn(move || {
             for line in output.lines().map_while(Result::ok) {
-                hear(&mut locked(&hearing), &line);
+                apply_event(&mut lock(&reader_state), &line);
             }
         });
-        Consumer { process, heard }
+        Consumer { process, state }
     }
 
     /// Starts a producer with default settings and waits for its first acknowledgements. Java, confluent-kafka and franz-go
@@ -219,10 +232,10 @@ impl Client {
         Probe { process, rounds }
     }
 
-    /// An admin of this client.
+    /// Starts an admin client.
     ///
     /// # Panics
-    /// If there is no such program.
+    /// If the driver program is missing.
     pub fn admin(&self, brokers: &str) -> Admin {
         let mut process = Process::start(self, "admin", brokers, &[]);
         let output = process.take_output();
@@ -230,50 +243,50 @@ impl Client {
     }
 
     fn program(&self) -> PathBuf {
-        let folder = std::env::var_os(PROGRAMS_VARIABLE).unwrap_or_default();
-        PathBuf::from(folder).join(self.name)
+        let directory = std::env::var_os(PROGRAMS_VARIABLE).unwrap_or_default();
+        PathBuf::from(directory).join(self.name)
     }
 }
 
-/// The clients whose programs are there; those that are not are told of.
+/// Returns the clients whose drivers are installed, and reports the others on stderr.
 ///
 /// # Panics
-/// If there are none.
-pub fn present() -> Vec<&'static Client> {
-    let (present, missing): (Vec<_>, Vec<_>) =
-        CLIENTS.iter().partition(|one| one.program().exists());
+/// If no driver is installed.
+pub fn installed() -> Vec<&'static Client> {
+    let (installed, missing): (Vec<_>, Vec<_>) =
+        CLIENTS.iter().partition(|client| client.program().exists());
     for client in missing {
-        eprintln!("without {}: it is not on this machine", client.name);
+        eprintln!("skipping {}: not installed", client.name);
     }
-    assert!(!present.is_empty(), "no clients in {PROGRAMS_VARIABLE}");
-    present
+    assert!(!installed.is_empty(), "no clients in {PROGRAMS_VARIABLE}");
+    installed
 }
 
-/// A client's process. It is killed when dropped.
+/// A driver process, killed on drop.
 #[derive(Debug)]
 struct Process {
-    what: String,
+    description: String,
     child: Child,
     input: Option<ChildStdin>,
-    complaints: Option<JoinHandle<String>>,
+    stderr: Option<JoinHandle<String>>,
 }
 
 impl Process {
-    fn start(client: &Client, command: &str, brokers: &str, words: &[&str]) -> Self {
-        let what = format!("{} {command} {}", client.name, words.join(" "));
-        let started = Command::new(client.program())
+    fn start(client: &Client, command: &str, brokers: &str, arguments: &[&str]) -> Self {
+        let description = format!("{} {command} {}", client.name, arguments.join(" "));
+        let spawned = Command::new(client.program())
             .args([command, brokers])
-            .args(words)
+            .args(arguments)
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .stderr(Stdio::piped())
             .spawn();
-        let mut child = match started {
+        let mut child = match spawned {
             Ok(child) => child,
-            Err(error) => panic!("{what}: {error}"),
+            Err(error) => panic!("failed to start {description}: {error}"),
         };
         let input = child.stdin.take();
-        let complaints = child.stderr.take().map(|mut stream| {
+        let stderr = child.stderr.take().map(|mut stream| {
             thread::spawn(move || {
                 let mut bytes = Vec::new();
                 let _ = stream.read_to_end(&mut bytes);
@@ -281,40 +294,43 @@ impl Process {
             })
         });
         Self {
-            what,
+            description,
             child,
             input,
-            complaints,
+            stderr,
         }
     }
 
     fn take_output(&mut self) -> BufReader<ChildStdout> {
         match self.child.stdout.take() {
             Some(output) => BufReader::new(output),
-            None => panic!("{}: its output was taken", self.what),
+            None => panic!("{}: stdout was already taken", self.description),
         }
     }
 
-    /// Whether it goes on.
     fn is_running(&mut self) -> bool {
         matches!(self.child.try_wait(), Ok(None))
     }
 
-    fn fail(&mut self, why: &str) -> ! {
+    fn fail(&mut self, reason: &str) -> ! {
         let _ = self.child.kill();
-        let said = self.complaints.take().and_then(|one| one.join().ok());
-        panic!("{}: {why}\n{}", self.what, said.unwrap_or_default());
+        let stderr = self.stderr.take().and_then(|reader| reader.join().ok());
+        panic!(
+            "{}: {reason}\n{}",
+            self.description,
+            stderr.unwrap_or_default()
+        );
     }
 
-    /// Waits until it has ended well.
+    /// Closes stdin and waits for a successful exit.
     fn wait(mut self) {
         drop(self.input.take());
-        let begun = Instant::now();
+        let started_at = Instant::now();
         while self.is_running() {
-            if begun.elapsed() > PATIENCE {
-                self.fail("it does not end");
+            if started_at.elapsed() > TIMEOUT {
+                self.fail("timed out waiting for exit");
             }
-            thread::sleep(LOOK);
+            thread::sleep(POLL_INTERVAL);
         }
         match self.child.wait() {
             Ok(status) if status.success() => {}
@@ -354,109 +370,118 @@ impl Probe {
     }
 }
 
-/// What a consumer has told so far.
+/// State accumulated from a consumer's output.
 #[derive(Debug, Default)]
-struct Heard {
+struct ConsumerState {
     assigned: BTreeSet<i32>,
-    /// Each once: a member goes back to what its group has committed when its share changes.
+    /// Deduplicated, because a member rewinds to the committed offset when its assignment changes.
     records: BTreeSet<Record>,
-    /// Where in a partition it stands since its share last changed.
-    places: BTreeMap<i32, i64>,
-    /// What it read out of order.
-    disorder: Option<Record>,
+    /// Last offset consumed from each partition since the assignment last changed.
+    last_offsets: BTreeMap<i32, i64>,
+    /// The first record consumed out of order.
+    out_of_order: Option<Record>,
 }
 
-/// What a consumer says in a line.
+/// One line of a consumer's output.
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "lowercase")]
-enum Told {
+enum ConsumerEvent {
     Assigned(BTreeSet<i32>),
     Records(Vec<Record>),
 }
 
-fn locked(heard: &Mutex<Heard>) -> MutexGuard<'_, Heard> {
-    heard.lock().unwrap_or_else(PoisonError::into_inner)
+fn lock(state: &Mutex<ConsumerState>) -> MutexGuard<'_, ConsumerState> {
+    state.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-fn hear(heard: &mut Heard, line: &str) {
+fn apply_event(state: &mut ConsumerState, line: &str) {
     match serde_json::from_str(line) {
-        Ok(Told::Assigned(partitions)) => {
-            heard.assigned = partitions;
-            heard.places.clear();
+        Ok(ConsumerEvent::Assigned(partitions)) => {
+            state.assigned = partitions;
+            state.last_offsets.clear();
         }
-        Ok(Told::Records(records)) => {
-            for one in records {
-                let last = heard.places.insert(one.partition, one.offset);
-                if last.is_some_and(|last| last >= one.offset) {
-                    heard.disorder.get_or_insert(one.clone());
+        Ok(ConsumerEvent::Records(records)) => {
+            for record in records {
+                let last = state.last_offsets.insert(record.partition, record.offset);
+                if last.is_some_and(|last| last >= record.offset) {
+                    state.out_of_order.get_or_insert(record.clone());
                 }
-                heard.records.insert(one);
+                state.records.insert(record);
             }
         }
         Err(error) => eprintln!("{error}: {line:.200}"),
     }
 }
 
-/// A consumer that runs.
+/// A running consumer.
 #[derive(Debug)]
 pub struct Consumer {
     process: Process,
-    heard: Arc<Mutex<Heard>>,
+    state: Arc<Mutex<ConsumerState>>,
 }
 
 impl Consumer {
-    /// The partitions that it has as a member of its group.
+    /// The partitions currently assigned to this group member.
     pub fn assigned(&self) -> BTreeSet<i32> {
-        locked(&self.heard).assigned.clone()
+        lock(&self.state).assigned.clone()
     }
 
-    /// What it has read so far, in order of place.
+    /// The records consumed so far, sorted by partition and offset.
     pub fn records(&self) -> Vec<Record> {
-        locked(&self.heard).records.iter().cloned().collect()
+        lock(&self.state).records.iter().cloned().collect()
     }
 
-    /// Waits until it has read so many records.
+    /// Waits until `count` records have been consumed.
     ///
     /// # Panics
-    /// If it ends before, or takes too long.
-    pub fn wait_read(&mut self, count: usize) {
+    /// If the client exits or the wait times out.
+    pub fn wait_for_records(&mut self, count: usize) {
         self.wait(&format!("{count} records"), |consumer| {
-            locked(&consumer.heard).records.len() >= count
+            lock(&consumer.state).records.len() >= count
         });
     }
 
-    /// Waits until something is so.
+    /// Waits until `condition` holds.
     ///
     /// # Panics
-    /// If it ends before, or takes too long.
-    pub fn wait(&mut self, what: &str, is_so: impl Fn(&Self) -> bool) {
-        let begun = Instant::now();
-        while !is_so(self) {
-            let is_late = begun.elapsed() > PATIENCE;
-            if is_late || !self.process.is_running() {
-                let heard = locked(&self.heard);
-                let stands = format!("{:?}, {} records", heard.assigned, heard.records.len());
-                drop(heard);
-                self.process.fail(&format!("not {what}: {stands}"));
+    /// If the client exits or the wait times out.
+    pub fn wait(&mut self, description: &str, condition: impl Fn(&Self) -> bool) {
+        let started_at = Instant::now();
+        while !condition(self) {
+            let timed_out = started_at.elapsed() > TIMEOUT;
+            if timed_out || !self.process.is_running() {
+                let state = lock(&self.state);
+                let progress = format!(
+                    "assigned {:?}, consumed {} records",
+                    state.assigned,
+                    state.records.len()
+                );
+                drop(state);
+                self.process.fail(&format!(
+                    "exited or timed out waiting for {description}: {progress}"
+                ));
             }
-            thread::sleep(LOOK);
+            thread::sleep(POLL_INTERVAL);
         }
     }
 
-    /// Ends it in an orderly way, and tells what it has read, in order of place.
+    /// Shuts the consumer down gracefully and returns its records, sorted by partition and offset.
     ///
     /// # Panics
-    /// If it fails, or went back in a partition while it had it.
-    pub fn end(self) -> Vec<Record> {
-        let what = self.process.what.clone();
+    /// If the client fails, or rewound a partition without an assignment change.
+    pub fn close(self) -> Vec<Record> {
+        let description = self.process.description.clone();
         self.process.wait();
-        let heard = locked(&self.heard);
-        assert_eq!(heard.disorder, None, "{what} went back");
-        heard.records.iter().cloned().collect()
+        let state = lock(&self.state);
+        assert_eq!(
+            state.out_of_order, None,
+            "{description} consumed a record out of order"
+        );
+        state.records.iter().cloned().collect()
     }
 }
 
-/// An admin that answers one call after another.
+/// An admin client that executes one call at a time.
 #[derive(Debug)]
 pub struct Admin {
     process: Process,
@@ -464,37 +489,37 @@ pub struct Admin {
 }
 
 impl Admin {
-    /// Makes a call, its words with a space between them.
+    /// Executes a call, given as a space-separated command line.
     ///
     /// # Errors
-    /// The code on the wire of a refusal, as the client's users see it.
+    /// Returns the Kafka error code that the client exposes to applications.
     ///
     /// # Panics
-    /// If the client fails otherwise.
-    pub fn ask(&mut self, call: &str) -> Result<Value, i64> {
+    /// If the client fails in any other way.
+    pub fn call(&mut self, call: &str) -> Result<Value, i64> {
         let sent = self.process.input.as_mut().map(|input| {
             let sent = writeln!(input, "{call}");
             sent.and_then(|()| input.flush())
         });
         let mut line = String::new();
         let read = self.output.read_line(&mut line);
-        let mut said: Value = match (sent, read) {
+        let mut response: Value = match (sent, read) {
             (Some(Ok(())), Ok(length)) if length > 0 => {
                 serde_json::from_str(&line).unwrap_or_default()
             }
             _ => self.process.fail(call),
         };
-        match said["error"].as_i64() {
+        match response["error"].as_i64() {
             Some(code) => Err(code),
-            None => Ok(said["answer"].take()),
+            None => Ok(response["answer"].take()),
         }
     }
 
-    /// Ends it.
+    /// Shuts the client down.
     ///
     /// # Panics
-    /// If it does not end well.
-    pub fn end(self) {
+    /// If the client does not exit successfully.
+    pub fn close(self) {
         self.process.wait();
     }
 }

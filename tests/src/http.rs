@@ -1,4 +1,4 @@
-//! A small blocking HTTP/1.1 client: one connection, one request at a time, bounded answers.
+//! A minimal blocking HTTP/1.1 client with one request in flight and bounded response sizes.
 
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
@@ -6,40 +6,40 @@ use std::time::Duration;
 
 use serde_json::Value;
 
-/// The largest answer body that is read.
+/// Maximum size of a response body.
 const BODY_BYTES_MAX: usize = 64 << 20;
-/// The longest line of an answer's head.
+/// Maximum length of a status or header line.
 const LINE_BYTES_MAX: u64 = 16 << 10;
-/// How long an answer may take; long polls included.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(60);
+/// Must be long enough for long polls.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// An answer.
+/// An HTTP response.
 #[derive(Clone, Debug)]
-pub struct Answer {
+pub struct Response {
     /// The status code.
     pub status: u16,
-    /// Names, in small letters, and values of the lines of the head.
+    /// Header names, in lowercase, and values.
     pub headers: Vec<(String, String)>,
     /// The body.
     pub body: Vec<u8>,
 }
 
-impl Answer {
-    /// The value of the first line of the head with that name, in small letters.
+impl Response {
+    /// Returns the value of the first header called `name`, which must be lowercase.
     pub fn header(&self, name: &str) -> Option<&str> {
         let mut headers = self.headers.iter();
         let found = headers.find(|(header, _)| header == name);
         found.map(|(_, value)| value.as_str())
     }
 
-    /// The body as JSON.
+    /// Parses the body as JSON.
     ///
     /// # Errors
-    /// InvalidData with the body when it is none.
+    /// Returns `InvalidData`, with the start of the body, if parsing fails.
     pub fn json(&self) -> io::Result<Value> {
         serde_json::from_slice(&self.body).map_err(|error| {
             let text = String::from_utf8_lossy(&self.body);
-            invalid(format!("{error} in the answer {text:.500}"))
+            invalid(format!("invalid JSON response: {error}: {text:.500}"))
         })
     }
 }
@@ -59,99 +59,100 @@ impl Connection {
     /// Connects to `host:port`.
     ///
     /// # Errors
-    /// When nothing listens there.
+    /// Fails if the connection cannot be established.
     pub fn open(address: &str) -> io::Result<Self> {
         let stream = TcpStream::connect(address)?;
         stream.set_nodelay(true)?;
-        stream.set_read_timeout(Some(ANSWER_TIMEOUT))?;
+        stream.set_read_timeout(Some(RESPONSE_TIMEOUT))?;
         Ok(Self {
             address: address.to_owned(),
             stream: BufReader::new(stream),
         })
     }
 
-    /// Waits for each answer so long at most.
+    /// Sets the timeout for reading responses.
     ///
     /// # Errors
-    /// Of the socket.
-    pub fn wait_at_most(&self, patience: Duration) -> io::Result<()> {
-        self.stream.get_ref().set_read_timeout(Some(patience))
+    /// Fails if the socket option cannot be set.
+    pub fn set_read_timeout(&self, timeout: Duration) -> io::Result<()> {
+        self.stream.get_ref().set_read_timeout(Some(timeout))
     }
 
-    /// Sends a request with a JSON body and waits for its answer.
+    /// Sends a request with a JSON body and waits for the response.
     ///
     /// # Errors
-    /// When the connection breaks, the answer takes too long, is too large, or is no HTTP/1.1.
-    pub fn request(&mut self, method: &str, path: &str, body: &[u8]) -> io::Result<Answer> {
+    /// Fails on a connection error, a timeout, or an oversized or malformed response.
+    pub fn request(&mut self, method: &str, path: &str, body: &[u8]) -> io::Result<Response> {
         self.request_with(method, path, "content-type: application/json\r\n", body)
     }
 
-    /// The same with these lines in the head, each with its end.
+    /// Sends a request with custom header lines, each terminated by CRLF.
     ///
     /// # Errors
-    /// As [`Connection::request`].
+    /// See [`Connection::request`].
     pub fn request_with(
         &mut self,
         method: &str,
         path: &str,
-        lines: &str,
+        header_lines: &str,
         body: &[u8],
-    ) -> io::Result<Answer> {
+    ) -> io::Result<Response> {
         let head = format!(
-            "{method} {path} HTTP/1.1\r\nhost: {}\r\n{lines}content-length: {}\r\n\r\n",
+            "{method} {path} HTTP/1.1\r\nhost: {}\r\n{header_lines}content-length: {}\r\n\r\n",
             self.address,
             body.len()
         );
         let stream = self.stream.get_mut();
         stream.write_all(&[head.as_bytes(), body].concat())?;
-        let status_line = self.line()?;
+        let status_line = self.read_line()?;
         let status = status_line
             .split(' ')
             .nth(1)
             .and_then(|code| code.parse().ok())
-            .ok_or_else(|| invalid(format!("status line {status_line:?}")))?;
-        let mut answer = Answer {
+            .ok_or_else(|| invalid(format!("invalid status line {status_line:?}")))?;
+        let mut response = Response {
             status,
-            headers: self.headers()?,
+            headers: self.read_headers()?,
             body: Vec::new(),
         };
-        let length = answer.header("content-length").map(str::parse);
-        answer.body = match length.transpose() {
-            // The head is that of the answer to GET, and no body follows.
+        let length = response.header("content-length").map(str::parse);
+        response.body = match length.transpose() {
+            // A HEAD response has the headers of a GET response but no body.
             _ if method == "HEAD" => Vec::new(),
-            _ if answer.header("transfer-encoding") == Some("chunked") => self.chunks()?,
-            Ok(length) => self.bytes(length.unwrap_or(0))?,
-            Err(_) => return Err(invalid("content-length")),
+            _ if response.header("transfer-encoding") == Some("chunked") => self.read_chunks()?,
+            Ok(length) => self.read_bytes(length.unwrap_or(0))?,
+            Err(_) => return Err(invalid("invalid content-length")),
         };
-        Ok(answer)
+        Ok(response)
     }
 
-    /// Sends JSON and wants JSON back with a status below 300.
+    /// Posts JSON and returns the JSON response, or `Null` for an empty body.
     ///
     /// # Errors
-    /// As [`Connection::request`], and InvalidData for any other answer.
+    /// See [`Connection::request`]. Returns `InvalidData` for invalid JSON or a status of 300 or
+    /// above.
     pub fn post(&mut self, path: &str, body: &Value) -> io::Result<Value> {
-        let answer = self.request("POST", path, body.to_string().as_bytes())?;
-        if answer.status >= 300 {
-            let text = String::from_utf8_lossy(&answer.body);
+        let response = self.request("POST", path, body.to_string().as_bytes())?;
+        if response.status >= 300 {
+            let text = String::from_utf8_lossy(&response.body);
             return Err(invalid(format!(
                 "POST {path}: status {}: {text:.500}",
-                answer.status
+                response.status
             )));
         }
-        if answer.body.is_empty() {
+        if response.body.is_empty() {
             return Ok(Value::Null);
         }
-        answer.json()
+        response.json()
     }
 
-    fn headers(&mut self) -> io::Result<Vec<(String, String)>> {
+    fn read_headers(&mut self) -> io::Result<Vec<(String, String)>> {
         let mut headers = Vec::new();
         loop {
-            let line = self.line()?;
+            let line = self.read_line()?;
             match line.split_once(':') {
                 None if line.is_empty() => return Ok(headers),
-                None => return Err(invalid(format!("header line {line:?}"))),
+                None => return Err(invalid(format!("invalid header line {line:?}"))),
                 Some((name, value)) => {
                     headers.push((name.to_ascii_lowercase(), value.trim().to_owned()));
                 }
@@ -159,7 +160,7 @@ impl Connection {
         }
     }
 
-    fn line(&mut self) -> io::Result<String> {
+    fn read_line(&mut self) -> io::Result<String> {
         let mut line = String::new();
         let read = (&mut self.stream)
             .take(LINE_BYTES_MAX)
@@ -170,26 +171,26 @@ impl Connection {
         Ok(line.trim_end_matches(['\r', '\n']).to_owned())
     }
 
-    fn bytes(&mut self, length: usize) -> io::Result<Vec<u8>> {
+    fn read_bytes(&mut self, length: usize) -> io::Result<Vec<u8>> {
         if length > BODY_BYTES_MAX {
-            return Err(invalid(format!("an answer of {length} bytes")));
+            return Err(invalid(format!("response of {length} bytes is too large")));
         }
         let mut bytes = vec![0; length];
         self.stream.read_exact(&mut bytes)?;
         Ok(bytes)
     }
 
-    fn chunks(&mut self) -> io::Result<Vec<u8>> {
+    fn read_chunks(&mut self) -> io::Result<Vec<u8>> {
         let mut body = Vec::new();
         loop {
-            let line = self.line()?;
+            let line = self.read_line()?;
             let length = usize::from_str_radix(line.trim(), 16)
-                .map_err(|_| invalid(format!("chunk length {line:?}")))?;
+                .map_err(|_| invalid(format!("invalid chunk length {line:?}")))?;
             if body.len().saturating_add(length) > BODY_BYTES_MAX {
-                return Err(invalid("an answer of too many chunks"));
+                return Err(invalid("chunked response is too large"));
             }
-            body.extend(self.bytes(length)?);
-            self.line()?;
+            body.extend(self.read_bytes(length)?);
+            self.read_line()?;
             if length == 0 {
                 return Ok(body);
             }

@@ -1,4 +1,4 @@
-//! A small blocking client of the Kafka wire: one connection, one request at a time.
+//! A minimal blocking Kafka protocol client with one request in flight.
 
 use std::io::{self, Read, Write};
 use std::net::{Shutdown, TcpStream};
@@ -13,31 +13,31 @@ use corelog_wire::{
     PartitionProduceResponse, ProduceRequest, Request, TopicProduceData,
 };
 
-/// The largest answer that is read.
+/// Maximum size of a response frame.
 const FRAME_BYTES_MAX: usize = 128 << 20;
-/// How long an answer may take; long polls included.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(30);
+/// Must be long enough for long polls.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// An open connection.
 #[derive(Debug)]
 pub struct Connection {
     stream: TcpStream,
     correlation_id: i32,
-    /// The next request is the last, and its side is closed behind it.
-    is_last: bool,
+    /// Whether to shut down the write side after sending the next request.
+    half_close: bool,
 }
 
 fn invalid(reason: impl Into<String>) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, reason.into())
 }
 
-/// The one element of an answer about one topic and partition.
-fn only<T>(elements: Vec<T>, what: &str) -> io::Result<T> {
+/// Extracts the only element of a single-topic, single-partition response.
+fn single<T>(elements: Vec<T>, kind: &str) -> io::Result<T> {
     let count = elements.len();
     let mut elements = elements.into_iter();
     match (elements.next(), count) {
         (Some(element), 1) => Ok(element),
-        _ => Err(invalid(format!("{count} {what} in an answer about one"))),
+        _ => Err(invalid(format!("response has {count} {kind}, expected 1"))),
     }
 }
 
@@ -45,84 +45,84 @@ impl Connection {
     /// Connects to `host:port`.
     ///
     /// # Errors
-    /// When nothing listens there.
+    /// Fails if the connection cannot be established.
     pub fn open(address: &str) -> io::Result<Self> {
         let stream = TcpStream::connect(address)?;
         stream.set_nodelay(true)?;
-        stream.set_read_timeout(Some(ANSWER_TIMEOUT))?;
+        stream.set_read_timeout(Some(RESPONSE_TIMEOUT))?;
         Ok(Self {
             stream,
             correlation_id: 0,
-            is_last: false,
+            half_close: false,
         })
     }
 
-    /// Waits for each answer so long at most.
+    /// Sets the timeout for reading responses.
     ///
     /// # Errors
-    /// Of the socket.
-    pub fn wait_at_most(&self, patience: Duration) -> io::Result<()> {
-        self.stream.set_read_timeout(Some(patience))
+    /// Fails if the socket option cannot be set.
+    pub fn set_read_timeout(&self, timeout: Duration) -> io::Result<()> {
+        self.stream.set_read_timeout(Some(timeout))
     }
 
-    /// Has the next request close this side of the connection behind it.
+    /// Shuts down the write side of the connection after the next request is sent.
     #[must_use]
-    pub fn for_one_request(mut self) -> Self {
-        self.is_last = true;
+    pub fn half_close_after_request(mut self) -> Self {
+        self.half_close = true;
         self
     }
 
-    /// Sends a request and waits for its answer.
+    /// Sends a request and waits for the response.
     ///
     /// # Errors
-    /// When the connection breaks, the answer takes too long, or is not of this request.
-    pub fn ask<R: Request>(&mut self, request: &R, version: i16) -> io::Result<R::Response> {
+    /// Fails on a connection error, a timeout, a malformed response or a correlation ID mismatch.
+    pub fn request<R: Request>(&mut self, request: &R, version: i16) -> io::Result<R::Response> {
         self.correlation_id += 1;
         let client_id = Some("corelog-tests".into());
         let frame = encode_request(self.correlation_id, client_id, version, request)
             .map_err(|error| invalid(error.to_string()))?;
         self.stream.write_all(&frame.into_bytes())?;
-        if self.is_last {
+        if self.half_close {
             self.stream.shutdown(Shutdown::Write)?;
         }
-        let answer = self.frame()?;
+        let response_frame = self.read_frame()?;
         let (correlation_id, response) =
-            decode_response::<R>(answer, version, DecodeLimits::RESPONSE)
+            decode_response::<R>(response_frame, version, DecodeLimits::RESPONSE)
                 .map_err(|error| invalid(format!("{:?} v{version}: {error}", R::API)))?;
         if correlation_id != self.correlation_id {
-            return Err(invalid("the answer belongs to another request"));
+            return Err(invalid("response has the wrong correlation ID"));
         }
         Ok(response)
     }
 
-    fn frame(&mut self) -> io::Result<Bytes> {
+    fn read_frame(&mut self) -> io::Result<Bytes> {
         let mut length = [0; 4];
         self.stream.read_exact(&mut length)?;
         let length = usize::try_from(i32::from_be_bytes(length)).unwrap_or(usize::MAX);
         if length > FRAME_BYTES_MAX {
-            return Err(invalid(format!("an answer of {length} bytes")));
+            return Err(invalid(format!("response of {length} bytes is too large")));
         }
         let mut frame = vec![0; length];
         self.stream.read_exact(&mut frame)?;
         Ok(Bytes::from(frame))
     }
 
-    /// A new producer id and its epoch.
+    /// Requests a new producer ID and epoch.
     ///
     /// # Errors
-    /// As [`Connection::ask`], and when it is refused.
+    /// See [`Connection::request`]. Also fails if the broker returns an error code.
     pub fn init_producer(&mut self) -> io::Result<(i64, i16)> {
-        let answer = self.ask(&InitProducerIdRequest::default(), 4)?;
-        match answer.error_code {
-            ErrorCode::NONE => Ok((answer.producer_id, answer.producer_epoch)),
-            refused => Err(invalid(format!("no producer id: {refused:?}"))),
+        let response = self.request(&InitProducerIdRequest::default(), 4)?;
+        match response.error_code {
+            ErrorCode::NONE => Ok((response.producer_id, response.producer_epoch)),
+            error_code => Err(invalid(format!("InitProducerId failed: {error_code:?}"))),
         }
     }
 
-    /// Publishes one batch and returns the partition's outcome.
+    /// Produces one batch and returns the partition's response.
     ///
     /// # Errors
-    /// As [`Connection::ask`].
+    /// See [`Connection::request`].
     pub fn produce(
         &mut self,
         topic: &str,
@@ -142,14 +142,14 @@ impl Connection {
             }],
             ..ProduceRequest::default()
         };
-        let topic = only(self.ask(&request, 9)?.responses, "topics")?;
-        only(topic.partition_responses, "partitions")
+        let topic = single(self.request(&request, 9)?.responses, "topics")?;
+        single(topic.partition_responses, "partitions")
     }
 
-    /// Reads one partition from `offset` on, waiting a little where there is nothing.
+    /// Fetches one partition from `offset`, waiting briefly if no records are available.
     ///
     /// # Errors
-    /// As [`Connection::ask`].
+    /// See [`Connection::request`].
     pub fn fetch(
         &mut self,
         topic: &str,
@@ -172,14 +172,14 @@ impl Connection {
             }],
             ..FetchRequest::default()
         };
-        let topic = only(self.ask(&request, 11)?.responses, "topics")?;
-        only(topic.partitions, "partitions")
+        let topic = single(self.request(&request, 11)?.responses, "topics")?;
+        single(topic.partitions, "partitions")
     }
 
     /// Commits an offset for a group that has no members.
     ///
     /// # Errors
-    /// As [`Connection::ask`], and when it is refused.
+    /// See [`Connection::request`]. Also fails if the broker returns an error code.
     pub fn commit(
         &mut self,
         group: &str,
@@ -200,18 +200,20 @@ impl Connection {
             }],
             ..OffsetCommitRequest::default()
         };
-        let answer = self.ask(&request, 8)?;
-        let topic = only(answer.topics, "topics")?;
-        match only(topic.partitions, "partitions")?.error_code {
+        let response = self.request(&request, 8)?;
+        let topic = single(response.topics, "topics")?;
+        match single(topic.partitions, "partitions")?.error_code {
             ErrorCode::NONE => Ok(()),
-            refused => Err(invalid(format!("commit of {group}: {refused:?}"))),
+            error_code => Err(invalid(format!(
+                "OffsetCommit failed for {group}: {error_code:?}"
+            ))),
         }
     }
 
-    /// The offset that a group has committed; -1 for none.
+    /// Returns a group's committed offset, or -1 if there is none.
     ///
     /// # Errors
-    /// As [`Connection::ask`], and when it is refused.
+    /// See [`Connection::request`]. Also fails if the broker returns an error code.
     pub fn committed(&mut self, group: &str, topic: &str, partition: i32) -> io::Result<i64> {
         let request = OffsetFetchRequest {
             group_id: group.into(),
@@ -221,18 +223,20 @@ impl Connection {
             }]),
             ..OffsetFetchRequest::default()
         };
-        let answer = self.ask(&request, 7)?;
-        if answer.error_code != ErrorCode::NONE {
+        let response = self.request(&request, 7)?;
+        if response.error_code != ErrorCode::NONE {
             return Err(invalid(format!(
-                "offsets of {group}: {:?}",
-                answer.error_code
+                "OffsetFetch failed for {group}: {:?}",
+                response.error_code
             )));
         }
-        let topic = only(answer.topics, "topics")?;
-        let found = only(topic.partitions, "partitions")?;
-        match found.error_code {
-            ErrorCode::NONE => Ok(found.committed_offset),
-            refused => Err(invalid(format!("offsets of {group}: {refused:?}"))),
+        let topic = single(response.topics, "topics")?;
+        let entry = single(topic.partitions, "partitions")?;
+        match entry.error_code {
+            ErrorCode::NONE => Ok(entry.committed_offset),
+            error_code => Err(invalid(format!(
+                "OffsetFetch failed for {group}: {error_code:?}"
+            ))),
         }
     }
 }

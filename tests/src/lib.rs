@@ -1,4 +1,5 @@
-//! What proves corelog, from outside of it: the tools that its tests stand on.
+//! Test infrastructure: process harnesses, simulators, fault injection, a fuzzer and a model
+//! checker.
 
 pub mod broker;
 pub mod clients;
@@ -6,7 +7,7 @@ pub mod cluster;
 pub mod container;
 pub mod crash;
 pub mod fuzz;
-pub mod house;
+pub mod architecture;
 pub mod http;
 pub mod kafka;
 pub mod message_api;

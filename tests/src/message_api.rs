@@ -1,4 +1,5 @@
-//! The HTTP calls on topics, messages and groups, as the tests make them: the one place that knows their bodies.
+//! Wrappers for the HTTP topic, message and group endpoints, which keep the body formats in one
+//! place.
 
 use std::io;
 
@@ -6,16 +7,16 @@ use serde_json::{Value, json};
 
 use crate::http::Connection;
 
-/// A message as it was read, by whatever face.
+/// A message consumed through either API.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Message {
-    /// The partition that holds it.
+    /// Partition index.
     pub partition: i32,
-    /// Its offset there.
+    /// Offset within the partition.
     pub offset: i64,
-    /// Its key.
+    /// Message key.
     pub key: Vec<u8>,
-    /// Its payload; empty in a deletion, which has none.
+    /// Message payload. Empty for a tombstone.
     pub payload: Vec<u8>,
 }
 
@@ -23,47 +24,47 @@ fn invalid(reason: String) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, reason)
 }
 
-/// Makes a topic.
+/// Creates a topic.
 ///
 /// # Errors
-/// When it is refused.
+/// Fails if the request is rejected.
 pub fn create_topic(http: &mut Connection, topic: &str, partitions: u32) -> io::Result<()> {
     let body = json!({ "name": topic, "partitions": partitions });
     http.post("/v1/topics", &body).map(drop)
 }
 
-/// Publishes messages of a key and a payload each, in order.
+/// Publishes `(key, payload)` pairs in order.
 ///
 /// # Errors
-/// When the call is refused, or the answer does not give every message an offset.
+/// Fails if the request is rejected or any message is not assigned an offset.
 pub fn publish(http: &mut Connection, topic: &str, messages: &[(&str, &str)]) -> io::Result<()> {
     let bodies: Vec<Value> = messages
         .iter()
         .map(|(key, payload)| json!({ "message_key": key, "payload": payload }))
         .collect();
     let path = format!("/v1/topics/{topic}/messages:publish");
-    let answer = http.post(&path, &json!({ "messages": bodies }))?;
-    let results = answer["messages"]
+    let response = http.post(&path, &json!({ "messages": bodies }))?;
+    let results = response["messages"]
         .as_array()
         .map_or(&[] as &[Value], Vec::as_slice);
-    let placed = results
+    let stored_count = results
         .iter()
         .filter(|result| result["offset"].as_i64().is_some_and(|offset| offset >= 0))
         .count();
-    if placed == messages.len() {
+    if stored_count == messages.len() {
         return Ok(());
     }
-    let text = answer.to_string();
+    let text = response.to_string();
     Err(invalid(format!(
-        "{placed} of {} messages have an offset: {text:.500}",
+        "{stored_count} of {} messages have an offset: {text:.500}",
         messages.len()
     )))
 }
 
-/// Fetches what a group has not read yet.
+/// Fetches the messages that a group has not consumed yet.
 ///
 /// # Errors
-/// When the call is refused or the answer is not understood.
+/// Fails if the request is rejected or the response is malformed.
 pub fn fetch(
     http: &mut Connection,
     group: &str,
@@ -72,11 +73,11 @@ pub fn fetch(
     max_wait_ms: u64,
 ) -> io::Result<Vec<Message>> {
     let body = json!({ "topic": topic, "max_messages": max_messages, "max_wait_ms": max_wait_ms });
-    let answer = http.post(&format!("/v1/groups/{group}/messages:fetch"), &body)?;
-    let Some(messages) = answer["messages"].as_array() else {
+    let response = http.post(&format!("/v1/groups/{group}/messages:fetch"), &body)?;
+    let Some(messages) = response["messages"].as_array() else {
         return Err(invalid(format!(
             "no messages in {:.500}",
-            answer.to_string()
+            response.to_string()
         )));
     };
     messages.iter().map(message).collect()
@@ -101,17 +102,22 @@ fn message(value: &Value) -> io::Result<Message> {
     })
 }
 
-/// Commits that a group has read up to and with these messages.
+/// Commits, for each partition, the offset after the last message in `consumed`.
 ///
 /// # Errors
-/// When the call is refused.
-pub fn commit(http: &mut Connection, group: &str, topic: &str, read: &[Message]) -> io::Result<()> {
-    let mut next = std::collections::BTreeMap::new();
-    for message in read {
-        let offset = next.entry(message.partition).or_insert(0);
+/// Fails if the request is rejected.
+pub fn commit(
+    http: &mut Connection,
+    group: &str,
+    topic: &str,
+    consumed: &[Message],
+) -> io::Result<()> {
+    let mut next_offsets = std::collections::BTreeMap::new();
+    for message in consumed {
+        let offset = next_offsets.entry(message.partition).or_insert(0);
         *offset = message.offset.max(*offset - 1) + 1;
     }
-    let offsets: Vec<Value> = next
+    let offsets: Vec<Value> = next_offsets
         .into_iter()
         .map(|(partition, offset)| json!({ "partition": partition, "offset": offset }))
         .collect();

@@ -1,24 +1,25 @@
-//! A real file to publish: Debian's package index, line by line, keyed by the package that a line belongs to.
+//! Realistic test data: the lines of Debian's package index, keyed by package name.
 
 use std::fs;
 use std::io;
 use std::process::Command;
 
-/// Where apt keeps the indexes that it has fetched.
-const LISTS: &str = "/var/lib/apt/lists";
-/// What every Debian machine has: the state of the installed packages.
-const INSTALLED: &str = "/var/lib/dpkg/status";
+/// Directory of apt's downloaded indexes.
+const APT_LISTS: &str = "/var/lib/apt/lists";
+/// The installed package database, present on every Debian system.
+const DPKG_STATUS: &str = "/var/lib/dpkg/status";
 
-/// A line with its key. Neither holds a line feed, the key no tab, and the line is not empty.
+/// A `(key, line)` pair. Neither contains a newline, the key contains no tab, and the line is not
+/// empty.
 pub type KeyedLine = (String, String);
 
-/// The first `count` lines.
+/// Returns the first `count` lines.
 ///
-/// apt's indexes are taken where there are any, then what `apt-cache dumpavail` tells; without either, the state of
-/// the installed packages, with numbers put before its lines, as often as it takes.
+/// Reads apt's indexes, then the output of `apt-cache dumpavail`. If more lines are needed, repeats
+/// the dpkg status file with a round number prefixed to each line.
 ///
 /// # Errors
-/// When the machine has none of them.
+/// Fails if none of these sources is available.
 pub fn keyed_lines(count: usize) -> io::Result<Vec<KeyedLine>> {
     let mut lines = Vec::with_capacity(count);
     for path in index_files()? {
@@ -32,11 +33,11 @@ pub fn keyed_lines(count: usize) -> io::Result<Vec<KeyedLine>> {
     }
     let mut round = 0;
     while lines.len() < count {
-        let text = fs::read_to_string(INSTALLED)?;
+        let text = fs::read_to_string(DPKG_STATUS)?;
         let mut more = Vec::new();
         collect(&text, count - lines.len(), &mut more);
         if more.is_empty() {
-            return Err(io::Error::other(format!("{INSTALLED} holds no package")));
+            return Err(io::Error::other(format!("{DPKG_STATUS} lists no packages")));
         }
         round += 1;
         lines.extend(
@@ -48,19 +49,19 @@ pub fn keyed_lines(count: usize) -> io::Result<Vec<KeyedLine>> {
 }
 
 fn index_files() -> io::Result<Vec<String>> {
-    let Ok(entries) = fs::read_dir(LISTS) else {
+    let Ok(entries) = fs::read_dir(APT_LISTS) else {
         return Ok(Vec::new());
     };
-    let mut found = Vec::new();
+    let mut paths = Vec::new();
     for entry in entries {
         let path = entry?.path().to_string_lossy().into_owned();
-        let plain = path.ends_with("_Packages");
-        if plain || path.contains("_Packages.") {
-            found.push(path);
+        let is_uncompressed = path.ends_with("_Packages");
+        if is_uncompressed || path.contains("_Packages.") {
+            paths.push(path);
         }
     }
-    found.sort();
-    Ok(found)
+    paths.sort();
+    Ok(paths)
 }
 
 fn output(command: &mut Command) -> io::Result<String> {
@@ -72,7 +73,8 @@ fn output(command: &mut Command) -> io::Result<String> {
     String::from_utf8(output.stdout).map_err(io::Error::other)
 }
 
-/// Adds the lines of an index until there are `count`. Empty lines only part packages and are passed over.
+/// Appends the lines of an index until there are `count`. Skips the blank lines that separate
+/// packages.
 fn collect(text: &str, count: usize, lines: &mut Vec<KeyedLine>) {
     let mut package = "";
     for line in text.lines().filter(|line| !line.is_empty()) {
@@ -91,7 +93,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_line_carries_the_package_above_it() {
+    fn lines_are_keyed_by_enclosing_package() {
         let mut lines = Vec::new();
         collect(
             "Package: a\nSize: 1\n\nPackage: b\nSize: 2\n",

@@ -1,11 +1,12 @@
-//! Directories that tests write in and that go away with them.
+//! Temporary directories for tests.
 
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU32, Ordering};
 
-/// Names the directory under which scratch directories are made; the system's own one without it.
+/// Environment variable with the parent of all scratch directories. Defaults to the system's
+/// temporary directory.
 pub const SCRATCH_VARIABLE: &str = "CORELOG_SCRATCH";
 
 /// A new, empty directory, removed when dropped.
@@ -15,10 +16,10 @@ pub struct Scratch {
 }
 
 impl Scratch {
-    /// Makes one whose name starts with `purpose`.
+    /// Creates a directory whose name starts with `purpose`.
     ///
     /// # Errors
-    /// When it cannot be made.
+    /// Fails if the directory cannot be created.
     pub fn new(purpose: &str) -> io::Result<Self> {
         static NEXT: AtomicU32 = AtomicU32::new(0);
         let number = NEXT.fetch_add(1, Ordering::Relaxed);
@@ -29,7 +30,7 @@ impl Scratch {
         Ok(Self { path })
     }
 
-    /// Where it is.
+    /// The directory's path.
     pub fn path(&self) -> &Path {
         &self.path
     }

@@ -1,4 +1,4 @@
-//! `corelog tune calibrate` from outside: real brokers, ended in the middle.
+//! End-to-end test of interrupting and resuming `corelog tune calibrate` with real brokers.
 #![allow(clippy::unwrap_used, clippy::panic)]
 
 use std::fs;
@@ -10,79 +10,86 @@ use corelog_tests::broker::binary;
 use corelog_tests::scratch::Scratch;
 use toml::{Table, Value};
 
-/// How long the first search may take on a machine that is busy with other tests.
-const PATIENCE: Duration = Duration::from_secs(120);
+/// Timeout for the first search, allowing for a machine that is busy with other tests.
+const TIMEOUT: Duration = Duration::from_secs(120);
 
-fn calibrate(folder: &Path, words: &str) -> Command {
+fn calibrate(directory: &Path, arguments: &str) -> Command {
     let mut command = Command::new(binary().unwrap());
     command
         .args(["tune", "calibrate", "--quick", "--keep-settings"])
-        .args(words.split_whitespace())
+        .args(arguments.split_whitespace())
         .arg("--file")
-        .arg(calibration_file(folder))
+        .arg(calibration_file(directory))
         .arg("--data-dir")
-        .arg(folder.join("data"))
+        .arg(directory.join("data"))
         .stdout(Stdio::piped())
         .stderr(Stdio::piped());
     command
 }
 
-fn calibration_file(folder: &Path) -> PathBuf {
-    folder.join("calibration.toml")
+fn calibration_file(directory: &Path) -> PathBuf {
+    directory.join("calibration.toml")
 }
 
-/// The workloads that the file knows so far, each with its runs.
-fn cells(folder: &Path) -> Vec<Value> {
-    let text = fs::read_to_string(calibration_file(folder)).unwrap_or_default();
+/// Returns the workloads saved so far, each with its runs.
+fn cells(directory: &Path) -> Vec<Value> {
+    let text = fs::read_to_string(calibration_file(directory)).unwrap_or_default();
     let calibration: Table = toml::from_str(&text).unwrap();
     let cells = calibration.get("cells").and_then(Value::as_array);
     cells.cloned().unwrap_or_default()
 }
 
-/// Lets it measure until it knows so many workloads, and ends it as Ctrl-C does.
-fn measure_until(folder: &Path, count: usize) -> Output {
-    let mut child = calibrate(folder, "").spawn().unwrap();
+/// Runs the calibration until `count` workloads are saved, then sends SIGINT.
+fn measure_until(directory: &Path, count: usize) -> Output {
+    let mut child = calibrate(directory, "").spawn().unwrap();
     let started = Instant::now();
-    while cells(folder).len() < count && child.try_wait().unwrap().is_none() {
-        if started.elapsed() > PATIENCE {
+    while cells(directory).len() < count && child.try_wait().unwrap().is_none() {
+        if started.elapsed() > TIMEOUT {
             break;
         }
         std::thread::sleep(Duration::from_millis(50));
     }
     let id = child.id().to_string();
-    // One that has ended by itself is told by its exit code.
+    // If the process has already exited, its exit code reports the outcome.
     let _ = Command::new("kill").args(["-INT", &id]).status();
     child.wait_with_output().unwrap()
 }
 
-/// Processes that were told of this folder.
-fn processes_in(folder: &Path) -> Vec<String> {
-    let folder = folder.display().to_string();
+/// Returns the command lines of the processes that refer to `directory`.
+fn processes_using(directory: &Path) -> Vec<String> {
+    let directory = directory.display().to_string();
     let processes = fs::read_dir("/proc").unwrap().flatten();
-    let commands = processes.filter_map(|one| fs::read_to_string(one.path().join("cmdline")).ok());
-    commands.filter(|one| one.contains(&folder)).collect()
+    let commands =
+        processes.filter_map(|entry| fs::read_to_string(entry.path().join("cmdline")).ok());
+    commands
+        .filter(|entry| entry.contains(&directory))
+        .collect()
 }
 
 #[test]
 #[ignore = "starts brokers"]
-fn a_calibration_that_is_ended_leaves_its_results_and_nothing_else_and_goes_on_from_them() {
+fn interrupted_calibration_saves_results_cleans_up_and_resumes() {
     let scratch = Scratch::new("calibration").unwrap();
-    let folder = scratch.path();
-    let ended = measure_until(folder, 1);
-    let told = String::from_utf8_lossy(&ended.stderr);
-    assert!(ended.status.success(), "{told}");
-    let first = cells(folder);
-    assert!(!first.is_empty(), "{told}");
-    assert_eq!(processes_in(folder), Vec::<String>::new());
-    assert_eq!(fs::read_dir(folder.join("data")).unwrap().count(), 0);
+    let directory = scratch.path();
+    let output = measure_until(directory, 1);
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success(), "{stderr}");
+    let first = cells(directory);
+    assert!(!first.is_empty(), "{stderr}");
+    assert_eq!(processes_using(directory), Vec::<String>::new());
+    assert_eq!(fs::read_dir(directory.join("data")).unwrap().count(), 0);
 
-    measure_until(folder, first.len() + 1);
-    let cells = cells(folder);
+    measure_until(directory, first.len() + 1);
+    let cells = cells(directory);
     assert!(cells.len() > first.len());
-    assert_eq!(cells[..first.len()], first, "nothing is measured twice");
+    assert_eq!(
+        cells[..first.len()],
+        first,
+        "saved workloads must not be measured again"
+    );
 
-    let other = calibrate(folder, "--target-p99-ms 20").output().unwrap();
-    assert!(!other.status.success());
-    let told = String::from_utf8_lossy(&other.stderr);
-    assert!(told.contains("another target"), "{told}");
+    let mismatched = calibrate(directory, "--target-p99-ms 20").output().unwrap();
+    assert!(!mismatched.status.success());
+    let stderr = String::from_utf8_lossy(&mismatched.stderr);
+    assert!(stderr.contains("different latency target"), "{stderr}");
 }

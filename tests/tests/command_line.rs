@@ -1,4 +1,4 @@
-//! The commands that a person types, against a broker of its own.
+//! End-to-end tests of the command line, each with its own broker if it needs one.
 #![allow(clippy::unwrap_used, clippy::panic)]
 
 use std::fs::File;
@@ -11,7 +11,7 @@ use corelog_tests::scratch::Scratch;
 use corelog_tests::wait;
 use serde_json::Value;
 
-/// A broker, and whoever types.
+/// Runs commands against a test broker.
 struct Shell {
     broker: Broker,
 }
@@ -29,11 +29,11 @@ impl Shell {
         Self { broker }
     }
 
-    /// A command, its words with a space between them.
-    fn command(&self, words: &str) -> Command {
+    /// Builds a command from whitespace-separated arguments.
+    fn command(&self, arguments: &str) -> Command {
         let mut command = Command::new(binary().unwrap());
         command
-            .args(words.split_whitespace())
+            .args(arguments.split_whitespace())
             .env("CORELOG_BOOTSTRAP", self.broker.kafka_address())
             .env("CORELOG_HTTP", self.broker.http_address())
             .stdin(Stdio::piped())
@@ -43,69 +43,72 @@ impl Shell {
     }
 
     /// Runs a command with `input` on its standard input.
-    fn try_run(&self, words: &str, input: &str) -> Output {
-        let mut child = self.command(words).spawn().unwrap();
+    fn try_run(&self, arguments: &str, input: &str) -> Output {
+        let mut child = self.command(arguments).spawn().unwrap();
         let mut stdin = child.stdin.take().unwrap();
         stdin.write_all(input.as_bytes()).unwrap();
         drop(stdin);
         child.wait_with_output().unwrap()
     }
 
-    /// What a command printed.
-    fn run(&self, words: &str, input: &str) -> String {
-        let output = self.try_run(words, input);
-        let complaints = String::from_utf8_lossy(&output.stderr);
-        assert!(output.status.success(), "{words}: {complaints}");
+    /// Runs a command that must succeed and returns its standard output.
+    fn run(&self, arguments: &str, input: &str) -> String {
+        let output = self.try_run(arguments, input);
+        let stderr = String::from_utf8_lossy(&output.stderr);
+        assert!(output.status.success(), "{arguments}: {stderr}");
         String::from_utf8(output.stdout).unwrap()
     }
 
-    /// The objects that a command printed, a line each.
-    fn objects(&self, words: &str) -> Vec<Value> {
-        let printed = self.run(&format!("{words} --output json"), "");
+    /// Runs a command with JSON output and returns one object per line.
+    fn run_json(&self, arguments: &str) -> Vec<Value> {
+        let printed = self.run(&format!("{arguments} --output json"), "");
         let lines = printed.lines();
         lines
             .map(|line| serde_json::from_str(line).unwrap())
             .collect()
     }
 
-    /// What a command that fails complains of.
-    fn refusal(&self, words: &str) -> String {
-        let output = self.try_run(words, "");
-        assert!(!output.status.success(), "{words} was not refused");
+    /// Runs a command that must fail and returns its standard error.
+    fn run_failing(&self, arguments: &str) -> String {
+        let output = self.try_run(arguments, "");
+        assert!(
+            !output.status.success(),
+            "{arguments} succeeded unexpectedly"
+        );
         String::from_utf8(output.stderr).unwrap()
     }
 
-    /// How many members the group `g` has.
-    fn members(&self) -> usize {
-        let described = self.objects("group describe g");
-        described[0]["members"].as_array().unwrap().len()
+    /// The number of members in group `g`.
+    fn member_count(&self) -> usize {
+        let description = self.run_json("group describe g");
+        description[0]["members"].as_array().unwrap().len()
     }
 
-    fn partitions(&self, topic: &str) -> usize {
-        let described = self.objects(&format!("topic describe {topic}"));
-        described[0]["partitions"].as_array().unwrap().len()
+    fn partition_count(&self, topic: &str) -> usize {
+        let description = self.run_json(&format!("topic describe {topic}"));
+        description[0]["partitions"].as_array().unwrap().len()
     }
 
     fn setting(&self, topic: &str, name: &str) -> String {
-        let described = self.objects(&format!("topic describe {topic}"));
-        let settings = described[0]["settings"].as_array().unwrap();
-        let one = settings.iter().find(|one| one["name"] == name).unwrap();
-        one["value"].as_str().unwrap().to_owned()
+        let description = self.run_json(&format!("topic describe {topic}"));
+        let settings = description[0]["settings"].as_array().unwrap();
+        let entry = settings.iter().find(|entry| entry["name"] == name).unwrap();
+        entry["value"].as_str().unwrap().to_owned()
     }
 }
 
-/// Asks a command to end, and waits until it has.
+/// Sends SIGINT and waits for the process to exit.
 fn interrupt(mut child: Child) -> Output {
     let id = child.id().to_string();
     let sent = Command::new("kill").args(["-INT", &id]).status().unwrap();
     assert!(sent.success());
-    let given_up = Instant::now() + wait::TIMEOUT;
-    // Its standard input stays open: only the signal can end it.
+    let deadline = Instant::now() + wait::TIMEOUT;
+    // Keep standard input open so that only the signal can stop the process.
     let stdin = child.stdin.take();
     while child.try_wait().unwrap().is_none() {
-        if Instant::now() > given_up {
+        if Instant::now() > deadline {
             child.kill().unwrap();
-            panic!("the signal did not end it");
+            panic!("the process did not exit after SIGINT");
         }
         std::thread::sleep(Duration::from_millis(20));
     }
@@ -115,71 +118,72 @@ fn interrupt(mut child: Child) -> Output {
 
 #[test]
 #[ignore = "needs the built program: ./test --only command-line"]
-fn a_topic_is_altered_wholly_or_not_at_all() {
+fn topic_alter_is_atomic() {
     let shell = Shell::start();
     shell.run("topic create orders --partitions 2", "");
     let before = shell.setting("orders", "retention.ms");
 
     let both = "topic alter orders --partitions 4 --config retention.ms=3600000";
     shell.run(&format!("{both} --dry-run"), "");
-    assert_eq!(shell.partitions("orders"), 2);
+    assert_eq!(shell.partition_count("orders"), 2);
     assert_eq!(shell.setting("orders", "retention.ms"), before);
 
     shell.run(both, "");
-    assert_eq!(shell.partitions("orders"), 4);
+    assert_eq!(shell.partition_count("orders"), 4);
     assert_eq!(shell.setting("orders", "retention.ms"), "3600000");
 
-    let fewer = shell.refusal("topic alter orders --partitions 3 --config retention.ms=7200000");
+    let fewer =
+        shell.run_failing("topic alter orders --partitions 3 --config retention.ms=7200000");
     assert!(fewer.contains("partitions"), "{fewer}");
-    let unknown = shell.refusal("topic alter orders --partitions 8 --config retention.weeks=2");
+    let unknown = shell.run_failing("topic alter orders --partitions 8 --config retention.weeks=2");
     assert!(unknown.contains("retention.weeks"), "{unknown}");
-    assert_eq!(shell.partitions("orders"), 4);
+    assert_eq!(shell.partition_count("orders"), 4);
     assert_eq!(shell.setting("orders", "retention.ms"), "3600000");
 
     let strict = "topic alter orders --partitions 5 --config corelog.key_order=strict";
-    assert!(shell.refusal(strict).contains("key_order"));
-    assert_eq!(shell.partitions("orders"), 4);
+    assert!(shell.run_failing(strict).contains("key_order"));
+    assert_eq!(shell.partition_count("orders"), 4);
     assert_ne!(shell.setting("orders", "corelog.key_order"), "strict");
 
     shell.run("topic alter orders --delete-config retention.ms", "");
     assert_eq!(shell.setting("orders", "retention.ms"), before);
-    let nothing = shell.refusal("topic alter orders");
-    assert!(nothing.contains("--partitions"), "{nothing}");
+    let no_changes = shell.run_failing("topic alter orders");
+    assert!(no_changes.contains("--partitions"), "{no_changes}");
 }
 
 #[test]
 #[ignore = "needs the built program: ./test --only command-line"]
-fn deleted_records_are_gone_and_the_others_stay() {
+fn delete_records_removes_only_earlier_offsets() {
     let shell = Shell::start();
     shell.run("topic create orders --partitions 1", "");
     shell.run("publish orders", "one\ntwo\nthree\n");
-    for (nonsense, why) in [
+    for (invalid_flags, expected) in [
         ("--before 2", "--partition"),
-        ("--before 2 --partition 9", "no 9"),
+        ("--before 2 --partition 9", "no partition 9"),
     ] {
-        let refused = shell.try_run(&format!("topic delete-records orders {nonsense}"), "");
-        let complaint = String::from_utf8(refused.stderr).unwrap();
-        assert!(complaint.contains(why), "{complaint}");
-        assert_eq!(refused.status.code(), Some(2), "{complaint}");
+        let rejected = shell.try_run(&format!("topic delete-records orders {invalid_flags}"), "");
+        let stderr = String::from_utf8(rejected.stderr).unwrap();
+        assert!(stderr.contains(expected), "{stderr}");
+        assert_eq!(rejected.status.code(), Some(2), "{stderr}");
     }
 
-    let shortened = shell.objects("topic delete-records orders --partition 0 --before 2");
-    assert_eq!(shortened[0]["earliest"], 2);
+    let starts = shell.run_json("topic delete-records orders --partition 0 --before 2");
+    assert_eq!(starts[0]["earliest"], 2);
     let read = shell.run("consume orders --from earliest --exit-at-end", "");
     assert!(read.contains("three") && !read.contains("two"), "{read}");
 
-    let past_the_end = shell.refusal("topic delete-records orders --partition 0 --before 9");
+    let past_the_end = shell.run_failing("topic delete-records orders --partition 0 --before 9");
     assert!(
         past_the_end.contains("OFFSET_OUT_OF_RANGE"),
         "{past_the_end}"
     );
-    let all = shell.objects("topic delete-records orders --before latest");
+    let all = shell.run_json("topic delete-records orders --before latest");
     assert_eq!(all[0]["earliest"], 3);
 }
 
 #[test]
 #[ignore = "needs the built program: ./test --only command-line"]
-fn a_groups_positions_move_only_when_they_are_to() {
+fn group_reset_changes_offsets_unless_dry_run() {
     let shell = Shell::start();
     shell.run("topic create orders --partitions 1", "");
     shell.run("publish orders", "one\ntwo\nthree\n");
@@ -188,33 +192,33 @@ fn a_groups_positions_move_only_when_they_are_to() {
         "",
     );
     let position = || {
-        let described = shell.objects("group describe billing");
-        described[0]["positions"][0]["offset"].as_i64().unwrap()
+        let description = shell.run_json("group describe billing");
+        description[0]["positions"][0]["offset"].as_i64().unwrap()
     };
     assert_eq!(position(), 3);
     shell.run("group reset billing --topic orders --to 1 --dry-run", "");
     assert_eq!(position(), 3);
     shell.run("group reset billing --topic orders --to 1", "");
     assert_eq!(position(), 1);
-    let listed = shell.objects("group list");
+    let listed = shell.run_json("group list");
     assert_eq!(listed[0]["group"], "billing");
     shell.run("group delete billing", "");
-    assert_eq!(shell.objects("group list").len(), 0);
+    assert_eq!(shell.run_json("group list").len(), 0);
 }
 
 #[test]
 #[ignore = "needs the built program: ./test --only command-line"]
-fn a_group_that_has_committed_nothing_shows_what_it_reads() {
+fn group_describe_shows_assignments_without_commits() {
     let shell = Shell::start();
     shell.run("topic create orders --partitions 2", "");
     let consumer = shell.command("consume orders --group g").spawn().unwrap();
     let deadline = Instant::now() + Duration::from_secs(30);
     let positions = loop {
-        let tried = shell.try_run("group describe g --json", "");
-        let described: Value = serde_json::from_slice(&tried.stdout).unwrap_or_default();
-        match described["positions"].as_array() {
+        let output = shell.try_run("group describe g --json", "");
+        let description: Value = serde_json::from_slice(&output.stdout).unwrap_or_default();
+        match description["positions"].as_array() {
             Some(positions) if !positions.is_empty() => break positions.clone(),
-            _ => assert!(Instant::now() < deadline, "{described}"),
+            _ => assert!(Instant::now() < deadline, "{description}"),
         }
         std::thread::sleep(Duration::from_millis(100));
     };
@@ -223,13 +227,13 @@ fn a_group_that_has_committed_nothing_shows_what_it_reads() {
     assert!(
         positions
             .iter()
-            .all(|one| one["offset"].is_null() && one["lag_records"] == 0)
+            .all(|entry| entry["offset"].is_null() && entry["lag_records"] == 0)
     );
 }
 
 #[test]
 #[ignore = "needs the built program: ./test --only command-line"]
-fn a_consumer_leaves_its_group_however_its_output_ends() {
+fn consumer_leaves_group_when_stdout_fails() {
     let shell = Shell::start();
     shell.run("topic create orders --partitions 1", "");
     shell.run("publish orders", "one\ntwo\n");
@@ -242,70 +246,70 @@ fn a_consumer_leaves_its_group_however_its_output_ends() {
     assert_eq!(first, "one\n");
     drop(printed);
     assert!(closed.wait().unwrap().success());
-    assert_eq!(shell.members(), 0);
+    assert_eq!(shell.member_count(), 0);
 
     shell.run("group reset g --topic orders --to earliest", "");
     let full = File::options().write(true).open("/dev/full").unwrap();
     let full = shell.command(consume).stdout(full).output().unwrap();
     assert_eq!(full.status.code(), Some(1));
-    assert_eq!(shell.members(), 0);
+    assert_eq!(shell.member_count(), 0);
 }
 
 #[test]
 #[ignore = "needs the built program: ./test --only command-line"]
-fn one_signal_ends_a_publisher_that_waits_for_lines() {
+fn sigint_stops_publisher_waiting_for_input() {
     let shell = Shell::start();
     shell.run("topic create orders --partitions 1", "");
     let mut publisher = shell.command("publish orders").spawn().unwrap();
     let stdin = publisher.stdin.as_mut().unwrap();
     stdin.write_all(b"whole\nhal").unwrap();
-    shell.run("consume orders --from earliest --max 1", "");
-    let ended = interrupt(publisher);
-    assert!(ended.status.success(), "{ended:?}");
+    shell.run("consume orders --from earliest --max-records 1", "");
+    let output = interrupt(publisher);
+    assert!(output.status.success(), "{output:?}");
     let read = shell.run("consume orders --from earliest --exit-at-end", "");
     assert_eq!(read, "whole\n");
 }
 
 #[test]
 #[ignore = "needs the built program: ./test --only command-line"]
-fn a_file_that_is_not_published_whole_is_no_success() {
+fn interrupted_file_publish_exits_with_130() {
     let shell = Shell::start();
     shell.run("topic create long", "");
     let file = std::env::current_dir().unwrap().join("long-file");
     std::fs::write(&file, "x\n".repeat(20_000_000)).unwrap();
-    let words = format!("publish long --file {}", file.display());
-    let publishing = shell.command(&words).spawn().unwrap();
+    let arguments = format!("publish long --file {}", file.display());
+    let publisher = shell.command(&arguments).spawn().unwrap();
     shell.wait_for_publishes();
-    let ended = interrupt(publishing);
+    let output = interrupt(publisher);
     std::fs::remove_file(&file).unwrap();
-    assert_eq!(ended.status.code(), Some(130), "{ended:?}");
-    let complaint = String::from_utf8(ended.stderr).unwrap();
-    assert!(complaint.contains("interrupted after line"), "{complaint}");
+    assert_eq!(output.status.code(), Some(130), "{output:?}");
+    let stderr = String::from_utf8(output.stderr).unwrap();
+    assert!(stderr.contains("interrupted after line"), "{stderr}");
 }
 
 #[test]
 #[ignore = "needs the built program: ./test --only command-line"]
-fn one_signal_ends_a_benchmark_with_its_figures() {
+fn sigint_stops_benchmark_and_prints_results() {
     let shell = Shell::start();
     for kind in ["publish", "round-trip"] {
-        let words =
+        let arguments =
             format!("bench {kind} --topic load --rate 100 --warm-up-seconds 0 --seconds 60 --json");
-        let running = shell.command(&words).spawn().unwrap();
+        let child = shell.command(&arguments).spawn().unwrap();
         shell.wait_for_publishes();
-        let ended = interrupt(running);
-        assert!(ended.status.success(), "{kind}: {ended:?}");
-        let figures: Value = serde_json::from_slice(&ended.stdout).unwrap();
-        assert!(figures["records"].as_u64().unwrap() > 0, "{figures}");
-        assert!(figures["seconds"].as_f64().unwrap() < 60.0, "{figures}");
-        assert_eq!(figures["errors"], 0, "{figures}");
+        let output = interrupt(child);
+        assert!(output.status.success(), "{kind}: {output:?}");
+        let results: Value = serde_json::from_slice(&output.stdout).unwrap();
+        assert!(results["records"].as_u64().unwrap() > 0, "{results}");
+        assert!(results["seconds"].as_f64().unwrap() < 60.0, "{results}");
+        assert_eq!(results["errors"], 0, "{results}");
     }
 }
 
 /// A command that needs no broker.
-fn alone(words: &str) -> Command {
+fn offline_command(arguments: &str) -> Command {
     let mut command = Command::new(binary().unwrap());
     command
-        .args(words.split_whitespace())
+        .args(arguments.split_whitespace())
         .stdout(Stdio::piped())
         .stderr(Stdio::piped());
     command
@@ -313,10 +317,10 @@ fn alone(words: &str) -> Command {
 
 #[test]
 #[ignore = "needs the built program: ./test --only command-line"]
-fn a_probe_tells_of_the_machine_and_ends_well_whatever_it_finds() {
-    let probe = |words: &str| {
-        let words = format!("tune probe --data-dir /proc/not-there {words}");
-        let output = alone(&words).output().unwrap();
+fn probe_describes_machine_and_succeeds_despite_findings() {
+    let probe = |arguments: &str| {
+        let arguments = format!("tune probe --data-dir /proc/not-there {arguments}");
+        let output = offline_command(&arguments).output().unwrap();
         assert!(output.status.success(), "{output:?}");
         String::from_utf8(output.stdout).unwrap()
     };
@@ -326,32 +330,35 @@ fn a_probe_tells_of_the_machine_and_ends_well_whatever_it_finds() {
     }
     assert!(report["memory"]["total_bytes"].as_u64().unwrap() > 0);
     let text = probe("--cores 18446744073709551615");
-    for fact in ["processors", "memory", "io_uring", "data folder"] {
+    for fact in ["processors", "memory", "io_uring", "data dir"] {
         assert!(text.lines().any(|line| line.starts_with(fact)), "{text}");
     }
     assert!(text.contains("(processors.too_few)"), "{text}");
 
-    let refused = alone("tune probe --data-dir /proc/version").output();
-    let refused = refused.unwrap();
-    assert_eq!(refused.status.code(), Some(1));
-    let complaint = String::from_utf8(refused.stderr).unwrap();
-    assert!(complaint.contains("not a directory"), "{complaint}");
+    let rejected = offline_command("tune probe --data-dir /proc/version").output();
+    let rejected = rejected.unwrap();
+    assert_eq!(rejected.status.code(), Some(1));
+    let stderr = String::from_utf8(rejected.stderr).unwrap();
+    assert!(stderr.contains("not a directory"), "{stderr}");
 }
 
 #[test]
 #[ignore = "needs the built program: ./test --only command-line"]
-fn a_core_is_measured_with_the_floor_beside_it() {
-    let folder = std::env::current_dir().unwrap().join("tune-core-test");
-    let words = format!(
+fn tune_core_reports_stages_and_baselines() {
+    let directory = std::env::current_dir().unwrap().join("tune-core-test");
+    let arguments = format!(
         "tune core --data-dir {} --seconds 1 --json",
-        folder.display()
+        directory.display()
     );
-    let measured = alone(&words).output().unwrap();
+    let measured = offline_command(&arguments).output().unwrap();
     assert!(measured.status.success(), "{measured:?}");
-    assert!(!folder.exists(), "it made the folder, and removes it");
+    assert!(
+        !directory.exists(),
+        "the command must remove the directory that it created"
+    );
     let report: Value = serde_json::from_slice(&measured.stdout).unwrap();
-    for figure in report["figures"].as_array().unwrap() {
-        let costs = figure["costs"].as_array().unwrap();
+    for result in report["figures"].as_array().unwrap() {
+        let costs = result["costs"].as_array().unwrap();
         let stages: Vec<&str> = costs
             .iter()
             .map(|cost| cost["stage"].as_str().unwrap())
@@ -360,107 +367,107 @@ fn a_core_is_measured_with_the_floor_beside_it() {
             stages,
             ["receive", "verify", "append", "send", "checksum", "copy"]
         );
-        assert!(figure["publish_records_per_s"].as_f64().unwrap() > 0.0);
+        assert!(result["publish_records_per_s"].as_f64().unwrap() > 0.0);
     }
 }
 
-/// Interrupts a measurement that writes to the disk, long before it has any figure.
+/// Interrupts a measurement that writes to disk, well before its first result.
 fn interrupt_measurement(kind: &str) {
-    let folder = std::env::current_dir().unwrap();
-    let folder = folder.join(format!("tune-{kind}-signal"));
-    let words = format!("tune {kind} --data-dir {} --seconds 3600", folder.display());
-    let running = alone(&words).spawn().unwrap();
-    while !folder.exists() {
+    let directory = std::env::current_dir().unwrap();
+    let directory = directory.join(format!("tune-{kind}-signal"));
+    let arguments = format!(
+        "tune {kind} --data-dir {} --seconds 3600",
+        directory.display()
+    );
+    let child = offline_command(&arguments).spawn().unwrap();
+    while !directory.exists() {
         std::thread::sleep(Duration::from_millis(10));
     }
     std::thread::sleep(Duration::from_secs(1));
-    let ended = interrupt(running);
-    let complaint = String::from_utf8(ended.stderr).unwrap();
-    assert!(
-        complaint.contains("before anything was measured"),
-        "{complaint}"
-    );
-    assert!(!folder.exists(), "{kind} left something behind");
+    let output = interrupt(child);
+    let stderr = String::from_utf8(output.stderr).unwrap();
+    assert!(stderr.contains("before anything was measured"), "{stderr}");
+    assert!(!directory.exists(), "tune {kind} left files behind");
 }
 
 #[test]
 #[ignore = "needs the built program: ./test --only command-line"]
-fn one_signal_ends_a_measurement_and_nothing_stays_on_the_disk() {
+fn sigint_stops_measurement_and_removes_its_files() {
     interrupt_measurement("disk");
     interrupt_measurement("core");
 }
 
 #[test]
 #[ignore = "needs the built program: ./test --only command-line"]
-fn a_network_is_measured_between_two_processes_and_both_end() {
-    let mut listening = alone("tune net --listen 127.0.0.1:0 --json")
+fn tune_net_client_and_server_measure_and_exit() {
+    let mut server = offline_command("tune net --listen 127.0.0.1:0 --json")
         .spawn()
         .unwrap();
-    let mut told = String::new();
-    let mut stdout = BufReader::new(listening.stdout.take().unwrap());
-    stdout.read_line(&mut told).unwrap();
-    let told: Value = serde_json::from_str(&told).unwrap();
-    let address = told["address"].as_str().unwrap();
+    let mut info = String::new();
+    let mut stdout = BufReader::new(server.stdout.take().unwrap());
+    stdout.read_line(&mut info).unwrap();
+    let info: Value = serde_json::from_str(&info).unwrap();
+    let address = info["address"].as_str().unwrap();
     let connect = format!("tune net --seconds 1 --json --connect {address}");
-    let measured = alone(&connect).output().unwrap();
+    let measured = offline_command(&connect).output().unwrap();
     assert!(measured.status.success(), "{measured:?}");
     let report: Value = serde_json::from_slice(&measured.stdout).unwrap();
     assert_eq!(report["peer"], address);
-    let figures = report["figures"].as_array().unwrap();
-    assert!(!figures.is_empty());
-    for figure in figures {
-        assert!(figure["messages_per_s"].as_f64().unwrap() > 0.0, "{figure}");
+    let results = report["figures"].as_array().unwrap();
+    assert!(!results.is_empty());
+    for result in results {
+        assert!(result["messages_per_s"].as_f64().unwrap() > 0.0, "{result}");
     }
-    assert!(listening.wait().unwrap().success());
+    assert!(server.wait().unwrap().success());
 
-    let nobody = alone(&connect).output().unwrap();
-    assert_eq!(nobody.status.code(), Some(1));
-    let complaint = String::from_utf8(nobody.stderr).unwrap();
-    assert!(complaint.contains("--listen"), "{complaint}");
+    let no_server = offline_command(&connect).output().unwrap();
+    assert_eq!(no_server.status.code(), Some(1));
+    let stderr = String::from_utf8(no_server.stderr).unwrap();
+    assert!(stderr.contains("--listen"), "{stderr}");
 }
 
 #[test]
 #[ignore = "needs the built program: ./test --only command-line"]
-fn a_broker_whose_port_is_taken_leaves_nothing_behind() {
-    let taken = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-    let port = taken.local_addr().unwrap().port();
-    let folder = std::env::current_dir().unwrap().join("taken-port");
-    let words = format!(
+fn broker_creates_no_files_if_port_is_in_use() {
+    let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let port = listener.local_addr().unwrap().port();
+    let directory = std::env::current_dir().unwrap().join("taken-port");
+    let arguments = format!(
         "dev --data-dir {} --kafka-port 0 --http-port {port}",
-        folder.display()
+        directory.display()
     );
-    let refused = alone(&words).output().unwrap();
-    assert_eq!(refused.status.code(), Some(1));
-    let complaint = String::from_utf8(refused.stderr).unwrap();
-    let named = format!("127.0.0.1:{port}");
-    assert!(complaint.contains(&named), "{complaint}");
-    assert!(complaint.contains("another port"), "{complaint}");
-    assert!(!folder.exists());
+    let rejected = offline_command(&arguments).output().unwrap();
+    assert_eq!(rejected.status.code(), Some(1));
+    let stderr = String::from_utf8(rejected.stderr).unwrap();
+    let address = format!("127.0.0.1:{port}");
+    assert!(stderr.contains(&address), "{stderr}");
+    assert!(stderr.contains("another port"), "{stderr}");
+    assert!(!directory.exists());
 }
 
 #[test]
 #[ignore = "needs the built program: ./test --only command-line"]
-fn a_cluster_on_one_machine_gets_over_a_first_start_that_was_interrupted() {
+fn local_cluster_recovers_from_interrupted_first_start() {
     let scratch = Scratch::new("dev-zones").unwrap();
-    let folder = scratch.path().join("data");
+    let directory = scratch.path().join("data");
     let ports: [u16; 6] = free_ports().unwrap();
     let start = |kafka: u16, http: u16| {
-        let words =
+        let arguments =
             format!("dev --zones 3 --json --kafka-port {kafka} --http-port {http} --data-dir");
-        alone(&words).arg(&folder).spawn().unwrap()
+        offline_command(&arguments).arg(&directory).spawn().unwrap()
     };
-    let refused = start(ports[0], ports[1]).wait_with_output().unwrap();
-    let complaint = String::from_utf8(refused.stderr).unwrap();
-    assert!(complaint.contains("asked for twice"), "{complaint}");
+    let rejected = start(ports[0], ports[1]).wait_with_output().unwrap();
+    let stderr = String::from_utf8(rejected.stderr).unwrap();
+    assert!(stderr.contains("assigned twice"), "{stderr}");
 
     let mut first = start(ports[0], ports[3]);
-    let until = Instant::now() + Duration::from_secs(30);
-    while !folder.join("zone-a/corelog.identity").exists() && Instant::now() < until {
+    let deadline = Instant::now() + Duration::from_secs(30);
+    while !directory.join("zone-a/corelog.identity").exists() && Instant::now() < deadline {
         std::thread::sleep(Duration::from_millis(1));
     }
     first.kill().unwrap();
     first.wait().unwrap();
-    // Its brokers end by themselves, and have their ports until then.
+    // The orphaned brokers stop on their own, but hold their ports until they exit.
     let (cluster, line) = loop {
         let mut cluster = start(ports[0], ports[3]);
         let mut line = String::new();
@@ -469,18 +476,20 @@ fn a_cluster_on_one_machine_gets_over_a_first_start_that_was_interrupted() {
         if !line.is_empty() {
             break (cluster, line);
         }
-        let refused = cluster.wait_with_output().unwrap();
-        let complaint = String::from_utf8(refused.stderr).unwrap();
-        let ends_still = ["is taken", "open in another process"];
+        let rejected = cluster.wait_with_output().unwrap();
+        let stderr = String::from_utf8(rejected.stderr).unwrap();
+        let shutdown_errors = ["is in use", "open in another process"];
         assert!(
-            ends_still.iter().any(|it| complaint.contains(it)),
-            "{complaint}"
+            shutdown_errors
+                .iter()
+                .any(|fragment| stderr.contains(fragment)),
+            "{stderr}"
         );
-        assert!(Instant::now() < until, "{complaint}");
+        assert!(Instant::now() < deadline, "{stderr}");
         std::thread::sleep(Duration::from_millis(20));
     };
-    let told: Value = serde_json::from_str(&line).unwrap();
-    assert_eq!(told["brokers"].as_array().unwrap().len(), 3, "{told}");
-    let ended = interrupt(cluster);
-    assert!(ended.status.success(), "{ended:?}");
+    let info: Value = serde_json::from_str(&line).unwrap();
+    assert_eq!(info["brokers"].as_array().unwrap().len(), 3, "{info}");
+    let output = interrupt(cluster);
+    assert!(output.status.success(), "{output:?}");
 }

@@ -8,7 +8,7 @@ use corelog_tests::container::Sandbox;
 use corelog_tests::http::Connection;
 use corelog_tests::message_api;
 use corelog_tests::scratch::Scratch;
-use corelog_tests::zones::Zones;
+use corelog_tests::zones::TestCluster;
 use corelog_tests::zones::load::Load;
 
 const WARNING: &str = "falling back to epoll";
@@ -89,7 +89,7 @@ fn explicit_backend_is_the_only_one_tried() {
 #[test]
 #[ignore = "needs the built program: ./test --only container"]
 fn cluster_moves_to_epoll_one_broker_at_a_time_under_load() {
-    let mut zones = Zones::start().unwrap();
+    let mut zones = TestCluster::start().unwrap();
     zones.create_topic("orders", 3).unwrap();
     let load = Load::start(&zones.addresses(), "orders", 3);
     for index in 0..zones.brokers.len() {
@@ -98,7 +98,7 @@ fn cluster_moves_to_epoll_one_broker_at_a_time_under_load() {
         broker.sandbox = Some(Sandbox::DOCKER);
         broker.restart().unwrap();
         assert_backend(broker, "epoll");
-        zones.wait_agreed("orders").unwrap();
+        zones.wait_converged("orders").unwrap();
     }
     load.check();
 }

@@ -1,17 +1,19 @@
-//! Data directories that earlier builds wrote: every later build opens them, and goes on from there.
+//! On-disk compatibility: every build must open, and append to, data directories written by earlier
+//! builds.
 //!
-//! `tests/data/directory_N.tar.gz` is a directory as a broker left it, with what it was told and had acknowledged
-//! in `kept.json`. One is made anew whenever a format on disk gets another version, beside those that are there:
+//! `tests/data/directory_N.tar.gz` contains a data directory and `kept.json`, a manifest of the
+//! acknowledged writes. Add an archive whenever the version of an on-disk format changes:
 //!
 //! ```sh
 //! cargo build --release
-//! CORELOG_KEEP_DIRECTORY=tests/data/directory_4.tar.gz \
-//!     cargo test --release -p corelog-tests --test directories -- --ignored a_directory_of_this_build
+//! CORELOG_WRITE_DIRECTORY=tests/data/directory_4.tar.gz \
+//!     cargo test --release -p corelog-tests --test directories -- --ignored current_format
 //! ```
 //!
-//! A kept directory is never changed. It holds: batches under every codec, segments that are closed with their
-//! indexes and seals, a clean stop's checkpoint and what was written after it up to a kill, a deleted topic,
-//! producers, and offsets that groups committed over both faces. Nothing in it goes by age.
+//! Never modify an existing archive. Each contains batches in every codec, closed segments with
+//! their indexes and seals, a clean-shutdown checkpoint followed by more writes and a SIGKILL, a
+//! deleted topic, producer state, and group offsets committed over Kafka and HTTP. Time-based
+//! retention is disabled.
 #![allow(clippy::unwrap_used, clippy::panic)]
 
 use std::collections::BTreeMap;
@@ -27,20 +29,20 @@ use corelog_tests::{http, kafka, message_api};
 use corelog_wire::{CreatableTopic, CreatableTopicConfig, CreateTopicsRequest, ErrorCode};
 use serde_json::{Value, json};
 
-/// Makes a directory that is kept, at this path.
-const KEEP_VARIABLE: &str = "CORELOG_KEEP_DIRECTORY";
+/// Environment variable with the path at which to save a new archive.
+const ARCHIVE_PATH_VARIABLE: &str = "CORELOG_WRITE_DIRECTORY";
 
-/// What a directory may take in the repository.
-const KEPT_BYTES_MAX: u64 = 200 << 10;
+/// Size limit for an archive, which is checked into the repository.
+const ARCHIVE_BYTES_MAX: u64 = 200 << 10;
 
-/// What a broker was told and had acknowledged.
+/// The writes that a broker acknowledged.
 #[derive(Default)]
-struct Kept {
+struct Manifest {
     /// Batches as they were published, by topic, partition and offset.
     batches: BTreeMap<(String, i32, i64), Bytes>,
     /// Offsets by group, topic and partition.
     offsets: BTreeMap<(String, String, i32), i64>,
-    /// The next sequence of a producer's partition.
+    /// The next sequence number, by producer id, producer epoch, topic and partition.
     producers: BTreeMap<(i64, i16, String, i32), i32>,
 }
 
@@ -59,7 +61,7 @@ fn unhex(text: &str) -> Bytes {
         .collect()
 }
 
-impl Kept {
+impl Manifest {
     fn to_json(&self) -> Value {
         let batches = self.batches.iter();
         let batches = batches.map(|((topic, partition, offset), batch)| {
@@ -80,33 +82,36 @@ impl Kept {
         })
     }
 
-    fn of_json(kept: &Value) -> Self {
-        let all = |name: &str| kept[name].as_array().unwrap().clone();
-        let text = |one: &Value, name: &str| one[name].as_str().unwrap().to_owned();
-        let number = |one: &Value, name: &str| one[name].as_i64().unwrap();
-        let place = |one: &Value| (text(one, "topic"), number(one, "partition") as i32);
-        let mut read = Self::default();
-        for one in all("batches") {
-            let (topic, partition) = place(&one);
-            let key = (topic, partition, number(&one, "offset"));
-            read.batches.insert(key, unhex(&text(&one, "batch")));
+    fn from_json(document: &Value) -> Self {
+        let entries = |name: &str| document[name].as_array().unwrap().clone();
+        let text = |entry: &Value, name: &str| entry[name].as_str().unwrap().to_owned();
+        let number = |entry: &Value, name: &str| entry[name].as_i64().unwrap();
+        let topic_partition =
+            |entry: &Value| (text(entry, "topic"), number(entry, "partition") as i32);
+        let mut manifest = Self::default();
+        for entry in entries("batches") {
+            let (topic, partition) = topic_partition(&entry);
+            let key = (topic, partition, number(&entry, "offset"));
+            manifest.batches.insert(key, unhex(&text(&entry, "batch")));
         }
-        for one in all("offsets") {
-            let (topic, partition) = place(&one);
-            let key = (text(&one, "group"), topic, partition);
-            read.offsets.insert(key, number(&one, "offset"));
+        for entry in entries("offsets") {
+            let (topic, partition) = topic_partition(&entry);
+            let key = (text(&entry, "group"), topic, partition);
+            manifest.offsets.insert(key, number(&entry, "offset"));
         }
-        for one in all("producers") {
-            let (topic, partition) = place(&one);
+        for entry in entries("producers") {
+            let (topic, partition) = topic_partition(&entry);
             let key = (
-                number(&one, "id"),
-                number(&one, "epoch") as i16,
+                number(&entry, "id"),
+                number(&entry, "epoch") as i16,
                 topic,
                 partition,
             );
-            read.producers.insert(key, number(&one, "next") as i32);
+            manifest
+                .producers
+                .insert(key, number(&entry, "next") as i32);
         }
-        read
+        manifest
     }
 
     fn publish(
@@ -116,11 +121,14 @@ impl Kept {
         partition: i32,
         batch: Bytes,
     ) -> i64 {
-        let answer = kafka.produce(topic, partition, batch.clone()).unwrap();
-        assert_eq!(answer.error_code, ErrorCode::NONE);
-        let key = (topic.to_owned(), partition, answer.base_offset);
-        assert!(self.batches.insert(key, batch).is_none(), "a repeat");
-        answer.base_offset
+        let response = kafka.produce(topic, partition, batch.clone()).unwrap();
+        assert_eq!(response.error_code, ErrorCode::NONE);
+        let key = (topic.to_owned(), partition, response.base_offset);
+        assert!(
+            self.batches.insert(key, batch).is_none(),
+            "duplicate base offset"
+        );
+        response.base_offset
     }
 
     fn commit(&mut self, kafka: &mut kafka::Connection, group: &str, topic: &str, offset: i64) {
@@ -143,9 +151,11 @@ fn batch(codec: Codec, producer: Option<(i64, i16)>, sequence: i32, values: &[Ve
         key: b"kind",
         value: Some(b"kept"),
     }];
-    for (value, at_ms) in values.iter().zip(1_700_000_000_000_i64..) {
+    for (value, timestamp_ms) in values.iter().zip(1_700_000_000_000_i64..) {
         let key = value.get(..4);
-        builder.append(at_ms, key, Some(value), &headers).unwrap();
+        builder
+            .append(timestamp_ms, key, Some(value), &headers)
+            .unwrap();
     }
     builder.build().unwrap().freeze()
 }
@@ -180,8 +190,8 @@ fn create_topics(kafka: &mut kafka::Connection) {
         ],
         ..CreateTopicsRequest::default()
     };
-    let answer = kafka.ask(&request, 4).unwrap();
-    for created in answer.topics {
+    let response = kafka.request(&request, 4).unwrap();
+    for created in response.topics {
         assert_eq!(created.error_code, ErrorCode::NONE, "{created:?}");
     }
 }
@@ -194,35 +204,41 @@ fn start(data: &Path) -> Broker {
     .unwrap()
 }
 
-/// Has this build write a directory: a life that ends in order, and one that is killed.
-fn write(data: &Path) -> Kept {
-    let mut kept = Kept::default();
+/// Populates a data directory in two broker runs. The first ends with a clean shutdown and the
+/// second with SIGKILL.
+fn populate_directory(data: &Path) -> Manifest {
+    let mut manifest = Manifest::default();
     let mut broker = start(data);
     let mut kafka = kafka::Connection::open(&broker.kafka_address()).unwrap();
     create_topics(&mut kafka);
     let producer = kafka.init_producer().unwrap();
-    let mut next = 0;
-    for is_first_life in [true, false] {
+    let mut next_sequence = 0;
+    for is_first_run in [true, false] {
         for (number, codec) in (0..).zip(Codec::ALL) {
-            let anonymous = batch(codec, None, -1, &values(number * 10, 3));
-            kept.publish(&mut kafka, "codecs", 0, anonymous);
-            let signed = batch(codec, Some(producer), next, &values(number * 10, 2));
-            kept.publish(&mut kafka, "codecs", 1, signed);
-            next += 2;
+            let non_idempotent = batch(codec, None, -1, &values(number * 10, 3));
+            manifest.publish(&mut kafka, "codecs", 0, non_idempotent);
+            let idempotent = batch(
+                codec,
+                Some(producer),
+                next_sequence,
+                &values(number * 10, 2),
+            );
+            manifest.publish(&mut kafka, "codecs", 1, idempotent);
+            next_sequence += 2;
         }
-        // Bytes that take no room in an archive, and fill segments.
+        // These records fill segments but compress to almost nothing in the archive.
         for fill in 0..9 {
             let large = batch(Codec::None, None, -1, &[vec![fill; 60_000]]);
-            kept.publish(&mut kafka, "rolled", 0, large);
+            manifest.publish(&mut kafka, "rolled", 0, large);
         }
-        kept.commit(
+        manifest.commit(
             &mut kafka,
             "kafka-readers",
             "codecs",
-            if is_first_life { 3 } else { 7 },
+            if is_first_run { 3 } else { 7 },
         );
-        if is_first_life {
-            kept.commit(&mut kafka, "early-readers", "rolled", 2);
+        if is_first_run {
+            manifest.commit(&mut kafka, "early-readers", "rolled", 2);
             kafka
                 .produce("gone", 0, batch(Codec::None, None, -1, &values(0, 1)))
                 .unwrap();
@@ -234,133 +250,155 @@ fn write(data: &Path) -> Kept {
             kafka = kafka::Connection::open(&broker.kafka_address()).unwrap();
         }
     }
-    kept.producers
-        .insert((producer.0, producer.1, "codecs".to_owned(), 1), next);
+    manifest.producers.insert(
+        (producer.0, producer.1, "codecs".to_owned(), 1),
+        next_sequence,
+    );
     let mut http = http::Connection::open(&broker.http_address()).unwrap();
-    let read = message_api::fetch(&mut http, "http-readers", "rolled", 3, 1_000).unwrap();
-    message_api::commit(&mut http, "http-readers", "rolled", &read).unwrap();
+    let messages = message_api::fetch(&mut http, "http-readers", "rolled", 3, 1_000).unwrap();
+    message_api::commit(&mut http, "http-readers", "rolled", &messages).unwrap();
     let key = ("http-readers".to_owned(), "rolled".to_owned(), 0);
-    kept.offsets.insert(key, read.len() as i64);
+    manifest.offsets.insert(key, messages.len() as i64);
     broker.kill9().unwrap();
-    kept
+    manifest
 }
 
-/// This build reads all of it as it was written, and goes on.
-fn assert_opens(data: &Path, kept: &Kept) {
-    assert!(kept.batches.len() > 20 && kept.offsets.len() > 2 && !kept.producers.is_empty());
+/// Asserts that this build reads everything in the manifest and accepts further writes.
+fn assert_opens(data: &Path, manifest: &Manifest) {
+    assert!(
+        manifest.batches.len() > 20 && manifest.offsets.len() > 2 && !manifest.producers.is_empty()
+    );
     let mut broker = start(data);
-    for life in ["as it was kept", "after a kill", "after a stop in order"] {
+    for phase in ["on first open", "after a kill", "after a clean shutdown"] {
         let mut kafka = kafka::Connection::open(&broker.kafka_address()).unwrap();
-        assert_batches(&mut kafka, kept, life);
-        for ((group, topic, partition), offset) in &kept.offsets {
+        assert_batches(&mut kafka, manifest, phase);
+        for ((group, topic, partition), offset) in &manifest.offsets {
             let found = kafka.committed(group, topic, *partition).unwrap();
-            assert_eq!(found, *offset, "{group} in {topic}, {life}");
+            assert_eq!(found, *offset, "{group} in {topic}, {phase}");
         }
-        let gone = kafka.fetch("gone", 0, 0).unwrap();
-        assert_eq!(gone.error_code, ErrorCode::UNKNOWN_TOPIC_OR_PARTITION);
+        let deleted = kafka.fetch("gone", 0, 0).unwrap();
+        assert_eq!(deleted.error_code, ErrorCode::UNKNOWN_TOPIC_OR_PARTITION);
         let empty = kafka.fetch("empty", 2, 0).unwrap();
         assert_eq!(
             (empty.error_code, empty.high_watermark),
             (ErrorCode::NONE, 0)
         );
-        assert_producers(&mut kafka, kept, life);
-        match life {
-            "as it was kept" => broker.kill9().unwrap(),
+        assert_producers(&mut kafka, manifest, phase);
+        match phase {
+            "on first open" => broker.kill9().unwrap(),
             _ => assert!(broker.stop().unwrap().success()),
         }
         broker.restart().unwrap();
     }
-    assert_goes_on(&broker, kept);
+    assert_accepts_writes(&broker, manifest);
 }
 
-/// Every batch stands where it stood, and nothing else.
-fn assert_batches(kafka: &mut kafka::Connection, kept: &Kept, life: &str) {
-    let mut left = kept.batches.clone();
-    let places: Vec<(String, i32)> = kept
+/// Asserts that every batch is at its original offset and that there are no other batches.
+fn assert_batches(kafka: &mut kafka::Connection, manifest: &Manifest, phase: &str) {
+    let mut remaining = manifest.batches.clone();
+    let partitions: Vec<(String, i32)> = manifest
         .batches
         .keys()
         .map(|(topic, partition, _)| (topic.clone(), *partition))
         .collect();
-    for (topic, partition) in places {
-        let mut next = 0;
+    for (topic, partition) in partitions {
+        let mut next_offset = 0;
         loop {
-            let fetched = kafka.fetch(&topic, partition, next).unwrap();
+            let fetched = kafka.fetch(&topic, partition, next_offset).unwrap();
             assert_eq!(fetched.error_code, ErrorCode::NONE);
-            if next >= fetched.high_watermark {
+            if next_offset >= fetched.high_watermark {
                 break;
             }
             for found in corelog_batch::batches(fetched.records.to_bytes()) {
-                // The last one may be cut off.
+                // The last batch may be truncated.
                 let Ok((header, bytes)) = found else { break };
                 corelog_batch::verify_stored_batch(&bytes).unwrap();
                 let key = (topic.clone(), partition, header.base_offset);
-                if let Some(published) = left.remove(&key) {
-                    // Offset and epoch are the broker's.
-                    assert_eq!(bytes[8..12], published[8..12], "{key:?} {life}");
-                    assert_eq!(bytes[16..], published[16..], "{key:?} {life}");
+                if let Some(published) = remaining.remove(&key) {
+                    // Skip the base offset and leader epoch, which the broker assigns.
+                    assert_eq!(bytes[8..12], published[8..12], "{key:?} {phase}");
+                    assert_eq!(bytes[16..], published[16..], "{key:?} {phase}");
                 } else {
-                    assert!(kept.batches.contains_key(&key), "{key:?} {life}");
+                    assert!(manifest.batches.contains_key(&key), "{key:?} {phase}");
                 }
-                next = header.next_offset();
+                next_offset = header.next_offset();
             }
         }
     }
-    let missing: Vec<_> = left.keys().collect();
-    assert!(missing.is_empty(), "{missing:?} are missing {life}");
+    let missing: Vec<_> = remaining.keys().collect();
+    assert!(missing.is_empty(), "{missing:?} are missing {phase}");
 }
 
-/// What each producer sent last is a repeat, and what skips a sequence a gap.
-fn assert_producers(kafka: &mut kafka::Connection, kept: &Kept, life: &str) {
-    for ((id, epoch, topic, partition), next) in &kept.producers {
-        let of_partition =
-            |(of, number, _): &&(String, i32, i64)| of == topic && number == partition;
-        let last = kept.batches.keys().rfind(of_partition).unwrap();
-        let again = kafka
-            .produce(topic, *partition, kept.batches[last].clone())
+/// Asserts that each producer's last batch is deduplicated and that a sequence gap is rejected.
+fn assert_producers(kafka: &mut kafka::Connection, manifest: &Manifest, phase: &str) {
+    for ((id, epoch, topic, partition), next_sequence) in &manifest.producers {
+        let is_in_partition =
+            |(name, number, _): &&(String, i32, i64)| name == topic && number == partition;
+        let last = manifest.batches.keys().rfind(is_in_partition).unwrap();
+        let duplicate = kafka
+            .produce(topic, *partition, manifest.batches[last].clone())
             .unwrap();
         assert_eq!(
-            (again.error_code, again.base_offset),
+            (duplicate.error_code, duplicate.base_offset),
             (ErrorCode::NONE, last.2),
-            "the last batch of {id}, {life}"
+            "the last batch of {id}, {phase}"
         );
-        let gap = batch(Codec::None, Some((*id, *epoch)), next + 5, &values(0, 1));
-        let refused = kafka.produce(topic, *partition, gap).unwrap();
+        let gap = batch(
+            Codec::None,
+            Some((*id, *epoch)),
+            next_sequence + 5,
+            &values(0, 1),
+        );
+        let rejected = kafka.produce(topic, *partition, gap).unwrap();
         assert_eq!(
-            refused.error_code,
+            rejected.error_code,
             ErrorCode::OUT_OF_ORDER_SEQUENCE_NUMBER,
-            "{life}"
+            "{phase}"
         );
     }
 }
 
-/// Publishing goes on where it ended, and new producers and topics are none of the old.
-fn assert_goes_on(broker: &Broker, kept: &Kept) {
+/// Asserts that appends continue at the log end offset, and that new producers and topics do not
+/// reuse old ids or data.
+fn assert_accepts_writes(broker: &Broker, manifest: &Manifest) {
     let mut kafka = kafka::Connection::open(&broker.kafka_address()).unwrap();
-    for ((id, epoch, topic, partition), next) in &kept.producers {
-        let new = batch(Codec::Zstd, Some((*id, *epoch)), *next, &values(0, 2));
+    for ((id, epoch, topic, partition), next_sequence) in &manifest.producers {
+        let new = batch(
+            Codec::Zstd,
+            Some((*id, *epoch)),
+            *next_sequence,
+            &values(0, 2),
+        );
         let end = kafka.fetch(topic, *partition, 0).unwrap().high_watermark;
         let stored = kafka.produce(topic, *partition, new).unwrap();
         assert_eq!(
             (stored.error_code, stored.base_offset),
             (ErrorCode::NONE, end)
         );
-        assert_ne!(kafka.init_producer().unwrap().0, *id, "an id given twice");
+        assert_ne!(
+            kafka.init_producer().unwrap().0,
+            *id,
+            "producer id was reused"
+        );
     }
     let mut http = http::Connection::open(&broker.http_address()).unwrap();
-    let kept_at = &kept.offsets[&("http-readers".to_owned(), "rolled".to_owned(), 0)];
-    let read = message_api::fetch(&mut http, "http-readers", "rolled", 1, 1_000).unwrap();
-    assert_eq!(read[0].offset, *kept_at, "a group goes on where it was");
+    let committed_offset = &manifest.offsets[&("http-readers".to_owned(), "rolled".to_owned(), 0)];
+    let messages = message_api::fetch(&mut http, "http-readers", "rolled", 1, 1_000).unwrap();
+    assert_eq!(
+        messages[0].offset, *committed_offset,
+        "the group must resume at its committed offset"
+    );
     message_api::create_topic(&mut http, "gone", 1).unwrap();
     assert_eq!(kafka.fetch("gone", 0, 0).unwrap().high_watermark, 0);
     message_api::publish(&mut http, "empty", &[("key", "not any more")]).unwrap();
 }
 
-fn tar(arguments: &[&str], archive: &Path, folder: &Path) {
+fn tar(arguments: &[&str], archive: &Path, directory: &Path) {
     let status = Command::new("tar")
         .args(arguments)
         .arg(archive)
         .arg("-C")
-        .arg(folder)
+        .arg(directory)
         .args(if arguments[0] == "-x" {
             &[]
         } else {
@@ -377,7 +415,7 @@ fn repository() -> PathBuf {
 
 #[test]
 #[ignore = "needs the built program: ./test --only directories"]
-fn every_kept_directory_is_opened_and_goes_on() {
+fn archived_directories_open_and_accept_writes() {
     let mut archives: Vec<PathBuf> = fs::read_dir(repository().join("tests/data"))
         .unwrap()
         .map(|entry| entry.unwrap().path())
@@ -389,21 +427,26 @@ fn every_kept_directory_is_opened_and_goes_on() {
         let scratch = Scratch::new("kept-directory").unwrap();
         tar(&["-x", "-z", "-f"], &archive, scratch.path());
         let text = fs::read(scratch.path().join("kept.json")).unwrap();
-        let kept = Kept::of_json(&serde_json::from_slice(&text).unwrap());
-        eprintln!("{}: {} batches", archive.display(), kept.batches.len());
-        assert_opens(&scratch.path().join("data"), &kept);
+        let manifest = Manifest::from_json(&serde_json::from_slice(&text).unwrap());
+        eprintln!("{}: {} batches", archive.display(), manifest.batches.len());
+        assert_opens(&scratch.path().join("data"), &manifest);
     }
 }
 
-/// What this build keeps, it opens; and with [`KEEP_VARIABLE`] later ones will have to.
+/// Reopens a directory written by this build. If [`ARCHIVE_PATH_VARIABLE`] is set, also saves it
+/// for testing later builds.
 #[test]
 #[ignore = "needs the built program: ./test --only directories"]
-fn a_directory_of_this_build_is_opened_and_goes_on() {
+fn current_format_opens_and_accepts_writes() {
     let scratch = Scratch::new("new-directory").unwrap();
     let data = scratch.path().join("data");
-    let kept = write(&data);
-    fs::write(scratch.path().join("kept.json"), kept.to_json().to_string()).unwrap();
-    let archive = match std::env::var_os(KEEP_VARIABLE) {
+    let manifest = populate_directory(&data);
+    fs::write(
+        scratch.path().join("kept.json"),
+        manifest.to_json().to_string(),
+    )
+    .unwrap();
+    let archive = match std::env::var_os(ARCHIVE_PATH_VARIABLE) {
         Some(path) => repository().join(path),
         None => scratch.path().join("directory.tar.gz"),
     };
@@ -415,6 +458,9 @@ fn a_directory_of_this_build_is_opened_and_goes_on() {
     );
     let bytes = fs::metadata(&archive).unwrap().len();
     eprintln!("{}: {bytes} bytes", archive.display());
-    assert!(bytes < KEPT_BYTES_MAX, "{bytes} bytes are too many to keep");
-    assert_opens(&data, &Kept::of_json(&kept.to_json()));
+    assert!(
+        bytes < ARCHIVE_BYTES_MAX,
+        "archive of {bytes} bytes exceeds the limit of {ARCHIVE_BYTES_MAX}"
+    );
+    assert_opens(&data, &Manifest::from_json(&manifest.to_json()));
 }

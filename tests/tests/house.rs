@@ -1,50 +1,54 @@
-//! The repository keeps the rules of the house.
+//! Checks the repository against its architecture rules.
 #![allow(clippy::unwrap_used, clippy::panic)]
 
 use std::path::Path;
 
-use corelog_tests::house::rules::{
-    WORD_RULES, engine_is_no_std, names_say_what_they_do, unsafe_code_has_its_reason,
-    words_stay_in_their_place,
+use corelog_tests::architecture::rules::{
+    API_RESTRICTIONS, check_engine_no_std, check_names, check_restricted_apis,
+    check_safety_comments,
 };
-use corelog_tests::house::source::SourceFile;
-use corelog_tests::house::{
-    Violation, alerts_are_explained, crates_know_only_those_below, dependencies_are_explained,
-    faults_are_named_tests, lints_are_inherited, paths_in_documents_exist, read_repository,
-    versions_are_pinned, watched_metrics_exist,
+use corelog_tests::architecture::source::SourceFile;
+use corelog_tests::architecture::{
+    Violation, check_alerts_documented, check_crate_layering, check_dependencies_documented,
+    check_documented_paths, check_fault_coverage, check_lints_inherited, check_monitored_metrics,
+    check_versions_pinned, read_repository,
 };
 
-/// A rule: its name, and the function that finds what breaks it.
+/// A rule's name and the function that finds its violations.
 type Rule = (&'static str, fn(&[SourceFile]) -> Vec<Violation>);
 
 const RULES: &[Rule] = &[
-    ("crates know only those below", crates_know_only_those_below),
-    ("versions are pinned", versions_are_pinned),
-    ("lints are inherited", lints_are_inherited),
-    ("the engine is no_std", engine_is_no_std),
-    ("words stay in their place", |files| {
-        words_stay_in_their_place(files, WORD_RULES)
-    }),
-    ("names say what they do", names_say_what_they_do),
-    ("unsafe code has its reason", unsafe_code_has_its_reason),
-    ("paths in documents exist", paths_in_documents_exist),
-    ("dependencies are explained", dependencies_are_explained),
-    ("faults are named tests", faults_are_named_tests),
-    ("watched metrics exist", watched_metrics_exist),
-    ("alerts are explained", alerts_are_explained),
+    ("crates depend only on lower layers", check_crate_layering),
+    ("versions are pinned", check_versions_pinned),
+    ("lints are inherited", check_lints_inherited),
+    ("the engine is no_std", check_engine_no_std),
+    (
+        "restricted identifiers appear only where allowed",
+        |files| check_restricted_apis(files, API_RESTRICTIONS),
+    ),
+    ("names are descriptive", check_names),
+    ("unsafe code has a safety comment", check_safety_comments),
+    ("paths in documents exist", check_documented_paths),
+    ("dependencies are documented", check_dependencies_documented),
+    ("documented faults have tests", check_fault_coverage),
+    ("monitored metrics exist", check_monitored_metrics),
+    ("alerts are documented", check_alerts_documented),
 ];
 
 #[test]
-fn the_rules_of_the_house_are_kept() {
+fn repository_follows_architecture_rules() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap();
     let files = read_repository(root).unwrap();
     assert!(files.len() > 10, "the repository was not found at {root:?}");
-    let mut broken = 0;
+    let mut violation_count = 0;
     for (name, rule) in RULES {
         for violation in rule(&files) {
             eprintln!("{violation} [{name}]");
-            broken += 1;
+            violation_count += 1;
         }
     }
-    assert_eq!(broken, 0, "{broken} places break the rules of the house");
+    assert_eq!(
+        violation_count, 0,
+        "{violation_count} architecture rule violations"
+    );
 }

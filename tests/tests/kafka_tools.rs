@@ -1,4 +1,4 @@
-//! Kafka's own tools, as they come, against three zones, and on a segment from our disk.
+//! Runs Kafka's unmodified command-line tools against a three-zone cluster and on a segment file.
 #![allow(clippy::unwrap_used, clippy::panic)]
 
 use std::path::PathBuf;
@@ -7,7 +7,7 @@ use std::thread;
 
 use corelog_tests::broker::{Broker, Options};
 use corelog_tests::clients::PROGRAMS_VARIABLE;
-use corelog_tests::zones::Zones;
+use corelog_tests::zones::TestCluster;
 use serde_json::Value;
 
 const TOPICS: &str = "TopicCommand";
@@ -15,52 +15,56 @@ const CONFIGS: &str = "ConfigCommand";
 const GROUPS: &str = "consumer.group.ConsumerGroupCommand";
 const PRODUCER_PERFORMANCE: &str = "ProducerPerformance";
 
-/// Kafka's tools, with the brokers that they are sent to.
-struct Tools {
+/// The launcher for Kafka's tools and the brokers that they connect to.
+struct KafkaTools {
     program: PathBuf,
-    brokers: String,
+    bootstrap_servers: String,
 }
 
-impl Tools {
-    /// None, and a word about it, where they are not installed.
+impl KafkaTools {
+    /// Prints a notice and returns `None` if the tools are not installed.
     fn find(addresses: &[String]) -> Option<Self> {
-        let folder = std::env::var_os(PROGRAMS_VARIABLE).unwrap_or_default();
-        let program = PathBuf::from(folder).join("kafka-tool");
+        let directory = std::env::var_os(PROGRAMS_VARIABLE).unwrap_or_default();
+        let program = PathBuf::from(directory).join("kafka-tool");
         if !program.exists() {
-            eprintln!("without Kafka's tools: they are not on this machine");
+            eprintln!("skipped: Kafka's tools are not installed");
             return None;
         }
-        let brokers = addresses.join(",");
-        Some(Self { program, brokers })
+        let bootstrap_servers = addresses.join(",");
+        Some(Self {
+            program,
+            bootstrap_servers,
+        })
     }
 
-    /// Runs a tool by the name of its class, its words with a space between them; what it said, if it ended well.
-    fn try_run(&self, tool: &str, words: &str) -> Result<String, String> {
+    /// Runs the tool class `tool` with space-separated arguments. Returns stdout, or stdout and
+    /// stderr on failure.
+    fn try_run(&self, tool: &str, arguments: &str) -> Result<String, String> {
         let mut command = Command::new(&self.program);
         command.arg(format!("org.apache.kafka.tools.{tool}"));
         if tool != "DumpLogSegments" {
-            command.args(["--bootstrap-server", &self.brokers]);
+            command.args(["--bootstrap-server", &self.bootstrap_servers]);
         }
-        let output = command.args(words.split_whitespace()).output().unwrap();
-        let said = String::from_utf8_lossy(&output.stdout).into_owned();
-        let complaints = String::from_utf8_lossy(&output.stderr).into_owned();
+        let output = command.args(arguments.split_whitespace()).output().unwrap();
+        let stdout = String::from_utf8_lossy(&output.stdout).into_owned();
+        let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
         match output.status.success() {
-            true => Ok(said),
-            false => Err(said + &complaints),
+            true => Ok(stdout),
+            false => Err(stdout + &stderr),
         }
     }
 
-    fn run(&self, tool: &str, words: &str) -> String {
-        match self.try_run(tool, words) {
-            Ok(said) => said,
-            Err(said) => panic!("{tool} {words}: {said}"),
+    fn run(&self, tool: &str, arguments: &str) -> String {
+        match self.try_run(tool, arguments) {
+            Ok(output) => output,
+            Err(output) => panic!("{tool} {arguments}: {output}"),
         }
     }
 }
 
-/// What a verifiable producer or consumer tells of that name.
-fn events(said: &str, name: &str) -> Vec<Value> {
-    let events = said
+/// The JSON events called `name` in the output of a verifiable producer or consumer.
+fn events(output: &str, name: &str) -> Vec<Value> {
+    let events = output
         .lines()
         .filter_map(|line| serde_json::from_str(line).ok());
     events
@@ -71,26 +75,26 @@ fn events(said: &str, name: &str) -> Vec<Value> {
 #[test]
 #[ignore = "needs the built program and the clients: ./test --only clients"]
 fn tools_work_with_three_zones() {
-    let zones = Zones::start().unwrap();
-    let Some(tools) = Tools::find(&zones.addresses()) else {
+    let zones = TestCluster::start().unwrap();
+    let Some(tools) = KafkaTools::find(&zones.addresses()) else {
         return;
     };
     zones.create_topic("measured", 3).unwrap();
     zones.create_topic("verified", 3).unwrap();
     thread::scope(|scope| {
-        scope.spawn(|| topics_and_their_configs_are_made_seen_and_changed(&zones, &tools));
-        scope.spawn(|| what_a_producer_measures_a_consumer_measures(&tools));
-        what_a_producer_counts_a_consumer_counts(&tools);
-        groups_are_seen_reset_and_deleted(&tools);
+        scope.spawn(|| check_topic_and_config_commands(&zones, &tools));
+        scope.spawn(|| check_performance_tools(&tools));
+        check_verifiable_clients(&tools);
+        check_consumer_group_command(&tools);
     });
 }
 
-fn topics_and_their_configs_are_made_seen_and_changed(zones: &Zones, tools: &Tools) {
+fn check_topic_and_config_commands(zones: &TestCluster, tools: &KafkaTools) {
     let create = "--create --topic made --partitions 3 --config retention.ms=86400000";
     tools.run(TOPICS, create);
-    let again = tools.try_run(TOPICS, create).unwrap_err();
-    assert!(again.contains("TopicExistsException"), "{again}");
-    zones.wait_whole().unwrap();
+    let error = tools.try_run(TOPICS, create).unwrap_err();
+    assert!(error.contains("TopicExistsException"), "{error}");
+    zones.wait_fully_replicated().unwrap();
     let described = tools.run(TOPICS, "--describe --topic made");
     let counts = "PartitionCount: 3\tReplicationFactor: 3";
     assert!(described.contains(counts), "{described}");
@@ -116,37 +120,43 @@ fn topics_and_their_configs_are_made_seen_and_changed(zones: &Zones, tools: &Too
     assert_eq!(listed.trim(), "measured\nverified");
 }
 
-fn what_a_producer_measures_a_consumer_measures(tools: &Tools) {
-    let sent = tools.run(
+fn check_performance_tools(tools: &KafkaTools) {
+    let produced = tools.run(
         PRODUCER_PERFORMANCE,
         "--topic measured --num-records 20000 --record-size 100 --throughput -1",
     );
-    assert!(sent.contains("20000 records sent"), "{sent}");
-    let read = tools.run(
+    assert!(produced.contains("20000 records sent"), "{produced}");
+    let consumed = tools.run(
         "ConsumerPerformance",
         "--topic measured --num-records 20000 --group performance",
     );
-    let columns: Vec<&str> = read.trim().lines().last().unwrap().split(", ").collect();
-    assert_eq!(columns[4], "20000", "{read}");
+    let columns: Vec<&str> = consumed
+        .trim()
+        .lines()
+        .last()
+        .unwrap()
+        .split(", ")
+        .collect();
+    assert_eq!(columns[4], "20000", "{consumed}");
 }
 
-fn what_a_producer_counts_a_consumer_counts(tools: &Tools) {
-    let sent = tools.run(
+fn check_verifiable_clients(tools: &KafkaTools) {
+    let produced = tools.run(
         "VerifiableProducer",
         "--topic verified --max-messages 2000 --acks -1",
     );
-    assert_eq!(events(&sent, "producer_send_success").len(), 2_000);
-    assert_eq!(events(&sent, "producer_send_error"), [] as [Value; 0]);
-    let read = tools.run(
+    assert_eq!(events(&produced, "producer_send_success").len(), 2_000);
+    assert_eq!(events(&produced, "producer_send_error"), [] as [Value; 0]);
+    let consumed = tools.run(
         "VerifiableConsumer",
         "--topic verified --max-messages 2000 --group-id verifiers --reset-policy earliest",
     );
-    let counts = events(&read, "records_consumed");
+    let counts = events(&consumed, "records_consumed");
     let counts = counts.iter().filter_map(|event| event["count"].as_u64());
     assert_eq!(counts.sum::<u64>(), 2_000);
 }
 
-fn groups_are_seen_reset_and_deleted(tools: &Tools) {
+fn check_consumer_group_command(tools: &KafkaTools) {
     let described = tools.run(GROUPS, "--describe --group verifiers");
     assert_eq!(lag(&described), 0, "{described}");
     tools.run(
@@ -160,7 +170,7 @@ fn groups_are_seen_reset_and_deleted(tools: &Tools) {
     assert!(!listed.contains("verifiers"), "{listed}");
 }
 
-/// How far a group is behind.
+/// Sums the lag column of a group description.
 fn lag(described: &str) -> u64 {
     let rows = described.lines().map(|line| line.split_whitespace().nth(5));
     rows.filter_map(|lag| lag?.parse::<u64>().ok()).sum()
@@ -168,9 +178,9 @@ fn lag(described: &str) -> u64 {
 
 #[test]
 #[ignore = "needs the built program and the clients: ./test --only clients"]
-fn a_closed_segment_is_one_of_kafka() {
+fn dump_log_segments_reads_a_closed_segment() {
     let broker = Broker::start(Options::default()).unwrap();
-    let Some(tools) = Tools::find(&[broker.kafka_address()]) else {
+    let Some(tools) = KafkaTools::find(&[broker.kafka_address()]) else {
         return;
     };
     tools.run(
@@ -181,7 +191,7 @@ fn a_closed_segment_is_one_of_kafka() {
         PRODUCER_PERFORMANCE,
         "--topic dumped --num-records 15000 --record-size 100 --throughput -1 --command-property compression.type=lz4",
     );
-    // A closed segment ends where the next one is named to begin.
+    // The end offset of a closed segment is the base offset in the next segment's file name.
     let first = "00000000000000000000.log";
     let segments = broker.segments().unwrap();
     let next = segments.iter().find(|path| !path.ends_with(first)).unwrap();

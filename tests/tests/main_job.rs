@@ -1,5 +1,5 @@
-//! The main job: a real file goes in line by line with keys, through kcat and through HTTP, and comes back by
-//! consumer groups byte for byte and in order per key, before and after a SIGKILL of the broker.
+//! End-to-end test: publishes a real file as keyed lines with kcat and HTTP. Consumer groups must
+//! read it back byte for byte and in per-key order, before and after a SIGKILL of the broker.
 #![allow(clippy::unwrap_used, clippy::panic)]
 
 use std::collections::BTreeMap;
@@ -14,11 +14,11 @@ use corelog_tests::package_index::{KeyedLine, keyed_lines};
 const LINES: usize = 120_000;
 const PARTITIONS: u32 = 8;
 const HTTP_BATCH: usize = 1_000;
-const THROUGH_KCAT: &str = "packages-kcat";
-const THROUGH_HTTP: &str = "packages-http";
+const KCAT_TOPIC: &str = "packages-kcat";
+const HTTP_TOPIC: &str = "packages-http";
 
 #[test]
-fn every_debian_machine_has_lines_enough_and_their_keys_part_from_them_at_a_tab() {
+fn package_index_yields_enough_tab_separable_lines() {
     let lines = keyed_lines(LINES).unwrap();
     assert_eq!(lines.len(), LINES);
     for (key, line) in lines {
@@ -29,47 +29,53 @@ fn every_debian_machine_has_lines_enough_and_their_keys_part_from_them_at_a_tab(
 
 #[test]
 #[ignore = "needs the built program and kcat: ./test --only main-job"]
-fn a_real_file_comes_back_byte_for_byte_in_order_per_key_before_and_after_a_kill() {
+fn file_round_trips_in_key_order_before_and_after_kill() {
     let lines = keyed_lines(LINES).unwrap();
     assert!(lines.len() >= 100_000);
     let mut broker = Broker::start(Options::default()).unwrap();
     let mut http = Connection::open(&broker.http_address()).unwrap();
-    for topic in [THROUGH_KCAT, THROUGH_HTTP] {
+    for topic in [KCAT_TOPIC, HTTP_TOPIC] {
         message_api::create_topic(&mut http, topic, PARTITIONS).unwrap();
     }
-    publish_through_kcat(&broker, THROUGH_KCAT, &lines);
-    publish_through_http(&mut http, THROUGH_HTTP, &lines);
+    publish_with_kcat(&broker, KCAT_TOPIC, &lines);
+    publish_with_http(&mut http, HTTP_TOPIC, &lines);
 
     let mut before = Vec::new();
-    for topic in [THROUGH_KCAT, THROUGH_HTTP] {
-        let by_kcat = read_by_kcat_group(&broker, "kcat-before", topic, lines.len());
-        let by_http = read_by_http_group(&mut http, "http-before", topic, lines.len());
+    for topic in [KCAT_TOPIC, HTTP_TOPIC] {
+        let by_kcat = consume_with_kcat(&broker, "kcat-before", topic, lines.len());
+        let by_http = consume_with_http(&mut http, "http-before", topic, lines.len());
         assert_same_content(&lines, &by_kcat);
-        assert_eq!(by_kcat, by_http, "the faces differ on {topic}");
+        assert_eq!(
+            by_kcat, by_http,
+            "Kafka and HTTP returned different messages for {topic}"
+        );
         before.push(by_kcat);
     }
     assert_eq!(
-        partition_of_keys(&before[0]),
-        partition_of_keys(&before[1]),
-        "the faces put keys in different partitions"
+        partitions_by_key(&before[0]),
+        partitions_by_key(&before[1]),
+        "Kafka and HTTP assigned keys to different partitions"
     );
 
     broker.kill9().unwrap();
     let ready_after = broker.restart().unwrap();
-    eprintln!("ready {ready_after:?} after the start that followed the kill");
+    eprintln!("restart after the kill took {ready_after:?}");
 
     let mut http = Connection::open(&broker.http_address()).unwrap();
-    for (topic, before) in [THROUGH_KCAT, THROUGH_HTTP].into_iter().zip(before) {
-        let by_kcat = read_by_kcat_group(&broker, "kcat-after", topic, lines.len());
-        assert_eq!(before, by_kcat, "{topic} changed over the kill");
-        let by_http = read_by_http_group(&mut http, "http-after", topic, lines.len());
-        assert_eq!(before, by_http, "{topic} changed over the kill");
-        let again = message_api::fetch(&mut http, "http-before", topic, 10, 200).unwrap();
-        assert!(again.is_empty(), "commits were lost over the kill");
+    for (topic, before) in [KCAT_TOPIC, HTTP_TOPIC].into_iter().zip(before) {
+        let by_kcat = consume_with_kcat(&broker, "kcat-after", topic, lines.len());
+        assert_eq!(before, by_kcat, "{topic} changed after the kill");
+        let by_http = consume_with_http(&mut http, "http-after", topic, lines.len());
+        assert_eq!(before, by_http, "{topic} changed after the kill");
+        let redelivered = message_api::fetch(&mut http, "http-before", topic, 10, 200).unwrap();
+        assert!(
+            redelivered.is_empty(),
+            "committed offsets were lost after the kill"
+        );
     }
 }
 
-fn publish_through_kcat(broker: &Broker, topic: &str, lines: &[KeyedLine]) {
+fn publish_with_kcat(broker: &Broker, topic: &str, lines: &[KeyedLine]) {
     let mut kcat = Command::new("kcat")
         .args(["-P", "-b", &broker.kafka_address(), "-t", topic])
         .args(["-K", "\t", "-X", "partitioner=murmur2_random"])
@@ -86,7 +92,7 @@ fn publish_through_kcat(broker: &Broker, topic: &str, lines: &[KeyedLine]) {
     assert!(status.success(), "kcat -P: {status}");
 }
 
-fn publish_through_http(http: &mut Connection, topic: &str, lines: &[KeyedLine]) {
+fn publish_with_http(http: &mut Connection, topic: &str, lines: &[KeyedLine]) {
     for batch in lines.chunks(HTTP_BATCH) {
         let messages: Vec<(&str, &str)> = batch
             .iter()
@@ -96,12 +102,12 @@ fn publish_through_http(http: &mut Connection, topic: &str, lines: &[KeyedLine])
     }
 }
 
-/// Reads a topic of `count` messages through a consumer group of kcat, sorted by place.
-fn read_by_kcat_group(broker: &Broker, group: &str, topic: &str, count: usize) -> Vec<Message> {
+/// Consumes `count` messages in a kcat consumer group. Returns them sorted by partition and offset.
+fn consume_with_kcat(broker: &Broker, group: &str, topic: &str, count: usize) -> Vec<Message> {
     let output = Command::new("timeout")
         .args(["120", "kcat", "-q", "-b", &broker.kafka_address()])
         .args(["-X", "auto.offset.reset=earliest", "-c", &count.to_string()])
-        // Partition, offset, lengths, then the bytes themselves, which may be anything.
+        // The key and value are length-prefixed because they can contain any bytes.
         .args(["-f", "%p %o %K %S %k%s"])
         .args(["-G", &format!("{group}-{topic}"), topic])
         .output()
@@ -113,12 +119,8 @@ fn read_by_kcat_group(broker: &Broker, group: &str, topic: &str, count: usize) -
         String::from_utf8_lossy(&output.stderr)
     );
     let messages = parse_kcat(&output.stdout);
-    assert_eq!(
-        messages.len(),
-        count,
-        "kcat read another number of messages"
-    );
-    in_order_of_place(messages)
+    assert_eq!(messages.len(), count, "wrong message count from kcat");
+    sort_by_partition_and_offset(messages)
 }
 
 fn parse_kcat(mut bytes: &[u8]) -> Vec<Message> {
@@ -144,8 +146,9 @@ fn parse_kcat(mut bytes: &[u8]) -> Vec<Message> {
     messages
 }
 
-/// Reads a topic of `count` messages through a group over HTTP, with a commit for each answer, sorted by place.
-fn read_by_http_group(
+/// Consumes `count` messages in an HTTP consumer group, committing after each fetch. Returns them
+/// sorted by partition and offset.
+fn consume_with_http(
     http: &mut Connection,
     group: &str,
     topic: &str,
@@ -159,18 +162,17 @@ fn read_by_http_group(
         }
         message_api::commit(http, group, topic, &fetched).unwrap();
         messages.extend(fetched);
-        assert!(messages.len() <= count, "more came back than went in");
+        assert!(
+            messages.len() <= count,
+            "consumed more messages than were published"
+        );
     }
-    assert_eq!(
-        messages.len(),
-        count,
-        "the group read another number of messages"
-    );
-    in_order_of_place(messages)
+    assert_eq!(messages.len(), count, "wrong message count from HTTP");
+    sort_by_partition_and_offset(messages)
 }
 
-/// Sorts messages by partition and offset, having checked that each partition came in order.
-fn in_order_of_place(mut messages: Vec<Message>) -> Vec<Message> {
+/// Asserts that each partition's messages arrived in order, then sorts all messages.
+fn sort_by_partition_and_offset(mut messages: Vec<Message>) -> Vec<Message> {
     let mut next = BTreeMap::new();
     for message in &messages {
         let expected = next.entry(message.partition).or_insert(0);
@@ -181,35 +183,41 @@ fn in_order_of_place(mut messages: Vec<Message>) -> Vec<Message> {
     messages
 }
 
-/// Each key has the same lines in the same order, and no other key is there.
+/// Asserts that both sides have the same keys, and the same lines in the same order for each key.
 fn assert_same_content(lines: &[KeyedLine], messages: &[Message]) {
     let mut expected: BTreeMap<&[u8], Vec<&[u8]>> = BTreeMap::new();
     for (key, line) in lines {
-        let of_key = expected.entry(key.as_bytes()).or_default();
-        of_key.push(line.as_bytes());
+        let key_lines = expected.entry(key.as_bytes()).or_default();
+        key_lines.push(line.as_bytes());
     }
-    let mut read: BTreeMap<&[u8], Vec<&[u8]>> = BTreeMap::new();
+    let mut actual: BTreeMap<&[u8], Vec<&[u8]>> = BTreeMap::new();
     for message in messages {
-        read.entry(&message.key).or_default().push(&message.payload);
+        actual
+            .entry(&message.key)
+            .or_default()
+            .push(&message.payload);
     }
-    assert_eq!(expected.len(), read.len(), "numbers of keys");
+    assert_eq!(expected.len(), actual.len(), "key counts differ");
     for (key, lines) in expected {
         let key_text = String::from_utf8_lossy(key);
         assert!(
-            read.get(key) == Some(&lines),
+            actual.get(key) == Some(&lines),
             "the lines of {key_text:?} differ"
         );
     }
 }
 
-/// The one partition of each key.
-fn partition_of_keys(messages: &[Message]) -> BTreeMap<&[u8], i32> {
+/// Maps each key to its partition. Panics if a key appears in more than one.
+fn partitions_by_key(messages: &[Message]) -> BTreeMap<&[u8], i32> {
     let mut partitions = BTreeMap::new();
     for message in messages {
         let partition = *partitions
             .entry(message.key.as_slice())
             .or_insert(message.partition);
-        assert_eq!(partition, message.partition, "a key in two partitions");
+        assert_eq!(
+            partition, message.partition,
+            "key appears in two partitions"
+        );
     }
     partitions
 }

@@ -1,4 +1,4 @@
-//! What comes with the packages: every sample configuration starts a broker.
+//! Checks that every packaged sample configuration starts a broker.
 #![allow(clippy::unwrap_used, clippy::panic)]
 
 use std::fs::{self, File};
@@ -11,10 +11,10 @@ use corelog_tests::broker::binary;
 use corelog_tests::http::Connection;
 use corelog_tests::scratch::Scratch;
 
-/// How long all of them may take until they are ready.
-const PATIENCE: Duration = Duration::from_secs(60);
+/// Timeout for all brokers to become ready.
+const READY_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// All of `packaging/configuration/`.
+/// All files in `packaging/configuration/`.
 const SAMPLES: [&str; 5] = [
     "zone-a.toml",
     "zone-b.toml",
@@ -23,61 +23,64 @@ const SAMPLES: [&str; 5] = [
     "one-broker.toml",
 ];
 
-/// A broker that runs on a sample, killed when dropped.
-struct Started {
+/// A broker started from a sample configuration, killed on drop.
+struct SampleBroker {
     sample: &'static str,
     http: String,
     process: Child,
 }
 
-impl Drop for Started {
+impl Drop for SampleBroker {
     fn drop(&mut self) {
         let _ = self.process.kill();
         let _ = self.process.wait();
     }
 }
 
-/// Starts `serve --config` on a sample, in which only places are others: addresses of this machine alone, as `network`
-/// says, and a folder of the test's.
-fn start(sample: &'static str, network: [u8; 3], folder: &Path) -> Started {
+/// Starts `serve --config` with a sample, replacing only its addresses (with loopback addresses in
+/// `network`) and its paths (with paths below `directory`).
+fn start(sample: &'static str, network: [u8; 3], directory: &Path) -> SampleBroker {
     let samples = Path::new(env!("CARGO_MANIFEST_DIR")).join("../packaging/configuration");
     let text = fs::read_to_string(samples.join(sample)).unwrap();
     let host = |last| Ipv4Addr::new(network[0], network[1], network[2], last).to_string();
-    let own = folder.join(sample);
-    fs::create_dir_all(&own).unwrap();
+    let broker_directory = directory.join(sample);
+    fs::create_dir_all(&broker_directory).unwrap();
     let text = text
         .replace("10.0.0.", host(0).trim_end_matches('0'))
         .replace("0.0.0.0", &host(4))
         .replace("127.0.0.1", &host(5))
-        .replace("/var/lib/corelog", own.join("data").to_str().unwrap())
+        .replace(
+            "/var/lib/corelog",
+            broker_directory.join("data").to_str().unwrap(),
+        )
         .replace(
             "/etc/corelog/secret",
-            folder.join("secret").to_str().unwrap(),
+            directory.join("secret").to_str().unwrap(),
         );
     let http = text
         .lines()
         .find_map(|line| line.strip_prefix("http_listen = "));
     let http = http.unwrap().trim_matches('"').to_owned();
-    let configuration = own.join("corelog.toml");
+    let configuration = broker_directory.join("corelog.toml");
     fs::write(&configuration, text).unwrap();
-    let log = File::create(own.join("log")).unwrap();
+    let log = File::create(broker_directory.join("log")).unwrap();
     let mut command = Command::new(binary().unwrap());
     command.args(["serve", "--config"]).arg(&configuration);
     let process = command.stdin(Stdio::null()).stdout(Stdio::null());
     let process = process.stderr(log).spawn().unwrap();
-    Started {
+    SampleBroker {
         sample,
         http,
         process,
     }
 }
 
-fn is_ready(broker: &Started) -> bool {
-    let asked = Connection::open(&broker.http).and_then(|mut connection| {
-        connection.wait_at_most(Duration::from_secs(5))?;
+fn is_ready(broker: &SampleBroker) -> bool {
+    let response = Connection::open(&broker.http).and_then(|mut connection| {
+        connection.set_read_timeout(Duration::from_secs(5))?;
         connection.request("GET", "/health/ready", b"")
     });
-    asked.is_ok_and(|answer| answer.status == 200)
+    response.is_ok_and(|response| response.status == 200)
 }
 
 #[test]
@@ -85,10 +88,10 @@ fn is_ready(broker: &Started) -> bool {
 fn every_sample_configuration_starts_a_broker() {
     let scratch = Scratch::new("corelog-packaging").unwrap();
     fs::write(scratch.path().join("secret"), "the secret of the samples").unwrap();
-    // Nobody else listens there, whatever runs on this machine.
+    // A loopback subnet derived from the process id avoids conflicts with other listeners.
     let [high, low] = (std::process::id() as u16).to_be_bytes();
     let started = SAMPLES.map(|sample| start(sample, [127, high, low], scratch.path()));
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + READY_TIMEOUT;
     for broker in &started {
         while !is_ready(broker) {
             let log = scratch.path().join(broker.sample).join("log");
@@ -104,13 +107,17 @@ fn every_sample_configuration_starts_a_broker() {
     let mut connection = Connection::open(&started[0].http).unwrap();
     let cluster = connection.request("GET", "/v1/cluster", b"").unwrap();
     let brokers = cluster.json().unwrap()["brokers"].as_array().map(Vec::len);
-    assert_eq!(brokers, Some(3), "the three zones are one cluster");
+    assert_eq!(
+        brokers,
+        Some(3),
+        "the three zone samples must form one cluster"
+    );
 }
 
 #[test]
-fn every_sample_configuration_is_tried() {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../packaging/configuration");
-    for entry in fs::read_dir(folder).unwrap() {
+fn every_sample_configuration_is_tested() {
+    let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("../packaging/configuration");
+    for entry in fs::read_dir(directory).unwrap() {
         let name = entry.unwrap().file_name();
         assert!(SAMPLES.iter().any(|sample| name == *sample), "{name:?}");
     }

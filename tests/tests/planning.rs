@@ -1,4 +1,4 @@
-//! `tune plan` and `tune report` as a person types them. They need no broker.
+//! End-to-end tests of `tune plan` and `tune report`, which need no broker.
 #![allow(clippy::unwrap_used, clippy::panic)]
 
 use std::fs;
@@ -16,27 +16,28 @@ fn run(arguments: &[&str]) -> Output {
         .unwrap()
 }
 
-/// The object that a command prints.
-fn object(arguments: &[&str]) -> Value {
+/// Runs a command with `--json` and parses its output.
+fn run_json(arguments: &[&str]) -> Value {
     let output = run(&[arguments, &["--json"]].concat());
-    let complaints = String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.success(), "{arguments:?}: {complaints}");
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success(), "{arguments:?}: {stderr}");
     serde_json::from_slice(&output.stdout).unwrap()
 }
 
-/// What a command that makes no sense complains of.
-fn refusal(arguments: &[&str]) -> String {
+/// Runs a command that must fail with a usage error and returns its standard error.
+fn stderr(arguments: &[&str]) -> String {
     let output = run(arguments);
     assert_eq!(
         output.status.code(),
         Some(2),
-        "{arguments:?} was not refused"
+        "{arguments:?} did not fail with a usage error"
     );
     String::from_utf8(output.stderr).unwrap()
 }
 
-/// A calibration of three brokers with a core each: two sizes of records, two of batches, one partition and eight.
-fn calibration(folder: &Scratch, name: &str, cpu_model: &str, times: f64) -> String {
+/// Writes a calibration of three single-core brokers with two record sizes, two batch sizes, and 1
+/// or 8 partitions. Returns its path.
+fn write_calibration(directory: &Scratch, name: &str, cpu_model: &str, scale: f64) -> String {
     let mut text = format!(
         "format = 1\nmade_at = \"2026-12-19T08:30:00Z\"\ncorelog_version = \"0.1.0\"\ntarget_ack_p99_us = 50000\n\
          [machine]\ncpus = 4\ncpu_model = \"{cpu_model}\"\nmemory_bytes = 16000000000\nkernel = \"6.1.0\"\n\
@@ -45,7 +46,7 @@ fn calibration(folder: &Scratch, name: &str, cpu_model: &str, times: f64) -> Str
     for record_bytes in [100, 1_000] {
         for batch_bytes in [100_000, 1_000_000] {
             for partitions in [1, 8] {
-                let mb_per_s = 40.0 * times * if partitions == 8 { 3.0 } else { 1.0 };
+                let mb_per_s = 40.0 * scale * if partitions == 8 { 3.0 } else { 1.0 };
                 let rate = mb_per_s * 1e6 / f64::from(record_bytes);
                 let (low, high) = (rate * 0.95, rate * 1.05);
                 text += &format!(
@@ -63,19 +64,19 @@ fn calibration(folder: &Scratch, name: &str, cpu_model: &str, times: f64) -> Str
             }
         }
     }
-    write(folder, name, &text)
+    write(directory, name, &text)
 }
 
-fn write(folder: &Scratch, name: &str, text: &str) -> String {
-    let path: PathBuf = folder.path().join(name);
+fn write(directory: &Scratch, name: &str, text: &str) -> String {
+    let path: PathBuf = directory.path().join(name);
     fs::write(&path, text).unwrap();
     path.to_str().unwrap().to_owned()
 }
 
 #[test]
 #[ignore = "needs the built program: ./test --only command-line"]
-fn the_default_workload_is_planned_to_the_byte() {
-    let plan = object(&[
+fn default_workload_plan_has_exact_values() {
+    let plan = run_json(&[
         "tune",
         "plan",
         "--partition-mb-per-s",
@@ -98,13 +99,15 @@ fn the_default_workload_is_planned_to_the_byte() {
 
 #[test]
 #[ignore = "needs the built program: ./test --only command-line"]
-fn a_calibration_plans_what_it_measured_and_says_what_it_did_not() {
-    let folder = Scratch::new("planning").unwrap();
-    let file = calibration(&folder, "calibration.toml", "A", 1.0);
-    let plan = |more: &[&str]| object(&[&["tune", "plan", "--calibration", &file], more].concat());
+fn plan_omits_estimates_outside_calibrated_range() {
+    let directory = Scratch::new("planning").unwrap();
+    let file = write_calibration(&directory, "calibration.toml", "A", 1.0);
+    let plan = |extra_arguments: &[&str]| {
+        run_json(&[&["tune", "plan", "--calibration", &file], extra_arguments].concat())
+    };
     assert_eq!(plan(&[])["partitions_min"], 75);
 
-    // As much as three cores were seen to carry, with the headroom: three brokers, and nothing to add.
+    // With headroom, this load fits the measured capacity of three cores, so three brokers suffice.
     let small = plan(&["--steady-records-per-s", "20k"]);
     assert_eq!(small["cores"], 3);
 
@@ -113,21 +116,21 @@ fn a_calibration_plans_what_it_measured_and_says_what_it_did_not() {
     let strict = plan(&["--target-p99", "5ms"]);
     assert_eq!(strict["cores"], Value::Null);
 
-    let told = run(&["tune", "plan", "--calibration", &file]);
-    let told = String::from_utf8(told.stdout).unwrap();
+    let output = run(&["tune", "plan", "--calibration", &file]);
+    let output = String::from_utf8(output.stdout).unwrap();
     assert!(
-        told.contains("3 brokers were measured, with 1 core each"),
-        "{told}"
+        output.contains("3 brokers were measured, with 1 core each"),
+        "{output}"
     );
 }
 
 #[test]
 #[ignore = "needs the built program: ./test --only command-line"]
-fn what_is_no_calibration_is_refused_by_its_name() {
-    let folder = Scratch::new("planning").unwrap();
-    let good = calibration(&folder, "good.toml", "A", 1.0);
+fn invalid_calibration_is_rejected_with_its_file_name() {
+    let directory = Scratch::new("planning").unwrap();
+    let good = write_calibration(&directory, "good.toml", "A", 1.0);
     let text = fs::read_to_string(&good).unwrap();
-    for (name, text, complaint) in [
+    for (name, text, expected) in [
         (
             "newer.toml",
             text.replace("format = 1", "format = 9"),
@@ -136,7 +139,7 @@ fn what_is_no_calibration_is_refused_by_its_name() {
         (
             "torn.toml",
             text[..text.len() / 2].to_owned(),
-            "no calibration",
+            "invalid calibration file",
         ),
         (
             "settings.toml",
@@ -146,37 +149,45 @@ fn what_is_no_calibration_is_refused_by_its_name() {
         (
             "endless.toml",
             text.replacen("median = 400000.0", "median = inf", 1),
-            "make no sense",
+            "contains invalid values",
         ),
     ] {
-        let file = write(&folder, name, &text);
+        let file = write(&directory, name, &text);
         for arguments in [
             &["tune", "plan", "--calibration", &file][..],
             &["tune", "report", &file],
         ] {
-            let refusal = refusal(arguments);
+            let stderr = stderr(arguments);
             assert!(
-                refusal.contains(name) && refusal.contains(complaint),
-                "{refusal}"
+                stderr.contains(name) && stderr.contains(expected),
+                "{stderr}"
             );
         }
     }
-    assert!(refusal(&["tune", "plan", "--calibration", "nowhere.toml"]).contains("nowhere.toml"));
+    assert!(stderr(&["tune", "plan", "--calibration", "nowhere.toml"]).contains("nowhere.toml"));
 }
 
 #[test]
 #[ignore = "needs the built program: ./test --only command-line"]
-fn a_report_is_one_page_with_the_files_in_it_and_spares_them() {
-    let folder = Scratch::new("planning").unwrap();
-    let this = calibration(&folder, "this.toml", "Processor A", 1.0);
-    let other = calibration(&folder, "other.toml", "Processor B", 2.0);
-    let html = folder.path().join("page.html");
+fn report_embeds_inputs_and_never_overwrites_them() {
+    let directory = Scratch::new("planning").unwrap();
+    let primary = write_calibration(&directory, "this.toml", "Processor A", 1.0);
+    let other = write_calibration(&directory, "other.toml", "Processor B", 2.0);
+    let html = directory.path().join("page.html");
     let html = html.to_str().unwrap();
-    let written = object(&["tune", "report", &this, "--compare", &other, "--html", html]);
+    let written = run_json(&[
+        "tune",
+        "report",
+        &primary,
+        "--compare",
+        &other,
+        "--html",
+        html,
+    ]);
     assert_eq!(written["file"], html);
     assert_eq!(written["workloads"], 8);
     let page = fs::read_to_string(html).unwrap();
-    for word in [
+    for fragment in [
         "Processor A",
         "Processor B",
         "this.toml",
@@ -184,20 +195,20 @@ fn a_report_is_one_page_with_the_files_in_it_and_spares_them() {
         "<svg",
         "less in 8",
     ] {
-        assert!(page.contains(word), "{word}");
+        assert!(page.contains(fragment), "{fragment}");
     }
     assert!(page.contains("made_at = &quot;2026-12-19T08:30:00Z&quot;"));
 
     let before = fs::read(&other).unwrap();
-    let refused = refusal(&[
+    let stderr = stderr(&[
         "tune",
         "report",
-        &this,
+        &primary,
         "--compare",
         &other,
         "--html",
         &other,
     ]);
-    assert!(refused.contains("would replace"), "{refused}");
+    assert!(stderr.contains("would replace"), "{stderr}");
     assert_eq!(fs::read(&other).unwrap(), before);
 }

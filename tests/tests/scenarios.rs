@@ -1,5 +1,6 @@
-//! The scenarios that are built in, each for some seconds: whatever happens to brokers meanwhile, every group reads what was
-//! acknowledged, once, in order and unchanged. And what a run leaves behind: nothing.
+//! Runs the built-in scenarios for a few seconds each. Despite broker faults, every group must read
+//! each acknowledged record exactly once, in order and unmodified. A run must leave no processes or
+//! data behind.
 #![allow(clippy::unwrap_used, clippy::panic)]
 
 use std::fs;
@@ -10,13 +11,14 @@ use std::time::{Duration, Instant};
 use corelog_tests::broker::binary;
 use serde_json::Value;
 
-/// How long something may take that happens at once on an idle machine.
-const PATIENCE: Duration = Duration::from_secs(60);
+/// Timeout for steps that complete immediately on an idle machine.
+const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A folder on the disk that the program was built on. One for temporary files may be in memory, which is refused.
-struct Folder(PathBuf);
+/// A directory on the build disk. The system's temporary directory may be on tmpfs, which
+/// `bench run` rejects.
+struct TestDirectory(PathBuf);
 
-impl Folder {
+impl TestDirectory {
     fn new(purpose: &str) -> Self {
         let name = format!("scenarios-{purpose}-{}", std::process::id());
         let path = Path::new(env!("CARGO_TARGET_TMPDIR")).join(name);
@@ -28,18 +30,18 @@ impl Folder {
         fs::read_dir(&self.0).unwrap().next().is_none()
     }
 
-    /// A file below whose path ends so.
-    fn find(&self, ending: &str) -> Option<PathBuf> {
-        let mut folders = vec![self.0.clone()];
-        while let Some(folder) = folders.pop() {
-            // What is made and removed meanwhile is no fault.
-            for entry in fs::read_dir(folder).into_iter().flatten().flatten() {
+    /// Searches recursively for a path that ends with `suffix`.
+    fn find(&self, suffix: &str) -> Option<PathBuf> {
+        let mut directories = vec![self.0.clone()];
+        while let Some(directory) = directories.pop() {
+            // Ignore errors, because entries are created and removed concurrently.
+            for entry in fs::read_dir(directory).into_iter().flatten().flatten() {
                 let path = entry.path();
-                if path.to_string_lossy().ends_with(ending) {
+                if path.to_string_lossy().ends_with(suffix) {
                     return Some(path);
                 }
                 if path.is_dir() {
-                    folders.push(path);
+                    directories.push(path);
                 }
             }
         }
@@ -47,57 +49,58 @@ impl Folder {
     }
 }
 
-impl Drop for Folder {
+impl Drop for TestDirectory {
     fn drop(&mut self) {
         let _ = fs::remove_dir_all(&self.0);
     }
 }
 
-fn bench_run(words: &str, folder: &Folder) -> Command {
+fn bench_run(arguments: &str, directory: &TestDirectory) -> Command {
     let mut command = Command::new(binary().unwrap());
     command
         .args(["bench", "run"])
-        .args(words.split_whitespace())
+        .args(arguments.split_whitespace())
         .arg("--data-dir")
-        .arg(&folder.0)
+        .arg(&directory.0)
         .stdin(Stdio::null())
         .stdout(Stdio::piped())
         .stderr(Stdio::piped());
     command
 }
 
-fn told(output: &Output) -> String {
+fn stderr_text(output: &Output) -> String {
     String::from_utf8_lossy(&output.stderr).into_owned()
 }
 
-/// Runs a scenario with its times multiplied, at this steady rate. The answer is what it kept.
-fn run(name: &str, scale_time: f64, records_per_s: u32) -> Value {
-    let folder = Folder::new(&Path::new(name).file_stem().unwrap().to_string_lossy());
-    let kept = folder.0.with_extension("json");
-    let words = format!("{name} --scale-time {scale_time} --steady-rate {records_per_s} --json");
-    let begun = Instant::now();
-    let output = bench_run(&words, &folder)
+/// Runs a scenario with scaled durations at the given steady rate and returns its saved result.
+fn run(name: &str, time_scale: f64, records_per_s: u32) -> Value {
+    let directory = TestDirectory::new(&Path::new(name).file_stem().unwrap().to_string_lossy());
+    let result_path = directory.0.with_extension("json");
+    let arguments =
+        format!("{name} --time-scale {time_scale} --steady-rate {records_per_s} --json");
+    let started_at = Instant::now();
+    let output = bench_run(&arguments, &directory)
         .arg("--save")
-        .arg(&kept)
+        .arg(&result_path)
         .output()
         .unwrap();
     let printed = String::from_utf8_lossy(&output.stdout).into_owned();
     assert!(
         output.status.success(),
         "{name}: {}{printed}",
-        told(&output)
+        stderr_text(&output)
     );
-    assert!(folder.is_empty(), "{name} left data behind");
-    let result: Value = serde_json::from_slice(&fs::read(&kept).unwrap()).unwrap();
-    fs::remove_file(&kept).unwrap();
+    assert!(directory.is_empty(), "{name} left data behind");
+    let result: Value = serde_json::from_slice(&fs::read(&result_path).unwrap()).unwrap();
+    fs::remove_file(&result_path).unwrap();
     assert_eq!(result, serde_json::from_str::<Value>(&printed).unwrap());
-    println!("{name}: {:.1} s", begun.elapsed().as_secs_f64());
+    println!("{name}: {:.1} s", started_at.elapsed().as_secs_f64());
 
     assert_eq!(result["faults"], Value::Array(Vec::new()), "{printed}");
     let acknowledged = result["acknowledged"].as_u64().unwrap();
     assert!(acknowledged > 0);
     for group in result["groups"].as_array().unwrap() {
-        // One whose acknowledgement was lost may have been stored all the same.
+        // A record may be stored even though its acknowledgment was lost.
         assert!(
             group["records"].as_u64().unwrap() + group["expired"].as_u64().unwrap() >= acknowledged,
             "{group}"
@@ -106,7 +109,7 @@ fn run(name: &str, scale_time: f64, records_per_s: u32) -> Value {
     result
 }
 
-fn events(result: &Value) -> usize {
+fn event_count(result: &Value) -> usize {
     result["events"].as_array().unwrap().len()
 }
 
@@ -117,8 +120,8 @@ fn phase<'a>(result: &'a Value, name: &str) -> &'a Value {
 
 #[test]
 #[ignore = "needs the built program: ./test --only scenarios"]
-fn a_load_that_is_even_hot_or_from_many_is_read_as_it_was_acknowledged() {
-    // `many-partitions` is not run here: its topic alone takes longer to make than these runs.
+fn steady_hot_key_and_many_producers_deliver_acknowledged_records() {
+    // `many-partitions` is skipped because creating its topic takes longer than all these runs.
     let listed = Command::new(binary().unwrap())
         .args(["bench", "run", "--list", "--json"])
         .output()
@@ -132,29 +135,29 @@ fn a_load_that_is_even_hot_or_from_many_is_read_as_it_was_acknowledged() {
 
 #[test]
 #[ignore = "needs the built program: ./test --only scenarios"]
-fn readers_fall_behind_and_catch_up_again() {
+fn consumers_fall_behind_and_catch_up() {
     let peak = run("triple-peak", 0.002, 2_000);
-    let behind = |result: &Value, phase_name: &str, group: &str| {
-        let reading = &phase(result, phase_name)["groups"][group];
-        reading["backlog_at_end"].as_u64().unwrap()
+    let backlog = |result: &Value, phase_name: &str, group: &str| {
+        let group_stats = &phase(result, phase_name)["groups"][group];
+        group_stats["backlog_at_end"].as_u64().unwrap()
     };
-    assert!(behind(&peak, "peak", "orders") > behind(&peak, "drain", "orders"));
+    assert!(backlog(&peak, "peak", "orders") > backlog(&peak, "drain", "orders"));
 
     let slow = run("slow-consumer", 0.02, 500);
-    assert!(behind(&slow, "behind", "slow") > behind(&slow, "drain", "slow"));
-    assert!(behind(&slow, "behind", "slow") > behind(&slow, "behind", "fast"));
+    assert!(backlog(&slow, "behind", "slow") > backlog(&slow, "drain", "slow"));
+    assert!(backlog(&slow, "behind", "slow") > backlog(&slow, "behind", "fast"));
 }
 
 #[test]
 #[ignore = "needs the built program: ./test --only scenarios"]
-fn a_dead_broker_and_a_slow_disk_lose_nothing() {
-    assert_eq!(events(&run("dead-broker", 0.05, 2_000)), 2);
-    assert_eq!(events(&run("slow-disk", 0.03, 2_000)), 2);
+fn dead_broker_and_slow_disk_lose_no_records() {
+    assert_eq!(event_count(&run("dead-broker", 0.05, 2_000)), 2);
+    assert_eq!(event_count(&run("slow-disk", 0.03, 2_000)), 2);
 }
 
 #[test]
 #[ignore = "needs the built program: ./test --only scenarios"]
-fn what_is_past_its_retention_goes_while_the_load_goes_on() {
+fn retention_deletes_records_under_load() {
     let result = run("past-retention", 0.004, 2_000);
     assert!(result["removed_by_retention"].as_u64().unwrap() > 0);
 }
@@ -162,8 +165,8 @@ fn what_is_past_its_retention_goes_while_the_load_goes_on() {
 #[test]
 #[ignore = "needs the built program: ./test --only scenarios"]
 fn records_that_expire_before_a_slow_group_reads_them_are_not_reported_as_lost() {
-    let folder = Folder::new("file");
-    let path = folder.0.join("expiring.toml");
+    let directory = TestDirectory::new("file");
+    let path = directory.0.join("expiring.toml");
     let scenario = include_str!("../../benches/scenarios/past-retention.toml");
     fs::write(&path, format!("{scenario}read = {{ orders = 0.00001 }}\n")).unwrap();
     let result = run(&path.to_string_lossy(), 0.003, 500);
@@ -172,36 +175,40 @@ fn records_that_expire_before_a_slow_group_reads_them_are_not_reported_as_lost()
 
 #[test]
 #[ignore = "needs the built program: ./test --only scenarios"]
-fn a_run_that_is_interrupted_leaves_no_broker_and_no_data() {
-    // While the brokers start, and in the midst of the load.
-    let moments: [fn(&Folder) -> bool; 2] = [has_brokers, has_topic];
-    for is_time in moments {
-        let folder = Folder::new("interrupted");
-        let mut running = bench_run("steady --steady-rate 1000", &folder)
+fn interrupted_run_leaves_no_brokers_or_data() {
+    // Interrupt once during broker startup and once under load.
+    let triggers: [fn(&TestDirectory) -> bool; 2] = [has_brokers, has_topic];
+    for is_triggered in triggers {
+        let directory = TestDirectory::new("interrupted");
+        let mut child = bench_run("steady --steady-rate 1000", &directory)
             .spawn()
             .unwrap();
-        let until = Instant::now() + PATIENCE;
-        while !is_time(&folder) {
-            assert!(Instant::now() < until && running.try_wait().unwrap().is_none());
+        let deadline = Instant::now() + TIMEOUT;
+        while !is_triggered(&directory) {
+            assert!(Instant::now() < deadline && child.try_wait().unwrap().is_none());
             std::thread::sleep(Duration::from_millis(20));
         }
-        interrupt(&mut running, until);
-        assert!(folder.is_empty(), "data is left");
-        assert_eq!(processes_with(&folder.0), 0, "a broker runs on");
+        interrupt(&mut child, deadline);
+        assert!(directory.is_empty(), "data was left behind");
+        assert_eq!(
+            count_processes_using(&directory.0),
+            0,
+            "a broker is still running"
+        );
     }
 }
 
 /// Whether the last broker was started.
-fn has_brokers(folder: &Folder) -> bool {
-    folder.find("zone-c.log").is_some()
+fn has_brokers(directory: &TestDirectory) -> bool {
+    directory.find("zone-c.log").is_some()
 }
 
-/// Whether the first broker below a folder knows the scenario's topic.
-fn has_topic(folder: &Folder) -> bool {
-    let kept = folder
+/// Whether the first broker in `directory` lists the scenario's topic.
+fn has_topic(directory: &TestDirectory) -> bool {
+    let json = directory
         .find("zones.json")
         .and_then(|path| fs::read(path).ok());
-    let ports: Value = serde_json::from_slice(&kept.unwrap_or_default()).unwrap_or_default();
+    let ports: Value = serde_json::from_slice(&json.unwrap_or_default()).unwrap_or_default();
     let listed = Command::new(binary().unwrap())
         .args(["topic", "list", "--bootstrap"])
         .arg(format!("127.0.0.1:{}", ports[0]["kafka"]))
@@ -210,37 +217,37 @@ fn has_topic(folder: &Folder) -> bool {
     String::from_utf8_lossy(&listed.stdout).contains("scenario-")
 }
 
-fn interrupt(running: &mut Child, until: Instant) {
-    let id = running.id().to_string();
+fn interrupt(child: &mut Child, deadline: Instant) {
+    let id = child.id().to_string();
     let sent = Command::new("kill").args(["-INT", &id]).status().unwrap();
     assert!(sent.success());
-    while running.try_wait().unwrap().is_none() {
-        if Instant::now() > until {
-            running.kill().unwrap();
-            panic!("the signal did not end it");
+    while child.try_wait().unwrap().is_none() {
+        if Instant::now() > deadline {
+            child.kill().unwrap();
+            panic!("the process did not exit after SIGINT");
         }
         std::thread::sleep(Duration::from_millis(20));
     }
 }
 
-/// How many processes have this folder in their arguments.
-fn processes_with(folder: &Path) -> usize {
-    let folder = folder.to_string_lossy();
+/// Counts the processes whose arguments contain `directory`.
+fn count_processes_using(directory: &Path) -> usize {
+    let directory = directory.to_string_lossy();
     let processes = fs::read_dir("/proc").unwrap().flatten();
-    let arguments = processes.filter_map(|one| fs::read(one.path().join("cmdline")).ok());
+    let arguments = processes.filter_map(|entry| fs::read(entry.path().join("cmdline")).ok());
     arguments
-        .filter(|arguments| String::from_utf8_lossy(arguments).contains(&*folder))
+        .filter(|arguments| String::from_utf8_lossy(arguments).contains(&*directory))
         .count()
 }
 
 #[test]
 #[ignore = "needs the built program: ./test --only scenarios"]
-fn a_file_that_cannot_be_run_says_what_to_change() {
-    let folder = Folder::new("refused");
-    let print = bench_run("steady --print", &folder).output().unwrap();
+fn invalid_scenario_error_names_the_field() {
+    let directory = TestDirectory::new("refused");
+    let print = bench_run("steady --print", &directory).output().unwrap();
     let file = String::from_utf8(print.stdout).unwrap();
-    let path = folder.0.join("own.toml");
-    for (from, to, told_of) in [
+    let path = directory.0.join("own.toml");
+    for (from, to, expected) in [
         ("partitions = 12", "partitions = 0", "topic.partitions"),
         (
             "publish = 1.0",
@@ -252,10 +259,19 @@ fn a_file_that_cannot_be_run_says_what_to_change() {
         let changed = file.replace(from, to);
         assert_ne!(changed, file, "{from}");
         fs::write(&path, changed).unwrap();
-        let refused = bench_run(&path.to_string_lossy(), &folder)
+        let rejected = bench_run(&path.to_string_lossy(), &directory)
             .output()
             .unwrap();
-        assert_eq!(refused.status.code(), Some(2), "{}", told(&refused));
-        assert!(told(&refused).contains(told_of), "{}", told(&refused));
+        assert_eq!(
+            rejected.status.code(),
+            Some(2),
+            "{}",
+            stderr_text(&rejected)
+        );
+        assert!(
+            stderr_text(&rejected).contains(expected),
+            "{}",
+            stderr_text(&rejected)
+        );
     }
 }

@@ -1,43 +1,47 @@
-//! The simulator holds the engine to its rules, replays exactly, and notices what it should.
+//! Checks the engine's invariants in the single-broker simulator, and that the simulator is
+//! deterministic and detects mutants.
 
 use corelog_tests::sim;
 use corelog_tests::sim::known_seeds::KNOWN_SEEDS;
+use corelog_tests::sim::mutants::Mutant;
 use corelog_tests::sim::plan::Options;
-use corelog_tests::sim::teeth::Tooth;
 
 #[test]
-fn one_seed_twice_gives_the_same_trace() {
+fn same_seed_produces_same_trace() {
     let options = Options {
-        keeps_trace: true,
+        keep_trace: true,
         ..Options::default()
     };
-    sim::assert_replays(1..=6, |seed| sim::run(seed, &options));
+    sim::assert_deterministic(1..=6, |seed| sim::run(seed, &options));
 }
 
 #[test]
-fn known_seeds_hold() {
-    for (seed, why) in KNOWN_SEEDS {
-        sim::run(*seed, &Options::default()).assert_holds(*seed, why);
+fn regression_seeds_pass() {
+    for (seed, description) in KNOWN_SEEDS {
+        sim::run(*seed, &Options::default()).assert_no_violation(*seed, description);
     }
 }
 
 #[test]
-fn a_batch_of_seeds_holds() {
+fn first_fifty_seeds_pass() {
     for seed in 1..=50 {
-        sim::run(seed, &Options::default()).assert_holds(seed, "one of many");
+        sim::run(seed, &Options::default()).assert_no_violation(seed, "seed sweep");
     }
 }
 
 #[test]
-fn every_promise_broken_in_secret_is_noticed() {
-    // Each was noticed within 8 seeds when this was written.
+fn every_mutant_is_detected() {
+    // Leaves a margin: every mutant has been detected within 8 seeds.
     const SEEDS_MAX: u64 = 24;
-    for tooth in Tooth::ALL {
+    for mutant in Mutant::ALL {
         let options = Options {
-            tooth: Some(tooth),
+            mutant: Some(mutant),
             ..Options::default()
         };
-        let is_noticed = (1..=SEEDS_MAX).any(|seed| sim::run(seed, &options).violation.is_some());
-        assert!(is_noticed, "{tooth:?} passes {SEEDS_MAX} seeds unnoticed");
+        let is_detected = (1..=SEEDS_MAX).any(|seed| sim::run(seed, &options).violation.is_some());
+        assert!(
+            is_detected,
+            "mutant {mutant:?} was not detected in {SEEDS_MAX} seeds"
+        );
     }
 }

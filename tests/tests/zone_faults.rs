@@ -1,8 +1,8 @@
-//! Three brokers in three zones, on real processes, whose links are cut and whose disks fail: nothing that was
-//! acknowledged is lost, nothing is stored twice, and whoever publishes goes on soon.
+//! Network partitions and disk faults in a three-zone cluster of real broker processes. No
+//! acknowledged record may be lost or duplicated, and producers must resume.
 //!
-//! `./test --only zone-faults` runs them against the release binary; they need root. `CORELOG_ROUNDS` says how often each
-//! fault comes (1).
+//! `./test --only zone-faults` runs these tests against the release binary and requires root.
+//! `CORELOG_ROUNDS` sets how often each fault is injected (default 1).
 #![allow(clippy::unwrap_used, clippy::panic)]
 
 use std::path::Path;
@@ -13,140 +13,155 @@ use corelog_tests::http;
 use corelog_tests::kafka::Connection;
 use corelog_tests::power_cut::{self, PowerCut};
 use corelog_tests::scratch::Scratch;
-use corelog_tests::zones::load::{Load, Published, batch, read, value};
+use corelog_tests::zones::load::{Load, ProducerHistory, batch, read, value};
 use corelog_tests::zones::network::Network;
 use corelog_tests::zones::slow_links::SlowLinks;
-use corelog_tests::zones::{Place, Zones, leader, states_at, told};
+use corelog_tests::zones::{BrokerSpec, TestCluster, get_json, leader, partition_states};
 use corelog_wire::ErrorCode;
 use serde_json::{Value, json};
 
 const TOPIC: &str = "orders";
 const PARTITIONS: i32 = 6;
 
-/// How often each fault comes.
+/// The number of times to inject each fault.
 fn rounds() -> usize {
     std::env::var("CORELOG_ROUNDS").map_or(1, |text| text.parse().unwrap())
 }
 
-/// Lets the load run for a while.
-fn pass(seconds: f64) {
+fn sleep_secs(seconds: f64) {
     std::thread::sleep(Duration::from_secs_f64(seconds));
 }
 
-/// The longest time without an acknowledgement that any partition had between the two.
-fn longest_gap(published: &[Published], begin: Instant, end: Instant) -> Duration {
+/// The longest interval without an acknowledgment on any partition between `start` and `end`.
+fn longest_gap(published: &[ProducerHistory], start: Instant, end: Instant) -> Duration {
     let gaps = published
         .iter()
-        .map(|one| one.longest_gap_between(begin, end));
+        .map(|history| history.longest_gap_between(start, end));
     gaps.max().unwrap_or_default()
 }
 
-/// Brokers on hosts of their own. They go before the network does.
-struct Rig {
-    zones: Zones,
+/// Brokers in separate network namespaces. They must be dropped before the network.
+struct Fixture {
+    zones: TestCluster,
     network: Network,
 }
 
-impl Rig {
+impl Fixture {
     fn start(arguments: &[&str]) -> Self {
         let network = Network::new(3).unwrap();
         let hosts = network.hosts().iter().zip(["a", "b", "c"]);
-        let places = hosts.map(|(host, zone)| Place {
+        let specs = hosts.map(|(host, zone)| BrokerSpec {
             host: Some(host.clone()),
             arguments: arguments.iter().map(ToString::to_string).collect(),
-            ..Place::in_zone(zone)
+            ..BrokerSpec::in_zone(zone)
         });
-        let zones = Zones::start_at(places.collect()).unwrap();
+        let zones = TestCluster::start_brokers(specs.collect()).unwrap();
         zones.create_topic(TOPIC, PARTITIONS).unwrap();
         Self { zones, network }
     }
 
-    /// The broker that leads most of the topic, from 0.
-    fn leading_most(&self) -> usize {
-        let states = states_at(&self.zones.brokers[0], TOPIC).unwrap();
+    /// The zero-based index of the broker that leads the most partitions of the topic.
+    fn busiest_leader(&self) -> usize {
+        let states = partition_states(&self.zones.brokers[0], TOPIC).unwrap();
         let leaders: Vec<u64> = states.iter().filter_map(leader_of).collect();
-        let leads = |broker: &usize| {
+        let leader_count = |broker: &usize| {
             leaders
                 .iter()
-                .filter(|one| **one == *broker as u64 + 1)
+                .filter(|id| **id == *broker as u64 + 1)
                 .count()
         };
-        (0..3).max_by_key(leads).unwrap()
+        (0..3).max_by_key(leader_count).unwrap()
     }
 
-    /// The broker that leads the control plane, from 0.
+    /// The zero-based index of the controller.
     fn controller(&self) -> usize {
         let status = self.zones.status().unwrap_or_default();
-        status["control_leader"].as_u64().unwrap_or(1) as usize - 1
+        status["controller_id"].as_u64().unwrap_or(1) as usize - 1
     }
 }
 
-/// Cuts links under load, again and again, around the broker that leads most.
-fn cut_again_and_again(what: &str, cut: impl Fn(&Network, [usize; 3])) {
-    let rig = Rig::start(&[]);
-    let load = Load::start(&rig.zones.addresses(), TOPIC, PARTITIONS);
-    let mut cuts = Vec::new();
+/// Repeatedly injects a network fault under load, targeting the broker that leads the most
+/// partitions.
+fn run_network_fault(label: &str, inject_fault: impl Fn(&Network, [usize; 3])) {
+    let fixture = Fixture::start(&[]);
+    let load = Load::start(&fixture.zones.addresses(), TOPIC, PARTITIONS);
+    let mut outages = Vec::new();
     for round in 0..rounds() {
-        pass(1.0);
-        let begin = rig.leading_most();
-        let is_controller = rig.controller() == begin;
-        let begun = Instant::now();
-        cut(&rig.network, [begin, (begin + 1) % 3, (begin + 2) % 3]);
-        pass(8.0);
-        rig.network.heal().unwrap();
-        let healed = Instant::now();
-        rig.zones.wait_agreed(TOPIC).unwrap();
-        cuts.push(((round, is_controller), begun, healed, healed.elapsed()));
+        sleep_secs(1.0);
+        let victim = fixture.busiest_leader();
+        let is_controller = fixture.controller() == victim;
+        let started_at = Instant::now();
+        inject_fault(
+            &fixture.network,
+            [victim, (victim + 1) % 3, (victim + 2) % 3],
+        );
+        sleep_secs(8.0);
+        fixture.network.heal().unwrap();
+        let healed_at = Instant::now();
+        fixture.zones.wait_converged(TOPIC).unwrap();
+        outages.push((
+            (round, is_controller),
+            started_at,
+            healed_at,
+            healed_at.elapsed(),
+        ));
     }
-    pass(1.0);
+    sleep_secs(1.0);
     let published = load.check();
-    for ((round, is_controller), begun, healed, whole_after) in cuts {
+    for ((round, is_controller), started_at, healed_at, resync_time) in outages {
         println!(
-            "{what}, round {round} (it led the control plane: {is_controller}): longest time without an acknowledgement {:?}, after the links were whole {:?}; \
-             all copies whole after {whole_after:?}",
-            longest_gap(&published, begun, healed),
-            longest_gap(&published, healed, healed + whole_after),
+            "{label}, round {round} (victim was controller: {is_controller}): longest \
+             acknowledgment gap {:?} during the fault, {:?} after it; all replicas in sync after \
+             {resync_time:?}",
+            longest_gap(&published, started_at, healed_at),
+            longest_gap(&published, healed_at, healed_at + resync_time),
         );
     }
 }
 
 #[test]
 #[ignore = "needs the built program and root; ./test --only zone-faults"]
-fn a_broker_cut_off_from_both_others_leads_nothing_any_more_and_follows_when_it_is_back() {
-    cut_again_and_again("one cut off", |network, [cut_off, one, other]| {
-        network.part(cut_off, one).unwrap();
-        network.part(cut_off, other).unwrap();
+fn isolated_leader_loses_no_records_and_rejoins() {
+    run_network_fault("isolated broker", |network, [isolated, first, second]| {
+        network.partition(isolated, first).unwrap();
+        network.partition(isolated, second).unwrap();
     });
 }
 
-/// Whoever can still be heard, but hears nobody, must not lead on.
+/// A broker that can send but not receive must not remain a leader.
 #[test]
 #[ignore = "needs the built program and root; ./test --only zone-faults"]
-fn a_broker_that_sends_but_does_not_hear_holds_nobody_up() {
-    cut_again_and_again("one sends only", |network, [deaf, one, other]| {
-        network.cut(one, deaf).unwrap();
-        network.cut(other, deaf).unwrap();
-    });
-}
-
-#[test]
-#[ignore = "needs the built program and root; ./test --only zone-faults"]
-fn a_broker_that_hears_but_does_not_send_holds_nobody_up() {
-    cut_again_and_again("one hears only", |network, [mute, one, other]| {
-        network.cut(mute, one).unwrap();
-        network.cut(mute, other).unwrap();
+fn cluster_tolerates_broker_that_cannot_receive() {
+    run_network_fault("send-only broker", |network, [send_only, first, second]| {
+        network.block(first, send_only).unwrap();
+        network.block(second, send_only).unwrap();
     });
 }
 
 #[test]
 #[ignore = "needs the built program and root; ./test --only zone-faults"]
-fn two_brokers_that_see_only_the_third_hold_nobody_up() {
-    cut_again_and_again("two do not see each other", |network, [one, other, _]| {
-        network.part(one, other).unwrap();
-    });
+fn cluster_tolerates_broker_that_cannot_send() {
+    run_network_fault(
+        "receive-only broker",
+        |network, [receive_only, first, second]| {
+            network.block(receive_only, first).unwrap();
+            network.block(receive_only, second).unwrap();
+        },
+    );
 }
 
-/// A disk that loses what was not synced when its power is cut, and that can be filled up.
+#[test]
+#[ignore = "needs the built program and root; ./test --only zone-faults"]
+fn cluster_tolerates_partial_network_partition() {
+    run_network_fault(
+        "partial network partition",
+        |network, [first, second, _]| {
+            network.partition(first, second).unwrap();
+        },
+    );
+}
+
+/// A disk that loses unsynced data on power loss and can be made to run out of space.
 struct Disk {
     power: PowerCut,
     _scratch: Scratch,
@@ -167,19 +182,19 @@ impl Disk {
     }
 }
 
-/// A cluster whose brokers stand on disks of their own. They go before the disks do.
-fn on_disks(disks: &[Disk]) -> Zones {
+/// Starts a cluster with one broker on each disk. The cluster must be dropped before the disks.
+fn start_on_disks(disks: &[Disk]) -> TestCluster {
     let disks = disks.iter().zip(["a", "b", "c"]);
-    let places = disks.map(|(disk, zone)| Place {
+    let specs = disks.map(|(disk, zone)| BrokerSpec {
         data_directory: Some(disk.power.path().join("data")),
-        ..Place::in_zone(zone)
+        ..BrokerSpec::in_zone(zone)
     });
-    let zones = Zones::start_at(places.collect()).unwrap();
+    let zones = TestCluster::start_brokers(specs.collect()).unwrap();
     zones.create_topic(TOPIC, PARTITIONS).unwrap();
     zones
 }
 
-fn spawn_all(zones: &mut Zones) {
+fn spawn_all(zones: &mut TestCluster) {
     for broker in &mut zones.brokers {
         broker.spawn().unwrap();
     }
@@ -188,78 +203,80 @@ fn spawn_all(zones: &mut Zones) {
     }
 }
 
-/// What two zones have synced is there when the power comes back, whatever all three disks have forgotten.
+/// Records synced in two zones must survive even if all three disks lose their unsynced data.
 #[test]
 #[ignore = "needs the built program, root and /dev/fuse; ./test --only zone-faults"]
-fn all_zones_lose_power_at_once_and_come_back_with_everything() {
+fn power_loss_in_all_zones_loses_no_acknowledged_records() {
     for disk_round in 0..rounds().div_ceil(4) as u64 {
-        // Without chance a disk forgets all that was not synced; with it, some of that is kept or torn.
-        let chance = |zone| Some(disk_round * 3 + zone).filter(|_| zone > 0);
-        let disks: Vec<Disk> = (0..3).map(|zone| Disk::new(chance(zone))).collect();
-        let mut zones = on_disks(&disks);
+        // A disk without a seed loses all unsynced writes. With a seed, some survive or are torn.
+        let seed_for = |zone| Some(disk_round * 3 + zone).filter(|_| zone > 0);
+        let disks: Vec<Disk> = (0..3).map(|zone| Disk::new(seed_for(zone))).collect();
+        let mut zones = start_on_disks(&disks);
         let load = Load::start(&zones.addresses(), TOPIC, PARTITIONS);
         for _ in 0..rounds().min(4) {
-            pass(1.5);
+            sleep_secs(1.5);
             disks.iter().for_each(|disk| disk.power.cut());
             for broker in &mut zones.brokers {
                 broker.kill9().unwrap();
             }
             disks.iter().for_each(|disk| disk.power.restore());
-            let restored = Instant::now();
+            let restored_at = Instant::now();
             spawn_all(&mut zones);
-            zones.wait_agreed(TOPIC).unwrap();
+            zones.wait_converged(TOPIC).unwrap();
             println!(
-                "all copies whole {:?} after the power came back",
-                restored.elapsed()
+                "all replicas in sync {:?} after power was restored",
+                restored_at.elapsed()
             );
         }
-        pass(1.0);
+        sleep_secs(1.0);
         load.check();
     }
 }
 
-/// The others go on, also with what the broker on the full disk led, and it catches up once there is room.
+/// The other brokers take over the partitions of the broker with the full disk. That broker catches
+/// up once space is available.
 #[test]
 #[ignore = "needs the built program, root and /dev/fuse; ./test --only zone-faults"]
-fn a_full_disk_stops_nobody_and_its_broker_comes_back_once_there_is_room() {
-    // Whoever could not go on is not made leader again for a minute: each disk is filled once.
+fn cluster_tolerates_full_disk_and_broker_catches_up() {
+    // A broker whose log failed is ineligible for leadership for a minute, so each disk is filled
+    // only once.
     for _ in 0..rounds().div_ceil(3) {
         let disks: Vec<Disk> = (0..3).map(|_| Disk::new(None)).collect();
-        let zones = on_disks(&disks);
+        let zones = start_on_disks(&disks);
         let load = Load::start(&zones.addresses(), TOPIC, PARTITIONS);
-        let mut ends = Vec::new();
+        let mut outages = Vec::new();
         for disk in disks.iter().take(rounds()) {
-            pass(1.0);
-            let begun = Instant::now();
+            sleep_secs(1.0);
+            let started_at = Instant::now();
             disk.power.limit_free_bytes(Some(0));
             // Preallocated space may absorb the first writes.
-            pass(8.0);
-            load.wait_taken();
+            sleep_secs(8.0);
+            load.wait_for_progress();
             disk.power.limit_free_bytes(None);
-            ends.push((begun, Instant::now()));
-            zones.wait_agreed(TOPIC).unwrap();
+            outages.push((started_at, Instant::now()));
+            zones.wait_converged(TOPIC).unwrap();
         }
-        pass(1.0);
+        sleep_secs(1.0);
         let published = load.check();
-        for (begun, end) in ends {
-            let longest = longest_gap(&published, begun, end);
-            println!("a full disk: longest time without an acknowledgement {longest:?}");
+        for (started_at, end) in outages {
+            let longest = longest_gap(&published, started_at, end);
+            println!("full disk: longest acknowledgment gap {longest:?}");
         }
     }
 }
 
-/// Turns one bit over in the middle of every segment of the topic.
+/// Flips one bit in the middle of each non-empty segment of the topic. Returns the number of flips.
 fn flip_bits(data_directory: &Path, topic: &str) -> usize {
     let mut flipped = 0;
     for partition in 0..PARTITIONS {
-        let folder = data_directory.join(format!("topics/{topic}/{partition}"));
-        for entry in std::fs::read_dir(folder).unwrap() {
+        let directory = data_directory.join(format!("topics/{topic}/{partition}"));
+        for entry in std::fs::read_dir(directory).unwrap() {
             let path = entry.unwrap().path();
             if path.extension().is_none_or(|extension| extension != "log") {
                 continue;
             }
             let mut bytes = std::fs::read(&path).unwrap();
-            // Behind the last batch stand zeros.
+            // Preallocated zeros follow the last batch.
             let end = bytes.iter().rposition(|byte| *byte != 0).unwrap_or(0);
             if end > 0 {
                 bytes[end / 2] ^= 0x10;
@@ -271,227 +288,239 @@ fn flip_bits(data_directory: &Path, topic: &str) -> usize {
     flipped
 }
 
-/// Bits flip on the disk of a broker that is down; then it leads every partition, and all is read from it.
+/// Corrupts the segments of a stopped broker, then makes it the leader of every partition and reads
+/// all records from it.
 #[test]
 #[ignore = "needs the built program; ./test --only zone-faults"]
-fn flipped_bits_are_noticed_and_never_served() {
+fn bit_flips_are_detected_and_never_served() {
     for round in 0..rounds().max(2) {
-        let mut zones = Zones::start().unwrap();
+        let mut zones = TestCluster::start().unwrap();
         zones.create_topic(TOPIC, PARTITIONS).unwrap();
         let id = topic_id(&zones);
         let load = Load::start(&zones.addresses(), TOPIC, PARTITIONS);
-        (0..20).for_each(|_| load.wait_taken());
-        zones.wait_agreed(TOPIC).unwrap();
+        (0..20).for_each(|_| load.wait_for_progress());
+        zones.wait_converged(TOPIC).unwrap();
         let victim = round % 3;
-        // After an orderly end nothing but a reader comes upon the damage; after any other, recovery may.
+        // After a clean shutdown only a read finds the corruption. After a crash, recovery may find
+        // it first.
         match round % 2 {
             0 => drop(zones.brokers[victim].stop().unwrap()),
             _ => zones.brokers[victim].kill9().unwrap(),
         }
         let flipped = flip_bits(&zones.brokers[victim].data_directory(), &id);
         assert!(flipped >= PARTITIONS as usize, "{flipped} segments");
-        pass(1.0);
+        sleep_secs(1.0);
         zones.brokers[victim].restart().unwrap();
-        zones.wait_agreed(TOPIC).unwrap();
+        zones.wait_converged(TOPIC).unwrap();
         for partition in 0..PARTITIONS {
             move_leader(&zones, partition, victim);
         }
         load.check();
         let count = |name| zones.brokers[victim].counter(name).unwrap() as usize;
-        let mended = count("corelog_batches_mended_total");
-        let forgotten = count("corelog_logs_forgotten_total");
-        // What lies above the checkpoint looks like a write that a crash has torn: recovery cuts it, and says so.
+        let repaired = count("corelog_batches_repaired_total");
+        let lost = count("corelog_replicas_lost_total");
+        // Corruption above the checkpoint looks like a torn write, so recovery truncates it and
+        // logs a message.
         let log = std::fs::read_to_string(zones.brokers[victim].log_path()).unwrap();
-        let cut = log.matches("tail was cut").count();
+        let truncated = log.matches("tail was cut").count();
         println!(
-            "{flipped} bits flipped: {mended} batches put back, {forgotten} logs filled anew, {cut} cut and filled up"
+            "{flipped} bits flipped: {repaired} batches repaired, {lost} replicas rebuilt, \
+             {truncated} logs truncated"
         );
-        assert!(mended + forgotten + cut >= flipped);
+        assert!(repaired + lost + truncated >= flipped);
     }
 }
 
-fn topic_id(zones: &Zones) -> String {
-    let described = told(&zones.brokers[0], &format!("/v1/topics/{TOPIC}")).unwrap();
+fn topic_id(zones: &TestCluster) -> String {
+    let described = get_json(&zones.brokers[0], &format!("/v1/topics/{TOPIC}")).unwrap();
     described["id"].as_str().unwrap().to_owned()
 }
 
-/// Asks for a change of the cluster, from whichever broker takes it, until it is on record.
-fn change(zones: &Zones, change: &Value) {
-    let begun = Instant::now();
+/// Submits a cluster change to each broker in turn until it is committed to the metadata.
+fn change(zones: &TestCluster, change: &Value) {
+    let started_at = Instant::now();
     loop {
-        let answered = zones.brokers.iter().find_map(|broker| {
+        let response = zones.brokers.iter().find_map(|broker| {
             let mut connection = http::Connection::open(&broker.http_address()).ok()?;
             connection.post("/v1/cluster/changes", change).ok()
         });
-        if answered.is_some() {
+        if response.is_some() {
             return;
         }
-        assert!(begun.elapsed() < Duration::from_secs(60), "{change}");
-        pass(0.1);
+        assert!(started_at.elapsed() < Duration::from_secs(60), "{change}");
+        sleep_secs(0.1);
     }
 }
 
 fn leader_of(state: &Value) -> Option<u64> {
     let mut replicas = state["replicas"].as_array()?.iter();
-    replicas.find(|one| one["role"] == "leader")?["broker"].as_u64()
+    replicas.find(|replica| replica["role"] == "leader")?["broker"].as_u64()
 }
 
-/// Lets that broker, counted from 0, lead a partition.
-fn move_leader(zones: &Zones, partition: i32, to: usize) {
-    let number = to as u64 + 1;
-    let is_so = || {
-        let states = states_at(&zones.brokers[to], TOPIC).unwrap_or_default();
-        let state = states.iter().find(|one| one["partition"] == partition);
-        state.and_then(leader_of) == Some(number)
+/// Moves the leadership of a partition to the broker with zero-based index `to`.
+fn move_leader(zones: &TestCluster, partition: i32, to: usize) {
+    let broker_id = to as u64 + 1;
+    let is_leader = || {
+        let states = partition_states(&zones.brokers[to], TOPIC).unwrap_or_default();
+        let state = states.iter().find(|state| state["partition"] == partition);
+        state.and_then(leader_of) == Some(broker_id)
     };
-    let begun = Instant::now();
-    while !is_so() {
+    let started_at = Instant::now();
+    while !is_leader() {
         assert!(
-            begun.elapsed() < Duration::from_secs(60),
-            "partition {partition}"
+            started_at.elapsed() < Duration::from_secs(60),
+            "timed out moving the leader of partition {partition}"
         );
-        let wish =
-            json!({"change": "move_leader", "topic": TOPIC, "partition": partition, "to": number});
-        change(zones, &wish);
-        pass(0.2);
+        let command = json!({"change": "move_leader", "topic": TOPIC, "partition": partition, "to": broker_id});
+        change(zones, &command);
+        sleep_secs(0.2);
     }
 }
 
-/// The epoch of each partition, as that broker is told.
-fn epochs(zones: &Zones, broker: usize) -> Vec<Option<u64>> {
-    let states = states_at(&zones.brokers[broker], TOPIC).unwrap();
+/// The leader epoch of each partition, as reported by `broker`.
+fn epochs(zones: &TestCluster, broker: usize) -> Vec<Option<u64>> {
+    let states = partition_states(&zones.brokers[broker], TOPIC).unwrap();
     let epochs = states.iter().map(|state| state["leader_epoch"].as_u64());
     epochs.collect()
 }
 
-/// With the leaders on the side of the majority nothing has to change.
+/// No election is needed when all leaders are on the majority side of a network partition.
 #[test]
 #[ignore = "needs the built program and root; ./test --only zone-faults"]
-fn a_follower_that_is_cut_off_costs_no_leader_its_office() {
-    let rig = Rig::start(&[]);
-    let zones = &rig.zones;
+fn isolated_follower_causes_no_leader_change() {
+    let fixture = Fixture::start(&[]);
+    let zones = &fixture.zones;
     let load = Load::start(&zones.addresses(), TOPIC, PARTITIONS);
-    let mut cuts = Vec::new();
+    let mut outages = Vec::new();
     for round in 0..rounds() {
-        let cut_off = (rig.controller() + round) % 3;
-        let others = [(cut_off + 1) % 3, (cut_off + 2) % 3];
+        let isolated = (fixture.controller() + round) % 3;
+        let others = [(isolated + 1) % 3, (isolated + 2) % 3];
         for (partition, to) in (0..PARTITIONS).zip(others.into_iter().cycle()) {
             move_leader(zones, partition, to);
         }
-        zones.wait_agreed(TOPIC).unwrap();
+        zones.wait_converged(TOPIC).unwrap();
         let before = epochs(zones, others[0]);
-        let begun = Instant::now();
+        let started_at = Instant::now();
         for other in others {
-            rig.network.part(cut_off, other).unwrap();
+            fixture.network.partition(isolated, other).unwrap();
         }
-        pass(6.0);
+        sleep_secs(6.0);
         assert_eq!(epochs(zones, others[0]), before);
-        rig.network.heal().unwrap();
-        cuts.push((begun, Instant::now()));
-        zones.wait_agreed(TOPIC).unwrap();
+        fixture.network.heal().unwrap();
+        outages.push((started_at, Instant::now()));
+        zones.wait_converged(TOPIC).unwrap();
         assert_eq!(epochs(zones, others[0]), before);
     }
     let published = load.check();
-    for (begun, healed) in cuts {
-        let longest = longest_gap(&published, begun, healed);
-        println!("a follower cut off: longest time without an acknowledgement {longest:?}");
+    for (started_at, healed_at) in outages {
+        let longest = longest_gap(&published, started_at, healed_at);
+        println!("isolated follower: longest acknowledgment gap {longest:?}");
     }
 }
 
-/// Leaders go on without the control plane for as long as their lease says, then refuse, and go on once it is back.
+/// Without a controller quorum, leaders accept publishes until their lease expires. They then
+/// reject publishes until the quorum returns.
 #[test]
 #[ignore = "needs the built program and root; ./test --only zone-faults"]
-fn without_a_majority_of_the_control_plane_publishing_ends_with_the_lease_and_begins_again() {
-    let rig = Rig::start(&["--control-lease-ms", "5000"]);
-    let load = Load::start(&rig.zones.addresses(), TOPIC, PARTITIONS);
-    let mut cuts = Vec::new();
+fn publishes_stop_at_lease_expiry_until_quorum_returns() {
+    let fixture = Fixture::start(&["--control-lease-ms", "5000"]);
+    let load = Load::start(&fixture.zones.addresses(), TOPIC, PARTITIONS);
+    let mut outages = Vec::new();
     for _ in 0..rounds().div_ceil(2) {
-        load.wait_taken();
-        let begun = Instant::now();
-        rig.network.cut_ports(&rig.zones.control_ports).unwrap();
-        pass(12.0);
-        cuts.push((begun, Instant::now()));
-        rig.network.heal().unwrap();
-        rig.zones.wait_agreed(TOPIC).unwrap();
-        load.wait_taken();
+        load.wait_for_progress();
+        let started_at = Instant::now();
+        fixture
+            .network
+            .block_ports(&fixture.zones.control_ports)
+            .unwrap();
+        sleep_secs(12.0);
+        outages.push((started_at, Instant::now()));
+        fixture.network.heal().unwrap();
+        fixture.zones.wait_converged(TOPIC).unwrap();
+        load.wait_for_progress();
     }
     let published = load.check();
-    for (begun, healed) in cuts {
+    for (started_at, healed_at) in outages {
         let seconds = |count| Duration::from_secs(count);
-        for one in &published {
+        for history in &published {
             assert!(
-                one.count_between(begun, begun + seconds(4)) > 0,
-                "the lease is not used"
+                history.count_between(started_at, started_at + seconds(4)) > 0,
+                "no publish was acknowledged during the lease"
             );
             assert_eq!(
-                one.count_between(begun + seconds(10), healed),
+                history.count_between(started_at + seconds(10), healed_at),
                 0,
-                "the lease is over"
+                "a publish was acknowledged after the lease expired"
             );
         }
-        let again = published
+        let resume_time = published
             .iter()
-            .filter_map(|one| one.next_after(healed))
+            .filter_map(|history| history.time_to_next_acknowledgement(healed_at))
             .max();
-        println!("control plane back: published again after {again:?}");
+        println!("quorum restored: publishing resumed after {resume_time:?}");
     }
 }
 
-/// Zones lie some way from each other.
 #[test]
 #[ignore = "needs the built program and root; ./test --only zone-faults"]
-fn zones_that_are_twenty_milliseconds_apart_keep_their_leaders() {
-    let mut rig = Rig::start(&[]);
-    let ports = rig.zones.control_ports.iter();
+fn leadership_is_stable_with_20_ms_inter_zone_latency() {
+    let mut fixture = Fixture::start(&[]);
+    let ports = fixture.zones.control_ports.iter();
     let ports: Vec<Vec<u16>> = ports.map(|port| vec![*port, port + 1]).collect();
     let delay = Duration::from_millis(20);
-    let _slow = SlowLinks::new(&rig.network, &ports, delay).unwrap();
-    // Connections that come about from now on are slow.
-    for broker in &mut rig.zones.brokers {
+    let _slow = SlowLinks::new(&fixture.network, &ports, delay).unwrap();
+    // The delay applies only to new connections, so restart the brokers.
+    for broker in &mut fixture.zones.brokers {
         broker.kill9().unwrap();
     }
-    spawn_all(&mut rig.zones);
-    rig.zones.wait_agreed(TOPIC).unwrap();
-    let load = Load::start(&rig.zones.addresses(), TOPIC, PARTITIONS);
-    let before = epochs(&rig.zones, 0);
-    let begun = Instant::now();
-    pass(5.0 * rounds() as f64);
+    spawn_all(&mut fixture.zones);
+    fixture.zones.wait_converged(TOPIC).unwrap();
+    let load = Load::start(&fixture.zones.addresses(), TOPIC, PARTITIONS);
+    let before = epochs(&fixture.zones, 0);
+    let started_at = Instant::now();
+    sleep_secs(5.0 * rounds() as f64);
     let end = Instant::now();
-    assert_eq!(epochs(&rig.zones, 0), before);
+    assert_eq!(epochs(&fixture.zones, 0), before);
     let published = load.check();
-    for one in &published {
-        let count = one.count_between(begun, end) as u32;
-        // Each record went to another zone and back: otherwise nothing was slow.
-        assert!(delay * 2 * count <= end - begun, "{count} records");
+    for history in &published {
+        let count = history.count_between(started_at, end) as u32;
+        // Each record takes a round trip to another zone. A higher rate means that the delay was
+        // not applied.
+        assert!(
+            delay * 2 * count <= end - started_at,
+            "timed out after {count} records"
+        );
     }
-    let longest = longest_gap(&published, begun, end);
-    println!("20 ms between zones: longest time without an acknowledgement {longest:?}");
+    let longest = longest_gap(&published, started_at, end);
+    println!("20 ms between zones: longest acknowledgment gap {longest:?}");
 }
 
-/// A replica moves from one broker of a zone to the other one while any zone is lost, this one included.
+/// Moves a replica between two brokers of one zone while a zone fails. Each zone fails in turn,
+/// including the replica's own.
 #[test]
 #[ignore = "needs the built program; ./test --only zone-faults"]
-fn a_replica_arrives_though_a_zone_is_lost_on_the_way() {
-    let mut zones = Zones::start_at(["a", "b", "c", "c"].map(Place::in_zone).to_vec()).unwrap();
+fn reassignment_completes_despite_zone_outage() {
+    let mut zones =
+        TestCluster::start_brokers(["a", "b", "c", "c"].map(BrokerSpec::in_zone).to_vec()).unwrap();
     zones.create_topic(TOPIC, PARTITIONS).unwrap();
     let load = Load::start(&zones.addresses(), TOPIC, PARTITIONS);
-    pass(1.0);
+    sleep_secs(1.0);
     for round in 0..rounds().max(3) {
-        let holders = |zones: &Zones| -> Option<Vec<u64>> {
+        let replica_brokers = |zones: &TestCluster| -> Option<Vec<u64>> {
             let mut states = zones
                 .brokers
                 .iter()
-                .filter_map(|broker| states_at(broker, TOPIC));
+                .filter_map(|broker| partition_states(broker, TOPIC));
             let state = states.next()?.into_iter().next()?;
             let replicas = state["replicas"].as_array()?.iter();
             let mut voters: Vec<u64> = replicas
-                .filter(|one| one["role"] != "lost")
-                .filter_map(|one| one["broker"].as_u64())
+                .filter(|replica| replica["role"] != "lost")
+                .filter_map(|replica| replica["broker"].as_u64())
                 .collect();
             voters.sort_unstable();
             Some(voters)
         };
-        let (from, to) = match holders(&zones).unwrap()[..] {
+        let (from, to) = match replica_brokers(&zones).unwrap()[..] {
             [1, 2, 3] => (3, 4),
             [1, 2, 4] => (4, 3),
             ref other => panic!("{other:?}"),
@@ -500,61 +529,67 @@ fn a_replica_arrives_though_a_zone_is_lost_on_the_way() {
             &zones,
             &json!({"change": "move_replica", "topic": TOPIC, "partition": 0, "from": from, "to": to}),
         );
-        pass((round * 37 % 150) as f64 / 1_000.0);
+        sleep_secs((round * 37 % 150) as f64 / 1_000.0);
         let lost = [0..1, 1..2, 2..4][round % 3].clone();
         for broker in &mut zones.brokers[lost.clone()] {
             broker.kill9().unwrap();
         }
-        pass(2.0);
+        sleep_secs(2.0);
         for broker in &mut zones.brokers[lost.clone()] {
             broker.spawn().unwrap();
         }
         for broker in &mut zones.brokers[lost] {
             broker.wait_ready().unwrap();
         }
-        let back = Instant::now();
-        while holders(&zones) != Some(vec![1, 2, to]) {
+        let restored_at = Instant::now();
+        while replica_brokers(&zones) != Some(vec![1, 2, to]) {
             assert!(
-                back.elapsed() < Duration::from_secs(60),
+                restored_at.elapsed() < Duration::from_secs(60),
                 "{:?}",
-                holders(&zones)
+                replica_brokers(&zones)
             );
-            pass(0.05);
+            sleep_secs(0.05);
         }
-        zones.wait_agreed(TOPIC).unwrap();
+        zones.wait_converged(TOPIC).unwrap();
         println!(
-            "the replica has arrived {:?} after the zone was back",
-            back.elapsed()
+            "reassignment completed {:?} after the zone was restored",
+            restored_at.elapsed()
         );
     }
     load.check();
 }
 
-/// Publishes until it is taken, by whoever leads.
-fn publish(zones: &Zones, batch: &Bytes) -> i64 {
-    let begun = Instant::now();
+/// Retries a publish until the current leader accepts it. Returns the base offset.
+fn publish(zones: &TestCluster, batch: &Bytes) -> i64 {
+    let started_at = Instant::now();
     let mut addresses = zones.addresses();
     loop {
-        assert!(begun.elapsed() < Duration::from_secs(60), "nobody takes it");
-        let answer = leader(&addresses, TOPIC, 0).and_then(|leader| {
+        assert!(
+            started_at.elapsed() < Duration::from_secs(60),
+            "timed out publishing the batch"
+        );
+        let response = leader(&addresses, TOPIC, 0).and_then(|leader| {
             let mut connection = Connection::open(&leader).ok()?;
             connection.produce(TOPIC, 0, batch.clone()).ok()
         });
-        match answer {
-            Some(answer) if answer.error_code == ErrorCode::NONE => return answer.base_offset,
-            Some(answer) => assert!(answer.error_code.is_retriable(), "{answer:?}"),
+        match response {
+            Some(response) if response.error_code == ErrorCode::NONE => {
+                return response.base_offset;
+            }
+            Some(response) => assert!(response.error_code.is_retriable(), "{response:?}"),
             None => {}
         }
         addresses.rotate_left(1);
-        pass(0.02);
+        sleep_secs(0.02);
     }
 }
 
-/// Whoever did not hear the acknowledgement says it again, to the next leader, and is told where it stands.
+/// A producer that missed an acknowledgment retries at the new leader and receives the original
+/// offset.
 #[test]
 #[ignore = "needs the built program; ./test --only zone-faults"]
-fn a_publish_whose_acknowledgement_was_lost_with_its_leader_is_stored_once() {
-    let mut zones = Zones::start().unwrap();
+fn publish_retried_after_failover_is_stored_once() {
+    let mut zones = TestCluster::start().unwrap();
     zones.create_topic(TOPIC, 1).unwrap();
     let mut expected = Vec::new();
     for round in 0..rounds().max(4) {
@@ -563,12 +598,15 @@ fn a_publish_whose_acknowledgement_was_lost_with_its_leader_is_stored_once() {
         let producer = connection.init_producer().unwrap();
         let [first, second] = [0, 1].map(|number| batch(producer, number));
         let first_offset = publish(&zones, &first);
-        // The answer is not waited for: it is lost, sometimes with the record.
-        let patience = Duration::from_micros(1 + 700 * (round as u64 % 4));
-        connection.wait_at_most(patience).unwrap();
+        // The short timeout drops the response. In some rounds the record is lost too.
+        let timeout = Duration::from_micros(1 + 700 * (round as u64 % 4));
+        connection.set_read_timeout(timeout).unwrap();
         let _ = connection.produce(TOPIC, 0, second.clone());
         let addresses = zones.addresses();
-        let victim = addresses.iter().position(|one| *one == address).unwrap();
+        let victim = addresses
+            .iter()
+            .position(|candidate| *candidate == address)
+            .unwrap();
         zones.brokers[victim].kill9().unwrap();
         let second_offset = publish(&zones, &second);
         assert_eq!(second_offset, first_offset + 1);
@@ -576,33 +614,33 @@ fn a_publish_whose_acknowledgement_was_lost_with_its_leader_is_stored_once() {
         assert_eq!(publish(&zones, &first), first_offset);
         expected.extend([(first_offset, value(0)), (second_offset, value(1))]);
         zones.brokers[victim].restart().unwrap();
-        zones.wait_agreed(TOPIC).unwrap();
+        zones.wait_converged(TOPIC).unwrap();
     }
     let stored = read(&zones.addresses(), TOPIC, 0, expected.len() as i64);
     assert_eq!(stored, expected);
 }
 
-/// Of three zones one is left: whatever a client asks, it is told to try again, and nothing is made up.
+/// With two of three zones down, every publish fails and every error is retriable.
 #[test]
 #[ignore = "needs the built program; ./test --only zone-faults"]
-fn with_one_zone_left_every_refusal_says_try_again_and_reads_show_only_what_was_committed() {
+fn last_surviving_zone_returns_only_retriable_errors() {
     const PROBES: &str = "probes";
-    let mut zones = Zones::start().unwrap();
+    let mut zones = TestCluster::start().unwrap();
     zones.create_topic(TOPIC, PARTITIONS).unwrap();
     zones.create_topic(PROBES, PARTITIONS).unwrap();
     let load = Load::start(&zones.addresses(), TOPIC, PARTITIONS);
     for round in 0..rounds() {
-        pass(1.5);
+        sleep_secs(1.5);
         let survivor = round % 3;
         let lost = [(survivor + 1) % 3, (survivor + 2) % 3];
         for broker in lost {
             zones.brokers[broker].kill9().unwrap();
         }
         let mut connection = Connection::open(&zones.addresses()[survivor]).unwrap();
-        let begun = Instant::now();
-        let (mut refused, mut served) = (0, 0);
-        // Beyond the time for which a leader believes that it is one.
-        while begun.elapsed() < Duration::from_secs(5) {
+        let started_at = Instant::now();
+        let (mut rejected, mut served) = (0, 0);
+        // Keep fetching until after the survivor has given up its leaderships.
+        while started_at.elapsed() < Duration::from_secs(5) {
             for partition in 0..PARTITIONS {
                 let fetched = connection.fetch(TOPIC, partition, 0).unwrap();
                 if fetched.error_code == ErrorCode::NONE {
@@ -610,16 +648,18 @@ fn with_one_zone_left_every_refusal_says_try_again_and_reads_show_only_what_was_
                     served += usize::from(first.is_some_and(|batch| batch.is_ok()));
                 } else {
                     assert!(fetched.error_code.is_retriable(), "{fetched:?}");
-                    refused += 1;
+                    rejected += 1;
                 }
             }
-            pass(0.05);
+            sleep_secs(0.05);
         }
-        assert!(refused > 0);
-        println!("one zone left: {served} reads were served, {refused} told to try again");
+        assert!(rejected > 0);
+        println!(
+            "one zone left: {served} fetches served, {rejected} rejected with a retriable error"
+        );
         for partition in 0..PARTITIONS {
-            let answer = connection.produce(PROBES, partition, batch((-1, -1), 0));
-            let code = answer.unwrap().error_code;
+            let response = connection.produce(PROBES, partition, batch((-1, -1), 0));
+            let code = response.unwrap().error_code;
             assert!(code != ErrorCode::NONE && code.is_retriable(), "{code:?}");
         }
         for broker in lost {
@@ -628,8 +668,8 @@ fn with_one_zone_left_every_refusal_says_try_again_and_reads_show_only_what_was_
         for broker in lost {
             zones.brokers[broker].wait_ready().unwrap();
         }
-        zones.wait_agreed(TOPIC).unwrap();
+        zones.wait_converged(TOPIC).unwrap();
     }
-    pass(1.0);
+    sleep_secs(1.0);
     load.check();
 }

@@ -1,130 +1,131 @@
-//! What `corelog tune calibrate` found on a machine, as `calibration.toml` keeps it.
+//! The format of `calibration.toml`, which holds the results of `corelog tune calibrate`.
 //!
-//! It is written by a calibration, and read by `tune plan` and `tune report`, and by `serve`, which takes its settings
-//! from it. Raw runs are kept beside what was made of them, so that a later reader can judge anew.
+//! `tune plan` and `tune report` read the results, and `serve` reads the tuned settings. Raw runs
+//! are stored with the derived values so that they can be reanalyzed later.
 
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-/// Version of the file's form; a newer one is refused by name.
+/// The file format version. Files with a newer version are rejected.
 pub const CALIBRATION_FORMAT: u32 = 1;
 
-/// One calibration.
+/// The results of one calibration.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Calibration {
     /// [`CALIBRATION_FORMAT`] at the time of writing.
     pub format: u32,
-    /// When it was made: UTC, as in `2026-12-19T08:30:00Z`.
+    /// Creation time in UTC, such as `2026-12-19T08:30:00Z`.
     pub made_at: String,
     /// Version of the broker that was measured.
     pub corelog_version: String,
-    /// Ack p99 under which a rate counts as carried, in microseconds.
+    /// The highest p99 ack latency at which a rate counts as sustained, in microseconds.
     pub target_ack_p99_us: u64,
-    /// What it was measured on.
+    /// The machine that was measured.
     pub machine: Machine,
-    /// Which brokers were measured.
+    /// The brokers that were measured.
     pub brokers: Brokers,
-    /// What `serve` takes from it.
+    /// Tuned settings for `serve`.
     pub serve: ServeSettings,
-    /// What was measured: one cell for each point of the grid.
+    /// The results, with one cell per grid point.
     pub cells: Vec<Cell>,
 }
 
-/// The machine of a calibration, for whoever compares two of them.
+/// A description of the calibrated machine, used when comparing calibrations.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Machine {
-    /// Processors that could be used.
+    /// Number of usable CPUs.
     pub cpus: u32,
-    /// Name of the processor.
+    /// CPU model name.
     pub cpu_model: String,
     /// Memory in bytes.
     pub memory_bytes: u64,
-    /// Release of the kernel.
+    /// Kernel release.
     pub kernel: String,
 }
 
-/// The brokers that carried the load.
+/// The brokers under test.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Brokers {
-    /// How many: one, or three in zones of their own.
+    /// Number of brokers: one, or three in separate zones.
     pub count: u32,
-    /// Cores of each.
+    /// Cores per broker.
     pub cores: u32,
-    /// What an acknowledgement stood for.
+    /// The durability guarantee of an acknowledgment.
     pub durability: String,
 }
 
-/// Settings of a broker, by their names in its configuration; what is absent stays as it is.
+/// Tuned broker settings, named as in the broker configuration. `None` leaves a setting unchanged.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ServeSettings {
-    /// Memory of each core for recent batches, in bytes.
+    /// Tail cache size per core, in bytes.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub tail_cache_bytes_per_core: Option<u64>,
-    /// How long a core looks for work before it sleeps, in microseconds.
+    /// Time that a core busy-polls before it sleeps, in microseconds.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub spin_us: Option<u64>,
-    /// Durable writes of one partition that may be under way.
+    pub busy_poll_us: Option<u64>,
+    /// Maximum number of durable writes in flight per partition.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub writes_in_flight_per_partition: Option<u64>,
-    /// Largest durable write, in bytes.
+    /// Maximum size of a durable write, in bytes.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub write_bytes_max: Option<u64>,
-    /// While a write of a partition is under way, less than this waits and gathers, in bytes.
+    /// While a partition has a write in flight, further appends are coalesced until they reach this
+    /// many bytes.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub gather_bytes: Option<u64>,
-    /// Bytes of requests that one connection may have unanswered.
+    pub write_coalesce_bytes: Option<u64>,
+    /// Maximum bytes of in-flight requests per connection.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub request_bytes_per_connection: Option<u64>,
-    /// What was tried before these were chosen.
+    /// The trials from which these settings were selected.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub trials: Vec<Trial>,
 }
 
-/// One value of a setting, and what brokers carried with it.
+/// The runs for one candidate value of a setting.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Trial {
     /// The setting's name.
     pub setting: String,
-    /// Its value.
+    /// The candidate value.
     pub value: u64,
-    /// Every run, in the order in which they were made.
+    /// All runs, in chronological order.
     pub runs: Vec<Run>,
 }
 
-/// One point of the grid: a workload, and the highest rate at which it kept to the target.
+/// One grid point: a workload and the highest rate at which it met the latency target.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Cell {
-    /// The load.
+    /// The measured workload.
     #[serde(flatten)]
     pub workload: Workload,
-    /// Records acknowledged per second at that rate.
+    /// The highest sustained rate, in records per second.
     pub records_per_s: Interval,
-    /// Median ack latency there, in microseconds.
+    /// Median ack latency at that rate, in microseconds.
     pub ack_p50_us: u64,
-    /// 99 of 100 acknowledgements took at most this, in microseconds.
+    /// p99 ack latency at that rate, in microseconds.
     pub ack_p99_us: u64,
-    /// Processor seconds of all brokers for 10^9 bytes of values.
+    /// Total broker CPU seconds per 10^9 bytes of record values.
     pub broker_cpu_s_per_gb: f64,
-    /// What kept it from more: `disk`, `cores`, `generator` or `latency`.
+    /// The bottleneck: `disk`, `cores`, `generator` or `latency`.
     pub limited_by: String,
-    /// Every run, in the order in which they were made.
+    /// All runs, in chronological order.
     pub runs: Vec<Run>,
 }
 
-/// A load, as far as it decides what a broker can carry.
+/// The load parameters that determine broker throughput.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Workload {
-    /// Bytes of each record's value.
+    /// Size of each record value, in bytes.
     pub record_bytes: u64,
-    /// Largest batch in bytes.
+    /// Maximum batch size, in bytes.
     pub batch_bytes: u64,
-    /// Producers, each with a connection of its own.
+    /// Number of producers, each with its own connection.
     pub producers: u32,
-    /// Different keys; 0 for none.
+    /// Number of distinct keys, or 0 for unkeyed records.
     pub keys: u64,
-    /// Partitions over which the records were spread.
+    /// Number of partitions.
     pub partitions: u32,
 }
 
@@ -142,52 +143,53 @@ impl fmt::Display for Workload {
     }
 }
 
-/// A figure that was measured several times.
+/// The median of repeated measurements, with a prediction interval.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Interval {
-    /// The middle one.
+    /// The median.
     pub median: f64,
-    /// Lower end of what a repetition will show.
+    /// Lower bound expected when the measurement is repeated.
     pub low: f64,
-    /// Upper end of it.
+    /// Upper bound expected when the measurement is repeated.
     pub high: f64,
 }
 
-/// One run of the load at one rate.
+/// One run of a workload at one rate.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Run {
-    /// Which search for the highest rate it belongs to, counted from 1.
+    /// The rate search that this run belongs to, numbered from 1.
     #[serde(default)]
     pub repetition: u32,
-    /// Records per second on schedule; 0 for as many as there was room for in flight.
+    /// Offered rate in records per second, or 0 for a closed-loop run bounded only by the in-flight
+    /// limit.
     pub scheduled_records_per_s: f64,
     /// Records acknowledged per second.
     pub records_per_s: f64,
-    /// Half the acknowledgements took at most this, in microseconds.
+    /// Median ack latency, in microseconds.
     pub ack_p50_us: u64,
-    /// 99 of 100 took at most this, in microseconds.
+    /// p99 ack latency, in microseconds.
     pub ack_p99_us: u64,
-    /// 999 of 1,000 took at most this, in microseconds.
+    /// p99.9 ack latency, in microseconds.
     pub ack_p999_us: u64,
-    /// Processor seconds of all brokers for 10^9 bytes of values.
+    /// Total broker CPU seconds per 10^9 bytes of record values.
     pub broker_cpu_s_per_gb: f64,
-    /// Records that were refused, lost or never sent.
+    /// Number of records that were rejected, lost or never sent.
     #[serde(default)]
     pub errors: u64,
-    /// What was in use meanwhile.
+    /// Resource utilization during the run.
     #[serde(default)]
-    pub busy: Busy,
+    pub busy: Utilization,
 }
 
-/// Shares of the time of a run, from 0 to 1, in which something was in use.
+/// The fraction of a run, from 0 to 1, during which each resource was busy.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub struct Busy {
+pub struct Utilization {
     /// The brokers' cores.
     pub cores: f64,
-    /// The disk below the data.
+    /// The data disk.
     pub disk: f64,
-    /// The one thread that makes the load.
+    /// The load generator thread.
     pub generator: f64,
-    /// All processors, by programs that have no part in it, and by other guests of the host.
+    /// CPU time used by unrelated processes or stolen by the hypervisor, across all CPUs.
     pub others: f64,
 }

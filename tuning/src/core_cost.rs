@@ -1,28 +1,28 @@
-//! What one core pays for a record: CPU time to receive, verify, append and send it, beside what no program can save,
-//! a checksum and a copy.
+//! The CPU time that one core needs to receive, verify, append and send a record, with a checksum
+//! and a memory copy as baselines.
 
 use serde::{Deserialize, Serialize};
 
-/// One thing that a core does to a batch.
+/// A stage of batch processing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Stage {
-    /// Takes it off a connection, into memory of its own.
+    /// Reads the batch from a connection into an owned buffer.
     Receive,
-    /// Checks checksum, structure and each record, as for every publish.
+    /// Validates the checksum, structure and records, as for every publish.
     Verify,
-    /// Gives it offsets, writes it durably, and learns that it is.
+    /// Assigns offsets, writes the batch durably and handles the completion.
     Append,
-    /// Sends it to a consumer, from memory.
+    /// Sends the batch to a consumer from memory.
     Send,
-    /// CRC-32C over its bytes, and nothing else.
+    /// Baseline: computes the CRC-32C of the batch.
     Checksum,
-    /// A copy of its bytes, and nothing else.
+    /// Baseline: copies the batch.
     Copy,
 }
 
 impl Stage {
-    /// All, those of the broker first.
+    /// All stages, with the baselines last.
     pub const ALL: [Self; 6] = [
         Self::Receive,
         Self::Verify,
@@ -32,10 +32,10 @@ impl Stage {
         Self::Copy,
     ];
 
-    /// What a publish goes through.
+    /// The stages of the publish path.
     const PUBLISH: [Self; 3] = [Self::Receive, Self::Verify, Self::Append];
 
-    /// As it is printed.
+    /// The display name.
     pub fn name(self) -> &'static str {
         match self {
             Self::Receive => "receive",
@@ -48,26 +48,27 @@ impl Stage {
     }
 }
 
-/// One kind of batch to measure.
+/// A combination of record size and batch size to measure.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CoreCell {
-    /// Value of each record, in bytes.
+    /// Size of each record value, in bytes.
     pub record_bytes: usize,
-    /// What a batch may have, in bytes; it holds one record at least.
+    /// Maximum batch size, in bytes. A batch always holds at least one record.
     pub batch_bytes: usize,
 }
 
-/// What to measure.
+/// The parameters of a CPU cost benchmark.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CorePlan {
-    /// The kinds of batches.
+    /// The combinations to measure.
     pub cells: Vec<CoreCell>,
-    /// How long each stage is measured with each of them, in milliseconds.
+    /// Measurement time per stage and combination, in milliseconds.
     pub stage_ms: u64,
 }
 
 impl CorePlan {
-    /// Records of 100, 1,000 and 10,000 bytes in batches of 10 kB, 100 kB and 1 MB, in about `seconds` in all.
+    /// Covers records of 100, 1,000 and 10,000 bytes in batches of 10 kB, 100 kB and 1 MB, and
+    /// takes about `seconds` in total.
     pub fn standard(seconds: u64) -> Self {
         let cells = [100, 1_000, 10_000].into_iter().flat_map(|record_bytes| {
             [10_000, 100_000, 1_000_000].map(|batch_bytes| CoreCell {
@@ -84,51 +85,52 @@ impl CorePlan {
     }
 }
 
-/// CPU time that a stage took for some batches.
+/// The CPU time that a stage used to process a number of batches.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Spent {
+pub struct CpuUsage {
     /// CPU time in nanoseconds.
     pub cpu_ns: u64,
-    /// Batches.
+    /// Number of batches processed.
     pub batches: u64,
 }
 
-/// What one stage costs.
+/// The CPU cost of one stage.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct StageCost {
-    /// Which.
+    /// The measured stage.
     pub stage: Stage,
-    /// CPU time for each record, in nanoseconds.
+    /// CPU time per record, in nanoseconds.
     pub ns_per_record: f64,
-    /// CPU time for each byte of the batch, in nanoseconds.
+    /// CPU time per batch byte, in nanoseconds.
     pub ns_per_byte: f64,
 }
 
-/// What batches of one kind cost.
+/// The CPU costs for one combination of record size and batch size.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct CoreFigure {
-    /// Value of each record, in bytes.
+pub struct CoreMeasurement {
+    /// Size of each record value, in bytes.
     pub record_bytes: usize,
-    /// The whole batch, in bytes.
+    /// Total batch size, in bytes.
     pub batch_bytes: usize,
-    /// Records in it.
+    /// Number of records per batch.
     pub records_per_batch: usize,
-    /// Each stage.
+    /// The cost of each stage.
     pub costs: Vec<StageCost>,
-    /// Records that one core could take in a second if it did nothing but receive, verify and append them.
+    /// Records per second that one core could process if it only received, verified and appended
+    /// them.
     pub publish_records_per_s: f64,
 }
 
-impl CoreFigure {
-    /// The figure of a batch with so many bytes and records, from what each stage took.
+impl CoreMeasurement {
+    /// Computes per-record and per-byte costs from the CPU usage of each stage.
     pub fn new(
         record_bytes: usize,
         batch_bytes: usize,
         records_per_batch: usize,
-        spent: &[(Stage, Spent)],
+        usage: &[(Stage, CpuUsage)],
     ) -> Self {
-        let costs = spent.iter().map(|(stage, spent)| {
-            let ns_per_batch = spent.cpu_ns as f64 / spent.batches.max(1) as f64;
+        let costs = usage.iter().map(|(stage, usage)| {
+            let ns_per_batch = usage.cpu_ns as f64 / usage.batches.max(1) as f64;
             StageCost {
                 stage: *stage,
                 ns_per_record: ns_per_batch / records_per_batch.max(1) as f64,
@@ -149,17 +151,17 @@ impl CoreFigure {
         }
     }
 
-    /// What a stage costs.
+    /// Returns the cost of `stage`, if it was measured.
     pub fn cost(&self, stage: Stage) -> Option<&StageCost> {
         self.costs.iter().find(|cost| cost.stage == stage)
     }
 }
 
-/// What a core costs.
+/// The results of a CPU cost benchmark.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct CoreReport {
-    /// One figure for each kind of batch, in the order of the plan; fewer if it was ended early.
-    pub figures: Vec<CoreFigure>,
+    /// One measurement per combination, in plan order. Incomplete if the benchmark was interrupted.
+    pub figures: Vec<CoreMeasurement>,
 }
 
 #[cfg(test)]
@@ -168,34 +170,34 @@ mod tests {
     use super::*;
 
     #[test]
-    fn costs_are_shared_out_among_records_and_bytes() {
-        let spent = |cpu_ns| Spent {
+    fn costs_are_normalized_per_record_and_byte() {
+        let usage = |cpu_ns| CpuUsage {
             cpu_ns,
             batches: 10,
         };
-        let figure = CoreFigure::new(
+        let measurement = CoreMeasurement::new(
             100,
             10_000,
             50,
             &[
-                (Stage::Receive, spent(100_000)),
-                (Stage::Verify, spent(200_000)),
-                (Stage::Append, spent(200_000)),
-                (Stage::Send, spent(900_000)),
-                (Stage::Copy, Spent::default()),
+                (Stage::Receive, usage(100_000)),
+                (Stage::Verify, usage(200_000)),
+                (Stage::Append, usage(200_000)),
+                (Stage::Send, usage(900_000)),
+                (Stage::Copy, CpuUsage::default()),
             ],
         );
-        let receive = figure.cost(Stage::Receive).unwrap();
+        let receive = measurement.cost(Stage::Receive).unwrap();
         assert!((receive.ns_per_record - 200.0).abs() < 1e-9);
         assert!((receive.ns_per_byte - 1.0).abs() < 1e-9);
-        // 200 + 400 + 400 ns for each record; sending is no part of a publish.
-        assert!((figure.publish_records_per_s - 1e6).abs() < 1e-3);
-        assert!(figure.cost(Stage::Copy).unwrap().ns_per_byte.abs() < 1e-9);
-        assert_eq!(figure.cost(Stage::Checksum), None);
+        // 200 + 400 + 400 ns per record. Sending is not part of the publish path.
+        assert!((measurement.publish_records_per_s - 1e6).abs() < 1e-3);
+        assert!(measurement.cost(Stage::Copy).unwrap().ns_per_byte.abs() < 1e-9);
+        assert_eq!(measurement.cost(Stage::Checksum), None);
     }
 
     #[test]
-    fn the_standard_plan_fits_its_time() {
+    fn standard_plan_fits_duration() {
         let plan = CorePlan::standard(54);
         assert_eq!(plan.stage_ms, 1_000);
         assert_eq!(plan.cells.len(), 9);

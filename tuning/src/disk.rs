@@ -1,31 +1,33 @@
-//! The disk: durable appends into written extents, and reads, by block size and depth.
+//! The disk benchmark: durable appends to initialized extents, and reads, by block size and queue
+//! depth.
 
 use serde::{Deserialize, Serialize};
 
 use crate::latency::Latencies;
 
-/// One combination to measure.
+/// A combination of block size and queue depth to measure.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct DiskCell {
     /// Size of each write or read, in bytes.
     pub block_bytes: usize,
-    /// How many are in flight at a time.
+    /// Queue depth.
     pub in_flight: usize,
 }
 
-/// What to measure.
+/// The parameters of a disk benchmark.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DiskPlan {
-    /// The combinations, each for appends and for reads.
+    /// The combinations to measure, for both appends and reads.
     pub cells: Vec<DiskCell>,
-    /// How long each combination is measured, in milliseconds.
+    /// Measurement time per combination, in milliseconds.
     pub cell_ms: u64,
-    /// Bytes of the file that is measured on. Appends go round in it, over written extents.
+    /// Size of the test file, in bytes. Appends wrap around and overwrite initialized extents.
     pub file_bytes: u64,
 }
 
 impl DiskPlan {
-    /// Block sizes of 4 KiB, 64 KiB and 1 MiB with 1 and 4 in flight, in about `seconds` in all.
+    /// Covers 4 KiB, 64 KiB and 1 MiB blocks at queue depths 1 and 4, and takes about `seconds` in
+    /// total.
     pub fn standard(seconds: u64) -> Self {
         let sizes = [4 << 10, 64 << 10, 1 << 20];
         let cells = sizes.into_iter().flat_map(|block_bytes| {
@@ -35,32 +37,32 @@ impl DiskPlan {
             })
         });
         let cells: Vec<DiskCell> = cells.collect();
-        let measured = 2 * cells.len() as u64;
+        let steps = 2 * cells.len() as u64;
         Self {
-            cell_ms: (seconds.max(1) * 1_000 / measured).max(100),
+            cell_ms: (seconds.max(1) * 1_000 / steps).max(100),
             cells,
             file_bytes: 512 << 20,
         }
     }
 }
 
-/// What one combination gave.
+/// The result for one combination.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct DiskFigure {
+pub struct DiskMeasurement {
     /// Size of each write or read, in bytes.
     pub block_bytes: usize,
-    /// How many were in flight at a time.
+    /// Queue depth.
     pub in_flight: usize,
-    /// 10^6 bytes per second.
+    /// Throughput, in 10^6 bytes per second.
     pub mb_per_s: f64,
     /// Median latency of one write or read, in microseconds.
     pub p50_us: u64,
-    /// 99 of 100 took at most this, in microseconds.
+    /// p99 latency, in microseconds.
     pub p99_us: u64,
 }
 
-impl DiskFigure {
-    /// The figure of a cell that took `elapsed_us` for what `latencies` holds.
+impl DiskMeasurement {
+    /// Summarizes the operations in `latencies`, which completed within `elapsed_us`.
     pub fn new(cell: DiskCell, latencies: &Latencies, elapsed_us: u64) -> Self {
         let bytes = latencies.count() as f64 * cell.block_bytes as f64;
         Self {
@@ -73,13 +75,13 @@ impl DiskFigure {
     }
 }
 
-/// What a disk gave.
+/// The results of a disk benchmark.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct DiskReport {
     /// Durable appends (direct, each write on stable storage when it completes).
-    pub append: Vec<DiskFigure>,
-    /// Reads past every cache of this machine.
-    pub read: Vec<DiskFigure>,
+    pub append: Vec<DiskMeasurement>,
+    /// Direct reads, which bypass the page cache.
+    pub read: Vec<DiskMeasurement>,
 }
 
 #[cfg(test)]
@@ -87,17 +89,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_standard_plan_fits_its_time() {
+    fn standard_plan_fits_duration() {
         let plan = DiskPlan::standard(12);
         assert_eq!(plan.cells.len(), 6);
         assert_eq!(plan.cell_ms * 12, 12_000);
     }
 
     #[test]
-    fn a_figure_counts_decimal_megabytes() {
+    fn throughput_uses_decimal_megabytes() {
         let mut latencies = Latencies::new();
         (0..1_000).for_each(|_| latencies.record(500));
-        let figure = DiskFigure::new(
+        let measurement = DiskMeasurement::new(
             DiskCell {
                 block_bytes: 1_000_000,
                 in_flight: 1,
@@ -105,6 +107,6 @@ mod tests {
             &latencies,
             1_000_000,
         );
-        assert!((figure.mb_per_s - 1_000.0).abs() < 1e-9);
+        assert!((measurement.mb_per_s - 1_000.0).abs() < 1e-9);
     }
 }

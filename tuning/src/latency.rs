@@ -1,8 +1,8 @@
-//! Latencies as full histograms.
+//! Latency histograms.
 
 use hdrhistogram::Histogram;
 
-/// Longest latency told apart, in microseconds: a day. Longer ones count as this.
+/// The highest trackable latency, in microseconds (one day). Larger values are clamped.
 const LATENCY_US_MAX: u64 = 86_400_000_000;
 
 /// Latencies of one measurement, in microseconds, to three significant digits.
@@ -18,41 +18,44 @@ impl Default for Latencies {
 }
 
 impl Latencies {
-    /// None yet.
+    /// Creates an empty histogram.
     ///
     /// # Panics
-    /// Never: the bounds are constants that the histogram takes.
+    /// Does not panic, because the histogram bounds are valid constants.
     pub fn new() -> Self {
         let histogram = Histogram::new_with_bounds(1, LATENCY_US_MAX, 3);
         match histogram {
             Ok(histogram) => Self { histogram },
-            Err(_) => unreachable!("the bounds of the histogram are constants"),
+            Err(_) => unreachable!("histogram bounds are valid constants"),
         }
     }
 
-    /// Takes note of one latency.
+    /// Records one sample.
     pub fn record(&mut self, latency_us: u64) {
         self.histogram.saturating_record(latency_us.max(1));
     }
 
-    /// Takes note of all that another one holds.
+    /// Merges the samples of `other` into this histogram.
     pub fn add(&mut self, other: &Self) {
         // Both have the same bounds, so nothing is out of range.
         let added = self.histogram.add(&other.histogram);
-        assert!(added.is_ok(), "two histograms of different bounds");
+        assert!(
+            added.is_ok(),
+            "cannot merge histograms with different bounds"
+        );
     }
 
-    /// How many were recorded.
+    /// The number of samples.
     pub fn count(&self) -> u64 {
         self.histogram.len()
     }
 
-    /// The latency that this share of all stays at or below, in microseconds; 0 without any.
+    /// The latency at `quantile` (0 to 1), in microseconds, or 0 if there are no samples.
     pub fn at_quantile(&self, quantile: f64) -> u64 {
         self.histogram.value_at_quantile(quantile)
     }
 
-    /// The longest, in microseconds; 0 without any.
+    /// The maximum latency, in microseconds, or 0 if there are no samples.
     pub fn max_us(&self) -> u64 {
         self.histogram.max()
     }
@@ -63,7 +66,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn quantiles_come_from_what_was_recorded() {
+    fn quantiles_match_recorded_samples() {
         let mut latencies = Latencies::new();
         for latency_us in 1..=1_000 {
             latencies.record(latency_us);

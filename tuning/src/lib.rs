@@ -1,8 +1,10 @@
-//! Hardware measurements: what to measure, and what the figures mean. The measuring itself is done
-//! by the broker's own code (`corelog-shard`), so that it finds what the broker will find.
+//! Hardware probing, calibration and capacity planning.
+//!
+//! This crate selects the measurements and interprets their results. The measurements run in
+//! `corelog-shard`, so that they exercise the same code as a broker.
 
 pub mod calibration;
-pub mod check;
+pub mod validation;
 pub mod core_cost;
 pub mod disk;
 pub mod latency;
@@ -14,5 +16,5 @@ pub mod report;
 pub mod scenario;
 pub mod search;
 
-pub use disk::{DiskCell, DiskFigure, DiskPlan, DiskReport};
+pub use disk::{DiskCell, DiskMeasurement, DiskPlan, DiskReport};
 pub use latency::Latencies;

@@ -1,93 +1,95 @@
-//! The network: round trips and throughput by message size, and what the two sides of a measurement say to each other.
+//! The network benchmark and its wire protocol. It measures round-trip time and throughput by
+//! message size.
 
 use serde::{Deserialize, Serialize};
 
 use crate::latency::Latencies;
 
-/// Largest message or answer, in bytes.
+/// Maximum size of a message or response, in bytes.
 pub const MESSAGE_BYTES_MAX: usize = 8 << 20;
 
-/// Most connections at a time.
+/// Maximum number of concurrent connections.
 pub const CONNECTIONS_MAX: usize = 256;
 
-/// An answer that only says that the message has come, in bytes; about as long as a broker's.
-const CONFIRMATION_BYTES: usize = 64;
+/// Size of an acknowledgment, in bytes. Approximates the size of a produce response.
+const ACK_BYTES: usize = 64;
 
-/// Messages of each connection that wait for their answers, where throughput is measured.
+/// In-flight messages per connection in throughput measurements.
 const IN_FLIGHT: usize = 4;
 
-/// What a connection is for, told in its first bytes and repeated by the other side.
+/// The first message on a connection. It selects the mode, and the server echoes it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Greeting {
-    /// Each message has so many bytes, and each answer so many.
+pub enum Handshake {
+    /// Starts an exchange of fixed-size messages and responses.
     Exchange {
-        /// Bytes of a message: 1 to [`MESSAGE_BYTES_MAX`].
+        /// Message size, from 1 to [`MESSAGE_BYTES_MAX`] bytes.
         message_bytes: usize,
-        /// Bytes of its answer, within the same bounds.
-        answer_bytes: usize,
+        /// Response size, from 1 to [`MESSAGE_BYTES_MAX`] bytes.
+        response_bytes: usize,
     },
-    /// The measurement is over: whoever listens may end.
-    Over,
+    /// The benchmark has finished, and the server may exit.
+    Shutdown,
 }
 
-impl Greeting {
-    /// Length of a greeting in bytes.
+impl Handshake {
+    /// Encoded size, in bytes.
     pub const BYTES: usize = 16;
 
     const MAGIC: [u8; 8] = *b"cl-tune1";
 
-    /// As it is sent.
+    /// Encodes the handshake.
     pub fn encode(self) -> [u8; Self::BYTES] {
-        let (message, answer) = match self {
+        let (message, response) = match self {
             Self::Exchange {
                 message_bytes,
-                answer_bytes,
-            } => (message_bytes as u32, answer_bytes as u32),
-            Self::Over => (0, 0),
+                response_bytes,
+            } => (message_bytes as u32, response_bytes as u32),
+            Self::Shutdown => (0, 0),
         };
         let mut bytes = [0; Self::BYTES];
         bytes[..8].copy_from_slice(&Self::MAGIC);
         bytes[8..12].copy_from_slice(&message.to_le_bytes());
-        bytes[12..].copy_from_slice(&answer.to_le_bytes());
+        bytes[12..].copy_from_slice(&response.to_le_bytes());
         bytes
     }
 
-    /// As it was received; `None` for what is no greeting, or asks for more than is allowed.
+    /// Decodes a handshake. Returns `None` if the magic is wrong or a size is out of range.
     pub fn decode(bytes: &[u8; Self::BYTES]) -> Option<Self> {
         let [m0, m1, m2, m3, a0, a1, a2, a3] = *bytes.strip_prefix(&Self::MAGIC)? else {
             return None;
         };
         let message_bytes = u32::from_le_bytes([m0, m1, m2, m3]) as usize;
-        let answer_bytes = u32::from_le_bytes([a0, a1, a2, a3]) as usize;
-        if (message_bytes, answer_bytes) == (0, 0) {
-            return Some(Self::Over);
+        let response_bytes = u32::from_le_bytes([a0, a1, a2, a3]) as usize;
+        if (message_bytes, response_bytes) == (0, 0) {
+            return Some(Self::Shutdown);
         }
         let allowed = 1..=MESSAGE_BYTES_MAX;
-        let is_allowed = allowed.contains(&message_bytes) && allowed.contains(&answer_bytes);
+        let is_allowed = allowed.contains(&message_bytes) && allowed.contains(&response_bytes);
         is_allowed.then_some(Self::Exchange {
             message_bytes,
-            answer_bytes,
+            response_bytes,
         })
     }
 }
 
-/// What is measured.
+/// The traffic pattern to measure.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum NetKind {
-    /// One message at a time on one connection, and a short answer: what a single publish waits for.
+    /// One message at a time on one connection, with a short response. Models the latency of a
+    /// single publish.
     RoundTrip,
-    /// Messages on all connections, each with a short answer, as publishes go.
+    /// Messages with short responses on all connections. Models produce traffic.
     Send,
-    /// Short messages on all connections, each with an answer of that size, as fetches go.
+    /// Short messages with full-size responses on all connections. Models fetch traffic.
     Receive,
 }
 
 impl NetKind {
-    /// All, in the order in which they are measured.
+    /// All patterns, in measurement order.
     pub const ALL: [Self; 3] = [Self::RoundTrip, Self::Send, Self::Receive];
 
-    /// As it is printed.
+    /// The display name.
     pub fn name(self) -> &'static str {
         match self {
             Self::RoundTrip => "round trip",
@@ -100,41 +102,41 @@ impl NetKind {
 /// One combination to measure.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct NetCell {
-    /// What.
+    /// The traffic pattern.
     pub kind: NetKind,
-    /// Bytes of each message, or of each answer where receiving is measured.
+    /// Message size in bytes, or response size for [`NetKind::Receive`].
     pub message_bytes: usize,
-    /// Connections.
+    /// Number of connections.
     pub connections: usize,
-    /// Messages of each connection that wait for their answers.
+    /// In-flight messages per connection.
     pub in_flight: usize,
 }
 
 impl NetCell {
-    /// What its connections exchange.
-    pub fn greeting(&self) -> Greeting {
-        let (message_bytes, answer_bytes) = match self.kind {
-            NetKind::RoundTrip | NetKind::Send => (self.message_bytes, CONFIRMATION_BYTES),
-            NetKind::Receive => (CONFIRMATION_BYTES, self.message_bytes),
+    /// The handshake for this combination's connections.
+    pub fn handshake(&self) -> Handshake {
+        let (message_bytes, response_bytes) = match self.kind {
+            NetKind::RoundTrip | NetKind::Send => (self.message_bytes, ACK_BYTES),
+            NetKind::Receive => (ACK_BYTES, self.message_bytes),
         };
-        Greeting::Exchange {
+        Handshake::Exchange {
             message_bytes,
-            answer_bytes,
+            response_bytes,
         }
     }
 }
 
-/// What to measure.
+/// The parameters of a network benchmark.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NetPlan {
-    /// The combinations, in their order.
+    /// The combinations, in measurement order.
     pub cells: Vec<NetCell>,
-    /// How long each is measured, in milliseconds.
+    /// Measurement time per combination, in milliseconds.
     pub cell_ms: u64,
 }
 
 impl NetPlan {
-    /// Messages of 100 bytes to 1 MB, in about `seconds` in all.
+    /// Covers messages of 100 bytes to 1 MB, and takes about `seconds` in total.
     pub fn standard(connections: usize, seconds: u64) -> Self {
         const MESSAGE_BYTES: [usize; 5] = [100, 1_000, 10_000, 100_000, 1_000_000];
         let cells = NetKind::ALL.into_iter().flat_map(|kind| {
@@ -159,29 +161,29 @@ impl NetPlan {
     }
 }
 
-/// What one combination gave.
+/// The result for one combination.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct NetFigure {
-    /// What was measured.
+pub struct NetMeasurement {
+    /// The traffic pattern.
     pub kind: NetKind,
-    /// Bytes of each message, or of each answer where receiving was measured.
+    /// Message size in bytes, or response size for [`NetKind::Receive`].
     pub message_bytes: usize,
-    /// Connections.
+    /// Number of connections.
     pub connections: usize,
-    /// Messages of each connection that waited for their answers.
+    /// In-flight messages per connection.
     pub in_flight: usize,
-    /// 10^6 bytes per second.
+    /// Throughput, in 10^6 bytes per second.
     pub mb_per_s: f64,
     /// Messages per second.
     pub messages_per_s: f64,
-    /// Median time from a message to the end of its answer, in microseconds.
+    /// Median time from sending a message to receiving its complete response, in microseconds.
     pub p50_us: u64,
-    /// 99 of 100 took at most this, in microseconds.
+    /// p99 round-trip time, in microseconds.
     pub p99_us: u64,
 }
 
-impl NetFigure {
-    /// The figure of a cell that took `elapsed_us` for what `latencies` holds.
+impl NetMeasurement {
+    /// Summarizes the round trips in `latencies`, which completed within `elapsed_us`.
     pub fn new(cell: NetCell, latencies: &Latencies, elapsed_us: u64) -> Self {
         let messages = latencies.count() as f64;
         let elapsed_us = elapsed_us.max(1) as f64;
@@ -198,13 +200,13 @@ impl NetFigure {
     }
 }
 
-/// What a network gave.
+/// The results of a network benchmark.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct NetReport {
-    /// The other side, or `loopback`.
+    /// The peer address, or `loopback`.
     pub peer: String,
-    /// The figures, in the order of the plan; fewer than planned if it was ended early.
-    pub figures: Vec<NetFigure>,
+    /// The measurements, in plan order. Incomplete if the benchmark was interrupted.
+    pub figures: Vec<NetMeasurement>,
 }
 
 #[cfg(test)]
@@ -213,35 +215,35 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_greeting_is_read_as_it_was_written() {
+    fn handshake_round_trips() {
         for cell in NetPlan::standard(8, 15).cells {
-            let greeting = cell.greeting();
-            assert_eq!(Greeting::decode(&greeting.encode()), Some(greeting));
+            let handshake = cell.handshake();
+            assert_eq!(Handshake::decode(&handshake.encode()), Some(handshake));
         }
         assert_eq!(
-            Greeting::decode(&Greeting::Over.encode()),
-            Some(Greeting::Over)
+            Handshake::decode(&Handshake::Shutdown.encode()),
+            Some(Handshake::Shutdown)
         );
     }
 
     #[test]
-    fn nobody_can_ask_for_more_than_is_allowed() {
-        let ask = |message_bytes, answer_bytes| {
-            let greeting = Greeting::Exchange {
+    fn handshake_rejects_invalid_sizes_and_magic() {
+        let round_trip = |message_bytes, response_bytes| {
+            let handshake = Handshake::Exchange {
                 message_bytes,
-                answer_bytes,
+                response_bytes,
             };
-            Greeting::decode(&greeting.encode())
+            Handshake::decode(&handshake.encode())
         };
-        assert!(ask(MESSAGE_BYTES_MAX, 1).is_some());
-        assert_eq!(ask(MESSAGE_BYTES_MAX + 1, 1), None);
-        assert_eq!(ask(1, u32::MAX as usize), None);
-        assert_eq!(ask(0, 1), None);
-        assert_eq!(Greeting::decode(b"GET / HTTP/1.1\r\n"), None);
+        assert!(round_trip(MESSAGE_BYTES_MAX, 1).is_some());
+        assert_eq!(round_trip(MESSAGE_BYTES_MAX + 1, 1), None);
+        assert_eq!(round_trip(1, u32::MAX as usize), None);
+        assert_eq!(round_trip(0, 1), None);
+        assert_eq!(Handshake::decode(b"GET / HTTP/1.1\r\n"), None);
     }
 
     #[test]
-    fn a_figure_counts_decimal_megabytes_and_messages() {
+    fn throughput_counts_decimal_megabytes_and_messages() {
         let cell = NetCell {
             kind: NetKind::Send,
             message_bytes: 1_000,
@@ -250,17 +252,17 @@ mod tests {
         };
         let mut latencies = Latencies::new();
         (0..5_000).for_each(|_| latencies.record(80));
-        let figure = NetFigure::new(cell, &latencies, 500_000);
-        assert!((figure.mb_per_s - 10.0).abs() < 1e-9);
-        assert!((figure.messages_per_s - 10_000.0).abs() < 1e-6);
-        assert_eq!(figure.p50_us, 80);
+        let measurement = NetMeasurement::new(cell, &latencies, 500_000);
+        assert!((measurement.mb_per_s - 10.0).abs() < 1e-9);
+        assert!((measurement.messages_per_s - 10_000.0).abs() < 1e-6);
+        assert_eq!(measurement.p50_us, 80);
     }
 
     #[test]
-    fn the_standard_plan_fits_its_time_and_its_bounds() {
+    fn standard_plan_fits_duration_and_connection_limit() {
         let plan = NetPlan::standard(100_000, 15);
         assert_eq!(plan.cell_ms * plan.cells.len() as u64, 15_000);
-        let most = plan.cells.iter().map(|cell| cell.connections).max();
-        assert_eq!(most, Some(CONNECTIONS_MAX));
+        let max = plan.cells.iter().map(|cell| cell.connections).max();
+        assert_eq!(max, Some(CONNECTIONS_MAX));
     }
 }

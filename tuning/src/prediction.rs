@@ -1,93 +1,97 @@
-//! What a machine will carry, out of what it carried: records per second for a workload that was not measured itself.
+//! Predicts the throughput of unmeasured workloads from a calibration.
 //!
-//! Capacity comes from costs with a meaning (`costs`), and from how far the measured cells nearby were off them. How
-//! far off predictions are is found by leaving each cell out and predicting it from the others; that widens the
-//! interval. Nothing is claimed outside what was measured, and nothing at all for other cores than those of
+//! A prediction combines a fitted cost model with the residuals of nearby cells. Leave-one-out
+//! cross-validation estimates the prediction error, which widens the interval. The model does not
+//! extrapolate beyond the measured range or to core counts other than that of
 //! [`crate::calibration::Brokers`].
 
-mod costs;
+mod cost_model;
 #[cfg(test)]
 pub(crate) mod tests;
 
 use std::fmt;
 
-use self::costs::{CostModel, Observation};
+use self::cost_model::{CostModel, Observation};
 use crate::calibration::{Calibration, Cell, Interval, Workload};
-use crate::plan::quantity::counted;
+use crate::plan::quantity::pluralize;
 
-/// Cells without which costs cannot be told apart.
+/// Minimum number of cells needed to fit the cost model.
 pub const CELLS_MIN: usize = 4;
 
-/// No prediction claims to be closer than this, as a share: costs are a sum, and what limits a load changes between cells.
+/// Lower bound on the reported relative error. The model is additive, whereas the real bottleneck
+/// changes between cells.
 const ERROR_MIN: f64 = 0.12;
 
-/// What a workload would come to on the measured brokers.
+/// The predicted throughput of a workload on the calibrated brokers.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Prediction {
-    /// The highest rate that keeps to the target.
+    /// The highest rate that meets the latency target.
     pub records_per_s: Interval,
-    /// The measured workload that is most like it.
+    /// The most similar measured workload.
     pub nearest: Workload,
-    /// What the same costs say of that one, in records per second: what held up its own measurement is left out.
+    /// The modeled rate of `nearest`, in records per second. Unlike the measured rate, it excludes
+    /// transient stalls.
     pub nearest_records_per_s: f64,
-    /// What kept that one from more: `disk`, `cores`, `generator` or `latency`.
+    /// The bottleneck of `nearest`: `disk`, `cores`, `generator` or `latency`.
     pub limited_by: String,
 }
 
-/// Why nothing is predicted.
+/// The reason why a workload cannot be predicted.
 #[derive(Clone, Debug, PartialEq)]
-pub enum OutOfRange {
-    /// Fewer cells than a prediction needs.
+pub enum PredictionError {
+    /// The calibration has fewer than [`CELLS_MIN`] usable cells.
     TooFewCells(usize),
-    /// This part of the workload lies outside of what was measured.
-    Unmeasured {
-        /// What it is, in words.
-        what: &'static str,
-        /// How much of it was asked for.
-        asked: f64,
-        /// The least and the most that was measured.
+    /// A workload parameter is outside the measured range.
+    OutOfRange {
+        /// The display name of the parameter.
+        dimension: &'static str,
+        /// The requested value.
+        requested: f64,
+        /// The minimum and maximum measured values.
         measured: (f64, f64),
     },
 }
 
-impl fmt::Display for OutOfRange {
+impl fmt::Display for PredictionError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::TooFewCells(cells) => write!(
                 f,
-                "the calibration holds {}, and a prediction needs {CELLS_MIN}: go on with `corelog tune calibrate`",
-                counted(*cells as u64, "cell", "cells")
+                "the calibration has {}, but a prediction requires {CELLS_MIN}; resume it with \
+                 `corelog tune calibrate`",
+                pluralize(*cells as u64, "cell", "cells")
             ),
-            Self::Unmeasured {
-                what,
-                asked,
-                measured: (least, most),
+            Self::OutOfRange {
+                dimension,
+                requested,
+                measured: (min, max),
             } => write!(
                 f,
-                "{what}: {} is outside of what was measured, {} to {}; nothing is claimed there",
-                told(*asked),
-                told(*least),
-                told(*most)
+                "{dimension}: {} is outside the measured range of {} to {}",
+                format_value(*requested),
+                format_value(*min),
+                format_value(*max)
             ),
         }
     }
 }
 
-impl std::error::Error for OutOfRange {}
+impl std::error::Error for PredictionError {}
 
-fn told(value: f64) -> String {
+fn format_value(value: f64) -> String {
     match value.is_infinite() {
-        true => String::from("no keys (every partition alike)"),
+        true => String::from("no keys (uniform over partitions)"),
         false => format!("{value:.0}"),
     }
 }
 
 impl Calibration {
-    /// The highest rate that keeps to the calibration's target with this workload, on the brokers that were measured.
+    /// Predicts the highest rate at which `workload` meets the latency target on the calibrated
+    /// brokers.
     ///
     /// # Errors
-    /// If the workload lies outside of what was measured, or too little was.
-    pub fn predict(&self, workload: &Workload) -> Result<Prediction, OutOfRange> {
+    /// Fails if the workload is outside the measured range or the calibration has too few cells.
+    pub fn predict(&self, workload: &Workload) -> Result<Prediction, PredictionError> {
         if let Some(cell) = self.cells.iter().find(|cell| cell.workload == *workload) {
             return Ok(Prediction {
                 records_per_s: cell.records_per_s,
@@ -98,18 +102,19 @@ impl Calibration {
         }
         let observations: Vec<Observation> = self.cells.iter().filter_map(observation).collect();
         if observations.len() < CELLS_MIN {
-            return Err(OutOfRange::TooFewCells(observations.len()));
+            return Err(PredictionError::TooFewCells(observations.len()));
         }
         self.check_range(workload)?;
         let model = CostModel::fit(&observations);
-        let point = Point::of(workload);
+        let point = Point::from_workload(workload);
         let median = model.records_per_s(&point);
         let error = model.error().max(ERROR_MIN).max(self.repetition_error());
-        let nearest = self.cells.iter().min_by(|one, other| {
-            let distance = |cell: &Cell| model.distance(&point, &Point::of(&cell.workload));
-            distance(one).total_cmp(&distance(other))
+        let nearest = self.cells.iter().min_by(|left, right| {
+            let distance =
+                |cell: &Cell| model.distance(&point, &Point::from_workload(&cell.workload));
+            distance(left).total_cmp(&distance(right))
         });
-        let nearest = nearest.ok_or(OutOfRange::TooFewCells(0))?;
+        let nearest = nearest.ok_or(PredictionError::TooFewCells(0))?;
         Ok(Prediction {
             records_per_s: Interval {
                 median,
@@ -117,12 +122,12 @@ impl Calibration {
                 high: median * (1.0 + error),
             },
             nearest: nearest.workload,
-            nearest_records_per_s: model.records_per_s(&Point::of(&nearest.workload)),
+            nearest_records_per_s: model.records_per_s(&Point::from_workload(&nearest.workload)),
             limited_by: nearest.limited_by.clone(),
         })
     }
 
-    /// Half the width of the cells' own intervals, in the middle.
+    /// The median relative half-width of the cells' intervals.
     fn repetition_error(&self) -> f64 {
         let widths = self.cells.iter().map(|cell| {
             let Interval { median, low, high } = cell.records_per_s;
@@ -131,30 +136,32 @@ impl Calibration {
         quantile(widths.collect(), 0.5)
     }
 
-    fn check_range(&self, workload: &Workload) -> Result<(), OutOfRange> {
-        type Part = fn(&Workload) -> f64;
-        let parts: [(&'static str, Part); 6] = [
-            ("bytes of a record", |one| one.record_bytes as f64),
-            ("bytes of a batch", |one| one.batch_bytes as f64),
-            ("records in a batch", |one| Point::of(one).batch_records),
-            ("producers", |one| f64::from(one.producers)),
-            ("partitions", |one| f64::from(one.partitions)),
-            ("partitions that records go to", |one| {
-                Point::of(one).partitions
+    fn check_range(&self, workload: &Workload) -> Result<(), PredictionError> {
+        type Accessor = fn(&Workload) -> f64;
+        let dimensions: [(&'static str, Accessor); 6] = [
+            ("record size in bytes", |load| load.record_bytes as f64),
+            ("batch size in bytes", |load| load.batch_bytes as f64),
+            ("records per batch", |load| {
+                Point::from_workload(load).batch_records
+            }),
+            ("producers", |load| f64::from(load.producers)),
+            ("partitions", |load| f64::from(load.partitions)),
+            ("active partitions", |load| {
+                Point::from_workload(load).partitions
             }),
         ];
-        for (what, part) in parts {
-            let measured = self.cells.iter().map(|cell| part(&cell.workload));
-            let (least, most) = measured.fold((f64::INFINITY, 0.0_f64), |(least, most), value| {
-                (least.min(value), most.max(value))
+        for (dimension, value_of) in dimensions {
+            let measured = self.cells.iter().map(|cell| value_of(&cell.workload));
+            let (min, max) = measured.fold((f64::INFINITY, 0.0_f64), |(min, max), value| {
+                (min.min(value), max.max(value))
             });
-            let asked = part(workload);
-            // Records in a batch are whole numbers, and so is what is asked.
-            if asked < least * (1.0 - 1e-9) || asked > most * (1.0 + 1e-9) {
-                return Err(OutOfRange::Unmeasured {
-                    what,
-                    asked,
-                    measured: (least, most),
+            let requested = value_of(workload);
+            // The tolerance only absorbs floating-point rounding error.
+            if requested < min * (1.0 - 1e-9) || requested > max * (1.0 + 1e-9) {
+                return Err(PredictionError::OutOfRange {
+                    dimension,
+                    requested,
+                    measured: (min, max),
                 });
             }
         }
@@ -165,36 +172,38 @@ impl Calibration {
 fn observation(cell: &Cell) -> Option<Observation> {
     let records_per_s = cell.records_per_s.median;
     (records_per_s.is_finite() && records_per_s > 0.0).then(|| Observation {
-        point: Point::of(&cell.workload),
+        point: Point::from_workload(&cell.workload),
         records_per_s,
     })
 }
 
-/// What of a workload decides the cost of its records.
+/// The workload parameters that determine the cost per record.
 #[derive(Clone, Copy, Debug, PartialEq)]
 struct Point {
     record_bytes: f64,
     batch_records: f64,
     producers: f64,
-    /// Partitions that get records: with few keys not all of them do.
+    /// Expected number of partitions that receive records. With few keys, some partitions stay
+    /// idle.
     partitions: f64,
 }
 
 impl Point {
-    /// Bytes of a batch's own header.
-    const BATCH_HEAD_BYTES: u64 = 61;
-    /// Bytes that a record has beside its value, about.
-    const RECORD_HEAD_BYTES: u64 = 10;
-    /// Bytes of the keys that the load has.
+    const BATCH_HEADER_BYTES: u64 = 61;
+    /// Approximate encoded size of a record without its key and value.
+    const RECORD_OVERHEAD_BYTES: u64 = 10;
+    /// Size of the keys that the load generator uses.
     const KEY_BYTES: u64 = 16;
 
-    fn of(workload: &Workload) -> Self {
-        let of_records = workload.batch_bytes.saturating_sub(Self::BATCH_HEAD_BYTES);
+    fn from_workload(workload: &Workload) -> Self {
+        let payload_bytes = workload
+            .batch_bytes
+            .saturating_sub(Self::BATCH_HEADER_BYTES);
         let key_bytes = Self::KEY_BYTES * u64::from(workload.keys > 0);
-        let record_bytes = workload.record_bytes + key_bytes + Self::RECORD_HEAD_BYTES;
-        let batch_records = of_records / record_bytes;
+        let record_bytes = workload.record_bytes + key_bytes + Self::RECORD_OVERHEAD_BYTES;
+        let batch_records = payload_bytes / record_bytes;
         let partitions = f64::from(workload.partitions.max(1));
-        let missed = match workload.keys {
+        let idle_fraction = match workload.keys {
             0 => 0.0,
             keys => (1.0 - 1.0 / partitions).powf(keys as f64),
         };
@@ -202,15 +211,15 @@ impl Point {
             record_bytes: workload.record_bytes as f64,
             batch_records: batch_records.max(1) as f64,
             producers: f64::from(workload.producers.max(1)),
-            partitions: (partitions * (1.0 - missed)).max(1.0),
+            partitions: (partitions * (1.0 - idle_fraction)).max(1.0),
         }
     }
 }
 
-/// The value below which this share of all lies; 0 of none.
-fn quantile(mut values: Vec<f64>, share: f64) -> f64 {
+/// Returns the quantile at `fraction`, or 0 if `values` is empty.
+fn quantile(mut values: Vec<f64>, fraction: f64) -> f64 {
     values.sort_by(f64::total_cmp);
     let last = values.len().saturating_sub(1);
-    let at = (last as f64 * share).round() as usize;
-    values.get(at).copied().unwrap_or(0.0)
+    let index = (last as f64 * fraction).round() as usize;
+    values.get(index).copied().unwrap_or(0.0)
 }

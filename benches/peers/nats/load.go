@@ -17,16 +17,16 @@ import (
 )
 
 const (
-	// How long records that were due before the end are still sent and awaited.
+	// Time allowed after the run ends to send scheduled records and receive their acks.
 	grace = 10 * time.Second
-	// Latencies up to an hour in microseconds, to three digits.
+	// The histogram covers up to one hour, in microseconds, with three significant digits.
 	latencyUsMax = 3_600_000_000
 	digits       = 3
-	// What the kernel counts CPU time in.
+	// USER_HZ, the unit of CPU time in /proc.
 	ticksPerS = 100
 )
 
-// When a load begins, is measured and ends. A record carries when it was due, since `start`, in its first eight bytes.
+// times is the schedule of a run. A record's first eight bytes hold its scheduled send time relative to start.
 type times struct{ start, measuredFrom, end time.Time }
 
 func (t *times) isMeasured(at time.Time) bool { return !at.Before(t.measuredFrom) && at.Before(t.end) }
@@ -35,8 +35,8 @@ func (t *times) due(record []byte) time.Time {
 	return t.start.Add(time.Duration(binary.LittleEndian.Uint64(record)))
 }
 
-// What was found, by several goroutines.
-type figures struct {
+// stats collects results from several goroutines.
+type stats struct {
 	sync.Mutex
 	latencies  *hdrhistogram.Histogram
 	records    int64
@@ -44,21 +44,21 @@ type figures struct {
 	firstError string
 }
 
-func newFigures() *figures {
-	return &figures{latencies: hdrhistogram.New(1, latencyUsMax, digits)}
+func newStats() *stats {
+	return &stats{latencies: hdrhistogram.New(1, latencyUsMax, digits)}
 }
 
-func (f *figures) fail(what string, records int64) {
+func (f *stats) fail(message string, records int64) {
 	f.Lock()
 	defer f.Unlock()
 	f.errors += records
 	if f.firstError == "" {
-		f.firstError = what
+		f.firstError = message
 	}
 }
 
-// Counts a record that was due then and has arrived now.
-func (f *figures) arrived(t *times, due time.Time, isScheduled bool) {
+// arrived counts a record and measures its latency from the scheduled send time.
+func (f *stats) arrived(t *times, due time.Time, isScheduled bool) {
 	now := time.Now()
 	f.Lock()
 	defer f.Unlock()
@@ -70,20 +70,20 @@ func (f *figures) arrived(t *times, due time.Time, isScheduled bool) {
 	}
 }
 
-func (f *figures) summary() map[string]int64 {
+func (f *stats) summary() map[string]int64 {
 	at := f.latencies.ValueAtQuantile
 	return map[string]int64{"p50": at(50), "p99": at(99), "p999": at(99.9), "max": f.latencies.Max()}
 }
 
 func publish(a *arguments) (any, error) { return load(a, nil) }
 
-// Publishes, and reads what is published in this process.
+// roundTrip publishes and consumes in one process to measure end-to-end latency.
 func roundTrip(a *arguments) (any, error) {
 	consumers, err := a.consumers(jetstream.DeliverNewPolicy)
 	if err != nil {
 		return nil, err
 	}
-	seen := newFigures()
+	seen := newStats()
 	var measured atomic.Pointer[times]
 	for _, consumer := range consumers {
 		consuming, err := consumer.Consume(func(message jetstream.Msg) {
@@ -96,30 +96,30 @@ func roundTrip(a *arguments) (any, error) {
 		}
 		defer consuming.Stop()
 	}
-	found, err := load(a, &measured)
+	result, err := load(a, &measured)
 	if err != nil {
 		return nil, err
 	}
-	seenOf := func() int64 { seen.Lock(); defer seen.Unlock(); return seen.latencies.TotalCount() }
-	acknowledged := found["acknowledged_measured"].(int64)
-	for giveUp := time.Now().Add(grace); seenOf() < acknowledged && time.Now().Before(giveUp); {
+	seenCount := func() int64 { seen.Lock(); defer seen.Unlock(); return seen.latencies.TotalCount() }
+	acknowledged := result["acknowledged_measured"].(int64)
+	for deadline := time.Now().Add(grace); seenCount() < acknowledged && time.Now().Before(deadline); {
 		time.Sleep(time.Millisecond)
 	}
 	seen.Lock()
 	defer seen.Unlock()
-	found["round_trip_us"] = seen.summary()
-	found["unseen_records"] = max(acknowledged-seen.latencies.TotalCount(), 0)
-	return found, nil
+	result["round_trip_us"] = seen.summary()
+	result["unseen_records"] = max(acknowledged-seen.latencies.TotalCount(), 0)
+	return result, nil
 }
 
-// Runs the producers; whoever reads is told of the times before the first record.
+// load runs the producers. If reader is not nil, it receives the schedule before the first record is sent.
 func load(a *arguments, reader *atomic.Pointer[times]) (map[string]any, error) {
 	servers, err := watch(a.brokerPids)
 	if err != nil {
 		return nil, err
 	}
 	var t times
-	all := newFigures()
+	all := newStats()
 	producers := make([]*producer, a.producers)
 	for index := range producers {
 		if producers[index], err = newProducer(a, &t, all, index); err != nil {
@@ -133,8 +133,8 @@ func load(a *arguments, reader *atomic.Pointer[times]) (map[string]any, error) {
 		reader.Store(&t)
 	}
 	var running sync.WaitGroup
-	for _, one := range producers {
-		running.Go(one.run)
+	for _, p := range producers {
+		running.Go(p.run)
 	}
 	time.Sleep(time.Until(t.measuredFrom))
 	cpuBefore, ownBefore := servers.cpuS(), ownCPUS()
@@ -153,34 +153,34 @@ func load(a *arguments, reader *atomic.Pointer[times]) (map[string]any, error) {
 		"scheduled_records_per_s": a.rate, "seconds": seconds, "records": all.records,
 		"records_per_s": float64(all.records) / seconds, "mb_per_s": mb / seconds, "ack_us": all.summary(),
 		"errors": all.errors, "first_error": all.firstError, "acknowledged_measured": all.latencies.TotalCount(),
-		"durability":          "three replicas, each synced before it acknowledges; a majority of them",
+		"durability":          "synced on a majority of three replicas",
 		"broker_cpu_s_per_gb": cpuS / (mb / 1e3), "broker_rss_mb": rssMB, "generator_cpu_s": ownS,
 	}, nil
 }
 
-// One producer: one connection, records to its streams in turn.
+// producer publishes to the streams round-robin over one connection.
 type producer struct {
 	*arguments
-	times   *times
-	figures *figures
-	js      jetstream.JetStream
-	next    int
-	// Holds an entry for each record without an answer.
-	room chan struct{}
+	times *times
+	stats *stats
+	js    jetstream.JetStream
+	next  int
+	// Semaphore with one entry per unacknowledged record.
+	pending chan struct{}
 }
 
-func newProducer(a *arguments, t *times, all *figures, index int) (*producer, error) {
-	p := &producer{arguments: a, times: t, figures: all, next: index * a.partitions / a.producers}
-	p.room = make(chan struct{}, a.inFlight)
+func newProducer(a *arguments, t *times, all *stats, index int) (*producer, error) {
+	p := &producer{arguments: a, times: t, stats: all, next: index * a.partitions / a.producers}
+	p.pending = make(chan struct{}, a.inFlight)
 	acknowledged := func(_ jetstream.JetStream, message *nats.Msg, _ *jetstream.PubAck) {
 		all.arrived(t, t.due(message.Data), a.rate > 0)
-		<-p.room
+		<-p.pending
 	}
 	failed := func(_ jetstream.JetStream, _ *nats.Msg, err error) {
 		all.fail(err.Error(), 1)
-		<-p.room
+		<-p.pending
 	}
-	// The producer keeps to its room itself, so the client's own bound is never met.
+	// The producer limits in-flight records itself, so the client's limit is never reached.
 	var err error
 	p.js, err = a.connect(jetstream.WithPublishAsyncAckHandler(acknowledged), jetstream.WithPublishAsyncErrHandler(failed),
 		jetstream.WithPublishAsyncMaxPending(2*a.inFlight))
@@ -188,9 +188,9 @@ func newProducer(a *arguments, t *times, all *figures, index int) (*producer, er
 }
 
 func (p *producer) run() {
-	giveUp := p.times.end.Add(grace)
-	patience := time.NewTimer(time.Until(giveUp))
-	defer patience.Stop()
+	deadline := p.times.end.Add(grace)
+	timeout := time.NewTimer(time.Until(deadline))
+	defer timeout.Stop()
 	var sent int64
 	for ; ; sent++ {
 		due := time.Now()
@@ -202,10 +202,10 @@ func (p *producer) run() {
 			break
 		}
 		select {
-		case p.room <- struct{}{}:
-		case <-patience.C:
+		case p.pending <- struct{}{}:
+		case <-timeout.C:
 			scheduled := int64(p.times.end.Sub(p.times.start).Seconds() * p.rate / float64(p.producers))
-			p.figures.fail("records could not be sent in time", max(scheduled-sent, 0))
+			p.stats.fail("records could not be sent in time", max(scheduled-sent, 0))
 			return
 		}
 		if p.rate == 0 {
@@ -213,11 +213,11 @@ func (p *producer) run() {
 		}
 		p.send(due)
 	}
-	for len(p.room) > 0 && time.Now().Before(giveUp) {
+	for len(p.pending) > 0 && time.Now().Before(deadline) {
 		time.Sleep(time.Millisecond)
 	}
-	if lost := len(p.room); lost > 0 {
-		p.figures.fail("records had no answer", int64(lost))
+	if lost := len(p.pending); lost > 0 {
+		p.stats.fail("records were not acknowledged", int64(lost))
 	}
 }
 
@@ -227,8 +227,8 @@ func (p *producer) send(due time.Time) {
 	subject := p.stream(p.next)
 	p.next = (p.next + 1) % p.partitions
 	if _, err := p.js.PublishAsync(subject, record); err != nil {
-		p.figures.fail(err.Error(), 1)
-		<-p.room
+		p.stats.fail(err.Error(), 1)
+		<-p.pending
 	}
 }
 
@@ -236,7 +236,7 @@ func (p processes) cpuS() float64 {
 	var ticks float64
 	for _, pid := range p {
 		text, _ := os.ReadFile("/proc/" + pid + "/stat")
-		// Counted behind the name, which may hold anything.
+		// Skip the command name, which may contain spaces and parentheses.
 		fields := strings.Fields(string(text[strings.LastIndexByte(string(text), ')')+1:]))
 		for _, field := range fields[min(11, len(fields)):min(13, len(fields))] {
 			count, _ := strconv.ParseFloat(field, 64)

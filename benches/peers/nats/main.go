@@ -1,6 +1,6 @@
-// The load of `corelog bench` for NATS JetStream, through its official client: the same schedules, the same way to count
-// latencies, the same fields. It differs in two things: records go out one by one, since the client has no batches, and
-// partitions are streams, each with its own group of replicas.
+// Command nats is the equivalent of `corelog bench` for NATS JetStream, built on the official client. It uses the same
+// schedules, latency accounting and output fields. Records are sent individually because the client does not batch, and
+// each partition is a stream with its own replica group.
 package main
 
 import (
@@ -19,7 +19,7 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 )
 
-// Arguments are those of `corelog bench` where there is the same thing.
+// arguments mirrors the flags of `corelog bench`.
 type arguments struct {
 	bootstrap     string
 	topic         string
@@ -40,29 +40,29 @@ func main() {
 		"failover": failover,
 	}
 	if len(os.Args) < 2 || commands[os.Args[1]] == nil {
-		log.Fatal("give create, delete, publish, round-trip, consume or failover, and --help for its flags")
+		log.Fatal("usage: nats create|delete|publish|round-trip|consume|failover [--help]")
 	}
 	var a arguments
 	flags := flag.NewFlagSet(os.Args[1], flag.ExitOnError)
-	flags.StringVar(&a.bootstrap, "bootstrap", "127.0.0.1:4222", "servers, with commas between them")
-	flags.StringVar(&a.topic, "topic", "load", "what the streams' names begin with")
-	flags.IntVar(&a.partitions, "partitions", 1, "streams")
-	flags.IntVar(&a.producers, "producers", 1, "producers, each with a connection of its own")
-	flags.IntVar(&a.recordBytes, "record-bytes", 1000, "bytes of each record")
-	flags.IntVar(&a.inFlight, "in-flight", 400, "records of each producer that may wait for their acknowledgement")
-	flags.Float64Var(&a.rate, "rate", 0, "records per second of all producers together; 0: as fast as there is room in flight")
-	flags.IntVar(&a.seconds, "seconds", 10, "how long to measure")
-	flags.IntVar(&a.warmUpSeconds, "warm-up-seconds", 2, "how long to publish before that")
-	flags.StringVar(&a.brokerPids, "broker-pid", "", "the servers' processes, with commas between them")
+	flags.StringVar(&a.bootstrap, "bootstrap", "127.0.0.1:4222", "comma-separated server addresses")
+	flags.StringVar(&a.topic, "topic", "load", "stream name prefix")
+	flags.IntVar(&a.partitions, "partitions", 1, "number of streams")
+	flags.IntVar(&a.producers, "producers", 1, "number of producers, one connection each")
+	flags.IntVar(&a.recordBytes, "record-bytes", 1000, "record size in bytes")
+	flags.IntVar(&a.inFlight, "in-flight", 400, "maximum unacknowledged records per producer")
+	flags.Float64Var(&a.rate, "rate", 0, "total records per second; 0 means unlimited")
+	flags.IntVar(&a.seconds, "seconds", 10, "measurement duration")
+	flags.IntVar(&a.warmUpSeconds, "warm-up-seconds", 2, "warm-up duration")
+	flags.StringVar(&a.brokerPids, "broker-pid", "", "comma-separated server PIDs")
 	_ = flags.Parse(os.Args[2:])
 	if a.partitions < 1 || a.producers < 1 || a.recordBytes < 8 || a.inFlight < 1 || a.seconds < 1 || a.rate < 0 {
-		log.Fatal("numbers are above 0, and a record has at least 8 bytes")
+		log.Fatal("counts and --seconds must be positive, --rate must not be negative, and --record-bytes must be at least 8")
 	}
-	found, err := commands[os.Args[1]](&a)
+	result, err := commands[os.Args[1]](&a)
 	if err != nil {
 		log.Fatal(err)
 	}
-	if err := json.NewEncoder(os.Stdout).Encode(found); err != nil {
+	if err := json.NewEncoder(os.Stdout).Encode(result); err != nil {
 		log.Fatal(err)
 	}
 }
@@ -77,7 +77,7 @@ func (a *arguments) connect(options ...jetstream.JetStreamOpt) (jetstream.JetStr
 	return jetstream.New(connection, options...)
 }
 
-// Makes the streams, with three replicas on disk.
+// create creates file-backed streams with three replicas.
 func create(a *arguments) (any, error) {
 	js, err := a.connect()
 	if err != nil {
@@ -110,27 +110,27 @@ func remove(a *arguments) (any, error) {
 	return map[string]int{"partitions": a.partitions}, nil
 }
 
-// Servers hear of a new consumer a moment after it was made; what is asked of it before that may be lost.
-const consumerIsKnownAfter = 500 * time.Millisecond
+// A new consumer takes time to propagate to all servers. Requests sent earlier may be lost.
+const consumerPropagationDelay = 500 * time.Millisecond
 
-// One consumer for each stream.
+// consumers creates one consumer per stream.
 func (a *arguments) consumers(from jetstream.DeliverPolicy) ([]jetstream.Consumer, error) {
 	js, err := a.connect()
 	if err != nil {
 		return nil, err
 	}
-	found := make([]jetstream.Consumer, a.partitions)
-	for partition := range found {
+	result := make([]jetstream.Consumer, a.partitions)
+	for partition := range result {
 		config := jetstream.OrderedConsumerConfig{DeliverPolicy: from}
-		if found[partition], err = js.OrderedConsumer(context.Background(), a.stream(partition), config); err != nil {
+		if result[partition], err = js.OrderedConsumer(context.Background(), a.stream(partition), config); err != nil {
 			return nil, fmt.Errorf("reading stream %s: %w", a.stream(partition), err)
 		}
 	}
-	time.Sleep(consumerIsKnownAfter)
-	return found, nil
+	time.Sleep(consumerPropagationDelay)
+	return result, nil
 }
 
-// Reads every stream from its first record to where it ends now.
+// consume reads every stream from its first record to its current end.
 func consume(a *arguments) (any, error) {
 	consumers, err := a.consumers(jetstream.DeliverAllPolicy)
 	if err != nil {
@@ -184,14 +184,14 @@ func read(ctx context.Context, consumer jetstream.Consumer) (records uint64, err
 			return records, err
 		}
 		records++
-		about, err := message.Metadata()
-		if err != nil || about.NumPending == 0 {
+		metadata, err := message.Metadata()
+		if err != nil || metadata.NumPending == 0 {
 			return records, err
 		}
 	}
 }
 
-// Waits for a line, then publishes a record to every stream until all are acknowledged.
+// failover waits for a line on stdin, then publishes one record to every stream and retries until all are acknowledged.
 func failover(a *arguments) (any, error) {
 	js, err := a.connect()
 	if err != nil {
@@ -201,7 +201,7 @@ func failover(a *arguments) (any, error) {
 		var publishers sync.WaitGroup
 		for partition := range a.partitions {
 			publishers.Go(func() {
-				for !isPublished(js, a.stream(partition)) {
+				for !tryPublish(js, a.stream(partition)) {
 					time.Sleep(10 * time.Millisecond)
 				}
 			})
@@ -218,22 +218,22 @@ func failover(a *arguments) (any, error) {
 	return map[string]float64{"seconds": time.Since(start).Seconds()}, nil
 }
 
-func isPublished(js jetstream.JetStream, subject string) bool {
+func tryPublish(js jetstream.JetStream, subject string) bool {
 	ctx, cancel := context.WithTimeout(context.Background(), 500*time.Millisecond)
 	defer cancel()
 	_, err := js.Publish(ctx, subject, []byte("after"), jetstream.WithRetryAttempts(0))
 	return err == nil
 }
 
-// The servers' processes, as `/proc` tells of them.
+// processes holds the server PIDs to monitor through /proc.
 type processes []string
 
 func watch(pids string) (processes, error) {
-	found := processes(strings.FieldsFunc(pids, func(one rune) bool { return one == ',' }))
-	for _, pid := range found {
+	result := processes(strings.FieldsFunc(pids, func(r rune) bool { return r == ',' }))
+	for _, pid := range result {
 		if _, err := os.Stat("/proc/" + pid); err != nil {
 			return nil, fmt.Errorf("process %s (--broker-pid): %w", pid, err)
 		}
 	}
-	return found, nil
+	return result, nil
 }

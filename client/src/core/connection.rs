@@ -1,10 +1,10 @@
-//! One connection to a broker: requests to bytes, bytes to answers.
+//! Request encoding, response framing and correlation for one broker connection.
 //!
 //! Invariants:
-//! 1. Answers come in the order of their requests; one out of order ends the connection, since nothing that
-//!    follows can be trusted.
-//! 2. At most [`ConnectionSettings::requests_in_flight_max`] requests wait for their answers.
-//! 3. The length of a frame is checked against [`ConnectionSettings::frame_bytes_max`] before memory is
+//! 1. Responses arrive in request order. An out-of-order response is fatal to the connection,
+//!    because the rest of the stream cannot be trusted.
+//! 2. At most [`ConnectionSettings::requests_in_flight_max`] requests are in flight.
+//! 3. A frame's length is checked against [`ConnectionSettings::frame_bytes_max`] before memory is
 //!    reserved for it.
 
 use std::collections::VecDeque;
@@ -20,25 +20,25 @@ use corelog_wire::{
     Request, WireString,
 };
 
-use super::versions::ServedVersions;
+use super::versions::SupportedVersions;
 
-/// Default for the largest frame accepted, in bytes: a fetch answer of 64 MiB and what stands around it.
+/// Default maximum frame size in bytes: 64 MiB of fetched records plus protocol overhead.
 pub const FRAME_BYTES_MAX: usize = (64 << 20) + (1 << 20);
 
-/// Room offered to one read, in bytes.
+/// Minimum space reserved when the read buffer grows, in bytes.
 const READ_BYTES: usize = 64 << 10;
-/// The version of ApiVersions that is tried first; every broker answers it, older ones in version 0.
+/// The ApiVersions version tried first. Brokers that do not support it respond in version 0.
 const API_VERSIONS_VERSION: i16 = 3;
 const FRAME_PREFIX_BYTES: usize = 4;
 
-/// How a connection behaves.
+/// Settings of a broker connection.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ConnectionSettings {
-    /// The client's name for itself, for the broker's logs and quotas.
+    /// The client id, which brokers use for logging and quotas.
     pub client_id: WireString,
-    /// Most requests that wait for their answers.
+    /// Maximum number of in-flight requests.
     pub requests_in_flight_max: usize,
-    /// Largest answer accepted, in bytes.
+    /// Maximum response size in bytes.
     pub frame_bytes_max: usize,
 }
 
@@ -52,48 +52,48 @@ impl Default for ConnectionSettings {
     }
 }
 
-/// Why a connection refused a request or must be closed.
+/// A protocol error on a broker connection.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ConnectionError {
-    /// Too many requests wait for their answers: take answers first. The connection is as before.
+    /// The in-flight request limit is reached. The connection remains usable; read responses first.
     Full {
         /// The limit.
         requests_in_flight_max: usize,
     },
-    /// The versions are not known yet: [`Connection::hello`] comes first.
-    NoVersions,
-    /// The broker does not serve the request in a version that this client writes.
-    NotServed {
-        /// The request.
+    /// API versions have not been negotiated. Call [`Connection::start_handshake`] first.
+    VersionsUnknown,
+    /// The broker and the client have no version of this API in common.
+    UnsupportedApi {
+        /// The API of the request.
         api: ApiKey,
-        /// Lowest and highest version that the broker serves, if any.
-        served: Option<(i16, i16)>,
+        /// The minimum and maximum versions that the broker supports, if any.
+        supported: Option<(i16, i16)>,
     },
-    /// The request cannot be written.
+    /// The request could not be encoded.
     Encode {
-        /// The request.
+        /// The API of the request.
         api: ApiKey,
-        /// Why.
+        /// The underlying error.
         error: EncodeError,
     },
-    /// A frame length out of bounds. The connection must be closed.
+    /// A frame length is out of bounds. The connection must be closed.
     Frame(FrameError),
-    /// An answer that cannot be read. The connection must be closed.
+    /// A response could not be decoded. The connection must be closed.
     Decode {
-        /// What it answers.
+        /// The API of the response.
         api: ApiKey,
-        /// Why.
+        /// The underlying error.
         error: DecodeError,
     },
-    /// An answer to nothing that was asked, or out of order. The connection must be closed.
+    /// A response is unsolicited or out of order. The connection must be closed.
     OutOfOrder {
-        /// The correlation id that the answer carries.
+        /// The correlation id of the response.
         received: i32,
-        /// The one that is due.
+        /// The correlation id of the oldest in-flight request, if any.
         expected: Option<i32>,
     },
-    /// The broker refused to tell its versions.
-    VersionsRefused(ErrorCode),
+    /// The broker rejected the ApiVersions request.
+    VersionsRejected(ErrorCode),
 }
 
 impl fmt::Display for ConnectionError {
@@ -103,41 +103,51 @@ impl fmt::Display for ConnectionError {
                 requests_in_flight_max,
             } => write!(
                 f,
-                "{requests_in_flight_max} requests wait for their answers already; take answers first"
+                "limit of {requests_in_flight_max} in-flight requests reached; read responses \
+                 before sending more"
             ),
-            Self::NoVersions => {
-                f.write_str("the broker's versions are not known yet; say hello first")
+            Self::VersionsUnknown => {
+                f.write_str("API versions are not negotiated yet; complete the handshake first")
             }
-            Self::NotServed { api, served: None } => write!(
-                f,
-                "the broker does not serve {}; use a broker that does",
-                api.name()
-            ),
-            Self::NotServed {
+            Self::UnsupportedApi {
                 api,
-                served: Some((min, max)),
+                supported: None,
             } => write!(
                 f,
-                "the broker serves {} in versions {min} to {max} and this client writes {} to {}; \
-                 bring both to releases that overlap",
+                "the broker does not support {}; use a broker that does",
+                api.name()
+            ),
+            Self::UnsupportedApi {
+                api,
+                supported: Some((min, max)),
+            } => write!(
+                f,
+                "no common version of {}: the broker supports {min} to {max} and the client \
+                 supports {} to {}; upgrade the older side",
                 api.name(),
-                api.versions().built_min,
+                api.versions().supported_min,
                 api.versions().max
             ),
-            Self::Encode { api, error } => write!(f, "{} cannot be written: {error}", api.name()),
+            Self::Encode { api, error } => {
+                write!(f, "failed to encode {} request: {error}", api.name())
+            }
             Self::Frame(error) => write!(
                 f,
-                "{error}; is this the port of a Kafka listener (9092 by default, not that of HTTP), without TLS?"
+                "{error}; check that the port is a Kafka listener (9092 by default), not HTTP, \
+                 and whether it requires TLS"
             ),
             Self::Decode { api, error } => {
-                write!(f, "the answer to {} cannot be read: {error}", api.name())
+                write!(f, "failed to decode {} response: {error}", api.name())
             }
             Self::OutOfOrder { received, expected } => match expected {
-                Some(expected) => write!(f, "answer {received} came where {expected} was due"),
-                None => write!(f, "answer {received} came to nothing that was asked"),
+                Some(expected) => write!(
+                    f,
+                    "response has correlation id {received}, expected {expected}"
+                ),
+                None => write!(f, "unsolicited response with correlation id {received}"),
             },
-            Self::VersionsRefused(code) => {
-                write!(f, "the broker did not tell its versions: {code}")
+            Self::VersionsRejected(code) => {
+                write!(f, "ApiVersions request failed: {code}")
             }
         }
     }
@@ -145,7 +155,7 @@ impl fmt::Display for ConnectionError {
 
 impl std::error::Error for ConnectionError {}
 
-/// Names a request of one connection.
+/// The correlation id of a request on one connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct RequestId(pub i32);
 
@@ -156,35 +166,39 @@ struct InFlight {
     version: i16,
 }
 
-/// An answer, not read yet.
+/// A response that has been matched to its request but not decoded.
 #[derive(Clone, Debug)]
-pub struct Answer {
-    /// What it answers.
+pub struct ResponseFrame {
+    /// The id of the request.
     pub request: RequestId,
     /// The API.
     pub api: ApiKey,
-    /// The version that was asked in.
+    /// The API version of the request.
     pub version: i16,
     frame: Bytes,
 }
 
-impl Answer {
-    /// Reads it as the answer to an `R`.
+impl ResponseFrame {
+    /// Decodes the frame as the response to a request of type `R`.
     ///
     /// # Errors
-    /// [`ConnectionError::Decode`].
+    /// [`ConnectionError::Decode`] if the response is malformed.
     ///
     /// # Panics
-    /// If the request was not an `R`.
+    /// If the request was not of type `R`.
     pub fn decode<R: Request>(self) -> Result<R::Response, ConnectionError> {
-        assert_eq!(self.api, R::API, "an answer is read as what was asked");
+        assert_eq!(
+            self.api,
+            R::API,
+            "response type must match the request's API"
+        );
         decode_response::<R>(self.frame, self.version, DecodeLimits::RESPONSE)
             .map(|(_, response)| response)
             .map_err(|error| ConnectionError::Decode { api: R::API, error })
     }
 }
 
-/// One connection.
+/// The protocol state of one broker connection.
 ///
 /// ```no_run
 /// use corelog_client::core::{Connection, ConnectionSettings};
@@ -194,13 +208,13 @@ impl Answer {
 ///
 /// # fn main() -> Result<(), Box<dyn std::error::Error>> {
 /// let mut connection = Connection::new(ConnectionSettings::default());
-/// write(&connection.hello()?);
+/// write(&connection.start_handshake()?);
 /// loop {
-///     read(connection.room());
-///     if let Some(answer) = connection.next_answer()? {
-///         match connection.take_versions(answer)? {
+///     read(connection.read_buffer());
+///     if let Some(response) = connection.next_response()? {
+///         match connection.on_api_versions(response)? {
 ///             None => break,
-///             Some(again) => write(&again),
+///             Some(fallback) => write(&fallback),
 ///         }
 ///     }
 /// }
@@ -213,87 +227,93 @@ impl Answer {
 #[derive(Debug)]
 pub struct Connection {
     settings: ConnectionSettings,
-    versions: Option<ServedVersions>,
-    correlation_id_next: i32,
+    versions: Option<SupportedVersions>,
+    next_correlation_id: i32,
     in_flight: VecDeque<InFlight>,
     received: BytesMut,
 }
 
 impl Connection {
-    /// A connection on which nothing has been said.
+    /// Creates the state for a new connection, before the handshake.
     pub fn new(settings: ConnectionSettings) -> Self {
         Self {
             settings,
             versions: None,
-            correlation_id_next: 0,
+            next_correlation_id: 0,
             in_flight: VecDeque::new(),
             received: BytesMut::new(),
         }
     }
 
-    /// The first request: which versions does the broker serve?
+    /// Encodes the ApiVersions request, which must be sent first.
     ///
     /// # Errors
     /// [`ConnectionError::Full`] or [`ConnectionError::Encode`].
-    pub fn hello(&mut self) -> Result<EncodedBytes, ConnectionError> {
-        self.ask_versions(API_VERSIONS_VERSION)
+    pub fn start_handshake(&mut self) -> Result<EncodedBytes, ConnectionError> {
+        self.request_api_versions(API_VERSIONS_VERSION)
     }
 
-    /// Takes the answer to [`Connection::hello`]. `Some`: the broker is older; this goes out, and its answer
-    /// comes here again.
+    /// Handles the response to [`Connection::start_handshake`]. Returns `None` when the handshake
+    /// is complete. For an older broker it returns a version 0 request; send it and pass its
+    /// response to this method.
     ///
     /// # Errors
-    /// An answer that cannot be read, or a refusal.
-    pub fn take_versions(
+    /// [`ConnectionError::Decode`] or [`ConnectionError::VersionsRejected`].
+    pub fn on_api_versions(
         &mut self,
-        answer: Answer,
+        frame: ResponseFrame,
     ) -> Result<Option<EncodedBytes>, ConnectionError> {
         let api = ApiKey::ApiVersions;
-        let asked = answer.version;
+        let version = frame.version;
         let (_, response) =
-            decode_api_versions_response(answer.frame, asked, DecodeLimits::RESPONSE)
+            decode_api_versions_response(frame.frame, version, DecodeLimits::RESPONSE)
                 .map_err(|error| ConnectionError::Decode { api, error })?;
         match response.error_code {
             ErrorCode::NONE => {
-                self.versions = Some(ServedVersions::from_response(&response));
+                self.versions = Some(SupportedVersions::from_response(&response));
                 Ok(None)
             }
-            ErrorCode::UNSUPPORTED_VERSION if asked > 0 => self.ask_versions(0).map(Some),
-            code => Err(ConnectionError::VersionsRefused(code)),
+            ErrorCode::UNSUPPORTED_VERSION if version > 0 => self.request_api_versions(0).map(Some),
+            code => Err(ConnectionError::VersionsRejected(code)),
         }
     }
 
-    /// What the broker serves, once it is known.
-    pub fn versions(&self) -> Option<&ServedVersions> {
+    /// The API versions that the broker supports, or `None` before the handshake completes.
+    pub fn versions(&self) -> Option<&SupportedVersions> {
         self.versions.as_ref()
     }
 
-    /// Whether another request may go out.
+    /// Whether the in-flight limit allows another request.
     pub fn can_send(&self) -> bool {
         self.in_flight.len() < self.settings.requests_in_flight_max
     }
 
-    /// Requests that wait for their answers.
+    /// The number of requests awaiting a response.
     pub fn requests_in_flight(&self) -> usize {
         self.in_flight.len()
     }
 
-    /// Writes a request in the highest version that both sides have. Record bytes are not copied.
+    /// Encodes a request in the highest version that both sides support. Record bytes are not
+    /// copied.
     ///
     /// # Errors
-    /// See [`ConnectionError`]; the connection is then as before.
+    /// See [`ConnectionError`]. An error leaves the connection unchanged.
     pub fn request<R: Request>(
         &mut self,
         request: &R,
     ) -> Result<(RequestId, EncodedBytes), ConnectionError> {
-        let versions = self.versions.as_ref().ok_or(ConnectionError::NoVersions)?;
+        let versions = self
+            .versions
+            .as_ref()
+            .ok_or(ConnectionError::VersionsUnknown)?;
         let version = versions.choose_up_to(R::API, request.version_max())?;
-        self.write(version, request)
+        self.encode(version, request)
     }
 
-    /// Where received bytes go: append to it, then call [`Connection::next_answer`]. It has room for what the
-    /// first frame still lacks, or for a read of the usual size.
-    pub fn room(&mut self) -> &mut BytesMut {
+    /// Returns the receive buffer. Append received bytes, then call [`Connection::next_response`].
+    /// The buffer has spare capacity for the rest of the current frame and grows by at least 64 KiB
+    /// at a time.
+    pub fn read_buffer(&mut self) -> &mut BytesMut {
         let missing_bytes = self
             .received
             .first_chunk::<FRAME_PREFIX_BYTES>()
@@ -308,46 +328,46 @@ impl Connection {
         &mut self.received
     }
 
-    /// The next whole answer, if it has arrived.
+    /// Returns the next complete response, if one is buffered.
     ///
     /// # Errors
-    /// [`ConnectionError::Frame`], [`ConnectionError::Decode`] or [`ConnectionError::OutOfOrder`]; the
-    /// connection must then be closed.
-    pub fn next_answer(&mut self) -> Result<Option<Answer>, ConnectionError> {
+    /// [`ConnectionError::Frame`], [`ConnectionError::Decode`] or [`ConnectionError::OutOfOrder`].
+    /// The connection must then be closed.
+    pub fn next_response(&mut self) -> Result<Option<ResponseFrame>, ConnectionError> {
         let frame = take_frame(&mut self.received, self.settings.frame_bytes_max)
             .map_err(ConnectionError::Frame)?;
         let Some(frame) = frame else {
             return Ok(None);
         };
-        let due = self.in_flight.pop_front();
+        let oldest = self.in_flight.pop_front();
         let received =
             response_correlation_id(&frame).map_err(|error| ConnectionError::Decode {
-                api: due.map_or(ApiKey::ApiVersions, |due| due.api),
+                api: oldest.map_or(ApiKey::ApiVersions, |oldest| oldest.api),
                 error,
             })?;
-        match due {
-            Some(due) if due.id.0 == received => Ok(Some(Answer {
-                request: due.id,
-                api: due.api,
-                version: due.version,
+        match oldest {
+            Some(oldest) if oldest.id.0 == received => Ok(Some(ResponseFrame {
+                request: oldest.id,
+                api: oldest.api,
+                version: oldest.version,
                 frame,
             })),
-            due => Err(ConnectionError::OutOfOrder {
+            oldest => Err(ConnectionError::OutOfOrder {
                 received,
-                expected: due.map(|due| due.id.0),
+                expected: oldest.map(|oldest| oldest.id.0),
             }),
         }
     }
 
-    fn ask_versions(&mut self, version: i16) -> Result<EncodedBytes, ConnectionError> {
+    fn request_api_versions(&mut self, version: i16) -> Result<EncodedBytes, ConnectionError> {
         let request = ApiVersionsRequest {
             client_software_name: WireString::from_static("corelog"),
             client_software_version: WireString::from_static(env!("CARGO_PKG_VERSION")),
         };
-        self.write(version, &request).map(|(_, bytes)| bytes)
+        self.encode(version, &request).map(|(_, bytes)| bytes)
     }
 
-    fn write<R: Request>(
+    fn encode<R: Request>(
         &mut self,
         version: i16,
         request: &R,
@@ -357,11 +377,11 @@ impl Connection {
                 requests_in_flight_max: self.settings.requests_in_flight_max,
             });
         }
-        let id = RequestId(self.correlation_id_next);
+        let id = RequestId(self.next_correlation_id);
         let client_id = Some(self.settings.client_id.clone());
         let bytes = encode_request(id.0, client_id, version, request)
             .map_err(|error| ConnectionError::Encode { api: R::API, error })?;
-        self.correlation_id_next = self.correlation_id_next.wrapping_add(1) & i32::MAX;
+        self.next_correlation_id = self.next_correlation_id.wrapping_add(1) & i32::MAX;
         self.in_flight.push_back(InFlight {
             id,
             api: R::API,
@@ -386,60 +406,65 @@ mod tests {
             frame_bytes_max: 10_000,
             ..ConnectionSettings::default()
         });
-        connection.hello().unwrap();
-        let all = ApiVersionsResponse::advertising(|_| true);
-        receive(&mut connection, encode_response(0, 3, &all).unwrap());
-        let answer = connection.next_answer().unwrap().unwrap();
-        assert!(connection.take_versions(answer).unwrap().is_none());
+        connection.start_handshake().unwrap();
+        let versions = ApiVersionsResponse::advertising(|_| true);
+        receive(&mut connection, encode_response(0, 3, &versions).unwrap());
+        let frame = connection.next_response().unwrap().unwrap();
+        assert!(connection.on_api_versions(frame).unwrap().is_none());
         connection
     }
 
     fn receive(connection: &mut Connection, bytes: EncodedBytes) {
-        connection.room().extend_from_slice(&bytes.into_bytes());
+        connection
+            .read_buffer()
+            .extend_from_slice(&bytes.into_bytes());
     }
 
     #[test]
-    fn an_older_broker_is_asked_again_in_version_0() {
+    fn handshake_falls_back_to_version_0() {
         let mut connection = Connection::new(ConnectionSettings::default());
-        connection.hello().unwrap();
+        connection.start_handshake().unwrap();
         receive(&mut connection, encode_unsupported_api_versions(0).unwrap());
-        let answer = connection.next_answer().unwrap().unwrap();
-        assert!(connection.take_versions(answer).unwrap().is_some());
-        let all = ApiVersionsResponse::advertising(|_| true);
-        receive(&mut connection, encode_response(1, 0, &all).unwrap());
-        let answer = connection.next_answer().unwrap().unwrap();
-        assert!(connection.take_versions(answer).unwrap().is_none());
-        assert!(connection.versions().unwrap().serves(ApiKey::Produce));
+        let frame = connection.next_response().unwrap().unwrap();
+        assert!(connection.on_api_versions(frame).unwrap().is_some());
+        let versions = ApiVersionsResponse::advertising(|_| true);
+        receive(&mut connection, encode_response(1, 0, &versions).unwrap());
+        let frame = connection.next_response().unwrap().unwrap();
+        assert!(connection.on_api_versions(frame).unwrap().is_none());
+        assert!(connection.versions().unwrap().supports(ApiKey::Produce));
     }
 
     #[test]
-    fn requests_before_the_versions_are_known_are_refused() {
+    fn requests_before_handshake_are_rejected() {
         let mut connection = Connection::new(ConnectionSettings::default());
-        let refused = connection.request(&MetadataRequest::default());
-        assert_eq!(refused.unwrap_err(), ConnectionError::NoVersions);
+        let rejected = connection.request(&MetadataRequest::default());
+        assert_eq!(rejected.unwrap_err(), ConnectionError::VersionsUnknown);
     }
 
     #[test]
-    fn requests_beyond_the_bound_are_refused_until_an_answer_is_taken() {
+    fn in_flight_limit_rejects_requests_until_response_is_read() {
         let mut connection = connected();
         let (first, _) = connection.request(&MetadataRequest::default()).unwrap();
         connection.request(&MetadataRequest::default()).unwrap();
         assert!(!connection.can_send());
-        let refused = connection.request(&MetadataRequest::default());
-        assert!(matches!(refused.unwrap_err(), ConnectionError::Full { .. }));
+        let rejected = connection.request(&MetadataRequest::default());
+        assert!(matches!(
+            rejected.unwrap_err(),
+            ConnectionError::Full { .. }
+        ));
         let response = MetadataResponse::default();
         receive(
             &mut connection,
             encode_response(first.0, 13, &response).unwrap(),
         );
-        let answer = connection.next_answer().unwrap().unwrap();
-        assert_eq!(answer.request, first);
-        assert_eq!(answer.decode::<MetadataRequest>().unwrap(), response);
+        let frame = connection.next_response().unwrap().unwrap();
+        assert_eq!(frame.request, first);
+        assert_eq!(frame.decode::<MetadataRequest>().unwrap(), response);
         assert!(connection.can_send());
     }
 
     #[test]
-    fn an_answer_out_of_order_ends_the_connection() {
+    fn out_of_order_response_is_an_error() {
         let mut connection = connected();
         connection.request(&MetadataRequest::default()).unwrap();
         let (second, _) = connection.request(&MetadataRequest::default()).unwrap();
@@ -449,7 +474,7 @@ mod tests {
             encode_response(second.0, 13, &response).unwrap(),
         );
         assert_eq!(
-            connection.next_answer().unwrap_err(),
+            connection.next_response().unwrap_err(),
             ConnectionError::OutOfOrder {
                 received: second.0,
                 expected: Some(second.0 - 1)
@@ -458,31 +483,33 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_to_nothing_ends_the_connection() {
+    fn unsolicited_response_is_an_error() {
         let mut connection = connected();
         receive(
             &mut connection,
             encode_response(9, 13, &MetadataResponse::default()).unwrap(),
         );
         assert!(matches!(
-            connection.next_answer().unwrap_err(),
+            connection.next_response().unwrap_err(),
             ConnectionError::OutOfOrder { expected: None, .. }
         ));
     }
 
     #[test]
-    fn a_frame_above_the_limit_is_refused_and_nothing_is_reserved_for_it() {
+    fn oversized_frame_is_rejected_without_allocating() {
         let mut connection = connected();
-        connection.room().extend_from_slice(&i32::MAX.to_be_bytes());
-        assert!(connection.room().capacity() < 1 << 20);
+        connection
+            .read_buffer()
+            .extend_from_slice(&i32::MAX.to_be_bytes());
+        assert!(connection.read_buffer().capacity() < 1 << 20);
         assert!(matches!(
-            connection.next_answer().unwrap_err(),
+            connection.next_response().unwrap_err(),
             ConnectionError::Frame(FrameError::TooLong { .. })
         ));
     }
 
     #[test]
-    fn answers_arrive_whole_however_they_are_cut() {
+    fn fragmented_responses_are_reassembled() {
         let mut connection = connected();
         let response = MetadataResponse::default();
         let mut stream = Vec::new();
@@ -490,11 +517,11 @@ mod tests {
             let (id, _) = connection.request(&MetadataRequest::default()).unwrap();
             stream.extend(encode_response(id.0, 13, &response).unwrap().into_bytes());
         }
-        let mut answers = 0;
+        let mut response_count = 0;
         for byte in stream {
-            connection.room().extend_from_slice(&[byte]);
-            answers += usize::from(connection.next_answer().unwrap().is_some());
+            connection.read_buffer().extend_from_slice(&[byte]);
+            response_count += usize::from(connection.next_response().unwrap().is_some());
         }
-        assert_eq!(answers, 2);
+        assert_eq!(response_count, 2);
     }
 }

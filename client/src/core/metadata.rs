@@ -1,19 +1,19 @@
-//! What is known of brokers, topics and leaders.
+//! The client's cache of broker, topic and partition metadata.
 //!
-//! Invariant: only topics that were asked for are kept, so the size follows the caller's own interest.
+//! Invariant: only requested topics are cached, so the caller controls the size of the cache.
 
 use std::collections::BTreeMap;
 
 use corelog_wire::{ErrorCode, MetadataRequest, MetadataRequestTopic, MetadataResponse, Uuid};
 
-/// Where a broker listens.
+/// The advertised address of a broker.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BrokerAddress {
     /// Host name or address.
     pub host: String,
     /// Port.
     pub port: u16,
-    /// Rack or zone, where the broker tells it.
+    /// Rack or zone, if the broker reports one.
     pub rack: Option<String>,
 }
 
@@ -28,35 +28,35 @@ impl BrokerAddress {
     }
 }
 
-/// One partition.
+/// Metadata of a partition.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PartitionMetadata {
-    /// The broker that leads it, if one does.
+    /// The broker id of the leader, if there is one.
     pub leader: Option<i32>,
     /// The leader's epoch; -1 if unknown.
     pub leader_epoch: i32,
     /// Brokers that hold a replica.
     pub replicas: Vec<i32>,
-    /// Those of them that are in sync.
+    /// Brokers that hold an in-sync replica.
     pub in_sync_replicas: Vec<i32>,
-    /// What the broker says of it.
+    /// The partition's error code in the Metadata response.
     pub error: ErrorCode,
 }
 
-/// One topic.
+/// Metadata of a topic.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TopicMetadata {
-    /// Its unique id; zero from brokers that have none.
+    /// The topic id; zero if the broker does not support topic ids.
     pub id: Uuid,
-    /// What the broker says of it.
+    /// The topic's error code in the Metadata response.
     pub error: ErrorCode,
-    /// Whether it belongs to the broker.
+    /// Whether this is an internal topic.
     pub is_internal: bool,
-    /// Its partitions.
+    /// The partitions by index.
     pub partitions: BTreeMap<i32, PartitionMetadata>,
 }
 
-/// Brokers, topics and leaders as last told.
+/// Cached cluster metadata.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Metadata {
     brokers: BTreeMap<i32, BrokerAddress>,
@@ -66,7 +66,7 @@ pub struct Metadata {
 }
 
 impl Metadata {
-    /// The request for these topics; `None` asks for all.
+    /// Builds a Metadata request for `topics`, or for all topics if `None`.
     pub fn request(topics: Option<&[&str]>, allow_auto_topic_creation: bool) -> MetadataRequest {
         let topics = topics.map(|names| {
             let topic = |name: &&str| MetadataRequestTopic {
@@ -82,9 +82,9 @@ impl Metadata {
         }
     }
 
-    /// Takes an answer: brokers are replaced, and the topics that it names. One that does not exist is
-    /// forgotten. A partition's leader of an earlier epoch than the known one is old news, from a broker that has not
-    /// heard yet, and changes nothing.
+    /// Applies a Metadata response. Replaces the broker list and the topics in the response, and
+    /// evicts topics that do not exist. Partition metadata with an older leader epoch than the
+    /// cached one comes from a lagging broker and is ignored.
     pub fn apply(&mut self, response: &MetadataResponse) {
         if !response.brokers.is_empty() {
             self.brokers = response
@@ -108,19 +108,19 @@ impl Metadata {
                 self.topics.remove(name.as_str());
                 continue;
             }
-            let known = self.topics.remove(name.as_str());
-            let mut known = known
-                .filter(|known| known.id == topic.topic_id)
-                .map_or(BTreeMap::new(), |known| known.partitions);
+            let cached = self.topics.remove(name.as_str());
+            let mut cached = cached
+                .filter(|cached| cached.id == topic.topic_id)
+                .map_or(BTreeMap::new(), |cached| cached.partitions);
             let partitions = topic
                 .partitions
                 .iter()
                 .map(|partition| {
-                    let known = known.remove(&partition.partition_index);
-                    if let Some(known) = known
-                        && (0..known.leader_epoch).contains(&partition.leader_epoch)
+                    let cached = cached.remove(&partition.partition_index);
+                    if let Some(cached) = cached
+                        && (0..cached.leader_epoch).contains(&partition.leader_epoch)
                     {
-                        return (partition.partition_index, known);
+                        return (partition.partition_index, cached);
                     }
                     let metadata = PartitionMetadata {
                         leader: Some(partition.leader_id).filter(|id| *id >= 0),
@@ -147,17 +147,17 @@ impl Metadata {
         &self.brokers
     }
 
-    /// Where this broker listens.
+    /// The address of a broker, if it is known.
     pub fn broker(&self, id: i32) -> Option<&BrokerAddress> {
         self.brokers.get(&id)
     }
 
-    /// The broker that administration goes to, if the answer named one.
+    /// The broker id of the controller, if the last response included one.
     pub fn controller(&self) -> Option<i32> {
         self.controller
     }
 
-    /// The cluster's name for itself.
+    /// The cluster id, if the broker reports one.
     pub fn cluster_id(&self) -> Option<&str> {
         self.cluster_id.as_deref()
     }
@@ -172,20 +172,20 @@ impl Metadata {
         self.topics.get(name)
     }
 
-    /// How many partitions a topic has, if it is known and has any.
+    /// The partition count of a topic; `None` if the topic is unknown or has no partitions.
     pub fn partition_count(&self, topic: &str) -> Option<std::num::NonZeroU32> {
         let partitions = self.topics.get(topic)?.partitions.len();
         std::num::NonZeroU32::new(u32::try_from(partitions).ok()?)
     }
 
-    /// The leader of a partition, if it is known and its address too.
+    /// The leader of a partition, if both its id and its address are known.
     pub fn leader(&self, topic: &str, partition: i32) -> Option<i32> {
         let partition = self.topics.get(topic)?.partitions.get(&partition)?;
         partition.leader.filter(|id| self.brokers.contains_key(id))
     }
 
-    /// The epoch of a partition's leader; -1 if unknown. Requests carry it, so that a broker refuses whoever has old
-    /// news of the leader, or newer than its own (KIP-320).
+    /// The leader epoch of a partition; -1 if unknown. Requests include it so that the broker can
+    /// detect stale metadata on either side (KIP-320).
     pub fn leader_epoch(&self, topic: &str, partition: i32) -> i32 {
         let topic = self.topics.get(topic);
         let partition = topic.and_then(|topic| topic.partitions.get(&partition));
@@ -223,7 +223,7 @@ mod tests {
     }
 
     #[test]
-    fn a_leader_counts_only_when_its_address_is_known() {
+    fn leader_requires_known_address() {
         let mut metadata = Metadata::default();
         metadata.apply(&response(ErrorCode::NONE, 1));
         assert_eq!(metadata.leader("t", 0), Some(1));
@@ -234,29 +234,33 @@ mod tests {
     }
 
     #[test]
-    fn old_news_of_a_leader_changes_nothing() {
-        let of_epoch = |leader_id, leader_epoch, topic_id| {
-            let mut told = response(ErrorCode::NONE, leader_id);
-            told.brokers.push(MetadataResponseBroker {
+    fn stale_leader_epoch_is_ignored() {
+        let with_epoch = |leader_id, leader_epoch, topic_id| {
+            let mut update = response(ErrorCode::NONE, leader_id);
+            update.brokers.push(MetadataResponseBroker {
                 node_id: 2,
-                ..told.brokers[0].clone()
+                ..update.brokers[0].clone()
             });
-            told.topics[0].topic_id = topic_id;
-            told.topics[0].partitions[0].leader_epoch = leader_epoch;
-            told
+            update.topics[0].topic_id = topic_id;
+            update.topics[0].partitions[0].leader_epoch = leader_epoch;
+            update
         };
         let mut metadata = Metadata::default();
-        metadata.apply(&of_epoch(2, 5, Uuid([1; 16])));
-        metadata.apply(&of_epoch(1, 4, Uuid([1; 16])));
+        metadata.apply(&with_epoch(2, 5, Uuid([1; 16])));
+        metadata.apply(&with_epoch(1, 4, Uuid([1; 16])));
         assert_eq!(metadata.leader("t", 0), Some(2));
-        metadata.apply(&of_epoch(1, 6, Uuid([1; 16])));
+        metadata.apply(&with_epoch(1, 6, Uuid([1; 16])));
         assert_eq!(metadata.leader("t", 0), Some(1));
-        metadata.apply(&of_epoch(2, 0, Uuid([2; 16])));
-        assert_eq!(metadata.leader("t", 0), Some(2), "a topic made anew");
+        metadata.apply(&with_epoch(2, 0, Uuid([2; 16])));
+        assert_eq!(
+            metadata.leader("t", 0),
+            Some(2),
+            "a recreated topic resets the leader epoch"
+        );
     }
 
     #[test]
-    fn a_deleted_topic_is_forgotten() {
+    fn deleted_topic_is_evicted() {
         let mut metadata = Metadata::default();
         metadata.apply(&response(ErrorCode::NONE, 1));
         metadata.apply(&response(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, -1));
@@ -264,7 +268,7 @@ mod tests {
     }
 
     #[test]
-    fn an_ipv6_host_gets_brackets() {
+    fn ipv6_host_is_bracketed() {
         let address = BrokerAddress {
             host: "::1".into(),
             port: 9092,

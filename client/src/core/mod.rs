@@ -1,7 +1,8 @@
-//! The pure core: bytes in, bytes out, time as an argument.
+//! Sans-I/O state machines of the client.
 //!
-//! Nothing here opens a socket, reads a clock, spawns or waits. A transport feeds each state machine with
-//! what happened and does what it asks for; tests feed the same machines from a script.
+//! This module does not open sockets, read clocks, spawn tasks or block. A transport passes events
+//! and the current time to each state machine and sends the requests that it returns. Tests drive
+//! the same state machines with scripted events.
 
 mod backoff;
 mod connection;
@@ -10,30 +11,30 @@ mod consumer;
 mod credentials;
 mod group;
 mod metadata;
-mod prepared;
+mod prepared_batch;
 mod producer;
 mod versions;
 
-pub(crate) use backoff::{Chance, rest_ms};
+pub(crate) use backoff::{Rng, backoff_ms};
 pub use connection::{
-    Answer, Connection, ConnectionError, ConnectionSettings, FRAME_BYTES_MAX, RequestId,
+    Connection, ConnectionError, ConnectionSettings, FRAME_BYTES_MAX, RequestId, ResponseFrame,
 };
 pub use consumer::{
     ConsumedBatch, ConsumedRecords, ConsumerCore, ConsumerSettings, FetchError, FetchId,
-    FetchToSend, StartAt,
+    OutgoingFetch, StartAt,
 };
 #[cfg(feature = "credentials")]
-pub use credentials::{Credentials, Login, LoginError, Mechanism};
+pub use credentials::{Credentials, Mechanism, SaslError, SaslSession};
 pub(crate) use group::CONSUMER_PROTOCOL_TYPE;
 pub use group::{
     Assignment, GroupAction, GroupError, GroupMember, GroupSettings, Subscription, TopicPartitions,
     assign_ranges,
 };
 pub use metadata::{BrokerAddress, Metadata, PartitionMetadata, TopicMetadata};
-pub use prepared::{PreparedBatch, Stamp};
+pub use prepared_batch::{BatchStamp, PreparedBatch};
 pub use producer::{
-    BatchOutcome, Durability, MESSAGE_ID_HEADER, MessageId, Outcome, ProduceToSend, ProducerCore,
-    ProducerSettings, PublishError, PublishFailure, PublishId, PublishRefusal, Receipt,
-    RecordOutcome, RecordToPublish, SendId,
+    BatchOutcome, Durability, EnqueueError, MESSAGE_ID_HEADER, MessageId, Outcome, OutgoingProduce,
+    ProducerCore, ProducerRecord, ProducerSettings, PublishError, PublishFailure, PublishId,
+    Receipt, RecordOutcome, SendId,
 };
-pub use versions::ServedVersions;
+pub use versions::SupportedVersions;

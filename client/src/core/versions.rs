@@ -1,12 +1,12 @@
-//! Which version of each request this client and a broker have in common.
+//! API version negotiation.
 
 use corelog_wire::{ApiKey, ApiVersionsResponse};
 
 use super::connection::ConnectionError;
 
-/// Highest version that this client writes. Those that name topics by id (Produce 13,
-/// OffsetCommit 10) and those that carry lists where one element is meant (FindCoordinator 4,
-/// OffsetFetch 8, LeaveGroup 3, DeleteTopics 6) gain it nothing.
+/// The highest version that this client uses. It does not benefit from the versions that identify
+/// topics by id (Produce 13, OffsetCommit 10) or from the batched versions (FindCoordinator 4,
+/// OffsetFetch 8, LeaveGroup 3, DeleteTopics 6).
 const fn version_max(api: ApiKey) -> i16 {
     match api {
         ApiKey::Produce => 12,
@@ -20,15 +20,15 @@ const fn version_max(api: ApiKey) -> i16 {
     }
 }
 
-/// The versions that a broker said it serves (KIP-35).
+/// The API versions that a broker supports (KIP-35).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct ServedVersions {
-    /// Key, lowest and highest version.
+pub struct SupportedVersions {
+    /// API key, minimum version and maximum version.
     ranges: Vec<(i16, i16, i16)>,
 }
 
-impl ServedVersions {
-    /// What the broker's answer says.
+impl SupportedVersions {
+    /// Extracts the version ranges from an ApiVersions response.
     pub fn from_response(response: &ApiVersionsResponse) -> Self {
         let ranges = response
             .api_keys
@@ -38,29 +38,29 @@ impl ServedVersions {
         Self { ranges }
     }
 
-    /// Whether the broker serves this request in a version that this client writes.
-    pub fn serves(&self, api: ApiKey) -> bool {
+    /// Whether the broker and the client have a version of `api` in common.
+    pub fn supports(&self, api: ApiKey) -> bool {
         self.choose(api).is_ok()
     }
 
-    /// The highest version that both sides have.
+    /// Returns the highest version that both sides support.
     ///
     /// # Errors
-    /// [`ConnectionError::NotServed`].
+    /// [`ConnectionError::UnsupportedApi`] if there is no common version.
     pub fn choose(&self, api: ApiKey) -> Result<i16, ConnectionError> {
         self.choose_up_to(api, i16::MAX)
     }
 
-    /// As [`ServedVersions::choose`], but no higher than `limit`.
+    /// Like [`SupportedVersions::choose`], but capped at `limit`.
     pub(super) fn choose_up_to(&self, api: ApiKey, limit: i16) -> Result<i16, ConnectionError> {
         let range = self.ranges.iter().find(|range| range.0 == api.code());
-        let served = range.map(|&(_, min, max)| (min, max));
-        let Some((min, max)) = served else {
-            return Err(ConnectionError::NotServed { api, served });
+        let supported = range.map(|&(_, min, max)| (min, max));
+        let Some((min, max)) = supported else {
+            return Err(ConnectionError::UnsupportedApi { api, supported });
         };
         let version = max.min(version_max(api)).min(limit);
-        if version < min.max(api.versions().built_min) {
-            return Err(ConnectionError::NotServed { api, served });
+        if version < min.max(api.versions().supported_min) {
+            return Err(ConnectionError::UnsupportedApi { api, supported });
         }
         Ok(version)
     }
@@ -74,8 +74,8 @@ mod tests {
 
     use super::*;
 
-    fn served(api: ApiKey, min_version: i16, max_version: i16) -> ServedVersions {
-        ServedVersions::from_response(&ApiVersionsResponse {
+    fn supported(api: ApiKey, min_version: i16, max_version: i16) -> SupportedVersions {
+        SupportedVersions::from_response(&ApiVersionsResponse {
             api_keys: vec![ApiVersion {
                 api_key: api.code(),
                 min_version,
@@ -86,27 +86,27 @@ mod tests {
     }
 
     #[test]
-    fn the_highest_version_of_both_sides_is_chosen() {
-        let choose = |min, max| served(ApiKey::Produce, min, max).choose(ApiKey::Produce);
+    fn highest_common_version_is_chosen() {
+        let choose = |min, max| supported(ApiKey::Produce, min, max).choose(ApiKey::Produce);
         assert_eq!(choose(0, 7), Ok(7));
         assert_eq!(choose(0, 40), Ok(12));
         assert_eq!(choose(3, 3), Ok(3));
     }
 
     #[test]
-    fn ranges_without_a_common_version_are_refused_by_name() {
+    fn disjoint_version_ranges_are_rejected() {
         for (min, max) in [(0, 2), (13, 20)] {
-            let error = served(ApiKey::Produce, min, max)
+            let error = supported(ApiKey::Produce, min, max)
                 .choose(ApiKey::Produce)
                 .unwrap_err();
             assert_eq!(
                 error,
-                ConnectionError::NotServed {
+                ConnectionError::UnsupportedApi {
                     api: ApiKey::Produce,
-                    served: Some((min, max)),
+                    supported: Some((min, max)),
                 }
             );
         }
-        assert!(!served(ApiKey::Produce, 0, 9).serves(ApiKey::Fetch));
+        assert!(!supported(ApiKey::Produce, 0, 9).supports(ApiKey::Fetch));
     }
 }

@@ -1,4 +1,4 @@
-//! Finding brokers and leaders, and asking them.
+//! Bootstrap, metadata discovery and single requests to brokers.
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -17,42 +17,43 @@ use super::runtime::{Exclusive, Runtime, timeout_at};
 use super::tls::Tls;
 #[cfg(feature = "credentials")]
 use crate::core::Credentials;
-use crate::core::{Chance, ConnectionError, ConnectionSettings, Metadata, TopicMetadata, rest_ms};
+use crate::core::{ConnectionError, ConnectionSettings, Metadata, Rng, TopicMetadata, backoff_ms};
 
-/// How long a broker may think about what every living one knows, in milliseconds.
-pub(super) const PATIENCE_MS: u64 = 1_000;
-/// How long after one broker the next one is tried beside it, in milliseconds.
-const NEXT_BROKER_AFTER_MS: u64 = 250;
+/// Timeout for lookups that any live broker can serve immediately.
+pub(super) const LOOKUP_TIMEOUT_MS: u64 = 1_000;
+/// Delay before a parallel connection attempt to the next broker starts.
+const CONNECT_STAGGER_MS: u64 = 250;
 
-/// Doubts that follow one another within this time, in milliseconds, stand in a row.
-const DOUBTS_WITHIN_MS: u64 = 2_000;
-/// After so many of them another broker is asked.
-const DOUBTS_MAX: u32 = 5;
-/// A search that was left alone for this long begins anew, in milliseconds.
-const SEARCH_STAYS_MS: u64 = 10_000;
+/// Stale metadata reports within this interval count as consecutive.
+const STALE_METADATA_WINDOW_MS: u64 = 2_000;
+/// The client switches brokers after this many consecutive stale metadata reports.
+const STALE_METADATA_REPORTS_MAX: u32 = 5;
+/// Broker discovery restarts if it has not been polled for this long.
+const DISCOVERY_IDLE_MS_MAX: u64 = 10_000;
 
-/// How a client behaves.
+/// Client settings.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ClientSettings {
-    /// How each connection behaves.
+    /// Settings for each broker connection.
     pub connection: ConnectionSettings,
-    /// How long a connection may take to open, in milliseconds.
+    /// Timeout for establishing a connection, in milliseconds.
     pub connect_timeout_ms: u64,
-    /// How long an answer may take, in milliseconds, beyond what the request itself allows the broker.
+    /// Timeout for a response, in milliseconds, in addition to any broker-side wait that the
+    /// request allows.
     pub request_timeout_ms: u64,
-    /// How long a topic's leaders are waited for, in milliseconds.
+    /// Maximum time to wait for a topic's partitions to have leaders, in milliseconds.
     pub leader_timeout_ms: u64,
-    /// How long to rest before the second attempt, in milliseconds. The rest doubles with each further one, and up to
-    /// half of it is left out by chance, so that clients do not come back together.
+    /// Initial retry backoff, in milliseconds. It doubles with each failure, and jitter reduces it
+    /// by up to half so that clients do not retry in lockstep.
     pub retry_backoff_ms: u64,
-    /// The longest rest, in milliseconds.
+    /// Maximum backoff, in milliseconds.
     pub retry_backoff_ms_max: u64,
-    /// Whether asking for a topic may create it, where the broker allows that.
+    /// Whether a Metadata request may create a missing topic, if the broker allows it.
     pub allow_auto_topic_creation: bool,
-    /// TLS on every connection.
+    /// The TLS configuration for all connections; `None` for plaintext.
     #[cfg(feature = "tls")]
     pub tls: Option<Tls>,
-    /// Who the client is, for brokers that ask.
+    /// SASL credentials, for brokers that require authentication.
     #[cfg(feature = "credentials")]
     pub credentials: Option<Credentials>,
 }
@@ -75,14 +76,14 @@ impl Default for ClientSettings {
     }
 }
 
-/// How often something was tried, and until when it is worth it.
+/// The attempt count and deadline of a retried operation.
 #[derive(Debug)]
-pub(super) struct Attempts {
-    count: u32,
-    give_up_ms: u64,
+pub(super) struct RetryState {
+    attempts: u32,
+    deadline_ms: u64,
 }
 
-/// A client: what is known of the cluster, and a connection to ask about it.
+/// A cluster client, which holds cached metadata and a connection for metadata and admin requests.
 ///
 /// ```no_run
 /// use corelog_client::tokio::Client;
@@ -102,23 +103,24 @@ pub struct Client<R: Runtime> {
     pub(super) clock: Clock,
     bootstrap: Vec<String>,
     metadata: Metadata,
-    any: Option<BrokerConnection<R>>,
-    search: Search<R>,
-    /// With which of the addresses a search begins.
+    connection: Option<BrokerConnection<R>>,
+    discovery: BrokerDiscovery<R>,
+    /// The index of the address that discovery tries first.
     first_address: usize,
-    /// When what it was told was of no use, and how often in a row.
-    doubted_at_ms: u64,
-    doubts: u32,
-    /// A request was sent again after its connection broke: it may have been carried out before.
-    pub(super) is_asked_again: bool,
-    chance: Chance,
+    /// When `report_stale_metadata` was last called.
+    last_stale_report_ms: u64,
+    stale_reports: u32,
+    /// Whether a request was resent after a disconnect. The first attempt may have been applied.
+    pub(super) was_resent: bool,
+    rng: Rng,
 }
 
 impl<R: Runtime> Client<R> {
-    /// Connects to the first of these addresses (`host:port`, separated by commas) that answers.
+    /// Connects to the first responsive broker in `bootstrap`, a comma-separated list of
+    /// `host:port` addresses.
     ///
     /// # Errors
-    /// What the first address met.
+    /// The first connection error, if no broker is reachable.
     pub async fn connect(bootstrap: &str, settings: ClientSettings) -> Result<Self, ClientError> {
         let bootstrap = bootstrap.split(',').map(str::trim).map(str::to_owned);
         let mut client = Self {
@@ -126,13 +128,13 @@ impl<R: Runtime> Client<R> {
             clock: Clock::default(),
             bootstrap: bootstrap.collect(),
             metadata: Metadata::default(),
-            any: None,
-            search: Search::default(),
+            connection: None,
+            discovery: BrokerDiscovery::default(),
             first_address: 0,
-            doubted_at_ms: 0,
-            doubts: 0,
-            is_asked_again: false,
-            chance: Chance::new(random()),
+            last_stale_report_ms: 0,
+            stale_reports: 0,
+            was_resent: false,
+            rng: Rng::new(random()),
         };
         client
             .call::<MetadataRequest>(&Metadata::request(Some(&[]), false))
@@ -143,40 +145,47 @@ impl<R: Runtime> Client<R> {
         Ok(client)
     }
 
-    /// How long to rest after this many failed attempts, in milliseconds.
-    pub(super) fn rest_ms(&mut self, attempts: u32) -> u64 {
+    /// The backoff after `attempts` failures, in milliseconds.
+    pub(super) fn backoff_ms(&mut self, attempts: u32) -> u64 {
         let settings = &self.settings;
-        let (first_ms, longest_ms) = (settings.retry_backoff_ms, settings.retry_backoff_ms_max);
-        rest_ms(first_ms, longest_ms, attempts, &mut self.chance)
+        let (initial_ms, max_ms) = (settings.retry_backoff_ms, settings.retry_backoff_ms_max);
+        backoff_ms(initial_ms, max_ms, attempts, &mut self.rng)
     }
 
-    /// Waits after this many failed attempts.
-    pub(super) async fn rest(&mut self, attempts: u32) {
-        self.doubt();
-        let until_ms = self.clock.now_ms().saturating_add(self.rest_ms(attempts));
+    /// Reports stale metadata and sleeps for the backoff after `attempts` failures.
+    pub(super) async fn back_off(&mut self, attempts: u32) {
+        self.report_stale_metadata();
+        let until_ms = self
+            .clock
+            .now_ms()
+            .saturating_add(self.backoff_ms(attempts));
         R::sleep_until(self.clock.instant(until_ms)).await;
     }
 
-    /// The first attempt at something that a new leader can do if the old one has just died.
-    pub(super) fn first_attempt(&self) -> Attempts {
-        let patience_ms = self.settings.leader_timeout_ms;
-        Attempts {
-            count: 1,
-            give_up_ms: self.clock.now_ms().saturating_add(patience_ms),
+    /// Creates retry state with a deadline that allows for a leader failover.
+    pub(super) fn new_retry_state(&self) -> RetryState {
+        let timeout_ms = self.settings.leader_timeout_ms;
+        RetryState {
+            attempts: 1,
+            deadline_ms: self.clock.now_ms().saturating_add(timeout_ms),
         }
     }
 
-    /// Whether to try again after this error. It has rested then.
-    pub(super) async fn goes_on(&mut self, attempts: &mut Attempts, error: &ClientError) -> bool {
-        let goes_on = error.is_retriable() && self.clock.now_ms() < attempts.give_up_ms;
-        if goes_on {
-            self.rest(attempts.count).await;
-            attempts.count = attempts.count.saturating_add(1);
+    /// Backs off and returns `true` if the error is retriable and the deadline has not passed.
+    pub(super) async fn back_off_if_retriable(
+        &mut self,
+        retry: &mut RetryState,
+        error: &ClientError,
+    ) -> bool {
+        let should_retry = error.is_retriable() && self.clock.now_ms() < retry.deadline_ms;
+        if should_retry {
+            self.back_off(retry.attempts).await;
+            retry.attempts = retry.attempts.saturating_add(1);
         }
-        goes_on
+        should_retry
     }
 
-    /// What is known of the cluster.
+    /// The cached cluster metadata.
     pub fn metadata(&self) -> &Metadata {
         &self.metadata
     }
@@ -186,43 +195,44 @@ impl<R: Runtime> Client<R> {
         &self.settings
     }
 
-    /// Asks any broker. A connection that broke while idle is opened anew, once.
+    /// Sends a request to any broker. If the cached connection is broken, reconnects and resends
+    /// once.
     ///
     /// # Errors
-    /// What the call met; an answer's own codes are the caller's to read.
+    /// A connection or protocol error. The caller must check the error codes in the response.
     pub async fn call<Q: Request>(&mut self, request: &Q) -> Result<Q::Response, ClientError> {
-        let patience_ms = self.settings.request_timeout_ms;
-        self.call_with_patience(request, patience_ms).await
+        let timeout_ms = self.settings.request_timeout_ms;
+        self.call_with_timeout(request, timeout_ms).await
     }
 
-    /// As [`Client::call`], for questions that every living broker answers at once: one that does not is left for
-    /// another one.
-    pub(super) async fn ask_any<Q: Request>(
+    /// Like [`Client::call`], but reconnects after a short timeout. Used for lookups that any live
+    /// broker can serve immediately.
+    pub(super) async fn call_with_failover<Q: Request>(
         &mut self,
         request: &Q,
     ) -> Result<Q::Response, ClientError> {
-        self.call_with_patience(request, PATIENCE_MS).await
+        self.call_with_timeout(request, LOOKUP_TIMEOUT_MS).await
     }
 
-    async fn call_with_patience<Q: Request>(
+    async fn call_with_timeout<Q: Request>(
         &mut self,
         request: &Q,
-        patience_ms: u64,
+        failover_ms: u64,
     ) -> Result<Q::Response, ClientError> {
-        if let Some(mut connection) = self.any.take() {
+        if let Some(mut connection) = self.connection.take() {
             let timeout_ms = self.settings.request_timeout_ms;
-            match connection.call(request, timeout_ms.min(patience_ms)).await {
+            match connection.call(request, timeout_ms.min(failover_ms)).await {
                 Ok(response) => {
-                    self.any = Some(connection);
+                    self.connection = Some(connection);
                     return Ok(response);
                 }
-                Err(ClientError::Broken { .. }) => self.is_asked_again = true,
-                // It said something that nobody had asked for.
+                Err(ClientError::Disconnected { .. }) => self.was_resent = true,
+                // The cached connection received an unsolicited response.
                 Err(ClientError::Protocol {
                     error: ConnectionError::OutOfOrder { .. },
                     ..
                 }) => {}
-                Err(ClientError::Timeout { .. }) if patience_ms < timeout_ms => {}
+                Err(ClientError::Timeout { .. }) if failover_ms < timeout_ms => {}
                 Err(error) => return Err(error),
             }
         }
@@ -230,14 +240,14 @@ impl<R: Runtime> Client<R> {
         let response = connection
             .call(request, self.settings.request_timeout_ms)
             .await?;
-        self.any = Some(connection);
+        self.connection = Some(connection);
         Ok(response)
     }
 
-    /// Asks one broker, on a connection of its own.
+    /// Sends a request to a specific broker on a new connection.
     ///
     /// # Errors
-    /// What the call met.
+    /// A connection or protocol error.
     pub async fn call_broker<Q: Request>(
         &mut self,
         broker: i32,
@@ -249,200 +259,214 @@ impl<R: Runtime> Client<R> {
             .await
     }
 
-    /// A new connection to a broker that the metadata names.
+    /// Opens a new connection to a broker by id.
     ///
     /// # Errors
-    /// What opening met, or [`ClientError::Refused`] for a broker that is not known.
+    /// A connection error, or [`ClientError::Rejected`] if the broker is not in the metadata.
     pub async fn connect_to(&self, broker: i32) -> Result<BrokerConnection<R>, ClientError> {
         let address = self.metadata.broker(broker);
-        let address = address.ok_or_else(|| ClientError::Refused {
-            what: format!("broker {broker}"),
+        let address = address.ok_or_else(|| ClientError::Rejected {
+            operation: format!("broker {broker}"),
             code: ErrorCode::BROKER_NOT_AVAILABLE,
             message: None,
         })?;
         self.connect_address(&address.host_port()).await
     }
 
-    /// A new connection to an address.
+    /// Opens a new connection to `host:port`.
     ///
     /// # Errors
-    /// What opening met.
+    /// A connection, TLS, protocol or authentication error.
     pub async fn connect_address(&self, address: &str) -> Result<BrokerConnection<R>, ClientError> {
         R::open(address.to_owned(), self.settings.clone()).await
     }
 
-    /// Asks for these topics, or for all.
+    /// Refreshes the metadata of `topics`, or of all topics if `None`.
     ///
     /// # Errors
-    /// What the call met.
-    pub async fn refresh(&mut self, topics: Option<&[&str]>) -> Result<(), ClientError> {
+    /// A connection or protocol error.
+    pub async fn refresh_metadata(&mut self, topics: Option<&[&str]>) -> Result<(), ClientError> {
         let create = self.settings.allow_auto_topic_creation;
         let request = Metadata::request(topics, create && topics.is_some());
-        let response = self.ask_any(&request).await?;
+        let response = self.call_with_failover(&request).await?;
         self.metadata.apply(&response);
         Ok(())
     }
 
-    /// A topic all of whose partitions have leaders, which are waited for.
+    /// Returns a topic's metadata, waiting until all its partitions have leaders.
     ///
     /// # Errors
-    /// [`ClientError::NoTopic`], [`ClientError::NoLeader`], or what the call met.
+    /// [`ClientError::UnknownTopic`], [`ClientError::NoLeader`], or a connection error.
     pub async fn topic(&mut self, name: &str) -> Result<&TopicMetadata, ClientError> {
-        self.find_topic(name, self.settings.allow_auto_topic_creation)
+        self.wait_for_topic(name, self.settings.allow_auto_topic_creation)
             .await
     }
 
-    /// As [`Client::topic`]. `comes`: one that is not there will be, so it is waited for as well.
-    pub(super) async fn find_topic(
+    /// Like [`Client::topic`]. With `wait_if_missing`, also waits for the topic to appear.
+    pub(super) async fn wait_for_topic(
         &mut self,
         name: &str,
-        comes: bool,
+        wait_if_missing: bool,
     ) -> Result<&TopicMetadata, ClientError> {
-        let give_up_ms = self
+        let deadline_ms = self
             .clock
             .now_ms()
             .saturating_add(self.settings.leader_timeout_ms);
         let mut attempts = 0;
         loop {
             attempts += 1;
-            self.refresh(Some(&[name])).await?;
-            let is_led = |topic: &TopicMetadata| {
+            self.refresh_metadata(Some(&[name])).await?;
+            let has_leaders = |topic: &TopicMetadata| {
                 let mut partitions = topic.partitions.keys();
                 !topic.partitions.is_empty()
                     && partitions.all(|partition| self.metadata.leader(name, *partition).is_some())
             };
             let found = self.metadata.topic(name);
             let error = match found {
-                None if !comes => {
-                    return Err(ClientError::NoTopic { topic: name.into() });
+                None if !wait_if_missing => {
+                    return Err(ClientError::UnknownTopic { topic: name.into() });
                 }
-                None => ClientError::NoTopic { topic: name.into() },
-                Some(topic) if is_led(topic) => break,
+                None => ClientError::UnknownTopic { topic: name.into() },
+                Some(topic) if has_leaders(topic) => break,
                 Some(topic) if !topic.error.is_none() && !topic.error.is_retriable() => {
-                    return Err(ClientError::Refused {
-                        what: format!("topic {name}"),
+                    return Err(ClientError::Rejected {
+                        operation: format!("topic {name}"),
                         code: topic.error,
                         message: None,
                     });
                 }
                 Some(_) => ClientError::NoLeader { topic: name.into() },
             };
-            if self.clock.now_ms() >= give_up_ms {
+            if self.clock.now_ms() >= deadline_ms {
                 return Err(error);
             }
-            self.rest(attempts).await;
+            self.back_off(attempts).await;
         }
         let topic = self.metadata.topic(name);
-        topic.ok_or_else(|| ClientError::NoTopic { topic: name.into() })
+        topic.ok_or_else(|| ClientError::UnknownTopic { topic: name.into() })
     }
 
-    /// The first broker that answers: the addresses given at the start, then those that were learnt. Each has a
-    /// moment before the next one is tried beside it, so that one that is gone keeps nobody waiting.
+    /// Connects to the first responsive broker, trying bootstrap addresses before discovered ones.
+    /// Attempts are staggered and run in parallel, so an unreachable broker adds little delay.
     async fn connect_any(&mut self) -> Result<BrokerConnection<R>, ClientError> {
         loop {
             let now_ms = self.clock.now_ms();
-            // One that nobody has gone on with for long has connections that may be dead by now.
-            let begun_ms = self.search.next_at_ms;
-            if begun_ms == 0 || now_ms > begun_ms.saturating_add(SEARCH_STAYS_MS) {
-                self.search = Search {
-                    left: self.addresses(),
-                    ..Search::default()
+            // The connections of a long-idle discovery may be dead.
+            let next_attempt_ms = self.discovery.next_at_ms;
+            if next_attempt_ms == 0
+                || now_ms > next_attempt_ms.saturating_add(DISCOVERY_IDLE_MS_MAX)
+            {
+                self.discovery = BrokerDiscovery {
+                    remaining: self.addresses(),
+                    ..BrokerDiscovery::default()
                 };
             }
-            let search = &mut self.search;
-            let is_idle = search.opening.with(|opening| opening.is_empty());
-            if is_idle || search.next_at_ms <= now_ms {
-                match search.left.pop_front() {
+            let discovery = &mut self.discovery;
+            let is_idle = discovery
+                .connecting
+                .with(|connecting| connecting.is_empty());
+            if is_idle || discovery.next_at_ms <= now_ms {
+                match discovery.remaining.pop_front() {
                     Some(address) => {
-                        let opening = R::open(address, self.settings.clone());
-                        search.opening.with(|all| all.push(opening));
+                        let connecting = R::open(address, self.settings.clone());
+                        discovery
+                            .connecting
+                            .with(|pending| pending.push(connecting));
                     }
                     None if is_idle => break,
                     None => {}
                 }
-                search.next_at_ms = now_ms + NEXT_BROKER_AFTER_MS;
+                discovery.next_at_ms = now_ms + CONNECT_STAGGER_MS;
             }
-            let next = self.clock.instant(search.next_at_ms);
-            let openings = &search.opening;
-            let opened = poll_fn(|context| openings.with(|all| poll_any(all, context)));
+            let next = self.clock.instant(discovery.next_at_ms);
+            let attempts = &discovery.connecting;
+            let opened = poll_fn(|context| attempts.with(|pending| poll_any(pending, context)));
             match timeout_at::<R, _>(next, opened).await {
                 Some(Ok(connection)) => {
-                    self.search = Search::default();
+                    self.discovery = BrokerDiscovery::default();
                     return Ok(connection);
                 }
                 Some(Err(error)) => {
-                    search.first_error.get_or_insert(error);
-                    search.next_at_ms = now_ms.max(1);
+                    discovery.first_error.get_or_insert(error);
+                    discovery.next_at_ms = now_ms.max(1);
                 }
                 None => {}
             }
         }
-        let search = std::mem::take(&mut self.search);
-        Err(search.first_error.unwrap_or_else(|| ClientError::Connect {
-            address: String::new(),
-            error: std::io::Error::other("no address given"),
-        }))
+        let discovery = std::mem::take(&mut self.discovery);
+        Err(discovery
+            .first_error
+            .unwrap_or_else(|| ClientError::Connect {
+                address: String::new(),
+                error: std::io::Error::other("no bootstrap address specified"),
+            }))
     }
 
-    /// Whom to try, in this order.
+    /// The addresses to try, in order.
     fn addresses(&self) -> VecDeque<String> {
-        let learnt = self.metadata.brokers().values();
-        let learnt = learnt.map(|address| address.host_port());
-        let learnt = learnt.filter(|address| !self.bootstrap.contains(address));
+        let discovered = self.metadata.brokers().values();
+        let discovered = discovered.map(|address| address.host_port());
+        let discovered = discovered.filter(|address| !self.bootstrap.contains(address));
         let mut addresses: VecDeque<String> =
-            self.bootstrap.iter().cloned().chain(learnt).collect();
+            self.bootstrap.iter().cloned().chain(discovered).collect();
         let first = self.first_address % addresses.len().max(1);
         addresses.rotate_left(first);
         addresses
     }
 
-    /// What was said of leaders or coordinators was of no use. A broker that is cut off from the others goes on naming
-    /// itself: after some times in a row the next one is asked.
-    pub(super) fn doubt(&mut self) {
+    /// Records that leader or coordinator metadata may be stale. A broker in a network partition
+    /// keeps reporting itself as the leader, so the client switches brokers after several
+    /// consecutive reports.
+    pub(super) fn report_stale_metadata(&mut self) {
         let now_ms = self.clock.now_ms();
-        self.doubts = match now_ms < self.doubted_at_ms.saturating_add(DOUBTS_WITHIN_MS) {
-            true => self.doubts + 1,
+        self.stale_reports = match now_ms
+            < self
+                .last_stale_report_ms
+                .saturating_add(STALE_METADATA_WINDOW_MS)
+        {
+            true => self.stale_reports + 1,
             false => 1,
         };
-        self.doubted_at_ms = now_ms;
+        self.last_stale_report_ms = now_ms;
         let has_others = self.bootstrap.len().max(self.metadata.brokers().len()) > 1;
-        if self.doubts >= DOUBTS_MAX && has_others {
-            self.doubts = 0;
-            self.any = None;
+        if self.stale_reports >= STALE_METADATA_REPORTS_MAX && has_others {
+            self.stale_reports = 0;
+            self.connection = None;
             self.first_address = self.first_address.wrapping_add(1);
         }
     }
 }
 
-/// A search for a broker that answers. It stays when whoever began it is dropped: the next one goes on with it.
-struct Search<R: Runtime> {
-    opening: R::Exclusive<Vec<R::Opening>>,
+/// Connection attempts in progress. They survive cancellation of the calling future, and the next
+/// call resumes them.
+struct BrokerDiscovery<R: Runtime> {
+    connecting: R::Exclusive<Vec<R::Connecting>>,
     /// Addresses that were not tried yet.
-    left: VecDeque<String>,
-    /// When the next one is tried; zero: it has not begun.
+    remaining: VecDeque<String>,
+    /// When to try the next address; zero if discovery has not started.
     next_at_ms: u64,
     first_error: Option<ClientError>,
 }
 
-impl<R: Runtime> Default for Search<R> {
+impl<R: Runtime> Default for BrokerDiscovery<R> {
     fn default() -> Self {
         Self {
-            opening: R::Exclusive::new(Vec::new()),
-            left: VecDeque::new(),
+            connecting: R::Exclusive::new(Vec::new()),
+            remaining: VecDeque::new(),
             next_at_ms: 0,
             first_error: None,
         }
     }
 }
 
-impl<R: Runtime> fmt::Debug for Search<R> {
+impl<R: Runtime> fmt::Debug for BrokerDiscovery<R> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let count = self.opening.with(|opening| opening.len());
-        write!(f, "{count} opening, {} left", self.left.len())
+        let count = self.connecting.with(|connecting| connecting.len());
+        write!(f, "{count} connecting, {} remaining", self.remaining.len())
     }
 }
 
-/// The first of these futures that ends; it is taken out.
+/// Removes the first completed future and returns its output.
 fn poll_any<F: Future + Unpin>(futures: &mut Vec<F>, context: &mut Context<'_>) -> Poll<F::Output> {
     for index in 0..futures.len() {
         let future = futures

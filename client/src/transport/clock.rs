@@ -1,8 +1,8 @@
-//! The client's clocks.
+//! Monotonic and wall-clock time.
 
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-/// Milliseconds since it was made; never goes back.
+/// A monotonic clock that counts milliseconds from its creation.
 #[derive(Clone, Copy, Debug)]
 pub struct Clock {
     origin: Instant,
@@ -17,23 +17,22 @@ impl Default for Clock {
 }
 
 impl Clock {
-    /// Now.
+    /// The milliseconds elapsed since the clock was created.
     pub fn now_ms(&self) -> u64 {
         u64::try_from(self.origin.elapsed().as_millis()).unwrap_or(u64::MAX)
     }
 
-    /// The moment at which [`Clock::now_ms`] will give `at_ms`; for one that is farther away than a hundred years,
-    /// that.
+    /// Converts a [`Clock::now_ms`] value to an `Instant`, capped at 100 years.
     pub fn instant(&self, at_ms: u64) -> Instant {
-        const FAR_MS: u64 = 100 * 365 * 24 * 60 * 60 * 1_000;
-        self.origin + Duration::from_millis(at_ms.min(FAR_MS))
+        const HORIZON_MS: u64 = 100 * 365 * 24 * 60 * 60 * 1_000;
+        self.origin + Duration::from_millis(at_ms.min(HORIZON_MS))
     }
 }
 
-/// Milliseconds since 1970 by the machine's clock, for timestamps of records.
+/// The system time in milliseconds since the Unix epoch, for record timestamps.
 pub fn wall_ms() -> i64 {
-    let since = SystemTime::now().duration_since(UNIX_EPOCH);
-    since.map_or(0, |since| {
-        i64::try_from(since.as_millis()).unwrap_or(i64::MAX)
+    let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH);
+    since_epoch.map_or(0, |since_epoch| {
+        i64::try_from(since_epoch.as_millis()).unwrap_or(i64::MAX)
     })
 }

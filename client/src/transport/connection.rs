@@ -1,4 +1,4 @@
-//! One connection to one broker.
+//! A socket connection to one broker.
 
 use std::collections::VecDeque;
 use std::future::{Future, poll_fn};
@@ -18,90 +18,91 @@ use super::error::ClientError;
 use super::randomness::random;
 use super::runtime::{Runtime, timeout_at};
 use super::stream::Stream;
-use crate::core::{Answer, Connection, ConnectionSettings, RequestId, ServedVersions};
+use crate::core::{Connection, ConnectionSettings, RequestId, ResponseFrame, SupportedVersions};
 #[cfg(feature = "credentials")]
-use crate::core::{Credentials, Login};
+use crate::core::{Credentials, SaslSession};
 
-/// Chunks that one write takes.
+/// Maximum number of chunks per vectored write.
 const CHUNKS_PER_WRITE: usize = 64;
 
-/// Whoever waits is woken when his time is over; one that looks in by himself may come later than this.
-const LATE: Duration = Duration::from_millis(250);
+/// A timeout noticed this long after its deadline means that the caller was not polling.
+const LATE_POLL_THRESHOLD: Duration = Duration::from_millis(250);
 
-/// So often that is excused.
-const LOOKS_LATE_MAX: usize = 3;
+/// Maximum number of times that a late poll restarts the connect timeout.
+const LATE_POLLS_MAX: usize = 3;
 
-/// Opens a connection as a client's settings say.
+/// Connects, negotiates API versions and authenticates within the connect timeout.
 pub async fn open<R: Runtime>(
     address: String,
     settings: ClientSettings,
 ) -> Result<BrokerConnection<R>, ClientError> {
     let timeout_ms = settings.connect_timeout_ms;
-    let mut opening = pin!(BrokerConnection::open_without_limit(&address, settings));
-    for _ in 0..=LOOKS_LATE_MAX {
-        let give_up = Clock::default().instant(timeout_ms);
-        if let Some(opened) = timeout_at::<R, _>(give_up, opening.as_mut()).await {
+    let mut connecting = pin!(BrokerConnection::open_without_timeout(&address, settings));
+    for _ in 0..=LATE_POLLS_MAX {
+        let deadline = Clock::default().instant(timeout_ms);
+        if let Some(opened) = timeout_at::<R, _>(deadline, connecting.as_mut()).await {
             return opened;
         }
-        // Whoever comes back so late has not looked meanwhile. That is no silence of the broker's.
-        if give_up.elapsed() < LATE {
+        // After a late poll the delay is the caller's, not the broker's, so restart the timeout.
+        if deadline.elapsed() < LATE_POLL_THRESHOLD {
             break;
         }
     }
     Err(ClientError::Timeout {
         address: address.clone(),
-        what: "the connection",
-        waited_ms: timeout_ms,
+        operation: "connection setup",
+        timeout_ms,
     })
 }
 
-/// The stream below a connection, with TLS if the settings say so.
+/// Opens the TCP stream and performs the TLS handshake, if configured.
 async fn connect<R: Runtime>(
     address: &str,
     #[cfg_attr(not(feature = "tls"), allow(unused_variables))] settings: &ClientSettings,
 ) -> Result<Stream<R::Stream>, ClientError> {
-    let failed = |error| ClientError::Connect {
+    let connect_error = |error| ClientError::Connect {
         address: address.to_owned(),
         error,
     };
-    let stream = R::connect(address).await.map_err(failed)?;
+    let stream = R::connect(address).await.map_err(connect_error)?;
     #[cfg(feature = "tls")]
     if let Some(tls) = &settings.tls {
-        let secured = tls.greet(address, stream).await;
-        return match secured {
+        let handshake = tls.handshake(address, stream).await;
+        return match handshake {
             Ok(stream) => Ok(Stream::Tls(Box::new(stream))),
             Err(error) if error.kind() == io::ErrorKind::InvalidData => Err(ClientError::Tls {
                 address: address.to_owned(),
                 error,
             }),
-            Err(error) => Err(failed(error)),
+            Err(error) => Err(connect_error(error)),
         };
     }
     Ok(Stream::Plain(stream))
 }
 
-/// A connection that knows the broker's versions.
+/// A broker connection with negotiated API versions.
 ///
-/// Requests are queued by [`BrokerConnection::send`] and written while [`BrokerConnection::answer`] is
-/// polled. Dropping a future loses nothing: the next one goes on where it stood.
+/// [`BrokerConnection::send`] queues a request, which is written while
+/// [`BrokerConnection::receive`] is polled. Receiving is cancel safe: the next call resumes any
+/// partial read or write.
 #[derive(Debug)]
 pub struct BrokerConnection<R: Runtime> {
     address: String,
     stream: Stream<R::Stream>,
     core: Connection,
-    /// What is still to be written.
+    /// Chunks that have not been written yet.
     outgoing: VecDeque<Bytes>,
-    /// Whether the stream may still hold what was written to it.
+    /// Whether the stream may have buffered output.
     needs_flush: bool,
-    /// Whether any byte was written since it was opened, besides the hello.
+    /// Whether any bytes were written after connection setup.
     has_written: bool,
 }
 
 impl<R: Runtime> BrokerConnection<R> {
-    /// Connects to `host:port` and asks for the versions.
+    /// Connects to `host:port` and negotiates API versions.
     ///
     /// # Errors
-    /// [`ClientError::Connect`], [`ClientError::Timeout`], or what the hello met.
+    /// [`ClientError::Connect`], [`ClientError::Timeout`], or an error from the handshake.
     pub async fn open(
         address: &str,
         connection: ConnectionSettings,
@@ -115,7 +116,7 @@ impl<R: Runtime> BrokerConnection<R> {
         open(address.to_owned(), settings).await
     }
 
-    async fn open_without_limit(
+    async fn open_without_timeout(
         address: &str,
         settings: ClientSettings,
     ) -> Result<Self, ClientError> {
@@ -128,54 +129,54 @@ impl<R: Runtime> BrokerConnection<R> {
             needs_flush: false,
             has_written: false,
         };
-        connection.say_hello().await?;
+        connection.negotiate_versions().await?;
         #[cfg(feature = "credentials")]
         if let Some(credentials) = &settings.credentials {
-            connection.log_in(credentials).await?;
+            connection.authenticate(credentials).await?;
         }
         connection.has_written = false;
         Ok(connection)
     }
 
-    async fn say_hello(&mut self) -> Result<(), ClientError> {
-        let hello = self.core.hello();
-        let mut bytes = self.said(hello)?;
+    async fn negotiate_versions(&mut self) -> Result<(), ClientError> {
+        let request = self.core.start_handshake();
+        let mut bytes = self.map_protocol_error(request)?;
         loop {
             self.queue(bytes);
-            let answer = self.answer().await?;
-            let taken = self.core.take_versions(answer);
-            match self.said(taken)? {
+            let response = self.receive().await?;
+            let result = self.core.on_api_versions(response);
+            match self.map_protocol_error(result)? {
                 None => return Ok(()),
-                Some(again) => bytes = again,
+                Some(fallback) => bytes = fallback,
             }
         }
     }
 
     #[cfg(feature = "credentials")]
-    async fn log_in(&mut self, credentials: &Credentials) -> Result<(), ClientError> {
+    async fn authenticate(&mut self, credentials: &Credentials) -> Result<(), ClientError> {
         let random = (u128::from(random()) << 64) | u128::from(random());
-        let mut login = Login::new(credentials, random);
+        let mut session = SaslSession::new(credentials, random);
         let address = self.address.clone();
-        let refused = |error| ClientError::Login {
+        let auth_error = |error| ClientError::Authentication {
             address: address.clone(),
             error,
         };
-        let served = self.ask(&login.handshake()).await?;
-        login.on_handshake(&served).map_err(refused)?;
-        while let Some(request) = login.next_request() {
-            let answer = self.ask(&request).await?;
-            login.on_answer(&answer).map_err(refused)?;
+        let handshake = self.round_trip(&session.handshake()).await?;
+        session.on_handshake(&handshake).map_err(auth_error)?;
+        while let Some(request) = session.next_request() {
+            let response = self.round_trip(&request).await?;
+            session.on_response(&response).map_err(auth_error)?;
         }
         Ok(())
     }
 
-    /// Where it leads.
+    /// The broker's address.
     pub fn address(&self) -> &str {
         &self.address
     }
 
-    /// What the broker serves.
-    pub fn versions(&self) -> Option<&ServedVersions> {
+    /// The API versions that the broker supports.
+    pub fn versions(&self) -> Option<&SupportedVersions> {
         self.core.versions()
     }
 
@@ -184,7 +185,7 @@ impl<R: Runtime> BrokerConnection<R> {
         self.core.can_send()
     }
 
-    /// Requests that wait for their answers.
+    /// The number of requests awaiting a response.
     pub fn requests_in_flight(&self) -> usize {
         self.core.requests_in_flight()
     }
@@ -194,98 +195,106 @@ impl<R: Runtime> BrokerConnection<R> {
         self.has_written
     }
 
-    /// Queues a request; polling for answers writes it.
+    /// Queues a request. It is written when the connection is polled for responses.
     ///
     /// # Errors
-    /// [`ClientError::Protocol`]; the connection can still be used.
+    /// [`ClientError::Protocol`]. The connection remains usable.
     pub fn send<Q: Request>(&mut self, request: &Q) -> Result<RequestId, ClientError> {
         let (id, bytes) = {
-            let asked = self.core.request(request);
-            self.said(asked)?
+            let encoded = self.core.request(request);
+            self.map_protocol_error(encoded)?
         };
         self.queue(bytes);
         Ok(id)
     }
 
-    /// The next answer. Answers come in the order of the requests.
+    /// Waits for the next response. Responses arrive in request order.
     ///
     /// # Errors
-    /// [`ClientError::Broken`] or [`ClientError::Protocol`]; the connection must then be dropped, and
-    /// requests without an answer may have been served.
-    pub async fn answer(&mut self) -> Result<Answer, ClientError> {
-        poll_fn(|context| self.poll_answer(context)).await
+    /// [`ClientError::Disconnected`] or [`ClientError::Protocol`]. The connection must then be
+    /// dropped. The broker may have processed the in-flight requests.
+    pub async fn receive(&mut self) -> Result<ResponseFrame, ClientError> {
+        poll_fn(|context| self.poll_response(context)).await
     }
 
-    /// As [`BrokerConnection::answer`], for those who poll several connections at once.
+    /// The polling form of [`BrokerConnection::receive`], for multiplexing connections.
     ///
     /// # Errors
-    /// As [`BrokerConnection::answer`].
-    pub fn poll_answer(&mut self, context: &mut Context<'_>) -> Poll<Result<Answer, ClientError>> {
+    /// See [`BrokerConnection::receive`].
+    pub fn poll_response(
+        &mut self,
+        context: &mut Context<'_>,
+    ) -> Poll<Result<ResponseFrame, ClientError>> {
         loop {
             if let Err(error) = self.write(context) {
-                return Poll::Ready(Err(self.broken(error)));
+                return Poll::Ready(Err(self.map_io_error(error)));
             }
-            let next = self.core.next_answer();
-            if let Some(answer) = self.said(next)? {
-                return Poll::Ready(Ok(answer));
+            let next = self.core.next_response();
+            if let Some(response) = self.map_protocol_error(next)? {
+                return Poll::Ready(Ok(response));
             }
-            // Nothing is lost with this future: it has read into the core's room or not at all.
-            let read = pin!(self.stream.read_buf(self.core.room())).poll(context);
+            // `read_buf` is cancel safe, so dropping the future loses no data.
+            let read = pin!(self.stream.read_buf(self.core.read_buffer())).poll(context);
             match ready!(read) {
                 Ok(0) => {
                     let error = io::Error::from(io::ErrorKind::UnexpectedEof);
-                    return Poll::Ready(Err(self.broken(error)));
+                    return Poll::Ready(Err(self.map_io_error(error)));
                 }
                 Ok(_) => {}
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-                Err(error) => return Poll::Ready(Err(self.broken(error))),
+                Err(error) => return Poll::Ready(Err(self.map_io_error(error))),
             }
         }
     }
 
-    /// Sends a request and waits for its answer, which must be the only one.
+    /// Sends a request and waits for its response.
     ///
     /// # Errors
-    /// As [`BrokerConnection::send`] and [`BrokerConnection::answer`], and [`ClientError::Timeout`].
+    /// [`ClientError::Timeout`], or any error from [`BrokerConnection::send`] and
+    /// [`BrokerConnection::receive`].
     ///
     /// # Panics
-    /// If other requests wait for their answers.
+    /// If other requests are in flight.
     pub async fn call<Q: Request>(
         &mut self,
         request: &Q,
         timeout_ms: u64,
     ) -> Result<Q::Response, ClientError> {
-        assert_eq!(self.core.requests_in_flight(), 0, "calls do not overlap");
-        let give_up = Clock::default().instant(timeout_ms);
-        let answer = timeout_at::<R, _>(give_up, self.ask(request)).await;
-        answer.unwrap_or_else(|| {
+        assert_eq!(
+            self.core.requests_in_flight(),
+            0,
+            "call requires an idle connection"
+        );
+        let deadline = Clock::default().instant(timeout_ms);
+        let response = timeout_at::<R, _>(deadline, self.round_trip(request)).await;
+        response.unwrap_or_else(|| {
             Err(ClientError::Timeout {
                 address: self.address.clone(),
-                what: Q::API.name(),
-                waited_ms: timeout_ms,
+                operation: Q::API.name(),
+                timeout_ms,
             })
         })
     }
 
-    async fn ask<Q: Request>(&mut self, request: &Q) -> Result<Q::Response, ClientError> {
+    async fn round_trip<Q: Request>(&mut self, request: &Q) -> Result<Q::Response, ClientError> {
         self.send(request)?;
-        let answer = self.answer().await?;
-        self.decode::<Q>(answer)
+        let response = self.receive().await?;
+        self.decode::<Q>(response)
     }
 
-    /// Reads an answer.
+    /// Decodes a response.
     ///
     /// # Errors
-    /// [`ClientError::Protocol`].
-    pub fn decode<Q: Request>(&self, answer: Answer) -> Result<Q::Response, ClientError> {
-        self.said(answer.decode::<Q>())
+    /// [`ClientError::Protocol`] if the response is malformed.
+    pub fn decode<Q: Request>(&self, response: ResponseFrame) -> Result<Q::Response, ClientError> {
+        self.map_protocol_error(response.decode::<Q>())
     }
 
     fn queue(&mut self, bytes: EncodedBytes) {
         self.outgoing.extend(bytes.into_chunks());
     }
 
-    /// Writes what the stream takes.
+    /// Writes queued chunks until the stream would block.
     fn write(&mut self, context: &mut Context<'_>) -> io::Result<()> {
         while !self.outgoing.is_empty() {
             let mut slices = [IoSlice::new(&[]); CHUNKS_PER_WRITE];
@@ -328,8 +337,8 @@ impl<R: Runtime> BrokerConnection<R> {
         }
     }
 
-    fn broken(&self, error: io::Error) -> ClientError {
-        // TLS alone says so, and a broker refuses a certificate with what it says first.
+    fn map_io_error(&self, error: io::Error) -> ClientError {
+        // Only TLS returns `InvalidData`. A rejected client certificate surfaces on the first read.
         #[cfg(feature = "tls")]
         if error.kind() == io::ErrorKind::InvalidData && self.core.versions().is_none() {
             return ClientError::Tls {
@@ -337,13 +346,16 @@ impl<R: Runtime> BrokerConnection<R> {
                 error,
             };
         }
-        ClientError::Broken {
+        ClientError::Disconnected {
             address: self.address.clone(),
             error,
         }
     }
 
-    fn said<T>(&self, result: Result<T, crate::core::ConnectionError>) -> Result<T, ClientError> {
+    fn map_protocol_error<T>(
+        &self,
+        result: Result<T, crate::core::ConnectionError>,
+    ) -> Result<T, ClientError> {
         result.map_err(|error| ClientError::Protocol {
             address: self.address.clone(),
             error,

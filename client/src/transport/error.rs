@@ -1,4 +1,4 @@
-//! Why a call did not succeed, and what to do.
+//! Client errors and their suggested remedies.
 
 use std::fmt;
 use std::io;
@@ -7,131 +7,134 @@ use corelog_wire::{ErrorCode, WireString};
 
 use crate::core::{ConnectionError, FetchError, GroupError, PublishError};
 
-/// Why a call did not succeed.
+/// An error from a client operation.
 pub enum ClientError {
-    /// No connection could be opened.
+    /// A connection could not be established.
     Connect {
         /// The address.
         address: String,
-        /// Why.
+        /// The underlying error.
         error: io::Error,
     },
-    /// A connection broke.
-    Broken {
+    /// An established connection was lost.
+    Disconnected {
         /// The address.
         address: String,
-        /// Why.
+        /// The underlying error.
         error: io::Error,
     },
-    /// A connection was refused or closed for what was said on it.
+    /// A request or response failed at the protocol level.
     Protocol {
         /// The address.
         address: String,
-        /// Why.
+        /// The underlying error.
         error: ConnectionError,
     },
-    /// The broker's certificate is not trusted, or something there speaks no TLS.
+    /// The TLS handshake failed, for example because a certificate is untrusted or the port does
+    /// not use TLS.
     #[cfg(feature = "tls")]
     Tls {
         /// The address.
         address: String,
-        /// Why.
+        /// The underlying error.
         error: io::Error,
     },
-    /// The broker does not let the client in, or does not prove who it is.
+    /// SASL authentication of the client or the broker failed.
     #[cfg(feature = "credentials")]
-    Login {
+    Authentication {
         /// The address.
         address: String,
-        /// Why.
-        error: crate::core::LoginError,
+        /// The underlying error.
+        error: crate::core::SaslError,
     },
-    /// No answer came in time.
+    /// A request or connection attempt timed out.
     Timeout {
         /// The address.
         address: String,
-        /// What was waited for.
-        what: &'static str,
-        /// How long, in milliseconds.
-        waited_ms: u64,
+        /// The operation that timed out.
+        operation: &'static str,
+        /// The timeout in milliseconds.
+        timeout_ms: u64,
     },
-    /// The broker refused.
-    Refused {
-        /// What was asked, with the name of its object.
-        what: String,
-        /// The broker's code.
+    /// The broker returned an error code.
+    Rejected {
+        /// The operation and the resource that it applies to.
+        operation: String,
+        /// The error code.
         code: ErrorCode,
-        /// The broker's words.
+        /// The broker's error message.
         message: Option<String>,
     },
-    /// A partition has no leader, or none whose address is known, for longer than the timeout.
+    /// A partition had no leader with a known address when the leader timeout expired.
     NoLeader {
         /// The topic.
         topic: String,
     },
     /// The topic does not exist.
-    NoTopic {
+    UnknownTopic {
         /// The topic.
         topic: String,
     },
-    /// A record is not stored, or perhaps not.
+    /// A publish failed or has an unknown outcome.
     Publish(PublishError),
-    /// A partition cannot be read on.
+    /// Consuming a partition failed.
     Fetch(FetchError),
-    /// The group cannot be read on.
+    /// A consumer group operation failed.
     Group(GroupError),
 }
 
 impl ClientError {
-    /// A refusal, unless the code says that all is well.
+    /// Converts an error code to a `Result`.
     ///
     /// # Errors
-    /// [`ClientError::Refused`].
-    pub fn check(what: impl FnOnce() -> String, code: ErrorCode) -> Result<(), Self> {
+    /// [`ClientError::Rejected`] unless the code is `NONE`.
+    pub fn check(operation: impl FnOnce() -> String, code: ErrorCode) -> Result<(), Self> {
         if code.is_none() {
             return Ok(());
         }
-        Err(Self::Refused {
-            what: what(),
+        Err(Self::Rejected {
+            operation: operation(),
             code,
             message: None,
         })
     }
 
-    /// As [`ClientError::check`], with the broker's words, for an answer that must tell an outcome.
+    /// Like [`ClientError::check`], for a required per-resource result that includes an error
+    /// message.
     ///
     /// # Errors
-    /// [`ClientError::Refused`], also if there is no outcome.
+    /// [`ClientError::Rejected`] if the result is an error or is missing.
     pub fn check_outcome(
-        what: impl FnOnce() -> String,
+        operation: impl FnOnce() -> String,
         outcome: Option<(ErrorCode, &Option<WireString>)>,
     ) -> Result<(), Self> {
         match outcome {
             Some((code, _)) if code.is_none() => Ok(()),
-            Some((code, message)) => Err(Self::Refused {
-                what: what(),
+            Some((code, message)) => Err(Self::Rejected {
+                operation: operation(),
                 code,
                 message: message.as_ref().map(ToString::to_string),
             }),
-            None => Self::check(what, ErrorCode::UNKNOWN_SERVER_ERROR),
+            None => Self::check(operation, ErrorCode::UNKNOWN_SERVER_ERROR),
         }
     }
 
-    /// Whether the same may succeed a moment later.
+    /// Whether a retry may succeed.
     pub fn is_retriable(&self) -> bool {
         match self {
-            Self::Refused { code, .. } | Self::Group(GroupError::Refused { code, .. }) => {
+            Self::Rejected { code, .. } | Self::Group(GroupError::Rejected { code, .. }) => {
                 code.is_retriable()
             }
-            error => error.is_of_connection(),
+            error => error.is_connection_error(),
         }
     }
 
-    /// Whether another connection may fare better.
-    pub fn is_of_connection(&self) -> bool {
+    /// Whether this is a connect failure, a disconnect or a timeout, which a new connection may
+    /// resolve.
+    pub fn is_connection_error(&self) -> bool {
         matches!(
             self,
-            Self::Connect { .. } | Self::Broken { .. } | Self::Timeout { .. }
+            Self::Connect { .. } | Self::Disconnected { .. } | Self::Timeout { .. }
         )
     }
 }
@@ -141,36 +144,40 @@ impl fmt::Display for ClientError {
         match self {
             Self::Connect { address, error } => write!(
                 f,
-                "no connection to {address}: {error}; is a broker running there? `corelog dev` starts one. Others are named by HOST:PORT \
-                 (`--bootstrap` or CORELOG_BOOTSTRAP on the command line), and of a cluster better several"
+                "failed to connect to {address}: {error}; start a broker with `corelog dev`, or \
+                 specify one or more brokers as HOST:PORT (`--bootstrap` or CORELOG_BOOTSTRAP on \
+                 the command line)"
             ),
-            Self::Broken { address, error } => write!(
+            Self::Disconnected { address, error } => write!(
                 f,
-                "the connection to {address} broke: {error}; look into the broker's log, then try again"
+                "lost the connection to {address}: {error}; check the broker log and retry"
             ),
             Self::Protocol { address, error } => write!(f, "{address}: {error}"),
             #[cfg(feature = "tls")]
             Self::Tls { address, error } => write!(
                 f,
-                "no TLS with {address}: {error}; is that a port for TLS, does its certificate name this host, and is \
-                 the authority behind it trusted?"
+                "TLS handshake with {address} failed: {error}; check that the port uses TLS, \
+                 the certificate matches the host name, and its CA is trusted"
             ),
             #[cfg(feature = "credentials")]
-            Self::Login { address, error } => write!(f, "{address} refuses the login: {error}"),
+            Self::Authentication { address, error } => {
+                write!(f, "authentication with {address} failed: {error}")
+            }
             Self::Timeout {
                 address,
-                what,
-                waited_ms,
+                operation,
+                timeout_ms,
             } => write!(
                 f,
-                "no answer to {what} from {address} in {waited_ms} ms; is the broker overloaded or stopped?"
+                "{operation} timed out after {timeout_ms} ms waiting for {address}; check \
+                 whether the broker is overloaded or stopped"
             ),
-            Self::Refused {
-                what,
+            Self::Rejected {
+                operation,
                 code,
                 message,
             } => {
-                write!(f, "{what}: {code}")?;
+                write!(f, "{operation}: {code}")?;
                 if let Some(message) = message {
                     write!(f, ": {message}")?;
                 }
@@ -181,11 +188,13 @@ impl fmt::Display for ClientError {
             }
             Self::NoLeader { topic } => write!(
                 f,
-                "topic {topic} has no reachable leader; wait for its broker, or look at `topic describe`"
+                "topic {topic} has no reachable leader; wait for the broker to recover, or run \
+                 `corelog topic describe {topic}`"
             ),
-            Self::NoTopic { topic } => write!(
+            Self::UnknownTopic { topic } => write!(
                 f,
-                "there is no topic {topic}: `corelog topic list` shows what there is, `corelog topic create {topic}` makes it"
+                "topic {topic} does not exist; list topics with `corelog topic list`, or create \
+                 it with `corelog topic create {topic}`"
             ),
             Self::Publish(error) => fmt::Display::fmt(error, f),
             Self::Fetch(error) => fmt::Display::fmt(error, f),
@@ -194,7 +203,7 @@ impl fmt::Display for ClientError {
     }
 }
 
-/// The same words: a `main` that returns the error prints this.
+/// Delegates to `Display`, because an error returned from `main` is printed with `Debug`.
 impl fmt::Debug for ClientError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         fmt::Display::fmt(self, f)
@@ -221,22 +230,24 @@ impl From<GroupError> for ClientError {
     }
 }
 
-/// What to do about a code, where it does not say so by itself.
+/// A suggested remedy for error codes that are not self-explanatory.
 fn remedy(code: ErrorCode) -> Option<&'static str> {
     Some(match code {
-        ErrorCode::TOPIC_ALREADY_EXISTS => "choose another name, or use the topic that is there",
-        ErrorCode::UNKNOWN_TOPIC_OR_PARTITION => "`corelog topic list` shows what there is",
+        ErrorCode::TOPIC_ALREADY_EXISTS => "choose another name, or use the existing topic",
+        ErrorCode::UNKNOWN_TOPIC_OR_PARTITION => "list topics with `corelog topic list`",
         ErrorCode::INVALID_TOPIC_EXCEPTION => {
-            "names have 1 to 249 of the characters a-z A-Z 0-9 . _ -"
+            "topic names must be 1 to 249 characters from a-z A-Z 0-9 . _ -"
         }
-        ErrorCode::INVALID_PARTITIONS => "give 1 or more partitions, within the broker's limit",
+        ErrorCode::INVALID_PARTITIONS => {
+            "specify a partition count between 1 and the broker's limit"
+        }
         ErrorCode::INVALID_REPLICATION_FACTOR => {
-            "leave the replication factor to the broker, or start more brokers"
+            "use the default replication factor, or add brokers"
         }
-        ErrorCode::NON_EMPTY_GROUP => "stop its members first",
-        ErrorCode::OFFSET_OUT_OF_RANGE => "`corelog topic describe` shows which offsets there are",
-        ErrorCode::GROUP_ID_NOT_FOUND => "`corelog group list` shows what there is",
-        code if code.is_retriable() => "try again in a moment",
+        ErrorCode::NON_EMPTY_GROUP => "stop the group's members first",
+        ErrorCode::OFFSET_OUT_OF_RANGE => "show the valid offsets with `corelog topic describe`",
+        ErrorCode::GROUP_ID_NOT_FOUND => "list groups with `corelog group list`",
+        code if code.is_retriable() => "retry later",
         _ => return None,
     })
 }

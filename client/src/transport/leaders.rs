@@ -1,9 +1,10 @@
-//! Connections to the brokers that lead partitions, opened side by side.
+//! Connections to partition leaders, established concurrently.
 //!
 //! Invariants:
-//! 1. Nothing waits for a connection that is being opened: a broker that cannot be reached holds up its own partitions
-//!    only, and those only until somebody else leads them.
-//! 2. Every request has one end: an answer, or its place in [`Happened::Lost`].
+//! 1. A connection attempt blocks no other work. An unreachable broker delays only its own
+//!    partitions, and only until their leadership moves.
+//! 2. Every request completes exactly once, with a response or in
+//!    [`ConnectionEvent::Disconnected`].
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
@@ -17,98 +18,112 @@ use super::client::Client;
 use super::connection::BrokerConnection;
 use super::error::ClientError;
 use super::runtime::Runtime;
-use crate::core::Answer;
+use crate::core::ResponseFrame;
 
-/// A connection that takes longer than this to open may lead to a broker that is gone: worth asking who leads now.
-const SLOW_OPENING_MS: u64 = 250;
+/// A connection attempt that takes this long triggers a metadata refresh, because the broker may be
+/// down.
+const SLOW_CONNECT_MS: u64 = 250;
 
-/// Connections to brokers by their ids. `Id` names a request.
+/// Connections by broker id. `Id` identifies a request.
 #[derive(Debug)]
-pub(super) struct Leaders<R: Runtime, Id> {
-    leaders: BTreeMap<i32, Leader<R, Id>>,
-    /// The broker that is heard first, so that a busy one keeps no other waiting.
-    turn_of: i32,
+pub(super) struct LeaderConnections<R: Runtime, Id> {
+    leaders: BTreeMap<i32, LeaderConnection<R, Id>>,
+    /// The broker to poll first. It rotates so that a busy broker cannot starve the others.
+    next_broker: i32,
 }
 
 #[derive(Debug)]
-struct Leader<R: Runtime, Id> {
-    link: Link<R>,
-    /// Requests without an answer, oldest first, and when each is given up.
+struct LeaderConnection<R: Runtime, Id> {
+    state: ConnectionState<R>,
+    /// In-flight requests and their deadlines, oldest first.
     requests: VecDeque<(Id, u64)>,
-    /// Openings in a row that failed.
+    /// The number of consecutive connection failures.
     attempts: u32,
 }
 
-enum Link<R: Runtime> {
-    Opening { future: R::Opening, since_ms: u64 },
+enum ConnectionState<R: Runtime> {
+    Connecting {
+        future: R::Connecting,
+        since_ms: u64,
+    },
     Open(Box<BrokerConnection<R>>),
-    Closed { rests_until_ms: u64 },
+    Closed {
+        retry_at_ms: u64,
+    },
 }
 
-impl<R: Runtime> fmt::Debug for Link<R> {
+impl<R: Runtime> fmt::Debug for ConnectionState<R> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Opening { since_ms, .. } => write!(f, "Opening since {since_ms} ms"),
+            Self::Connecting { since_ms, .. } => write!(f, "Connecting since {since_ms} ms"),
             Self::Open(connection) => connection.fmt(f),
-            Self::Closed { rests_until_ms } => write!(f, "Closed until {rests_until_ms} ms"),
+            Self::Closed { retry_at_ms } => write!(f, "Closed until {retry_at_ms} ms"),
         }
     }
 }
 
-/// What a poll came to.
+/// An event on a leader connection.
 #[derive(Debug)]
-pub(super) enum Happened<Id> {
-    /// A connection is there to be used.
-    Opened,
-    /// One could not be opened. It rests, and is then tried again if it is still wanted.
+pub(super) enum ConnectionEvent<Id> {
+    /// A connection was established.
+    Connected,
+    /// A connection attempt failed. It is retried on demand after a backoff.
     Unreachable {
         /// The broker.
         broker: i32,
-        /// Why.
+        /// The underlying error.
         error: ClientError,
     },
-    /// The oldest request to this broker was answered.
-    Answered { broker: i32, id: Id, answer: Answer },
-    /// A connection ended, and with it these requests.
-    Lost(Vec<Id>),
+    /// The response to the broker's oldest request arrived.
+    Response {
+        broker: i32,
+        id: Id,
+        response: ResponseFrame,
+    },
+    /// A connection closed with these requests in flight.
+    Disconnected(Vec<Id>),
 }
 
-impl<R: Runtime, Id> Leaders<R, Id> {
-    /// No connections.
+impl<R: Runtime, Id> LeaderConnections<R, Id> {
+    /// Creates an empty set of connections.
     pub fn new() -> Self {
         Self {
             leaders: BTreeMap::new(),
-            turn_of: 0,
+            next_broker: 0,
         }
     }
 
-    /// Whether this broker takes a request now. Its connection is opened if there is none.
+    /// Returns whether the broker can accept a request now. Starts connecting if necessary.
     pub fn is_ready(&mut self, client: &Client<R>, broker: i32) -> bool {
         let now_ms = client.clock.now_ms();
-        let leader = self.leaders.entry(broker).or_insert_with(|| Leader {
-            link: Link::Closed { rests_until_ms: 0 },
-            requests: VecDeque::new(),
-            attempts: 0,
-        });
-        match &leader.link {
-            Link::Open(connection) => connection.can_send(),
-            Link::Closed { rests_until_ms } if *rests_until_ms <= now_ms => {
+        let leader = self
+            .leaders
+            .entry(broker)
+            .or_insert_with(|| LeaderConnection {
+                state: ConnectionState::Closed { retry_at_ms: 0 },
+                requests: VecDeque::new(),
+                attempts: 0,
+            });
+        match &leader.state {
+            ConnectionState::Open(connection) => connection.can_send(),
+            ConnectionState::Closed { retry_at_ms } if *retry_at_ms <= now_ms => {
                 if let Some(address) = client.metadata().broker(broker) {
-                    leader.link = Link::Opening {
+                    leader.state = ConnectionState::Connecting {
                         future: R::open(address.host_port(), client.settings().clone()),
                         since_ms: now_ms,
                     };
                 }
                 false
             }
-            Link::Opening { .. } | Link::Closed { .. } => false,
+            ConnectionState::Connecting { .. } | ConnectionState::Closed { .. } => false,
         }
     }
 
-    /// Queues a request to a broker that is ready; polling writes it.
+    /// Queues a request for a ready broker. The next poll writes it.
     ///
     /// # Errors
-    /// [`ClientError::Protocol`], or [`ClientError::Broken`] if it is not; nothing was queued.
+    /// [`ClientError::Protocol`], or [`ClientError::Disconnected`] if the broker is not connected.
+    /// The request is not queued.
     pub fn send<Q: Request>(
         &mut self,
         broker: i32,
@@ -117,13 +132,13 @@ impl<R: Runtime, Id> Leaders<R, Id> {
         deadline_ms: u64,
     ) -> Result<(), ClientError> {
         let leader = self.leaders.get_mut(&broker);
-        let Some(Leader {
-            link: Link::Open(connection),
+        let Some(LeaderConnection {
+            state: ConnectionState::Open(connection),
             requests,
             ..
         }) = leader
         else {
-            return Err(ClientError::Broken {
+            return Err(ClientError::Disconnected {
                 address: format!("broker {broker}"),
                 error: io::ErrorKind::NotConnected.into(),
             });
@@ -133,33 +148,33 @@ impl<R: Runtime, Id> Leaders<R, Id> {
         Ok(())
     }
 
-    /// The first thing that happens on any connection.
+    /// Polls the connections and returns the first event.
     pub fn poll(
         &mut self,
         client: &mut Client<R>,
         context: &mut Context<'_>,
-    ) -> Poll<Happened<Id>> {
-        let turn_of = self.turn_of;
-        for brokers in [turn_of..=i32::MAX, i32::MIN..=turn_of] {
+    ) -> Poll<ConnectionEvent<Id>> {
+        let next_broker = self.next_broker;
+        for brokers in [next_broker..=i32::MAX, i32::MIN..=next_broker] {
             for (broker, leader) in self.leaders.range_mut(brokers) {
-                if let Poll::Ready(happened) = leader.poll(*broker, client, context) {
-                    self.turn_of = broker.wrapping_add(1);
-                    return Poll::Ready(happened);
+                if let Poll::Ready(event) = leader.poll(*broker, client, context) {
+                    self.next_broker = broker.wrapping_add(1);
+                    return Poll::Ready(event);
                 }
             }
         }
         Poll::Pending
     }
 
-    /// Ends a connection on which something was said that cannot be read, or nothing for too long.
-    pub fn close(&mut self, broker: i32) -> Option<Happened<Id>> {
+    /// Closes a connection after a malformed response or a timeout.
+    pub fn close(&mut self, broker: i32) -> Option<ConnectionEvent<Id>> {
         let mut leader = self.leaders.remove(&broker)?;
-        Some(leader.lose())
+        Some(leader.fail_requests())
     }
 
-    /// Ends a connection whose oldest request is overdue.
-    pub fn close_overdue(&mut self, now_ms: u64) -> Option<Happened<Id>> {
-        let is_overdue = |leader: &Leader<R, Id>| {
+    /// Closes one connection whose oldest request has timed out, if any.
+    pub fn close_timed_out(&mut self, now_ms: u64) -> Option<ConnectionEvent<Id>> {
+        let is_overdue = |leader: &LeaderConnection<R, Id>| {
             let oldest = leader.requests.front();
             oldest.is_some_and(|(_, deadline_ms)| *deadline_ms <= now_ms)
         };
@@ -168,58 +183,65 @@ impl<R: Runtime, Id> Leaders<R, Id> {
         self.close(broker)
     }
 
-    /// When the first request is overdue.
+    /// The earliest request deadline.
     pub fn deadline_ms(&self) -> Option<u64> {
-        let oldest = |leader: &Leader<R, Id>| leader.requests.front().map(|request| request.1);
+        let oldest =
+            |leader: &LeaderConnection<R, Id>| leader.requests.front().map(|request| request.1);
         self.leaders.values().filter_map(oldest).min()
     }
 
-    /// Whether a connection has been on its way for so long that somebody else may lead by now.
-    pub fn is_slow(&self, now_ms: u64) -> bool {
-        self.leaders.values().any(|leader| match leader.link {
-            Link::Opening { since_ms, .. } => now_ms >= since_ms + SLOW_OPENING_MS,
-            Link::Open(_) | Link::Closed { .. } => false,
+    /// Whether a connection attempt has been pending for `SLOW_CONNECT_MS` or longer.
+    pub fn has_slow_connect(&self, now_ms: u64) -> bool {
+        self.leaders.values().any(|leader| match leader.state {
+            ConnectionState::Connecting { since_ms, .. } => now_ms >= since_ms + SLOW_CONNECT_MS,
+            ConnectionState::Open(_) | ConnectionState::Closed { .. } => false,
         })
     }
 }
 
-impl<R: Runtime, Id> Leader<R, Id> {
+impl<R: Runtime, Id> LeaderConnection<R, Id> {
     fn poll(
         &mut self,
         broker: i32,
         client: &mut Client<R>,
         context: &mut Context<'_>,
-    ) -> Poll<Happened<Id>> {
-        let ended = match &mut self.link {
-            Link::Closed { .. } => return Poll::Pending,
-            Link::Opening { future, .. } => match ready!(Pin::new(future).poll(context)) {
-                Ok(connection) => {
-                    self.link = Link::Open(Box::new(connection));
-                    self.attempts = 0;
-                    return Poll::Ready(Happened::Opened);
-                }
-                Err(error) => Happened::Unreachable { broker, error },
-            },
-            Link::Open(connection) => {
-                let answer = ready!(connection.poll_answer(context)).ok();
-                match answer.and_then(|answer| Some((answer, self.requests.pop_front()?.0))) {
-                    Some((answer, id)) => {
-                        return Poll::Ready(Happened::Answered { broker, id, answer });
+    ) -> Poll<ConnectionEvent<Id>> {
+        let event = match &mut self.state {
+            ConnectionState::Closed { .. } => return Poll::Pending,
+            ConnectionState::Connecting { future, .. } => {
+                match ready!(Pin::new(future).poll(context)) {
+                    Ok(connection) => {
+                        self.state = ConnectionState::Open(Box::new(connection));
+                        self.attempts = 0;
+                        return Poll::Ready(ConnectionEvent::Connected);
                     }
-                    None => self.lose(),
+                    Err(error) => ConnectionEvent::Unreachable { broker, error },
+                }
+            }
+            ConnectionState::Open(connection) => {
+                let response = ready!(connection.poll_response(context)).ok();
+                match response.and_then(|response| Some((response, self.requests.pop_front()?.0))) {
+                    Some((response, id)) => {
+                        return Poll::Ready(ConnectionEvent::Response {
+                            broker,
+                            id,
+                            response,
+                        });
+                    }
+                    None => self.fail_requests(),
                 }
             }
         };
         self.attempts = self.attempts.saturating_add(1);
-        let rests_until_ms = client
+        let retry_at_ms = client
             .clock
             .now_ms()
-            .saturating_add(client.rest_ms(self.attempts));
-        self.link = Link::Closed { rests_until_ms };
-        Poll::Ready(ended)
+            .saturating_add(client.backoff_ms(self.attempts));
+        self.state = ConnectionState::Closed { retry_at_ms };
+        Poll::Ready(event)
     }
 
-    fn lose(&mut self) -> Happened<Id> {
-        Happened::Lost(self.requests.drain(..).map(|(id, _)| id).collect())
+    fn fail_requests(&mut self) -> ConnectionEvent<Id> {
+        ConnectionEvent::Disconnected(self.requests.drain(..).map(|(id, _)| id).collect())
     }
 }

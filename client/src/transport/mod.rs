@@ -1,11 +1,12 @@
-//! The core on sockets, written once for every [`Runtime`].
+//! The network transport for the core state machines, generic over the [`Runtime`].
 //!
-//! A [`Producer`] is shared by tasks and has a driver that is spawned. A [`Consumer`] has one owner and works while one
-//! of its futures is polled. There is no channel, a lock only around a producer on a runtime with threads, and every
-//! buffer is bounded by the settings of the core beneath. Programs name the types through the module of their runtime, `corelog_client::tokio` or
+//! A [`Producer`] is shared between tasks and has a background driver task. A [`Consumer`] has a
+//! single owner and makes progress only while one of its futures is polled. The transport uses no
+//! channels, locks producer state only on multi-threaded runtimes, and bounds every buffer by the
+//! core's settings. Applications normally use the aliases in `corelog_client::tokio` or
 //! `corelog_client::monoio`.
 
-mod administration;
+mod admin;
 mod client;
 mod clock;
 mod connection;
@@ -19,7 +20,7 @@ mod stream;
 #[cfg(feature = "tls")]
 mod tls;
 
-pub use administration::{GroupPosition, NewTopic, PartitionOffsets};
+pub use admin::{GroupPosition, NewTopic, PartitionOffsets};
 pub use client::{Client, ClientSettings};
 pub use clock::{Clock, wall_ms};
 pub use connection::BrokerConnection;

@@ -1,11 +1,14 @@
-//! The one place where the client takes random numbers from the operating system.
+//! The client's only source of operating system randomness.
 
-/// A number that nobody can foretell.
+/// Returns a cryptographically secure random number.
 ///
 /// # Panics
-/// If the operating system has no randomness to give: nothing made without it could be trusted.
+/// If the operating system's random source fails. There is no safe fallback.
 pub(super) fn random() -> u64 {
-    let drawn = getrandom::u64();
-    assert!(drawn.is_ok(), "the operating system gives no random bytes");
-    drawn.unwrap_or_default()
+    let result = getrandom::u64();
+    assert!(
+        result.is_ok(),
+        "failed to read random bytes from the operating system"
+    );
+    result.unwrap_or_default()
 }

@@ -1,4 +1,4 @@
-//! What the transport needs of the runtime under it.
+//! The async runtime abstraction used by the transport.
 
 use std::fmt::Debug;
 use std::future::{Future, poll_fn};
@@ -14,46 +14,48 @@ use super::connection::BrokerConnection;
 use super::error::ClientError;
 use super::producer::ProducerDriver;
 
-/// Keeps [`Runtime`] to the runtimes that this crate is tested on.
+/// Restricts [`Runtime`] to the runtimes that this crate is tested on.
 pub trait Sealed {}
 
-/// A runtime: sockets that can be polled, and a clock to wait by. All else is written once, over this.
+/// An async runtime that provides pollable sockets and timers. The rest of the transport is generic
+/// over it.
 pub trait Runtime: Sealed + Debug + Sized + 'static {
     /// A TCP connection.
     type Stream: AsyncRead + AsyncWrite + Unpin + Debug;
-    /// Ends at a moment.
+    /// A future that completes at a deadline.
     type Sleep: Future<Output = ()>;
-    /// What several tasks use in turn: behind a lock if tasks have threads, and without one if they share theirs.
+    /// A cell for state shared between tasks: a mutex if tasks can run on several threads,
+    /// otherwise a `RefCell`.
     type Exclusive<T>: Exclusive<T>;
 
-    /// A connection on its way; it can cross threads if the runtime's tasks do.
-    type Opening: Future<Output = Result<BrokerConnection<Self>, ClientError>> + Unpin;
+    /// A connection attempt. It is `Send` if the runtime moves tasks between threads.
+    type Connecting: Future<Output = Result<BrokerConnection<Self>, ClientError>> + Unpin;
 
     /// Opens a connection to `host:port` that is ready for requests.
-    fn open(address: String, settings: ClientSettings) -> Self::Opening;
+    fn open(address: String, settings: ClientSettings) -> Self::Connecting;
 
-    /// Connects to the first address of `host:port` that takes it, and sends small writes at once.
+    /// Connects to the first reachable address of `host:port` and sets `TCP_NODELAY`.
     fn connect(address: &str) -> impl Future<Output = io::Result<Self::Stream>>;
 
-    /// Waits for `at`.
+    /// Sleeps until `at`.
     fn sleep_until(at: Instant) -> Self::Sleep;
 
-    /// Lets a producer's driver work beside the caller.
+    /// Spawns a producer's driver as a background task.
     fn spawn_driver(driver: ProducerDriver<Self>)
     where
         Self: Sized;
 }
 
-/// A value that one uses at a time.
+/// A cell that grants exclusive access to its value.
 pub trait Exclusive<T> {
-    /// With this value.
+    /// Wraps `value`.
     fn new(value: T) -> Self;
 
-    /// Uses it. `act` neither waits nor comes back here.
-    fn with<O>(&self, act: impl FnOnce(&mut T) -> O) -> O;
+    /// Runs `action` with exclusive access. It must not block or access this cell again.
+    fn with<O>(&self, action: impl FnOnce(&mut T) -> O) -> O;
 }
 
-/// What `future` comes to, or `None` if it has not come to an end at `at`.
+/// Returns the output of `future`, or `None` if it is still pending at `at`.
 pub async fn timeout_at<R: Runtime, F: Future>(at: Instant, future: F) -> Option<F::Output> {
     let mut future = pin!(future);
     let mut sleep = pin!(R::sleep_until(at));

@@ -1,4 +1,4 @@
-//! The bytes below a connection, with TLS or without.
+//! A plaintext or TLS byte stream.
 
 use std::io::{self, IoSlice};
 use std::pin::Pin;
@@ -8,7 +8,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 #[cfg(feature = "tls")]
 use tokio_rustls::client::TlsStream;
 
-/// A stream over a runtime's own.
+/// The runtime's TCP stream, optionally wrapped in TLS.
 #[derive(Debug)]
 pub(super) enum Stream<S> {
     Plain(S),
@@ -16,13 +16,13 @@ pub(super) enum Stream<S> {
     Tls(Box<TlsStream<S>>),
 }
 
-/// Calls the same function of whichever stream it is.
-macro_rules! on_either {
-    ($stream:expr, $one:ident => $call:expr) => {
+/// Forwards a call to the inner stream.
+macro_rules! delegate {
+    ($stream:expr, $inner:ident => $call:expr) => {
         match $stream.get_mut() {
-            Stream::Plain($one) => $call,
+            Stream::Plain($inner) => $call,
             #[cfg(feature = "tls")]
-            Stream::Tls($one) => $call,
+            Stream::Tls($inner) => $call,
         }
     };
 }
@@ -31,9 +31,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncRead for Stream<S> {
     fn poll_read(
         self: Pin<&mut Self>,
         context: &mut Context<'_>,
-        room: &mut ReadBuf<'_>,
+        buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        on_either!(self, one => Pin::new(one).poll_read(context, room))
+        delegate!(self, inner => Pin::new(inner).poll_read(context, buffer))
     }
 }
 
@@ -43,7 +43,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for Stream<S> {
         context: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
-        on_either!(self, one => Pin::new(one).poll_write(context, bytes))
+        delegate!(self, inner => Pin::new(inner).poll_write(context, bytes))
     }
 
     fn poll_write_vectored(
@@ -51,7 +51,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for Stream<S> {
         context: &mut Context<'_>,
         slices: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        on_either!(self, one => Pin::new(one).poll_write_vectored(context, slices))
+        delegate!(self, inner => Pin::new(inner).poll_write_vectored(context, slices))
     }
 
     fn is_write_vectored(&self) -> bool {
@@ -63,10 +63,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for Stream<S> {
     }
 
     fn poll_flush(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        on_either!(self, one => Pin::new(one).poll_flush(context))
+        delegate!(self, inner => Pin::new(inner).poll_flush(context))
     }
 
     fn poll_shutdown(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        on_either!(self, one => Pin::new(one).poll_shutdown(context))
+        delegate!(self, inner => Pin::new(inner).poll_shutdown(context))
     }
 }

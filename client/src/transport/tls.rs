@@ -13,67 +13,67 @@ use tokio_rustls::rustls::pki_types::pem::PemObject;
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use tokio_rustls::rustls::{ClientConfig, RootCertStore};
 
-/// Whom a client trusts, and who it is.
+/// The trusted CAs and the optional client certificate.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TlsSettings {
-    /// Certificates of the authorities that are trusted, as PEM; `None`: those that this machine trusts.
-    pub authorities_file: Option<PathBuf>,
-    /// The client's own certificate, for brokers that ask for one.
+    /// A PEM file of trusted CA certificates; `None` uses the system trust store.
+    pub ca_file: Option<PathBuf>,
+    /// The client certificate for mutual TLS.
     pub certificate: Option<CertificateFiles>,
 }
 
 /// A certificate and its key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CertificateFiles {
-    /// The certificate as PEM, followed by those between it and its authority.
+    /// A PEM file with the certificate, followed by any intermediate certificates.
     pub chain_file: PathBuf,
-    /// Its private key as PEM, not encrypted.
+    /// A PEM file with the unencrypted private key.
     pub key_file: PathBuf,
 }
 
-/// TLS, ready for use: all that it needs has been read. Copies share it.
+/// A loaded TLS configuration. Clones share the same configuration.
 #[derive(Clone)]
 pub struct Tls(Arc<ClientConfig>);
 
 impl Tls {
-    /// Reads certificates and keys.
+    /// Loads the certificates and the private key.
     ///
     /// # Errors
-    /// A file that is not there or holds something else; the error names it.
+    /// Fails if no CA certificate is usable, or if a file is missing or invalid. File errors
+    /// include the path.
     pub fn new(settings: &TlsSettings) -> io::Result<Self> {
-        let mut authorities = RootCertStore::empty();
-        let trusted = match &settings.authorities_file {
+        let mut roots = RootCertStore::empty();
+        let trusted = match &settings.ca_file {
             Some(file) => certificates(file)?,
             None => rustls_native_certs::load_native_certs().certs,
         };
-        authorities.add_parsable_certificates(trusted);
-        if authorities.is_empty() {
+        roots.add_parsable_certificates(trusted);
+        if roots.is_empty() {
             return Err(io::Error::other(
-                "this machine trusts no authority: install ca-certificates, or name a file with the broker's",
+                "no trusted CA certificates found; install ca-certificates, or specify the broker's CA file",
             ));
         }
         let config = ClientConfig::builder_with_provider(provider())
             .with_safe_default_protocol_versions()
             .map_err(io::Error::other)?
-            .with_root_certificates(authorities);
+            .with_root_certificates(roots);
         let config = match &settings.certificate {
             None => config.with_no_client_auth(),
             Some(files) => {
                 let key = PrivateKeyDer::from_pem_file(&files.key_file);
-                let key =
-                    key.map_err(|error| unreadable(&files.key_file, "private key", &error))?;
+                let key = key.map_err(|error| pem_error(&files.key_file, "private key", &error))?;
                 let chain = certificates(&files.chain_file)?;
                 let config = config.with_client_auth_cert(chain, key);
                 config.map_err(|error| {
-                    unreadable(&files.key_file, "key of the certificate", &error)
+                    pem_error(&files.key_file, "key matching the certificate", &error)
                 })?
             }
         };
         Ok(Self(Arc::new(config)))
     }
 
-    /// Greets the broker at `host:port`, which must have a certificate for that host.
-    pub(super) async fn greet<S: AsyncRead + AsyncWrite + Unpin>(
+    /// Performs the TLS handshake and verifies the certificate against the host in `host:port`.
+    pub(super) async fn handshake<S: AsyncRead + AsyncWrite + Unpin>(
         &self,
         address: &str,
         stream: S,
@@ -94,7 +94,7 @@ impl fmt::Debug for Tls {
     }
 }
 
-/// Copies of one are equal.
+/// Compares by identity: only clones are equal.
 impl PartialEq for Tls {
     fn eq(&self, other: &Self) -> bool {
         Arc::ptr_eq(&self.0, &other.0)
@@ -103,9 +103,10 @@ impl PartialEq for Tls {
 
 impl Eq for Tls {}
 
-/// The cryptography that the program has installed for all of its TLS, or ring's.
+/// The process-wide crypto provider if one is installed, otherwise ring.
 fn provider() -> Arc<CryptoProvider> {
-    // Deprecated for its lack of post-quantum keys. The other one needs a long build of C.
+    // ring is deprecated because it lacks post-quantum key exchange, but the alternative needs a
+    // slow C build.
     #[allow(deprecated)]
     let ring = ring::default_provider;
     let installed = CryptoProvider::get_default().cloned();
@@ -113,15 +114,17 @@ fn provider() -> Arc<CryptoProvider> {
 }
 
 fn certificates(file: &Path) -> io::Result<Vec<CertificateDer<'static>>> {
-    let found = CertificateDer::pem_file_iter(file).and_then(Iterator::collect);
-    let found: Vec<_> = found.map_err(|error| unreadable(file, "certificate", &error))?;
-    if found.is_empty() {
-        return Err(unreadable(file, "certificate", &"it has none"));
+    let parsed = CertificateDer::pem_file_iter(file).and_then(Iterator::collect);
+    let parsed: Vec<_> = parsed.map_err(|error| pem_error(file, "certificate", &error))?;
+    if parsed.is_empty() {
+        return Err(pem_error(file, "certificate", &"no certificates found"));
     }
-    Ok(found)
+    Ok(parsed)
 }
 
-fn unreadable(file: &Path, what: &str, error: &dyn fmt::Display) -> io::Error {
+fn pem_error(file: &Path, kind: &str, error: &dyn fmt::Display) -> io::Error {
     let file = file.display();
-    io::Error::other(format!("{file} gives no {what}: {error}; it must be PEM"))
+    io::Error::other(format!(
+        "failed to load a {kind} from {file}: {error}; the file must be in PEM format"
+    ))
 }

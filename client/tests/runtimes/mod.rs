@@ -1,8 +1,8 @@
-//! Runs what a test does on tokio and on monoio.
+//! Runs a test on both tokio and monoio.
 
 use std::future::Future;
 
-/// One core of a thread-per-core program.
+/// Runs `test` on a single-threaded monoio runtime.
 pub fn on_monoio<F: Future>(test: F) -> F::Output {
     monoio::RuntimeBuilder::<monoio::IoUringDriver>::new()
         .enable_timer()
@@ -19,22 +19,23 @@ pub fn on_tokio<F: Future>(test: F) -> F::Output {
         .block_on(test)
 }
 
-/// Two tests of one generic function, each with arguments of its own.
+/// Generates a tokio test and a monoio test from one generic function. The argument is evaluated
+/// separately for each.
 macro_rules! on_both_runtimes {
-    ($(#[$attribute:meta])* $name:ident($($given:expr)?)) => {
+    ($(#[$attribute:meta])* $name:ident($($argument:expr)?)) => {
         mod $name {
             use corelog_client::{monoio::Monoio, tokio::Tokio};
 
             #[test]
             $(#[$attribute])*
             fn on_tokio() {
-                crate::runtimes::on_tokio(super::$name::<Tokio>($($given)?));
+                crate::runtimes::on_tokio(super::$name::<Tokio>($($argument)?));
             }
 
             #[test]
             $(#[$attribute])*
             fn on_monoio() {
-                crate::runtimes::on_monoio(super::$name::<Monoio>($($given)?));
+                crate::runtimes::on_monoio(super::$name::<Monoio>($($argument)?));
             }
         }
     };

@@ -1,11 +1,11 @@
-//! A producer in steady state: records of 1,000 bytes in batches of 64 kB, one after the other. The test of
-//! allocations and `benches/producer_cost.rs` do the same.
+//! A steady-state producer workload: 1,000-byte records in 64 kB batches. Shared by the allocation
+//! tests and `benches/producer_cost.rs`.
 
 mod sink;
 
 use std::collections::VecDeque;
 
-use corelog_client::core::{Metadata, Outcome, ProducerCore, ProducerSettings, RecordToPublish};
+use corelog_client::core::{Metadata, Outcome, ProducerCore, ProducerRecord, ProducerSettings};
 use corelog_client::tokio::{Client, Producer};
 use corelog_client::transport::ClientSettings;
 use corelog_client::wire::{
@@ -22,15 +22,15 @@ fn settings() -> ProducerSettings {
     }
 }
 
-fn record(value: &[u8]) -> RecordToPublish<'_> {
-    RecordToPublish {
+fn record(value: &[u8]) -> ProducerRecord<'_> {
+    ProducerRecord {
         key: Some(b"customer-7"),
         value: Some(value),
-        ..RecordToPublish::to(TOPIC)
+        ..ProducerRecord::to(TOPIC)
     }
 }
 
-/// The core alone: records to requests, and answers to outcomes.
+/// Drives the producer state machine without I/O.
 pub struct Core {
     producer: ProducerCore,
     metadata: Metadata,
@@ -66,14 +66,14 @@ impl Core {
         }
     }
 
-    /// Publishes this many records; those before the last batch are acknowledged.
+    /// Publishes `records` records and acknowledges all batches except the last.
     pub fn publish(&mut self, records: u64) {
         let value = [7; RECORD_BYTES];
         for tag in 0..records {
             self.producer
                 .publish(&record(&value), tag, self.now_ms)
                 .unwrap();
-            if !self.producer.take_begun_batch() {
+            if !self.producer.take_new_batch_flag() {
                 continue;
             }
             while let Some(send) = self.producer.next_request(&self.metadata, self.now_ms) {
@@ -81,29 +81,29 @@ impl Core {
                     .on_response(send.id, &self.response, self.now_ms);
             }
             while let Some(batch) = self.producer.next_outcome() {
-                assert!(matches!(batch.outcome, Outcome::Yes { .. }));
+                assert!(matches!(batch.outcome, Outcome::Stored { .. }));
                 assert!(batch.records().all(|record| record.result.is_ok()));
             }
         }
     }
 }
 
-/// A producer on a socket, whose broker keeps nothing and runs on other threads.
+/// Starts a producer connected to a sink broker that runs on other threads.
 pub async fn start() -> Producer {
     let address = sink::start().unwrap();
     let client = Client::connect(&address, ClientSettings::default());
     Producer::start(client.await.unwrap(), settings())
 }
 
-/// Publishes this many records, and hears what comes of each.
+/// Publishes `records` records and awaits every delivery.
 pub async fn publish(producer: &Producer, records: u64) {
-    /// About as many as the buffer holds.
-    const OPEN_MAX: usize = 10_000;
+    /// Limits the number of deliveries that have not been awaited.
+    const PENDING_MAX: usize = 10_000;
     let value = [7; RECORD_BYTES];
-    let mut deliveries = VecDeque::with_capacity(OPEN_MAX + 1);
+    let mut deliveries = VecDeque::with_capacity(PENDING_MAX + 1);
     for _ in 0..records {
         deliveries.push_back(producer.enqueue(&record(&value)).await.unwrap());
-        if deliveries.len() > OPEN_MAX {
+        if deliveries.len() > PENDING_MAX {
             deliveries.pop_front().unwrap().await.unwrap();
         }
     }

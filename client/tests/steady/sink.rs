@@ -1,4 +1,4 @@
-//! A broker that acknowledges everything and keeps nothing.
+//! A broker that acknowledges and discards all records.
 
 use std::io::{self, Read, Write};
 use std::net::{TcpListener, TcpStream};
@@ -13,7 +13,7 @@ use corelog_client::wire::{
     ProduceResponse, TopicProduceResponse,
 };
 
-/// Serves connections for as long as the process lives. Returns its address.
+/// Starts a broker that runs until the process exits, and returns its address.
 pub fn start() -> io::Result<String> {
     let listener = TcpListener::bind("127.0.0.1:0")?;
     let address = listener.local_addr()?;
@@ -39,14 +39,14 @@ fn serve(mut stream: TcpStream, port: u16) -> io::Result<()> {
             let limits = DecodeLimits::REQUEST;
             let (header, body) = decode_request_header(frame, limits).unwrap();
             let request = AnyRequest::decode(header.api, header.version, body, limits).unwrap();
-            let response = answer(&request, port);
+            let response = response_to(&request, port);
             let bytes = encode_any_response(header.correlation_id, header.version, &response);
             stream.write_all(&bytes.unwrap().into_bytes())?;
         }
     }
 }
 
-/// The one broker that there is.
+/// Metadata of the only broker.
 pub fn broker(port: u16) -> MetadataResponseBroker {
     MetadataResponseBroker {
         node_id: 1,
@@ -56,7 +56,7 @@ pub fn broker(port: u16) -> MetadataResponseBroker {
     }
 }
 
-/// A topic with one partition.
+/// Metadata of a topic with one partition.
 pub fn topic(name: &str) -> MetadataResponseTopic {
     MetadataResponseTopic {
         name: Some(name.into()),
@@ -68,7 +68,7 @@ pub fn topic(name: &str) -> MetadataResponseTopic {
     }
 }
 
-fn answer(request: &AnyRequest, port: u16) -> AnyResponse {
+fn response_to(request: &AnyRequest, port: u16) -> AnyResponse {
     match request {
         AnyRequest::ApiVersions(_) => {
             AnyResponse::ApiVersions(ApiVersionsResponse::advertising(|_| true))
@@ -80,8 +80,8 @@ fn answer(request: &AnyRequest, port: u16) -> AnyResponse {
             results: vec![DescribeConfigsResult::default()],
             ..DescribeConfigsResponse::default()
         }),
-        AnyRequest::Metadata(asked) => {
-            let names = asked.topics.iter().flatten();
+        AnyRequest::Metadata(request) => {
+            let names = request.topics.iter().flatten();
             let names = names.filter_map(|topic| topic.name.as_deref());
             AnyResponse::Metadata(MetadataResponse {
                 brokers: vec![broker(port)],
@@ -89,12 +89,12 @@ fn answer(request: &AnyRequest, port: u16) -> AnyResponse {
                 ..MetadataResponse::default()
             })
         }
-        AnyRequest::Produce(request) => AnyResponse::Produce(produced(request)),
-        other => panic!("not expected of a producer: {other:?}"),
+        AnyRequest::Produce(request) => AnyResponse::Produce(produce_response(request)),
+        other => panic!("unexpected request from a producer: {other:?}"),
     }
 }
 
-fn produced(request: &ProduceRequest) -> ProduceResponse {
+fn produce_response(request: &ProduceRequest) -> ProduceResponse {
     let topics = request.topic_data.iter();
     let topics = topics.map(|topic| TopicProduceResponse {
         name: topic.name.clone(),

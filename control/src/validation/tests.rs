@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use corelog_engine::identity::BrokerId;
+use corelog_engine::ids::BrokerId;
 use openraft::Config;
 
 use super::*;
@@ -18,7 +18,7 @@ fn id(term: u64, index: u64) -> LogId {
     LogId::new(LeaderId::new(term, LEADER), index)
 }
 
-fn append(previous: Option<LogId>, ids: &[LogId]) -> AppendEntriesRequest<Group> {
+fn append(previous: Option<LogId>, ids: &[LogId]) -> AppendEntriesRequest<TypeConfig> {
     let blank = |id: &LogId| Entry {
         log_id: *id,
         payload: EntryPayload::Blank,
@@ -62,7 +62,7 @@ async fn follower(name: &str) -> Receiver {
 async fn invalid_appends_leave_the_follower_running() {
     let mut follower = follower("append").await;
     let end = Some(id(3, 2));
-    let changed = |change: fn(&mut AppendEntriesRequest<Group>)| {
+    let changed = |change: fn(&mut AppendEntriesRequest<TypeConfig>)| {
         let mut request = append(end, &[id(5, 3)]);
         change(&mut request);
         request
@@ -122,7 +122,7 @@ async fn only_a_complete_and_valid_snapshot_is_installed() {
         chunk(id(5, 1), 0, &image, true),
     ] {
         let reply = follower.snapshot(LEADER, invalid).await;
-        assert!(!matches!(reply, Ok(Reply::Snapshot(Ok(_)))));
+        assert!(!matches!(reply, Ok(Response::Snapshot(Ok(_)))));
     }
     follower
         .snapshot(LEADER, chunk(last, 0, &image[..4], false))
@@ -133,7 +133,7 @@ async fn only_a_complete_and_valid_snapshot_is_installed() {
         let reply = follower
             .snapshot(LEADER, chunk(last, 4, &image[4..], true))
             .await;
-        assert!(matches!(reply, Ok(Reply::Snapshot(Ok(_)))));
+        assert!(matches!(reply, Ok(Response::Snapshot(Ok(_)))));
     }
     assert_eq!(follower.vote_and_commit().await.unwrap().1, Some(last));
 }

@@ -9,11 +9,11 @@ use std::sync::{Arc, Mutex, Once};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
-use corelog_control::hello::Secret;
+use corelog_control::handshake::Secret;
 use corelog_control::{
     Control, ControlError, ControlOptions, FaultCounters, Inbound, METADATA_FILE_NAME, PeerOptions,
 };
-use corelog_engine::identity::{BrokerId, ClusterId, ProcessId};
+use corelog_engine::ids::{BrokerId, ClusterId, IncarnationId};
 use corelog_engine::metadata::Image;
 use corelog_engine::metadata::decisions::{BrokerStart, start_broker};
 use tokio::net::{TcpListener, TcpStream};
@@ -45,7 +45,7 @@ fn block_on<T>(future: impl Future<Output = T>) -> T {
 async fn register(control: &Control, broker: BrokerId) -> bool {
     let start = BrokerStart {
         broker,
-        process: ProcessId(unique_id()),
+        incarnation: IncarnationId(unique_id()),
         zone: broker.to_string(),
         cores: 1,
         addresses: Vec::new(),
@@ -91,11 +91,11 @@ async fn run(options: ControlOptions, state: Arc<Mutex<State>>) -> ControlError 
         loop {
             for (peer, ..) in control.members() {
                 let _ = control
-                    .ask(peer, Vec::new(), Duration::from_millis(500))
+                    .call(peer, Vec::new(), Duration::from_millis(500))
                     .await;
             }
             let control = control.clone();
-            tokio::spawn(async move { control.spread_voters(&HashMap::new()).await });
+            tokio::spawn(async move { control.rebalance_voters(&HashMap::new()).await });
             sleep(Duration::from_millis(300)).await;
         }
     });
@@ -157,10 +157,10 @@ impl Member {
         let peers = PeerOptions {
             listen,
             advertised: public.to_string(),
-            join: self.seeds.clone(),
+            seeds: self.seeds.clone(),
             cluster: ClusterId([1; 16]),
             secret: Secret::new(b"faults"),
-            process: ProcessId(unique_id()),
+            incarnation: IncarnationId(unique_id()),
             random_id: unique_id,
             voters_max: 3,
             inbound,
@@ -169,7 +169,7 @@ impl Member {
             peers: Some(peers),
             counters: Arc::clone(&self.counters),
             snapshot_entries: 20,
-            entries_kept: 10,
+            retained_entries: 10,
             ..ControlOptions::new(&self.directory, self.broker)
         };
         let (kill, killed) = oneshot::channel();
@@ -178,8 +178,8 @@ impl Member {
             tokio::spawn(proxy(public, listen, reachable));
             tokio::spawn(async move {
                 while let Some(message) = messages.recv().await {
-                    if let Inbound::Letter { answer, .. } = message {
-                        let _ = answer.send(Vec::new());
+                    if let Inbound::Message { response, .. } = message {
+                        let _ = response.send(Vec::new());
                     }
                 }
             });
@@ -236,14 +236,14 @@ impl Member {
 
     /// Waits until the member has registered or failed, and returns its failure.
     pub fn wait_for_start(&mut self) -> Option<ControlError> {
-        let begun = Instant::now();
+        let started_at = Instant::now();
         while self.control().is_none() {
             if let Some(failure) = self.take_failure() {
                 self.kill();
                 return Some(failure);
             }
             assert!(
-                begun.elapsed() < DEADLINE,
+                started_at.elapsed() < DEADLINE,
                 "broker {} is still starting",
                 self.broker
             );
@@ -295,8 +295,8 @@ impl Cluster {
     }
 
     /// Polls until `condition` gives a value. No member may fail meanwhile.
-    pub fn wait<T>(&self, what: &str, mut condition: impl FnMut() -> Option<T>) -> T {
-        let begun = Instant::now();
+    pub fn wait<T>(&self, description: &str, mut condition: impl FnMut() -> Option<T>) -> T {
+        let started_at = Instant::now();
         loop {
             assert_eq!(
                 MEMBER_PANICS.load(Ordering::Relaxed),
@@ -323,8 +323,8 @@ impl Cluster {
                 .each_ref()
                 .map(|member| (member.control().map(describe), &member.counters));
             assert!(
-                begun.elapsed() < DEADLINE,
-                "timed out waiting for {what}: {states:?}"
+                started_at.elapsed() < DEADLINE,
+                "timed out waiting for {description}: {states:?}"
             );
             thread::sleep(Duration::from_millis(20));
         }
@@ -366,7 +366,8 @@ impl Cluster {
         }
     }
 
-    /// Starts all members and waits until they vote and are equally far. They must then agree on every committed record.
+    /// Starts all members and waits until they are voters with the same applied index. They must
+    /// then agree on every committed record.
     pub fn converge(&mut self) {
         for member in &mut self.members {
             member.reachable.send_replace(true);
@@ -382,10 +383,10 @@ impl Cluster {
             let controls = self.members.iter().filter_map(Member::control);
             let complete = controls
                 .filter(|control| control.members().iter().filter(|member| member.2).count() == 3);
-            let states: Vec<_> = complete.map(|control| control.follow()).collect();
-            let is_level =
+            let states: Vec<_> = complete.map(|control| control.subscribe()).collect();
+            let is_converged =
                 states.len() == 3 && states.iter().all(|state| state.index == states[0].index);
-            is_level.then(|| states.into_iter().map(|state| state.image).collect())
+            is_converged.then(|| states.into_iter().map(|state| state.image).collect())
         });
         assert!(
             images.iter().all(|image| *image == images[0]),

@@ -138,7 +138,7 @@ fn run(seed: u64, rounds: usize) {
             Fault::Clone => clone = Some(member.start_clone(backup)),
             Fault::Corruption => corrupt(member, random.below(CORRUPTIONS), &mut random),
         }
-        // A rollback can lose records if the only other member that has them stays away (docs/LIMITS.md).
+        // A rollback can lose records if the only other member that has them stays away (docs/limits.md).
         let may_stay_away = !matches!(fault, Fault::Rollback | Fault::RecentRollback);
         for _ in 0..random.below(8) {
             let index = random.below(3);
@@ -290,7 +290,10 @@ fn one_of_two_processes_with_the_same_store_stops() {
         .start_clone(&backup)
         .wait_for_start()
         .unwrap();
-    assert!(matches!(failure, ControlError::Doubled(_)), "{failure}");
+    assert!(
+        matches!(failure, ControlError::DuplicateBrokerId(_)),
+        "{failure}"
+    );
     cluster.converge();
     assert_eq!(cluster.members[leader].rollbacks(), 0);
 }

@@ -1,11 +1,12 @@
-//! Building a batch, record by record.
+//! Builds record batches.
 //!
 //! Invariants:
 //!
-//! 1. [`BatchBuilder::bytes_with`] is exact: it equals [`BatchBuilder::bytes`] after that append.
-//! 2. A refused append changes nothing.
-//! 3. Without a codec nothing is allocated per record beyond the growth of the one buffer, and building
-//!    copies no record.
+//! 1. [`BatchBuilder::bytes_with`] is exact: it equals [`BatchBuilder::bytes`] after the same
+//!    append.
+//! 2. A rejected append leaves the builder unchanged.
+//! 3. For uncompressed batches, appending allocates only to grow the buffer, and building does not
+//!    copy the records.
 
 use std::error::Error;
 use std::fmt;
@@ -20,12 +21,12 @@ use crate::header::{
 use crate::records::HeaderRef;
 use crate::varint::{varlong_bytes, write_varlong};
 
-/// What all records of a batch have in common.
+/// Batch-level settings of a [`BatchBuilder`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct BatchOptions {
-    /// How the body is compressed at the end.
+    /// The compression codec, applied when the batch is built.
     pub codec: Codec,
-    /// Largest batch in bytes, header included and before compression. At most 2^31 - 1 is used.
+    /// Maximum uncompressed batch size in bytes, including the header. Capped at 2^31 - 1.
     pub batch_bytes_max: usize,
     /// Producer id, or [`NO_PRODUCER_ID`].
     pub producer_id: i64,
@@ -54,12 +55,13 @@ impl Default for BatchOptions {
     }
 }
 
-/// Why a record was not appended or a batch not built.
+/// An error from appending a record or building a batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum BuildError {
-    /// The record does not fit: build what is there and start anew. In an empty builder it never fits.
+    /// The record does not fit. Build this batch and start a new one. If the builder is empty, the
+    /// record alone exceeds the limit.
     Full {
-        /// Size of the batch with it.
+        /// Batch size in bytes, including the rejected record.
         bytes_with: usize,
         /// The limit.
         batch_bytes_max: usize,
@@ -69,9 +71,9 @@ pub enum BuildError {
         /// The timestamp in milliseconds.
         timestamp_ms: i64,
     },
-    /// There are no records.
+    /// The batch has no records.
     Empty,
-    /// The codec failed, which means that memory ran out.
+    /// Compression failed, which indicates that memory is exhausted.
     Compress {
         /// The codec.
         codec: Codec,
@@ -86,24 +88,24 @@ impl fmt::Display for BuildError {
                 batch_bytes_max,
             } => write!(
                 f,
-                "the batch would have {bytes_with} bytes and at most {batch_bytes_max} are allowed"
+                "batch size of {bytes_with} bytes would exceed the limit of {batch_bytes_max} bytes"
             ),
             Self::Timestamp { timestamp_ms } => {
                 write!(f, "timestamp {timestamp_ms} is out of range")
             }
-            Self::Empty => f.write_str("a batch needs at least one record"),
-            Self::Compress { codec } => write!(f, "{codec} could not compress the batch"),
+            Self::Empty => f.write_str("batch must contain at least one record"),
+            Self::Compress { codec } => write!(f, "failed to compress batch with {codec}"),
         }
     }
 }
 
 impl Error for BuildError {}
 
-/// Collects records and makes a batch of them.
+/// Accumulates records and encodes them as a batch.
 #[derive(Debug)]
 pub struct BatchBuilder {
     options: BatchOptions,
-    /// Room for the header, then the records.
+    /// Space for the header, followed by the records.
     buffer: Vec<u8>,
     record_count: i32,
     base_timestamp_ms: i64,
@@ -145,17 +147,18 @@ fn with_header(mut batch: Vec<u8>, mut header: BatchHeader) -> BytesMut {
     batch[..HEADER_BYTES].copy_from_slice(&header.to_bytes());
     header.crc = crc32c::crc32c(&batch[CRC_COVERS_FROM..]);
     batch[..HEADER_BYTES].copy_from_slice(&header.to_bytes());
-    // The memory has one owner, so this takes it over without a copy.
+    // The buffer is uniquely owned, so this conversion does not copy.
     BytesMut::from(Bytes::from(batch))
 }
 
 impl BatchBuilder {
-    /// An empty batch. Memory is reserved as records come.
+    /// Creates an empty builder whose buffer grows on demand.
     pub fn new(options: BatchOptions) -> BatchBuilder {
         BatchBuilder::with_capacity(options, HEADER_BYTES)
     }
 
-    /// As [`Self::new`], with `capacity_bytes` reserved for header and records, up to the batch limit.
+    /// Like [`Self::new`], but preallocates `capacity_bytes` for the header and records, capped at
+    /// the batch size limit.
     pub fn with_capacity(options: BatchOptions, capacity_bytes: usize) -> BatchBuilder {
         let limit = options.batch_bytes_max.min(i32::MAX as usize);
         let options = BatchOptions {
@@ -173,17 +176,17 @@ impl BatchBuilder {
         }
     }
 
-    /// Records so far.
+    /// Number of records appended.
     pub fn record_count(&self) -> i32 {
         self.record_count
     }
 
-    /// Whether there are none.
+    /// Whether the batch has no records.
     pub fn is_empty(&self) -> bool {
         self.record_count == 0
     }
 
-    /// Size of the batch so far, before compression.
+    /// Current uncompressed batch size in bytes.
     pub fn bytes(&self) -> usize {
         self.buffer.len()
     }
@@ -210,7 +213,7 @@ impl BatchBuilder {
     ///
     /// # Errors
     ///
-    /// [`BuildError::Full`] or [`BuildError::Timestamp`]; the batch is then as before.
+    /// [`BuildError::Full`] or [`BuildError::Timestamp`]. The batch is left unchanged.
     pub fn append(
         &mut self,
         timestamp_ms: i64,
@@ -221,12 +224,12 @@ impl BatchBuilder {
         self.append_with(timestamp_ms, key, value, headers.iter().copied())
     }
 
-    /// As [`Self::append`], with headers from an iterator (those of another record, say), which is walked
-    /// twice.
+    /// Like [`Self::append`], but takes the headers from an iterator, such as that of another
+    /// record. The iterator is traversed twice.
     ///
     /// # Errors
     ///
-    /// As [`Self::append`].
+    /// See [`Self::append`].
     pub fn append_with<'h>(
         &mut self,
         timestamp_ms: i64,
@@ -249,13 +252,13 @@ impl BatchBuilder {
         let offset_delta = self.record_count;
         let buffer = &mut self.buffer;
         buffer.reserve(bytes_with - buffer.len());
-        put_number(buffer, field_bytes as i64);
+        put_varlong(buffer, field_bytes as i64);
         buffer.push(NO_ATTRIBUTES);
-        put_number(buffer, timestamp_delta);
-        put_number(buffer, i64::from(offset_delta));
+        put_varlong(buffer, timestamp_delta);
+        put_varlong(buffer, i64::from(offset_delta));
         put_nullable(buffer, key);
         put_nullable(buffer, value);
-        put_number(buffer, header_count as i64);
+        put_varlong(buffer, header_count as i64);
         for header in headers {
             put_nullable(buffer, Some(header.key));
             put_nullable(buffer, header.value);
@@ -263,7 +266,7 @@ impl BatchBuilder {
         assert_eq!(
             self.bytes(),
             bytes_with,
-            "the size of a record is known before it is written"
+            "encoded record size differs from the computed size"
         );
         if self.record_count == 0 {
             self.base_timestamp_ms = timestamp_ms;
@@ -273,11 +276,12 @@ impl BatchBuilder {
         Ok(offset_delta)
     }
 
-    /// The batch, with base offset 0 and no leader epoch; [`crate::stamp()`] gives it both.
+    /// Encodes the batch with base offset 0 and no leader epoch. [`crate::stamp()`] sets both.
     ///
     /// # Errors
     ///
-    /// [`BuildError::Empty`] without records, [`BuildError::Compress`] if the codec fails.
+    /// [`BuildError::Empty`] if there are no records, or [`BuildError::Compress`] if compression
+    /// fails.
     pub fn build(self) -> Result<BytesMut, BuildError> {
         if self.record_count == 0 {
             return Err(BuildError::Empty);
@@ -321,7 +325,7 @@ impl BatchBuilder {
         timestamp_ms.checked_sub(self.base_timestamp_ms)
     }
 
-    /// Bytes of a record after its length, and how many headers it has.
+    /// Returns the encoded size of a record, excluding its length prefix, and its header count.
     fn field_bytes<'h>(
         &self,
         timestamp_delta: i64,
@@ -346,22 +350,22 @@ impl BatchBuilder {
     }
 }
 
-/// A record's attributes: none is defined.
+/// The format defines no record attributes.
 const NO_ATTRIBUTES: u8 = 0;
 
 #[inline]
-fn put_number(buffer: &mut Vec<u8>, value: i64) {
+fn put_varlong(buffer: &mut Vec<u8>, value: i64) {
     write_varlong(value, |byte| buffer.push(byte));
 }
 
-/// Puts bytes behind their length, or the length -1.
+/// Writes length-prefixed bytes, or length -1 for null.
 #[inline]
 fn put_nullable(buffer: &mut Vec<u8>, bytes: Option<&[u8]>) {
-    put_number(buffer, bytes.map_or(-1, |bytes| bytes.len() as i64));
+    put_varlong(buffer, bytes.map_or(-1, |bytes| bytes.len() as i64));
     buffer.extend_from_slice(bytes.unwrap_or_default());
 }
 
-/// Bytes of a record whose fields take `field_bytes`.
+/// Encoded size of a record, including its length prefix.
 #[inline]
 fn record_bytes(field_bytes: usize) -> usize {
     length_bytes(field_bytes) + field_bytes
@@ -372,7 +376,7 @@ fn nullable_bytes(bytes: Option<&[u8]>) -> usize {
     bytes.map_or(1, |bytes| length_bytes(bytes.len()) + bytes.len())
 }
 
-/// Lengths of memory fit an `i64`.
+/// Encoded size of a length prefix. An in-memory length always fits in an `i64`.
 #[inline]
 fn length_bytes(length: usize) -> usize {
     varlong_bytes(length as i64)

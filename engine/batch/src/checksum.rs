@@ -1,8 +1,8 @@
-//! CRC-32C of two stretches from the CRCs of each.
+//! Computes the CRC-32C of two concatenated byte ranges from their individual CRCs.
 //!
-//! A CRC is a polynomial over GF(2) modulo the generator, and the bytes behind it multiply it by a power
-//! of x (the method of zlib's `crc32_combine`). The library's own `crc32c_combine` squares matrices, which
-//! took longer than to read a batch of 100 kB again.
+//! A CRC is a polynomial over GF(2) modulo the generator, and appending bytes multiplies it by a
+//! power of x (the method of zlib's `crc32_combine`). The crc32c crate's `crc32c_combine` uses
+//! matrix squaring, which measured slower than recomputing the CRC of a 100 kB batch.
 
 /// The generator of CRC-32C (Castagnoli), lowest power first.
 const GENERATOR: u32 = 0x82F6_3B78;
@@ -10,54 +10,57 @@ const GENERATOR: u32 = 0x82F6_3B78;
 /// The polynomial 1.
 const ONE: u32 = 1 << 31;
 
-/// The polynomial x^8: what one byte does.
-const OF_BYTE: u32 = ONE >> 8;
+/// The polynomial x^8, which shifts a CRC by one byte.
+const BYTE_SHIFT: u32 = ONE >> 8;
 
-/// What lengths do, by each of their digits to the base of 256, lowest first.
-static OF_DIGITS: [[u32; 256]; 4] = {
+/// Shift polynomials for each base-256 digit of a length, least significant digit first.
+static SHIFT_TABLE: [[u32; 256]; 4] = {
     let mut powers = [[ONE; 256]; 4];
-    let mut of_one = OF_BYTE;
+    let mut unit_shift = BYTE_SHIFT;
     let mut place = 0;
     while place < powers.len() {
         let mut digit = 1;
         while digit < 256 {
-            powers[place][digit] = multiply(of_one, powers[place][digit - 1]);
+            powers[place][digit] = multiply(unit_shift, powers[place][digit - 1]);
             digit += 1;
         }
-        of_one = multiply(of_one, powers[place][255]);
+        unit_shift = multiply(unit_shift, powers[place][255]);
         place += 1;
     }
     powers
 };
 
-/// The product of two polynomials modulo the generator. No bit decides where it goes on: guessing wrong would take a processor
-/// longer than the arithmetic.
+/// Multiplies two polynomials modulo the generator. Avoids data-dependent branches, because
+/// mispredictions would cost more than the arithmetic.
 const fn multiply(mut left: u32, mut right: u32) -> u32 {
     let mut product = 0;
-    let mut powers = 0;
-    while powers < u32::BITS {
+    let mut bit = 0;
+    while bit < u32::BITS {
         product ^= right & (left >> 31).wrapping_neg();
         left <<= 1;
         right = (right >> 1) ^ (GENERATOR & (right & 1).wrapping_neg());
-        powers += 1;
+        bit += 1;
     }
     product
 }
 
-/// What a stretch of some length does to the CRC-32C of whatever stands before it. Worth keeping where
-/// many stretches have one length.
+/// The factor that shifts a CRC-32C past a given number of bytes. Reuse it when many ranges have
+/// the same length.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CrcShift(u32);
 
 impl CrcShift {
-    /// That of a stretch of so many bytes.
+    /// Computes the shift for a range of length `bytes`.
     ///
     /// # Panics
-    /// If they are 4 GiB or more.
-    pub fn of(bytes: usize) -> Self {
-        assert!(bytes < 1 << 32, "a CRC of {bytes} bytes");
+    /// If the length is 4 GiB or more.
+    pub fn for_length(bytes: usize) -> Self {
+        assert!(
+            bytes < 1 << 32,
+            "CRC shift of {bytes} bytes must be below 4 GiB"
+        );
         let [digit, higher @ ..] = (bytes as u32).to_le_bytes();
-        let [lowest, others @ ..] = &OF_DIGITS;
+        let [lowest, others @ ..] = &SHIFT_TABLE;
         let mut power = lowest[usize::from(digit)];
         for (powers, digit) in others.iter().zip(higher) {
             if digit != 0 {
@@ -67,7 +70,8 @@ impl CrcShift {
         Self(power)
     }
 
-    /// CRC-32C of a stretch with the CRC `first` and, behind it, one of this length with the CRC `second`.
+    /// Returns the CRC-32C of a range with CRC `first` followed by a range with CRC `second`. The
+    /// second range must have the length that this shift was computed for.
     pub fn combine(self, first: u32, second: u32) -> u32 {
         multiply(self.0, first) ^ second
     }
@@ -78,12 +82,12 @@ mod tests {
     use super::CrcShift;
 
     #[test]
-    fn combined_is_as_if_read_in_one_go() {
+    fn combined_crc_equals_crc_of_concatenation() {
         let bytes: Vec<u8> = (0..300_000_u32).map(|at| ((at * 31) >> 3) as u8).collect();
-        for cut in [0, 1, 7, 61, 4_096, 99_999, 299_999, 300_000] {
-            let (first, second) = bytes.split_at(cut);
-            let combined =
-                CrcShift::of(second.len()).combine(crc32c::crc32c(first), crc32c::crc32c(second));
+        for split in [0, 1, 7, 61, 4_096, 99_999, 299_999, 300_000] {
+            let (first, second) = bytes.split_at(split);
+            let combined = CrcShift::for_length(second.len())
+                .combine(crc32c::crc32c(first), crc32c::crc32c(second));
             assert_eq!(combined, crc32c::crc32c(&bytes));
         }
     }

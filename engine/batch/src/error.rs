@@ -1,40 +1,42 @@
-//! Why a batch was refused, in enough detail for a broker to choose its answer.
+//! Batch validation errors and their mapping to Kafka error codes.
 
 use std::error::Error;
 use std::fmt;
 
 use crate::header::Codec;
 
-/// What a broker answers a producer whose batch was refused.
+/// The Kafka error that a broker returns for a rejected batch.
 ///
-/// Everything that is wrong under a CRC that matches is final, because the same bytes would be refused
-/// again; only damage on the way is worth a retry, and `CORRUPT_MESSAGE` is the one that clients retry.
+/// If the CRC matches, the error is permanent, because the same bytes would be rejected again. Only
+/// corruption in transit is worth retrying, and `CORRUPT_MESSAGE` is the only one of these codes
+/// that clients retry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum BatchErrorKind {
-    /// `CORRUPT_MESSAGE` (2): length or CRC do not hold; on disk, the log ends or is damaged here.
+    /// `CORRUPT_MESSAGE` (2): the length or CRC is invalid. On disk, this indicates the end of the
+    /// log or corruption.
     CorruptMessage,
-    /// `MESSAGE_TOO_LARGE` (10): a batch, or what it opens to, exceeds a limit.
+    /// `MESSAGE_TOO_LARGE` (10): the batch or its decompressed body exceeds a limit.
     MessageTooLarge,
     /// `INVALID_TIMESTAMP` (32): a timestamp or timestamp type that a producer may not send.
     InvalidTimestamp,
-    /// `UNSUPPORTED_COMPRESSION_TYPE` (76): codec bits that no codec is known for.
+    /// `UNSUPPORTED_COMPRESSION_TYPE` (76): the codec is unknown or not compiled in.
     UnsupportedCompression,
-    /// `INVALID_RECORD` (87): intact bytes that break a rule of the format.
+    /// `INVALID_RECORD` (87): the batch is intact but violates the format.
     InvalidRecord,
 }
 
-/// Why a batch, its body or one of its records was refused.
+/// An error in a batch, its body or one of its records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum BatchError {
-    /// The bytes end before the batch does. At the end of a fetch answer or of a log this is a torn tail
-    /// and not yet damage.
+    /// The input ends before the batch does. At the end of a fetch response or a log, this does not
+    /// imply corruption.
     Incomplete {
-        /// Bytes the batch (or, if that is unknown still, its header) needs.
+        /// Size of the batch, or of the header if the batch size is not yet known.
         needed_bytes: usize,
-        /// Bytes that are there.
-        present_bytes: usize,
+        /// Size of the input.
+        available_bytes: usize,
     },
-    /// The length field is below what a header needs.
+    /// The length field is too small for a batch header.
     Length {
         /// The field as read.
         length: i32,
@@ -43,8 +45,8 @@ pub enum BatchError {
     BytesAfterBatch {
         /// Size of the batch.
         batch_bytes: usize,
-        /// Bytes that are there.
-        present_bytes: usize,
+        /// Size of the input.
+        available_bytes: usize,
     },
     /// The magic byte is not 2.
     Magic {
@@ -55,7 +57,7 @@ pub enum BatchError {
     Checksum {
         /// CRC in the header.
         stored: u32,
-        /// CRC of the bytes.
+        /// CRC computed from the batch.
         computed: u32,
     },
     /// The batch is larger than the limit.
@@ -65,40 +67,40 @@ pub enum BatchError {
         /// The limit.
         batch_bytes_max: usize,
     },
-    /// The batch claims more records than the limit.
+    /// The record count exceeds the limit.
     TooManyRecords {
-        /// Records claimed.
+        /// Record count in the header.
         record_count: i32,
         /// The limit.
         records_max: i32,
     },
-    /// The codec bits name no codec.
+    /// The attributes specify an unknown codec.
     UnknownCodec {
-        /// The three bits.
+        /// The three codec bits of the attributes.
         code: u8,
     },
     /// Record count and last offset delta contradict each other, or one of them is out of range.
     Count {
-        /// Records claimed.
+        /// Record count in the header.
         record_count: i32,
-        /// Last offset delta claimed.
+        /// Last offset delta in the header.
         last_offset_delta: i32,
     },
-    /// The body is too short for the records that the header claims.
+    /// The body is too short for the record count.
     CountExceedsBody {
-        /// Records claimed.
+        /// Record count in the header.
         record_count: i32,
-        /// Bytes of the uncompressed body.
+        /// Size of the uncompressed body.
         body_bytes: usize,
     },
-    /// A stored batch whose offsets are negative or pass the largest offset.
+    /// The offsets of a stored batch are negative or overflow.
     Offsets {
         /// First offset.
         base_offset: i64,
-        /// Last offset delta claimed.
+        /// Last offset delta in the header.
         last_offset_delta: i32,
     },
-    /// Producer id, epoch and sequence do not go together.
+    /// The combination of producer id, epoch and sequence is invalid.
     Producer {
         /// Producer id.
         producer_id: i64,
@@ -120,63 +122,64 @@ pub enum BatchError {
         /// The timestamp in milliseconds.
         timestamp_ms: i64,
     },
-    /// Opening the body would give more bytes than allowed.
+    /// The decompressed body would exceed the size limit.
     OutputLimit {
         /// The limit.
         output_bytes_max: usize,
     },
-    /// The compressed body cannot be read.
+    /// The body cannot be decompressed.
     Body {
-        /// The codec the header names.
+        /// The codec in the header.
         codec: Codec,
-        /// What is wrong with it.
-        fault: BodyFault,
+        /// The underlying error.
+        cause: BodyError,
     },
-    /// A record cannot be read.
+    /// A record cannot be decoded.
     Record {
-        /// Index of the record in the batch, from 0.
+        /// Zero-based index of the record in the batch.
         index: u32,
-        /// What is wrong with it.
-        fault: RecordFault,
+        /// The underlying error.
+        cause: RecordError,
     },
 }
 
-/// What is wrong with a compressed body.
+/// An error in a compressed batch body.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum BodyFault {
-    /// The stream ends early.
+pub enum BodyError {
+    /// The stream ends unexpectedly.
     Truncated,
-    /// Bytes follow the end of the stream. Readers differ in what they make of them, so none are allowed.
+    /// The stream has trailing bytes. They are rejected because decoders handle them
+    /// inconsistently.
     BytesAfterStream,
-    /// The stream breaks the rules of its format.
+    /// The stream violates the codec's format.
     Malformed(&'static str),
-    /// This program was built without codecs.
-    LeftOut,
+    /// The crate was built without the `compression` feature.
+    CompressionDisabled,
 }
 
-/// What is wrong with a record.
+/// An error in an encoded record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum RecordFault {
+pub enum RecordError {
     /// The body ends inside the record, or before the last record.
     Truncated,
     /// A variable-length integer is too long or out of range.
     Varint,
-    /// A length is negative (other than -1 for null) or passes the end of the record.
+    /// A length is negative (other than -1 for null) or extends past the end of the record.
     Length,
     /// The header count is negative or more than the rest of the record can hold.
     HeaderCount,
     /// A header without a key.
     HeaderKey,
-    /// The record's fields end before its stated length does.
+    /// The record's declared length exceeds the size of its fields.
     BytesAfterFields,
     /// Bytes follow the last record.
     BytesAfterLastRecord,
-    /// Offset deltas do not rise, or pass the batch's last offset delta.
+    /// An offset delta does not increase, or exceeds the batch's last offset delta.
     OffsetDelta,
 }
 
 impl BatchError {
-    /// The answer that fits.
+    /// Returns the corresponding Kafka error.
     pub fn kind(&self) -> BatchErrorKind {
         match self {
             Self::Incomplete { .. } | Self::Length { .. } | Self::Checksum { .. } => {
@@ -187,7 +190,7 @@ impl BatchError {
             }
             Self::UnknownCodec { .. }
             | Self::Body {
-                fault: BodyFault::LeftOut,
+                cause: BodyError::CompressionDisabled,
                 ..
             } => BatchErrorKind::UnsupportedCompression,
             Self::LogAppendTimeFromProducer | Self::Timestamp { .. } => {
@@ -207,7 +210,8 @@ impl BatchError {
         }
     }
 
-    /// Whether the bytes merely end too early, as at the end of a fetch answer or of a log.
+    /// Whether the input ended in the middle of a batch, as it can at the end of a fetch response
+    /// or a log.
     pub fn is_incomplete(&self) -> bool {
         matches!(self, Self::Incomplete { .. })
     }
@@ -218,48 +222,49 @@ impl fmt::Display for BatchError {
         match self {
             Self::Incomplete {
                 needed_bytes,
-                present_bytes,
+                available_bytes,
             } => write!(
                 f,
-                "the batch needs {needed_bytes} bytes and {present_bytes} are there"
+                "incomplete batch: expected {needed_bytes} bytes, got {available_bytes}"
             ),
-            Self::Length { length } => write!(
-                f,
-                "the length field says {length}, less than a batch header needs"
-            ),
+            Self::Length { length } => {
+                write!(f, "batch length {length} is too small for a batch header")
+            }
             Self::BytesAfterBatch {
                 batch_bytes,
-                present_bytes,
+                available_bytes,
             } => write!(
                 f,
-                "exactly one batch of {batch_bytes} bytes was expected and {present_bytes} bytes came"
+                "expected exactly one batch of {batch_bytes} bytes, got {available_bytes} bytes"
             ),
             Self::Magic { magic } => write!(
                 f,
-                "magic is {magic}; only record batches with magic 2 are accepted (clients from Kafka 0.11 on)"
+                "unsupported magic {magic}; only record batches with magic 2 are accepted \
+                 (Kafka 0.11 and later)"
             ),
             Self::Checksum { stored, computed } => write!(
                 f,
-                "the header says CRC-32C {stored:#010x} and the bytes give {computed:#010x}"
+                "CRC-32C mismatch: stored {stored:#010x}, computed {computed:#010x}"
             ),
             Self::TooLarge {
                 batch_bytes,
                 batch_bytes_max,
             } => write!(
                 f,
-                "the batch has {batch_bytes} bytes and at most {batch_bytes_max} are allowed; send smaller batches"
+                "batch size of {batch_bytes} bytes exceeds the limit of {batch_bytes_max} \
+                 bytes; send smaller batches"
             ),
             Self::TooManyRecords {
                 record_count,
                 records_max,
             } => write!(
                 f,
-                "the batch claims {record_count} records and at most {records_max} are allowed"
+                "batch record count {record_count} exceeds the limit of {records_max}"
             ),
             Self::UnknownCodec { code } => {
                 write!(
                     f,
-                    "codec {code} is unknown; use none, gzip, snappy, lz4 or zstd"
+                    "unknown compression codec {code}; use none, gzip, snappy, lz4 or zstd"
                 )
             }
             Self::Count {
@@ -267,21 +272,21 @@ impl fmt::Display for BatchError {
                 last_offset_delta,
             } => write!(
                 f,
-                "{record_count} records and a last offset delta of {last_offset_delta} do not go together"
+                "invalid combination of record count {record_count} and last offset delta {last_offset_delta}"
             ),
             Self::CountExceedsBody {
                 record_count,
                 body_bytes,
             } => write!(
                 f,
-                "{record_count} records are claimed and {body_bytes} bytes cannot hold them"
+                "batch body of {body_bytes} bytes is too short for {record_count} records"
             ),
             Self::Offsets {
                 base_offset,
                 last_offset_delta,
             } => write!(
                 f,
-                "offsets from {base_offset} on, last delta {last_offset_delta}, are out of range"
+                "batch offsets out of range: base offset {base_offset}, last offset delta {last_offset_delta}"
             ),
             Self::Producer {
                 producer_id,
@@ -289,55 +294,61 @@ impl fmt::Display for BatchError {
                 base_sequence,
             } => write!(
                 f,
-                "producer id {producer_id}, epoch {producer_epoch} and sequence {base_sequence} do not go together"
+                "invalid combination of producer id {producer_id}, epoch {producer_epoch} and \
+                 sequence {base_sequence}"
             ),
             Self::TransactionWithoutProducer => {
-                f.write_str("a transactional batch must carry a producer id")
+                f.write_str("transactional batch has no producer id")
             }
-            Self::ControlFromProducer => f.write_str("only brokers write control batches"),
+            Self::ControlFromProducer => f.write_str("producers must not send control batches"),
             Self::LogAppendTimeFromProducer => {
-                f.write_str("only brokers set the timestamp type to log-append time")
+                f.write_str("producers must not set the timestamp type to LogAppendTime")
             }
-            Self::DeleteHorizonFromProducer => f.write_str("only brokers set a delete horizon"),
+            Self::DeleteHorizonFromProducer => {
+                f.write_str("producers must not set a delete horizon")
+            }
             Self::Timestamp { timestamp_ms } => {
-                write!(f, "timestamp {timestamp_ms} is below -1 (none)")
+                write!(
+                    f,
+                    "invalid timestamp {timestamp_ms}: must be non-negative, or -1 for none"
+                )
             }
             Self::OutputLimit { output_bytes_max } => write!(
                 f,
-                "the batch opens to more than {output_bytes_max} bytes; send smaller batches"
+                "decompressed batch exceeds the limit of {output_bytes_max} bytes; send smaller batches"
             ),
-            Self::Body { codec, fault } => write!(f, "the {codec} body {fault}"),
-            Self::Record { index, fault } => write!(f, "record {index} of the batch: {fault}"),
+            Self::Body { codec, cause } => write!(f, "failed to decompress {codec} batch: {cause}"),
+            Self::Record { index, cause } => write!(f, "invalid record at index {index}: {cause}"),
         }
     }
 }
 
 impl Error for BatchError {}
 
-impl fmt::Display for BodyFault {
+impl fmt::Display for BodyError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Truncated => f.write_str("ends early"),
-            Self::BytesAfterStream => f.write_str("is followed by more bytes"),
-            Self::Malformed(reason) => write!(f, "cannot be decoded: {reason}"),
-            Self::LeftOut => f.write_str(
-                "cannot be opened: this program was built without the feature `compression`",
-            ),
+            Self::Truncated => f.write_str("unexpected end of stream"),
+            Self::BytesAfterStream => f.write_str("trailing bytes after the stream"),
+            Self::Malformed(reason) => write!(f, "{reason}"),
+            Self::CompressionDisabled => {
+                f.write_str("this program was built without the `compression` feature")
+            }
         }
     }
 }
 
-impl fmt::Display for RecordFault {
+impl fmt::Display for RecordError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Self::Truncated => "the body ends too early",
-            Self::Varint => "a variable-length integer is out of range",
-            Self::Length => "a length is out of range",
-            Self::HeaderCount => "the header count is out of range",
-            Self::HeaderKey => "a header has no key",
-            Self::BytesAfterFields => "its stated length is longer than its fields",
-            Self::BytesAfterLastRecord => "bytes follow the last record",
-            Self::OffsetDelta => "offset deltas do not rise within the batch",
+            Self::Truncated => "unexpected end of data",
+            Self::Varint => "varint out of range",
+            Self::Length => "length out of range",
+            Self::HeaderCount => "header count out of range",
+            Self::HeaderKey => "header key is null",
+            Self::BytesAfterFields => "declared length exceeds the size of the fields",
+            Self::BytesAfterLastRecord => "trailing bytes after the last record",
+            Self::OffsetDelta => "offset delta out of order or out of range",
         })
     }
 }

@@ -2,30 +2,30 @@
 //!
 //! Invariants:
 //!
-//! 1. A [`BatchHeader`] that came from [`BatchHeader::parse`] has magic 2 and a length of at least 49, so
-//!    its batch has at least [`HEADER_BYTES`] bytes; nothing else about it is checked yet.
+//! 1. A [`BatchHeader`] returned by [`BatchHeader::parse`] has magic 2 and a length of at least 49,
+//!    so its batch has at least [`HEADER_BYTES`] bytes. The other fields have not been validated.
 
 use std::fmt;
 
 use crate::error::BatchError;
 
-/// Bytes of a batch before its body.
+/// Size of the batch header in bytes.
 pub const HEADER_BYTES: usize = 61;
-/// Bytes of base offset and length, which the length field does not count.
+/// Size of the base offset and length fields, which the batch length excludes.
 pub const LENGTH_PREFIX_BYTES: usize = 12;
 /// First byte that the CRC-32C covers; it covers everything to the end of the batch.
 pub const CRC_COVERS_FROM: usize = 21;
 /// The only batch format accepted.
 pub const MAGIC: i8 = 2;
-/// Producer id of an ordinary (not idempotent) producer.
+/// Producer id of a non-idempotent producer.
 pub const NO_PRODUCER_ID: i64 = -1;
-/// Producer epoch that goes with [`NO_PRODUCER_ID`].
+/// Producer epoch used with [`NO_PRODUCER_ID`].
 pub const NO_PRODUCER_EPOCH: i16 = -1;
-/// Sequence that goes with [`NO_PRODUCER_ID`].
+/// Sequence used with [`NO_PRODUCER_ID`].
 pub const NO_SEQUENCE: i32 = -1;
-/// Timestamp of a record that has none.
+/// Marks a missing timestamp.
 pub const NO_TIMESTAMP: i64 = -1;
-/// Leader epoch of a batch that no leader has stamped.
+/// Leader epoch of a batch that has not been appended yet.
 pub const NO_LEADER_EPOCH: i32 = -1;
 
 pub(crate) const LENGTH_AT: usize = 8;
@@ -44,10 +44,10 @@ const RECORD_COUNT_AT: usize = 57;
 /// Smallest legal length field: a header without records.
 const LENGTH_MIN: i32 = (HEADER_BYTES - LENGTH_PREFIX_BYTES) as i32;
 
-/// How a body is compressed.
+/// The compression codec of a batch body.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub enum Codec {
-    /// Not at all.
+    /// No compression.
     #[default]
     None,
     /// RFC 1952.
@@ -70,7 +70,7 @@ impl Codec {
         Codec::Zstd,
     ];
 
-    /// The three attribute bits.
+    /// The value of the three codec bits in the batch attributes.
     pub fn code(self) -> u8 {
         match self {
             Codec::None => 0,
@@ -81,7 +81,7 @@ impl Codec {
         }
     }
 
-    /// The codec of three attribute bits, if there is one.
+    /// Returns the codec for the three codec bits, or `None` if it is unknown.
     pub fn from_code(code: u8) -> Option<Codec> {
         Codec::ALL.into_iter().find(|codec| codec.code() == code)
     }
@@ -115,18 +115,18 @@ impl Attributes {
     const CONTROL: i16 = 1 << 5;
     const DELETE_HORIZON: i16 = 1 << 6;
 
-    /// Attributes with this codec and nothing else.
+    /// Creates attributes with the given codec and no flags set.
     pub fn with_codec(codec: Codec) -> Attributes {
         Attributes(i16::from(codec.code()))
     }
 
-    /// The same attributes, transactional or not.
+    /// Sets or clears the transactional flag.
     #[must_use]
     pub fn with_transactional(self, transactional: bool) -> Attributes {
         self.with_bit(Self::TRANSACTIONAL, transactional)
     }
 
-    /// The same attributes, of a control batch or not.
+    /// Sets or clears the control flag.
     #[must_use]
     pub fn with_control(self, control: bool) -> Attributes {
         self.with_bit(Self::CONTROL, control)
@@ -136,17 +136,18 @@ impl Attributes {
         Attributes(if on { self.0 | bit } else { self.0 & !bit })
     }
 
-    /// The codec.
+    /// Returns the compression codec.
     ///
     /// # Errors
     ///
-    /// [`BatchError::UnknownCodec`] for the three codes that name none.
+    /// [`BatchError::UnknownCodec`] for the unassigned codes 5 to 7.
     pub fn codec(self) -> Result<Codec, BatchError> {
         let code = (self.0 & Self::CODEC_MASK) as u8;
         Codec::from_code(code).ok_or(BatchError::UnknownCodec { code })
     }
 
-    /// Whether all records carry the batch's max timestamp, given by a broker.
+    /// Whether the timestamp type is `LogAppendTime`: the broker set the batch's max timestamp, and
+    /// it applies to all records.
     pub fn is_log_append_time(self) -> bool {
         self.0 & Self::LOG_APPEND_TIME != 0
     }
@@ -156,7 +157,7 @@ impl Attributes {
         self.0 & Self::TRANSACTIONAL != 0
     }
 
-    /// Whether the records are transaction markers and such, not data.
+    /// Whether the batch contains control records, such as transaction markers.
     pub fn is_control(self) -> bool {
         self.0 & Self::CONTROL != 0
     }
@@ -167,25 +168,26 @@ impl Attributes {
     }
 }
 
-/// All fields of a batch header, as read.
+/// A decoded batch header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct BatchHeader {
-    /// Offset of the batch; a producer's value means nothing.
+    /// First offset of the batch. The value sent by a producer is ignored.
     pub base_offset: i64,
     /// Bytes after the length field.
     pub length: i32,
     /// Epoch of the leader that appended the batch; -1 from a producer.
     pub leader_epoch: i32,
-    /// CRC-32C of everything from the attributes on.
+    /// CRC-32C of the bytes from the attributes to the end of the batch.
     pub crc: u32,
     /// Codec and flags.
     pub attributes: Attributes,
-    /// Offset of the last record, or of the last that was there before compaction, less the base offset.
+    /// Offset of the last record relative to the base offset. Preserved if compaction removes that
+    /// record.
     pub last_offset_delta: i32,
-    /// Timestamp that records count from (or the delete horizon), in milliseconds.
+    /// Base of the records' timestamp deltas (or the delete horizon), in milliseconds.
     pub base_timestamp_ms: i64,
-    /// Largest timestamp, in milliseconds. From a producer it is a claim: some clients leave it at -1;
-    /// [`crate::scan_records`] finds the real one.
+    /// Largest timestamp, in milliseconds. Unreliable in a producer's batch, because some clients
+    /// leave it at -1. [`crate::scan_records`] computes the actual value.
     pub max_timestamp_ms: i64,
     /// Producer id, or [`NO_PRODUCER_ID`].
     pub producer_id: i64,
@@ -193,18 +195,19 @@ pub struct BatchHeader {
     pub producer_epoch: i16,
     /// Sequence of the first record.
     pub base_sequence: i32,
-    /// Records in the body.
+    /// Number of records in the body.
     pub record_count: i32,
 }
 
 impl BatchHeader {
-    /// Reads the header at the start of `bytes`; what follows it is not looked at.
+    /// Parses the header at the start of `bytes` and ignores the remaining input.
     ///
     /// # Errors
     ///
-    /// [`BatchError::Magic`] as soon as the magic byte is there and is not 2, so that an older message
-    /// format is named as such; [`BatchError::Incomplete`] for fewer than 61 bytes; [`BatchError::Length`]
-    /// for a length below 49.
+    /// - [`BatchError::Magic`] if the magic byte is not 2. This is checked first, so that short
+    ///   messages in a legacy format are reported correctly.
+    /// - [`BatchError::Incomplete`] if there are fewer than 61 bytes.
+    /// - [`BatchError::Length`] if the length is below 49.
     pub fn parse(bytes: &[u8]) -> Result<BatchHeader, BatchError> {
         if let Some(&magic) = bytes.get(MAGIC_AT)
             && magic as i8 != MAGIC
@@ -214,7 +217,7 @@ impl BatchHeader {
         let Some(raw) = bytes.first_chunk::<HEADER_BYTES>() else {
             return Err(BatchError::Incomplete {
                 needed_bytes: HEADER_BYTES,
-                present_bytes: bytes.len(),
+                available_bytes: bytes.len(),
             });
         };
         let header = BatchHeader {
@@ -239,7 +242,7 @@ impl BatchHeader {
         Ok(header)
     }
 
-    /// The 61 bytes of this header, magic included.
+    /// Encodes the 61-byte header, including the magic byte.
     pub fn to_bytes(&self) -> [u8; HEADER_BYTES] {
         let mut raw = [0; HEADER_BYTES];
         put(&mut raw, 0, self.base_offset.to_be_bytes());
@@ -284,13 +287,13 @@ impl BatchHeader {
         self.batch_bytes().saturating_sub(HEADER_BYTES)
     }
 
-    /// Offset of the last record, or of the last that was there before compaction.
+    /// Offset of the last record, even if compaction has removed it.
     pub fn last_offset(&self) -> i64 {
         self.base_offset
             .saturating_add(i64::from(self.last_offset_delta))
     }
 
-    /// Offset at which the next batch goes on, also when this one holds no records.
+    /// The offset that follows this batch. Also valid for an empty batch.
     pub fn next_offset(&self) -> i64 {
         self.last_offset().saturating_add(1)
     }
@@ -308,18 +311,21 @@ impl BatchHeader {
         self.base_sequence.wrapping_add(self.last_offset_delta) & i32::MAX
     }
 
-    /// The codec of the body.
+    /// Returns the compression codec of the body.
     ///
     /// # Errors
     ///
-    /// [`BatchError::UnknownCodec`], which no verified batch gives.
+    /// [`BatchError::UnknownCodec`]. Never fails for a verified batch.
     pub fn codec(&self) -> Result<Codec, BatchError> {
         self.attributes.codec()
     }
 }
 
-/// Size of the batch that starts at `bytes`, from its first 12 bytes alone; for scanning and framing.
-/// `None` if fewer are there or if the length is below what a header needs: parse it to learn which.
+/// Returns the size of the batch at the start of `bytes`, reading only the first 12 bytes. Used for
+/// scanning and framing.
+///
+/// Returns `None` if the input is shorter or the length is too small for a header. Use
+/// [`BatchHeader::parse`] to get a detailed error.
 pub fn peek_batch_bytes(bytes: &[u8]) -> Option<usize> {
     let raw = bytes.first_chunk::<LENGTH_PREFIX_BYTES>()?;
     let length = i32::from_be_bytes(*raw.last_chunk::<4>()?);
@@ -329,8 +335,8 @@ pub fn peek_batch_bytes(bytes: &[u8]) -> Option<usize> {
     Some(LENGTH_PREFIX_BYTES + usize::try_from(length).ok()?)
 }
 
-/// `N` bytes of the header from `at` on. Every caller's `at` is a constant of the layout, so the range
-/// lies inside.
+/// Reads `N` header bytes at position `at`. Callers pass layout constants, so the range is in
+/// bounds.
 fn field<const N: usize>(raw: &[u8; HEADER_BYTES], at: usize) -> [u8; N] {
     let mut bytes = [0; N];
     bytes.copy_from_slice(&raw[at..at + N]);
@@ -367,7 +373,7 @@ mod tests {
     }
 
     #[test]
-    fn fields_stand_where_the_format_puts_them() {
+    fn field_positions_match_the_format() {
         let raw = sample().to_bytes();
         assert_eq!(raw[7], 7);
         assert_eq!(raw[11], 49);
@@ -391,7 +397,7 @@ mod tests {
     }
 
     #[test]
-    fn offsets_go_on_by_the_last_offset_delta_also_without_records() {
+    fn empty_batch_advances_offset_by_last_offset_delta() {
         let header = BatchHeader {
             record_count: 0,
             ..sample()
@@ -406,7 +412,7 @@ mod tests {
     }
 
     #[test]
-    fn sequences_wrap_to_zero_after_the_largest() {
+    fn sequence_wraps_to_zero() {
         assert_eq!(sample().last_sequence(), 5);
         let plain = BatchHeader {
             producer_id: NO_PRODUCER_ID,
@@ -416,7 +422,7 @@ mod tests {
     }
 
     #[test]
-    fn lengths_below_a_header_are_refused() {
+    fn length_smaller_than_header_is_rejected() {
         for length in [i32::MIN, -1, 0, 48] {
             let raw = BatchHeader { length, ..sample() }.to_bytes();
             assert_eq!(BatchHeader::parse(&raw), Err(BatchError::Length { length }));
@@ -433,7 +439,7 @@ mod tests {
     }
 
     #[test]
-    fn an_older_message_format_is_named_even_when_shorter_than_a_header() {
+    fn legacy_magic_is_reported_for_input_shorter_than_header() {
         let mut raw = sample().to_bytes();
         raw[16] = 1;
         assert_eq!(

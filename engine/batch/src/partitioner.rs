@@ -1,5 +1,5 @@
-//! Where a key goes: the murmur2 choice of Kafka's Java client, so that every client and every face of the
-//! broker puts a key in the same partition.
+//! The murmur2 partitioner of Kafka's Java client. It maps a key to the same partition for every
+//! client and protocol.
 
 use std::num::NonZeroU32;
 
@@ -9,7 +9,7 @@ pub fn murmur2(key: &[u8]) -> i32 {
     const M: u32 = 0x5bd1_e995;
     const R: u32 = 24;
 
-    // Java's lengths are 32 bits wide; no key is longer.
+    // Java uses 32-bit lengths, which are sufficient for any key.
     let mut hash = SEED ^ (key.len() as u32);
     let (words, tail) = key.as_chunks::<4>();
     for word in words {
@@ -29,12 +29,12 @@ pub fn murmur2(key: &[u8]) -> i32 {
     hash as i32
 }
 
-/// The hash without its sign bit (not its absolute value), as Kafka's `Utils.toPositive`.
+/// Clears the sign bit, like Kafka's `Utils.toPositive`. This differs from the absolute value.
 pub fn to_positive(hash: i32) -> u32 {
     (hash as u32) & 0x7fff_ffff
 }
 
-/// The partition of a key among `partitions`.
+/// Returns the partition index for `key`, in `0..partitions`.
 pub fn partition_for_key(key: &[u8], partitions: NonZeroU32) -> u32 {
     to_positive(murmur2(key)) % partitions
 }
@@ -45,8 +45,8 @@ mod tests {
 
     use super::*;
 
-    /// The vectors of the Java client's own tests.
-    const KNOWN: [(&str, i32); 6] = [
+    /// Test vectors from the Java client.
+    const TEST_VECTORS: [(&str, i32); 6] = [
         ("21", -973_932_308),
         ("foobar", -790_332_482),
         ("a-little-bit-long-string", -985_981_536),
@@ -59,14 +59,14 @@ mod tests {
     ];
 
     #[test]
-    fn hashes_equal_those_of_kafka_clients() {
-        for (key, hash) in KNOWN {
+    fn hashes_match_kafka_clients() {
+        for (key, hash) in TEST_VECTORS {
             assert_eq!(murmur2(key.as_bytes()), hash, "{key}");
         }
     }
 
     #[test]
-    fn a_negative_hash_loses_its_sign_bit_and_is_not_negated() {
+    fn to_positive_clears_the_sign_bit() {
         assert_eq!(to_positive(-1), 0x7fff_ffff);
         assert_eq!(to_positive(i32::MIN), 0);
         let partitions = NonZeroU32::new(10).unwrap();
@@ -77,7 +77,7 @@ mod tests {
     }
 
     #[test]
-    fn slots_choose_the_partition_that_the_hash_chooses() {
+    fn slot_routing_matches_direct_partitioning() {
         for partitions in [1_u32, 3, 7, 100] {
             for key in 0..1_000_u32 {
                 let key = key.to_le_bytes();

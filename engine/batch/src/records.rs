@@ -1,38 +1,39 @@
-//! The records of an opened body.
+//! Decodes the records of a decompressed batch body.
 //!
 //! Invariants:
 //!
-//! 1. A record that is handed out has been read to its end: keys, values and headers lie inside it, and its
-//!    fields fill its stated length exactly.
-//! 2. Offset deltas rise from record to record and never pass the batch's last offset delta. With a verified
-//!    producer batch (count = last delta + 1) they are therefore 0, 1, 2 and so on.
-//! 3. Iterators state no lower size: a count is a claim, and `collect` would reserve it.
+//! 1. Every returned record is fully validated: its key, value and headers are in bounds, and its
+//!    fields fill its declared length exactly.
+//! 2. Offset deltas strictly increase and never exceed the batch's last offset delta. In a verified
+//!    producer batch (count = last delta + 1), they are therefore consecutive from 0.
+//! 3. Record iterators report no lower size bound, because the record count is untrusted and
+//!    `collect` would preallocate for it.
 
 use std::iter::FusedIterator;
 
 use bytes::Bytes;
 
-use crate::error::{BatchError, RecordFault};
+use crate::error::{BatchError, RecordError};
 use crate::header::{BatchHeader, NO_TIMESTAMP};
 use crate::varint::Reader;
 
-/// A record, its fields borrowed from the body.
+/// A record that borrows its fields from the body.
 #[derive(Clone, Debug)]
 pub struct RecordRef<'a> {
-    /// Offset less the batch's base offset.
+    /// Offset relative to the batch's base offset.
     pub offset_delta: i32,
     /// Milliseconds after the batch's base timestamp; may be negative.
     pub timestamp_delta: i64,
-    /// Key, if there is one.
+    /// The key, or `None` if it is null.
     pub key: Option<&'a [u8]>,
     /// Value; `None` is a tombstone on a compacted topic.
     pub value: Option<&'a [u8]>,
-    /// Headers, already checked.
+    /// The validated headers.
     pub headers: HeaderRefs<'a>,
 }
 
 impl RecordRef<'_> {
-    /// Bytes of key, value, header keys and header values together: what the record carries, without framing.
+    /// Total size of the key, value, header keys and header values in bytes, excluding framing.
     pub fn content_bytes(&self) -> usize {
         let headers: usize = self
             .headers
@@ -47,7 +48,8 @@ impl RecordRef<'_> {
         offset(header, self.offset_delta)
     }
 
-    /// Timestamp of the record in milliseconds: the batch's maximum under log-append time.
+    /// Timestamp of the record in milliseconds. With `LogAppendTime`, this is the batch's max
+    /// timestamp.
     pub fn timestamp_ms(&self, header: &BatchHeader) -> i64 {
         timestamp_ms(header, self.timestamp_delta)
     }
@@ -56,15 +58,15 @@ impl RecordRef<'_> {
 /// A record whose fields share the body's memory.
 #[derive(Clone, Debug)]
 pub struct Record {
-    /// Offset less the batch's base offset.
+    /// Offset relative to the batch's base offset.
     pub offset_delta: i32,
     /// Milliseconds after the batch's base timestamp; may be negative.
     pub timestamp_delta: i64,
-    /// Key, if there is one.
+    /// The key, or `None` if it is null.
     pub key: Option<Bytes>,
     /// Value; `None` is a tombstone on a compacted topic.
     pub value: Option<Bytes>,
-    /// Headers, already checked.
+    /// The validated headers.
     pub headers: RecordHeaders,
 }
 
@@ -74,31 +76,32 @@ impl Record {
         offset(header, self.offset_delta)
     }
 
-    /// Timestamp of the record in milliseconds: the batch's maximum under log-append time.
+    /// Timestamp of the record in milliseconds. With `LogAppendTime`, this is the batch's max
+    /// timestamp.
     pub fn timestamp_ms(&self, header: &BatchHeader) -> i64 {
         timestamp_ms(header, self.timestamp_delta)
     }
 }
 
-/// A record header, borrowed.
+/// A borrowed record header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct HeaderRef<'a> {
-    /// Name; UTF-8 by convention, not by check.
+    /// The header name. UTF-8 by convention, but not validated.
     pub key: &'a [u8],
-    /// Value, if there is one.
+    /// The value, or `None` if it is null.
     pub value: Option<&'a [u8]>,
 }
 
 /// A record header that shares the body's memory.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Header {
-    /// Name; UTF-8 by convention, not by check.
+    /// The header name. UTF-8 by convention, but not validated.
     pub key: Bytes,
-    /// Value, if there is one.
+    /// The value, or `None` if it is null.
     pub value: Option<Bytes>,
 }
 
-/// Iterator over the checked headers of a record.
+/// Iterator over the validated headers of a record.
 #[derive(Clone, Debug)]
 pub struct HeaderRefs<'a> {
     reader: Reader<'a>,
@@ -114,14 +117,14 @@ impl<'a> Iterator for HeaderRefs<'a> {
     }
 
     fn size_hint(&self) -> (usize, Option<usize>) {
-        // Checked against the bytes that are there when the record was read.
+        // The count was validated when the record was decoded.
         (self.remaining, Some(self.remaining))
     }
 }
 
 impl ExactSizeIterator for HeaderRefs<'_> {}
 
-/// The checked headers of a record, sharing the body's memory.
+/// The validated headers of a record, sharing the body's memory.
 #[derive(Clone, Debug)]
 pub struct RecordHeaders {
     bytes: Bytes,
@@ -129,17 +132,17 @@ pub struct RecordHeaders {
 }
 
 impl RecordHeaders {
-    /// How many there are.
+    /// Number of headers.
     pub fn len(&self) -> usize {
         self.count
     }
 
-    /// Whether there are none.
+    /// Whether the record has no headers.
     pub fn is_empty(&self) -> bool {
         self.count == 0
     }
 
-    /// The headers, borrowed.
+    /// Iterates over borrowed headers.
     pub fn refs(&self) -> HeaderRefs<'_> {
         HeaderRefs {
             reader: Reader::new(&self.bytes),
@@ -147,7 +150,7 @@ impl RecordHeaders {
         }
     }
 
-    /// The headers, in slices of the same memory.
+    /// Iterates over headers that share the body's memory.
     pub fn iter(&self) -> impl Iterator<Item = Header> + '_ {
         self.refs().map(|header| Header {
             key: self.bytes.slice_ref(header.key),
@@ -156,10 +159,10 @@ impl RecordHeaders {
     }
 }
 
-/// Iterates the records of an opened body without a copy or an allocation.
+/// Iterates over the records of a decompressed body without copying or allocating.
 ///
-/// The first error ends the iteration. If it ends without one, the body held exactly the records that the
-/// header claims.
+/// Iteration stops after the first error. If there is no error, the body contained exactly the
+/// number of records declared in the header.
 pub fn record_refs<'a>(header: &BatchHeader, body: &'a [u8]) -> RecordRefs<'a> {
     RecordRefs {
         reader: Reader::new(body),
@@ -167,7 +170,7 @@ pub fn record_refs<'a>(header: &BatchHeader, body: &'a [u8]) -> RecordRefs<'a> {
     }
 }
 
-/// Iterates the records of an opened body, each in slices of its memory; otherwise as [`record_refs`].
+/// Like [`record_refs`], but yields owned records that share the body's memory.
 pub fn records(header: &BatchHeader, body: Bytes) -> Records {
     Records {
         position: 0,
@@ -176,7 +179,7 @@ pub fn records(header: &BatchHeader, body: Bytes) -> Records {
     }
 }
 
-/// Where an iteration stands, and what the next record must satisfy.
+/// The iteration state and the valid offset deltas for the next record.
 #[derive(Clone, Debug)]
 struct Cursor {
     index: u32,
@@ -204,33 +207,36 @@ impl Cursor {
         if self.index == self.record_count {
             self.ended = true;
             return (reader.remaining() > 0)
-                .then(|| Err(self.error(RecordFault::BytesAfterLastRecord)));
+                .then(|| Err(self.error(RecordError::BytesAfterLastRecord)));
         }
-        match read_record(reader).and_then(|record| self.admit(record)) {
+        match read_record(reader).and_then(|record| self.check_offset_delta(record)) {
             Ok(record) => {
                 self.index += 1;
                 Some(Ok(record))
             }
-            Err(fault) => {
+            Err(cause) => {
                 self.ended = true;
-                Some(Err(self.error(fault)))
+                Some(Err(self.error(cause)))
             }
         }
     }
 
-    fn admit<'a>(&mut self, record: RecordRef<'a>) -> Result<RecordRef<'a>, RecordFault> {
+    fn check_offset_delta<'a>(
+        &mut self,
+        record: RecordRef<'a>,
+    ) -> Result<RecordRef<'a>, RecordError> {
         let delta = record.offset_delta;
         if delta < self.offset_delta_min || delta > self.last_offset_delta {
-            return Err(RecordFault::OffsetDelta);
+            return Err(RecordError::OffsetDelta);
         }
         self.offset_delta_min = delta.saturating_add(1);
         Ok(record)
     }
 
-    fn error(&self, fault: RecordFault) -> BatchError {
+    fn error(&self, cause: RecordError) -> BatchError {
         BatchError::Record {
             index: self.index,
-            fault,
+            cause,
         }
     }
 }
@@ -282,22 +288,22 @@ impl Iterator for Records {
 
 impl FusedIterator for Records {}
 
-fn read_record<'a>(body: &mut Reader<'a>) -> Result<RecordRef<'a>, RecordFault> {
-    let length = usize::try_from(body.varint()?).map_err(|_| RecordFault::Length)?;
+fn read_record<'a>(body: &mut Reader<'a>) -> Result<RecordRef<'a>, RecordError> {
+    let length = usize::try_from(body.varint()?).map_err(|_| RecordError::Length)?;
     if length > body.remaining() {
-        return Err(RecordFault::Truncated);
+        return Err(RecordError::Truncated);
     }
     let mut reader = Reader::new(body.take(length)?);
-    // Record attributes are unused so far; Kafka ignores them too.
+    // Record attributes are currently unused. Kafka also ignores them.
     reader.byte()?;
     let timestamp_delta = reader.varlong()?;
     let offset_delta = reader.varint()?;
     let key = reader.nullable_bytes()?;
     let value = reader.nullable_bytes()?;
-    let count = usize::try_from(reader.varint()?).map_err(|_| RecordFault::HeaderCount)?;
-    // A header takes at least the two bytes of its lengths.
+    let count = usize::try_from(reader.varint()?).map_err(|_| RecordError::HeaderCount)?;
+    // A header needs at least two bytes for its key and value lengths.
     if count > reader.remaining() / 2 {
-        return Err(RecordFault::HeaderCount);
+        return Err(RecordError::HeaderCount);
     }
     let headers = HeaderRefs {
         reader,
@@ -307,7 +313,7 @@ fn read_record<'a>(body: &mut Reader<'a>) -> Result<RecordRef<'a>, RecordFault> 
         read_header(&mut reader)?;
     }
     if reader.remaining() > 0 {
-        return Err(RecordFault::BytesAfterFields);
+        return Err(RecordError::BytesAfterFields);
     }
     Ok(RecordRef {
         offset_delta,
@@ -318,8 +324,8 @@ fn read_record<'a>(body: &mut Reader<'a>) -> Result<RecordRef<'a>, RecordFault> 
     })
 }
 
-fn read_header<'a>(reader: &mut Reader<'a>) -> Result<HeaderRef<'a>, RecordFault> {
-    let key = reader.nullable_bytes()?.ok_or(RecordFault::HeaderKey)?;
+fn read_header<'a>(reader: &mut Reader<'a>) -> Result<HeaderRef<'a>, RecordError> {
+    let key = reader.nullable_bytes()?.ok_or(RecordError::HeaderKey)?;
     let value = reader.nullable_bytes()?;
     Ok(HeaderRef { key, value })
 }
@@ -336,7 +342,7 @@ fn timestamp_ms(header: &BatchHeader, timestamp_delta: i64) -> i64 {
     }
 }
 
-/// What one pass over an opened body finds out.
+/// Statistics collected by [`scan_records`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RecordScan {
     /// Content bytes of the largest record; 0 without records. See [`RecordRef::content_bytes`].
@@ -347,15 +353,15 @@ pub struct RecordScan {
     pub max_timestamp_ms: i64,
     /// Offset delta of the first record with that timestamp.
     pub max_timestamp_offset_delta: i32,
-    /// Records without a key, which a compacted topic refuses.
+    /// Number of records without a key. Compacted topics reject such records.
     pub null_keys: u32,
 }
 
-/// Reads an opened body to its end, checking every record, without an allocation.
+/// Validates every record of a decompressed body and collects statistics. Does not allocate.
 ///
 /// # Errors
 ///
-/// [`BatchError::Record`] with the first record that cannot be read.
+/// [`BatchError::Record`] for the first invalid record.
 pub fn scan_records(header: &BatchHeader, body: &[u8]) -> Result<RecordScan, BatchError> {
     let mut scan = RecordScan {
         largest_record_bytes: 0,
@@ -380,11 +386,11 @@ pub fn scan_records(header: &BatchHeader, body: &[u8]) -> Result<RecordScan, Bat
     Ok(scan)
 }
 
-/// Content bytes of the largest record of an opened body: key, value and headers.
+/// Returns the content size (key, value and headers) of the largest record in a decompressed body.
 ///
 /// # Errors
 ///
-/// As [`scan_records`].
+/// See [`scan_records`].
 pub fn largest_record_bytes(header: &BatchHeader, body: &[u8]) -> Result<usize, BatchError> {
     scan_records(header, body).map(|scan| scan.largest_record_bytes)
 }
@@ -398,24 +404,24 @@ pub fn record_lengths(body: &[u8]) -> impl Iterator<Item = usize> {
     })
 }
 
-/// A record above a size limit.
+/// A record that exceeds a size limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct OversizeRecord {
-    /// Index in the batch, from 0: what Kafka's record errors name.
+    /// Zero-based index in the batch, as used in Kafka's record errors.
     pub index: u32,
-    /// Offset less the batch's base offset.
+    /// Offset relative to the batch's base offset.
     pub offset_delta: i32,
-    /// Its content bytes; see [`RecordRef::content_bytes`].
+    /// Content size of the record; see [`RecordRef::content_bytes`].
     pub record_bytes: usize,
 }
 
-/// The first record of an opened body whose key, value and headers exceed `record_bytes_max` together.
-/// Records after it are not read.
+/// Finds the first record in a decompressed body whose key, value and headers together exceed
+/// `record_bytes_max`. Later records are not decoded.
 ///
 /// # Errors
 ///
-/// [`BatchError::Record`] if a record before it cannot be read.
-pub fn first_record_above(
+/// [`BatchError::Record`] if an earlier record is invalid.
+pub fn first_oversize_record(
     header: &BatchHeader,
     body: &[u8],
     record_bytes_max: usize,

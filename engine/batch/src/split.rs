@@ -1,4 +1,4 @@
-//! Splitting a concatenation of batches: a produce set, a fetch answer, a piece of a log.
+//! Splits the concatenated batches of a produce request, fetch response or log segment.
 
 use std::iter::FusedIterator;
 
@@ -7,10 +7,12 @@ use bytes::Bytes;
 use crate::error::BatchError;
 use crate::header::BatchHeader;
 
-/// Splits `bytes` into batches without copying. Headers are parsed, bodies and CRCs are not looked at.
+/// Splits `bytes` into batches without copying. Parses the headers, but does not validate bodies or
+/// CRCs.
 ///
-/// The first error ends the iteration: [`BatchError::Incomplete`] if the last batch is cut off, which in a
-/// fetch answer is usual and means "fetch from there again"; anything else is damage.
+/// Iteration stops after the first error. [`BatchError::Incomplete`] means that the last batch is
+/// truncated. This is normal in a fetch response, and the client should fetch that batch again. Any
+/// other error indicates corruption.
 pub fn batches(bytes: Bytes) -> Batches {
     Batches {
         rest: bytes,
@@ -28,12 +30,12 @@ pub struct Batches {
 }
 
 impl Batches {
-    /// Position of the next batch: the bytes taken by all batches returned so far.
+    /// Byte position of the next batch, which is the total size of the batches returned so far.
     pub fn position(&self) -> usize {
         self.position
     }
 
-    /// The bytes from that position on.
+    /// The unconsumed input.
     pub fn rest(&self) -> &Bytes {
         &self.rest
     }
@@ -58,7 +60,7 @@ impl Iterator for Batches {
             self.failed = true;
             return Some(Err(BatchError::Incomplete {
                 needed_bytes: batch_bytes,
-                present_bytes: self.rest.len(),
+                available_bytes: self.rest.len(),
             }));
         }
         let batch = self.rest.split_to(batch_bytes);

@@ -1,34 +1,34 @@
-//! What a broker writes into a batch that it has accepted.
+//! Sets the broker-assigned header fields of an accepted batch.
 
 use crate::header::{
     ATTRIBUTES_AT, Attributes, CRC_AT, CRC_COVERS_FROM, HEADER_BYTES, LEADER_EPOCH_AT,
     MAX_TIMESTAMP_AT,
 };
 
-/// Gives a batch its base offset and its leader epoch. Both lie outside the CRC, so nothing is recomputed.
+/// Sets the base offset and leader epoch. The CRC covers neither field, so it remains valid.
 ///
 /// # Panics
 ///
-/// If `batch` is shorter than a header: only verified batches are stamped.
+/// If `batch` is shorter than a header. Verify the batch first.
 pub fn stamp(batch: &mut [u8], base_offset: i64, leader_epoch: i32) {
     assert!(
         batch.len() >= HEADER_BYTES,
-        "only verified batches are stamped"
+        "cannot stamp a batch shorter than its header"
     );
     batch[..8].copy_from_slice(&base_offset.to_be_bytes());
     batch[LEADER_EPOCH_AT..LEADER_EPOCH_AT + 4].copy_from_slice(&leader_epoch.to_be_bytes());
 }
 
-/// Gives all records of a batch the time of its append: sets the log-append-time bit and the max timestamp,
-/// and recomputes the CRC. `batch` must be exactly one batch.
+/// Sets the timestamp type to `LogAppendTime`, sets the max timestamp, which then applies to all
+/// records, and recomputes the CRC. `batch` must be exactly one batch.
 ///
 /// # Panics
 ///
-/// If `batch` is shorter than a header: only verified batches are stamped.
+/// If `batch` is shorter than a header. Verify the batch first.
 pub fn stamp_log_append_time(batch: &mut [u8], timestamp_ms: i64) {
     assert!(
         batch.len() >= HEADER_BYTES,
-        "only verified batches are stamped"
+        "cannot stamp a batch shorter than its header"
     );
     batch[ATTRIBUTES_AT + 1] |= Attributes::LOG_APPEND_TIME as u8;
     batch[MAX_TIMESTAMP_AT..MAX_TIMESTAMP_AT + 8].copy_from_slice(&timestamp_ms.to_be_bytes());

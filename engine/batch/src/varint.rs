@@ -1,11 +1,12 @@
 //! Zigzag variable-length integers, as in Protocol Buffers' `sint32` and `sint64`.
 
-use crate::error::RecordFault;
+use crate::error::RecordError;
 
-/// Fewest bytes a record can take: length, attributes, two deltas, two lengths and a header count.
+/// Minimum encoded record size: one byte each for the length, attributes, two deltas, key and value
+/// lengths, and header count.
 pub const RECORD_BYTES_MIN: usize = 7;
 
-/// Reads from a slice that shrinks from the front.
+/// A cursor over a byte slice.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Reader<'a> {
     rest: &'a [u8],
@@ -24,60 +25,61 @@ impl<'a> Reader<'a> {
         self.rest.len()
     }
 
-    pub(crate) fn byte(&mut self) -> Result<u8, RecordFault> {
-        let (&byte, rest) = self.rest.split_first().ok_or(RecordFault::Truncated)?;
+    pub(crate) fn byte(&mut self) -> Result<u8, RecordError> {
+        let (&byte, rest) = self.rest.split_first().ok_or(RecordError::Truncated)?;
         self.rest = rest;
         Ok(byte)
     }
 
-    pub(crate) fn take(&mut self, bytes: usize) -> Result<&'a [u8], RecordFault> {
-        let (taken, rest) = self
+    pub(crate) fn take(&mut self, bytes: usize) -> Result<&'a [u8], RecordError> {
+        let (consumed, rest) = self
             .rest
             .split_at_checked(bytes)
-            .ok_or(RecordFault::Length)?;
+            .ok_or(RecordError::Length)?;
         self.rest = rest;
-        Ok(taken)
+        Ok(consumed)
     }
 
-    pub(crate) fn varint(&mut self) -> Result<i32, RecordFault> {
-        i32::try_from(self.varlong_of(5)?).map_err(|_| RecordFault::Varint)
+    pub(crate) fn varint(&mut self) -> Result<i32, RecordError> {
+        i32::try_from(self.bounded_varlong(5)?).map_err(|_| RecordError::Varint)
     }
 
-    pub(crate) fn varlong(&mut self) -> Result<i64, RecordFault> {
-        self.varlong_of(10)
+    pub(crate) fn varlong(&mut self) -> Result<i64, RecordError> {
+        self.bounded_varlong(10)
     }
 
-    fn varlong_of(&mut self, bytes_max: u32) -> Result<i64, RecordFault> {
+    fn bounded_varlong(&mut self, bytes_max: u32) -> Result<i64, RecordError> {
         let mut zigzag = 0_u64;
         for index in 0..bytes_max {
             let byte = self.byte()?;
-            // The tenth byte has room for one bit.
+            // Only one bit of the tenth byte fits in 64 bits.
             if index == 9 && byte > 1 {
-                return Err(RecordFault::Varint);
+                return Err(RecordError::Varint);
             }
             zigzag |= u64::from(byte & 0x7f) << (7 * index);
             if byte & 0x80 == 0 {
                 return Ok((zigzag >> 1) as i64 ^ -((zigzag & 1) as i64));
             }
         }
-        Err(RecordFault::Varint)
+        Err(RecordError::Varint)
     }
 
-    /// A length and that many bytes, or `None` for the length -1.
-    pub(crate) fn nullable_bytes(&mut self) -> Result<Option<&'a [u8]>, RecordFault> {
+    /// Reads length-prefixed bytes. Returns `None` for length -1.
+    pub(crate) fn nullable_bytes(&mut self) -> Result<Option<&'a [u8]>, RecordError> {
         let length = self.varint()?;
         if length == -1 {
             return Ok(None);
         }
-        let length = usize::try_from(length).map_err(|_| RecordFault::Length)?;
+        let length = usize::try_from(length).map_err(|_| RecordError::Length)?;
         self.take(length).map(Some)
     }
 }
 
-/// Bytes that `value` takes.
+/// Encoded size of `value` in bytes.
 #[inline]
 pub(crate) fn varlong_bytes(value: i64) -> usize {
-    // Seven bits to a byte, and one byte for 0. The fraction is close enough to a seventh below 64 bits, and needs no division.
+    // Each byte holds seven bits, and zero takes one byte. 9/64 approximates 1/7 closely enough for
+    // 64 bits and avoids a division.
     let highest_bit = (zigzag(value) | 1).ilog2();
     (highest_bit as usize * 9 + 73) / 64
 }
@@ -125,24 +127,24 @@ mod tests {
     }
 
     #[test]
-    fn too_long_or_too_large_integers_are_refused() {
-        let refused = |bytes: &[u8]| Reader::new(bytes).varint();
-        assert_eq!(refused(&[0x80; 6]), Err(RecordFault::Varint));
+    fn overlong_and_overflowing_varints_are_rejected() {
+        let decode = |bytes: &[u8]| Reader::new(bytes).varint();
+        assert_eq!(decode(&[0x80; 6]), Err(RecordError::Varint));
         assert_eq!(
-            refused(&[0xff, 0xff, 0xff, 0xff, 0x1f]),
-            Err(RecordFault::Varint)
+            decode(&[0xff, 0xff, 0xff, 0xff, 0x1f]),
+            Err(RecordError::Varint)
         );
-        assert_eq!(refused(&[0x80, 0x80]), Err(RecordFault::Truncated));
-        assert_eq!(Reader::new(&[0x80; 11]).varlong(), Err(RecordFault::Varint));
+        assert_eq!(decode(&[0x80, 0x80]), Err(RecordError::Truncated));
+        assert_eq!(Reader::new(&[0x80; 11]).varlong(), Err(RecordError::Varint));
         assert_eq!(
             Reader::new(&[0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 2]).varlong(),
-            Err(RecordFault::Varint)
+            Err(RecordError::Varint)
         );
     }
 
     proptest! {
         #[test]
-        fn every_integer_survives_and_its_size_is_known(value in any::<i64>(), shift in 0_u32..64) {
+        fn varlong_round_trips_with_predicted_size(value in any::<i64>(), shift in 0_u32..64) {
             let value = value >> shift;
             let mut bytes = Vec::new();
             write_varlong(value, |b| bytes.push(b));

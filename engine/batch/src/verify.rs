@@ -1,19 +1,20 @@
-//! Whether one batch may be appended, or is what was once appended.
+//! Validates batches received from producers or read from a log.
 //!
-//! Neither check opens the body. A compressed body may therefore still be unreadable or hold another number
-//! of records than the header says; [`crate::open()`] and [`crate::scan_records`] find that out.
+//! Neither check decompresses the body, so a valid batch may still have an undecodable body or an
+//! incorrect record count. [`crate::decompress()`] and [`crate::scan_records`] detect those errors.
 
 use crate::error::BatchError;
 use crate::header::{BatchHeader, CRC_COVERS_FROM, Codec, NO_PRODUCER_ID, NO_TIMESTAMP};
 use crate::varint::RECORD_BYTES_MIN;
 
-/// What a producer's batch may not exceed.
+/// Limits on a batch from a producer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct BatchLimits {
-    /// Largest batch in bytes, header included.
+    /// Maximum batch size in bytes, including the header.
     pub batch_bytes_max: usize,
-    /// Most records in a batch. Offsets advance by the count, and the count of a compressed batch cannot be
-    /// bounded by its size, so this keeps a few bytes from using up billions of offsets.
+    /// Maximum number of records in a batch. Offsets advance by the record count, which the size of
+    /// a compressed batch does not bound. This limit prevents a tiny batch from consuming billions
+    /// of offsets.
     pub records_max: i32,
 }
 
@@ -27,16 +28,16 @@ impl Default for BatchLimits {
     }
 }
 
-/// Checks a batch that a producer sent, which must be all of `bytes`: size, length, CRC, then the rules that
-/// Kafka's `LogValidator` applies to batches from clients.
+/// Validates a batch from a producer: size, length, CRC, and then the rules that Kafka's
+/// `LogValidator` applies to client batches. `bytes` must be exactly one batch.
 ///
-/// Timestamps are only checked against values below -1: neither Kafka nor this function demands that the base
-/// timestamp be at most the maximum, since some clients send a maximum of -1. Producer epoch and sequence
-/// without a producer id are ignored, because clients differ in what they put there (-1 or 0).
+/// Timestamps are rejected only if they are below -1. As in Kafka, the base timestamp may exceed
+/// the max timestamp, because some clients send a max timestamp of -1. Without a producer id, the
+/// producer epoch and sequence are ignored, because clients send either -1 or 0.
 ///
 /// # Errors
 ///
-/// The first rule that is broken; [`BatchError::kind`] gives the answer for the producer.
+/// The first failed check. [`BatchError::kind`] gives the error to return to the producer.
 pub fn verify_producer_batch(
     bytes: &[u8],
     limits: &BatchLimits,
@@ -80,15 +81,16 @@ pub fn verify_producer_batch(
     Ok(header)
 }
 
-/// Checks a batch that was appended once, which must be all of `bytes`: length, CRC, and what holds for every
-/// batch of a log. Compacted batches (fewer records than offsets, also none) and control batches pass.
+/// Validates a batch from a log: length, CRC and header consistency. `bytes` must be exactly one
+/// batch. Accepts control batches and compacted batches, which have fewer records than offsets and
+/// may be empty.
 ///
-/// That the batch stands at the right offset and epoch is not known here: neither is covered by the CRC, so
-/// the reader of a log checks continuity.
+/// The CRC does not cover the base offset and leader epoch, so the caller must check their
+/// continuity with the previous batch.
 ///
 /// # Errors
 ///
-/// The first rule that is broken.
+/// The first failed check.
 pub fn verify_stored_batch(bytes: &[u8]) -> Result<BatchHeader, BatchError> {
     let header = BatchHeader::parse(bytes)?;
     verify_length_and_checksum(&header, bytes)?;
@@ -120,13 +122,13 @@ fn verify_length_and_checksum(header: &BatchHeader, bytes: &[u8]) -> Result<(), 
     if bytes.len() < batch_bytes {
         return Err(BatchError::Incomplete {
             needed_bytes: batch_bytes,
-            present_bytes: bytes.len(),
+            available_bytes: bytes.len(),
         });
     }
     if bytes.len() > batch_bytes {
         return Err(BatchError::BytesAfterBatch {
             batch_bytes,
-            present_bytes: bytes.len(),
+            available_bytes: bytes.len(),
         });
     }
     let computed = crc32c::crc32c(bytes.get(CRC_COVERS_FROM..).unwrap_or_default());

@@ -1,13 +1,14 @@
-//! Damaged and malicious bytes: refused, never a panic, never past a limit.
+//! Checks that corrupt and malicious input is rejected without panicking or exceeding a limit.
 #![allow(clippy::unwrap_used, clippy::panic)]
 
 use std::io::Write;
 
 use bytes::Bytes;
 use corelog_batch::{
-    Attributes, BatchBuilder, BatchError, BatchHeader, BatchLimits, BatchOptions, BodyFault,
-    CRC_COVERS_FROM, Codec, HEADER_BYTES, HeaderRef, Opener, Turn, batches, first_record_above,
-    open, records, scan_records, stamp, verify_producer_batch, verify_stored_batch, walk,
+    Attributes, BatchBuilder, BatchError, BatchHeader, BatchLimits, BatchOptions, BodyError,
+    CRC_COVERS_FROM, Codec, DecompressStatus, Decompressor, HEADER_BYTES, HeaderRef, batches,
+    decompress, first_oversize_record, records, scan_records, stamp, verify_all,
+    verify_producer_batch, verify_stored_batch,
 };
 use proptest::prelude::*;
 
@@ -31,7 +32,7 @@ fn sample_batch(codec: Codec) -> Vec<u8> {
     batch.to_vec()
 }
 
-/// A batch with this compressed body and a CRC that matches.
+/// Builds a batch with the given compressed body and a valid CRC.
 fn batch_with_body(codec: Codec, body: &[u8]) -> Bytes {
     let mut header = BatchHeader {
         attributes: Attributes::with_codec(codec),
@@ -51,17 +52,17 @@ fn body_of(batch: &[u8]) -> &[u8] {
 const COMPRESSED: [Codec; 4] = [Codec::Gzip, Codec::Snappy, Codec::Lz4, Codec::Zstd];
 
 #[test]
-fn every_truncation_is_refused() {
+fn every_truncation_is_rejected() {
     for codec in Codec::ALL {
         let batch = sample_batch(codec);
         for length in 0..batch.len() {
-            let cut = &batch[..length];
-            let error = verify_producer_batch(cut, &BatchLimits::default()).unwrap_err();
+            let truncated = &batch[..length];
+            let error = verify_producer_batch(truncated, &BatchLimits::default()).unwrap_err();
             assert!(error.is_incomplete(), "{codec} at {length}: {error}");
-            assert_eq!(verify_stored_batch(cut), Err(error));
-            assert!(Opener::new(&Bytes::copy_from_slice(cut), 1 << 20).is_err());
+            assert_eq!(verify_stored_batch(truncated), Err(error));
+            assert!(Decompressor::new(&Bytes::copy_from_slice(truncated), 1 << 20).is_err());
             if length > 0 {
-                let split = batches(Bytes::copy_from_slice(cut)).next().unwrap();
+                let split = batches(Bytes::copy_from_slice(truncated)).next().unwrap();
                 assert!(split.unwrap_err().is_incomplete());
             }
         }
@@ -69,7 +70,7 @@ fn every_truncation_is_refused() {
 }
 
 #[test]
-fn every_flipped_bit_that_a_check_covers_is_refused() {
+fn bit_flips_in_validated_fields_are_rejected() {
     for codec in Codec::ALL {
         let batch = sample_batch(codec);
         for bit in 0..batch.len() * 8 {
@@ -77,7 +78,8 @@ fn every_flipped_bit_that_a_check_covers_is_refused() {
             let mut flipped = batch.clone();
             flipped[at] ^= 1 << (bit % 8);
             let verified = verify_stored_batch(&flipped);
-            // Base offset and leader epoch lie outside the CRC: continuity guards them.
+            // The CRC does not cover the base offset and leader epoch. The log checks their
+            // continuity instead.
             let uncovered = at < 8 || (12..16).contains(&at);
             if uncovered {
                 let is_negative_offset = bit == 7;
@@ -96,31 +98,32 @@ fn every_flipped_bit_that_a_check_covers_is_refused() {
 }
 
 #[test]
-fn every_truncated_stream_is_refused_also_under_a_crc_that_matches() {
+fn truncated_stream_with_valid_crc_is_rejected() {
     for codec in COMPRESSED {
         let batch = sample_batch(codec);
         let body = body_of(&batch);
         for length in 1..body.len() {
-            let cut = batch_with_body(codec, &body[..length]);
-            // A frame of several Snappy blocks may end after any of them; its records then run short.
-            let read = open(&cut, 1 << 20).and_then(|opened| {
-                let header = verify_stored_batch(&cut)?;
-                scan_records(&header, &opened)
+            let truncated = batch_with_body(codec, &body[..length]);
+            // Framed Snappy may end at any block boundary, so only the record scan detects that
+            // truncation.
+            let read = decompress(&truncated, 1 << 20).and_then(|decompressed| {
+                let header = verify_stored_batch(&truncated)?;
+                scan_records(&header, &decompressed)
             });
-            assert!(read.is_err(), "{codec} cut to {length}");
+            assert!(read.is_err(), "{codec} truncated to {length} bytes");
         }
     }
 }
 
 #[test]
-fn bytes_after_a_stream_are_refused() {
+fn bytes_after_a_stream_are_rejected() {
     for codec in COMPRESSED {
         let batch = sample_batch(codec);
         let twice = [body_of(&batch), body_of(&batch)].concat();
         let garbage = [body_of(&batch), &[0]].concat();
         for body in [twice, garbage] {
             assert!(
-                open(&batch_with_body(codec, &body), 1 << 20).is_err(),
+                decompress(&batch_with_body(codec, &body), 1 << 20).is_err(),
                 "{codec}"
             );
         }
@@ -138,14 +141,14 @@ fn checksums_inside_a_stream_are_checked() {
     encoder.write_all(&content).unwrap();
     let frame = encoder.finish().unwrap();
     assert_eq!(
-        open(&batch_with_body(Codec::Lz4, &frame), 1_000).unwrap(),
+        decompress(&batch_with_body(Codec::Lz4, &frame), 1_000).unwrap(),
         content
     );
     for bit in 0..frame.len() * 8 {
         let mut flipped = frame.clone();
         flipped[bit / 8] ^= 1 << (bit % 8);
         let batch = batch_with_body(Codec::Lz4, &flipped);
-        assert!(open(&batch, 1 << 20).is_err(), "bit {bit}");
+        assert!(decompress(&batch, 1 << 20).is_err(), "bit {bit}");
     }
 }
 
@@ -180,7 +183,7 @@ fn framed_snappy_bomb(bytes: usize) -> Vec<u8> {
 }
 
 #[test]
-fn bombs_of_every_codec_stop_at_the_limit() {
+fn decompression_bombs_stop_at_the_limit() {
     const BYTES: usize = 16 * 1024 * 1024;
     let mut bombs: Vec<_> = Codec::ALL.map(|codec| (codec, bomb(codec, BYTES))).into();
     bombs.push((Codec::Snappy, framed_snappy_bomb(BYTES / 100 * 100)));
@@ -188,41 +191,42 @@ fn bombs_of_every_codec_stop_at_the_limit() {
         let batch = batch_with_body(codec, &body);
         for output_bytes_max in [0, 1, 4_095, 1_000_000] {
             assert_eq!(
-                open(&batch, output_bytes_max),
+                decompress(&batch, output_bytes_max),
                 Err(BatchError::OutputLimit { output_bytes_max }),
                 "{codec}"
             );
         }
-        assert!(open(&batch, BYTES).is_ok(), "{codec}");
+        assert!(decompress(&batch, BYTES).is_ok(), "{codec}");
     }
 }
 
 #[test]
-fn a_bomb_is_opened_in_turns_that_end() {
+fn decompression_bomb_is_processed_in_bounded_steps() {
     const BYTES: usize = 16 * 1024 * 1024;
     for codec in [Codec::Gzip, Codec::Lz4, Codec::Zstd] {
-        let mut opener = Opener::new(&batch_with_body(codec, &bomb(codec, BYTES)), BYTES).unwrap();
-        let mut turns = 1;
-        while opener.turn(256 * 1024).unwrap() == Turn::More {
-            turns += 1;
+        let mut decompressor =
+            Decompressor::new(&batch_with_body(codec, &bomb(codec, BYTES)), BYTES).unwrap();
+        let mut calls = 1;
+        while decompressor.advance(256 * 1024).unwrap() == DecompressStatus::Pending {
+            calls += 1;
         }
-        assert!((4..=128).contains(&turns), "{codec} took {turns} turns");
+        assert!((4..=128).contains(&calls), "{codec} took {calls} calls");
     }
 }
 
 #[test]
-fn a_spent_opener_says_so() {
+fn decompressor_keeps_failing_after_an_error() {
     let batch = batch_with_body(Codec::Zstd, &bomb(Codec::Zstd, 1_000));
-    let mut opener = Opener::new(&batch, 10).unwrap();
+    let mut decompressor = Decompressor::new(&batch, 10).unwrap();
     assert!(matches!(
-        opener.turn(usize::MAX),
+        decompressor.advance(usize::MAX),
         Err(BatchError::OutputLimit { .. })
     ));
     assert_eq!(
-        opener.turn(usize::MAX),
+        decompressor.advance(usize::MAX),
         Err(BatchError::Body {
             codec: Codec::Zstd,
-            fault: BodyFault::Truncated
+            cause: BodyError::Truncated
         })
     );
 }
@@ -244,28 +248,28 @@ proptest! {
         let bytes = Bytes::from(bytes);
         let _ = verify_producer_batch(&bytes, &BatchLimits::default());
         let _ = batches(bytes.clone()).count();
-        let _ = Opener::new(&bytes, 1_000).and_then(|mut opener| opener.turn(100));
-        let _ = walk(bytes, 10_000);
+        let _ = Decompressor::new(&bytes, 1_000).and_then(|mut decompressor| decompressor.advance(100));
+        let _ = verify_all(bytes, 10_000);
     }
 
     #[test]
-    fn changed_streams_under_a_matching_crc_never_panic_or_pass_the_limit(
+    fn mutated_streams_never_panic_or_exceed_the_limit(
         codec in proptest::sample::select(Codec::ALL.to_vec()),
         changes in proptest::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 1..6),
-        cut in any::<prop::sample::Index>(),
+        truncate_at in any::<prop::sample::Index>(),
     ) {
         let batch = sample_batch(codec);
         let mut body = body_of(&batch).to_vec();
         mutate(&mut body, &changes);
         if changes.len() % 2 == 0 {
-            body.truncate(cut.index(body.len()));
+            body.truncate(truncate_at.index(body.len()));
         }
         let batch = batch_with_body(codec, &body);
-        if let Ok(opened) = open(&batch, 20_000) {
-            prop_assert!(opened.len() <= 20_000);
+        if let Ok(decompressed) = decompress(&batch, 20_000) {
+            prop_assert!(decompressed.len() <= 20_000);
             let header = BatchHeader::parse(&batch).unwrap();
-            let _ = records(&header, opened.clone()).count();
-            let _ = first_record_above(&header, &opened, 10);
+            let _ = records(&header, decompressed.clone()).count();
+            let _ = first_oversize_record(&header, &decompressed, 10);
         }
     }
 
@@ -279,11 +283,11 @@ proptest! {
             (_, false) | (Codec::None, _) => &[],
             (Codec::Gzip, _) => &[0x1f, 0x8b, 8, 0, 0, 0, 0, 0, 0, 3],
             (Codec::Snappy, _) => b"\x82SNAPPY\0\0\0\0\x01\0\0\0\x01\0\0\0\x20\x40",
-            // Linked blocks of 4 MiB; the header checksum is right.
+            // Linked 4 MiB blocks, with a valid header checksum.
             (Codec::Lz4, _) => &[0x04, 0x22, 0x4d, 0x18, 0x40, 0x70, 0xdf, 40, 0, 0, 0],
             (Codec::Zstd, _) => &[0x28, 0xb5, 0x2f, 0xfd, 0x00, 0x58],
         };
-        let _ = open(&batch_with_body(codec, &[start, &tail].concat()), 100_000);
+        let _ = decompress(&batch_with_body(codec, &[start, &tail].concat()), 100_000);
     }
 
     #[test]

@@ -1,5 +1,4 @@
-//! What is built is verified, opened and read back as it was, with every codec and in every form that
-//! clients send.
+//! Round-trip tests for every codec and every framing variant that clients send.
 #![allow(clippy::unwrap_used, clippy::panic)]
 
 use std::io::Write;
@@ -7,9 +6,9 @@ use std::io::Write;
 use bytes::{Bytes, BytesMut};
 use corelog_batch::{
     Attributes, BatchBuilder, BatchHeader, BatchLimits, BatchOptions, BuildError, CRC_COVERS_FROM,
-    Codec, HEADER_BYTES, HeaderRef, Opener, Turn, batches, first_record_above,
-    largest_record_bytes, open, record_refs, records, scan_records, stamp, stamp_log_append_time,
-    verify_producer_batch, verify_stored_batch, walk,
+    Codec, DecompressStatus, Decompressor, HEADER_BYTES, HeaderRef, batches, decompress,
+    first_oversize_record, largest_record_bytes, record_refs, records, scan_records, stamp,
+    stamp_log_append_time, verify_all, verify_producer_batch, verify_stored_batch,
 };
 use proptest::prelude::*;
 
@@ -36,7 +35,7 @@ impl Sample {
 }
 
 fn bytes_up_to(max: usize) -> impl Strategy<Value = Vec<u8>> {
-    // Half of them compressible, so that codecs take both of their paths.
+    // Half of the values are compressible, to exercise both compressed and stored blocks.
     prop_oneof![
         proptest::collection::vec(any::<u8>(), 0..max),
         (any::<u8>(), 0..max).prop_map(|(byte, length)| vec![byte; length]),
@@ -80,7 +79,11 @@ fn build(samples: &[Sample], codec: Codec) -> BytesMut {
         builder
             .append(sample.timestamp_ms, key, value, &headers)
             .unwrap();
-        assert_eq!(builder.bytes(), bytes_with, "size is known ahead");
+        assert_eq!(
+            builder.bytes(),
+            bytes_with,
+            "size must match the prediction"
+        );
     }
     builder.build().unwrap()
 }
@@ -107,7 +110,7 @@ fn assert_reads_back(header: &BatchHeader, body: &Bytes, samples: &[Sample]) {
     }
 }
 
-/// A batch with this body as it stands, claiming the records of `header`.
+/// Builds a batch from `header` and an already encoded body.
 fn batch_with_body(header: &BatchHeader, codec: Codec, body: &[u8]) -> Bytes {
     let mut header = BatchHeader {
         attributes: Attributes::with_codec(codec),
@@ -130,7 +133,7 @@ proptest! {
         let header = verify_producer_batch(&batch, &BatchLimits::default()).unwrap();
         prop_assert_eq!(header.codec(), Ok(codec));
         prop_assert_eq!(header.last_sequence(), 40 + header.last_offset_delta);
-        let body = open(&batch, OUTPUT_BYTES_MAX).unwrap();
+        let body = decompress(&batch, OUTPUT_BYTES_MAX).unwrap();
         assert_reads_back(&header, &body, &samples);
 
         let scan = scan_records(&header, &body).unwrap();
@@ -150,34 +153,34 @@ proptest! {
             let first = samples.iter().position(|s| s.timestamp_ms == newest).unwrap();
             prop_assert_eq!(scan.max_timestamp_offset_delta, i32::try_from(first).unwrap());
         }
-        prop_assert_eq!(first_record_above(&header, &body, largest), Ok(None));
+        prop_assert_eq!(first_oversize_record(&header, &body, largest), Ok(None));
         if largest > 0 {
             let index = sizes.iter().position(|size| *size == largest).unwrap();
             if sizes.iter().take(index).all(|size| *size < largest) {
-                let found = first_record_above(&header, &body, largest - 1).unwrap().unwrap();
+                let found = first_oversize_record(&header, &body, largest - 1).unwrap().unwrap();
                 prop_assert_eq!((found.index as usize, found.record_bytes), (index, largest));
             }
         }
     }
 
     #[test]
-    fn turns_give_what_one_go_gives(samples in proptest::collection::vec(sample(), 1..60), codec in codec(), budget_bytes in 0_usize..5_000) {
+    fn incremental_decompression_matches_one_shot(samples in proptest::collection::vec(sample(), 1..60), codec in codec(), budget_bytes in 0_usize..5_000) {
         let batch = build(&samples, codec).freeze();
-        let mut opener = Opener::new(&batch, OUTPUT_BYTES_MAX).unwrap();
-        let mut turns = 0;
+        let mut decompressor = Decompressor::new(&batch, OUTPUT_BYTES_MAX).unwrap();
+        let mut calls = 0;
         let body = loop {
-            turns += 1;
-            prop_assert!(turns < 100_000);
-            if let Turn::Done(body) = opener.turn(budget_bytes).unwrap() {
+            calls += 1;
+            prop_assert!(calls < 100_000);
+            if let DecompressStatus::Done(body) = decompressor.advance(budget_bytes).unwrap() {
                 break body;
             }
         };
-        prop_assert_eq!(body, open(&batch, OUTPUT_BYTES_MAX).unwrap());
-        prop_assert!(opener.turn(budget_bytes).is_err(), "an opener is spent after Done");
+        prop_assert_eq!(body, decompress(&batch, OUTPUT_BYTES_MAX).unwrap());
+        prop_assert!(decompressor.advance(budget_bytes).is_err(), "decompressor must fail after Done");
     }
 
     #[test]
-    fn a_concatenation_splits_into_the_same_memory(counts in proptest::collection::vec(1_usize..5, 0..6), cut in any::<prop::sample::Index>()) {
+    fn concatenated_batches_split_without_copying(counts in proptest::collection::vec(1_usize..5, 0..6), truncate_at in any::<prop::sample::Index>()) {
         let sample = Sample { timestamp_ms: 1, key: None, value: Some(vec![7; 50]), headers: vec![] };
         let parts: Vec<Bytes> = counts.iter().map(|n| build(&vec![sample.clone(); *n], Codec::None).freeze()).collect();
         let all = Bytes::from(parts.concat());
@@ -193,21 +196,21 @@ proptest! {
         }
         prop_assert!(split.next().is_none());
 
-        let cut = cut.index(all.len() + 1);
-        let mut whole = 0;
-        for batch in batches(all.slice(..cut)) {
+        let truncate_at = truncate_at.index(all.len() + 1);
+        let mut complete_bytes = 0;
+        for batch in batches(all.slice(..truncate_at)) {
             match batch {
-                Ok((_, batch)) => whole += batch.len(),
-                Err(error) => prop_assert!(error.is_incomplete(), "a torn tail is not damage: {error}"),
+                Ok((_, batch)) => complete_bytes += batch.len(),
+                Err(error) => prop_assert!(error.is_incomplete(), "expected an incomplete batch, got: {error}"),
             }
         }
         let boundaries: Vec<usize> = parts.iter().scan(0, |end, p| { *end += p.len(); Some(*end) }).collect();
-        prop_assert_eq!(whole, boundaries.iter().copied().filter(|end| *end <= cut).max().unwrap_or(0));
+        prop_assert_eq!(complete_bytes, boundaries.iter().copied().filter(|end| *end <= truncate_at).max().unwrap_or(0));
     }
 }
 
 #[test]
-fn stamping_offset_and_epoch_leaves_the_crc_alone() {
+fn stamping_offset_and_epoch_preserves_the_crc() {
     let sample = Sample {
         timestamp_ms: 5,
         key: None,
@@ -225,7 +228,7 @@ fn stamping_offset_and_epoch_leaves_the_crc_alone() {
 }
 
 #[test]
-fn log_append_time_becomes_the_time_of_every_record() {
+fn log_append_time_applies_to_every_record() {
     let sample = Sample {
         timestamp_ms: 5,
         key: None,
@@ -237,14 +240,14 @@ fn log_append_time_becomes_the_time_of_every_record() {
     let header = verify_stored_batch(&batch).unwrap();
     assert!(header.attributes.is_log_append_time());
     assert_eq!(header.codec(), Ok(Codec::Zstd));
-    let body = open(&batch.freeze(), 1_000).unwrap();
+    let body = decompress(&batch.freeze(), 1_000).unwrap();
     for record in records(&header, body) {
         assert_eq!(record.unwrap().timestamp_ms(&header), 99);
     }
 }
 
 #[test]
-fn every_form_a_client_may_send_is_opened() {
+fn all_client_compression_variants_decompress() {
     let sample = Sample {
         timestamp_ms: 5,
         key: Some(b"key".to_vec()),
@@ -254,12 +257,12 @@ fn every_form_a_client_may_send_is_opened() {
     let samples = vec![sample; 3];
     let plain = build(&samples, Codec::None).freeze();
     let header = verify_producer_batch(&plain, &BatchLimits::default()).unwrap();
-    let body = open(&plain, OUTPUT_BYTES_MAX).unwrap();
+    let body = decompress(&plain, OUTPUT_BYTES_MAX).unwrap();
     assert_eq!(body.as_ptr(), plain[HEADER_BYTES..].as_ptr(), "no copy");
 
     let raw_snappy = snap::raw::Encoder::new().compress_vec(&body).unwrap();
     let zstd_without_size = zstd::stream::encode_all(&body[..], 19).unwrap();
-    let mut forms = vec![
+    let mut variants = vec![
         (Codec::Snappy, raw_snappy),
         (Codec::Zstd, zstd_without_size),
     ];
@@ -280,7 +283,7 @@ fn every_form_a_client_may_send_is_opened() {
                 .content_size(linked.then_some(body.len() as u64));
             let mut encoder = lz4_flex::frame::FrameEncoder::with_frame_info(info, Vec::new());
             encoder.write_all(&body).unwrap();
-            forms.push((Codec::Lz4, encoder.finish().unwrap()));
+            variants.push((Codec::Lz4, encoder.finish().unwrap()));
         }
     }
     let incompressible: Vec<u8> = (0..300_000_u32)
@@ -289,39 +292,42 @@ fn every_form_a_client_may_send_is_opened() {
     let mut encoder = lz4_flex::frame::FrameEncoder::new(Vec::new());
     encoder.write_all(&incompressible).unwrap();
     let stored = batch_with_body(&header, Codec::Lz4, &encoder.finish().unwrap());
-    assert_eq!(open(&stored, OUTPUT_BYTES_MAX).unwrap(), incompressible);
+    assert_eq!(
+        decompress(&stored, OUTPUT_BYTES_MAX).unwrap(),
+        incompressible
+    );
 
-    for (codec, compressed) in forms {
+    for (codec, compressed) in variants {
         let batch = batch_with_body(&header, codec, &compressed);
         let header = verify_producer_batch(&batch, &BatchLimits::default()).unwrap();
-        let opened = open(&batch, body.len()).unwrap();
-        assert_eq!(opened, body, "{codec}, at exactly the limit");
-        assert_reads_back(&header, &opened, &samples);
+        let decompressed = decompress(&batch, body.len()).unwrap();
+        assert_eq!(decompressed, body, "{codec}, at exactly the limit");
+        assert_reads_back(&header, &decompressed, &samples);
     }
 }
 
 #[test]
-fn the_libraries_that_clients_use_read_what_is_built() {
+fn standard_libraries_decompress_built_batches() {
     let sample = Sample {
         timestamp_ms: 5,
         key: None,
         value: Some(vec![3; 100_000]),
         headers: vec![],
     };
-    let one = std::slice::from_ref(&sample);
-    let plain = build(one, Codec::None);
+    let samples = std::slice::from_ref(&sample);
+    let plain = build(samples, Codec::None);
     for codec in [Codec::Gzip, Codec::Lz4, Codec::Zstd] {
-        let batch = build(one, codec);
+        let batch = build(samples, codec);
         let mut reader: Box<dyn std::io::Read> = match codec {
             Codec::Gzip => Box::new(flate2::read::GzDecoder::new(&batch[HEADER_BYTES..])),
             Codec::Lz4 => Box::new(lz4_flex::frame::FrameDecoder::new(&batch[HEADER_BYTES..])),
             _ => Box::new(zstd::stream::Decoder::new(&batch[HEADER_BYTES..]).unwrap()),
         };
-        let mut opened = Vec::new();
-        reader.read_to_end(&mut opened).unwrap();
-        assert_eq!(opened, plain[HEADER_BYTES..]);
+        let mut decompressed = Vec::new();
+        reader.read_to_end(&mut decompressed).unwrap();
+        assert_eq!(decompressed, plain[HEADER_BYTES..]);
     }
-    let framed = build(one, Codec::Snappy);
+    let framed = build(samples, Codec::Snappy);
     assert_eq!(
         framed[HEADER_BYTES..HEADER_BYTES + 16],
         *b"\x82SNAPPY\0\0\0\0\x01\0\0\0\x01"
@@ -329,7 +335,7 @@ fn the_libraries_that_clients_use_read_what_is_built() {
 }
 
 #[test]
-fn a_full_builder_refuses_and_stays_as_it_was() {
+fn rejected_append_leaves_builder_unchanged() {
     let mut builder = BatchBuilder::new(BatchOptions {
         batch_bytes_max: 200,
         ..BatchOptions::default()
@@ -359,7 +365,7 @@ fn a_full_builder_refuses_and_stays_as_it_was() {
 }
 
 #[test]
-fn building_without_a_codec_gives_the_builders_own_memory() {
+fn uncompressed_build_reuses_the_buffer() {
     let mut builder = BatchBuilder::with_capacity(BatchOptions::default(), 64 * 1024);
     for _ in 0..100 {
         builder.append(1, Some(b"k"), Some(&[0; 500]), &[]).unwrap();
@@ -369,7 +375,7 @@ fn building_without_a_codec_gives_the_builders_own_memory() {
 }
 
 #[test]
-fn headers_of_a_record_pass_into_a_builder_without_collecting() {
+fn builder_accepts_a_header_iterator() {
     let sample = Sample {
         timestamp_ms: 5,
         key: Some(b"k".to_vec()),
@@ -378,7 +384,7 @@ fn headers_of_a_record_pass_into_a_builder_without_collecting() {
     };
     let batch = build(std::slice::from_ref(&sample), Codec::None).freeze();
     let header = verify_producer_batch(&batch, &BatchLimits::default()).unwrap();
-    let body = open(&batch, 1_000).unwrap();
+    let body = decompress(&batch, 1_000).unwrap();
     let mut builder = BatchBuilder::new(BatchOptions::default());
     for record in record_refs(&header, &body) {
         let record = record.unwrap();
@@ -389,11 +395,11 @@ fn headers_of_a_record_pass_into_a_builder_without_collecting() {
     }
     let copy = builder.build().unwrap().freeze();
     let header = verify_producer_batch(&copy, &BatchLimits::default()).unwrap();
-    assert_reads_back(&header, &open(&copy, 1_000).unwrap(), &[sample]);
+    assert_reads_back(&header, &decompress(&copy, 1_000).unwrap(), &[sample]);
 }
 
 #[test]
-fn a_walk_counts_batches_and_records_and_stops_at_the_first_fault() {
+fn verify_all_returns_totals_up_to_the_first_error() {
     let sample = Sample {
         timestamp_ms: 5,
         key: None,
@@ -403,12 +409,13 @@ fn a_walk_counts_batches_and_records_and_stops_at_the_first_fault() {
     let mut all = build(&vec![sample.clone(); 3], Codec::Gzip).to_vec();
     let first = all.len();
     all.extend_from_slice(&build(&vec![sample; 4], Codec::None));
-    let found = walk(Bytes::from(all.clone()), 10_000).unwrap();
+    let found = verify_all(Bytes::from(all.clone()), 10_000).unwrap();
     assert_eq!(
         (found.batches, found.records, found.bytes),
         (2, 7, all.len())
     );
-    let (found, error) = walk(Bytes::from(all[..all.len() - 1].to_vec()), 10_000).unwrap_err();
+    let (found, error) =
+        verify_all(Bytes::from(all[..all.len() - 1].to_vec()), 10_000).unwrap_err();
     assert_eq!((found.batches, found.records, found.bytes), (1, 3, first));
     assert!(error.is_incomplete());
 }

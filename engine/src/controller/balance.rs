@@ -1,116 +1,119 @@
-//! The slow look at every partition, some at a time: what no event tells of, and leaders that are to be spread
-//! evenly again after a broker has come back. Each round also says in records who counts as dead.
+//! An incremental scan of all partitions. It finds work that no event triggers and rebalances
+//! leaders after a broker returns. Each scan also updates the brokers' fenced state in the
+//! metadata.
 
 use alloc::collections::BTreeMap;
 use alloc::vec;
 
-use super::agenda::Agenda;
 use super::decisions::Decisions;
-use super::view::{LeadCounts, View};
-use crate::identity::{BrokerId, LogId, PartitionId, TopicId};
+use super::view::{LeaderCounts, View};
+use super::work_queue::WorkQueue;
+use crate::ids::{BrokerId, LogId, PartitionId, TopicId};
 use crate::metadata::{Image, MetadataRecord, Partition, Topic};
 use crate::time::Monotonic;
 
-/// Most partitions looked at in one turn.
-const PARTITIONS_PER_TURN_MAX: usize = 1_000;
+const PARTITIONS_PER_STEP_MAX: usize = 1_000;
 
-/// Time between turns while a round is under way, in milliseconds.
-const TURN_MS: u64 = 100;
+/// Interval between the steps of one scan.
+const STEP_INTERVAL_MS: u64 = 100;
 
-/// Shortest time from the beginning of one round to that of the next, in milliseconds.
-const ROUND_MS: u64 = 1_000;
+/// Minimum interval between the starts of two scans.
+const SCAN_INTERVAL_MS: u64 = 1_000;
 
-/// Leaders are even enough while one broker leads at most one partition, and this share, more than another.
-const UNEVEN_SHARE: i64 = 20;
+/// A broker that leads `n` partitions may lead up to `1 + n / IMBALANCE_DIVISOR` more than another
+/// before leaders move.
+const IMBALANCE_DIVISOR: i64 = 20;
 
-/// Goes round all partitions.
+/// The position and schedule of the scan.
 #[derive(Debug)]
-pub(super) struct Round {
-    next_turn: Monotonic,
-    next_round: Monotonic,
-    after: Option<PartitionId>,
+pub(super) struct PartitionScan {
+    next_step: Monotonic,
+    next_scan: Monotonic,
+    cursor: Option<PartitionId>,
 }
 
-impl Round {
+impl PartitionScan {
     pub(super) fn new(now: Monotonic) -> Self {
         Self {
-            next_turn: now.plus_ms(ROUND_MS),
-            next_round: now.plus_ms(ROUND_MS),
-            after: None,
+            next_step: now.plus_ms(SCAN_INTERVAL_MS),
+            next_scan: now.plus_ms(SCAN_INTERVAL_MS),
+            cursor: None,
         }
     }
 
-    pub(super) fn next_turn(&self) -> Monotonic {
-        self.next_turn
+    pub(super) fn next_step(&self) -> Monotonic {
+        self.next_step
     }
 
-    /// Touches those of the next partitions about which there is something to do. Whether a round begins.
-    pub(super) fn take_turn(&mut self, view: &View<'_>, agenda: &mut Agenda) -> bool {
-        if view.now < self.next_turn {
+    /// Visits the next partitions and queues those that need work. Returns whether a new scan
+    /// started.
+    pub(super) fn step(&mut self, view: &View<'_>, queue: &mut WorkQueue) -> bool {
+        if view.now < self.next_step {
             return false;
         }
-        let begins = self.after.is_none();
-        if begins {
-            self.next_round = view.now.plus_ms(ROUND_MS);
+        let is_new_scan = self.cursor.is_none();
+        if is_new_scan {
+            self.next_scan = view.now.plus_ms(SCAN_INTERVAL_MS);
         }
-        let (mut leads, mut moves) = (LeadCounts::default(), 0);
-        let mut of_topic = TopicLeads::default();
-        for handover in agenda.iter().filter_map(|(_, open)| open.handover) {
-            leads.change(handover.brokers.0, handover.brokers.1);
+        let (mut leader_counts, mut moves) = (LeaderCounts::default(), 0);
+        let mut topic_counts = TopicLeaderCounts::default();
+        for handover in queue.iter().filter_map(|(_, state)| state.handover) {
+            leader_counts.transfer(handover.brokers.0, handover.brokers.1);
             moves += 1;
         }
-        let partitions = view.image.partitions_after(self.after);
-        let (mut looked, mut last) = (0, None);
-        for (id, partition) in partitions.take(PARTITIONS_PER_TURN_MAX) {
-            looked += 1;
+        let partitions = view.image.partitions_after(self.cursor);
+        let (mut visited, mut last) = (0, None);
+        for (id, partition) in partitions.take(PARTITIONS_PER_STEP_MAX) {
+            visited += 1;
             last = Some(id);
             if !view.is_settled(partition) {
-                if !agenda.is_due(id) {
-                    agenda.touch(id, partition, view.now);
+                if !queue.is_scheduled(id) {
+                    queue.enqueue(id, partition, view.now);
                 }
-            } else if moves < view.settings.moves_max
-                && !agenda.is_open(id)
-                && let Some(to) = better_leader(id, partition, view, &mut leads, &mut of_topic)
+            } else if moves < view.settings.leader_moves_max
+                && !queue.contains(id)
+                && let Some(to) =
+                    rebalance_target(id, partition, view, &mut leader_counts, &mut topic_counts)
             {
                 moves += 1;
-                agenda.touch(id, partition, view.now).wanted = Some(to);
+                queue.enqueue(id, partition, view.now).handover_target = Some(to);
             }
         }
-        self.after = last.filter(|_| looked == PARTITIONS_PER_TURN_MAX);
-        self.next_turn = if self.after.is_some() {
-            view.now.plus_ms(TURN_MS)
+        self.cursor = last.filter(|_| visited == PARTITIONS_PER_STEP_MAX);
+        self.next_step = if self.cursor.is_some() {
+            view.now.plus_ms(STEP_INTERVAL_MS)
         } else {
-            self.next_round.max(view.now.plus_ms(TURN_MS))
+            self.next_scan.max(view.now.plus_ms(STEP_INTERVAL_MS))
         };
-        begins
+        is_new_scan
     }
 }
 
-/// Records which brokers count as dead, where the image has it otherwise: so the next controller knows, and since
-/// when, and whoever asks for brokers is not sent to them.
-pub(super) fn record_deaths(view: &View<'_>, out: &mut Decisions<'_>) {
+/// Proposes a record for each broker whose fenced state in the image differs from its session. This
+/// lets the next controller know how long a broker has been down, and keeps clients away from it.
+pub(super) fn update_fencing(view: &View<'_>, out: &mut Decisions<'_>) {
     for (id, broker) in view.image.brokers() {
         let fenced = !view.is_live(id);
-        if let Some(process) = broker.process.filter(|_| broker.fenced != fenced) {
+        if let Some(incarnation) = broker.incarnation.filter(|_| broker.fenced != fenced) {
             out.propose(vec![MetadataRecord::BrokerFenced {
                 broker: id,
-                process,
+                incarnation,
                 fenced,
             }]);
         }
     }
 }
 
-/// How many partitions of one topic each broker leads. What is published to a topic is to be shared, too.
+/// Leaders per broker within one topic, used to balance each topic's traffic as well.
 #[derive(Debug, Default)]
-struct TopicLeads {
+struct TopicLeaderCounts {
     topic: Option<TopicId>,
     counts: BTreeMap<BrokerId, i64>,
 }
 
-impl TopicLeads {
-    /// Partitions come in the order of their topics, so that each topic is counted once.
-    fn of(&mut self, topic: TopicId, image: &Image) -> &mut BTreeMap<BrokerId, i64> {
+impl TopicLeaderCounts {
+    /// The scan is ordered by topic, so caching the last topic is enough to count each topic once.
+    fn for_topic(&mut self, topic: TopicId, image: &Image) -> &mut BTreeMap<BrokerId, i64> {
         if self.topic != Some(topic) {
             self.topic = Some(topic);
             self.counts.clear();
@@ -122,36 +125,40 @@ impl TopicLeads {
     }
 }
 
-/// A voter whose broker leads so much less than the leader's that the partition should go there, and does not lead more of
-/// the same topic for it.
-fn better_leader(
+/// Returns the voter that should take over as leader. Its broker must lead significantly fewer
+/// partitions than the current leader's, and fewer of this topic.
+fn rebalance_target(
     id: PartitionId,
     partition: &Partition,
     view: &View<'_>,
-    leads: &mut LeadCounts,
-    of_topic: &mut TopicLeads,
+    leader_counts: &mut LeaderCounts,
+    topic_counts: &mut TopicLeaderCounts,
 ) -> Option<LogId> {
-    let of = |leads: &LeadCounts, broker| leads.of(broker, view.image);
+    let leader_count = |leader_counts: &LeaderCounts, broker| leader_counts.get(broker, view.image);
     let may_lead = |broker| {
         let since = view.sessions.live_since(broker);
-        let settled =
+        let is_stable =
             since.is_some_and(|since| view.now.ms_since(since) >= view.settings.balance_after_ms);
-        settled && view.takes_replicas(broker)
+        is_stable && view.accepts_replicas(broker)
     };
-    let voters = partition.replicas.iter().filter(|one| may_lead(one.broker));
-    let least = voters.min_by_key(|one| (of(leads, one.broker), one.broker))?;
-    let present = of(leads, partition.leader);
-    let fewest = of(leads, least.broker);
-    if present - fewest <= 1 + present / UNEVEN_SHARE {
+    let voters = partition
+        .replicas
+        .iter()
+        .filter(|replica| may_lead(replica.broker));
+    let target = voters
+        .min_by_key(|replica| (leader_count(leader_counts, replica.broker), replica.broker))?;
+    let current = leader_count(leader_counts, partition.leader);
+    let fewest = leader_count(leader_counts, target.broker);
+    if current - fewest <= 1 + current / IMBALANCE_DIVISOR {
         return None;
     }
-    let own = of_topic.of(id.topic, view.image);
-    let count = |broker| own.get(broker).copied().unwrap_or_default();
-    if count(&least.broker) >= count(&partition.leader) {
+    let counts = topic_counts.for_topic(id.topic, view.image);
+    let count = |broker| counts.get(broker).copied().unwrap_or_default();
+    if count(&target.broker) >= count(&partition.leader) {
         return None;
     }
-    *own.entry(partition.leader).or_default() -= 1;
-    *own.entry(least.broker).or_default() += 1;
-    leads.change(partition.leader, least.broker);
-    Some(least.log_id)
+    *counts.entry(partition.leader).or_default() -= 1;
+    *counts.entry(target.broker).or_default() += 1;
+    leader_counts.transfer(partition.leader, target.broker);
+    Some(target.log_id)
 }

@@ -1,60 +1,64 @@
-//! What one turn has decided, gathered so that one record carries what concerns many partitions.
+//! Batches the decisions of one pass, so that one record covers many partitions.
 
 use alloc::vec;
 use alloc::vec::Vec;
 
 use super::ControllerEffect;
-use super::view::{LeadCounts, View};
-use crate::identity::{BrokerId, LeaderEpoch, PartitionId};
-use crate::metadata::decisions::{Loads, RandomId};
+use super::view::{LeaderCounts, View};
+use crate::ids::{BrokerId, LeaderEpoch, PartitionId};
+use crate::metadata::decisions::{BrokerLoads, RandomId};
 use crate::metadata::{
-    ElectionBegun, LeaderAppointed, MetadataRecord, Partition, ReplicaAssignment,
+    ElectionStarted, LeaderAssigned, MetadataRecord, Partition, ReplicaAssignment,
 };
 use crate::replication::ControlRequest;
 
-/// Most partitions in one record, so that no entry of the metadata log grows beyond a few hundred kilobytes.
+/// Keeps an entry of the metadata log within a few hundred kilobytes.
 pub(super) const PARTITIONS_PER_RECORD_MAX: usize = 4_000;
 
-/// What a turn has decided.
+/// The decisions of one pass.
 pub(super) struct Decisions<'a> {
     random_id: RandomId<'a>,
-    /// Loads of brokers, with what this turn has placed on them; made when first asked for.
-    loads: Option<Loads<'a>>,
+    /// Broker loads, including the replicas placed in this pass. Computed on first use.
+    loads: Option<BrokerLoads<'a>>,
     /// How many more partitions may get a learner.
     pub(super) learners_left: usize,
-    pub(super) leads: LeadCounts,
-    elections: Vec<ElectionBegun>,
-    /// Elections of partitions without any data, and who wins them.
-    outright: Vec<(ElectionBegun, LeaderAppointed)>,
-    leaders: Vec<LeaderAppointed>,
+    pub(super) leader_counts: LeaderCounts,
+    elections: Vec<ElectionStarted>,
+    /// Elections of empty partitions, whose leaders are assigned in the same entry.
+    immediate: Vec<(ElectionStarted, LeaderAssigned)>,
+    leaders: Vec<LeaderAssigned>,
     established: Vec<(PartitionId, LeaderEpoch)>,
     effects: Vec<ControllerEffect>,
 }
 
 impl<'a> Decisions<'a> {
-    pub(super) fn new(leads: LeadCounts, learners_left: usize, random_id: RandomId<'a>) -> Self {
+    pub(super) fn new(
+        leader_counts: LeaderCounts,
+        learners_left: usize,
+        random_id: RandomId<'a>,
+    ) -> Self {
         Self {
             random_id,
             loads: None,
             learners_left,
-            leads,
+            leader_counts,
             elections: Vec::new(),
-            outright: Vec::new(),
+            immediate: Vec::new(),
             leaders: Vec::new(),
             established: Vec::new(),
             effects: Vec::new(),
         }
     }
 
-    pub(super) fn elect(&mut self, election: ElectionBegun) {
+    pub(super) fn elect(&mut self, election: ElectionStarted) {
         self.elections.push(election);
     }
 
-    pub(super) fn elect_outright(&mut self, election: ElectionBegun, leader: LeaderAppointed) {
-        self.outright.push((election, leader));
+    pub(super) fn elect_immediately(&mut self, election: ElectionStarted, leader: LeaderAssigned) {
+        self.immediate.push((election, leader));
     }
 
-    pub(super) fn appoint(&mut self, leader: LeaderAppointed) {
+    pub(super) fn assign_leader(&mut self, leader: LeaderAssigned) {
         self.leaders.push(leader);
     }
 
@@ -62,18 +66,19 @@ impl<'a> Decisions<'a> {
         self.established.push((partition, epoch));
     }
 
-    /// Records about one partition or broker, which stand or fall by themselves.
+    /// Proposes records for one partition or broker as a separate entry, which succeeds or fails
+    /// independently.
     pub(super) fn propose(&mut self, records: Vec<MetadataRecord>) {
         self.effects.push(ControllerEffect::Propose(records));
     }
 
-    pub(super) fn ask(
+    pub(super) fn send_request(
         &mut self,
         replica: &crate::metadata::Replica,
         partition: PartitionId,
         request: ControlRequest,
     ) {
-        self.effects.push(ControllerEffect::Ask {
+        self.effects.push(ControllerEffect::SendRequest {
             broker: replica.broker,
             core: replica.core,
             partition,
@@ -81,56 +86,61 @@ impl<'a> Decisions<'a> {
         });
     }
 
-    pub(super) fn answer(&mut self, id: u64, result: Result<(), crate::metadata::Refusal>) {
-        self.effects.push(ControllerEffect::Answer { id, result });
+    pub(super) fn respond(
+        &mut self,
+        id: u64,
+        result: Result<(), crate::metadata::DetailedRejection>,
+    ) {
+        self.effects.push(ControllerEffect::Respond { id, result });
     }
 
-    /// The least loaded of the brokers that fit.
+    /// The least loaded eligible broker.
     pub(super) fn least_loaded(
         &mut self,
         view: &View<'a>,
-        fits: impl Fn(BrokerId) -> bool,
+        is_eligible: impl Fn(BrokerId) -> bool,
     ) -> Option<BrokerId> {
-        self.loads(view).least_loaded(fits)
+        self.loads(view).least_loaded(is_eligible)
     }
 
-    /// A new replica of a partition on this broker, if it has room.
-    pub(super) fn assign(
+    /// Places a new replica on `broker`. Returns `None` if the broker has no capacity.
+    pub(super) fn assign_replica(
         &mut self,
         view: &View<'a>,
         partition: &Partition,
         broker: BrokerId,
     ) -> Option<ReplicaAssignment> {
-        let loads = self
-            .loads
-            .get_or_insert_with(|| Loads::new(view.image, view.settings.partitions_per_broker_max));
+        let loads = self.loads.get_or_insert_with(|| {
+            BrokerLoads::new(view.image, view.settings.partitions_per_broker_max)
+        });
         let core = partition.core_on(broker);
         loads.assign(broker, core, self.random_id).ok()
     }
 
-    fn loads(&mut self, view: &View<'a>) -> &mut Loads<'a> {
-        self.loads
-            .get_or_insert_with(|| Loads::new(view.image, view.settings.partitions_per_broker_max))
+    fn loads(&mut self, view: &View<'a>) -> &mut BrokerLoads<'a> {
+        self.loads.get_or_insert_with(|| {
+            BrokerLoads::new(view.image, view.settings.partitions_per_broker_max)
+        })
     }
 
-    /// Turns all of it into effects.
+    /// Converts the decisions into effects.
     pub(super) fn flush(self, effects: &mut Vec<ControllerEffect>) {
         let propose = |records| ControllerEffect::Propose(records);
         for leaders in self.leaders.chunks(PARTITIONS_PER_RECORD_MAX) {
-            effects.push(propose(vec![MetadataRecord::LeadersAppointed(
+            effects.push(propose(vec![MetadataRecord::LeadersAssigned(
                 leaders.to_vec(),
             )]));
         }
         for elections in self.elections.chunks(PARTITIONS_PER_RECORD_MAX) {
-            effects.push(propose(vec![MetadataRecord::ElectionsBegun(
+            effects.push(propose(vec![MetadataRecord::ElectionsStarted(
                 elections.to_vec(),
             )]));
         }
-        for won in self.outright.chunks(PARTITIONS_PER_RECORD_MAX) {
-            let (elections, leaders) = won.iter().cloned().unzip();
+        for chunk in self.immediate.chunks(PARTITIONS_PER_RECORD_MAX) {
+            let (elections, leaders) = chunk.iter().cloned().unzip();
             effects.push(propose(vec![
-                MetadataRecord::ElectionsBegun(elections),
-                MetadataRecord::LeadersAppointed(leaders),
+                MetadataRecord::ElectionsStarted(elections),
+                MetadataRecord::LeadersAssigned(leaders),
             ]));
         }
         for epochs in self.established.chunks(PARTITIONS_PER_RECORD_MAX) {

@@ -1,153 +1,160 @@
-//! Choosing leaders (`docs/REPLICATION.md`).
+//! Leader elections (`docs/replication.md`).
 //!
 //! Invariants:
-//! 1. A leader is proposed only if fence quorums of the established and the appointed set have promised its
-//!    epoch, and none of those that are counted for them holds a newer log than it does. Answers beyond these
-//!    quorums may be left out: any two quorums make the same promise.
-//! 2. An election begins only if fence quorums live: one that cannot end only fences healthy followers.
-//! 3. Elections of one partition that come to nothing follow one another more and more slowly.
+//! 1. A leader is proposed only if fence quorums of the established and the assigned voter set have
+//!    promised its epoch, and no member of those quorums has a newer log. Further promises may be
+//!    ignored, because every quorum gives the same guarantee.
+//! 2. An election starts only if fence quorums are live. Otherwise it could not complete and would
+//!    only fence healthy followers.
+//! 3. Failed elections of a partition are retried with exponential backoff.
 
 use core::cmp::Reverse;
 
 use alloc::vec::Vec;
 
-use super::agenda::Next;
 use super::decisions::Decisions;
-use super::open_partition::OpenPartition;
+use super::reconcile::PartitionReconciler;
 use super::view::View;
-use crate::identity::{LeaderEpoch, LogId, Offset, PartitionId};
-use crate::metadata::{ElectionBegun, LeaderAppointed, Partition, Replica};
-use crate::replication::rules::{Rule, holds};
+use super::work_queue::Requeue;
+use crate::ids::{LeaderEpoch, LogId, Offset, PartitionId};
+use crate::metadata::{ElectionStarted, LeaderAssigned, Partition, Replica};
+use crate::replication::mutations::{Rule, holds};
 
-/// So many elections follow one another at once before they are spaced.
-const ATTEMPTS_AT_ONCE: u32 = 3;
+/// Number of consecutive elections before the backoff applies.
+const ATTEMPTS_WITHOUT_BACKOFF: u32 = 3;
 
-/// The wait between elections doubles at most so many times.
-const DOUBLINGS_MAX: u32 = 5;
+const BACKOFF_DOUBLINGS_MAX: u32 = 5;
 
-/// An election that changes who votes lasts so many times twice as long as another one, at least.
-const CHANGE_DOUBLINGS: u32 = 2;
+/// The timeout of an election that changes the voters is doubled at least this many times.
+const VOTER_CHANGE_DOUBLINGS: u32 = 2;
 
-/// How much of the log a replica holds: the newest one holds all that is committed.
+/// A log's last epoch and durable end offset. The highest rank in a fence quorum has every
+/// committed record.
 type Rank = (Option<LeaderEpoch>, Offset);
 
-impl OpenPartition {
-    /// The newest epoch has no leader yet: appoints the one that the answers name, or begins another epoch.
-    pub(super) fn decide<'a>(
+impl PartitionReconciler {
+    /// Advances the election in progress: assigns a leader if the promises allow it, or else waits
+    /// or starts another epoch.
+    pub(super) fn advance_election<'a>(
         &mut self,
         id: PartitionId,
         partition: &'a Partition,
         view: &View<'a>,
         out: &mut Decisions<'a>,
-    ) -> Next {
-        if has_not_begun(partition) {
-            return self.appoint_unpromised(id, partition, view, out);
+    ) -> Requeue {
+        if is_uninitialized(partition) {
+            return self.assign_without_promises(id, partition, view, out);
         }
-        // Whoever has promised more could not follow a leader of this epoch.
-        let mut answers = self.answers.values();
-        let is_overtaken = answers.any(|answer| answer.promised.epoch > self.epoch);
-        if is_overtaken || partition.is_election_spoilt() {
-            return self.begin_paced(id, partition, view, out);
+        // A replica that promised a higher epoch cannot follow a leader of this one.
+        let mut promises = self.promises.values();
+        let is_superseded = promises.any(|promise| promise.promised.epoch > self.epoch);
+        if is_superseded || partition.is_election_invalidated() {
+            return self.start_election_with_backoff(id, partition, view, out);
         }
-        if let Some(leader) = self.pick(id, partition, view, out) {
-            let since = *self.decidable_since.get_or_insert(view.now);
-            let until = since.plus_ms(view.settings.answers_ms);
-            if view.now < until && self.awaits_answers(partition, view) {
-                return Next::At(until);
+        if let Some(leader) = self.choose_leader(id, partition, view, out) {
+            let since = *self.quorum_since.get_or_insert(view.now);
+            let until = since.plus_ms(view.settings.promise_wait_ms);
+            if view.now < until && self.awaits_promises(partition, view) {
+                return Requeue::At(until);
             }
-            out.leads.change(partition.leader, leader.broker);
-            out.appoint(leader);
-            return self.proposed(view);
+            out.leader_counts.transfer(partition.leader, leader.broker);
+            out.assign_leader(leader);
+            return self.await_proposal(view);
         }
-        self.decidable_since = None;
-        // The next epoch has the former set again, and all the time that it needs. One that changes the set has no less,
-        // or a new voter would never come in where promises take long.
+        self.quorum_since = None;
+        // After a timeout, the next election reverts to the established set. A voter change
+        // therefore gets a longer timeout, or it would never succeed when promises are slow.
         let doublings = match elects_established(partition) {
             true => 0,
-            false => CHANGE_DOUBLINGS,
+            false => VOTER_CHANGE_DOUBLINGS,
         };
-        let pause_ms = self
-            .pause_ms(view)
+        let timeout_ms = self
+            .backoff_ms(view)
             .max(view.settings.election_ms << doublings);
-        let deadline = self.epoch_since.plus_ms(pause_ms);
+        let deadline = self.epoch_since.plus_ms(timeout_ms);
         if view.now < deadline {
-            return Next::At(deadline);
+            return Requeue::At(deadline);
         }
-        let next = self.begin(id, partition, view, out);
-        if next != Next::WhenHeard {
-            self.vain = self.vain.saturating_add(1);
+        let next = self.start_election(id, partition, view, out);
+        if next != Requeue::OnEvent {
+            self.failed_elections = self.failed_elections.saturating_add(1);
         }
         next
     }
 
-    /// Begins an election, unless too many have come to nothing of late.
-    pub(super) fn begin_paced<'a>(
+    /// Starts an election, or waits for the backoff after repeated failures.
+    pub(super) fn start_election_with_backoff<'a>(
         &mut self,
         id: PartitionId,
         partition: &'a Partition,
         view: &View<'a>,
         out: &mut Decisions<'a>,
-    ) -> Next {
-        let earliest = self.epoch_since.plus_ms(self.pause_ms(view));
-        if self.attempts >= ATTEMPTS_AT_ONCE && view.now < earliest {
-            return Next::At(earliest);
+    ) -> Requeue {
+        let earliest = self.epoch_since.plus_ms(self.backoff_ms(view));
+        if self.attempts >= ATTEMPTS_WITHOUT_BACKOFF && view.now < earliest {
+            return Requeue::At(earliest);
         }
-        self.begin(id, partition, view, out)
+        self.start_election(id, partition, view, out)
     }
 
-    /// Begins an election, if it can end.
-    pub(super) fn begin<'a>(
+    /// Starts an election if enough voters are available to complete it.
+    pub(super) fn start_election<'a>(
         &mut self,
         id: PartitionId,
         partition: &'a Partition,
         view: &View<'a>,
         out: &mut Decisions<'a>,
-    ) -> Next {
-        let promised = self.answers.values().map(|answer| answer.promised.epoch);
+    ) -> Requeue {
+        let promised = self.promises.values().map(|promise| promise.promised.epoch);
         let newest = promised.fold(self.epoch, LeaderEpoch::max);
-        let election = ElectionBegun {
+        let election = ElectionStarted {
             partition: id,
             epoch: LeaderEpoch(newest.0.saturating_add(1)),
             voters: self.next_voters(id, partition, view),
         };
-        let can_answer = |voter: &Replica| self.is_there(speaker(partition, voter), view);
-        let can_end = partition.is_fenced_by(can_answer);
+        let can_promise =
+            |voter: &Replica| self.is_available(responder_for(partition, voter), view);
+        let can_complete = partition.has_fence_quorum(can_promise);
         let leader = self.choose_preferred(partition, &election.voters, view, out);
-        let (true, Some(leader)) = (can_end && view.image.may_elect(&election), leader) else {
-            return Next::WhenHeard;
+        let (true, Some(leader)) = (can_complete && view.image.may_elect(&election), leader) else {
+            return Requeue::OnEvent;
         };
         self.preferred = Some(leader.log_id);
-        out.leads.change(partition.leader, leader.broker);
-        match appointment(id, leader, election.epoch, view) {
-            Some(leader) if has_not_begun(partition) => {
-                out.elect_outright(election, without_promises(leader));
+        out.leader_counts.transfer(partition.leader, leader.broker);
+        match leader_assignment(id, leader, election.epoch, view) {
+            Some(leader) if is_uninitialized(partition) => {
+                out.elect_immediately(election, without_promises(leader));
             }
             _ => out.elect(election),
         }
-        self.proposed(view)
+        self.await_proposal(view)
     }
 
-    /// Nobody holds anything yet, so nobody has to be asked.
-    fn appoint_unpromised<'a>(
+    /// Assigns the leader of a partition that has no initialized log and so needs no promises.
+    fn assign_without_promises<'a>(
         &mut self,
         id: PartitionId,
         partition: &'a Partition,
         view: &View<'a>,
         out: &mut Decisions<'a>,
-    ) -> Next {
-        let elected = partition.replicas.iter().filter(|one| one.votes.elected);
+    ) -> Requeue {
+        let elected = partition
+            .replicas
+            .iter()
+            .filter(|replica| replica.votes.elected);
         let elected: Vec<LogId> = elected.map(|voter| voter.log_id).collect();
         let leader = self.choose_preferred(partition, &elected, view, out);
-        let leader = leader.and_then(|leader| appointment(id, leader, self.epoch, view));
+        let leader = leader.and_then(|leader| leader_assignment(id, leader, self.epoch, view));
         let Some(leader) = leader else {
-            return Next::WhenHeard;
+            return Requeue::OnEvent;
         };
-        out.leads.change(partition.leader, leader.broker);
-        out.appoint(without_promises(leader));
-        self.proposed(view)
+        out.leader_counts.transfer(partition.leader, leader.broker);
+        out.assign_leader(without_promises(leader));
+        self.await_proposal(view)
     }
 
-    /// Who is to lead if the answers leave a choice: whoever was asked for, who leads now, or who leads least.
+    /// The preferred leader among equally ranked replicas: the handover target, then the current
+    /// leader, then the broker with the fewest leaders.
     pub(super) fn choose_preferred<'a>(
         &self,
         partition: &'a Partition,
@@ -156,130 +163,145 @@ impl OpenPartition {
         out: &Decisions<'_>,
     ) -> Option<&'a Replica> {
         let ready = self.handover.filter(|handover| handover.is_ready);
-        let asked_for = ready.map(|handover| handover.to);
-        let present = view.leader(partition).map(|leader| leader.log_id);
+        let handover_target = ready.map(|handover| handover.to);
+        let current = view.leader(partition).map(|leader| leader.log_id);
         let candidates = partition
             .replicas
             .iter()
-            .filter(|one| voters.contains(&one.log_id) && self.is_there(one, view));
+            .filter(|replica| voters.contains(&replica.log_id) && self.is_available(replica, view));
         candidates.max_by_key(|candidate| {
             let log = Some(candidate.log_id);
             (
                 !self.is_stuck(candidate.log_id),
-                log == asked_for,
-                log == present,
-                is_asked(candidate),
-                self.standing(candidate, view, out),
+                log == handover_target,
+                log == current,
+                is_existing_voter(candidate),
+                self.tie_breaker(candidate, view, out),
             )
         })
     }
 
-    /// Orders those that could lead as well as each other: not cordoned, then who leads least.
-    fn standing(
+    /// Prefers uncordoned brokers, then brokers with fewer leaders.
+    fn tie_breaker(
         &self,
         candidate: &Replica,
         view: &View<'_>,
         out: &Decisions<'_>,
     ) -> (bool, Reverse<(i64, u32)>) {
         let broker = view.image.broker(candidate.broker);
-        let leads = out.leads.of(candidate.broker, view.image);
-        let is_open = broker.is_some_and(|broker| !broker.cordoned);
-        (is_open, Reverse((leads, candidate.broker.0)))
+        let leader_count = out.leader_counts.get(candidate.broker, view.image);
+        let is_uncordoned = broker.is_some_and(|broker| !broker.cordoned);
+        (is_uncordoned, Reverse((leader_count, candidate.broker.0)))
     }
 
-    /// The leader that the answers allow; the one with the newest log where they allow several.
-    fn pick(
+    /// Chooses a leader that satisfies invariant 1, preferring the newest log.
+    fn choose_leader(
         &self,
         id: PartitionId,
         partition: &Partition,
         view: &View<'_>,
         out: &Decisions<'_>,
-    ) -> Option<LeaderAppointed> {
+    ) -> Option<LeaderAssigned> {
         let rank = |replica: &Replica| -> Option<Rank> {
-            let answer = self.answer(replica, view)?;
-            Some((answer.history_epoch, answer.durable_end))
+            let promise = self.valid_promise(replica, view)?;
+            Some((promise.history_epoch, promise.durable_end))
         };
-        let elected = || partition.replicas.iter().filter(|one| one.votes.elected);
-        // Only where the sole voter is replaced is nobody in the new set who has voted before.
-        let has_asked = elected().any(is_asked);
-        let candidates = elected().filter(|one| {
-            let own = rank(one);
+        let elected = || {
+            partition
+                .replicas
+                .iter()
+                .filter(|candidate| candidate.votes.elected)
+        };
+        // The new set lacks an existing voter only when a sole voter is being replaced.
+        let has_existing_voter = elected().any(is_existing_voter);
+        let candidates = elected().filter(|candidate| {
+            let candidate_rank = rank(candidate);
             let is_counted = |other: &Replica| {
-                let is_passed_over = !other.votes.elected && !holds(Rule::PickOfAll);
-                let other = rank(speaker(partition, other));
-                other.is_some() && (other <= own || is_passed_over)
+                let is_ignored = !other.votes.elected && !holds(Rule::PickOfAll);
+                let other = rank(responder_for(partition, other));
+                other.is_some() && (other <= candidate_rank || is_ignored)
             };
-            (is_asked(one) || !has_asked)
-                && view.is_live(one.broker)
-                && own.is_some()
-                && partition.is_fenced_by(is_counted)
+            (is_existing_voter(candidate) || !has_existing_voter)
+                && view.is_live(candidate.broker)
+                && candidate_rank.is_some()
+                && partition.has_fence_quorum(is_counted)
         });
-        let best = candidates.max_by_key(|one| {
+        let best = candidates.max_by_key(|candidate| {
             (
-                !self.is_stuck(one.log_id),
-                rank(one),
-                Some(one.log_id) == self.preferred,
-                self.standing(one, view, out),
+                !self.is_stuck(candidate.log_id),
+                rank(candidate),
+                Some(candidate.log_id) == self.preferred,
+                self.tie_breaker(candidate, view, out),
             )
         })?;
-        appointment(id, best, self.epoch, view)
+        leader_assignment(id, best, self.epoch, view)
     }
 
-    /// Whether a voter that lives has not answered yet.
-    fn awaits_answers(&self, partition: &Partition, view: &View<'_>) -> bool {
-        let mut voters = partition.replicas.iter().filter(|one| one.votes.any());
-        voters.any(|voter| self.is_there(voter, view) && self.answer(voter, view).is_none())
+    /// Whether the promise of an available voter is outstanding.
+    fn awaits_promises(&self, partition: &Partition, view: &View<'_>) -> bool {
+        let mut voters = partition
+            .replicas
+            .iter()
+            .filter(|replica| replica.votes.any());
+        voters.any(|voter| {
+            self.is_available(voter, view) && self.valid_promise(voter, view).is_none()
+        })
     }
 
-    fn pause_ms(&self, view: &View<'_>) -> u64 {
-        view.settings.election_ms << self.attempts.saturating_sub(1).min(DOUBLINGS_MAX)
+    fn backoff_ms(&self, view: &View<'_>) -> u64 {
+        view.settings.election_ms << self.attempts.saturating_sub(1).min(BACKOFF_DOUBLINGS_MAX)
     }
 }
 
-/// Whether no log of the partition has begun, so that nothing is promised or acknowledged anywhere.
-fn has_not_begun(partition: &Partition) -> bool {
-    partition.replicas.iter().all(|replica| !replica.begun)
+/// Whether no log of the partition is initialized, so no replica has promised or acknowledged
+/// anything.
+fn is_uninitialized(partition: &Partition) -> bool {
+    partition
+        .replicas
+        .iter()
+        .all(|replica| !replica.initialized)
 }
 
-/// Whether the election that is under way leaves the voters as they are.
+/// Whether the election in progress keeps the established voters.
 fn elects_established(partition: &Partition) -> bool {
     let mut replicas = partition.replicas.iter();
-    replicas.all(|one| one.votes.elected == one.votes.established)
+    replicas.all(|replica| replica.votes.elected == replica.votes.established)
 }
 
-/// Whether a replica is asked to promise because it had a vote before this election.
-fn is_asked(replica: &Replica) -> bool {
-    replica.votes.established || replica.votes.appointed
+/// Whether the replica was a voter before this election.
+fn is_existing_voter(replica: &Replica) -> bool {
+    replica.votes.established || replica.votes.assigned
 }
 
-/// The replica whose answer counts for a voter: itself.
-fn speaker<'a>(partition: &'a Partition, voter: &'a Replica) -> &'a Replica {
-    if holds(Rule::AnswerOfLogId) {
+/// The replica whose promise counts for `voter`. This is `voter` itself unless a mutation test
+/// disables the rule.
+fn responder_for<'a>(partition: &'a Partition, voter: &'a Replica) -> &'a Replica {
+    if holds(Rule::ResponseOfLogId) {
         return voter;
     }
     partition.replica_on(voter.broker).unwrap_or(voter)
 }
 
-fn without_promises(leader: LeaderAppointed) -> LeaderAppointed {
-    LeaderAppointed {
+fn without_promises(leader: LeaderAssigned) -> LeaderAssigned {
+    LeaderAssigned {
         without_promises: true,
         ..leader
     }
 }
 
-/// This replica as the leader of `epoch`, if it lives.
-fn appointment(
+/// The record that makes `replica` the leader of `epoch`, or `None` if its broker is down.
+fn leader_assignment(
     id: PartitionId,
     replica: &Replica,
     epoch: LeaderEpoch,
     view: &View<'_>,
-) -> Option<LeaderAppointed> {
-    Some(LeaderAppointed {
+) -> Option<LeaderAssigned> {
+    Some(LeaderAssigned {
         partition: id,
         epoch,
         broker: replica.broker,
         log_id: replica.log_id,
-        process: view.process(replica.broker)?,
+        incarnation: view.live_incarnation(replica.broker)?,
         without_promises: false,
     })
 }

@@ -1,26 +1,34 @@
-//! The control plane's decisions: who lives, who leads, who keeps what (`docs/REPLICATION.md`).
+//! The controller: broker liveness, leader elections and replica placement (`docs/replication.md`).
 //!
-//! One controller decides at a time: the one on the broker that leads the consensus group. What it decides
-//! leaves it as metadata records, whose conditions are judged again where they are applied, so that an old
-//! controller can do no harm. All that it knows beside the image is volatile: a new one learns it again from
-//! the brokers, which say what matters until the metadata shows that it was heard.
+//! The active controller runs on the broker that leads the consensus group. It proposes its
+//! decisions as metadata records. Their preconditions are checked again when they are applied, so a
+//! stale controller is harmless. All state other than the metadata image is volatile. A new
+//! controller rebuilds it from the brokers, which repeat their reports until the metadata reflects
+//! them.
 //!
-//! The way of every decision: an event is taken down ([`Controller::step`]) → a moment later, so that one record
-//! carries what concerns many partitions, each partition that it touched is looked at (`open_partition`) → by
-//! the image as it is, one step is proposed: an election (`elections`), a change of its replicas
-//! (`replica_sets`) → its record comes back as an event. `balance` goes round all partitions slowly and finds what
-//! no event tells of; `wishes` are those of operators.
+//! A decision takes these steps:
+//! - [`Controller::step`] records an event and queues the affected partitions.
+//! - After a short delay, which lets one record cover many partitions, `reconcile` examines each
+//!   partition.
+//! - It proposes one change based on the current image: an election (`elections`) or a replica
+//!   change (`replica_sets`).
+//! - The committed record arrives as the next event.
+//!
+//! `balance` periodically scans all partitions for work that no event triggers. `admin` handles
+//! admin commands.
 //!
 //! Invariants:
-//! 1. Nothing is decided out of office, and nothing counts that is not in the image.
-//! 2. A step costs as much as the partitions that it concerns. All of them are looked at only where a broker
-//!    dies, starts or takes this office, and otherwise a bounded number at a time.
+//! 1. Only the active controller makes decisions, and a decision takes effect only once it is in
+//!    the image.
+//! 2. The cost of a step is proportional to the number of affected partitions. All partitions are
+//!    visited at once only when a broker fails, starts or becomes the controller. Other scans are
+//!    incremental.
 
-mod agenda;
+mod work_queue;
 mod balance;
 mod decisions;
 mod elections;
-mod open_partition;
+mod reconcile;
 mod reassignment;
 mod replica_sets;
 mod sessions;
@@ -29,7 +37,7 @@ mod status;
 #[cfg(test)]
 mod tests;
 mod view;
-mod wishes;
+mod admin;
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
@@ -38,83 +46,83 @@ pub use reassignment::validate_reassignment;
 pub use settings::ControllerSettings;
 pub use status::{BrokerStatus, ControllerStatus};
 
-use self::agenda::{Agenda, Next};
-use self::balance::Round;
+use self::admin::{PendingCommands, not_controller};
+use self::balance::PartitionScan;
 use self::decisions::Decisions;
 use self::sessions::Sessions;
-use self::view::{LeadCounts, View};
-use self::wishes::{Wishes, not_in_office};
-use crate::identity::{BrokerId, CoreIndex, LogId, Offset, PartitionId, ProcessId, TopicId};
+use self::view::{LeaderCounts, View};
+use self::work_queue::{Requeue, WorkQueue};
+use crate::ids::{BrokerId, CoreIndex, IncarnationId, LogId, Offset, PartitionId, TopicId};
 use crate::metadata::decisions::RandomId;
-use crate::metadata::{Applied, Image, MetadataRecord, Refusal};
+use crate::metadata::{Applied, DetailedRejection, Image, MetadataRecord};
 use crate::replication::{ControlRequest, ReplicaReport};
 use crate::time::{Monotonic, Now};
 
-/// What happened.
+/// An input to [`Controller::step`].
 #[derive(Debug)]
 pub enum ControllerEvent {
-    /// This broker leads the consensus group now, or no longer.
-    Office(bool),
-    /// The next record of the metadata log, in order, none left out.
+    /// This broker gained (`true`) or lost (`false`) leadership of the consensus group.
+    LeadershipChanged(bool),
+    /// The next record of the metadata log. Records must arrive in order and without gaps.
     Metadata(MetadataRecord),
-    /// A broker's process was heard: its session goes on.
-    Heard {
+    /// A heartbeat, which renews the broker's session.
+    Heartbeat {
         /// The broker.
         broker: BrokerId,
-        /// Its process.
-        process: ProcessId,
+        /// The incarnation that sent the heartbeat.
+        incarnation: IncarnationId,
     },
-    /// The connection to a broker's process broke, and its host says that the process is gone.
-    Gone {
+    /// The connection to a broker closed, and its host confirmed that the process has exited.
+    ProcessExited {
         /// The broker.
         broker: BrokerId,
-        /// The process.
-        process: ProcessId,
+        /// The incarnation that exited.
+        incarnation: IncarnationId,
     },
-    /// A replica says something.
+    /// A report from a replica.
     Replica {
         /// The partition.
         partition: PartitionId,
-        /// The log that says it.
+        /// The log id of the reporting replica.
         log_id: LogId,
-        /// What.
+        /// The report.
         report: ReplicaReport,
     },
-    /// An operator wishes something.
-    Wish {
-        /// Chosen by the asker.
+    /// An admin command.
+    Command {
+        /// A correlation id chosen by the caller.
         id: u64,
-        /// What.
-        wish: Wish,
+        /// The command.
+        command: AdminCommand,
     },
-    /// Time has passed.
+    /// The deadline from [`Controller::next_wake`] has passed.
     Tick,
 }
 
-/// What an operator may wish.
+/// An operator's command to the controller.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Wish {
-    /// Another leader for a partition.
+pub enum AdminCommand {
+    /// Transfers the leadership of a partition.
     MoveLeader {
         /// The partition.
         partition: PartitionId,
-        /// The broker that is to lead it.
+        /// The new leader.
         to: BrokerId,
     },
-    /// A replica goes to another broker.
+    /// Moves a replica to another broker.
     MoveReplica {
         /// The partition.
         partition: PartitionId,
-        /// Where it is.
+        /// The source broker.
         from: BrokerId,
-        /// Where it goes.
+        /// The target broker.
         to: BrokerId,
     },
-    /// A partition gets one replica more.
+    /// Adds a replica to a partition.
     AddReplica {
         /// The partition.
         partition: PartitionId,
-        /// Where the new one goes: to a zone that has none.
+        /// The target broker. Its zone must not have a replica of the partition.
         to: BrokerId,
     },
     /// Adds, moves, removes and reorders replicas until the partition has exactly these.
@@ -124,95 +132,96 @@ pub enum Wish {
         /// The target brokers, the preferred leader first.
         replicas: Vec<BrokerId>,
     },
-    /// Replicas that are on their way to other brokers, and do not vote yet, go no further.
+    /// Cancels pending replica removals, and moves whose new replica is still a learner.
     CancelMoves {
         /// The partition.
         partition: PartitionId,
     },
-    /// A broker gets no new replicas and no leaders, or may get them again.
+    /// Cordons or uncordons a broker. A cordoned broker is avoided for new replicas and leaders.
     Cordon {
         /// The broker.
         broker: BrokerId,
-        /// Whether it is cordoned.
+        /// `true` to cordon, `false` to uncordon.
         cordoned: bool,
     },
-    /// Everything on a broker goes elsewhere.
+    /// Moves all replicas off a broker.
     Decommission(BrokerId),
-    /// A partition goes on with what is left of it, and records may be lost.
+    /// Restores a partition that lost its quorum from the surviving replicas. May lose records.
     UnsafeRecover {
         /// The partition.
         partition: PartitionId,
-        /// The brokers whose copies it goes on with; all others must be off.
+        /// The brokers whose replicas are kept. The brokers of all other voters must be down.
         survivors: Vec<BrokerId>,
-        /// Records from here on may be lost: the highest watermark that the survivors have learned.
-        lost_from: Offset,
+        /// The first offset that may be lost: the largest high watermark among the survivors.
+        accept_loss_from: Offset,
     },
 }
 
-/// What to do.
+/// An output of [`Controller::step`], which the caller performs.
 #[derive(Debug)]
 pub enum ControllerEffect {
-    /// Put records into the metadata log, as one entry. They may be lost, or come late: the controller looks
-    /// at the image again and proposes anew.
+    /// Appends the records to the metadata log as one entry. The proposal may be lost or delayed,
+    /// in which case the controller checks the image and proposes again.
     Propose(Vec<MetadataRecord>),
-    /// Ask something of a replica.
-    Ask {
-        /// On which broker.
+    /// Sends a request to a replica.
+    SendRequest {
+        /// The replica's broker.
         broker: BrokerId,
-        /// The core that owns the replica there.
+        /// The core that owns the replica.
         core: CoreIndex,
         /// The partition.
         partition: PartitionId,
-        /// What.
+        /// The request.
         request: ControlRequest,
     },
-    /// Answer a wish: it is recorded (and goes on by itself), or refused. A leader that was to move leads
-    /// there.
-    Answer {
-        /// Which.
+    /// Responds to an admin command. Success means that the command is in the metadata, although
+    /// replica moves may still be running. A leader move succeeds only once the target leads.
+    Respond {
+        /// The command's correlation id.
         id: u64,
-        /// With what.
-        result: Result<(), Refusal>,
+        /// The outcome.
+        result: Result<(), DetailedRejection>,
     },
 }
 
-/// The control plane's decisions on one broker of the consensus group; see the module.
+/// The controller state machine. Each broker of the consensus group runs one.
 #[derive(Debug)]
 pub struct Controller {
     settings: ControllerSettings,
     image: Image,
-    /// Since when the image has brokers as dead, as far as this controller has followed it.
+    /// When this controller first saw each fenced broker as fenced in the image.
     fenced_since: BTreeMap<BrokerId, Monotonic>,
-    /// When processes were heard last, in office or not: whoever comes back to it knows who was silent meanwhile.
-    heard: BTreeMap<BrokerId, (ProcessId, Monotonic)>,
-    /// While it is in office.
+    /// The last heartbeat of each broker. Also tracked on standby, so that a controller failover
+    /// does not reset session timeouts.
+    last_heartbeats: BTreeMap<BrokerId, (IncarnationId, Monotonic)>,
+    /// `Some` while this controller is active.
     term: Option<Term>,
 }
 
-/// What the controller knows beside the image.
+/// The volatile state of the active controller.
 #[derive(Debug)]
 struct Term {
     sessions: Sessions,
-    agenda: Agenda,
-    round: Round,
-    wishes: Wishes,
+    queue: WorkQueue,
+    scan: PartitionScan,
+    commands: PendingCommands,
 }
 
 impl Controller {
-    /// A controller that follows the metadata from `image` on, and is not in office.
+    /// Creates a standby controller that follows the metadata log from `image`.
     pub fn new(settings: ControllerSettings, image: Image, now: Now) -> Self {
         let fenced = image.brokers().filter(|(_, broker)| broker.fenced);
         Self {
             settings,
             fenced_since: fenced.map(|(id, _)| (id, now.monotonic)).collect(),
             image,
-            heard: BTreeMap::new(),
+            last_heartbeats: BTreeMap::new(),
             term: None,
         }
     }
 
-    /// Takes one event to its effects. `now` never goes back on its monotonic clock. `random_id` gives new logs
-    /// their ids.
+    /// Handles one event and appends its effects to `effects`. `now.monotonic` must not decrease
+    /// between calls. `random_id` generates the ids of new logs.
     pub fn step(
         &mut self,
         event: ControllerEvent,
@@ -221,113 +230,133 @@ impl Controller {
         effects: &mut Vec<ControllerEffect>,
     ) {
         let now = now.monotonic;
-        self.forgive_delay(now);
+        self.compensate_for_stall(now);
         match event {
-            ControllerEvent::Office(is_held) => self.on_office(is_held, now, effects),
+            ControllerEvent::LeadershipChanged(is_active) => {
+                self.on_leadership_changed(is_active, now, effects)
+            }
             ControllerEvent::Metadata(record) => self.on_metadata(&record, now),
-            ControllerEvent::Heard { broker, process } => self.on_heard(broker, process, now),
-            ControllerEvent::Gone { broker, process } => self.on_gone(broker, process, now),
+            ControllerEvent::Heartbeat {
+                broker,
+                incarnation,
+            } => self.on_heartbeat(broker, incarnation, now),
+            ControllerEvent::ProcessExited {
+                broker,
+                incarnation,
+            } => self.on_process_exited(broker, incarnation, now),
             ControllerEvent::Replica {
                 partition,
                 log_id,
                 report,
             } => self.on_report(partition, log_id, report, now),
-            ControllerEvent::Wish { id, wish } => self.on_wish(id, wish, now, effects),
+            ControllerEvent::Command { id, command } => self.on_command(id, command, now, effects),
             ControllerEvent::Tick => {}
         }
-        self.take_turn(now, random_id, effects);
+        self.run_due_work(now, random_id, effects);
     }
 
-    /// When [`ControllerEvent::Tick`] is due next; never while it is not in office.
+    /// When the next [`ControllerEvent::Tick`] is due, or `None` on standby.
     pub fn next_wake(&self) -> Option<Monotonic> {
         let term = self.term.as_ref()?;
         let wakes = [
-            term.agenda.next_wake(),
-            term.sessions.next_end(),
-            term.wishes.next_wake(),
+            term.queue.next_wake(),
+            term.sessions.next_expiry(),
+            term.commands.next_wake(),
         ];
         let wakes = wakes.into_iter().flatten();
-        Some(wakes.fold(term.round.next_turn(), Monotonic::min))
+        Some(wakes.fold(term.scan.next_step(), Monotonic::min))
     }
 
-    /// What the cluster knows, as this controller has heard it.
+    /// The metadata image as of the last record that this controller applied.
     pub fn image(&self) -> &Image {
         &self.image
     }
 
-    /// Where this process did not run, nobody could be heard, and nobody has died of that.
-    fn forgive_delay(&mut self, now: Monotonic) {
+    /// Extends all sessions after this process stalled, because it could not receive heartbeats
+    /// during the stall.
+    fn compensate_for_stall(&mut self, now: Monotonic) {
         let Some(due) = self.next_wake() else { return };
         let delay_ms = now.ms_since(due);
         if delay_ms >= self.settings.session_ms / 2
             && let Some(term) = &mut self.term
         {
-            term.sessions.prolong(delay_ms);
+            term.sessions.extend_all(delay_ms);
         }
     }
 
-    /// How long a process that is on record may be silent at first: it may have been so for a while. Everybody gets time for
-    /// two signs of life.
-    fn first_session_ms(&self, broker: BrokerId, process: ProcessId, now: Monotonic) -> u64 {
-        let whole = self.settings.session_ms;
-        match self.heard.get(&broker) {
-            Some((known, at)) if *known == process => {
-                whole.saturating_sub(now.ms_since(*at)).max(whole / 3)
-            }
-            _ => whole,
+    /// A broker's session timeout at the start of a term, reduced by the time since its last
+    /// heartbeat. It always allows for two heartbeats.
+    fn initial_session_ms(
+        &self,
+        broker: BrokerId,
+        incarnation: IncarnationId,
+        now: Monotonic,
+    ) -> u64 {
+        let session_ms = self.settings.session_ms;
+        match self.last_heartbeats.get(&broker) {
+            Some((last_seen, at)) if *last_seen == incarnation => session_ms
+                .saturating_sub(now.ms_since(*at))
+                .max(session_ms / 3),
+            _ => session_ms,
         }
     }
 
-    /// A new term begins with sessions for all that the image does not have as dead, and with whatever it leaves to be
-    /// done.
-    fn on_office(&mut self, is_held: bool, now: Monotonic, effects: &mut Vec<ControllerEffect>) {
-        match (is_held, self.term.take()) {
+    /// Starts or ends a term. A new term opens a session for each unfenced broker and queues all
+    /// unsettled partitions.
+    fn on_leadership_changed(
+        &mut self,
+        is_active: bool,
+        now: Monotonic,
+        effects: &mut Vec<ControllerEffect>,
+    ) {
+        match (is_active, self.term.take()) {
             (true, Some(term)) => self.term = Some(term),
-            (false, Some(term)) => term.wishes.refuse_all(effects),
+            (false, Some(term)) => term.commands.reject_all(effects),
             (false, None) => {}
             (true, None) => {
                 let mut sessions = Sessions::default();
                 for (id, broker) in self.image.brokers() {
-                    match (broker.process, self.fenced_since.get(&id)) {
-                        (Some(process), Some(since)) => sessions.begin_over(id, process, *since),
-                        (Some(process), None) => {
-                            let ms = self.first_session_ms(id, process, now);
-                            sessions.begin(id, process, now, ms);
+                    match (broker.incarnation, self.fenced_since.get(&id)) {
+                        (Some(incarnation), Some(since)) => {
+                            sessions.insert_expired(id, incarnation, *since)
+                        }
+                        (Some(incarnation), None) => {
+                            let session_ms = self.initial_session_ms(id, incarnation, now);
+                            sessions.start(id, incarnation, now, session_ms);
                         }
                         (None, _) => {}
                     }
                 }
                 self.term = Some(Term {
                     sessions,
-                    agenda: Agenda::default(),
-                    round: Round::new(now),
-                    wishes: Wishes::default(),
+                    queue: WorkQueue::default(),
+                    scan: PartitionScan::new(now),
+                    commands: PendingCommands::default(),
                 });
-                self.touch_unsettled(now);
+                self.enqueue_unsettled(now);
             }
         }
     }
 
-    /// Touches every partition about which there is something to do.
-    fn touch_unsettled(&mut self, now: Monotonic) {
+    fn enqueue_unsettled(&mut self, now: Monotonic) {
         let Some(term) = &mut self.term else { return };
         let view = View::new(&self.image, &term.sessions, &self.settings, now);
         for (id, partition) in self.image.partitions() {
             if !view.is_settled(partition) {
-                term.agenda.touch(id, partition, now);
+                term.queue.enqueue(id, partition, now);
             }
         }
     }
 
-    /// Touches the partitions of a topic that is new, or has new ones.
-    fn touch_topic(&mut self, topic: TopicId, now: Monotonic) {
+    /// Queues the unsettled partitions of a topic that was created or expanded.
+    fn enqueue_topic(&mut self, topic: TopicId, now: Monotonic) {
         let (Some(term), Some(topic)) = (&mut self.term, self.image.topic(topic)) else {
             return;
         };
         let view = View::new(&self.image, &term.sessions, &self.settings, now);
         for (id, partition) in topic.iter() {
             if !view.is_settled(partition) {
-                term.agenda.touch(id, partition, now);
+                term.queue.enqueue(id, partition, now);
             }
         }
     }
@@ -336,22 +365,25 @@ impl Controller {
         View::new(&self.image, &term.sessions, &self.settings, now)
     }
 
-    fn on_heard(&mut self, broker: BrokerId, process: ProcessId, now: Monotonic) {
+    fn on_heartbeat(&mut self, broker: BrokerId, incarnation: IncarnationId, now: Monotonic) {
         if self.image.broker(broker).is_some() {
-            self.heard.insert(broker, (process, now));
+            self.last_heartbeats.insert(broker, (incarnation, now));
         }
-        let ms = self.settings.session_ms;
+        let session_ms = self.settings.session_ms;
         let Some(term) = &mut self.term else { return };
-        if term.sessions.hear(broker, process, now, ms) {
-            self.touch_unsettled(now);
+        if term
+            .sessions
+            .heartbeat(broker, incarnation, now, session_ms)
+        {
+            self.enqueue_unsettled(now);
         }
     }
 
-    fn on_gone(&mut self, broker: BrokerId, process: ProcessId, now: Monotonic) {
-        let ms = self.settings.session_ms;
+    fn on_process_exited(&mut self, broker: BrokerId, incarnation: IncarnationId, now: Monotonic) {
+        let session_ms = self.settings.session_ms;
         let Some(term) = &mut self.term else { return };
-        if term.sessions.end(broker, process, now, ms) {
-            self.touch_unsettled(now);
+        if term.sessions.end(broker, incarnation, now, session_ms) {
+            self.enqueue_unsettled(now);
         }
     }
 
@@ -359,27 +391,29 @@ impl Controller {
         let (Some(term), Some(partition)) = (&mut self.term, self.image.partition(id)) else {
             return;
         };
-        let process_of = |broker| self.image.broker(broker).and_then(|known| known.process);
-        if open_partition::matters(partition, log_id, &report, process_of) {
-            let open = term.agenda.touch(id, partition, now);
-            open.follow(partition, now);
-            open.hear(log_id, report, now);
+        let incarnation_of = |broker| self.image.broker(broker).and_then(|info| info.incarnation);
+        if reconcile::is_relevant(partition, log_id, &report, incarnation_of) {
+            let state = term.queue.enqueue(id, partition, now);
+            state.sync_with_image(partition, now);
+            state.record_report(log_id, report, now);
         }
     }
 
-    fn on_wish(
+    fn on_command(
         &mut self,
         id: u64,
-        wish: Wish,
+        command: AdminCommand,
         now: Monotonic,
         effects: &mut Vec<ControllerEffect>,
     ) {
-        let taken = match &mut self.term {
-            Some(term) => term.wishes.take(id, wish, &self.image, &self.settings, now),
-            None => Err(not_in_office()),
+        let result = match &mut self.term {
+            Some(term) => term
+                .commands
+                .submit(id, command, &self.image, &self.settings, now),
+            None => Err(not_controller()),
         };
-        if taken.is_err() {
-            effects.push(ControllerEffect::Answer { id, result: taken });
+        if result.is_err() {
+            effects.push(ControllerEffect::Respond { id, result });
         }
     }
 
@@ -392,54 +426,54 @@ impl Controller {
             }
         }
         let Some(term) = &mut self.term else { return };
-        term.wishes.touch(now);
-        term.agenda.withdraw_proposals(record, now);
-        // A record that lost its race has changed nothing anywhere; what it was to do is judged anew.
+        term.commands.on_metadata_changed(now);
+        term.queue.complete_proposals(record, now);
+        // A rejected record changed nothing. Its partitions were rescheduled above.
         let Ok(applied) = applied else { return };
         match applied {
             Applied::BrokerStarted(id) => {
-                let process = self.image.broker(id).and_then(|broker| broker.process);
-                if let Some(process) = process {
-                    let ms = self.settings.session_ms;
-                    term.sessions.begin(id, process, now, ms);
+                let incarnation = self.image.broker(id).and_then(|broker| broker.incarnation);
+                if let Some(incarnation) = incarnation {
+                    let session_ms = self.settings.session_ms;
+                    term.sessions.start(id, incarnation, now, session_ms);
                 }
-                self.touch_unsettled(now);
+                self.enqueue_unsettled(now);
             }
-            Applied::TopicCreated(topic) => self.touch_topic(topic, now),
-            Applied::PartitionsAdded(first) => self.touch_topic(first.topic, now),
+            Applied::TopicCreated(topic) => self.enqueue_topic(topic, now),
+            Applied::PartitionsAdded(first) => self.enqueue_topic(first.topic, now),
             Applied::TopicDeleted(topic) => {
                 for (id, _) in topic.iter() {
-                    term.agenda.remove(id);
+                    term.queue.remove(id);
                 }
             }
             Applied::Elections(ids) | Applied::Leaders(ids) | Applied::Established(ids) => {
                 for id in ids {
-                    self.on_changed(id, now);
+                    self.on_partition_changed(id, now);
                 }
             }
-            Applied::Replicas(id) => self.on_changed(id, now),
+            Applied::Replicas(id) => self.on_partition_changed(id, now),
             Applied::Nothing
             | Applied::FeatureLevel(_)
             | Applied::Broker(_)
             | Applied::CoresChanged(_)
             | Applied::TopicSettings(_)
-            | Applied::LogBegun(_)
-            | Applied::ProducerRaised(_)
+            | Applied::LogInitialized(_)
+            | Applied::ProducerEpochBumped(_)
             | Applied::ProducerIds { .. } => {}
         }
     }
 
-    /// What was proposed about a partition has come to be, or something else that overtook it.
-    fn on_changed(&mut self, id: PartitionId, now: Monotonic) {
+    /// Queues a partition that a record changed. Any proposal in flight was either applied or
+    /// superseded.
+    fn on_partition_changed(&mut self, id: PartitionId, now: Monotonic) {
         if let (Some(term), Some(partition)) = (&mut self.term, self.image.partition(id)) {
-            let open = term.agenda.touch(id, partition, now);
-            open.proposed_until = now;
-            open.refused = 0;
+            let state = term.queue.enqueue(id, partition, now);
+            state.next_proposal_at = now;
+            state.rejected_proposals = 0;
         }
     }
 
-    /// Decides whatever is due.
-    fn take_turn(
+    fn run_due_work(
         &mut self,
         now: Monotonic,
         random_id: RandomId<'_>,
@@ -451,24 +485,24 @@ impl Controller {
         if let Some(term) = &mut self.term
             && term.sessions.expire(now)
         {
-            self.touch_unsettled(now);
+            self.enqueue_unsettled(now);
         }
         let Some(term) = &mut self.term else { return };
         let view = View::new(&self.image, &term.sessions, &self.settings, now);
-        let begins_round = term.round.take_turn(&view, &mut term.agenda);
-        let learners = term.agenda.learner_count();
+        let scan_started = term.scan.step(&view, &mut term.queue);
+        let learners = term.queue.learner_count();
         let learners_left = self.settings.learners_max.saturating_sub(learners);
-        let mut out = Decisions::new(LeadCounts::default(), learners_left, random_id);
-        if begins_round {
-            balance::record_deaths(&view, &mut out);
+        let mut out = Decisions::new(LeaderCounts::default(), learners_left, random_id);
+        if scan_started {
+            balance::update_fencing(&view, &mut out);
         }
-        term.wishes.take_turn(&view, &mut term.agenda, &mut out);
-        for id in term.agenda.take_due(now) {
-            let next = match (self.image.partition(id), term.agenda.get_mut(id)) {
-                (Some(partition), Some(open)) => open.look(id, partition, &view, &mut out),
-                _ => Next::Never,
+        term.commands.process_due(&view, &mut term.queue, &mut out);
+        for id in term.queue.take_due(now) {
+            let next = match (self.image.partition(id), term.queue.get_mut(id)) {
+                (Some(partition), Some(state)) => state.reconcile(id, partition, &view, &mut out),
+                _ => Requeue::Never,
             };
-            term.agenda.settle(id, next, now);
+            term.queue.requeue(id, next, now);
         }
         out.flush(effects);
     }

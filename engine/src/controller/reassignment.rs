@@ -12,10 +12,12 @@ use alloc::string::String;
 use alloc::vec::Vec;
 
 use super::decisions::Decisions;
-use super::replica_sets::{has_no_place, removed};
+use super::replica_sets::{is_obsolete, removal_record};
 use super::view::View;
-use crate::identity::{BrokerId, PartitionId};
-use crate::metadata::{Image, MetadataRecord, Partition, REPLICAS_MAX, Refusal, Replica, Votes};
+use crate::ids::{BrokerId, PartitionId};
+use crate::metadata::{
+    DetailedRejection, Image, MetadataRecord, Partition, REPLICAS_MAX, Replica, Votes,
+};
 use crate::rejection::Rejection;
 
 /// Validates `target` as the replica list of a partition, and returns the partition.
@@ -29,7 +31,7 @@ pub fn validate_reassignment<'a>(
     image: &'a Image,
     id: PartitionId,
     target: &[BrokerId],
-) -> Result<&'a Partition, Refusal> {
+) -> Result<&'a Partition, DetailedRejection> {
     let found = image.topic(id.topic).zip(image.partition(id));
     let (topic, partition) = found.ok_or(Rejection::UnknownTopicOrPartition)?;
     let count = target.len();
@@ -39,30 +41,30 @@ pub fn validate_reassignment<'a>(
         )));
     }
     for (index, &broker) in target.iter().enumerate() {
-        let own = zone(image, broker)
+        let broker_zone = zone(image, broker)
             .ok_or_else(|| invalid(format!("broker {broker} does not exist")))?;
         match target
             .iter()
             .take(index)
-            .find(|other| zone(image, **other) == Some(own))
+            .find(|other| zone(image, **other) == Some(broker_zone))
         {
             Some(other) if *other == broker => {
                 return Err(invalid(format!("broker {broker} is listed twice")));
             }
             Some(other) => {
                 return Err(invalid(format!(
-                    "brokers {other} and {broker} are both in zone {own}; list one broker per zone"
+                    "brokers {other} and {broker} are both in zone {broker_zone}; list one broker per zone"
                 )));
             }
             None => {}
         }
     }
     let durability = topic.settings.durability;
-    let detail = if topic.internal && count < partition.places() {
+    let detail = if topic.internal && count < partition.replication_factor() {
         format!(
             "cannot reduce the replication factor of internal topic {} from {} to {count}",
             topic.name,
-            partition.places()
+            partition.replication_factor()
         )
     } else if count < durability.min_replicas() {
         format!(
@@ -75,7 +77,10 @@ pub fn validate_reassignment<'a>(
     } else {
         return Ok(partition);
     };
-    Err(Refusal::new(Rejection::InvalidReplicationFactor, detail))
+    Err(DetailedRejection::new(
+        Rejection::InvalidReplicationFactor,
+        detail,
+    ))
 }
 
 /// The records that start the reassignment, replacing any earlier one. Empty while a voter change must finish first.
@@ -84,64 +89,74 @@ pub(super) fn plan<'a>(
     target: &[BrokerId],
     view: &View<'a>,
     out: &mut Decisions<'a>,
-) -> Result<Vec<MetadataRecord>, Refusal> {
+) -> Result<Vec<MetadataRecord>, DetailedRejection> {
     let partition = validate_reassignment(view.image, id, target)?;
     let replicas = || partition.replicas.iter();
-    let is_changing = |one: &Replica| one.votes.any() && one.votes != Votes::ALL;
-    if replicas().any(|one| is_changing(one) || has_no_place(partition, one, view)) {
+    let is_changing = |replica: &Replica| replica.votes.any() && replica.votes != Votes::ALL;
+    if replicas().any(|replica| is_changing(replica) || is_obsolete(partition, replica, view)) {
         return Ok(Vec::new());
     }
-    let same_zone = |one, other| zone(view.image, one) == zone(view.image, other);
+    let same_zone = |replica, other| zone(view.image, replica) == zone(view.image, other);
     // A zone has one voter at a time, so a target broker in a voter's zone is the only one that can replace it.
     let is_useful = |learner: &&Replica| {
         let replaced = learner.replaces.and_then(|log| partition.replica_of(log));
         let mut others = target.iter().filter(|other| **other != learner.broker);
-        !learner.struck
+        !learner.marked_lost
             && target.contains(&learner.broker)
             && !replaced.is_some_and(|voter| others.any(|other| same_zone(*other, voter.broker)))
     };
     let (kept, dropped): (Vec<_>, Vec<_>) =
-        replicas().partition(|one| one.votes.any() || is_useful(one));
-    let mut records: Vec<_> = dropped.iter().map(|one| removed(id, one)).collect();
+        replicas().partition(|replica| replica.votes.any() || is_useful(replica));
+    let mut records: Vec<_> = dropped
+        .iter()
+        .map(|replica| removal_record(id, replica))
+        .collect();
 
     let mut leaving = kept.clone();
-    leaving.retain(|one| {
-        !target.contains(&one.broker) && kept.iter().all(|other| other.replaces != Some(one.log_id))
+    leaving.retain(|replica| {
+        !target.contains(&replica.broker)
+            && kept
+                .iter()
+                .all(|other| other.replaces != Some(replica.log_id))
     });
     let joining = target
         .iter()
-        .filter(|broker| kept.iter().all(|one| one.broker != **broker));
+        .filter(|broker| kept.iter().all(|replica| replica.broker != **broker));
     let pair_in_zone = |&broker| {
-        let at = leaving.iter().position(|one| same_zone(one.broker, broker));
-        (broker, at.map(|at| leaving.remove(at)))
+        let index = leaving
+            .iter()
+            .position(|replica| same_zone(replica.broker, broker));
+        (broker, index.map(|index| leaving.remove(index)))
     };
     for (broker, replaced) in joining.map(pair_in_zone).collect::<Vec<_>>() {
-        if !view.takes_replicas(broker) {
+        if !view.accepts_replicas(broker) {
             return Err(invalid(format!(
                 "broker {broker} is down or cordoned and cannot take a new replica"
             )));
         }
-        let replica = out.assign(view, partition, broker);
+        let replica = out.assign_replica(view, partition, broker);
         records.push(MetadataRecord::ReplicaAdded {
             partition: id,
             replica: replica.ok_or_else(|| {
                 invalid(format!("broker {broker} has reached its partition limit"))
             })?,
-            replaces: replaced.or_else(|| leaving.pop()).map(|one| one.log_id),
+            replaces: replaced
+                .or_else(|| leaving.pop())
+                .map(|replica| replica.log_id),
         });
     }
     records.push(MetadataRecord::ReplicasReassigned {
         partition: id,
         order: target.to_vec(),
-        retiring: leaving.iter().map(|one| one.log_id).collect(),
+        retiring: leaving.iter().map(|replica| replica.log_id).collect(),
     });
     Ok(records)
 }
 
 fn zone(image: &Image, broker: BrokerId) -> Option<&str> {
-    image.broker(broker).map(|known| known.zone.as_str())
+    image.broker(broker).map(|info| info.zone.as_str())
 }
 
-fn invalid(detail: String) -> Refusal {
-    Refusal::new(Rejection::InvalidReplicaAssignment, detail)
+fn invalid(detail: String) -> DetailedRejection {
+    DetailedRejection::new(Rejection::InvalidReplicaAssignment, detail)
 }

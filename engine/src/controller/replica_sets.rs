@@ -1,28 +1,35 @@
-//! Changing who keeps a partition (`docs/REPLICATION.md`).
+//! Replica set changes (`docs/replication.md`).
 //!
-//! The life of a replica that goes: it is struck, its broker drains or is dead for long → a learner is added
-//! that names it → the leader says that the learner has caught up → an election gives the learner its vote →
-//! that epoch is established → the former replica has no vote and is removed. All of it can be read from the
-//! image, so that any controller goes on with it.
+//! A replica is replaced when it is marked lost, or when its broker is draining or has been down
+//! too long:
+//! - The controller adds a learner as its successor.
+//! - The leader reports that the learner has caught up, and an election promotes the learner to
+//!   voter.
+//! - Once that epoch is established, the replaced replica has no vote and is removed.
+//!
+//! The image records each stage, so a new controller can resume the change.
 //!
 //! Invariants:
 //! 1. A set changes by one voter, and only while no other change is pending.
-//! 2. Replicas go to the zone of the one whose place they take, or to a zone that has none of the partition.
+//! 2. A successor is placed in the zone of the replica it replaces, or in a zone without a replica
+//!    of the partition.
 //! 3. A retiring voter is removed last, and only while every remaining voter is available.
 
 use alloc::vec;
 use alloc::vec::Vec;
 
-use super::agenda::Next;
 use super::decisions::Decisions;
-use super::open_partition::OpenPartition;
+use super::reconcile::PartitionReconciler;
 use super::view::View;
-use crate::identity::{BrokerId, LeaderEpoch, LogId, PartitionId};
-use crate::metadata::{ElectionBegun, MetadataRecord, Partition, Replica, VoterSet, commit_quorum};
-use crate::replication::rules::{Rule, holds};
+use super::work_queue::Requeue;
+use crate::ids::{BrokerId, LeaderEpoch, LogId, PartitionId};
+use crate::metadata::{
+    ElectionStarted, MetadataRecord, Partition, Replica, VoterSet, commit_quorum,
+};
+use crate::replication::mutations::{Rule, holds};
 
-impl OpenPartition {
-    /// Who votes in the next epoch.
+impl PartitionReconciler {
+    /// The voters of the next epoch.
     pub(super) fn next_voters(
         &self,
         id: PartitionId,
@@ -37,17 +44,20 @@ impl OpenPartition {
             return changed;
         }
         if partition.is_pending() {
-            // How many voters could die before a set commits nothing: below zero if that is so by now.
-            let to_spare = |set| {
+            // Available voters in excess of the commit quorum. Negative if the set cannot commit.
+            let spare_voters = |set| {
                 let voters = partition.voters(set);
-                let living = voters.clone().filter(|voter| self.is_there(voter, view));
-                living.count() as i64 - commit_quorum(voters.count()) as i64
+                let available = voters
+                    .clone()
+                    .filter(|voter| self.is_available(voter, view));
+                available.count() as i64 - commit_quorum(voters.count()) as i64
             };
-            // A change is finished or withdrawn: whichever has more to go on with, or the other one after an
-            // election in vain.
-            let finishes = to_spare(VoterSet::Appointed) >= to_spare(VoterSet::Established);
-            return if finishes == self.vain.is_multiple_of(2) {
-                voters(VoterSet::Appointed)
+            // Complete or withdraw the change, depending on which set has more spare voters.
+            // Alternate after each failed election.
+            let prefers_new_set =
+                spare_voters(VoterSet::Assigned) >= spare_voters(VoterSet::Established);
+            return if prefers_new_set == self.failed_elections.is_multiple_of(2) {
+                voters(VoterSet::Assigned)
             } else {
                 voters(VoterSet::Established)
             };
@@ -55,7 +65,7 @@ impl OpenPartition {
         voters(VoterSet::Established)
     }
 
-    /// The established set with a learner that has caught up: beside the others, or in the place of one. Otherwise
+    /// The established set with a caught-up learner added or substituted for a voter. Failing that,
     /// the established set without a retiring voter.
     fn changed_voters(
         &self,
@@ -67,52 +77,59 @@ impl OpenPartition {
             partition
                 .replicas
                 .iter()
-                .filter(|one| one.votes.established)
+                .filter(|replica| replica.votes.established)
         };
         let has_leader = view.leader(partition).is_some();
-        let is_free = !partition.is_pending() || !holds(Rule::OneChange);
-        if !is_free || self.vain > 0 {
+        let may_change = !partition.is_pending() || !holds(Rule::OneChange);
+        if !may_change || self.failed_elections > 0 {
             return None;
         }
-        // While a voter is lost and its successor learns, nobody moves who need not: the sets would have no voter to
-        // spare.
-        let is_lost =
-            |log: LogId| established().any(|one| one.log_id == log && !self.is_whole(one));
-        let replaces_lost = |one: &Replica| one.replaces.is_some_and(is_lost);
+        // Postpone other changes while the successor of a lost voter catches up, because the sets
+        // would have no spare voter.
+        let is_lost = |log: LogId| {
+            established().any(|replica| replica.log_id == log && !self.is_intact(replica))
+        };
+        let replaces_lost = |replica: &Replica| replica.replaces.is_some_and(is_lost);
         let mut replicas = partition.replicas.iter();
-        let is_mending = replicas.any(|one| replaces_lost(one) && self.is_there(one, view));
-        let learners = partition.replicas.iter().filter(|one| {
-            self.caught_up.contains(&one.log_id)
-                && !one.retiring
-                && !one.votes.any()
-                && self.is_there(one, view)
-                && (!is_mending || replaces_lost(one))
+        let is_replacing_lost =
+            replicas.any(|replica| replaces_lost(replica) && self.is_available(replica, view));
+        let learners = partition.replicas.iter().filter(|replica| {
+            self.caught_up.contains(&replica.log_id)
+                && !replica.retiring
+                && !replica.votes.any()
+                && self.is_available(replica, view)
+                && (!is_replacing_lost || replaces_lost(replica))
         });
-        let with = |learner: &Replica| -> Option<Vec<LogId>> {
-            let replaced = established().find(|one| Some(one.log_id) == learner.replaces);
-            // Without a leader the answer of the one replaced may be needed, and may name itself.
-            if !has_leader && replaced.is_some_and(|one| self.is_there(one, view)) {
+        let with_learner = |learner: &Replica| -> Option<Vec<LogId>> {
+            let replaced = established().find(|replica| Some(replica.log_id) == learner.replaces);
+            // Without a leader, the election may need the replaced voter's promise, and that voter
+            // may have the newest log.
+            if !has_leader && replaced.is_some_and(|replica| self.is_available(replica, view)) {
                 return None;
             }
-            let stay = established().filter(|one| Some(one.log_id) != learner.replaces);
-            let mut voters: Vec<LogId> = stay.map(|one| one.log_id).collect();
+            let remaining =
+                established().filter(|replica| Some(replica.log_id) != learner.replaces);
+            let mut voters: Vec<LogId> = remaining.map(|replica| replica.log_id).collect();
             voters.push(learner.log_id);
             Some(voters)
         };
         // A set that cannot commit would never be established.
-        let may_vote = |voters: &Vec<LogId>| {
+        let is_viable = |voters: &Vec<LogId>| {
             let voting = partition.replicas.iter();
-            let voting = voting.filter(|one| voters.contains(&one.log_id));
-            let whole = voting.filter(|one| self.is_whole(one)).count();
-            whole >= commit_quorum(voters.len())
-                && view.image.may_elect(&ElectionBegun {
+            let voting = voting.filter(|replica| voters.contains(&replica.log_id));
+            let intact = voting.filter(|replica| self.is_intact(replica)).count();
+            intact >= commit_quorum(voters.len())
+                && view.image.may_elect(&ElectionStarted {
                     partition: id,
                     epoch: LeaderEpoch(self.epoch.0.saturating_add(1)),
                     voters: voters.clone(),
                 })
         };
         let shrunk = self.without_retiring_voter(id, partition, view);
-        learners.filter_map(with).chain(shrunk).find(may_vote)
+        learners
+            .filter_map(with_learner)
+            .chain(shrunk)
+            .find(is_viable)
     }
 
     /// The established set without one retiring voter, if invariant 3 allows its removal.
@@ -124,9 +141,12 @@ impl OpenPartition {
     ) -> Option<Vec<LogId>> {
         let voters = partition.voters(VoterSet::Established);
         // Unavailable voters are removed first, so that each intermediate set can commit.
-        let retiring = voters.clone().filter(|one| one.retiring);
-        let retiring = retiring.min_by_key(|one| self.is_there(one, view))?;
-        let mut remaining = partition.replicas.iter().filter(|one| !one.retiring);
+        let retiring = voters.clone().filter(|replica| replica.retiring);
+        let retiring = retiring.min_by_key(|replica| self.is_available(replica, view))?;
+        let mut remaining = partition
+            .replicas
+            .iter()
+            .filter(|replica| !replica.retiring);
         let required = view
             .image
             .topic(id.topic)?
@@ -135,15 +155,16 @@ impl OpenPartition {
             .min_replicas();
         let is_safe = view.leader(partition).is_some()
             && remaining.clone().count() >= required
-            && remaining.all(|one| one.votes.established && self.is_there(one, view));
+            && remaining
+                .all(|replica| replica.votes.established && self.is_available(replica, view));
         let others = voters
-            .map(|one| one.log_id)
+            .map(|replica| replica.log_id)
             .filter(|log| *log != retiring.log_id);
         is_safe.then(|| others.collect())
     }
 
-    /// Gives a learner that has caught up its vote. If the leader is the one that goes, somebody is to take over
-    /// from it first, so that nothing it holds alone stands in the way.
+    /// Starts an election that changes the voters, if a change is ready. A leader that leaves the
+    /// set hands over first, so that records that only it has cannot block the election.
     pub(super) fn change_voters<'a>(
         &mut self,
         id: PartitionId,
@@ -151,19 +172,19 @@ impl OpenPartition {
         leader: &'a Replica,
         view: &View<'a>,
         out: &mut Decisions<'a>,
-    ) -> Option<Next> {
+    ) -> Option<Requeue> {
         let voters = self.changed_voters(id, partition, view)?;
         if voters.contains(&leader.log_id) {
-            return Some(self.begin_paced(id, partition, view, out));
+            return Some(self.start_election_with_backoff(id, partition, view, out));
         }
         if self.handover.is_none() {
-            let heir = self.choose_preferred(partition, &voters, view, out)?;
-            self.wanted = Some(heir.log_id);
+            let successor = self.choose_preferred(partition, &voters, view, out)?;
+            self.handover_target = Some(successor.log_id);
         }
         None
     }
 
-    /// The next replica that goes for good, or that comes for one that is to go.
+    /// The records that remove the next obsolete replica or add the next successor.
     pub(super) fn change_replicas<'a>(
         &self,
         id: PartitionId,
@@ -175,19 +196,21 @@ impl OpenPartition {
             return None;
         }
         let mut replicas = partition.replicas.iter();
-        if let Some(gone) = replicas.find(|one| has_no_place(partition, one, view)) {
-            return Some(vec![removed(id, gone)]);
+        if let Some(obsolete) = replicas.find(|replica| is_obsolete(partition, replica, view)) {
+            return Some(vec![removal_record(id, obsolete)]);
         }
-        let to_replace = partition.replicas.iter().filter(|one| {
+        let to_replace = partition.replicas.iter().filter(|replica| {
             let mut others = partition.replicas.iter();
-            (view.needs_successor(one) || is_abandoned(partition, one, view))
-                && !one.retiring
-                && !others.any(|other| other.replaces == Some(one.log_id) && !other.struck)
+            (view.needs_successor(replica) || is_abandoned(partition, replica, view))
+                && !replica.retiring
+                && !others.any(|other| other.replaces == Some(replica.log_id) && !other.marked_lost)
         });
         for replica in to_replace {
-            // Those who only move keep nobody waiting whose log is lost, or who can store nothing before.
-            let is_urgent = replica.struck || !self.may_commit(partition, VoterSet::Elected, view);
-            if let Some(records) = succeed(id, partition, (replica, is_urgent), view, out) {
+            // Routine moves must not delay the repair of a lost log or of a partition that cannot
+            // commit.
+            let is_urgent =
+                replica.marked_lost || !self.may_commit(partition, VoterSet::Elected, view);
+            if let Some(records) = replace_replica(id, partition, (replica, is_urgent), view, out) {
                 return Some(records);
             }
         }
@@ -195,16 +218,17 @@ impl OpenPartition {
     }
 }
 
-/// Whether a replica without a vote can never get one: it has retired, or its place is taken.
-pub(super) fn has_no_place(partition: &Partition, replica: &Replica, view: &View<'_>) -> bool {
-    let zone = |broker| view.image.broker(broker).map(|known| &known.zone);
-    let is_taken_by = |voter: &Replica| {
+/// Whether a non-voting replica can never become a voter, because it retired or another voter
+/// displaced it.
+pub(super) fn is_obsolete(partition: &Partition, replica: &Replica, view: &View<'_>) -> bool {
+    let zone = |broker| view.image.broker(broker).map(|info| &info.zone);
+    let is_displaced_by = |voter: &Replica| {
         let is_in_zone = zone(voter.broker) == zone(replica.broker);
         let is_successor = voter.replaces == Some(replica.log_id);
         is_successor || (is_in_zone && replica.replaces != Some(voter.log_id))
     };
-    let mut voters = partition.replicas.iter().filter(|one| one.votes.any());
-    !replica.votes.any() && (replica.retiring || voters.any(is_taken_by))
+    let mut voters = partition.replicas.iter().filter(|other| other.votes.any());
+    !replica.votes.any() && (replica.retiring || voters.any(is_displaced_by))
 }
 
 /// Whether an unsafe recovery left this replica on a dead broker. It is replaced without waiting for that broker.
@@ -215,71 +239,74 @@ fn is_abandoned(partition: &Partition, replica: &Replica, view: &View<'_>) -> bo
         && !view.is_live(replica.broker)
 }
 
-/// Another replica in the place of one that is to go. A learner goes at once, a voter when its successor votes.
-fn succeed<'a>(
+/// The records that add a successor for `replica`. A learner is removed immediately, and a voter
+/// after its successor is promoted.
+fn replace_replica<'a>(
     id: PartitionId,
     partition: &'a Partition,
     (replica, is_urgent): (&Replica, bool),
     view: &View<'a>,
     out: &mut Decisions<'a>,
 ) -> Option<Vec<MetadataRecord>> {
-    let votes = replica.votes.any();
-    if votes && out.learners_left == 0 && !is_urgent {
+    let is_voter = replica.votes.any();
+    if is_voter && out.learners_left == 0 && !is_urgent {
         return None;
     }
     let broker = place_successor(partition, replica, view, out)?;
     let added = MetadataRecord::ReplicaAdded {
         partition: id,
-        replica: out.assign(view, partition, broker)?,
-        replaces: if votes {
+        replica: out.assign_replica(view, partition, broker)?,
+        replaces: if is_voter {
             Some(replica.log_id)
         } else {
             replica.replaces
         },
     };
-    if !votes {
-        return Some(vec![removed(id, replica), added]);
+    if !is_voter {
+        return Some(vec![removal_record(id, replica), added]);
     }
     out.learners_left = out.learners_left.saturating_sub(1);
     Some(vec![added])
 }
 
-/// Where the successor of a replica goes: to its own broker if only its log is lost; else to another one of
-/// its zone; else to a zone that has none of the partition.
+/// Chooses the broker for a successor. In order of preference: the same broker if only the log was
+/// lost, another broker in the same zone, or a broker in a zone without a replica of the partition.
 pub(super) fn place_successor<'a>(
     partition: &'a Partition,
-    former: &Replica,
+    replaced: &Replica,
     view: &View<'a>,
     out: &mut Decisions<'a>,
 ) -> Option<BrokerId> {
-    if former.struck && view.is_live(former.broker) && !view.is_draining(former.broker) {
-        return Some(former.broker);
+    if replaced.marked_lost && view.is_live(replaced.broker) && !view.is_draining(replaced.broker) {
+        return Some(replaced.broker);
     }
-    let zone = |broker| view.image.broker(broker).map(|known| &known.zone);
-    let own_zone = zone(former.broker);
-    let fits = |broker| may_succeed(partition, former, broker, view);
-    out.least_loaded(view, |broker| fits(broker) && zone(broker) == own_zone)
-        .or_else(|| out.least_loaded(view, fits))
+    let zone = |broker| view.image.broker(broker).map(|info| &info.zone);
+    let replaced_zone = zone(replaced.broker);
+    let is_eligible = |broker| can_host_successor(partition, replaced, broker, view);
+    out.least_loaded(view, |broker| {
+        is_eligible(broker) && zone(broker) == replaced_zone
+    })
+    .or_else(|| out.least_loaded(view, is_eligible))
 }
 
-/// Whether a broker may keep the successor of a replica.
-pub(super) fn may_succeed(
+pub(super) fn can_host_successor(
     partition: &Partition,
-    former: &Replica,
+    replaced: &Replica,
     broker: BrokerId,
     view: &View<'_>,
 ) -> bool {
-    let zone = |broker| view.image.broker(broker).map(|known| &known.zone);
+    let zone = |broker| view.image.broker(broker).map(|info| &info.zone);
     let mut others = partition.replicas.iter().filter(|other| {
-        let is_replaced = other.log_id == former.log_id || Some(other.log_id) == former.replaces;
-        !is_replaced && (other.votes.any() || !other.struck)
+        let is_replaced =
+            other.log_id == replaced.log_id || Some(other.log_id) == replaced.replaces;
+        !is_replaced && (other.votes.any() || !other.marked_lost)
     });
-    view.takes_replicas(broker)
+    view.accepts_replicas(broker)
         && partition.replica_on(broker).is_none()
         && others.all(|other| zone(other.broker) != zone(broker))
 }
 
-pub(super) fn removed(id: PartitionId, replica: &Replica) -> MetadataRecord {
+pub(super) fn removal_record(id: PartitionId, replica: &Replica) -> MetadataRecord {
     MetadataRecord::ReplicaRemoved {
         partition: id,
         log_id: replica.log_id,

@@ -1,17 +1,17 @@
-//! Which brokers live, as far as the controller has heard.
+//! Tracks broker liveness through heartbeats.
 //!
-//! Only the process that is on record has a session. Nothing that must be right rests on sessions: a broker
-//! that is thought dead and is not has its partitions taken away by epochs, not by this.
+//! Only a broker's registered incarnation has a session. Safety does not depend on sessions: a
+//! broker that is wrongly considered down is fenced by leader epochs.
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
-use crate::identity::{BrokerId, ProcessId};
+use crate::ids::{BrokerId, IncarnationId};
 use crate::time::Monotonic;
 
 #[derive(Clone, Copy, Debug)]
 struct Session {
-    process: ProcessId,
+    incarnation: IncarnationId,
     state: State,
 }
 
@@ -19,144 +19,162 @@ struct Session {
 enum State {
     Live {
         since: Monotonic,
-        until: Monotonic,
+        expires_at: Monotonic,
     },
-    Over {
+    Expired {
         since: Monotonic,
-        /// What was on its way when the process died is heard up to this moment, and does not count.
-        deaf_until: Monotonic,
+        /// Heartbeats before this time are ignored, because they may have been in flight when the
+        /// process exited.
+        ignore_until: Monotonic,
     },
 }
 
-/// The sessions of all brokers on record that have started.
+/// The sessions of all registered brokers that have started.
 #[derive(Debug, Default)]
 pub(super) struct Sessions {
     sessions: BTreeMap<BrokerId, Session>,
-    /// No session ends before this moment.
-    next_end: Option<Monotonic>,
+    /// A lower bound on the next expiry.
+    next_expiry: Option<Monotonic>,
 }
 
 impl Sessions {
-    /// A process has started, or is on record where nothing was heard yet.
-    pub(super) fn begin(&mut self, broker: BrokerId, process: ProcessId, now: Monotonic, ms: u64) {
-        let until = now.plus_ms(ms);
-        let state = State::Live { since: now, until };
-        self.sessions.insert(broker, Session { process, state });
-        self.next_end = Some(self.next_end.map_or(until, |end| end.min(until)));
-    }
-
-    /// A process is on record, and counts as dead since then.
-    pub(super) fn begin_over(&mut self, broker: BrokerId, process: ProcessId, since: Monotonic) {
-        let state = State::Over {
-            since,
-            deaf_until: since,
-        };
-        self.sessions.insert(broker, Session { process, state });
-    }
-
-    /// A process was heard. Whether it counted as dead before.
-    pub(super) fn hear(
+    /// Starts a live session, replacing the broker's previous one.
+    pub(super) fn start(
         &mut self,
         broker: BrokerId,
-        process: ProcessId,
+        incarnation: IncarnationId,
         now: Monotonic,
-        ms: u64,
+        duration_ms: u64,
+    ) {
+        let expires_at = now.plus_ms(duration_ms);
+        let state = State::Live {
+            since: now,
+            expires_at,
+        };
+        self.sessions.insert(broker, Session { incarnation, state });
+        self.next_expiry = Some(
+            self.next_expiry
+                .map_or(expires_at, |expiry| expiry.min(expires_at)),
+        );
+    }
+
+    /// Records an incarnation as down from the time `since`.
+    pub(super) fn insert_expired(
+        &mut self,
+        broker: BrokerId,
+        incarnation: IncarnationId,
+        since: Monotonic,
+    ) {
+        let state = State::Expired {
+            since,
+            ignore_until: since,
+        };
+        self.sessions.insert(broker, Session { incarnation, state });
+    }
+
+    /// Renews a session. Returns whether this revived an expired session.
+    pub(super) fn heartbeat(
+        &mut self,
+        broker: BrokerId,
+        incarnation: IncarnationId,
+        now: Monotonic,
+        duration_ms: u64,
     ) -> bool {
-        let known = self.sessions.get_mut(&broker);
-        let Some(session) = known.filter(|session| session.process == process) else {
+        let existing = self.sessions.get_mut(&broker);
+        let Some(session) = existing.filter(|session| session.incarnation == incarnation) else {
             return false;
         };
         match &mut session.state {
-            State::Live { until, .. } => {
-                *until = now.plus_ms(ms);
+            State::Live { expires_at, .. } => {
+                *expires_at = now.plus_ms(duration_ms);
                 false
             }
-            State::Over { deaf_until, .. } if now < *deaf_until => false,
-            State::Over { .. } => {
-                self.begin(broker, process, now, ms);
+            State::Expired { ignore_until, .. } if now < *ignore_until => false,
+            State::Expired { .. } => {
+                self.start(broker, incarnation, now, duration_ms);
                 true
             }
         }
     }
 
-    /// A process is gone. Whether it counted as living.
+    /// Ends the session of a process that exited. Returns whether the session was live.
     pub(super) fn end(
         &mut self,
         broker: BrokerId,
-        process: ProcessId,
+        incarnation: IncarnationId,
         now: Monotonic,
-        ms: u64,
+        duration_ms: u64,
     ) -> bool {
-        let known = self.sessions.get_mut(&broker);
-        let is_living =
-            |session: &&mut Session| session.process == process && session.state.is_live();
-        let Some(session) = known.filter(is_living) else {
+        let existing = self.sessions.get_mut(&broker);
+        let is_live =
+            |session: &&mut Session| session.incarnation == incarnation && session.state.is_live();
+        let Some(session) = existing.filter(is_live) else {
             return false;
         };
-        session.state = State::Over {
+        session.state = State::Expired {
             since: now,
-            deaf_until: now.plus_ms(ms),
+            ignore_until: now.plus_ms(duration_ms),
         };
         true
     }
 
-    /// Ends the sessions that are over. Whether there were any.
+    /// Expires the sessions that timed out. Returns whether there were any.
     pub(super) fn expire(&mut self, now: Monotonic) -> bool {
-        if self.next_end.is_none_or(|end| now < end) {
+        if self.next_expiry.is_none_or(|expiry| now < expiry) {
             return false;
         }
-        let mut ends = Vec::new();
-        let mut any = false;
+        let mut expiries = Vec::new();
+        let mut any_expired = false;
         for session in self.sessions.values_mut() {
             match session.state {
-                State::Live { until, .. } if until <= now => {
-                    session.state = State::Over {
+                State::Live { expires_at, .. } if expires_at <= now => {
+                    session.state = State::Expired {
                         since: now,
-                        deaf_until: now,
+                        ignore_until: now,
                     };
-                    any = true;
+                    any_expired = true;
                 }
-                State::Live { until, .. } => ends.push(until),
-                State::Over { .. } => {}
+                State::Live { expires_at, .. } => expiries.push(expires_at),
+                State::Expired { .. } => {}
             }
         }
-        self.next_end = ends.into_iter().min();
-        any
+        self.next_expiry = expiries.into_iter().min();
+        any_expired
     }
 
-    /// Time in which nobody could be heard counts for nobody.
-    pub(super) fn prolong(&mut self, ms: u64) {
+    /// Extends all live sessions by a period in which heartbeats could not be received.
+    pub(super) fn extend_all(&mut self, duration_ms: u64) {
         for session in self.sessions.values_mut() {
-            if let State::Live { until, .. } = &mut session.state {
-                *until = until.plus_ms(ms);
+            if let State::Live { expires_at, .. } = &mut session.state {
+                *expires_at = expires_at.plus_ms(duration_ms);
             }
         }
     }
 
     /// When to call [`Self::expire`] next.
-    pub(super) fn next_end(&self) -> Option<Monotonic> {
-        self.next_end
+    pub(super) fn next_expiry(&self) -> Option<Monotonic> {
+        self.next_expiry
     }
 
-    /// The process of a broker that lives.
-    pub(super) fn process(&self, broker: BrokerId) -> Option<ProcessId> {
+    /// The broker's incarnation, if its session is live.
+    pub(super) fn incarnation(&self, broker: BrokerId) -> Option<IncarnationId> {
         let session = self.sessions.get(&broker)?;
-        session.state.is_live().then_some(session.process)
+        session.state.is_live().then_some(session.incarnation)
     }
 
-    /// Since when a broker lives.
+    /// When the broker's session started, if it is live.
     pub(super) fn live_since(&self, broker: BrokerId) -> Option<Monotonic> {
         match self.sessions.get(&broker)?.state {
             State::Live { since, .. } => Some(since),
-            State::Over { .. } => None,
+            State::Expired { .. } => None,
         }
     }
 
-    /// Since when a broker counts as dead.
-    pub(super) fn dead_since(&self, broker: BrokerId) -> Option<Monotonic> {
+    /// When the broker's session ended, if it has.
+    pub(super) fn down_since(&self, broker: BrokerId) -> Option<Monotonic> {
         match self.sessions.get(&broker)?.state {
             State::Live { .. } => None,
-            State::Over { since, .. } => Some(since),
+            State::Expired { since, .. } => Some(since),
         }
     }
 }
@@ -172,47 +190,47 @@ mod tests {
     use super::*;
 
     const BROKER: BrokerId = BrokerId(1);
-    const FIRST: ProcessId = ProcessId([1; 16]);
-    const SECOND: ProcessId = ProcessId([2; 16]);
+    const FIRST: IncarnationId = IncarnationId([1; 16]);
+    const SECOND: IncarnationId = IncarnationId([2; 16]);
 
-    fn at(ms: u64) -> Monotonic {
-        Monotonic::default().plus_ms(ms)
+    fn at(duration_ms: u64) -> Monotonic {
+        Monotonic::default().plus_ms(duration_ms)
     }
 
     #[test]
-    fn a_session_ends_when_its_broker_is_silent_and_begins_anew_when_it_is_heard() {
+    fn session_expires_without_heartbeats_and_resumes_on_heartbeat() {
         let mut sessions = Sessions::default();
-        sessions.begin(BROKER, FIRST, at(0), 3_000);
-        assert!(!sessions.hear(BROKER, FIRST, at(2_000), 3_000));
+        sessions.start(BROKER, FIRST, at(0), 3_000);
+        assert!(!sessions.heartbeat(BROKER, FIRST, at(2_000), 3_000));
         assert!(!sessions.expire(at(4_999)));
-        assert_eq!(sessions.process(BROKER), Some(FIRST));
+        assert_eq!(sessions.incarnation(BROKER), Some(FIRST));
         assert!(sessions.expire(at(5_000)) && !sessions.expire(at(5_001)));
-        assert_eq!(sessions.process(BROKER), None);
-        assert_eq!(sessions.dead_since(BROKER), Some(at(5_000)));
-        assert!(sessions.hear(BROKER, FIRST, at(6_000), 3_000));
+        assert_eq!(sessions.incarnation(BROKER), None);
+        assert_eq!(sessions.down_since(BROKER), Some(at(5_000)));
+        assert!(sessions.heartbeat(BROKER, FIRST, at(6_000), 3_000));
         assert_eq!(sessions.live_since(BROKER), Some(at(6_000)));
     }
 
     #[test]
-    fn a_process_that_is_gone_is_dead_at_once_whatever_of_it_arrives_late() {
+    fn exit_ends_session_and_late_heartbeats_are_ignored() {
         let mut sessions = Sessions::default();
-        sessions.begin(BROKER, FIRST, at(0), 3_000);
+        sessions.start(BROKER, FIRST, at(0), 3_000);
         assert!(sessions.end(BROKER, FIRST, at(10), 3_000));
         assert!(!sessions.end(BROKER, FIRST, at(11), 3_000));
-        assert!(!sessions.hear(BROKER, FIRST, at(20), 3_000));
-        assert_eq!(sessions.process(BROKER), None);
-        // Whoever said so was wrong: it is heard for good.
-        assert!(sessions.hear(BROKER, FIRST, at(3_010), 3_000));
+        assert!(!sessions.heartbeat(BROKER, FIRST, at(20), 3_000));
+        assert_eq!(sessions.incarnation(BROKER), None);
+        // Heartbeats continue beyond the session timeout, so the exit report was wrong.
+        assert!(sessions.heartbeat(BROKER, FIRST, at(3_010), 3_000));
     }
 
     #[test]
-    fn only_the_process_on_record_has_a_session() {
+    fn only_registered_incarnation_has_session() {
         let mut sessions = Sessions::default();
-        sessions.begin(BROKER, FIRST, at(0), 3_000);
-        sessions.begin(BROKER, SECOND, at(100), 3_000);
+        sessions.start(BROKER, FIRST, at(0), 3_000);
+        sessions.start(BROKER, SECOND, at(100), 3_000);
         assert!(!sessions.end(BROKER, FIRST, at(200), 3_000));
-        sessions.hear(BROKER, FIRST, at(3_000), 3_000);
+        sessions.heartbeat(BROKER, FIRST, at(3_000), 3_000);
         assert!(sessions.expire(at(3_100)));
-        assert!(!sessions.hear(BROKER, FIRST, at(3_200), 3_000));
+        assert!(!sessions.heartbeat(BROKER, FIRST, at(3_200), 3_000));
     }
 }

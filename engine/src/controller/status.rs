@@ -1,58 +1,56 @@
-//! What an operator is told of the cluster.
+//! The cluster status reported to operators.
 
 use alloc::string::String;
 use alloc::vec::Vec;
 
 use super::Controller;
-use crate::identity::{BrokerId, LogId, PartitionId};
+use crate::ids::{BrokerId, LogId, PartitionId};
 use crate::time::Monotonic;
 
-/// Most partitions that are named in one list.
-const NAMED_MAX: usize = 100;
+const LISTED_PARTITIONS_MAX: usize = 100;
 
-/// The cluster as the controller in office sees it.
+/// The active controller's view of the cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ControllerStatus {
-    /// All brokers, by id.
+    /// All brokers, ordered by id.
     pub brokers: Vec<BrokerStatus>,
-    /// How many partitions there are.
+    /// The number of partitions.
     pub partitions: usize,
-    /// How many of them have no leader.
+    /// The number of partitions without a live leader.
     pub leaderless: usize,
-    /// The first hundred of those.
-    pub leaderless_named: Vec<PartitionId>,
-    /// How many have something under way: an election, a change of replicas, a copy that is not whole.
+    /// The first 100 leaderless partitions.
+    pub leaderless_sample: Vec<PartitionId>,
+    /// The number of partitions with an election, a replica change or a lost replica.
     pub unsettled: usize,
-    /// Logs that have forgotten what they had acknowledged, and are the last of their partition: an operator
-    /// decides whether it goes on without what is lost. At most a hundred.
-    pub forgotten: Vec<(PartitionId, LogId)>,
+    /// Up to 100 logs that lost acknowledged records and whose partition has no intact voter. An
+    /// operator must decide whether to accept the loss.
+    pub lost_logs: Vec<(PartitionId, LogId)>,
 }
 
-/// One broker.
+/// The status of one broker.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BrokerStatus {
-    /// Which.
+    /// The broker id.
     pub broker: BrokerId,
-    /// Where it stands.
+    /// The broker's zone.
     pub zone: String,
-    /// Whether it was heard of late.
+    /// Whether the broker has a live session.
     pub is_live: bool,
-    /// Whether it gets no new replicas and no leaders.
+    /// Whether the broker is avoided for new replicas and leaders.
     pub cordoned: bool,
-    /// Whether what it keeps goes elsewhere.
+    /// Whether the broker's replicas are being moved to other brokers.
     pub draining: bool,
-    /// How many replicas it keeps; a drained broker has none left.
+    /// The number of replicas on the broker. Zero once it is drained.
     pub replicas: u32,
-    /// How many partitions it leads, or led last.
-    pub leads: u32,
+    /// The number of partitions whose current or most recent leader is this broker.
+    pub leader_count: u32,
 }
 
 impl Controller {
-    /// For `cluster status`; `None` out of office, where nothing is known but the metadata. It looks at every
-    /// partition.
+    /// Returns the data for `cluster status`, or `None` on standby. Visits every partition.
     pub fn status(&self) -> Option<ControllerStatus> {
         let term = self.term.as_ref()?;
-        // Nothing here depends on how long ago something was.
+        // The status does not depend on the current time.
         let view = self.view(term, Monotonic::default());
         let mut status = ControllerStatus::default();
         for (id, broker) in self.image.brokers() {
@@ -63,7 +61,7 @@ impl Controller {
                 cordoned: broker.cordoned,
                 draining: broker.draining,
                 replicas: broker.replica_count(),
-                leads: broker.lead_count(),
+                leader_count: broker.leader_count(),
             });
         }
         for (id, partition) in self.image.partitions() {
@@ -71,14 +69,15 @@ impl Controller {
             status.unsettled += usize::from(!view.is_settled(partition));
             if view.leader(partition).is_none() {
                 status.leaderless += 1;
-                if status.leaderless_named.len() < NAMED_MAX {
-                    status.leaderless_named.push(id);
+                if status.leaderless_sample.len() < LISTED_PARTITIONS_MAX {
+                    status.leaderless_sample.push(id);
                 }
             }
         }
-        let open = term.agenda.iter();
-        let forgotten = open.flat_map(|(id, open)| open.forgotten().map(move |log| (id, log)));
-        status.forgotten = forgotten.take(NAMED_MAX).collect();
+        let queued = term.queue.iter();
+        let lost_logs =
+            queued.flat_map(|(id, queued)| queued.reported_lost_logs().map(move |log| (id, log)));
+        status.lost_logs = lost_logs.take(LISTED_PARTITIONS_MAX).collect();
         Some(status)
     }
 }

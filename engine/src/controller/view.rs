@@ -1,14 +1,14 @@
-//! What decisions rest on, beside what is known of each partition.
+//! The cluster-wide inputs to the controller's decisions.
 
 use alloc::collections::BTreeMap;
 
 use super::sessions::Sessions;
 use super::settings::ControllerSettings;
-use crate::identity::{BrokerId, ProcessId};
+use crate::ids::{BrokerId, IncarnationId};
 use crate::metadata::{Broker, Image, Partition, Replica, Votes};
 use crate::time::Monotonic;
 
-/// The cluster as it is now, as far as the controller knows.
+/// A read-only view of the image, sessions and settings at one point in time.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct View<'a> {
     pub(super) image: &'a Image,
@@ -32,51 +32,51 @@ impl<'a> View<'a> {
         }
     }
 
-    /// The process of a broker, if it is the one on record and lives.
-    pub(super) fn process(&self, broker: BrokerId) -> Option<ProcessId> {
-        let process = self.sessions.process(broker)?;
-        let known = self.image.broker(broker)?;
-        (known.process == Some(process)).then_some(process)
+    /// The broker's registered incarnation, if it is live.
+    pub(super) fn live_incarnation(&self, broker: BrokerId) -> Option<IncarnationId> {
+        let incarnation = self.sessions.incarnation(broker)?;
+        let info = self.image.broker(broker)?;
+        (info.incarnation == Some(incarnation)).then_some(incarnation)
     }
 
     pub(super) fn is_live(&self, broker: BrokerId) -> bool {
-        self.process(broker).is_some()
+        self.live_incarnation(broker).is_some()
     }
 
-    /// Who leads a partition, and lives.
+    /// The partition's leader, if its broker is live.
     pub(super) fn leader(&self, partition: &'a Partition) -> Option<&'a Replica> {
-        let leader = self.image.leader_in_office(partition)?;
+        let leader = self.image.active_leader(partition)?;
         self.is_live(leader.broker).then_some(leader)
     }
 
-    /// Whether a broker takes new replicas.
-    pub(super) fn takes_replicas(&self, broker: BrokerId) -> bool {
-        let is_open = |known: &Broker| !known.cordoned;
-        self.is_live(broker) && self.image.broker(broker).is_some_and(is_open)
+    /// Whether the broker is live and not cordoned.
+    pub(super) fn accepts_replicas(&self, broker: BrokerId) -> bool {
+        let is_uncordoned = |info: &Broker| !info.cordoned;
+        self.is_live(broker) && self.image.broker(broker).is_some_and(is_uncordoned)
     }
 
     pub(super) fn is_draining(&self, broker: BrokerId) -> bool {
-        let known = self.image.broker(broker);
-        known.is_some_and(|known| known.draining)
+        let info = self.image.broker(broker);
+        info.is_some_and(|info| info.draining)
     }
 
-    /// Whether a broker is dead for so long that what it keeps is copied elsewhere.
-    pub(super) fn is_given_up(&self, broker: BrokerId) -> bool {
-        let dead_since = self.sessions.dead_since(broker);
-        dead_since.is_some_and(|since| self.now.ms_since(since) >= self.settings.replace_after_ms)
+    /// Whether the broker has been down long enough for its replicas to be replaced.
+    pub(super) fn is_down_too_long(&self, broker: BrokerId) -> bool {
+        let down_since = self.sessions.down_since(broker);
+        down_since.is_some_and(|since| self.now.ms_since(since) >= self.settings.replace_after_ms)
     }
 
-    /// Whether what this replica is there for has to be done by another one from now on.
+    /// Whether the replica must be replaced.
     pub(super) fn needs_successor(&self, replica: &Replica) -> bool {
-        let has_new_log = replica.struck && self.is_live(replica.broker);
-        has_new_log || self.is_draining(replica.broker) || self.is_given_up(replica.broker)
+        let has_new_log = replica.marked_lost && self.is_live(replica.broker);
+        has_new_log || self.is_draining(replica.broker) || self.is_down_too_long(replica.broker)
     }
 
-    /// Whether there is nothing to do about a partition.
+    /// Whether the partition needs no action from the controller.
     pub(super) fn is_settled(&self, partition: &'a Partition) -> bool {
         let is_settled = |replica: &Replica| {
             replica.votes == Votes::ALL
-                && !replica.struck
+                && !replica.marked_lost
                 && !replica.retiring
                 && !self.needs_successor(replica)
         };
@@ -86,21 +86,21 @@ impl<'a> View<'a> {
     }
 }
 
-/// How many partitions each broker leads, once all that is decided has come to be.
+/// Leaders per broker, including decisions that are not in the image yet.
 #[derive(Debug, Default)]
-pub(super) struct LeadCounts {
-    changes: BTreeMap<BrokerId, i64>,
+pub(super) struct LeaderCounts {
+    deltas: BTreeMap<BrokerId, i64>,
 }
 
-impl LeadCounts {
-    pub(super) fn of(&self, broker: BrokerId, image: &Image) -> i64 {
-        let leads = image.broker(broker).map_or(0, Broker::lead_count);
-        i64::from(leads) + self.changes.get(&broker).copied().unwrap_or_default()
+impl LeaderCounts {
+    pub(super) fn get(&self, broker: BrokerId, image: &Image) -> i64 {
+        let count = image.broker(broker).map_or(0, Broker::leader_count);
+        i64::from(count) + self.deltas.get(&broker).copied().unwrap_or_default()
     }
 
-    /// A partition goes from one to the other.
-    pub(super) fn change(&mut self, from: BrokerId, to: BrokerId) {
-        *self.changes.entry(from).or_default() -= 1;
-        *self.changes.entry(to).or_default() += 1;
+    /// Accounts for one leadership transfer.
+    pub(super) fn transfer(&mut self, from: BrokerId, to: BrokerId) {
+        *self.deltas.entry(from).or_default() -= 1;
+        *self.deltas.entry(to).or_default() += 1;
     }
 }

@@ -1,62 +1,62 @@
-//! What a core counts: plain numbers that only this core writes.
+//! Per-core counters. They are plain integers because only the owning core writes them.
 
-use super::latency::Latencies;
+use super::latency::LatencyHistogram;
 use crate::rejection::Rejection;
 
-/// Counters of one core, since its start.
+/// The counters of one core since it started.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Counters {
-    /// Publishes taken (appended or recognized as repeats).
+    /// Publishes accepted, including duplicates.
     pub publishes: u64,
     /// Records appended.
     pub records_in: u64,
     /// Bytes of batches appended.
     pub bytes_in: u64,
-    /// Fetches answered.
+    /// Fetches completed.
     pub fetches: u64,
-    /// Bytes of batches handed to readers.
+    /// Batch bytes returned to consumers.
     pub bytes_out: u64,
-    /// Partition reads served from memory.
-    pub tail_reads: u64,
-    /// Partition reads that went to the disk.
+    /// Partition reads served from the tail cache.
+    pub cache_hits: u64,
+    /// Partition reads served from disk.
     pub disk_reads: u64,
-    /// Publishes recognized as repeats.
-    pub repeats: u64,
-    /// Publishes by producers without state here.
+    /// Publishes detected as duplicates.
+    pub duplicate_publishes: u64,
+    /// Publishes from producers that were not in the producer table.
     pub unknown_producers: u64,
     /// Idle producers evicted or expired from producer tables.
     pub producers_evicted: u64,
-    /// Publishes whose wait ended with an unknown outcome.
-    pub timed_out: u64,
-    /// Logs stopped by a fault.
-    pub logs_stopped: u64,
-    /// Logs that a fault had stopped and that were opened again.
+    /// Publishes that timed out with an unknown outcome.
+    pub publish_timeouts: u64,
+    /// Logs stopped by an error.
+    pub log_failures: u64,
+    /// Failed logs that were reopened.
     pub logs_reopened: u64,
-    /// Batches that had rotted here and were put back from another replica's copy.
-    pub batches_mended: u64,
-    /// Producer tables made from the log because their snapshot was lost.
+    /// Corrupt batches repaired from another replica.
+    pub batches_repaired: u64,
+    /// Producer tables rebuilt from the log because their snapshot was lost.
     pub producer_tables_rebuilt: u64,
-    /// Epochs that replicas of this core began to lead beside others.
-    pub offices_taken: u64,
-    /// Epochs that they lead no more.
-    pub offices_left: u64,
-    /// Logs that had forgotten what they had promised or acknowledged, and were thrown away.
-    pub logs_forgotten: u64,
-    /// Reads for followers that were behind.
+    /// Times that a replica became the leader of a replicated partition.
+    pub leaderships_acquired: u64,
+    /// Times that a replica lost leadership.
+    pub leaderships_lost: u64,
+    /// Logs discarded because they lost a promise or acknowledged records.
+    pub replicas_lost: u64,
+    /// Disk reads for lagging followers.
     pub catch_up_reads: u64,
-    /// Appends that a follower had no room for.
+    /// Appends that a follower dropped for lack of buffer space.
     pub appends_dropped: u64,
-    /// Messages of other replicas that cannot be true.
-    pub peer_messages_refused: u64,
-    /// Completions that nobody waited for.
+    /// Malformed or contradictory messages from other replicas.
+    pub peer_messages_rejected: u64,
+    /// I/O completions without a matching operation.
     pub stray_completions: u64,
-    /// From when a client's publish was taken until it was acknowledged.
-    pub publish_latencies: Latencies,
-    /// From when a fetch was begun, or woken by new records, until it was answered.
-    pub fetch_latencies: Latencies,
-    /// Bytes of the tail cache that are taken from the budget.
+    /// Time from accepting a client's publish to acknowledging it.
+    pub publish_latencies: LatencyHistogram,
+    /// Time from the start of a fetch, or its last wakeup, to its response.
+    pub fetch_latencies: LatencyHistogram,
+    /// Bytes of the memory budget reserved for the tail cache.
     pub tail_reserved_bytes: usize,
-    /// Refusals by [`Rejection::index`].
+    /// Rejected requests, indexed by [`Rejection::index`].
     pub rejections: [u64; Rejection::ALL.len()],
 }
 
@@ -68,25 +68,25 @@ impl Default for Counters {
             bytes_in: 0,
             fetches: 0,
             bytes_out: 0,
-            tail_reads: 0,
+            cache_hits: 0,
             disk_reads: 0,
-            repeats: 0,
+            duplicate_publishes: 0,
             unknown_producers: 0,
             producers_evicted: 0,
-            timed_out: 0,
-            logs_stopped: 0,
+            publish_timeouts: 0,
+            log_failures: 0,
             logs_reopened: 0,
-            batches_mended: 0,
+            batches_repaired: 0,
             producer_tables_rebuilt: 0,
-            offices_taken: 0,
-            offices_left: 0,
-            logs_forgotten: 0,
+            leaderships_acquired: 0,
+            leaderships_lost: 0,
+            replicas_lost: 0,
             catch_up_reads: 0,
             appends_dropped: 0,
-            peer_messages_refused: 0,
+            peer_messages_rejected: 0,
             stray_completions: 0,
-            publish_latencies: Latencies::default(),
-            fetch_latencies: Latencies::default(),
+            publish_latencies: LatencyHistogram::default(),
+            fetch_latencies: LatencyHistogram::default(),
             tail_reserved_bytes: 0,
             rejections: [0; Rejection::ALL.len()],
         }
@@ -94,8 +94,8 @@ impl Default for Counters {
 }
 
 impl Counters {
-    /// Counts a refusal.
-    pub fn reject(&mut self, rejection: Rejection) {
+    /// Counts a rejected request.
+    pub fn record_rejection(&mut self, rejection: Rejection) {
         self.rejections[rejection.index()] += 1;
     }
 }

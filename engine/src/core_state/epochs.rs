@@ -1,12 +1,12 @@
-//! Where epochs end, and where a reader's log leaves the leader's (KIP-101, KIP-320, KIP-595).
+//! Leader epoch end offsets and log divergence detection (KIP-101, KIP-320, KIP-595).
 //!
 //! Invariants:
-//! 1. An end that is told is true: no record of that epoch, or of an older one, lies behind it.
-//! 2. What history does not tell is said to be unknown, never guessed.
+//! 1. No record of an epoch, or of an older one, follows the end offset reported for it.
+//! 2. An end offset that the epoch history does not determine is reported as unknown.
 
 use super::CoreState;
 use crate::effect::Effects;
-use crate::identity::{LeaderEpoch, Offset};
+use crate::ids::{LeaderEpoch, Offset};
 use crate::rejection::Rejection;
 use crate::replica::Replica;
 use crate::request::{EpochEnd, FindEpochEnd, RequestId, Response};
@@ -18,46 +18,46 @@ impl CoreState {
         find: FindEpochEnd,
         effects: &mut Effects,
     ) {
-        let answer = self.find_epoch_end(&find).map(Response::EpochEnd);
-        self.reply(id, answer, effects);
+        let response = self.find_epoch_end(&find).map(Response::EpochEnd);
+        self.reply(id, response, effects);
     }
 
     fn find_epoch_end(&self, find: &FindEpochEnd) -> Result<Option<EpochEnd>, Rejection> {
         let replica = self
             .replicas
             .get(&find.partition)
-            .ok_or_else(|| self.absent(find.partition))?;
-        replica.check_leads()?;
+            .ok_or_else(|| self.missing_replica_error(find.partition))?;
+        replica.check_leader()?;
         self.check_lease(find.partition)?;
         replica.check_epoch(find.leader_epoch)?;
         replica.check_readable()?;
-        Ok(EpochHistory::of(replica, find.epoch).end_of(find.epoch))
+        Ok(EpochHistory::new(replica, find.epoch).end_of(find.epoch))
     }
 }
 
-/// What a log knows around one epoch.
+/// The part of a log's epoch history that is needed to look up one epoch.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct EpochHistory {
-    /// The newest epoch that there is.
+    /// The newest known epoch.
     newest: LeaderEpoch,
-    /// The newest epoch of history that is not newer than the one asked about, and its end.
+    /// The newest epoch in the history at or below the requested one, and its end offset.
     found: Option<EpochEnd>,
-    /// Whether history reaches back to `start`: its oldest entries leave it when there are many.
+    /// Whether the history covers `start`. The oldest entries are dropped when it is full.
     reaches_start: bool,
-    /// Where the log begins.
+    /// The log start offset.
     start: Offset,
     /// The epoch of the record before `start`.
     before_start: Option<LeaderEpoch>,
 }
 
 impl EpochHistory {
-    /// What the leader's log knows around `epoch`.
-    pub(super) fn of(replica: &Replica, epoch: LeaderEpoch) -> Self {
+    /// Looks up `epoch` in the leader's log.
+    pub(super) fn new(replica: &Replica, epoch: LeaderEpoch) -> Self {
         let log = &replica.log;
         let start = log.start();
         let before_start = start.get().checked_sub(1).map(Offset);
         Self {
-            // The leader's own epoch enters the log's history with the first append at the latest.
+            // The leader's own epoch may be missing from the history until its first append.
             newest: replica.epoch().max(log.epoch().unwrap_or_default()),
             found: log
                 .end_of_epoch(epoch)
@@ -68,10 +68,10 @@ impl EpochHistory {
         }
     }
 
-    /// The newest epoch not newer than `epoch` and its end; `None` where that is not known.
+    /// Returns the newest epoch at or below `epoch` and its end offset, or `None` if unknown.
     pub(super) fn end_of(&self, epoch: LeaderEpoch) -> Option<EpochEnd> {
         if epoch > self.newest {
-            // Whoever has records of such an epoch has them from another log.
+            // Records of such an epoch can only have come from a different log.
             return None;
         }
         if self.found.is_some() {
@@ -82,9 +82,9 @@ impl EpochHistory {
         }
         let end = self.start;
         match self.before_start {
-            // The record at `start` is of a newer epoch: this one ended exactly here.
+            // The record at `start` has a newer epoch, so this epoch ends exactly there.
             Some(before) if before <= epoch => Some(EpochEnd { epoch: before, end }),
-            // It ended somewhere in what retention has removed.
+            // The epoch ended within the range that retention removed.
             Some(_) => None,
             // Nothing was removed: this log never had records of the epoch.
             None => (end == Offset::ZERO).then_some(EpochEnd { epoch, end }),
@@ -92,12 +92,12 @@ impl EpochHistory {
     }
 }
 
-/// Where a reader that has records up to `offset`, the last of epoch `last`, leaves this log; `None`
-/// if it does not.
+/// Returns the point at which a consumer diverges from this log, if any. The consumer has read up
+/// to `offset`, and its last record has epoch `last`.
 ///
 /// # Errors
-/// [`Rejection::OffsetOutOfRange`] if `end` of that epoch is not known: the reader finds its place
-/// anew.
+/// [`Rejection::OffsetOutOfRange`] if that epoch's `end` is unknown. The consumer must reset its
+/// position.
 pub(super) fn divergence(
     end: Option<EpochEnd>,
     last: LeaderEpoch,
@@ -111,18 +111,18 @@ pub(super) fn divergence(
 mod tests {
     use super::*;
 
-    /// A log from 10 to 20 whose record 9 was of epoch 3, and whose epoch 5 began at 10.
+    /// A log with offsets 10 to 20, where record 9 had epoch 3 and epoch 5 starts at 10.
     fn history(found: Option<(u32, u64)>) -> EpochHistory {
         EpochHistory {
             newest: LeaderEpoch(7),
-            found: found.map(|(epoch, end)| told(epoch, end)),
+            found: found.map(|(epoch, end)| epoch_end(epoch, end)),
             reaches_start: true,
             start: Offset(10),
             before_start: Some(LeaderEpoch(3)),
         }
     }
 
-    fn told(epoch: u32, end: u64) -> EpochEnd {
+    fn epoch_end(epoch: u32, end: u64) -> EpochEnd {
         EpochEnd {
             epoch: LeaderEpoch(epoch),
             end: Offset(end),
@@ -130,54 +130,60 @@ mod tests {
     }
 
     #[test]
-    fn an_epoch_in_history_ends_where_history_says() {
+    fn epoch_end_comes_from_history() {
         let history = history(Some((5, 15)));
-        assert_eq!(history.end_of(LeaderEpoch(6)), Some(told(5, 15)));
+        assert_eq!(history.end_of(LeaderEpoch(6)), Some(epoch_end(5, 15)));
     }
 
     #[test]
-    fn an_epoch_newer_than_the_log_is_unknown() {
+    fn epoch_newer_than_log_is_unknown() {
         let history = history(Some((7, 20)));
         assert_eq!(history.end_of(LeaderEpoch(8)), None);
     }
 
     #[test]
-    fn the_epoch_before_log_start_ends_at_log_start() {
+    fn epoch_before_log_start_ends_at_log_start() {
         let history = history(None);
-        assert_eq!(history.end_of(LeaderEpoch(3)), Some(told(3, 10)));
-        assert_eq!(history.end_of(LeaderEpoch(4)), Some(told(3, 10)));
+        assert_eq!(history.end_of(LeaderEpoch(3)), Some(epoch_end(3, 10)));
+        assert_eq!(history.end_of(LeaderEpoch(4)), Some(epoch_end(3, 10)));
     }
 
     #[test]
-    fn an_epoch_that_retention_removed_is_unknown() {
+    fn epoch_removed_by_retention_is_unknown() {
         assert_eq!(history(None).end_of(LeaderEpoch(2)), None);
     }
 
     #[test]
-    fn a_history_that_has_lost_its_beginning_tells_nothing_about_it() {
-        let cut = EpochHistory {
+    fn epoch_trimmed_from_history_is_unknown() {
+        let trimmed = EpochHistory {
             reaches_start: false,
             ..history(None)
         };
-        assert_eq!(cut.end_of(LeaderEpoch(3)), None);
+        assert_eq!(trimmed.end_of(LeaderEpoch(3)), None);
     }
 
     #[test]
-    fn an_epoch_older_than_a_whole_log_ends_at_zero() {
-        let whole = EpochHistory {
+    fn epoch_older_than_complete_log_ends_at_zero() {
+        let complete = EpochHistory {
             start: Offset::ZERO,
             before_start: None,
             ..history(None)
         };
-        assert_eq!(whole.end_of(LeaderEpoch(1)), Some(told(1, 0)));
+        assert_eq!(complete.end_of(LeaderEpoch(1)), Some(epoch_end(1, 0)));
     }
 
     #[test]
-    fn a_reader_diverges_by_epoch_or_by_length() {
-        let at = |end, last, offset| divergence(end, LeaderEpoch(last), Offset(offset));
-        assert_eq!(at(Some(told(5, 15)), 5, 15), Ok(None));
-        assert_eq!(at(Some(told(5, 15)), 5, 16), Ok(Some(told(5, 15))));
-        assert_eq!(at(Some(told(5, 15)), 6, 12), Ok(Some(told(5, 15))));
-        assert_eq!(at(None, 6, 12), Err(Rejection::OffsetOutOfRange));
+    fn divergence_is_detected_by_epoch_or_offset() {
+        let check = |end, last, offset| divergence(end, LeaderEpoch(last), Offset(offset));
+        assert_eq!(check(Some(epoch_end(5, 15)), 5, 15), Ok(None));
+        assert_eq!(
+            check(Some(epoch_end(5, 15)), 5, 16),
+            Ok(Some(epoch_end(5, 15)))
+        );
+        assert_eq!(
+            check(Some(epoch_end(5, 15)), 6, 12),
+            Ok(Some(epoch_end(5, 15)))
+        );
+        assert_eq!(check(None, 6, 12), Err(Rejection::OffsetOutOfRange));
     }
 }

@@ -1,42 +1,44 @@
-//! How long a leader may answer by itself, and what the control plane asks of it.
+//! Leader leases and requests from the controller.
 //!
-//! The leases bound how long a leader that is cut off serves old reads. Safety never rests on them: nothing is
-//! answered as committed that a quorum does not hold.
+//! Leases bound how long an isolated leader serves stale reads. Safety does not depend on them,
+//! because a record is only reported as committed once a quorum stores it.
 
 use super::CoreState;
 use crate::health::BrokerHealth;
-use crate::identity::PartitionId;
+use crate::ids::PartitionId;
 use crate::rejection::Rejection;
 use crate::replication::ControlRequest;
 use crate::time::{Monotonic, Now};
 
 impl CoreState {
-    /// Whether a quorum has answered the leader here lately. Where nobody else votes it always may serve.
+    /// Checks that a quorum has responded to the leader within the lease. A sole voter always
+    /// passes.
     pub(super) fn check_lease(&self, id: PartitionId) -> Result<(), Rejection> {
-        let Some(leading) = self.replicas.get(&id).and_then(|it| it.leading()) else {
+        let Some(leader) = self.replicas.get(&id).and_then(|it| it.leader_state()) else {
             return Ok(());
         };
-        match leading.is_heard_since(self.lease_began()) {
+        match leader.has_quorum_contact_since(self.lease_window_start()) {
             true => Ok(()),
             false => Err(Rejection::NotLeader),
         }
     }
 
-    /// Whoever was heard since then counts as there.
-    pub(super) fn lease_began(&self) -> Monotonic {
+    /// The earliest contact time that still counts toward the leader lease.
+    pub(super) fn lease_window_start(&self) -> Monotonic {
         let settings = self.settings.replication;
         let lease_us = settings.leader_lease_ms.saturating_mul(1_000);
-        Monotonic(self.step_began.0.saturating_sub(lease_us))
+        Monotonic(self.step_started_at.0.saturating_sub(lease_us))
     }
 
-    /// As [`CoreState::check_lease`], for publishes: they also need a control plane that answers now and then.
+    /// Like [`CoreState::check_lease`], but also requires a recent controller response. Used for
+    /// publishes.
     pub(super) fn check_control_lease(&self, id: PartitionId) -> Result<(), Rejection> {
         self.check_lease(id)?;
-        let leading = self.replicas.get(&id).and_then(|it| it.leading());
-        let is_bound = leading.is_some_and(|own| own.has_other_voters());
-        let (answered, _) = self.control_answered;
-        let silent_ms = self.step_began.ms_since(answered);
-        match is_bound && silent_ms > self.settings.replication.control_lease_ms {
+        let leader = self.replicas.get(&id).and_then(|it| it.leader_state());
+        let needs_lease = leader.is_some_and(|leader| leader.has_other_voters());
+        let (responded_at, _) = self.last_controller_response;
+        let elapsed_ms = self.step_started_at.ms_since(responded_at);
+        match needs_lease && elapsed_ms > self.settings.replication.control_lease_ms {
             true => Err(Rejection::NotLeader),
             false => Ok(()),
         }
@@ -47,26 +49,26 @@ impl CoreState {
         let degraded = self.replicas().filter_map(|replica| {
             let id = replica.partition();
             let has_leases = self.check_control_lease(id).is_ok();
-            replica.degradation(self.image.partition(id)?, has_leases, self.step_began)
+            replica.degradation(self.image.partition(id)?, has_leases, self.step_started_at)
         });
         BrokerHealth {
-            disk_level: self.level,
+            disk_level: self.disk_level,
             has_stalled_core: false,
             degraded: degraded.collect(),
         }
     }
 
-    /// The control plane asks something of a replica here.
+    /// Handles a controller request for a local replica.
     pub(super) fn on_control(&mut self, id: PartitionId, request: ControlRequest, now: Now) {
         let settings = self.settings.replication;
         let Some(replica) = self.replicas.get_mut(&id) else {
             return;
         };
         match request {
-            ControlRequest::HandOver { epoch, to } => {
-                replica.begin_hand_over(epoch, to, now.monotonic, &settings);
+            ControlRequest::Handover { epoch, to } => {
+                replica.start_handover(epoch, to, now.monotonic, &settings);
             }
         }
-        self.stirred.insert(id);
+        self.dirty.insert(id);
     }
 }

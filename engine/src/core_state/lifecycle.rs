@@ -1,23 +1,23 @@
-//! Opening logs, following the metadata, upkeep, and the end.
+//! Log lifecycle: opening, metadata changes, maintenance and shutdown.
 
 use alloc::string::ToString;
 use alloc::vec::Vec;
 use core::ops::Bound;
 
-use super::{CoreState, ReadPurpose, UPKEEP_LOGS_MAX};
+use super::{CoreState, MAINTENANCE_LOGS_MAX, ReadPurpose};
 use crate::effect::{Effect, Effects, Report};
-use crate::identity::{Offset, PartitionId, TopicId};
-use crate::limits::RECOVERIES_AT_ONCE_MAX;
-use crate::log::{LogFault, LogPhase, LogProgress, Recovered};
+use crate::ids::{Offset, PartitionId, TopicId};
+use crate::limits::CONCURRENT_RECOVERIES_MAX;
+use crate::log::{LogError, LogPhase, LogProgress, Recovered};
 use crate::metadata::{Applied, MetadataRecord, OFFSETS_TOPIC, Topic};
 use crate::rejection::Rejection;
 use crate::replica::{Replica, queue, rejection_of};
 use crate::time::Now;
 
 impl CoreState {
-    /// Opens logs, some at a time. The offsets topic's come in their turn like the others.
+    /// Opens queued logs up to the concurrency limit. The offsets topic has no priority.
     pub(super) fn open_next(&mut self, now: Now, effects: &mut Effects) {
-        while self.recovering.len() < RECOVERIES_AT_ONCE_MAX {
+        while self.recovering.len() < CONCURRENT_RECOVERIES_MAX {
             let Some(id) = self.to_open.pop_front() else {
                 return;
             };
@@ -27,51 +27,58 @@ impl CoreState {
             let Some(partition) = topic.partition(id.partition) else {
                 continue;
             };
-            let Some(known) = partition.replica_on(self.settings.broker) else {
+            let Some(metadata) = partition.replica_on(self.settings.broker) else {
                 continue;
             };
-            let is_alone = self.leads_alone(id, known.log_id);
+            let is_unreplicated = self.is_unreplicated_leader(id, metadata.log_id);
             let mut disk = queue(&mut self.operations, effects);
             let mut replica = Replica::open(
                 id,
-                known,
-                self.settings.process,
-                (partition.leader_epoch, is_alone),
+                metadata,
+                self.settings.incarnation,
+                (partition.leader_epoch, is_unreplicated),
                 topic,
                 &self.settings.log,
                 &mut disk,
             );
-            replica.set_offices(self.offices_before(id, known.log_id));
+            replica.restore_leadership_epochs(self.saved_leadership_epochs(id, metadata.log_id));
             let is_open = replica.log.phase() != LogPhase::Recovering;
             self.replicas.insert(id, replica);
             if is_open {
-                self.on_open(id, now, effects);
+                self.load_coordinator_if_leader(id, now, effects);
             } else {
                 self.recovering.insert(id);
             }
         }
     }
 
-    /// A partition that is led here can be read to its end: where it keeps groups, their coordinator begins.
-    pub(super) fn on_open(&mut self, partition: PartitionId, now: Now, effects: &mut Effects) {
-        let leads =
-            |replica: &Replica| replica.check_leads().is_ok() && replica.check_watermark().is_ok();
+    /// Starts the group coordinator if this replica leads an offsets partition and its high
+    /// watermark is current.
+    pub(super) fn load_coordinator_if_leader(
+        &mut self,
+        partition: PartitionId,
+        now: Now,
+        effects: &mut Effects,
+    ) {
+        let is_ready_leader = |replica: &Replica| {
+            replica.check_leader().is_ok() && replica.check_high_watermark().is_ok()
+        };
         let is_new = !self.coordinators.contains_key(&partition);
-        if self.keeps_offsets(partition.topic)
+        if self.is_offsets_topic(partition.topic)
             && is_new
-            && self.replicas.get(&partition).is_some_and(leads)
+            && self.replicas.get(&partition).is_some_and(is_ready_leader)
         {
-            self.begin_loading(partition, now, effects);
+            self.start_coordinator_load(partition, now, effects);
         }
     }
 
-    fn keeps_offsets(&self, topic: TopicId) -> bool {
+    fn is_offsets_topic(&self, topic: TopicId) -> bool {
         self.image
             .topic(topic)
             .is_some_and(|topic| topic.internal && topic.name == OFFSETS_TOPIC)
     }
 
-    /// Something came of a log's disk request.
+    /// Handles a progress notification from a log.
     pub(super) fn on_progress(
         &mut self,
         partition: PartitionId,
@@ -80,69 +87,70 @@ impl CoreState {
         effects: &mut Effects,
     ) {
         let replica = self.replicas.get(&partition);
-        let is_alone = replica.is_none_or(|replica| replica.is_alone());
-        // One that is alone may have got companions while its log was opening.
-        if !is_alone || replica.is_some_and(|replica| replica.is_role_open) {
-            self.stirred.insert(partition);
+        let is_unreplicated = replica.is_none_or(|replica| replica.is_unreplicated());
+        // An unreplicated partition may have gained replicas while its log was opening.
+        if !is_unreplicated || replica.is_some_and(|replica| replica.is_role_stale) {
+            self.dirty.insert(partition);
         }
         match progress {
             LogProgress::Recovered(recovered) => {
                 self.on_recovered(partition, &recovered, now, effects)
             }
             LogProgress::DurableEnd(_) => {
-                self.note_success(partition);
-                if is_alone {
-                    self.on_watermark(partition, now, effects);
+                self.reset_reopen_backoff(partition);
+                if is_unreplicated {
+                    self.on_high_watermark(partition, now, effects);
                 }
                 self.checkpoint_if_due(partition, effects);
             }
             LogProgress::Read(read, result) => self.on_read(partition, read, result, now, effects),
             LogProgress::Found(read, result) => {
                 let purpose = self.reads.remove(&(partition, read));
-                if let Some(ReadPurpose::Lookup { id, is_short }) = purpose {
-                    self.finish_lookup(id, result, is_short, effects);
+                if let Some(ReadPurpose::Lookup { id, is_partial }) = purpose {
+                    self.on_lookup_result(id, result, is_partial, effects);
                 }
             }
-            LogProgress::Damaged(segment) => self.on_damage(partition, segment, effects),
-            LogProgress::Mended(_) => self.on_mended(partition, now, effects),
-            LogProgress::Failed(fault) => self.on_log_failed(partition, &fault, now, effects),
+            LogProgress::CorruptSegment(segment) => self.on_corruption(partition, segment, effects),
+            LogProgress::Repaired(_) => self.on_repaired(partition, now, effects),
+            LogProgress::Failed(error) => self.on_log_failed(partition, &error, now, effects),
             LogProgress::Removed => self.on_removed(partition, now, effects),
-            // What is not committed by now others may still commit.
+            // Other replicas may still commit the pending records.
             LogProgress::Stopped => {
-                self.refuse_waiting(partition, Rejection::NotLeader, now, effects)
+                self.reject_pending(partition, Rejection::NotLeader, now, effects)
             }
-            LogProgress::Begun => self.say_begun(partition, now, effects),
-            LogProgress::Cut(end) => {
-                self.on_cut(partition, end);
-                // The log is without a producer snapshot: until there is one a crash forgets producers whose records
-                // are all gone.
+            LogProgress::Initialized => self.propose_log_initialized(partition, now, effects),
+            LogProgress::Truncated(end) => {
+                self.on_truncated(partition, end);
+                // The log now has no producer snapshot. Until one is written, a crash loses the
+                // producers whose records have all been deleted.
                 self.checkpoint_if_due(partition, effects);
             }
-            LogProgress::Restarted(start) => {
+            LogProgress::Reset(start) => {
                 if let Some(replica) = self.replicas.get_mut(&partition) {
-                    self.remembered.bytes -= replica.on_restarted(start);
-                    self.settle_tail();
+                    self.cache.bytes -= replica.on_reset(start);
+                    self.sync_cache_reservation();
                 }
             }
-            LogProgress::Start(_) => self.settle_deletions(partition, now, effects),
-            LogProgress::NoRoom => {
+            LogProgress::LogStart(_) => self.advance_deletions(partition, now, effects),
+            LogProgress::NoSpace => {
                 if let Some(replica) = self.replicas.get_mut(&partition) {
-                    replica.on_no_room();
+                    replica.on_disk_full();
                 }
             }
-            LogProgress::BatchWanted(_)
+            LogProgress::RepairNeeded(_)
             | LogProgress::Promised(_)
-            | LogProgress::History(_)
+            | LogProgress::StateDurable(_)
             | LogProgress::Checkpointed(_) => {}
         }
     }
 
-    /// A cut is durable; the batch that it met may have begun below.
-    fn on_cut(&mut self, partition: PartitionId, end: Offset) {
+    /// Handles a durable truncation. `end` is below the requested offset if that was inside a
+    /// batch.
+    fn on_truncated(&mut self, partition: PartitionId, end: Offset) {
         let replica = self.replicas.get_mut(&partition);
         if let Some(replica) = replica.filter(|replica| replica.log.end() == end) {
-            self.remembered.bytes -= replica.forget_from(end);
-            self.settle_tail();
+            self.cache.bytes -= replica.truncate_memory_state(end);
+            self.sync_cache_reservation();
         }
     }
 
@@ -157,93 +165,98 @@ impl CoreState {
         let Some(replica) = self.replicas.get_mut(&partition) else {
             return self.open_next(now, effects);
         };
-        match replica.recovered(recovered) {
-            Ok(_) if self.is_another_log(partition) => self.forget_log(partition, now, effects),
-            Ok(begins) => {
-                self.touched.insert(partition);
-                if let Some(fault) = &recovered.snapshot_lost {
+        match replica.finish_recovery(recovered) {
+            Ok(_) if self.has_creator_mismatch(partition) => {
+                self.discard_lost_log(partition, now, effects)
+            }
+            Ok(needs_proposal) => {
+                self.logs_to_poll.insert(partition);
+                if let Some(error) = &recovered.snapshot_lost {
                     self.counters.producer_tables_rebuilt += 1;
                     effects.push(Effect::Report(Report::ProducersRebuilt(
                         partition,
-                        fault.to_string(),
+                        error.to_string(),
                     )));
                 }
                 effects.push(Effect::Report(Report::Recovered {
                     partition,
                     scanned_bytes: recovered.scanned_bytes,
-                    cut_bytes: recovered.cut_bytes,
+                    truncated_bytes: recovered.truncated_bytes,
                 }));
-                if begins {
-                    self.say_begun(partition, now, effects);
+                if needs_proposal {
+                    self.propose_log_initialized(partition, now, effects);
                 }
-                self.on_open(partition, now, effects);
+                self.load_coordinator_if_leader(partition, now, effects);
             }
-            // The log has stopped and tells it next. The replica stays, to refuse and to be deleted.
+            // The log has stopped and reports the error next. The replica remains so that it can
+            // reject requests and be deleted.
             Err(_) => {
-                self.touched.insert(partition);
+                self.logs_to_poll.insert(partition);
             }
         }
         self.open_next(now, effects);
     }
 
-    /// A fault is final for its log until it is opened again: who waits hears of it, who may still read does.
+    /// Handles a log failure, which lasts until the log is reopened. Pending requests fail, and
+    /// reads continue where possible.
     fn on_log_failed(
         &mut self,
         partition: PartitionId,
-        fault: &LogFault,
+        error: &LogError,
         now: Now,
         effects: &mut Effects,
     ) {
         let was_recovering = self.recovering.remove(&partition);
-        if was_recovering && self.clear_folder(partition, fault, now, effects) {
+        if was_recovering && self.clear_stale_directory(partition, error, now, effects) {
             return self.open_next(now, effects);
         }
-        self.counters.logs_stopped += 1;
+        self.counters.log_failures += 1;
         effects.push(Effect::Report(Report::LogStopped(
             partition,
-            fault.to_string(),
+            error.to_string(),
         )));
-        // Bad bytes where a cut was to go are found by no recovery, and stand in the way each time.
+        // Recovery does not detect corruption at a truncation point, so reopening would hit it
+        // every time.
         let replica = self.replicas.get(&partition);
-        let may_forget = replica.is_some_and(|replica| !replica.is_condemned);
-        if !may_forget || !self.forget_damaged(partition, fault, now, effects) {
-            self.refuse_waiting(partition, rejection_of(fault), now, effects);
+        let can_discard = replica.is_some_and(|replica| !replica.is_marked_corrupt);
+        if !can_discard || !self.discard_if_corrupt(partition, error, now, effects) {
+            self.reject_pending(partition, rejection_of(error), now, effects);
             self.resign_coordinator(partition, effects);
             self.wake_fetches(partition, now, effects);
             let replica = self.replicas.get(&partition);
-            if replica.is_some_and(|replica| !replica.is_alone()) {
-                self.leave_office(partition, now, effects);
+            if replica.is_some_and(|replica| !replica.is_unreplicated()) {
+                self.step_down(partition, now, effects);
             }
-            self.plan_reopening(partition, fault, was_recovering, now);
+            self.schedule_reopen(partition, error, was_recovering, now);
         }
         self.open_next(now, effects);
     }
 
-    /// The next record of the metadata log.
+    /// Applies the next record of the metadata log.
     pub(super) fn on_metadata(&mut self, record: &MetadataRecord, now: Now, effects: &mut Effects) {
-        // A record that lost its race has changed nothing anywhere.
+        // A record that conflicts with an earlier one is a no-op on every broker.
         let Ok(applied) = self.image.apply(record) else {
             return;
         };
         match applied {
             Applied::TopicCreated(topic) => self.open_topic(topic, None, now, effects),
             Applied::PartitionsAdded(first) => {
-                self.change_settings(first.topic);
+                self.apply_topic_settings(first.topic);
                 self.open_topic(first.topic, Some(first), now, effects)
             }
             Applied::TopicDeleted(topic) => self.remove_topic(&topic, now, effects),
-            Applied::TopicSettings(topic) => self.change_settings(topic),
-            Applied::LogBegun(partition) => self.on_begun(partition, now, effects),
-            Applied::Elections(changed) => self.follow_replicas(&changed, now, effects),
-            Applied::Leaders(changed) => self.on_leaders(&changed),
+            Applied::TopicSettings(topic) => self.apply_topic_settings(topic),
+            Applied::LogInitialized(partition) => self.on_log_initialized(partition, now, effects),
+            Applied::Elections(changed) => self.reconcile_replicas(&changed, now, effects),
+            Applied::Leaders(changed) => self.on_leaders_assigned(&changed),
             Applied::Established(changed) => self.on_established(&changed),
-            Applied::Replicas(changed) => self.follow_replicas(&[changed], now, effects),
+            Applied::Replicas(changed) => self.reconcile_replicas(&[changed], now, effects),
             Applied::Nothing
             | Applied::FeatureLevel(_)
             | Applied::Broker(_)
             | Applied::BrokerStarted(_)
             | Applied::CoresChanged(_)
-            | Applied::ProducerRaised(_)
+            | Applied::ProducerEpochBumped(_)
             | Applied::ProducerIds { .. } => {}
         }
     }
@@ -259,18 +272,18 @@ impl CoreState {
             return;
         };
         let (broker, core) = (self.settings.broker, self.settings.core);
-        let ours = topic.iter().filter(|(id, partition)| {
+        let local = topic.iter().filter(|(id, partition)| {
             let owned = partition
                 .replica_on(broker)
                 .is_some_and(|replica| replica.core == core);
             owned && from.is_none_or(|first| *id >= first)
         });
-        let ours: Vec<PartitionId> = ours.map(|(id, _)| id).collect();
-        self.to_open.extend(ours);
+        let local: Vec<PartitionId> = local.map(|(id, _)| id).collect();
+        self.to_open.extend(local);
         self.open_next(now, effects);
     }
 
-    fn change_settings(&mut self, topic: TopicId) {
+    fn apply_topic_settings(&mut self, topic: TopicId) {
         let Some(topic) = self.image.topic(topic) else {
             return;
         };
@@ -287,52 +300,51 @@ impl CoreState {
             .map(|(id, _)| *id)
             .collect();
         for partition in ids {
-            let gone = Rejection::UnknownTopicOrPartition;
-            let Some(mut replica) = self.let_go(partition, gone, now, effects) else {
+            let rejection = Rejection::UnknownTopicOrPartition;
+            let Some(mut replica) = self.detach_replica(partition, rejection, now, effects) else {
                 continue;
             };
             let mut disk = queue(&mut self.operations, effects);
             replica.log.remove(&mut disk);
             self.removing.insert(partition, replica);
         }
-        self.forgotten.retain(|id, _| id.topic != topic.id);
-        self.reopenings.retain(|id, _| id.topic != topic.id);
-        self.forget_topic_offsets(topic.id, now, effects);
+        self.lost_logs.retain(|id, _| id.topic != topic.id);
+        self.reopens.retain(|id, _| id.topic != topic.id);
+        self.purge_topic_offsets(topic.id, now, effects);
         self.open_next(now, effects);
     }
 
-    /// Whether nothing of a deleted topic is left here: its folders are gone, and nothing will make
-    /// them again.
-    pub fn has_let_go(&self, topic: TopicId) -> bool {
-        let of_it = || partitions_of(topic);
+    /// Whether a deleted topic's directories are removed and this core will not recreate them.
+    pub fn is_topic_removed(&self, topic: TopicId) -> bool {
+        let partitions = || partitions_of(topic);
         self.image.topic(topic).is_none()
-            && self.replicas.range(of_it()).next().is_none()
-            && self.removing.range(of_it()).next().is_none()
+            && self.replicas.range(partitions()).next().is_none()
+            && self.removing.range(partitions()).next().is_none()
     }
 
-    /// The metadata has noted that a log of the partition has begun.
-    fn on_begun(&mut self, partition: PartitionId, now: Now, effects: &mut Effects) {
+    /// Handles the metadata record that marks one of the partition's logs as initialized.
+    fn on_log_initialized(&mut self, partition: PartitionId, now: Now, effects: &mut Effects) {
         let Some(replica) = self.replicas.get_mut(&partition) else {
             return;
         };
         let log_id = replica.log.log_id();
-        let known = self.image.partition(partition);
-        if known
+        let metadata = self.image.partition(partition);
+        if metadata
             .and_then(|it| it.replica_of(log_id))
-            .is_some_and(|own| own.begun)
+            .is_some_and(|assigned| assigned.initialized)
         {
-            replica.set_begun();
+            replica.mark_initialized();
         }
-        if self.is_another_log(partition) {
-            return self.forget_log(partition, now, effects);
+        if self.has_creator_mismatch(partition) {
+            return self.discard_lost_log(partition, now, effects);
         }
         let Some(replica) = self.replicas.get(&partition) else {
             return;
         };
-        if replica.is_alone() {
-            self.on_watermark(partition, now, effects);
+        if replica.is_unreplicated() {
+            self.on_high_watermark(partition, now, effects);
         } else {
-            self.reopen_roles(&[partition]);
+            self.invalidate_roles(&[partition]);
         }
     }
 
@@ -346,13 +358,13 @@ impl CoreState {
             let snapshot = replica.producers_snapshot();
             let mut disk = queue(&mut self.operations, effects);
             replica.log.checkpoint(snapshot, &mut disk);
-            self.touched.insert(partition);
+            self.logs_to_poll.insert(partition);
         }
     }
 
-    /// Some logs at a time, round and round: rolling by age, retention, checkpoints.
-    pub(super) fn look_after_logs(&mut self, now: Now, effects: &mut Effects) {
-        // A removal that the disk refused is tried again.
+    /// Runs time-based rolling, retention and checkpoints on a bounded number of logs, round-robin.
+    pub(super) fn maintain_logs(&mut self, now: Now, effects: &mut Effects) {
+        // Retry failed removals.
         for replica in self.removing.values_mut() {
             let mut disk = queue(&mut self.operations, effects);
             replica.log.tick(now, &mut disk);
@@ -363,22 +375,24 @@ impl CoreState {
                 self.preallocation.reclaim(&mut replica.log, &mut disk);
             }
         }
-        let from = self.upkeep_cursor.map_or(Bound::Unbounded, Bound::Excluded);
-        let turn = self
+        let from = self
+            .maintenance_cursor
+            .map_or(Bound::Unbounded, Bound::Excluded);
+        let partitions = self
             .replicas
             .range((from, Bound::Unbounded))
-            .take(UPKEEP_LOGS_MAX);
-        let turn: Vec<PartitionId> = turn.map(|(id, _)| *id).collect();
-        self.upkeep_cursor = if turn.len() < UPKEEP_LOGS_MAX {
+            .take(MAINTENANCE_LOGS_MAX);
+        let partitions: Vec<PartitionId> = partitions.map(|(id, _)| *id).collect();
+        self.maintenance_cursor = if partitions.len() < MAINTENANCE_LOGS_MAX {
             None
         } else {
-            turn.last().copied()
+            partitions.last().copied()
         };
         self.reopen_logs(now, effects);
-        self.load_refused(now, effects);
-        let (_, control) = self.control_answered;
+        self.retry_coordinator_loads(now, effects);
+        let (_, controller_time) = self.last_controller_response;
         let idle_before_ms = self.producer_budget.idle_before_ms(now);
-        for partition in turn {
+        for partition in partitions {
             let Some(replica) = self.replicas.get_mut(&partition) else {
                 continue;
             };
@@ -387,45 +401,50 @@ impl CoreState {
             }
             let mut disk = queue(&mut self.operations, effects);
             replica.log.tick(now, &mut disk);
-            replica.retain(now, control, &mut disk);
-            let (log_end, log_time_ms) = (replica.log.end(), replica.log.last_append_ms());
+            replica.apply_retention(now, controller_time, &mut disk);
+            let (log_end_offset, log_time_ms) = (replica.log.end(), replica.log.last_append_ms());
             let expired_before_ms = log_time_ms.saturating_sub(self.settings.producer_expiry_ms);
             let producers = replica.producers_mut();
-            producers.tick(log_end, now.monotonic, self.settings.producers.horizon_ms);
+            producers.tick(
+                log_end_offset,
+                now.monotonic,
+                self.settings.producers.horizon_ms,
+            );
             self.counters.producers_evicted +=
                 producers.expire(expired_before_ms.min(idle_before_ms));
-            self.touched.insert(partition);
+            self.logs_to_poll.insert(partition);
             self.checkpoint_if_due(partition, effects);
-            self.say_begun(partition, now, effects);
+            self.propose_log_initialized(partition, now, effects);
         }
     }
 
     pub(super) fn on_stop(&mut self, now: Now, effects: &mut Effects) {
         self.stopping = true;
         self.to_open.clear();
-        self.hurry_all(now, effects);
+        self.complete_all_fetches(now, effects);
         let ids: Vec<PartitionId> = self.replicas.keys().copied().collect();
         for partition in ids {
             self.resign_coordinator(partition, effects);
             let Some(replica) = self.replicas.get_mut(&partition) else {
                 continue;
             };
-            // One that is still opening would be ready a moment later, and nobody would stop it then.
+            // Include recovering logs, which would otherwise become ready later and never be
+            // stopped.
             let may_stop = matches!(
                 replica.log.phase(),
-                LogPhase::Ready | LogPhase::Cutting | LogPhase::Recovering
+                LogPhase::Ready | LogPhase::Truncating | LogPhase::Recovering
             );
             if may_stop {
                 let snapshot = replica.producers_snapshot();
                 let mut disk = queue(&mut self.operations, effects);
                 replica.log.stop(snapshot, &mut disk);
-                self.touched.insert(partition);
+                self.logs_to_poll.insert(partition);
             }
         }
     }
 
-    /// Whether [`crate::effect::Event::Stop`] is done: every log is finished or can do nothing more,
-    /// and nobody waits for a read.
+    /// Whether [`crate::effect::Event::Stop`] has completed: no log has work left and no read is
+    /// pending.
     pub fn is_stopped(&self) -> bool {
         let finished = |replica: &Replica| {
             matches!(
@@ -441,10 +460,10 @@ impl CoreState {
 }
 
 fn partitions_of(topic: TopicId) -> core::ops::RangeInclusive<PartitionId> {
-    use crate::identity::PartitionIndex;
-    let at = |partition| PartitionId {
+    use crate::ids::PartitionIndex;
+    let partition_id = |partition| PartitionId {
         topic,
         partition: PartitionIndex(partition),
     };
-    at(0)..=at(u32::MAX)
+    partition_id(0)..=partition_id(u32::MAX)
 }

@@ -1,104 +1,118 @@
-//! Offsets by name or time, and descriptions of partitions.
+//! Offset lookups (Kafka's ListOffsets) and partition descriptions.
 
 use super::{CoreState, ReadPurpose};
 use crate::effect::Effects;
-use crate::identity::{LeaderEpoch, PartitionId};
-use crate::limits::{LOOK_UPS_AT_ONCE_MAX, LOOK_UPS_WAITING_MAX};
-use crate::log::{FoundRecord, LogFault, Started, TimeQuery};
+use crate::ids::{LeaderEpoch, PartitionId};
+use crate::limits::{CONCURRENT_LOOKUPS_MAX, LOOKUPS_WAITING_MAX};
+use crate::log::{FoundRecord, LogError, ReadStatus, TimeQuery};
 use crate::rejection::Rejection;
 use crate::replica::{Replica, queue, rejection_of};
-use crate::request::{Answer, FindOffset, FoundOffset, OffsetQuery, RequestId, Response};
+use crate::request::{FindOffset, FoundOffset, OffsetQuery, RequestId, RequestResult, Response};
 
 impl CoreState {
     pub(super) fn on_find_offset(
         &mut self,
         id: RequestId,
-        find: FindOffset,
+        request: FindOffset,
         effects: &mut Effects,
     ) {
-        let by_time = !matches!(find.by, OffsetQuery::Earliest | OffsetQuery::Latest);
-        if by_time && self.look_ups >= LOOK_UPS_AT_ONCE_MAX {
-            if self.look_ups_waiting.len() >= LOOK_UPS_WAITING_MAX {
+        let by_time = !matches!(request.query, OffsetQuery::Earliest | OffsetQuery::Latest);
+        if by_time && self.lookups_in_flight >= CONCURRENT_LOOKUPS_MAX {
+            if self.lookups_waiting.len() >= LOOKUPS_WAITING_MAX {
                 return self.reply(id, Err(Rejection::Overloaded), effects);
             }
-            return self.look_ups_waiting.push_back((id, find));
+            return self.lookups_waiting.push_back((id, request));
         }
-        match self.find_offset(id, &find, effects) {
+        match self.find_offset(id, &request, effects) {
             Ok(Some(found)) => self.reply(id, Ok(Response::OffsetFound(found)), effects),
             Ok(None) => {}
             Err(rejection) => self.reply(id, Err(rejection), effects),
         }
     }
 
-    /// `None`: the disk is asked, the answer comes later.
+    /// Returns `None` if the lookup needs a disk read and completes later.
     fn find_offset(
         &mut self,
         id: RequestId,
-        find: &FindOffset,
+        request: &FindOffset,
         effects: &mut Effects,
     ) -> Result<Option<FoundOffset>, Rejection> {
-        let absent = self.absent(find.partition);
-        self.check_lease(find.partition)?;
-        let replica = self.replicas.get_mut(&find.partition).ok_or(absent)?;
-        replica.check_leads()?;
-        replica.check_epoch(find.leader_epoch)?;
+        let missing_error = self.missing_replica_error(request.partition);
+        self.check_lease(request.partition)?;
+        let replica = self
+            .replicas
+            .get_mut(&request.partition)
+            .ok_or(missing_error)?;
+        replica.check_leader()?;
+        replica.check_epoch(request.leader_epoch)?;
         replica.check_readable()?;
-        if find.by != OffsetQuery::Earliest {
-            replica.check_watermark()?;
+        if request.query != OffsetQuery::Earliest {
+            replica.check_high_watermark()?;
         }
-        let query = match find.by {
-            OffsetQuery::Earliest => return Ok(Some(named(replica, replica.log.start()))),
-            OffsetQuery::Latest => return Ok(Some(named(replica, replica.watermark()))),
+        let query = match request.query {
+            OffsetQuery::Earliest => {
+                return Ok(Some(boundary_offset(replica, replica.log.start())));
+            }
+            OffsetQuery::Latest => {
+                return Ok(Some(boundary_offset(replica, replica.high_watermark())));
+            }
             OffsetQuery::MaxTimestamp => TimeQuery::Largest,
             OffsetQuery::AtOrAfterMs(time_ms) => {
                 TimeQuery::AtOrAfterMs(i64::try_from(time_ms).unwrap_or(i64::MAX))
             }
         };
-        // Two followers may have what the disk here is still writing.
-        let watermark = replica.watermark();
-        let up_to = watermark.min(replica.log.durable_end());
-        let is_short = up_to < watermark;
-        // The largest stamp may be among what is left out.
-        if is_short && query == TimeQuery::Largest {
+        // Followers may have committed records that the local disk is still writing.
+        let high_watermark = replica.high_watermark();
+        let up_to = high_watermark.min(replica.log.durable_end());
+        let is_partial = up_to < high_watermark;
+        // The largest timestamp may be among the skipped records.
+        if is_partial && query == TimeQuery::Largest {
             return Err(Rejection::OffsetNotAvailable);
         }
-        self.touched.insert(find.partition);
+        self.logs_to_poll.insert(request.partition);
         let mut disk = queue(&mut self.operations, effects);
-        match replica.log.find_time(query, up_to, &mut disk) {
-            Started::Ready(None) if is_short => Err(Rejection::OffsetNotAvailable),
-            Started::Ready(found) => Ok(Some(found_offset(found))),
-            Started::Pending(read) => {
-                self.reads
-                    .insert((find.partition, read), ReadPurpose::Lookup { id, is_short });
-                self.look_ups += 1;
+        match replica.log.find_by_timestamp(query, up_to, &mut disk) {
+            ReadStatus::Ready(None) if is_partial => Err(Rejection::OffsetNotAvailable),
+            ReadStatus::Ready(found) => Ok(Some(found_offset(found))),
+            ReadStatus::Pending(read) => {
+                self.reads.insert(
+                    (request.partition, read),
+                    ReadPurpose::Lookup { id, is_partial },
+                );
+                self.lookups_in_flight += 1;
                 Ok(None)
             }
         }
     }
 
-    pub(super) fn finish_lookup(
+    pub(super) fn on_lookup_result(
         &mut self,
         id: RequestId,
-        result: Result<Option<FoundRecord>, LogFault>,
-        is_short: bool,
+        result: Result<Option<FoundRecord>, LogError>,
+        is_partial: bool,
         effects: &mut Effects,
     ) {
-        let answer = match result {
-            Ok(None) if is_short => Err(Rejection::OffsetNotAvailable),
+        let response = match result {
+            Ok(None) if is_partial => Err(Rejection::OffsetNotAvailable),
             Ok(found) => Ok(Response::OffsetFound(found_offset(found))),
-            Err(fault) => Err(rejection_of(&fault)),
+            Err(error) => Err(rejection_of(&error)),
         };
-        self.end_look_up(id, answer, effects);
+        self.complete_lookup(id, response, effects);
     }
 
-    /// A look-up by time is over, and the next ones have their turn.
-    pub(super) fn end_look_up(&mut self, id: RequestId, answer: Answer, effects: &mut Effects) {
-        self.reply(id, answer, effects);
-        self.look_ups -= 1;
-        while self.look_ups < LOOK_UPS_AT_ONCE_MAX
-            && let Some((id, find)) = self.look_ups_waiting.pop_front()
+    /// Responds to a timestamp lookup and starts queued ones.
+    pub(super) fn complete_lookup(
+        &mut self,
+        id: RequestId,
+        response: RequestResult,
+        effects: &mut Effects,
+    ) {
+        self.reply(id, response, effects);
+        self.lookups_in_flight -= 1;
+        while self.lookups_in_flight < CONCURRENT_LOOKUPS_MAX
+            && let Some((id, request)) = self.lookups_waiting.pop_front()
         {
-            self.on_find_offset(id, find, effects);
+            self.on_find_offset(id, request, effects);
         }
     }
 
@@ -109,11 +123,11 @@ impl CoreState {
         effects: &mut Effects,
     ) {
         let describe = |replica: &Replica| {
-            replica.check_watermark()?;
+            replica.check_high_watermark()?;
             Ok(Response::Partition(replica.describe()))
         };
-        let answer = self.readable_leader(partition).and_then(describe);
-        self.reply(id, answer, effects);
+        let response = self.readable_leader(partition).and_then(describe);
+        self.reply(id, response, effects);
     }
 
     pub(super) fn on_describe_producers(
@@ -123,16 +137,16 @@ impl CoreState {
         effects: &mut Effects,
     ) {
         let leader = self.readable_leader(partition);
-        let answer = leader.map(|replica| Response::Producers(replica.active_producers()));
-        self.reply(id, answer, effects);
+        let response = leader.map(|replica| Response::Producers(replica.active_producers()));
+        self.reply(id, response, effects);
     }
 
     /// This core's replica, if it leads the partition and can be read.
     pub(super) fn readable_leader(&self, partition: PartitionId) -> Result<&Replica, Rejection> {
         self.check_lease(partition)?;
         let replica = self.replicas.get(&partition);
-        let replica = replica.ok_or_else(|| self.absent(partition))?;
-        replica.check_leads()?;
+        let replica = replica.ok_or_else(|| self.missing_replica_error(partition))?;
+        replica.check_leader()?;
         replica.check_readable()?;
         Ok(replica)
     }
@@ -143,28 +157,31 @@ impl CoreState {
         partition: PartitionId,
         effects: &mut Effects,
     ) {
-        let answer = match self.replicas.get(&partition) {
-            Some(replica) => replica.check_leads().map(|()| {
-                let own = (replica.log.log_id(), Some(replica.log.durable_end()));
-                let followers = replica.leading().into_iter().flat_map(|it| &it.followers);
-                let ends = followers.map(|it| (it.log_id, it.acknowledged()));
-                Response::Replicas(core::iter::once(own).chain(ends).collect())
+        let response = match self.replicas.get(&partition) {
+            Some(replica) => replica.check_leader().map(|()| {
+                let local = (replica.log.log_id(), Some(replica.log.durable_end()));
+                let followers = replica
+                    .leader_state()
+                    .into_iter()
+                    .flat_map(|it| &it.followers);
+                let ends = followers.map(|it| (it.log_id, it.match_offset()));
+                Response::Replicas(core::iter::once(local).chain(ends).collect())
             }),
-            None => Err(self.absent(partition)),
+            None => Err(self.missing_replica_error(partition)),
         };
-        self.reply(id, answer, effects);
+        self.reply(id, response, effects);
     }
 }
 
-fn named(replica: &Replica, offset: crate::identity::Offset) -> FoundOffset {
+fn boundary_offset(replica: &Replica, offset: crate::ids::Offset) -> FoundOffset {
     FoundOffset {
         offset: Some(offset),
         timestamp_ms: None,
-        leader_epoch: Some(epoch_at(replica)),
+        leader_epoch: Some(last_epoch(replica)),
     }
 }
 
-fn epoch_at(replica: &Replica) -> LeaderEpoch {
+fn last_epoch(replica: &Replica) -> LeaderEpoch {
     replica.log.last_record_epoch().unwrap_or(replica.epoch())
 }
 
@@ -183,9 +200,8 @@ fn found_offset(found: Option<FoundRecord>) -> FoundOffset {
     }
 }
 
-/// Used by descriptions of partitions elsewhere.
 impl CoreState {
-    /// What a partition of this core holds, without a request.
+    /// Describes a local replica directly, without a request or a leadership check.
     pub fn describe(&self, partition: PartitionId) -> Option<crate::request::PartitionDescription> {
         self.replicas.get(&partition).map(Replica::describe)
     }

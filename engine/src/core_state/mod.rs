@@ -1,46 +1,46 @@
-//! All state that one core owns, with one entry: [`CoreState::step`].
+//! The state owned by one core. [`CoreState::step`] is its entry point.
 //!
-//! The life of a publish: `Event::Request` → [`publishing`]: admit (disk level) → leader? epoch? →
-//! producer table (new, repeat, gap, fenced) → append (offsets, epoch, staged block) → effect: one
-//! durable write → the reply is parked → the write's completion arrives as `Event::Disk` → the
-//! watermark moves → the reply leaves and waiting fetches wake.
+//! A publish ([`produce`]) passes admission (disk level), the leader and epoch checks, and the
+//! producer table (new, duplicate, out of order or fenced). The append assigns offsets and the
+//! epoch, stages the batch and issues one durable write. The response is parked. The write
+//! completes as `Event::Disk`, the high watermark advances, the response is sent, and parked
+//! fetches wake.
 //!
-//! The life of a fetch: `Event::Request` → [`fetching`]: epoch and range checks, partition by
-//! partition in the order asked → tail cache, or sparse index and a direct read → whole batches by
-//! reference → reply. Nothing there: it is parked until a watermark moves or its wait ends.
+//! A fetch ([`fetch`]) checks the epoch and offset range of each partition in request order. It
+//! returns whole batches by reference, from the tail cache or through the sparse index and a direct
+//! read. A fetch without data is parked until a high watermark advances or its wait expires.
 //!
-//! A group request goes to its coordinator ([`coordinating`]), whose records are appended to the
-//! coordinator's own partition like any publish. Opening, settings, deletion, upkeep and the end
-//! are in [`lifecycle`].
+//! A group request goes to its coordinator ([`groups`]), which appends records to its own partition
+//! like any producer. [`lifecycle`] covers opening, settings, deletion, maintenance and shutdown.
 //!
-//! Where a partition is kept by more than one broker, [`replicating`] sends what is appended to its followers
-//! and counts what they hold; [`roles`] makes each replica what the metadata asks, and [`forgetting`] replaces
-//! one whose disk has lost its memory. [`mending`] puts back what has rotted, and [`reopening`] opens logs again
-//! that a fault has stopped.
+//! For replicated partitions, [`replication`] sends appends to the followers and processes their
+//! acknowledgments, [`roles`] applies the role that the metadata assigns, and [`lost_replica`]
+//! replaces a replica that lost durable state. [`repair`] restores corrupt batches, and [`reopen`]
+//! reopens failed logs.
 //!
 //! Invariants:
-//! 1. Every request is answered exactly once ([`Effect::Reply`]), cancelled fetches included.
-//! 2. No two steps run at once, and a step never waits.
-//! 3. The tail cache and reads in work never hold more than the core's byte budget; beside it stand
-//!    only a few look-ups by time, each with one batch at most.
+//! 1. Every request gets exactly one response ([`Effect::Reply`]), including canceled fetches.
+//! 2. Steps never run concurrently and never block.
+//! 3. The tail cache and in-flight reads stay within the core's memory budget. Only a few timestamp
+//!    lookups, of at most one batch each, are outside the budget.
 
-mod coordinating;
+mod groups;
 mod counters;
-mod deleting;
+mod delete_records;
 mod epochs;
-mod fetching;
-mod forgetting;
+mod fetch;
+mod lost_replica;
 mod latency;
 mod leases;
 mod lifecycle;
 mod lookups;
-mod mending;
-mod near_reading;
-mod publishing;
-mod reading_ahead;
-mod remembering;
-mod reopening;
-mod replicating;
+mod repair;
+mod follower_fetch;
+mod produce;
+mod readahead;
+mod cache_eviction;
+mod reopen;
+mod replication;
 mod roles;
 #[cfg(test)]
 mod tests;
@@ -52,74 +52,74 @@ use crate::admission::ByteBudget;
 use crate::disk::{DiskLevel, DiskResult, OperationId};
 use crate::effect::{Effect, Effects, Event};
 use crate::group;
-use crate::identity::{BrokerId, CoreIndex, LogId, Offset, PartitionId, ProcessId};
-use crate::limits::{FETCHES_WAITING_PER_CORE_MAX, REFUSED_BATCHES_PER_CORE_MAX};
+use crate::ids::{BrokerId, CoreIndex, IncarnationId, LogId, Offset, PartitionId};
+use crate::limits::{FETCHES_WAITING_PER_CORE_MAX, REJECTED_BATCHES_PER_CORE_MAX};
 use crate::log::{LogSettings, OperationIds, PreallocationBudget, PreallocationSettings, ReadId};
 use crate::metadata::Image;
-use crate::producer::{ProducerBudget, ProducerLimits, RefusedBatches};
+use crate::producer::{ProducerBudget, ProducerLimits, RejectedBatches};
 use crate::rejection::Rejection;
 use crate::replica::{Replica, queue};
 use crate::replication::ReplicationSettings;
-use crate::request::{Answer, FindOffset, Request, RequestId};
+use crate::request::{FindOffset, Request, RequestId, RequestResult};
 use crate::time::{Monotonic, Now, Wall};
 
 pub use counters::Counters;
-pub use latency::{LATENCY_BOUNDS_US, Latencies};
+pub use latency::{LATENCY_BOUNDS_US, LatencyHistogram};
 
-use coordinating::CoordinatorState;
-use deleting::WaitingDeletion;
-use fetching::FetchInWork;
-use mending::LentRead;
-use reading_ahead::ReadAhead;
-use remembering::Remembered;
-use reopening::Reopening;
-use replicating::CatchUpRead;
+use cache_eviction::EvictionQueues;
+use delete_records::PendingDeletion;
+use fetch::PendingFetch;
+use groups::CoordinatorState;
+use readahead::ReadaheadCache;
+use reopen::ReopenState;
+use repair::RepairRead;
+use replication::CatchUpRead;
 
-/// Waiting publishes are checked for their deadlines this often, in milliseconds.
-const OVERDUE_CHECK_MS: u64 = 100;
+/// Interval between deadline checks of pending publishes, in milliseconds.
+const TIMEOUT_CHECK_INTERVAL_MS: u64 = 100;
 
-/// Upkeep of idle logs (rolling, retention, checkpoints) takes a turn this often, in milliseconds.
-const UPKEEP_MS: u64 = 1_000;
+/// Interval between maintenance passes (segment rolling, retention, checkpoints), in milliseconds.
+const MAINTENANCE_INTERVAL_MS: u64 = 1_000;
 
-/// Most logs looked after in one turn of upkeep.
-const UPKEEP_LOGS_MAX: usize = 256;
+/// Maximum number of logs in one maintenance pass.
+const MAINTENANCE_LOGS_MAX: usize = 256;
 
-/// What one core is started with.
+/// The configuration of one core.
 #[derive(Clone, Debug)]
 pub struct CoreSettings {
-    /// The broker.
+    /// The ID of this broker.
     pub broker: BrokerId,
-    /// Which of its cores this is.
+    /// The index of this core within the broker.
     pub core: CoreIndex,
-    /// This start of the broker.
-    pub process: ProcessId,
-    /// Bytes that frames being read, requests in work and the tail cache may take together.
+    /// The current incarnation of the broker.
+    pub incarnation: IncarnationId,
+    /// Memory budget for incoming frames, in-flight requests and the tail cache, in bytes.
     pub memory_bytes: usize,
-    /// The tail cache's share of it, at most.
+    /// The tail cache's maximum share of `memory_bytes`.
     pub tail_cache_bytes: usize,
     /// This core's share of the broker's preallocation budget.
     pub preallocation: PreallocationSettings,
     /// Maximum number of fetches waiting for data.
     pub fetches_waiting_max: usize,
-    /// What logs are set to where their topic says nothing.
+    /// Log settings that apply unless the topic overrides them.
     pub log: LogSettings,
-    /// What coordinators are set to.
+    /// Group coordinator settings.
     pub group: group::Settings,
-    /// A producer is forgotten this long after its last publish, in milliseconds of log time.
+    /// Producer state expires this long after the last publish, in milliseconds of log time.
     pub producer_expiry_ms: u64,
     /// Limits on producer state.
     pub producers: ProducerLimits,
-    /// What replicas are set to.
+    /// Replication settings.
     pub replication: ReplicationSettings,
 }
 
 impl CoreSettings {
-    /// Defaults for a core of a broker.
+    /// Returns the default settings for the given broker and core.
     pub fn new(broker: BrokerId, core: CoreIndex) -> Self {
         Self {
             broker,
             core,
-            process: ProcessId::ZERO,
+            incarnation: IncarnationId::ZERO,
             memory_bytes: 1 << 30,
             tail_cache_bytes: 256 << 20,
             preallocation: PreallocationSettings::default(),
@@ -133,89 +133,89 @@ impl CoreSettings {
     }
 }
 
-/// See the module.
+/// The state machine of one core: its replicas, group coordinators and pending requests.
 #[derive(Debug)]
 pub struct CoreState {
     settings: CoreSettings,
     image: Image,
     replicas: BTreeMap<PartitionId, Replica>,
     removing: BTreeMap<PartitionId, Replica>,
-    /// Logs of this core that have forgotten, until the metadata has struck them.
-    forgotten: BTreeMap<PartitionId, LogId>,
-    /// Logs that a fault has stopped, until they have proved to work again.
-    reopenings: BTreeMap<PartitionId, Reopening>,
+    /// Logs that lost durable state and are not yet marked lost in the metadata.
+    lost_logs: BTreeMap<PartitionId, LogId>,
+    /// Failed logs. An entry remains until the reopened log completes a durable write.
+    reopens: BTreeMap<PartitionId, ReopenState>,
     coordinators: BTreeMap<PartitionId, CoordinatorState>,
     operations: OperationIds,
     to_open: VecDeque<PartitionId>,
     recovering: BTreeSet<PartitionId>,
-    level: DiskLevel,
+    disk_level: DiskLevel,
     budget: ByteBudget,
     preallocation: PreallocationBudget,
-    /// Who waits for records to be deleted.
-    deletions: BTreeMap<PartitionId, Vec<WaitingDeletion>>,
-    /// Batches that later ones of the same producer must not overtake.
-    refused: RefusedBatches<PartitionId>,
+    /// Pending DeleteRecords requests.
+    deletions: BTreeMap<PartitionId, Vec<PendingDeletion>>,
+    /// Rejected batches that later batches of the same producer must not overtake.
+    rejected_batches: RejectedBatches<PartitionId>,
     producer_budget: ProducerBudget,
-    /// When something was published last.
-    published_at: Monotonic,
-    remembered: Remembered,
-    fetches: BTreeMap<RequestId, FetchInWork>,
-    fetch_ends: BTreeSet<(Monotonic, RequestId)>,
+    last_publish_at: Monotonic,
+    cache: EvictionQueues,
+    fetches: BTreeMap<RequestId, PendingFetch>,
+    fetch_deadlines: BTreeSet<(Monotonic, RequestId)>,
     reads: BTreeMap<(PartitionId, ReadId), ReadPurpose>,
-    ahead: ReadAhead,
-    /// Look-ups by time in work, and those that wait for them.
-    look_ups: usize,
-    look_ups_waiting: VecDeque<(RequestId, FindOffset)>,
-    busy: BTreeSet<PartitionId>,
-    /// Logs that were asked something in this step, and may have settled it without the disk.
-    touched: BTreeSet<PartitionId>,
-    /// Replicas that may have got further in this step.
-    stirred: BTreeSet<PartitionId>,
-    /// When replicas are to be looked after by themselves.
-    wakes: BTreeSet<(Monotonic, PartitionId)>,
-    /// Reads for followers that are behind, and followers that wait for one of them to end.
+    readahead: ReadaheadCache,
+    /// Number of timestamp lookups in flight. Lookups above the limit are queued.
+    lookups_in_flight: usize,
+    lookups_waiting: VecDeque<(RequestId, FindOffset)>,
+    awaiting_commit: BTreeSet<PartitionId>,
+    /// Logs used in this step, which may have completed an operation without disk I/O.
+    logs_to_poll: BTreeSet<PartitionId>,
+    /// Replicas that may be able to make progress in this step.
+    dirty: BTreeSet<PartitionId>,
+    /// The next timer deadline of each replica.
+    replica_timers: BTreeSet<(Monotonic, PartitionId)>,
+    /// Number of catch-up and repair reads in flight. Followers above the limit are queued.
     catch_up_reads: usize,
     catch_ups_waiting: BTreeSet<(PartitionId, LogId)>,
-    /// When the control plane answered last, and its clock then.
-    control_answered: (Monotonic, Option<Wall>),
-    /// When the present step began.
-    step_began: Monotonic,
-    next_overdue_check: Monotonic,
-    next_upkeep: Monotonic,
-    upkeep_cursor: Option<PartitionId>,
+    /// The time of the controller's last response, and the controller's wall clock in it.
+    last_controller_response: (Monotonic, Option<Wall>),
+    step_started_at: Monotonic,
+    next_timeout_check: Monotonic,
+    next_maintenance: Monotonic,
+    maintenance_cursor: Option<PartitionId>,
     stopping: bool,
     counters: Counters,
 }
 
-/// What a pending read is for.
+/// The purpose of an in-flight disk read.
 #[derive(Clone, Copy, Debug)]
 enum ReadPurpose {
-    /// This slot of a fetch; with the bytes reserved for it.
+    /// A fetch: its request ID, slot index and reserved bytes.
     Fetch(RequestId, usize, usize),
-    /// Whoever will ask for what begins at this offset.
-    Ahead(Offset),
-    /// A look-up by time. `is_short`: what is committed and not yet durable here was left out.
-    Lookup { id: RequestId, is_short: bool },
-    /// The coordinator of the partition is loading.
-    Load,
-    /// A follower that is behind.
+    /// Readahead starting at this offset.
+    Readahead(Offset),
+    /// A timestamp lookup. `is_partial` means that it skips committed records that are not yet
+    /// durable locally.
+    Lookup { id: RequestId, is_partial: bool },
+    /// Loading the partition's group coordinator.
+    CoordinatorLoad,
+    /// Catch-up for a lagging follower.
     CatchUp(CatchUpRead),
-    /// A replica in which a batch has rotted.
-    Lend(LentRead),
+    /// A repair request from another replica.
+    Repair(RepairRead),
 }
 
 impl CoreState {
-    /// A core that owns what `image` says it does; the effects begin to open it.
+    /// Creates the state and starts opening the replicas that `image` assigns to this core.
     ///
     /// # Panics
-    /// Unless `image` holds this start of the broker. Only then are its leader epochs new ones, and a replica that
-    /// has lost a promise without a trace promises again what is on record, before it hears any leader
-    /// (`docs/REPLICATION.md`, "A disk that lost its memory").
+    /// If `image` does not contain the registration of this broker incarnation. The registration
+    /// guarantees that the leader epochs are current, so a replica that silently lost a promise
+    /// promises the epoch in the metadata again before it accepts any leader's messages
+    /// (`docs/replication.md`).
     pub fn new(settings: CoreSettings, image: Image, now: Now, effects: &mut Effects) -> Self {
-        let on_record = image.broker(settings.broker);
+        let registration = image.broker(settings.broker);
         assert!(
-            on_record.is_some_and(|broker| broker.process == Some(settings.process)),
-            "a core begins on metadata that does not know of its broker's start"
+            registration.is_some_and(|broker| broker.incarnation == Some(settings.incarnation)),
+            "the metadata image does not contain this broker incarnation"
         );
         let owned = image.replicas_on_core(settings.broker, settings.core);
         let to_open = owned.map(|(id, ..)| id).collect();
@@ -227,34 +227,34 @@ impl CoreState {
             image,
             replicas: BTreeMap::new(),
             removing: BTreeMap::new(),
-            forgotten: BTreeMap::new(),
-            reopenings: BTreeMap::new(),
+            lost_logs: BTreeMap::new(),
+            reopens: BTreeMap::new(),
             coordinators: BTreeMap::new(),
             operations: OperationIds::new(),
             to_open,
             recovering: BTreeSet::new(),
-            level: DiskLevel::Normal,
+            disk_level: DiskLevel::Normal,
             deletions: BTreeMap::new(),
-            refused: RefusedBatches::new(REFUSED_BATCHES_PER_CORE_MAX),
-            published_at: Monotonic::default(),
-            remembered: Remembered::default(),
+            rejected_batches: RejectedBatches::new(REJECTED_BATCHES_PER_CORE_MAX),
+            last_publish_at: Monotonic::default(),
+            cache: EvictionQueues::default(),
             fetches: BTreeMap::new(),
-            fetch_ends: BTreeSet::new(),
+            fetch_deadlines: BTreeSet::new(),
             reads: BTreeMap::new(),
-            ahead: ReadAhead::default(),
-            look_ups: 0,
-            look_ups_waiting: VecDeque::new(),
-            busy: BTreeSet::new(),
-            touched: BTreeSet::new(),
-            stirred: BTreeSet::new(),
-            wakes: BTreeSet::new(),
+            readahead: ReadaheadCache::default(),
+            lookups_in_flight: 0,
+            lookups_waiting: VecDeque::new(),
+            awaiting_commit: BTreeSet::new(),
+            logs_to_poll: BTreeSet::new(),
+            dirty: BTreeSet::new(),
+            replica_timers: BTreeSet::new(),
             catch_up_reads: 0,
             catch_ups_waiting: BTreeSet::new(),
-            control_answered: (now.monotonic, None),
-            step_began: now.monotonic,
-            next_overdue_check: now.monotonic.plus_ms(OVERDUE_CHECK_MS),
-            next_upkeep: now.monotonic.plus_ms(UPKEEP_MS),
-            upkeep_cursor: None,
+            last_controller_response: (now.monotonic, None),
+            step_started_at: now.monotonic,
+            next_timeout_check: now.monotonic.plus_ms(TIMEOUT_CHECK_INTERVAL_MS),
+            next_maintenance: now.monotonic.plus_ms(MAINTENANCE_INTERVAL_MS),
+            maintenance_cursor: None,
             stopping: false,
             counters: Counters::default(),
         };
@@ -262,38 +262,40 @@ impl CoreState {
         state
     }
 
-    /// Takes one event to its effects. `now` never goes back on its monotonic clock.
+    /// Processes one event and appends its effects. `now.monotonic` must never decrease.
     pub fn step(&mut self, event: Event, now: Now, effects: &mut Effects) {
-        self.step_began = now.monotonic;
+        self.step_started_at = now.monotonic;
         match event {
             Event::Request { id, request } => self.on_request(id, request, now, effects),
-            Event::Hurry(id) => self.on_hurry(id, now, effects),
+            Event::CompleteEarly(id) => self.on_complete_early(id, now, effects),
             Event::Disk { operation, result } => self.on_disk(operation, result, now, effects),
             Event::Metadata(record) => self.on_metadata(&record, now, effects),
             Event::Peer(message) => self.on_peer(message, now, effects),
             Event::Control(partition, request) => self.on_control(partition, request, now),
-            Event::ControlAnswered(wall) => self.control_answered = (now.monotonic, Some(wall)),
+            Event::ControllerResponded(wall) => {
+                self.last_controller_response = (now.monotonic, Some(wall))
+            }
             Event::DiskLevel(level) => {
-                self.level = level;
-                // Leaders have something to say of a full disk.
-                self.stirred.extend(self.replicas.keys().copied());
+                self.disk_level = level;
+                // Leaders must report a full disk to the controller.
+                self.dirty.extend(self.replicas.keys().copied());
             }
             Event::PreallocationLimit(bytes) => self.preallocation.set_limit(bytes),
             Event::Tick => self.on_tick(now, effects),
             Event::Stop => self.on_stop(now, effects),
         }
-        self.settle_touched(now, effects);
-        while let Some(partition) = self.stirred.pop_first() {
+        self.poll_logs(now, effects);
+        while let Some(partition) = self.dirty.pop_first() {
             self.advance_replica(partition, now, effects);
-            self.settle_touched(now, effects);
+            self.poll_logs(now, effects);
         }
         self.evict_idle_producers(now);
     }
 
-    /// Hears what logs have brought about without the disk: a look-up that the index alone answers,
-    /// a stop with nothing to write. No completion would tell of it later.
-    fn settle_touched(&mut self, now: Now, effects: &mut Effects) {
-        while let Some(partition) = self.touched.pop_first() {
+    /// Collects log progress that needed no disk I/O, such as a lookup served from the index or a
+    /// stop with nothing to write. No I/O completion would report it later.
+    fn poll_logs(&mut self, now: Now, effects: &mut Effects) {
+        while let Some(partition) = self.logs_to_poll.pop_first() {
             let Some(replica) = self.replicas.get_mut(&partition) else {
                 continue;
             };
@@ -339,23 +341,23 @@ impl CoreState {
         };
         let mut progress = Vec::new();
         let is_open = self.replicas.contains_key(&partition);
-        let place = if is_open {
+        let replicas = if is_open {
             &mut self.replicas
         } else {
             &mut self.removing
         };
-        let Some(replica) = place.get_mut(&partition) else {
+        let Some(replica) = replicas.get_mut(&partition) else {
             return;
         };
         let epoch = replica.epoch();
-        let (log, scanned) = replica.scanned_table();
-        // When a scanned batch was appended nobody knows any more: later than true, so that its
-        // producer is not forgotten too early.
+        let (log, scanned) = replica.log_and_scanned_producers();
+        // The append time of a scanned batch is unknown. Overestimate it so that the producer does
+        // not expire early.
         let last_append_ms = log.last_append_ms().max(now.wall.0);
         let mut on_scanned = |header: &corelog_batch::BatchHeader| {
-            if let Some(first) = crate::identity::Offset::from_wire(header.base_offset) {
+            if let Some(first) = crate::ids::Offset::from_wire(header.base_offset) {
                 let batch_epoch =
-                    crate::identity::LeaderEpoch::from_wire(header.leader_epoch).unwrap_or(epoch);
+                    crate::ids::LeaderEpoch::from_wire(header.leader_epoch).unwrap_or(epoch);
                 scanned.replay(header, first, batch_epoch, last_append_ms);
             }
         };
@@ -378,66 +380,66 @@ impl CoreState {
 
     fn on_tick(&mut self, now: Now, effects: &mut Effects) {
         self.wake_replicas(now);
-        self.end_fetch_waits(now, effects);
+        self.expire_fetches(now, effects);
         self.tick_coordinators(now, effects);
-        if now.monotonic >= self.next_overdue_check {
-            self.next_overdue_check = now.monotonic.plus_ms(OVERDUE_CHECK_MS);
-            self.refuse_overdue(now, effects);
-            self.settle_all_deletions(now, effects);
-            self.forget_old_ahead(now);
+        if now.monotonic >= self.next_timeout_check {
+            self.next_timeout_check = now.monotonic.plus_ms(TIMEOUT_CHECK_INTERVAL_MS);
+            self.expire_publishes(now, effects);
+            self.advance_all_deletions(now, effects);
+            self.expire_readahead(now);
         }
-        if now.monotonic >= self.next_upkeep {
-            self.next_upkeep = now.monotonic.plus_ms(UPKEEP_MS);
-            self.look_after_logs(now, effects);
+        if now.monotonic >= self.next_maintenance {
+            self.next_maintenance = now.monotonic.plus_ms(MAINTENANCE_INTERVAL_MS);
+            self.maintain_logs(now, effects);
         }
     }
 
-    /// When [`Event::Tick`] is due next.
+    /// Returns the time at which the next [`Event::Tick`] is due.
     pub fn next_wake(&self) -> Monotonic {
-        let fetch = self.fetch_ends.first().map(|(end, _)| *end);
-        let overdue = if self.busy.is_empty() && self.deletions.is_empty() {
+        let fetch = self.fetch_deadlines.first().map(|(end, _)| *end);
+        let timeout_check = if self.awaiting_commit.is_empty() && self.deletions.is_empty() {
             None
         } else {
-            Some(self.next_overdue_check)
+            Some(self.next_timeout_check)
         };
-        let replica = self.wakes.first().map(|(due, _)| *due);
-        let wakes = [fetch, overdue, replica, self.next_coordinator_wake()];
+        let replica = self.replica_timers.first().map(|(due, _)| *due);
+        let wakes = [fetch, timeout_check, replica, self.next_coordinator_wake()];
         wakes
             .into_iter()
             .flatten()
-            .fold(self.next_upkeep, Monotonic::min)
+            .fold(self.next_maintenance, Monotonic::min)
     }
 
-    /// What the cluster knows, as this core has heard it.
+    /// This core's copy of the cluster metadata.
     pub fn image(&self) -> &Image {
         &self.image
     }
 
-    /// Whether every log is open (or known to be broken) and every coordinator has loaded. Those that are opened
-    /// again after a fault hold nobody up.
+    /// Whether every log has opened or failed and every coordinator has loaded. Logs that are being
+    /// reopened after a failure do not affect readiness.
     pub fn is_ready(&self) -> bool {
-        let is_again = |id: &PartitionId| self.reopenings.contains_key(id);
+        let is_reopening = |id: &PartitionId| self.reopens.contains_key(id);
         let mut coordinators = self.coordinators.iter();
-        self.to_open.iter().all(is_again)
-            && self.recovering.iter().all(is_again)
-            && coordinators.all(|(id, state)| state.is_loaded() || is_again(id))
+        self.to_open.iter().all(is_reopening)
+            && self.recovering.iter().all(is_reopening)
+            && coordinators.all(|(id, state)| state.is_loaded() || is_reopening(id))
     }
 
-    /// How far opening has come: logs open, logs in all.
-    pub fn opened(&self) -> (usize, usize) {
-        let all = self.replicas.len() + self.to_open.len();
-        (self.replicas.len() - self.recovering.len(), all)
+    /// Returns the number of open logs and the total number of logs.
+    pub fn open_progress(&self) -> (usize, usize) {
+        let total = self.replicas.len() + self.to_open.len();
+        (self.replicas.len() - self.recovering.len(), total)
     }
 
-    /// The core's budget of bytes; the frames that the shard reads are reserved in it too.
+    /// The core's memory budget. The shard also reserves incoming frames from it.
     pub fn budget(&mut self) -> &mut ByteBudget {
         &mut self.budget
     }
 
-    /// Takes `bytes` of the budget, at the expense of the tail cache and of what was read ahead where need be.
+    /// Reserves `bytes` of the budget, evicting tail cache and readahead entries if necessary.
     ///
     /// # Errors
-    /// [`Rejection::Overloaded`] if they do not fit now.
+    /// [`Rejection::Overloaded`] if the bytes still do not fit.
     pub fn reserve(&mut self, bytes: usize) -> Result<(), Rejection> {
         self.evict_for(bytes);
         self.budget.reserve(bytes)
@@ -451,7 +453,7 @@ impl CoreState {
 
     fn evict_for(&mut self, bytes: usize) {
         while self.budget.used_bytes().saturating_add(bytes) > self.budget.limit_bytes() {
-            if !self.forget_oldest_tail() && !self.forget_oldest_ahead() {
+            if !self.evict_oldest_cached() && !self.evict_oldest_readahead() {
                 break;
             }
         }
@@ -467,20 +469,20 @@ impl CoreState {
         self.producer_budget.bytes()
     }
 
-    /// What was counted so far.
+    /// The core's counters.
     pub fn counters(&self) -> &Counters {
         &self.counters
     }
 
-    /// The replicas of this core, in order, for metrics and descriptions.
+    /// The replicas on this core in partition order, for metrics and describe requests.
     pub fn replicas(&self) -> impl Iterator<Item = &Replica> {
         self.replicas.values()
     }
 
-    fn reply(&mut self, id: RequestId, answer: Answer, effects: &mut Effects) {
-        if let Err(rejection) = &answer {
-            self.counters.reject(*rejection);
+    fn reply(&mut self, id: RequestId, response: RequestResult, effects: &mut Effects) {
+        if let Err(rejection) = &response {
+            self.counters.record_rejection(*rejection);
         }
-        effects.push(Effect::Reply { id, answer });
+        effects.push(Effect::Reply { id, response });
     }
 }

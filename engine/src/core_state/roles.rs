@@ -1,160 +1,165 @@
-//! What the metadata asks of a replica, and how it becomes that.
+//! Reconciles each replica's role with the metadata.
 //!
-//! The image is looked at again whenever it, or the log, may have got further: no record has to be met at the
-//! right moment.
+//! Reconciliation is level-triggered. It reads the image again whenever the image or the log may
+//! have changed, so it does not depend on the timing of any record.
 
 use super::CoreState;
 use crate::effect::Effects;
-use crate::identity::{LeaderEpoch, LogId, PartitionId};
+use crate::ids::{LeaderEpoch, LogId, PartitionId};
 use crate::log::LogPhase;
-use crate::metadata::Office;
+use crate::metadata::Leadership;
 use crate::rejection::Rejection;
-use crate::replica::{Record, queue};
-use crate::replication::rules::{Rule, holds};
+use crate::replica::{MetadataEpochs, queue};
+use crate::replication::mutations::{Rule, holds};
 use crate::time::Now;
 
-/// What the metadata asks of a replica.
+/// The role that the metadata assigns to a replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Duty {
-    /// To promise an election's epoch.
+enum TargetRole {
+    /// Promise the epoch of an ongoing election.
     Promise(LeaderEpoch),
-    /// To lead.
+    /// Lead the epoch.
     Lead {
         epoch: LeaderEpoch,
-        /// No other replica has to promise or hold anything.
+        /// No other replica has to promise the epoch or store records.
         is_only_voter: bool,
-        /// No other replica is there at all, and nobody waits to hear of this one.
-        is_alone: bool,
+        /// No other replica exists, and the controller expects no report.
+        is_unreplicated: bool,
     },
-    /// To follow whoever leads, or will lead.
+    /// Follow the current or future leader.
     Follow(LeaderEpoch),
 }
 
 impl CoreState {
-    /// What the metadata says of the partition's epochs.
-    pub(super) fn epochs_on_record(&self, id: PartitionId) -> Option<Record> {
+    /// The partition's epochs according to the metadata.
+    pub(super) fn metadata_epochs(&self, id: PartitionId) -> Option<MetadataEpochs> {
         let partition = self.image.partition(id)?;
-        Some(Record {
+        Some(MetadataEpochs {
             epoch: partition.leader_epoch,
             loss_epoch: partition.loss_epoch,
         })
     }
 
-    fn duty(&self, id: PartitionId, log_id: LogId) -> Option<Duty> {
+    fn target_role(&self, id: PartitionId, log_id: LogId) -> Option<TargetRole> {
         let partition = self.image.partition(id)?;
-        let own = partition.replica_of(log_id)?;
+        let assigned = partition.replica_of(log_id)?;
         let epoch = partition.leader_epoch;
-        let is_only_voter = partition.is_alone_on(self.settings.broker);
-        let is_own_process = |process| process == self.settings.process || !holds(Rule::OfficeOnce);
-        Some(match partition.office {
-            Office::Vacant if own.votes.any() || !holds(Rule::AnswerOfLogId) => {
-                Duty::Promise(epoch)
+        let is_only_voter = partition.has_sole_voter_on(self.settings.broker);
+        let is_own_incarnation =
+            |incarnation| incarnation == self.settings.incarnation || !holds(Rule::LeadershipOnce);
+        Some(match partition.leadership {
+            Leadership::Vacant if assigned.votes.any() || !holds(Rule::ResponseOfLogId) => {
+                TargetRole::Promise(epoch)
             }
-            Office::Held {
+            Leadership::Held {
                 log_id: leader,
-                process,
-            } if leader == log_id && (is_only_voter || is_own_process(process)) => {
-                let mut others = partition.replicas.iter().filter(|other| !other.struck);
+                incarnation,
+            } if leader == log_id && (is_only_voter || is_own_incarnation(incarnation)) => {
+                let mut others = partition.replicas.iter().filter(|other| !other.marked_lost);
                 let has_others = others.any(|other| other.log_id != log_id);
-                Duty::Lead {
+                TargetRole::Lead {
                     epoch,
                     is_only_voter,
-                    is_alone: is_only_voter && !has_others && !self.is_appointed(id, epoch),
+                    is_unreplicated: is_only_voter && !has_others && !self.was_elected(id, epoch),
                 }
             }
-            _ => Duty::Follow(epoch),
+            _ => TargetRole::Follow(epoch),
         })
     }
 
-    /// Whether an election gave the replica here that epoch. Only then does the control plane wait for its
-    /// entry: a new partition, and one whose only voter has started again, have their leader by themselves.
-    fn is_appointed(&self, id: PartitionId, epoch: LeaderEpoch) -> bool {
-        let appointed = match (self.replicas.get(&id), self.reopenings.get(&id)) {
-            (Some(replica), _) => replica.appointed,
-            (None, Some(reopening)) => reopening.offices.appointed,
+    /// Whether `epoch` was assigned by an election. Only then does the controller wait for the
+    /// epoch entry to commit. A new partition, or one whose sole voter restarted, gets its leader
+    /// without an election.
+    fn was_elected(&self, id: PartitionId, epoch: LeaderEpoch) -> bool {
+        let elected_epoch = match (self.replicas.get(&id), self.reopens.get(&id)) {
+            (Some(replica), _) => replica.elected_epoch,
+            (None, Some(reopen)) => reopen.leadership_epochs.elected,
             (None, None) => None,
         };
-        appointed == Some(epoch)
+        elected_epoch == Some(epoch)
     }
 
-    /// These partitions have got a leader by an election.
-    pub(super) fn on_leaders(&mut self, partitions: &[PartitionId]) {
+    /// Handles completed elections for these partitions.
+    pub(super) fn on_leaders_assigned(&mut self, partitions: &[PartitionId]) {
         for id in partitions {
-            let known = self.image.partition(*id);
-            let Some(epoch) = known.map(|known| known.leader_epoch) else {
+            let metadata = self.image.partition(*id);
+            let Some(epoch) = metadata.map(|metadata| metadata.leader_epoch) else {
                 continue;
             };
             if let Some(replica) = self.replicas.get_mut(id) {
-                replica.appointed = Some(epoch);
-            } else if let Some(reopening) = self.reopenings.get_mut(id) {
-                reopening.offices.appointed = Some(epoch);
+                replica.elected_epoch = Some(epoch);
+            } else if let Some(reopen) = self.reopens.get_mut(id) {
+                reopen.leadership_epochs.elected = Some(epoch);
             }
         }
-        self.reopen_roles(partitions);
+        self.invalidate_roles(partitions);
     }
 
-    /// The metadata knows that the entries of these partitions' epochs are committed.
+    /// Handles the metadata record that marks these partitions' epoch entries as committed.
     pub(super) fn on_established(&mut self, partitions: &[PartitionId]) {
         for id in partitions {
-            let known = self.image.partition(*id);
+            let metadata = self.image.partition(*id);
             let replica = self.replicas.get_mut(id);
-            let leading = replica.and_then(|replica| replica.leading_mut());
-            if let (Some(known), Some(leading)) = (known, leading)
-                && leading.epoch == known.leader_epoch
+            let leader = replica.and_then(|replica| replica.leader_state_mut());
+            if let (Some(metadata), Some(leader)) = (metadata, leader)
+                && leader.epoch == metadata.leader_epoch
             {
-                leading.is_established = true;
+                leader.is_established = true;
             }
         }
-        self.reopen_roles(partitions);
+        self.invalidate_roles(partitions);
     }
 
-    /// Whether the replica here is the only one on record, and leads.
-    pub(super) fn leads_alone(&self, id: PartitionId, log_id: LogId) -> bool {
+    /// Whether the local replica is the leader and the only replica in the metadata.
+    pub(super) fn is_unreplicated_leader(&self, id: PartitionId, log_id: LogId) -> bool {
         matches!(
-            self.duty(id, log_id),
-            Some(Duty::Lead { is_alone: true, .. })
+            self.target_role(id, log_id),
+            Some(TargetRole::Lead {
+                is_unreplicated: true,
+                ..
+            })
         )
     }
 
-    /// The metadata has changed what it says of these partitions.
-    pub(super) fn reopen_roles(&mut self, partitions: &[PartitionId]) {
+    /// Schedules role reconciliation after these partitions' metadata changed.
+    pub(super) fn invalidate_roles(&mut self, partitions: &[PartitionId]) {
         for partition in partitions {
             if let Some(replica) = self.replicas.get_mut(partition) {
-                replica.is_role_open = true;
-                self.stirred.insert(*partition);
+                replica.is_role_stale = true;
+                self.dirty.insert(*partition);
             }
         }
     }
 
-    /// Makes a replica what the metadata asks, as far as its log lets it.
-    pub(super) fn settle_role(&mut self, id: PartitionId, now: Now, effects: &mut Effects) {
+    /// Moves a replica to its target role, as far as the state of its log allows.
+    pub(super) fn reconcile_role(&mut self, id: PartitionId, now: Now, effects: &mut Effects) {
         let Some(replica) = self.replicas.get(&id) else {
             return;
         };
-        if !replica.is_role_open || replica.log.phase() == LogPhase::Recovering {
+        if !replica.is_role_stale || replica.log.phase() == LogPhase::Recovering {
             return;
         }
-        let is_done = match self.duty(id, replica.log.log_id()) {
+        let is_done = match self.target_role(id, replica.log.log_id()) {
             None => true,
-            Some(Duty::Promise(epoch)) => {
-                if holds(Rule::BoundLeader) {
-                    self.leave_office(id, now, effects);
+            Some(TargetRole::Promise(epoch)) => {
+                if holds(Rule::FencedLeader) {
+                    self.step_down(id, now, effects);
                 }
                 self.begin_promise(id, epoch);
                 true
             }
-            Some(Duty::Lead {
+            Some(TargetRole::Lead {
                 epoch,
                 is_only_voter,
-                is_alone,
-            }) => self.lead(id, epoch, (is_only_voter, is_alone), now, effects),
-            Some(Duty::Follow(epoch)) => {
-                self.follow_record(id, epoch, now, effects);
+                is_unreplicated,
+            }) => self.try_become_leader(id, epoch, (is_only_voter, is_unreplicated), now, effects),
+            Some(TargetRole::Follow(epoch)) => {
+                self.become_follower(id, epoch, now, effects);
                 true
             }
         };
         if let Some(replica) = self.replicas.get_mut(&id) {
-            replica.is_role_open = !is_done;
+            replica.is_role_stale = !is_done;
         }
     }
 
@@ -164,7 +169,7 @@ impl CoreState {
         }
     }
 
-    fn follow_record(
+    fn become_follower(
         &mut self,
         id: PartitionId,
         epoch: LeaderEpoch,
@@ -174,26 +179,29 @@ impl CoreState {
         let Some(replica) = self.replicas.get_mut(&id) else {
             return;
         };
-        if replica.promising().is_some_and(|own| own <= epoch) {
+        if replica
+            .election_epoch()
+            .is_some_and(|promised| promised <= epoch)
+        {
             replica.end_promise();
         }
-        replica.leave_older(epoch);
-        if replica.epoch() < epoch || replica.is_alone() {
-            self.leave_office(id, now, effects);
+        replica.drop_stale_appends(epoch);
+        if replica.epoch() < epoch || replica.is_unreplicated() {
+            self.step_down(id, now, effects);
         }
     }
 
-    /// Whether it leads now.
-    fn lead(
+    /// Returns `false` if the replica cannot lead yet.
+    fn try_become_leader(
         &mut self,
         id: PartitionId,
         epoch: LeaderEpoch,
-        (is_only_voter, is_alone): (bool, bool),
+        (is_only_voter, is_unreplicated): (bool, bool),
         now: Now,
         effects: &mut Effects,
     ) -> bool {
         let is_established =
-            epoch == LeaderEpoch::ZERO || (is_only_voter && !self.is_appointed(id, epoch));
+            epoch == LeaderEpoch::ZERO || (is_only_voter && !self.was_elected(id, epoch));
         let Some(partition) = self.image.partition(id) else {
             return true;
         };
@@ -202,41 +210,44 @@ impl CoreState {
         };
         let end = replica.log.end();
         let log_id = replica.log.log_id();
-        if let Some(leading) = replica.leading_mut().filter(|own| own.epoch == epoch) {
-            leading.follow_record(log_id, partition, end);
+        if let Some(leader) = replica
+            .leader_state_mut()
+            .filter(|state| state.epoch == epoch)
+        {
+            leader.sync_followers(log_id, partition, end);
             return true;
         }
-        if is_alone {
-            replica.lead_alone(epoch);
-            self.on_open(id, now, effects);
+        if is_unreplicated {
+            replica.become_unreplicated_leader(epoch);
+            self.load_coordinator_if_leader(id, now, effects);
             return true;
         }
         let mut disk = queue(&mut self.operations, effects);
-        if !replica.may_take_office(epoch, is_only_voter, &mut disk) {
+        if !replica.prepare_leadership(epoch, is_only_voter, &mut disk) {
             return false;
         }
-        replica.take_office(epoch, partition, now.monotonic, &mut disk);
-        if let Some(leading) = replica.leading_mut() {
-            leading.is_established = is_established;
+        replica.become_leader(epoch, partition, now.monotonic, &mut disk);
+        if let Some(leader) = replica.leader_state_mut() {
+            leader.is_established = is_established;
         }
-        self.counters.offices_taken += 1;
+        self.counters.leaderships_acquired += 1;
         true
     }
 
-    /// It leads no more: whoever waits on it asks another.
-    pub(super) fn leave_office(&mut self, id: PartitionId, now: Now, effects: &mut Effects) {
+    /// Gives up leadership and fails pending requests, so that clients retry on the new leader.
+    pub(super) fn step_down(&mut self, id: PartitionId, now: Now, effects: &mut Effects) {
         let Some(replica) = self.replicas.get_mut(&id) else {
             return;
         };
-        if replica.following().is_some() {
+        if replica.follower_state().is_some() {
             return;
         }
-        replica.leave_office();
-        self.counters.offices_left += 1;
+        replica.step_down();
+        self.counters.leaderships_lost += 1;
         if holds(Rule::OwnBatch) {
-            self.refuse_waiting(id, Rejection::NotLeader, now, effects);
+            self.reject_pending(id, Rejection::NotLeader, now, effects);
         }
-        self.dismiss_coordinator(id, effects);
+        self.unload_coordinator(id, effects);
         self.release_fetches(id, now, effects);
     }
 }

@@ -1,4 +1,4 @@
-//! Syncs and heartbeats: how a generation gets its assignment, and how members stay in it.
+//! Handles SyncGroup, Heartbeat and LeaveGroup requests.
 
 use alloc::collections::BTreeMap;
 use alloc::string::String;
@@ -7,147 +7,148 @@ use alloc::vec::Vec;
 
 use bytes::Bytes;
 
-use super::outstanding::{Change, Turn};
+use super::pending::{Change, Context};
 use super::rebalance::Phase;
 use super::state::Group;
-use crate::identity::Generation;
+use crate::ids::Generation;
 use crate::limits::MEMBER_BLOB_BYTES_MAX;
 use crate::rejection::Rejection;
 use crate::request::{GroupResponse, LeavingMember, MemberFence, RequestId, Sync};
 
 impl Group {
-    /// Handles a sync.
-    pub(super) fn sync(&mut self, id: RequestId, sync: Sync, turn: &mut Turn<'_>) {
-        if let Err(rejection) = self.admit_sync(&sync) {
-            return turn.reject(id, rejection);
+    /// Handles a SyncGroup request.
+    pub(super) fn sync(&mut self, id: RequestId, sync: Sync, ctx: &mut Context<'_>) {
+        if let Err(rejection) = self.validate_sync(&sync) {
+            return ctx.reject(id, rejection);
         }
         let member_id = sync.fence.member_id;
-        self.renew_session(&member_id, turn.now.monotonic);
+        self.renew_session(&member_id, ctx.now.monotonic);
         match self.phase {
-            Phase::Empty => turn.reject(id, Rejection::UnknownMember),
-            Phase::PreparingRebalance { .. } => turn.reject(id, Rejection::RebalanceInProgress),
+            Phase::Empty => ctx.reject(id, Rejection::UnknownMember),
+            Phase::PreparingRebalance { .. } => ctx.reject(id, Rejection::RebalanceInProgress),
             Phase::Stable => {
                 self.members
                     .entry(member_id.clone())
                     .and_modify(|member| member.synced = true);
-                self.answer_sync(id, &member_id, turn);
+                self.respond_to_sync(id, &member_id, ctx);
             }
             Phase::CompletingRebalance => {
-                self.wait_for_assignment(id, &member_id, turn);
-                if self.leader.as_ref() == Some(&member_id) && !self.assigning {
-                    self.assign(sync.assignments, turn);
+                self.wait_for_assignment(id, &member_id, ctx);
+                if self.leader.as_ref() == Some(&member_id) && !self.assignment_in_flight {
+                    self.assign(sync.assignments, ctx);
                 }
             }
         }
     }
 
-    fn admit_sync(&self, sync: &Sync) -> Result<(), Rejection> {
+    fn validate_sync(&self, sync: &Sync) -> Result<(), Rejection> {
         self.check_fence(&sync.fence)?;
-        let other_type = sync
+        let type_mismatch = sync
             .protocol_type
             .as_ref()
-            .is_some_and(|given| *given != self.protocol_type);
-        let other_protocol = sync
+            .is_some_and(|requested| *requested != self.protocol_type);
+        let protocol_mismatch = sync
             .protocol
             .as_ref()
-            .is_some_and(|given| *given != self.protocol);
-        if other_type || other_protocol {
+            .is_some_and(|requested| *requested != self.protocol);
+        if type_mismatch || protocol_mismatch {
             return Err(Rejection::InconsistentGroupProtocol);
         }
-        let blobs = sync
+        let sizes = sync
             .assignments
             .iter()
             .map(|(_, assignment)| assignment.len());
-        if blobs.max().unwrap_or(0) > MEMBER_BLOB_BYTES_MAX {
+        if sizes.max().unwrap_or(0) > MEMBER_BLOB_BYTES_MAX {
             return Err(Rejection::RecordListTooLarge);
         }
         Ok(())
     }
 
-    fn wait_for_assignment(&mut self, id: RequestId, member_id: &str, turn: &mut Turn<'_>) {
-        let before = self.change_member(member_id, |member| member.sync_waiting.replace(id));
-        if let Some(before) = before.flatten() {
-            turn.reject(before, Rejection::RebalanceInProgress);
+    fn wait_for_assignment(&mut self, id: RequestId, member_id: &str, ctx: &mut Context<'_>) {
+        let previous = self.update_member(member_id, |member| member.pending_sync.replace(id));
+        if let Some(previous) = previous.flatten() {
+            ctx.reject(previous, Rejection::RebalanceInProgress);
         }
-        turn.outstanding.park(id, &self.id);
+        ctx.outstanding.park(id, &self.id);
     }
 
-    /// The leader has assigned: on record first, then to everybody who waits.
-    fn assign(&mut self, assignments: Vec<(String, Bytes)>, turn: &mut Turn<'_>) {
-        if self.returning {
-            // A static id is changing hands, which begins a rebalance in a moment.
-            return self.refuse_syncs(Rejection::RebalanceInProgress, turn);
+    /// Appends the leader's assignment to the log. Waiting members receive it after the append is
+    /// committed.
+    fn assign(&mut self, assignments: Vec<(String, Bytes)>, ctx: &mut Context<'_>) {
+        if self.replacement_in_flight {
+            // A static member is being replaced, which is about to start a rebalance.
+            return self.reject_syncs(Rejection::RebalanceInProgress, ctx);
         }
-        let mut image = self.image();
+        let mut recorded = self.to_recorded();
         let mut assignments: BTreeMap<String, Bytes> = assignments.into_iter().collect();
         assignments.retain(|member_id, _| self.members.contains_key(member_id));
-        for member in &mut image.members {
-            let assigned = assignments.get(&member.member_id);
-            member.assignment = assigned.cloned().unwrap_or_default();
+        for member in &mut recorded.members {
+            let assignment = assignments.get(&member.member_id);
+            member.assignment = assignment.cloned().unwrap_or_default();
         }
-        let more: usize = assignments.values().map(Bytes::len).sum();
-        if turn.bytes_elsewhere + self.bytes + 2 * more > turn.settings.bytes_max {
-            return self.refuse_syncs(Rejection::CoordinatorUnavailable, turn);
+        let added_bytes: usize = assignments.values().map(Bytes::len).sum();
+        if ctx.other_bytes + self.bytes + 2 * added_bytes > ctx.settings.bytes_max {
+            return self.reject_syncs(Rejection::CoordinatorUnavailable, ctx);
         }
-        let value = image.encode();
+        let value = recorded.encode();
         let record = self.record(value.clone());
         let change = Change::Assignment {
             generation: self.generation,
             assignments,
         };
-        match self.append(vec![record], Some(value), change, turn) {
-            Ok(_) => self.assigning = true,
-            Err(rejection) => self.refuse_syncs(rejection, turn),
+        match self.append(vec![record], Some(value), change, ctx) {
+            Ok(_) => self.assignment_in_flight = true,
+            Err(rejection) => self.reject_syncs(rejection, ctx),
         }
     }
 
-    /// The log's word on an assignment.
-    pub(super) fn assigned(
+    /// Handles the result of appending an assignment.
+    pub(super) fn complete_assignment(
         &mut self,
         generation: Generation,
         assignments: BTreeMap<String, Bytes>,
         result: Result<(), Rejection>,
-        turn: &mut Turn<'_>,
+        ctx: &mut Context<'_>,
     ) {
         if self.phase != Phase::CompletingRebalance || self.generation != generation {
             return;
         }
-        self.assigning = false;
+        self.assignment_in_flight = false;
         if let Err(rejection) = result {
-            return self.refuse_syncs(rejection, turn);
+            return self.reject_syncs(rejection, ctx);
         }
         self.phase = Phase::Stable;
-        self.report_rebalance(None, turn);
+        self.report_rebalance(None, ctx);
         for (member_id, assignment) in assignments {
-            self.change_member(&member_id, |member| member.assignment = assignment);
+            self.update_member(&member_id, |member| member.assignment = assignment);
         }
         for member_id in self.members.keys().cloned().collect::<Vec<_>>() {
-            let waiting = self.change_member(&member_id, |member| member.sync_waiting.take());
+            let waiting = self.update_member(&member_id, |member| member.pending_sync.take());
             if let Some(id) = waiting.flatten() {
                 self.members
                     .entry(member_id.clone())
                     .and_modify(|member| member.synced = true);
-                self.renew_session(&member_id, turn.now.monotonic);
-                self.answer_sync(id, &member_id, turn);
+                self.renew_session(&member_id, ctx.now.monotonic);
+                self.respond_to_sync(id, &member_id, ctx);
             }
         }
     }
 
-    fn answer_sync(&self, id: RequestId, member_id: &str, turn: &mut Turn<'_>) {
+    fn respond_to_sync(&self, id: RequestId, member_id: &str, ctx: &mut Context<'_>) {
         let member = self.members.get(member_id);
         let synced = GroupResponse::Synced {
             assignment: member.map_or_else(Bytes::new, |member| member.assignment.clone()),
             protocol_type: self.protocol_type.clone(),
             protocol: self.protocol.clone(),
         };
-        turn.reply(id, Ok(synced));
+        ctx.reply(id, Ok(synced));
     }
 
-    /// Removes members that have not asked for their assignment in time.
-    pub(super) fn end_sync_phase_if_due(&mut self, turn: &mut Turn<'_>) {
+    /// Removes members that have not sent SyncGroup by the deadline.
+    pub(super) fn end_sync_phase_if_due(&mut self, ctx: &mut Context<'_>) {
         if self
             .sync_deadline
-            .is_none_or(|deadline| turn.now.monotonic < deadline)
+            .is_none_or(|deadline| ctx.now.monotonic < deadline)
         {
             return;
         }
@@ -155,63 +156,63 @@ impl Group {
         let missing: Vec<String> = self
             .members
             .iter()
-            .filter(|(_, member)| !member.synced && member.sync_waiting.is_none())
+            .filter(|(_, member)| !member.synced && member.pending_sync.is_none())
             .map(|(id, _)| id.clone())
             .collect();
         if missing.is_empty() {
             return;
         }
         for member_id in missing {
-            self.remove_member(&member_id, turn);
+            self.remove_member(&member_id, ctx);
         }
-        self.members_changed("a member did not send SyncGroup in time", turn);
+        self.members_changed("a member did not send SyncGroup in time", ctx);
     }
 
     /// Handles a heartbeat.
     pub(super) fn heartbeat(
         &mut self,
         fence: &MemberFence,
-        turn: &Turn<'_>,
+        ctx: &Context<'_>,
     ) -> Result<(), Rejection> {
         self.check_member(&fence.member_id, fence.instance_id.as_deref())?;
         if fence.generation != self.generation {
             return Err(Rejection::IllegalGeneration);
         }
-        self.renew_session(&fence.member_id, turn.now.monotonic);
+        self.renew_session(&fence.member_id, ctx.now.monotonic);
         match self.phase {
             Phase::PreparingRebalance { .. } => Err(Rejection::RebalanceInProgress),
             Phase::Empty | Phase::CompletingRebalance | Phase::Stable => Ok(()),
         }
     }
 
-    /// Handles a leave, member by member.
+    /// Handles a LeaveGroup request. Returns one result per member.
     pub(super) fn leave(
         &mut self,
         leaving: Vec<LeavingMember>,
-        turn: &mut Turn<'_>,
+        ctx: &mut Context<'_>,
     ) -> Vec<Result<(), Rejection>> {
-        let mut left = false;
+        let mut any_left = false;
         let mut results = Vec::with_capacity(leaving.len());
         for member in leaving {
-            let result = self.find_leaving(&member);
+            let result = self.resolve_leaving_member(&member);
             if let Ok(member_id) = &result {
-                self.take_given_id(member_id);
-                left |= self.members.contains_key(member_id);
-                self.remove_member(member_id, turn);
+                self.remove_pending_member(member_id);
+                any_left |= self.members.contains_key(member_id);
+                self.remove_member(member_id, ctx);
             }
             results.push(result.map(drop));
         }
-        if left {
-            self.members_changed("a member left", turn);
+        if any_left {
+            self.members_changed("a member left", ctx);
         } else {
-            self.complete_join_if_all_came(turn);
+            self.try_complete_join(ctx);
         }
         results
     }
 
-    fn find_leaving(&self, leaving: &LeavingMember) -> Result<String, Rejection> {
+    fn resolve_leaving_member(&self, leaving: &LeavingMember) -> Result<String, Rejection> {
         let instance = leaving.instance_id.as_deref();
-        if self.given_ids.contains_key(&leaving.member_id) && instance.is_none() {
+        if self.pending_members.contains_key(&leaving.member_id) && instance.is_none() {
             return Ok(leaving.member_id.clone());
         }
         if let (true, Some(instance)) = (leaving.member_id.is_empty(), instance) {

@@ -1,14 +1,14 @@
-//! Groups as administrators see them.
+//! Builds DescribeGroups and ListGroups responses.
 
 use alloc::string::String;
 use alloc::vec::Vec;
 
 use super::state::Group;
-use crate::identity::Generation;
+use crate::ids::Generation;
 use crate::request::{GroupDescription, GroupListing, GroupState, MemberDescription};
 
-/// The description of a group that is not there.
-pub(super) fn dead() -> GroupDescription {
+/// The description of a group that does not exist.
+pub(super) fn dead_group() -> GroupDescription {
     GroupDescription {
         state: GroupState::Dead,
         generation: Generation::ZERO,
@@ -19,7 +19,7 @@ pub(super) fn dead() -> GroupDescription {
 }
 
 impl Group {
-    /// The group in a listing.
+    /// The group's entry in a ListGroups response.
     pub(super) fn list(&self) -> GroupListing {
         GroupListing {
             group: String::from(&*self.id),
@@ -28,7 +28,7 @@ impl Group {
         }
     }
 
-    /// The group's description. Metadata is that for the chosen protocol.
+    /// Describes the group, with each member's metadata for the chosen protocol.
     pub(super) fn describe(&self) -> GroupDescription {
         let members = self.members.iter().map(|(id, member)| MemberDescription {
             member_id: id.clone(),

@@ -1,25 +1,24 @@
-//! What a coordinator asks its caller to do.
+//! The effects that a coordinator emits.
 
 use alloc::string::String;
 use alloc::vec::Vec;
 
 use bytes::Bytes;
 
-use crate::identity::{Generation, Offset};
+use crate::ids::{Generation, Offset};
 use crate::rejection::Rejection;
 use crate::request::{GroupResponse, RequestId};
 
-/// Names one append of a coordinator. Tokens rise in the order in which the appends must reach
-/// the log.
+/// Identifies one append of a coordinator. Appends must reach the log in increasing token order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct AppendToken(pub u64);
 
 /// A record of the coordinator's own partition of the offsets topic.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct GroupRecord {
-    /// What it is about.
+    /// The encoded key.
     pub key: Bytes,
-    /// What holds from now on; `None` removes.
+    /// The encoded value, or `None` for a tombstone.
     pub value: Option<Bytes>,
 }
 
@@ -30,26 +29,26 @@ impl GroupRecord {
     }
 }
 
-/// What to do.
+/// An action that the caller must perform for a coordinator.
 #[derive(Clone, Debug)]
 pub enum GroupEffect {
-    /// Answer a request; each is answered at most once, and exactly once unless cancelled.
+    /// Respond to a request. Emitted exactly once per request, unless the request is canceled.
     Reply {
-        /// Which.
+        /// The request id.
         id: RequestId,
-        /// With what.
-        answer: Result<GroupResponse, Rejection>,
+        /// The response or error.
+        response: Result<GroupResponse, Rejection>,
     },
-    /// Append these records as one batch (all or nothing) to the coordinator's own partition, in
-    /// the order of the tokens, and report with [`super::Coordinator::appended`].
+    /// Append these records as one atomic batch to the coordinator's partition, in token order, and
+    /// report the result with [`super::Coordinator::complete_append`].
     Append {
-        /// Goes back with the outcome.
+        /// The token to return with the result.
         token: AppendToken,
         /// The batch's records.
         records: Vec<GroupRecord>,
     },
-    /// A snapshot is complete and committed: everything below this offset may go.
-    MoveLogStart(Offset),
+    /// A snapshot is complete and committed, so records below this offset can be deleted.
+    AdvanceLogStart(Offset),
     /// Log the progress of a rebalance.
     Rebalance(RebalanceEvent),
 }
@@ -67,5 +66,5 @@ pub struct RebalanceEvent {
     pub reason: Option<&'static str>,
 }
 
-/// Effects of one call, in the order in which they were decided.
+/// The effects of one call, in the order in which they were emitted.
 pub type GroupEffects = Vec<GroupEffect>;

@@ -1,26 +1,26 @@
-//! What goes with time: sessions, ids that were given and never used, and, much later, the
-//! offsets of groups that have long been empty.
+//! Expires member sessions, unused member ids and the offsets of empty groups.
 //!
-//! Sessions go by the monotonic clock. How long a group has been empty must survive restarts, so
-//! it goes by the wall's clock, read so that a step of it can only delay: stamps never lie before
-//! where the monotonic clock says the wall should be, ages are never taken after it, and nothing
-//! expires in the first while after a start.
+//! Sessions use the monotonic clock. Offset retention must survive restarts, so it uses the wall
+//! clock, in a way that lets a clock step only delay expiry. The wall time is also extrapolated
+//! from startup using the monotonic clock: timestamps take the later of the two values, and ages
+//! are computed from the earlier one. No offset or group expires during a grace period after
+//! startup.
 
 use alloc::string::String;
 use alloc::vec::Vec;
 
-use super::outstanding::{Change, Turn};
+use super::pending::{Change, Context};
 use super::rebalance::Phase;
 use super::record::Key;
 use super::settings::{REMOVALS_PER_APPEND_MAX, RETRY_MS};
 use super::state::Group;
-use crate::identity::PartitionId;
+use crate::ids::PartitionId;
 use crate::time::{Monotonic, Now};
 
-/// Shortest and longest pause between two looks at what may have expired, in milliseconds.
-const LOOK_MS: core::ops::RangeInclusive<u64> = 1_000..=3_600_000;
+/// Minimum and maximum interval between expiry checks, in milliseconds.
+const CHECK_INTERVAL_MS: core::ops::RangeInclusive<u64> = 1_000..=3_600_000;
 
-/// The clock of retention.
+/// The clock for offset retention.
 #[derive(Debug)]
 pub(super) struct ExpiryClock {
     start: Now,
@@ -31,159 +31,163 @@ impl ExpiryClock {
         Self { start }
     }
 
-    /// The wall's time if it had not been stepped since the start.
+    /// The wall time, ignoring clock steps since startup.
     fn unstepped_ms(&self, now: Now) -> u64 {
         let elapsed_ms = now.monotonic.ms_since(self.start.monotonic);
         self.start.wall.0.saturating_add(elapsed_ms)
     }
 
-    /// The time to stamp what happens now.
-    pub(super) fn stamp_ms(&self, now: Now) -> u64 {
+    /// The timestamp for an event that happens at `now`.
+    pub(super) fn timestamp_ms(&self, now: Now) -> u64 {
         now.wall.0.max(self.unstepped_ms(now))
     }
 
-    /// How long ago a stamp was made, at least.
-    fn age_ms(&self, stamp_ms: u64, now: Now) -> u64 {
+    /// A lower bound on the age of a timestamp, in milliseconds.
+    fn age_ms(&self, timestamp_ms: u64, now: Now) -> u64 {
         now.wall
             .0
             .min(self.unstepped_ms(now))
-            .saturating_sub(stamp_ms)
+            .saturating_sub(timestamp_ms)
     }
 
-    /// How much longer ages are not judged, in milliseconds.
-    fn unsettled_ms(&self, turn: &Turn<'_>) -> u64 {
-        let elapsed_ms = turn.now.monotonic.ms_since(self.start.monotonic);
-        turn.settings.first_expiry_ms.saturating_sub(elapsed_ms)
+    /// The remainder of the startup grace period, in milliseconds.
+    fn grace_remaining_ms(&self, ctx: &Context<'_>) -> u64 {
+        let elapsed_ms = ctx.now.monotonic.ms_since(self.start.monotonic);
+        ctx.settings.expiry_grace_ms.saturating_sub(elapsed_ms)
     }
 }
 
 impl Group {
-    /// Serves whatever is due. Runs before anything else is decided about the group, so that no
-    /// decision rests on a timer having been served in time.
-    pub(super) fn wake(&mut self, turn: &mut Turn<'_>) {
-        self.expire_members(turn);
-        self.expire_given_ids(turn);
-        self.end_join_phase_if_due(turn);
-        self.end_sync_phase_if_due(turn);
+    /// Processes all expired deadlines. Runs before any request for the group is handled, so that
+    /// no decision depends on a timer firing on time.
+    pub(super) fn wake(&mut self, ctx: &mut Context<'_>) {
+        self.expire_members(ctx);
+        self.expire_pending_members(ctx);
+        self.end_join_phase_if_due(ctx);
+        self.end_sync_phase_if_due(ctx);
         if self.empty_unrecorded {
-            self.record_empty(turn);
+            self.record_empty(ctx);
         }
-        self.expire_offsets(turn);
-        self.plan_wakes(turn);
+        self.expire_offsets(ctx);
+        self.update_next_wake(ctx);
     }
 
-    /// Removes members whose sessions have ended.
-    fn expire_members(&mut self, turn: &mut Turn<'_>) {
-        let now = turn.now.monotonic;
-        let ended: Vec<String> = self
+    /// Removes members whose sessions have expired.
+    fn expire_members(&mut self, ctx: &mut Context<'_>) {
+        let now = ctx.now.monotonic;
+        let expired: Vec<String> = self
             .members
             .iter()
-            .filter(|(_, member)| !member.is_waiting() && member.session_ends <= now)
+            .filter(|(_, member)| !member.is_waiting() && member.session_deadline <= now)
             .map(|(id, _)| id.clone())
             .collect();
-        if ended.is_empty() {
+        if expired.is_empty() {
             return;
         }
-        for id in &ended {
-            self.remove_member(id, turn);
+        for id in &expired {
+            self.remove_member(id, ctx);
         }
-        self.members_changed("a member's session timed out", turn);
+        self.members_changed("a member's session timed out", ctx);
     }
 
-    /// Removes given member ids that nobody came back with.
-    fn expire_given_ids(&mut self, turn: &mut Turn<'_>) {
-        let now = turn.now.monotonic;
-        let given = self.given_ids.iter();
-        let ended: Vec<String> = given
-            .filter(|(_, ends)| **ends <= now)
+    /// Removes pending members that did not rejoin with their assigned id in time.
+    fn expire_pending_members(&mut self, ctx: &mut Context<'_>) {
+        let now = ctx.now.monotonic;
+        let pending = self.pending_members.iter();
+        let expired: Vec<String> = pending
+            .filter(|(_, deadline)| **deadline <= now)
             .map(|(id, _)| id.clone())
             .collect();
-        for id in &ended {
-            self.take_given_id(id);
+        for id in &expired {
+            self.remove_pending_member(id);
         }
-        if !ended.is_empty() {
-            self.complete_join_if_all_came(turn);
+        if !expired.is_empty() {
+            self.try_complete_join(ctx);
         }
     }
 
-    /// Removes offsets of a group that has long been empty, and the group when none are left.
-    fn expire_offsets(&mut self, turn: &mut Turn<'_>) {
+    /// Removes the expired offsets of an empty group, and the group itself when no offsets remain.
+    fn expire_offsets(&mut self, ctx: &mut Context<'_>) {
         if self.phase != Phase::Empty
             || self.is_busy()
-            || !self.given_ids.is_empty()
-            || turn.clock.unsettled_ms(turn) > 0
+            || !self.pending_members.is_empty()
+            || ctx.clock.grace_remaining_ms(ctx) > 0
         {
             return;
         }
-        let due = self.offsets_due(turn);
-        if due.len() == self.offsets.len() {
-            let emptied_long_ago = self.empty_since_ms.is_none_or(|since| {
-                turn.clock.age_ms(since, turn.now) >= turn.settings.empty_group_ms
+        let expired = self.expired_offsets(ctx);
+        if expired.len() == self.offsets.len() {
+            let is_group_expired = self.empty_since_ms.is_none_or(|since| {
+                ctx.clock.age_ms(since, ctx.now) >= ctx.settings.empty_group_retention_ms
             });
-            if emptied_long_ago && (self.is_on_record() || !due.is_empty()) {
-                self.delete(None, turn);
+            if is_group_expired && (self.has_persisted_metadata() || !expired.is_empty()) {
+                self.delete(None, ctx);
             }
-        } else if !due.is_empty() {
-            let records = due
+        } else if !expired.is_empty() {
+            let records = expired
                 .iter()
-                .map(|partition| Key::Offset(String::from(&*self.id), *partition).alone())
+                .map(|partition| Key::Offset(String::from(&*self.id), *partition).without_value())
                 .collect();
             let change = Change::OffsetsRemoved {
                 id: None,
-                partitions: due,
-                answer: Vec::new(),
+                partitions: expired,
+                results: Vec::new(),
             };
-            let _retried_later = self.append(records, None, change, turn);
+            let _retried_later = self.append(records, None, change, ctx);
         }
     }
 
-    /// Offsets whose time is over, at most as many as one append removes unless it is all.
-    fn offsets_due(&self, turn: &Turn<'_>) -> Vec<PartitionId> {
-        let is_due = |commit_time_ms: u64| {
+    /// Returns the expired offsets. Unless all have expired, the result is limited to the number
+    /// that one append may remove.
+    fn expired_offsets(&self, ctx: &Context<'_>) -> Vec<PartitionId> {
+        let is_expired = |commit_time_ms: u64| {
             let last_used_ms = commit_time_ms.max(self.empty_since_ms.unwrap_or(0));
-            turn.clock.age_ms(last_used_ms, turn.now) >= turn.settings.offsets_retention_ms
+            ctx.clock.age_ms(last_used_ms, ctx.now) >= ctx.settings.offsets_retention_ms
         };
-        let mut due: Vec<PartitionId> = self
+        let mut expired: Vec<PartitionId> = self
             .offsets
             .iter()
-            .filter(|(_, stored)| is_due(stored.commit_time_ms))
+            .filter(|(_, stored)| is_expired(stored.commit_time_ms))
             .map(|(partition, _)| *partition)
             .collect();
-        if due.len() < self.offsets.len() {
-            due.truncate(REMOVALS_PER_APPEND_MAX);
+        if expired.len() < self.offsets.len() {
+            expired.truncate(REMOVALS_PER_APPEND_MAX);
         }
-        due
+        expired
     }
 
-    /// How long until something of an empty group may expire, in milliseconds.
-    fn next_expiry_ms(&self, turn: &Turn<'_>) -> u64 {
+    /// The delay until the next expiry check of an empty group, in milliseconds.
+    fn next_expiry_ms(&self, ctx: &Context<'_>) -> u64 {
         let since = self.empty_since_ms.unwrap_or(0);
         let oldest = self
             .offsets
             .values()
             .map(|stored| stored.commit_time_ms)
             .min();
-        let (stamp, keep_ms) = match oldest {
-            Some(commit) => (commit.max(since), turn.settings.offsets_retention_ms),
-            None => (since, turn.settings.empty_group_ms),
+        let (timestamp_ms, retention_ms) = match oldest {
+            Some(commit) => (commit.max(since), ctx.settings.offsets_retention_ms),
+            None => (since, ctx.settings.empty_group_retention_ms),
         };
-        let rest = keep_ms.saturating_sub(turn.clock.age_ms(stamp, turn.now));
-        let unsettled = turn.clock.unsettled_ms(turn);
-        rest.max(unsettled).clamp(*LOOK_MS.start(), *LOOK_MS.end())
+        let remaining_ms = retention_ms.saturating_sub(ctx.clock.age_ms(timestamp_ms, ctx.now));
+        let grace_ms = ctx.clock.grace_remaining_ms(ctx);
+        remaining_ms
+            .max(grace_ms)
+            .clamp(*CHECK_INTERVAL_MS.start(), *CHECK_INTERVAL_MS.end())
     }
 
-    /// Works out anew when the group must be looked at next.
-    pub(super) fn plan_wakes(&mut self, turn: &Turn<'_>) {
-        let now = turn.now.monotonic;
+    /// Recomputes the group's next timer deadline.
+    pub(super) fn update_next_wake(&mut self, ctx: &Context<'_>) {
+        let now = ctx.now.monotonic;
         let sessions = self
             .members
             .values()
             .filter(|member| !member.is_waiting())
-            .map(|member| member.session_ends);
-        let mut next: Option<Monotonic> = sessions.chain(self.given_ids.values().copied()).min();
+            .map(|member| member.session_deadline);
+        let mut next: Option<Monotonic> =
+            sessions.chain(self.pending_members.values().copied()).min();
         let mut consider = |at: Monotonic| next = Some(next.map_or(at, |next| next.min(at)));
         match self.phase {
-            Phase::Empty => consider(now.plus_ms(self.next_expiry_ms(turn))),
+            Phase::Empty => consider(now.plus_ms(self.next_expiry_ms(ctx))),
             Phase::PreparingRebalance { deadline, .. } => consider(deadline),
             Phase::CompletingRebalance | Phase::Stable => {}
         }
@@ -193,6 +197,6 @@ impl Group {
         if self.empty_unrecorded {
             consider(now.plus_ms(RETRY_MS));
         }
-        self.wanted_wake = next;
+        self.requested_wake = next;
     }
 }

@@ -1,11 +1,11 @@
-//! Joins: how a member comes into its group, stays in it, and comes back.
+//! Handles JoinGroup requests from new, rejoining and static members.
 
 use alloc::string::String;
 use alloc::vec;
 use alloc::vec::Vec;
 
 use super::Settings;
-use super::outstanding::{Change, Turn};
+use super::pending::{Change, Context};
 use super::rebalance::Phase;
 use super::record::RecordedGroup;
 use super::settings::{NAME_BYTES_MAX, PROTOCOLS_MAX};
@@ -14,8 +14,8 @@ use crate::limits::MEMBER_BLOB_BYTES_MAX;
 use crate::rejection::Rejection;
 use crate::request::{GroupResponse, Join, RequestId};
 
-/// Refuses a join that is out of bounds in itself.
-pub(super) fn check_join(join: &Join, settings: &Settings) -> Result<(), Rejection> {
+/// Validates the fields of a join request, independently of the group's state.
+pub(super) fn validate_join(join: &Join, settings: &Settings) -> Result<(), Rejection> {
     if !settings
         .session_timeout_ms
         .contains(&join.session_timeout_ms)
@@ -32,47 +32,47 @@ pub(super) fn check_join(join: &Join, settings: &Settings) -> Result<(), Rejecti
         .chain(join.protocols.iter().map(|(name, _)| name))
         .any(|name| name.len() > NAME_BYTES_MAX);
     let needs_id = join.member_id.is_empty() && join.new_member_id.is_empty();
-    let no_instance = join.instance_id.as_ref().is_some_and(String::is_empty);
-    if too_long || needs_id || no_instance || join.protocols.len() > PROTOCOLS_MAX {
+    let empty_instance_id = join.instance_id.as_ref().is_some_and(String::is_empty);
+    if too_long || needs_id || empty_instance_id || join.protocols.len() > PROTOCOLS_MAX {
         return Err(Rejection::InvalidRequest);
     }
-    let blobs = join.protocols.iter().map(|(_, metadata)| metadata.len());
-    if blobs.max().unwrap_or(0) > MEMBER_BLOB_BYTES_MAX {
+    let sizes = join.protocols.iter().map(|(_, metadata)| metadata.len());
+    if sizes.max().unwrap_or(0) > MEMBER_BLOB_BYTES_MAX {
         return Err(Rejection::RecordListTooLarge);
     }
     Ok(())
 }
 
 impl Group {
-    /// Handles a join.
-    pub(super) fn join(&mut self, id: RequestId, join: Join, turn: &mut Turn<'_>) {
-        match self.admit_join(&join, turn) {
-            Err(rejection) => turn.reject(id, rejection),
-            Ok(()) if join.member_id.is_empty() => self.join_without_id(id, join, turn),
-            Ok(()) if self.given_ids.contains_key(&join.member_id) => {
-                self.take_given_id(&join.member_id);
+    /// Handles a JoinGroup request.
+    pub(super) fn join(&mut self, id: RequestId, join: Join, ctx: &mut Context<'_>) {
+        match self.admit_join(&join, ctx) {
+            Err(rejection) => ctx.reject(id, rejection),
+            Ok(()) if join.member_id.is_empty() => self.join_without_id(id, join, ctx),
+            Ok(()) if self.pending_members.contains_key(&join.member_id) => {
+                self.remove_pending_member(&join.member_id);
                 let member_id = join.member_id.clone();
-                self.join_as_new(id, member_id, join, turn);
+                self.join_as_new(id, member_id, join, ctx);
             }
-            Ok(()) => self.join_again(id, join, turn),
+            Ok(()) => self.rejoin(id, join, ctx),
         }
     }
 
-    /// Whether the join may go on: an acceptable member, a protocol shared with the others, and
-    /// room.
-    fn admit_join(&self, join: &Join, turn: &Turn<'_>) -> Result<(), Rejection> {
+    /// Checks that the member is valid, shares a protocol with the other members, and fits within
+    /// the size limits.
+    fn admit_join(&self, join: &Join, ctx: &Context<'_>) -> Result<(), Rejection> {
         if self.deleting {
             return Err(Rejection::CoordinatorUnavailable);
         }
         let instance = join.instance_id.as_deref();
-        let is_given = self.given_ids.contains_key(&join.member_id);
-        if is_given && instance.is_some() {
+        let is_pending = self.pending_members.contains_key(&join.member_id);
+        if is_pending && instance.is_some() {
             return Err(Rejection::InvalidRequest);
         }
         let holder = instance.and_then(|instance| self.instances.get(instance));
         let replaced = match holder {
             Some(holder) if join.member_id.is_empty() => Some(holder.as_str()),
-            _ if join.member_id.is_empty() || is_given => None,
+            _ if join.member_id.is_empty() || is_pending => None,
             _ => {
                 self.check_member(&join.member_id, instance)?;
                 Some(join.member_id.as_str())
@@ -81,47 +81,51 @@ impl Group {
         if !self.shares_protocol(join, replaced) {
             return Err(Rejection::InconsistentGroupProtocol);
         }
-        let is_new = replaced.is_none() && !is_given;
-        if is_new && self.members.len() + self.given_ids.len() >= turn.settings.members_max {
+        let is_new = replaced.is_none() && !is_pending;
+        if is_new && self.members.len() + self.pending_members.len() >= ctx.settings.members_max {
             return Err(Rejection::GroupFull);
         }
-        let more = Member::new(join.clone(), turn.now.monotonic).bytes(&join.new_member_id);
-        let before = replaced.and_then(|id| Some(self.members.get(id)?.bytes(id)));
-        let more = more.saturating_sub(before.unwrap_or(0));
-        // Whoever is in the group may stay, also where the assignments have made it large.
-        if more == 0 {
+        let added_bytes = Member::new(join.clone(), ctx.now.monotonic).bytes(&join.new_member_id);
+        let previous_bytes = replaced.and_then(|id| Some(self.members.get(id)?.bytes(id)));
+        let added_bytes = added_bytes.saturating_sub(previous_bytes.unwrap_or(0));
+        // An existing member may rejoin even if assignments have pushed the group over its size
+        // limit.
+        if added_bytes == 0 {
             return Ok(());
         }
-        if self.members_bytes + self.returns_bytes + more > turn.settings.group_members_bytes_max {
+        if self.members_bytes + self.replacement_bytes + added_bytes
+            > ctx.settings.group_members_bytes_max
+        {
             return Err(Rejection::GroupFull);
         }
-        if turn.bytes_elsewhere + self.bytes + more > turn.settings.bytes_max {
+        if ctx.other_bytes + self.bytes + added_bytes > ctx.settings.bytes_max {
             return Err(Rejection::Overloaded);
         }
         Ok(())
     }
 
-    /// Whether the others offer one of the protocols, all of them.
+    /// Whether at least one protocol of the request is supported by all other members.
     fn shares_protocol(&self, join: &Join, replaced: Option<&str>) -> bool {
         let replaced = replaced.and_then(|id| self.members.get(id));
         let others = self.members.len() - usize::from(replaced.is_some());
-        let offered_by_others = |name: &str| {
-            let offers = self.offers.get(name).copied().unwrap_or(0);
-            let own = replaced.is_some_and(|member| member.offers(name));
-            offers - usize::from(own) == others
+        let supported_by_others = |name: &str| {
+            let count = self.protocol_counts.get(name).copied().unwrap_or(0);
+            let counts_replaced = replaced.is_some_and(|member| member.supports(name));
+            count - usize::from(counts_replaced) == others
         };
-        let mut offered = join.protocols.iter().map(|(name, _)| name.as_str());
-        others == 0 || (join.protocol_type == self.protocol_type && offered.any(offered_by_others))
+        let mut names = join.protocols.iter().map(|(name, _)| name.as_str());
+        others == 0 || (join.protocol_type == self.protocol_type && names.any(supported_by_others))
     }
 
-    /// Whether a member, or one that was when the log last heard of the group, has the static id.
-    fn is_return(&self, join: &Join) -> bool {
+    /// Whether the request's instance id belongs to a current member or to a member in the group's
+    /// last committed record.
+    fn is_static_replacement(&self, join: &Join) -> bool {
         let Some(instance) = &join.instance_id else {
             return false;
         };
         let recorded = || {
-            let image = self.recorded_image()?;
-            let mut members = image.members.iter();
+            let group = self.recorded_group()?;
+            let mut members = group.members.iter();
             members
                 .find(|member| member.instance_id == join.instance_id)
                 .map(drop)
@@ -129,189 +133,192 @@ impl Group {
         self.instances.contains_key(instance) || recorded().is_some()
     }
 
-    fn join_without_id(&mut self, id: RequestId, join: Join, turn: &mut Turn<'_>) {
+    fn join_without_id(&mut self, id: RequestId, join: Join, ctx: &mut Context<'_>) {
         let member_id = join.new_member_id.clone();
-        // The same request again, whose first answer was that the coordinator is about to move.
+        // This is a retry of a request that failed because the coordinator was about to move.
         if self.members.contains_key(&member_id) {
             let join = Join { member_id, ..join };
-            return self.join_again(id, join, turn);
+            return self.rejoin(id, join, ctx);
         }
-        if self.is_return(&join) {
-            return self.join_as_returned(id, join, turn);
+        if self.is_static_replacement(&join) {
+            return self.join_as_replacement(id, join, ctx);
         }
-        if self.given_ids.contains_key(&member_id) {
-            return turn.reply(id, Ok(GroupResponse::MemberIdRequired(member_id)));
+        if self.pending_members.contains_key(&member_id) {
+            return ctx.reply(id, Ok(GroupResponse::MemberIdRequired(member_id)));
         }
         if join.member_id_required && join.instance_id.is_none() {
             let timeout_ms = u64::from(join.session_timeout_ms);
-            let ends = turn.now.monotonic.plus_ms(timeout_ms);
-            self.give_id(member_id.clone(), ends);
-            return turn.reply(id, Ok(GroupResponse::MemberIdRequired(member_id)));
+            let deadline = ctx.now.monotonic.plus_ms(timeout_ms);
+            self.add_pending_member(member_id.clone(), deadline);
+            return ctx.reply(id, Ok(GroupResponse::MemberIdRequired(member_id)));
         }
-        self.join_as_new(id, member_id, join, turn);
+        self.join_as_new(id, member_id, join, ctx);
     }
 
-    fn join_as_new(&mut self, id: RequestId, member_id: String, join: Join, turn: &mut Turn<'_>) {
+    fn join_as_new(&mut self, id: RequestId, member_id: String, join: Join, ctx: &mut Context<'_>) {
         if self.members.is_empty() {
             self.protocol_type = join.protocol_type.clone();
         }
-        let ends = turn
+        let deadline = ctx
             .now
             .monotonic
             .plus_ms(u64::from(join.session_timeout_ms));
-        let mut member = Member::new(join, ends);
-        member.join_waiting = Some(id);
-        turn.outstanding.park(id, &self.id);
+        let mut member = Member::new(join, deadline);
+        member.pending_join = Some(id);
+        ctx.outstanding.park(id, &self.id);
         self.put_member(member_id, member);
-        self.rebalance(turn);
+        self.rebalance(ctx);
     }
 
-    /// A member of this group joins again.
-    fn join_again(&mut self, id: RequestId, join: Join, turn: &mut Turn<'_>) {
+    /// Handles a join from an existing member.
+    fn rejoin(&mut self, id: RequestId, join: Join, ctx: &mut Context<'_>) {
         let member_id = join.member_id.clone();
         let unchanged = self
             .members
             .get(&member_id)
             .is_some_and(|member| member.protocols == join.protocols);
-        let knows_already = match self.phase {
+        let can_skip_rebalance = match self.phase {
             Phase::CompletingRebalance => unchanged,
             Phase::Stable => unchanged && self.leader.as_ref() != Some(&member_id),
             Phase::Empty | Phase::PreparingRebalance { .. } => false,
         };
-        self.renew_session(&member_id, turn.now.monotonic);
-        if knows_already {
-            return self.answer_join(id, &member_id, false, turn);
+        self.renew_session(&member_id, ctx.now.monotonic);
+        if can_skip_rebalance {
+            return self.respond_to_join(id, &member_id, false, ctx);
         }
-        self.wait_for_rebalance(id, &member_id, join, turn);
+        self.wait_for_rebalance(id, &member_id, join, ctx);
     }
 
-    /// Takes over what the member offers now, and lets its join wait for the next generation.
+    /// Updates the member's protocols and timeouts, and parks its join until the next generation
+    /// starts.
     fn wait_for_rebalance(
         &mut self,
         id: RequestId,
         member_id: &str,
         join: Join,
-        turn: &mut Turn<'_>,
+        ctx: &mut Context<'_>,
     ) {
         if self.members.len() == 1 {
             self.protocol_type = join.protocol_type;
         }
-        let before = self.change_member(member_id, |member| {
+        let previous = self.update_member(member_id, |member| {
             member.protocols = join.protocols;
             member.session_timeout_ms = join.session_timeout_ms;
             member.rebalance_timeout_ms = join.rebalance_timeout_ms;
-            member.join_waiting.replace(id)
+            member.pending_join.replace(id)
         });
-        if let Some(before) = before.flatten() {
-            turn.reject(before, Rejection::RebalanceInProgress);
+        if let Some(previous) = previous.flatten() {
+            ctx.reject(previous, Rejection::RebalanceInProgress);
         }
-        turn.outstanding.park(id, &self.id);
-        self.rebalance(turn);
+        ctx.outstanding.park(id, &self.id);
+        self.rebalance(ctx);
     }
 
-    /// A static member comes back without its member id (KIP-345): it takes its static id over
-    /// from its former self. Where the log knows that one, it must first know the new one, or a
-    /// restart would let the former self in again.
-    fn join_as_returned(&mut self, id: RequestId, join: Join, turn: &mut Turn<'_>) {
+    /// Handles a static member that rejoins without a member id and replaces the previous holder of
+    /// its instance id (KIP-345). If the log contains the old member, the replacement must be
+    /// committed first. Otherwise a coordinator restart would unfence the old member.
+    fn join_as_replacement(&mut self, id: RequestId, join: Join, ctx: &mut Context<'_>) {
         if self.members.contains_key(&join.new_member_id) {
-            return turn.reject(id, Rejection::InvalidRequest);
+            return ctx.reject(id, Rejection::InvalidRequest);
         }
         let earlier = self
-            .returns
+            .queued_replacements
             .iter()
             .position(|(_, waiting)| waiting.instance_id == join.instance_id);
         if let Some(earlier) = earlier {
-            let (before, join) = self.returns.remove(earlier);
-            self.count_return(&join, false);
-            turn.reject(before, Rejection::FencedInstanceId);
+            let (previous, join) = self.queued_replacements.remove(earlier);
+            self.account_replacement(&join, false);
+            ctx.reject(previous, Rejection::FencedInstanceId);
         }
-        self.count_return(&join, true);
-        self.returns.push((id, join));
-        turn.outstanding.park(id, &self.id);
-        self.pass_static_ids_on(turn);
+        self.account_replacement(&join, true);
+        self.queued_replacements.push((id, join));
+        ctx.outstanding.park(id, &self.id);
+        self.start_static_replacements(ctx);
     }
 
-    /// Lets all returned static members in that wait, unless the outcome of another record of
-    /// the group is open: the next must stand on it.
-    pub(super) fn pass_static_ids_on(&mut self, turn: &mut Turn<'_>) {
-        if self.returns.is_empty() || self.records_waiting > 0 {
+    /// Starts all queued static member replacements. Does nothing while another group record is in
+    /// flight, because the next record is derived from it.
+    pub(super) fn start_static_replacements(&mut self, ctx: &mut Context<'_>) {
+        if self.queued_replacements.is_empty() || self.records_in_flight > 0 {
             return;
         }
-        let mut returns = Vec::with_capacity(self.returns.len());
-        for (id, join) in core::mem::take(&mut self.returns) {
-            if turn.outstanding.is_waiting(id) {
-                returns.push((id, join));
+        let mut replacements = Vec::with_capacity(self.queued_replacements.len());
+        for (id, join) in core::mem::take(&mut self.queued_replacements) {
+            if ctx.outstanding.is_waiting(id) {
+                replacements.push((id, join));
             } else {
-                self.count_return(&join, false);
+                self.account_replacement(&join, false);
             }
         }
-        let Some(mut image) = self.recorded_image() else {
-            return self.static_ids_passed_on(returns, Ok(()), turn);
+        let Some(mut group) = self.recorded_group() else {
+            return self.complete_static_replacements(replacements, Ok(()), ctx);
         };
         let mut changed = false;
-        for (_, join) in &returns {
-            changed |= pass_on_in_image(&mut image, join);
+        for (_, join) in &replacements {
+            changed |= replace_recorded_member(&mut group, join);
         }
         if !changed {
-            return self.static_ids_passed_on(returns, Ok(()), turn);
+            return self.complete_static_replacements(replacements, Ok(()), ctx);
         }
-        let value = image.encode();
+        let value = group.encode();
         let record = self.record(value.clone());
-        let ids: Vec<RequestId> = returns.iter().map(|(id, _)| *id).collect();
-        let change = Change::StaticReturns(returns);
-        match self.append(vec![record], Some(value), change, turn) {
-            Ok(_) => self.returning = true,
+        let ids: Vec<RequestId> = replacements.iter().map(|(id, _)| *id).collect();
+        let change = Change::StaticReplacements(replacements);
+        match self.append(vec![record], Some(value), change, ctx) {
+            Ok(_) => self.replacement_in_flight = true,
             Err(rejection) => {
-                // No other return is counted: none waits, and none is being appended.
-                self.bytes -= core::mem::take(&mut self.returns_bytes);
-                ids.into_iter().for_each(|id| turn.reject(id, rejection));
+                // No other replacement is queued or in flight, so all of these bytes can be
+                // released.
+                self.bytes -= core::mem::take(&mut self.replacement_bytes);
+                ids.into_iter().for_each(|id| ctx.reject(id, rejection));
             }
         }
     }
 
-    /// What the log keeps of the group, if it keeps members.
-    fn recorded_image(&self) -> Option<RecordedGroup> {
-        let image = RecordedGroup::decode(self.recorded.as_ref()?);
-        // Only what was encoded or replayed here is kept as recorded.
-        assert!(image.is_ok(), "a group's own record cannot be read");
-        image.ok().filter(|image| !image.members.is_empty())
+    /// Decodes the group's last committed record. Returns `None` if there is none or it has no
+    /// members.
+    fn recorded_group(&self) -> Option<RecordedGroup> {
+        let group = RecordedGroup::decode(self.recorded.as_ref()?);
+        // `recorded` only holds values that this coordinator has encoded or replayed.
+        assert!(group.is_ok(), "failed to decode the stored group record");
+        group.ok().filter(|group| !group.members.is_empty())
     }
 
-    /// The log's word on static ids that pass on.
-    pub(super) fn static_ids_passed_on(
+    /// Handles the result of appending static member replacements.
+    pub(super) fn complete_static_replacements(
         &mut self,
-        returns: Vec<(RequestId, Join)>,
+        replacements: Vec<(RequestId, Join)>,
         result: Result<(), Rejection>,
-        turn: &mut Turn<'_>,
+        ctx: &mut Context<'_>,
     ) {
-        self.returning = false;
-        for (id, join) in returns {
-            self.count_return(&join, false);
+        self.replacement_in_flight = false;
+        for (id, join) in replacements {
+            self.account_replacement(&join, false);
             match result {
-                Ok(()) => self.take_former_place(id, join, turn),
-                Err(rejection) => turn.reject(id, rejection),
+                Ok(()) => self.replace_static_member(id, join, ctx),
+                Err(rejection) => ctx.reject(id, rejection),
             }
         }
     }
 
-    fn take_former_place(&mut self, id: RequestId, join: Join, turn: &mut Turn<'_>) {
+    fn replace_static_member(&mut self, id: RequestId, join: Join, ctx: &mut Context<'_>) {
         let instance = join.instance_id.as_deref().unwrap_or_default();
         let member_id = join.new_member_id.clone();
-        let Some(former_id) = self.instances.get(instance).cloned() else {
-            // The former self went meanwhile.
-            return match self.admit_join(&join, turn) {
-                Ok(()) if !turn.outstanding.is_waiting(id) => {}
-                Ok(()) => self.join_as_new(id, member_id, join, turn),
-                Err(rejection) => turn.reject(id, rejection),
+        let Some(old_id) = self.instances.get(instance).cloned() else {
+            // The old member was removed in the meantime.
+            return match self.admit_join(&join, ctx) {
+                Ok(()) if !ctx.outstanding.is_waiting(id) => {}
+                Ok(()) => self.join_as_new(id, member_id, join, ctx),
+                Err(rejection) => ctx.reject(id, rejection),
             };
         };
-        let was_leader = self.leader.as_ref() == Some(&former_id);
-        let Some(mut member) = self.take_member(&former_id) else {
-            return turn.reject(id, Rejection::UnknownMember);
+        let was_leader = self.leader.as_ref() == Some(&old_id);
+        let Some(mut member) = self.take_member(&old_id) else {
+            return ctx.reject(id, Rejection::UnknownMember);
         };
-        let waiting = [member.join_waiting.take(), member.sync_waiting.take()];
+        let waiting = [member.pending_join.take(), member.pending_sync.take()];
         for waiting in waiting.into_iter().flatten() {
-            turn.reject(waiting, Rejection::FencedInstanceId);
+            ctx.reject(waiting, Rejection::FencedInstanceId);
         }
         let unchanged = member.protocols == join.protocols;
         member.generation = None;
@@ -319,32 +326,34 @@ impl Group {
         if was_leader {
             self.leader = Some(member_id.clone());
         }
-        self.renew_session(&member_id, turn.now.monotonic);
+        self.renew_session(&member_id, ctx.now.monotonic);
         if !self.shares_protocol(&join, Some(&member_id)) {
-            // The others changed while the log was asked.
-            turn.reject(id, Rejection::InconsistentGroupProtocol);
-        } else if !turn.outstanding.is_waiting(id) {
-            // The asker went while the log was asked; its next try takes the id over again.
+            // The other members changed while the append was in flight.
+            ctx.reject(id, Rejection::InconsistentGroupProtocol);
+        } else if !ctx.outstanding.is_waiting(id) {
+            // The request was canceled while the append was in flight. Its retry replaces the
+            // member again.
         } else if self.phase == Phase::Stable && unchanged {
-            self.answer_join(id, &member_id, was_leader, turn);
+            self.respond_to_join(id, &member_id, was_leader, ctx);
         } else {
-            self.wait_for_rebalance(id, &member_id, join, turn);
+            self.wait_for_rebalance(id, &member_id, join, ctx);
         }
     }
 }
 
-/// Gives the static id of a returned member to its new self in what the log keeps.
-fn pass_on_in_image(image: &mut RecordedGroup, join: &Join) -> bool {
-    let former = image
+/// Gives the recorded member with the request's instance id its new member id. Returns whether such
+/// a member exists.
+fn replace_recorded_member(group: &mut RecordedGroup, join: &Join) -> bool {
+    let old_member = group
         .members
         .iter_mut()
         .find(|member| member.instance_id == join.instance_id);
-    let Some(former) = former else {
+    let Some(old_member) = old_member else {
         return false;
     };
-    if image.leader.as_ref() == Some(&former.member_id) {
-        image.leader = Some(join.new_member_id.clone());
+    if group.leader.as_ref() == Some(&old_member.member_id) {
+        group.leader = Some(join.new_member_id.clone());
     }
-    former.member_id = join.new_member_id.clone();
+    old_member.member_id = join.new_member_id.clone();
     true
 }

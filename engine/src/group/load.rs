@@ -1,30 +1,30 @@
-//! What the coordinators of one core hold together: their bounds are the core's.
+//! Resource accounting for the limits that all coordinators of a core share.
 
 use super::Coordinator;
 
-/// What one coordinator holds, or several together.
+/// The resource usage of one or more coordinators.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct GroupLoad {
-    /// Groups.
+    /// The number of groups.
     pub groups: usize,
-    /// Bytes of groups, members and offsets, about.
+    /// Estimated memory of groups, members and offsets, in bytes.
     pub bytes: usize,
-    /// Requests not yet answered.
+    /// The number of pending requests.
     pub requests: usize,
 }
 
 impl core::iter::Sum for GroupLoad {
     fn sum<I: Iterator<Item = Self>>(loads: I) -> Self {
-        loads.fold(Self::default(), |sum, one| Self {
-            groups: sum.groups + one.groups,
-            bytes: sum.bytes + one.bytes,
-            requests: sum.requests + one.requests,
+        loads.fold(Self::default(), |sum, load| Self {
+            groups: sum.groups + load.groups,
+            bytes: sum.bytes + load.bytes,
+            requests: sum.requests + load.requests,
         })
     }
 }
 
 impl Coordinator {
-    /// What it holds.
+    /// The resource usage of this coordinator.
     pub fn load(&self) -> GroupLoad {
         GroupLoad {
             groups: self.groups.len(),
@@ -33,9 +33,9 @@ impl Coordinator {
         }
     }
 
-    /// Tells it what the other coordinators of its core hold, before it is asked anything: its bounds
-    /// are those of all of them together. What is in the log already is taken over whatever they say.
-    pub fn set_elsewhere(&mut self, elsewhere: GroupLoad) {
-        self.elsewhere = elsewhere;
+    /// Sets the usage of the other coordinators on this core. Call this before handling a request,
+    /// because the limits apply to the sum. Log replay ignores the limits.
+    pub fn set_other_load(&mut self, other_load: GroupLoad) {
+        self.other_load = other_load;
     }
 }

@@ -1,23 +1,23 @@
-//! Consumer groups: Kafka's classic group protocol (join, sync, heartbeat, leave) and committed
-//! offsets, for one partition of the internal offsets topic.
+//! The consumer group coordinator for one partition of the internal offsets topic. It implements
+//! Kafka's classic group protocol (join, sync, heartbeat, leave) and stores committed offsets.
 //!
-//! A commit's life: [`Coordinator::handle`] checks the fence (member, static id, generation) and
-//! each offset, and asks for an append of one record per offset; when that is committed,
-//! [`Coordinator::appended`] stores the offsets and the answer leaves. If it fails, nothing has
-//! changed and the answer says so. A rebalance's life stands at the head of `rebalance`.
+//! For an offset commit, [`Coordinator::handle`] validates the member id, instance id, generation
+//! and each offset, and requests an append with one record per offset. Once the append is
+//! committed, [`Coordinator::complete_append`] stores the offsets and responds. If the append
+//! fails, the state is unchanged and the client receives an error. The `rebalance` module describes
+//! rebalances.
 //!
-//! The caller appends what it is asked to, in the order of the tokens, to the partition that the
-//! coordinator stands for, and reads that log back into [`Coordinator::replay`] at the next start.
-//! A snapshot now and then keeps the log short; see `snapshot`.
+//! The caller performs the appends in token order on the coordinator's partition, and passes that
+//! log to [`Coordinator::replay`] at the next startup. Periodic snapshots bound the size of the
+//! log; see `snapshot`.
 //!
 //! Invariants:
-//! 1. A member of an expired or older generation cannot move its group's offsets
-//!    (`docs/REPLICATION.md`, invariant 4); `offsets` keeps it.
-//! 2. Nothing that a restart would forget is told to anybody: offsets, assignments, changes of
-//!    static ids and deletions are answered once the log holds them.
-//! 3. No decision rests on a timer having been served in time, and none but retention on the
-//!    wall's clock.
-//! 4. Each request is answered once, unless it is cancelled.
+//! 1. An expired member or a member of an older generation cannot commit offsets
+//!    (`docs/replication.md`, invariant 4). The `offsets` module enforces this.
+//! 2. Offset commits, assignments, static member replacements and deletions are acknowledged only
+//!    after they are committed to the log, so a restart cannot undo them.
+//! 3. No decision depends on a timer firing on time, and only retention depends on the wall clock.
+//! 4. Each request receives exactly one response, unless it is canceled.
 
 mod assignment;
 mod describe;
@@ -26,8 +26,8 @@ mod expiry;
 mod join;
 mod load;
 mod offsets;
-mod outcome;
-mod outstanding;
+mod completion;
+mod pending;
 mod rebalance;
 mod record;
 mod replay;
@@ -50,107 +50,107 @@ pub use replay::ReplayError;
 pub use settings::Settings;
 
 use self::expiry::ExpiryClock;
-use self::outstanding::{Append, Change, Outstanding, Turn};
+use self::pending::{Change, Context, PendingAppend, PendingOperations};
 use self::record::Key;
-use self::replay::Touched;
+use self::replay::ModifiedKeys;
 use self::settings::{NAME_BYTES_MAX, RETRY_MS, WAKES_PER_TICK_MAX};
 use self::snapshot::SnapshotSchedule;
 use self::state::Group;
-use crate::identity::{Offset, TopicId};
+use crate::ids::{Offset, TopicId};
 use crate::rejection::Rejection;
 use crate::request::{GroupAction, GroupRequest, GroupResponse, RequestId};
 use crate::time::{Monotonic, Now};
 
-/// Whether a coordinator serves.
+/// The lifecycle state of a coordinator.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Service {
-    /// Not before it has read its log.
+enum Status {
+    /// Replaying the log.
     Loading,
-    /// Yes.
+    /// Serving requests.
     Serving,
-    /// Not any more.
+    /// No longer the partition leader.
     Resigned,
 }
 
-/// All groups of one partition of the offsets topic.
+/// Coordinates all groups of one partition of the offsets topic.
 #[derive(Debug)]
 pub struct Coordinator {
     settings: Settings,
-    service: Service,
+    status: Status,
     clock: ExpiryClock,
     groups: BTreeMap<Arc<str>, Group>,
-    /// When to look at which group.
+    /// The next timer of each group, ordered by deadline.
     wakes: BTreeSet<(Monotonic, Arc<str>)>,
-    outstanding: Outstanding,
-    touched: Touched,
+    outstanding: PendingOperations,
+    modified: ModifiedKeys,
     snapshots: SnapshotSchedule,
-    /// Topics whose offsets are going.
-    forgetting: BTreeSet<TopicId>,
-    /// Those of them whose record could not be appended, and when to try again.
-    forgetting_failed: Option<Monotonic>,
-    /// What all groups take, in bytes, about.
+    /// Deleted topics whose offsets are being removed.
+    purging_topics: BTreeSet<TopicId>,
+    /// When to retry after the append of a topic tombstone failed.
+    purge_retry_at: Option<Monotonic>,
+    /// Estimated memory of all groups, in bytes.
     bytes: usize,
-    /// What the other coordinators of the core hold.
-    elsewhere: GroupLoad,
+    /// The resource usage of the other coordinators on this core.
+    other_load: GroupLoad,
 }
 
 impl Coordinator {
-    /// A coordinator that is still to read its log; it refuses requests until
-    /// [`Coordinator::loaded`].
+    /// Creates a coordinator in the loading state. It rejects requests until
+    /// [`Coordinator::finish_loading`] is called.
     pub fn new(settings: Settings, now: Now) -> Self {
         Self {
             settings,
-            service: Service::Loading,
+            status: Status::Loading,
             clock: ExpiryClock::new(now),
             groups: BTreeMap::new(),
             wakes: BTreeSet::new(),
-            outstanding: Outstanding::default(),
-            touched: Touched::default(),
+            outstanding: PendingOperations::default(),
+            modified: ModifiedKeys::default(),
             snapshots: SnapshotSchedule::default(),
-            forgetting: BTreeSet::new(),
-            forgetting_failed: None,
+            purging_topics: BTreeSet::new(),
+            purge_retry_at: None,
             bytes: 0,
-            elsewhere: GroupLoad::default(),
+            other_load: GroupLoad::default(),
         }
     }
 
-    /// Takes over the next record of the partition's log, from the log start on, in order, none
-    /// left out.
+    /// Applies the next record of the partition's log. Records must be passed in order and without
+    /// gaps, beginning at the log start offset.
     ///
     /// # Errors
-    /// If the record is malformed or of a newer version; the partition must not be served then.
+    /// If the record is malformed or has a newer version. The partition must then not be served.
     ///
     /// # Panics
-    /// If the coordinator serves already.
+    /// If loading has already finished.
     pub fn replay(&mut self, key: &Bytes, value: Option<&Bytes>) -> Result<(), ReplayError> {
         assert!(
-            self.service == Service::Loading,
+            self.status == Status::Loading,
             "a record was replayed into a serving coordinator"
         );
-        let (groups, touched) = (&mut self.groups, &mut self.touched);
-        replay::apply(groups, touched, &mut self.snapshots, key, value)
+        let (groups, modified) = (&mut self.groups, &mut self.modified);
+        replay::apply(groups, modified, &mut self.snapshots, key, value)
     }
 
-    /// The log has been read to its committed end: serves from now on. Members known from the log
-    /// get a full session.
-    pub fn loaded(&mut self, now: Now, out: &mut GroupEffects) {
-        if self.service != Service::Loading {
+    /// Starts serving requests after the log has been replayed up to the high watermark. Restored
+    /// members get a full session timeout.
+    pub fn finish_loading(&mut self, now: Now, out: &mut GroupEffects) {
+        if self.status != Status::Loading {
             return;
         }
-        self.service = Service::Serving;
+        self.status = Status::Serving;
         self.clock = ExpiryClock::new(now);
-        self.touched = Touched::default();
-        self.groups.retain(|_, group| !group.is_void());
+        self.modified = ModifiedKeys::default();
+        self.groups.retain(|_, group| !group.is_removable());
         self.bytes = self.groups.values().map(|group| group.bytes).sum();
         for name in self.groups.keys().cloned().collect::<Vec<_>>() {
-            self.in_group(&name, now, out, |group, turn| group.loaded(turn));
+            self.with_group(&name, now, out, |group, ctx| group.finish_loading(ctx));
         }
     }
 
-    /// Handles a request about a group; the answer is an effect, now or later.
+    /// Handles a group request. The response is emitted as an effect of this call or a later one.
     ///
     /// # Panics
-    /// If a request with this id is still to be answered.
+    /// If a request with this id is still pending.
     pub fn handle(
         &mut self,
         id: RequestId,
@@ -159,8 +159,8 @@ impl Coordinator {
         out: &mut GroupEffects,
     ) {
         if let Err(rejection) = self.admit(&request) {
-            let answer = Err(rejection);
-            return out.push(GroupEffect::Reply { id, answer });
+            let response = Err(rejection);
+            return out.push(GroupEffect::Reply { id, response });
         }
         self.outstanding.register(id);
         let name: Arc<str> = Arc::from(request.group);
@@ -168,65 +168,68 @@ impl Coordinator {
         if let GroupAction::List = request.action {
             let listed = self.groups.values().map(Group::list).collect();
             return self
-                .turn(now, out)
+                .context(now, out)
                 .reply(id, Ok(GroupResponse::Listed(listed)));
         }
         if !self.groups.contains_key(&name) {
-            let answer = match self.answer_without_group(&request.action) {
-                Some(answer) => answer,
+            let response = match self.missing_group_response(&request.action) {
+                Some(response) => response,
                 None if self.is_full() => Err(Rejection::Overloaded),
                 None => {
                     let group = Group::new(name.clone());
                     self.bytes += group.bytes;
                     self.groups.insert(name.clone(), group);
-                    return self.act(id, &name, request.action, now, out);
+                    return self.dispatch(id, &name, request.action, now, out);
                 }
             };
-            return self.turn(now, out).reply(id, answer);
+            return self.context(now, out).reply(id, response);
         }
-        self.act(id, &name, request.action, now, out);
+        self.dispatch(id, &name, request.action, now, out);
     }
 
-    /// Reports what became of an append: committed, with its first record at this offset, or not.
-    /// Successes must come in the order of the tokens; `Err` must mean that the records are not in the log and never will be, or that this replica has
-    /// stopped leading the partition for good (follow with [`Coordinator::resign`]).
+    /// Reports the result of an append: the offset of its first record if it was committed, or an
+    /// error.
+    ///
+    /// Successes must be reported in token order. `Err` must mean either that the records will
+    /// never be in the log, or that this replica has permanently lost leadership, in which case
+    /// [`Coordinator::resign`] must follow.
     ///
     /// # Panics
-    /// If the append was reported before, was never asked for, or comes out of order.
-    pub fn appended(
+    /// If the append was already reported, was never requested, or is reported out of order.
+    pub fn complete_append(
         &mut self,
         token: AppendToken,
         result: Result<Offset, Rejection>,
         now: Now,
         out: &mut GroupEffects,
     ) {
-        if self.service != Service::Serving {
+        if self.status != Status::Serving {
             return;
         }
-        let append = self.outstanding.settle(token, result.is_ok());
+        let append = self.outstanding.take_append(token, result.is_ok());
         let offset = result.map_err(append_rejection);
         let result = offset.map(drop);
         match append.change {
             Change::SnapshotBegin | Change::SnapshotPart | Change::SnapshotEnd => {
                 self.advance_snapshot(offset, append.bytes, now, out);
             }
-            Change::TopicForgotten(topic) => {
-                self.topic_forgotten(topic, result, now);
+            Change::TopicPurged(topic) => {
+                self.complete_topic_purge(topic, result, now);
                 self.count_committed(append.bytes, result);
             }
             _ => {
                 self.count_committed(append.bytes, result);
                 if let Some(name) = append.group.clone() {
-                    self.group_appended(&name, append, result, now, out);
+                    self.complete_group_append(&name, append, result, now, out);
                 }
             }
         }
         self.begin_snapshot_if_due(now, out);
     }
 
-    /// Serves timers that are due.
+    /// Runs expired timers.
     pub fn tick(&mut self, now: Now, out: &mut GroupEffects) {
-        if self.service != Service::Serving {
+        if self.status != Status::Serving {
             return;
         }
         for _ in 0..WAKES_PER_TICK_MAX {
@@ -238,10 +241,10 @@ impl Coordinator {
                 _ => break,
             }
         }
-        if self.forgetting_failed.is_some_and(|at| at <= now.monotonic) {
-            self.forgetting_failed = None;
-            for topic in self.forgetting.clone() {
-                self.append_forgotten(topic, now, out);
+        if self.purge_retry_at.is_some_and(|at| at <= now.monotonic) {
+            self.purge_retry_at = None;
+            for topic in self.purging_topics.clone() {
+                self.append_topic_tombstone(topic, now, out);
             }
         }
         self.begin_snapshot_if_due(now, out);
@@ -249,65 +252,66 @@ impl Coordinator {
 
     /// When [`Coordinator::tick`] is due next.
     pub fn next_wake(&self) -> Option<Monotonic> {
-        if self.service != Service::Serving {
+        if self.status != Status::Serving {
             return None;
         }
         let groups = self.wakes.first().map(|(at, _)| *at);
         let snapshot = self.snapshots.due(&self.settings);
-        [groups, snapshot, self.forgetting_failed]
+        [groups, snapshot, self.purge_retry_at]
             .into_iter()
             .flatten()
             .min()
     }
 
-    /// The asker is gone: no answer will leave from here for this request. What it asked for may still
-    /// happen. Whether it was waiting.
+    /// Cancels a request so that it receives no response. The operation may still take effect.
+    /// Returns whether the request was pending.
     pub fn cancel(&mut self, id: RequestId, now: Now) -> bool {
-        let Some(place) = self.outstanding.cancel(id) else {
+        let Some(group_name) = self.outstanding.cancel(id) else {
             return false;
         };
-        if let Some(name) = place {
-            self.in_group(&name, now, &mut Vec::new(), |group, turn| {
-                group.asker_gone(id, turn.now)
+        if let Some(name) = group_name {
+            self.with_group(&name, now, &mut Vec::new(), |group, ctx| {
+                group.cancel_request(id, ctx.now)
             });
         }
         true
     }
 
-    /// This replica no longer leads the partition: everybody waiting is told so, and nothing is
-    /// served any more.
+    /// Stops serving because this replica lost leadership of the partition. Pending requests fail
+    /// with [`Rejection::NotCoordinator`].
     pub fn resign(&mut self, out: &mut GroupEffects) {
-        self.service = Service::Resigned;
+        self.status = Status::Resigned;
         self.outstanding.reject_all(Rejection::NotCoordinator, out);
         self.groups.clear();
         self.wakes.clear();
         self.bytes = 0;
     }
 
-    /// A topic is gone: so are its offsets. Commits to it are refused from now on until they are,
-    /// and are the caller's to refuse afterwards.
-    pub fn forget_topic(&mut self, topic: TopicId, now: Now, out: &mut GroupEffects) {
-        if self.service != Service::Serving || self.forgetting.contains(&topic) {
+    /// Removes the offsets of a deleted topic. The coordinator rejects commits to the topic until
+    /// the removal completes; after that, the caller must reject them.
+    pub fn purge_topic(&mut self, topic: TopicId, now: Now, out: &mut GroupEffects) {
+        if self.status != Status::Serving || self.purging_topics.contains(&topic) {
             return;
         }
         let has_offsets = self.groups.values().any(|group| group.has_topic(topic));
         if has_offsets || self.outstanding.has_commits() {
-            self.forgetting.insert(topic);
-            self.append_forgotten(topic, now, out);
+            self.purging_topics.insert(topic);
+            self.append_topic_tombstone(topic, now, out);
         }
     }
 
-    /// Topics that any group has offsets of, for [`Coordinator::forget_topic`] after a start.
+    /// The topics with committed offsets in any group. Used after loading to find deleted topics
+    /// for [`Coordinator::purge_topic`].
     pub fn topics(&self) -> BTreeSet<TopicId> {
         let partitions = self.groups.values().flat_map(|group| group.offsets.keys());
         partitions.map(|partition| partition.topic).collect()
     }
 
-    /// Begins a snapshot now, unless one is being written. Otherwise they begin by themselves.
+    /// Starts a snapshot unless one is in progress. Snapshots also start automatically.
     pub fn begin_snapshot(&mut self, now: Now, out: &mut GroupEffects) {
-        if self.service == Service::Serving && self.snapshots.is_idle() {
-            let (schedule, mut turn) = self.snapshot_turn(now, out);
-            schedule.begin(&mut turn);
+        if self.status == Status::Serving && self.snapshots.is_idle() {
+            let (schedule, mut ctx) = self.snapshot_context(now, out);
+            schedule.begin(&mut ctx);
         }
     }
 
@@ -316,49 +320,49 @@ impl Coordinator {
         self.snapshots.bytes_since()
     }
 
-    /// Groups, and what they take in bytes, about.
+    /// The number of groups and their estimated memory in bytes.
     pub fn size(&self) -> (usize, usize) {
         (self.groups.len(), self.bytes)
     }
 
-    /// Requests that have no answer yet.
+    /// The number of pending requests.
     pub fn requests_waiting(&self) -> usize {
         self.outstanding.requests_waiting()
     }
 
-    /// Whether requests are served.
+    /// Whether the coordinator is serving requests.
     pub fn is_serving(&self) -> bool {
-        self.service == Service::Serving
+        self.status == Status::Serving
     }
 
-    /// Whether there is no room for another group.
+    /// Whether the core has reached its group limit.
     fn is_full(&self) -> bool {
-        self.elsewhere.groups + self.groups.len() >= self.settings.groups_max
+        self.other_load.groups + self.groups.len() >= self.settings.groups_max
     }
 
-    /// Refuses what cannot be looked at.
+    /// Performs the checks that do not depend on the group's state.
     fn admit(&self, request: &GroupRequest) -> Result<(), Rejection> {
-        match self.service {
-            Service::Loading => return Err(Rejection::CoordinatorLoading),
-            Service::Resigned => return Err(Rejection::NotCoordinator),
-            Service::Serving => {}
+        match self.status {
+            Status::Loading => return Err(Rejection::CoordinatorLoading),
+            Status::Resigned => return Err(Rejection::NotCoordinator),
+            Status::Serving => {}
         }
         let is_listing = matches!(request.action, GroupAction::List);
         if !is_listing && (request.group.is_empty() || request.group.len() > NAME_BYTES_MAX) {
             return Err(Rejection::InvalidGroupId);
         }
-        let waiting = self.elsewhere.requests + self.outstanding.requests_waiting();
+        let waiting = self.other_load.requests + self.outstanding.requests_waiting();
         if waiting >= self.settings.requests_waiting_max {
             return Err(Rejection::CoordinatorUnavailable);
         }
         match &request.action {
-            GroupAction::Join(join) => join::check_join(join, &self.settings),
+            GroupAction::Join(join) => join::validate_join(join, &self.settings),
             _ => Ok(()),
         }
     }
 
-    /// The answer about a group that is not there; `None` if the action makes it.
-    fn answer_without_group(
+    /// The response for a group that does not exist, or `None` if the action creates the group.
+    fn missing_group_response(
         &self,
         action: &GroupAction,
     ) -> Option<Result<GroupResponse, Rejection>> {
@@ -375,17 +379,17 @@ impl Coordinator {
                     leaving.len()
                 ]))
             }
-            GroupAction::Committed(_) => Ok(GroupResponse::Offsets(Vec::new())),
-            GroupAction::Describe => Ok(GroupResponse::Described(describe::dead())),
+            GroupAction::FetchOffsets(_) => Ok(GroupResponse::Offsets(Vec::new())),
+            GroupAction::Describe => Ok(GroupResponse::Described(describe::dead_group())),
             GroupAction::List => Ok(GroupResponse::Listed(Vec::new())),
             GroupAction::Delete
             | GroupAction::DeleteOffsets(_)
-            | GroupAction::DeleteUnreadOffsets(..) => Err(Rejection::GroupIdNotFound),
+            | GroupAction::DeleteUnsubscribedOffsets(..) => Err(Rejection::GroupIdNotFound),
         })
     }
 
-    /// Lets a group act.
-    fn act(
+    /// Dispatches an action to its group.
+    fn dispatch(
         &mut self,
         id: RequestId,
         name: &Arc<str>,
@@ -393,38 +397,40 @@ impl Coordinator {
         now: Now,
         out: &mut GroupEffects,
     ) {
-        self.in_group(name, now, out, |group, turn| match action {
-            GroupAction::Join(join) => group.join(id, join, turn),
-            GroupAction::Sync(sync) => group.sync(id, sync, turn),
+        self.with_group(name, now, out, |group, ctx| match action {
+            GroupAction::Join(join) => group.join(id, join, ctx),
+            GroupAction::Sync(sync) => group.sync(id, sync, ctx),
             GroupAction::Heartbeat(fence) => {
-                let alive = group.heartbeat(&fence, turn).map(|()| GroupResponse::Alive);
-                turn.reply(id, alive);
+                let result = group
+                    .heartbeat(&fence, ctx)
+                    .map(|()| GroupResponse::Heartbeat);
+                ctx.reply(id, result);
             }
             GroupAction::Leave(leaving) => {
-                let left = group.leave(leaving, turn);
-                turn.reply(id, Ok(GroupResponse::Left(left)));
+                let left = group.leave(leaving, ctx);
+                ctx.reply(id, Ok(GroupResponse::Left(left)));
             }
-            GroupAction::Commit(commit) => group.commit(id, commit, turn),
-            GroupAction::Committed(wanted) => turn.reply(id, group.committed(&wanted)),
+            GroupAction::Commit(commit) => group.commit(id, commit, ctx),
+            GroupAction::FetchOffsets(request) => ctx.reply(id, group.fetch_offsets(&request)),
             GroupAction::Describe => {
-                turn.reply(id, Ok(GroupResponse::Described(group.describe())));
+                ctx.reply(id, Ok(GroupResponse::Described(group.describe())));
             }
-            GroupAction::List => turn.reply(id, Ok(GroupResponse::Listed(vec![group.list()]))),
-            GroupAction::Delete => group.delete(Some(id), turn),
+            GroupAction::List => ctx.reply(id, Ok(GroupResponse::Listed(vec![group.list()]))),
+            GroupAction::Delete => group.delete(Some(id), ctx),
             GroupAction::DeleteOffsets(partitions) => {
-                group.delete_offsets(id, None, partitions, turn);
+                group.delete_offsets(id, None, partitions, ctx);
             }
-            GroupAction::DeleteUnreadOffsets(generation, partitions) => {
-                group.delete_offsets(id, Some(generation), partitions, turn);
+            GroupAction::DeleteUnsubscribedOffsets(generation, partitions) => {
+                group.delete_offsets(id, Some(generation), partitions, ctx);
             }
         });
     }
 
-    /// An append about a group has its outcome.
-    fn group_appended(
+    /// Applies the result of an append to its group.
+    fn complete_group_append(
         &mut self,
         name: &Arc<str>,
-        append: Append,
+        append: PendingAppend,
         result: Result<(), Rejection>,
         now: Now,
         out: &mut GroupEffects,
@@ -432,63 +438,63 @@ impl Coordinator {
         if let (Change::Deletion(id), Ok(())) = (&append.change, result) {
             self.remove_group(name);
             if let Some(id) = *id {
-                self.turn(now, out).reply(id, Ok(GroupResponse::Deleted));
+                self.context(now, out).reply(id, Ok(GroupResponse::Deleted));
             }
         } else if self.groups.contains_key(name) {
-            self.in_group(name, now, out, |group, turn| {
-                group.appended(append, result, turn)
+            self.with_group(name, now, out, |group, ctx| {
+                group.complete_append(append, result, ctx)
             });
         } else if let Change::Offsets { id, .. } | Change::OffsetsRemoved { id: Some(id), .. } =
             append.change
         {
-            // It failed, and was reported after the group's deletion, which came later.
-            self.turn(now, out).reject(
+            // The append failed, and the failure was reported after a later deletion of the group.
+            self.context(now, out).reject(
                 id,
                 result.err().unwrap_or(Rejection::CoordinatorUnavailable),
             );
         }
     }
 
-    /// Runs `change` on a group that is there, and brings timetable and sums up to date.
-    fn in_group(
+    /// Runs `change` on the group if it exists, then updates its timer and the memory accounting.
+    fn with_group(
         &mut self,
         name: &Arc<str>,
         now: Now,
         out: &mut GroupEffects,
-        change: impl FnOnce(&mut Group, &mut Turn<'_>),
+        change: impl FnOnce(&mut Group, &mut Context<'_>),
     ) {
         let Some(group) = self.groups.get_mut(name) else {
             return;
         };
-        let bytes_of_others = self.bytes - group.bytes;
-        let mut turn = Turn {
+        let other_groups_bytes = self.bytes - group.bytes;
+        let mut ctx = Context {
             settings: &self.settings,
             outstanding: &mut self.outstanding,
             clock: &self.clock,
-            forgetting: &self.forgetting,
-            bytes_elsewhere: self.elsewhere.bytes + bytes_of_others,
+            purging_topics: &self.purging_topics,
+            other_bytes: self.other_load.bytes + other_groups_bytes,
             now,
             out,
         };
-        change(group, &mut turn);
-        if group.planned_wake.is_none() && group.wanted_wake.is_none() {
-            group.plan_wakes(&turn);
+        change(group, &mut ctx);
+        if group.scheduled_wake.is_none() && group.requested_wake.is_none() {
+            group.update_next_wake(&ctx);
         }
-        self.bytes = bytes_of_others + group.bytes;
-        if group.is_void() {
+        self.bytes = other_groups_bytes + group.bytes;
+        if group.is_removable() {
             return self.remove_group(name);
         }
-        let sooner = match (group.wanted_wake, group.planned_wake) {
-            (Some(wanted), Some(planned)) => wanted < planned,
-            (wanted, _) => wanted.is_some(),
+        let is_earlier = match (group.requested_wake, group.scheduled_wake) {
+            (Some(requested), Some(scheduled)) => requested < scheduled,
+            (requested, _) => requested.is_some(),
         };
-        if sooner {
-            if let Some(planned) = group.planned_wake {
-                self.wakes.remove(&(planned, name.clone()));
+        if is_earlier {
+            if let Some(scheduled) = group.scheduled_wake {
+                self.wakes.remove(&(scheduled, name.clone()));
             }
-            group.planned_wake = group.wanted_wake;
-            if let Some(wanted) = group.wanted_wake {
-                self.wakes.insert((wanted, name.clone()));
+            group.scheduled_wake = group.requested_wake;
+            if let Some(requested) = group.requested_wake {
+                self.wakes.insert((requested, name.clone()));
             }
         }
     }
@@ -496,54 +502,54 @@ impl Coordinator {
     fn remove_group(&mut self, name: &Arc<str>) {
         if let Some(group) = self.groups.remove(name) {
             self.bytes -= group.bytes;
-            if let Some(planned) = group.planned_wake {
-                self.wakes.remove(&(planned, name.clone()));
+            if let Some(scheduled) = group.scheduled_wake {
+                self.wakes.remove(&(scheduled, name.clone()));
             }
         }
     }
 
-    /// Serves a group's timer if it is due.
+    /// Runs a group's timer if it has expired.
     fn wake_if_due(&mut self, name: &Arc<str>, now: Now, out: &mut GroupEffects) {
         let Some(group) = self.groups.get_mut(name) else {
             return;
         };
-        if let Some(planned) = group
-            .planned_wake
-            .take_if(|planned| *planned <= now.monotonic)
+        if let Some(scheduled) = group
+            .scheduled_wake
+            .take_if(|scheduled| *scheduled <= now.monotonic)
         {
-            self.wakes.remove(&(planned, name.clone()));
-            self.in_group(name, now, out, |group, turn| group.wake(turn));
+            self.wakes.remove(&(scheduled, name.clone()));
+            self.with_group(name, now, out, |group, ctx| group.wake(ctx));
         }
     }
 
-    /// The surroundings of what concerns no group.
-    fn turn<'a>(&'a mut self, now: Now, out: &'a mut GroupEffects) -> Turn<'a> {
-        Turn {
+    /// The context for an operation that is not specific to one group.
+    fn context<'a>(&'a mut self, now: Now, out: &'a mut GroupEffects) -> Context<'a> {
+        Context {
             settings: &self.settings,
             outstanding: &mut self.outstanding,
             clock: &self.clock,
-            forgetting: &self.forgetting,
-            bytes_elsewhere: self.elsewhere.bytes + self.bytes,
+            purging_topics: &self.purging_topics,
+            other_bytes: self.other_load.bytes + self.bytes,
             now,
             out,
         }
     }
 
-    fn snapshot_turn<'a>(
+    fn snapshot_context<'a>(
         &'a mut self,
         now: Now,
         out: &'a mut GroupEffects,
-    ) -> (&'a mut SnapshotSchedule, Turn<'a>) {
-        let turn = Turn {
+    ) -> (&'a mut SnapshotSchedule, Context<'a>) {
+        let ctx = Context {
             settings: &self.settings,
             outstanding: &mut self.outstanding,
             clock: &self.clock,
-            forgetting: &self.forgetting,
-            bytes_elsewhere: self.elsewhere.bytes + self.bytes,
+            purging_topics: &self.purging_topics,
+            other_bytes: self.other_load.bytes + self.bytes,
             now,
             out,
         };
-        (&mut self.snapshots, turn)
+        (&mut self.snapshots, ctx)
     }
 
     fn begin_snapshot_if_due(&mut self, now: Now, out: &mut GroupEffects) {
@@ -564,46 +570,46 @@ impl Coordinator {
         out: &mut GroupEffects,
     ) {
         let groups = core::mem::take(&mut self.groups);
-        let (schedule, mut turn) = self.snapshot_turn(now, out);
-        schedule.advance(result, bytes, &groups, &mut turn);
+        let (schedule, mut ctx) = self.snapshot_context(now, out);
+        schedule.advance(result, bytes, &groups, &mut ctx);
         self.groups = groups;
     }
 
     fn count_committed(&mut self, bytes: usize, result: Result<(), Rejection>) {
         if result.is_ok() {
-            self.snapshots.committed(bytes);
+            self.snapshots.count_committed(bytes);
         }
     }
 
-    fn append_forgotten(&mut self, topic: TopicId, now: Now, out: &mut GroupEffects) {
-        let records = vec![Key::Topic(topic).alone()];
-        let change = Change::TopicForgotten(topic);
+    fn append_topic_tombstone(&mut self, topic: TopicId, now: Now, out: &mut GroupEffects) {
+        let records = vec![Key::Topic(topic).without_value()];
+        let change = Change::TopicPurged(topic);
         if self
-            .turn(now, out)
+            .context(now, out)
             .append(None, records, None, change)
             .is_err()
         {
-            self.forgetting_failed = Some(now.monotonic.plus_ms(RETRY_MS));
+            self.purge_retry_at = Some(now.monotonic.plus_ms(RETRY_MS));
         }
     }
 
-    fn topic_forgotten(&mut self, topic: TopicId, result: Result<(), Rejection>, now: Now) {
+    fn complete_topic_purge(&mut self, topic: TopicId, result: Result<(), Rejection>, now: Now) {
         if result.is_err() {
-            self.forgetting_failed = Some(now.monotonic.plus_ms(RETRY_MS));
+            self.purge_retry_at = Some(now.monotonic.plus_ms(RETRY_MS));
             return;
         }
-        self.forgetting.remove(&topic);
+        self.purging_topics.remove(&topic);
         let names: Vec<Arc<str>> = self.groups.keys().cloned().collect();
         for name in names {
-            self.in_group(&name, now, &mut Vec::new(), |group, _| {
-                group.forget_topic(topic)
+            self.with_group(&name, now, &mut Vec::new(), |group, _| {
+                group.purge_topic(topic)
             });
         }
     }
 }
 
-/// The refusal that a client gets when its coordinator could not append. Kafka's clients try
-/// again on each of them, in every call.
+/// Maps an append failure to the error for the client. Kafka clients retry both errors in every
+/// group API.
 fn append_rejection(rejection: Rejection) -> Rejection {
     match rejection {
         Rejection::NotLeader | Rejection::StorageError => Rejection::NotCoordinator,

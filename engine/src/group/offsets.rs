@@ -1,52 +1,51 @@
-//! Committed offsets.
+//! Commits, reads and deletes group offsets.
 //!
 //! Invariants:
-//! 1. A member of an older generation, one whose session has ended and one whose static id another
-//!    has taken cannot move the group's offsets; nor can anybody without a session while the
-//!    group has members.
-//! 2. An offset is shown after the log holds it.
+//! 1. A member cannot commit if its generation is stale, its session has expired, or its instance
+//!    id has been taken over. A non-member cannot commit while the group has members.
+//! 2. An offset becomes visible only after it is committed to the log.
 
 use alloc::string::String;
 use alloc::vec;
 use alloc::vec::Vec;
 
-use super::outstanding::{Change, Turn};
+use super::pending::{Change, Context};
 use super::rebalance::Phase;
 use super::record::{Key, StoredOffset};
 use super::state::Group;
-use crate::identity::{Generation, PartitionId, PartitionIndex, TopicId};
+use crate::ids::{Generation, PartitionId, PartitionIndex, TopicId};
 use crate::limits::OFFSET_METADATA_BYTES_MAX;
 use crate::rejection::Rejection;
 use crate::request::{
-    Commit, CommittedOffset, GroupResponse, MemberFence, OffsetToCommit, OffsetsWanted, RequestId,
+    Commit, CommittedOffset, GroupResponse, MemberFence, OffsetFetch, OffsetToCommit, RequestId,
 };
 
 impl Group {
-    /// Handles a commit.
-    pub(super) fn commit(&mut self, id: RequestId, commit: Commit, turn: &mut Turn<'_>) {
+    /// Handles an OffsetCommit request.
+    pub(super) fn commit(&mut self, id: RequestId, commit: Commit, ctx: &mut Context<'_>) {
         if let Err(rejection) = self.admit_commit(commit.fence.as_ref()) {
-            return turn.reject(id, rejection);
+            return ctx.reject(id, rejection);
         }
         if let Some(fence) = &commit.fence {
-            self.renew_session(&fence.member_id, turn.now.monotonic);
+            self.renew_session(&fence.member_id, ctx.now.monotonic);
         }
-        let mut room = self.room_for_offsets(turn);
+        let mut capacity = self.remaining_offset_capacity(ctx);
         let mut offsets = Vec::new();
-        let mut answer = Vec::with_capacity(commit.offsets.len());
-        for wanted in commit.offsets {
-            let result = self.check_offset(&wanted, &mut room, turn);
-            answer.push((wanted.partition, result));
+        let mut results = Vec::with_capacity(commit.offsets.len());
+        for entry in commit.offsets {
+            let result = self.check_offset(&entry, &mut capacity, ctx);
+            results.push((entry.partition, result));
             if result.is_ok() {
-                offsets.push((wanted.partition, stored(wanted, turn)));
+                offsets.push((entry.partition, to_stored_offset(entry, ctx)));
             }
         }
         if offsets.is_empty() {
-            return turn.reply(id, Ok(GroupResponse::Committed(answer)));
+            return ctx.reply(id, Ok(GroupResponse::Committed(results)));
         }
-        self.append_offsets(id, offsets, answer, turn);
+        self.append_offsets(id, offsets, results, ctx);
     }
 
-    /// Whether this asker may move the group's offsets now.
+    /// Checks that the caller may commit offsets in the group's current state.
     fn admit_commit(&self, fence: Option<&MemberFence>) -> Result<(), Rejection> {
         if self.deleting {
             return Err(Rejection::CoordinatorUnavailable);
@@ -64,36 +63,36 @@ impl Group {
         }
     }
 
-    /// How many further offsets, and bytes of them, there is room for.
-    fn room_for_offsets(&self, turn: &Turn<'_>) -> (usize, usize) {
-        let count = turn.settings.offsets_max.saturating_sub(self.offsets.len());
-        let used = turn.bytes_elsewhere + self.bytes;
-        (count, turn.settings.bytes_max.saturating_sub(used))
+    /// The remaining capacity for offsets, as `(count, bytes)`.
+    fn remaining_offset_capacity(&self, ctx: &Context<'_>) -> (usize, usize) {
+        let count = ctx.settings.offsets_max.saturating_sub(self.offsets.len());
+        let used = ctx.other_bytes + self.bytes;
+        (count, ctx.settings.bytes_max.saturating_sub(used))
     }
 
     fn check_offset(
         &self,
-        wanted: &OffsetToCommit,
-        room: &mut (usize, usize),
-        turn: &Turn<'_>,
+        entry: &OffsetToCommit,
+        capacity: &mut (usize, usize),
+        ctx: &Context<'_>,
     ) -> Result<(), Rejection> {
-        if wanted.metadata.len() > OFFSET_METADATA_BYTES_MAX {
+        if entry.metadata.len() > OFFSET_METADATA_BYTES_MAX {
             return Err(Rejection::OffsetMetadataTooLarge);
         }
-        if turn.forgetting.contains(&wanted.partition.topic) {
+        if ctx.purging_topics.contains(&entry.partition.topic) {
             return Err(Rejection::UnknownTopicOrPartition);
         }
-        let (count, bytes) = match self.offsets.get(&wanted.partition) {
-            Some(before) => (
+        let (count, bytes) = match self.offsets.get(&entry.partition) {
+            Some(previous) => (
                 0,
-                wanted.metadata.len().saturating_sub(before.metadata.len()),
+                entry.metadata.len().saturating_sub(previous.metadata.len()),
             ),
-            None => (1, wanted.metadata.len() + 128),
+            None => (1, entry.metadata.len() + 128),
         };
-        if count > room.0 || bytes > room.1 {
+        if count > capacity.0 || bytes > capacity.1 {
             return Err(Rejection::Overloaded);
         }
-        *room = (room.0 - count, room.1 - bytes);
+        *capacity = (capacity.0 - count, capacity.1 - bytes);
         Ok(())
     }
 
@@ -101,97 +100,99 @@ impl Group {
         &mut self,
         id: RequestId,
         offsets: Vec<(PartitionId, StoredOffset)>,
-        answer: Vec<(PartitionId, Result<(), Rejection>)>,
-        turn: &mut Turn<'_>,
+        results: Vec<(PartitionId, Result<(), Rejection>)>,
+        ctx: &mut Context<'_>,
     ) {
         let mut records = Vec::with_capacity(offsets.len() + 1);
         let (mut recorded, mut emptied) = (None, None);
         if self.empty_unrecorded {
-            // Whoever commits to an empty group rests on its being empty: were that lost in a
-            // restart, members that have gone could commit over this.
-            let value = self.image().encode();
+            // This commit is valid only because the group is empty, so persist the empty state with
+            // it. Otherwise a restart could restore former members, which could overwrite the
+            // commit.
+            let value = self.to_recorded().encode();
             records.push(self.record(value.clone()));
             (recorded, emptied) = (Some(value), Some(self.generation));
         }
         for (partition, stored) in &offsets {
             let key = Key::Offset(String::from(&*self.id), *partition);
-            records.push(key.with(stored.encode()));
+            records.push(key.with_value(stored.encode()));
         }
         let change = Change::Offsets {
             id,
             offsets,
-            answer,
+            results,
             emptied,
         };
-        if let Err(rejection) = self.append(records, recorded, change, turn) {
-            turn.reject(id, rejection);
+        if let Err(rejection) = self.append(records, recorded, change, ctx) {
+            ctx.reject(id, rejection);
         }
     }
 
-    /// Handles a question for offsets.
-    pub(super) fn committed(&self, wanted: &OffsetsWanted) -> Result<GroupResponse, Rejection> {
-        if let Some(fence) = &wanted.fence {
+    /// Handles an OffsetFetch request.
+    pub(super) fn fetch_offsets(&self, request: &OffsetFetch) -> Result<GroupResponse, Rejection> {
+        if let Some(fence) = &request.fence {
             self.check_fence(fence)?;
         }
-        let offsets = match &wanted.partitions {
-            None => self.offsets.iter().map(shown).collect(),
+        let offsets = match &request.partitions {
+            None => self.offsets.iter().map(to_committed_offset).collect(),
             Some(partitions) => partitions
                 .iter()
                 .filter_map(|partition| self.offsets.get_key_value(partition))
-                .map(shown)
+                .map(to_committed_offset)
                 .collect(),
         };
         Ok(GroupResponse::Offsets(offsets))
     }
 
-    /// Handles a removal of offsets. `generation`: that in which whoever asks has seen that no member goes by them. While
-    /// it lasts members and their subscriptions stay as they are.
+    /// Handles an OffsetDelete request. `generation` is the generation in which the caller verified
+    /// that no member subscribes to the topics. Members and subscriptions do not change within a
+    /// generation.
     pub(super) fn delete_offsets(
         &mut self,
         id: RequestId,
         generation: Option<Generation>,
         partitions: Vec<PartitionId>,
-        turn: &mut Turn<'_>,
+        ctx: &mut Context<'_>,
     ) {
         if self.deleting {
-            return turn.reject(id, Rejection::CoordinatorUnavailable);
+            return ctx.reject(id, Rejection::CoordinatorUnavailable);
         }
         match (&self.phase, generation) {
             (Phase::Empty, _) => {}
-            (_, None) => return turn.reject(id, Rejection::NonEmptyGroup),
-            (Phase::Stable | Phase::CompletingRebalance, Some(seen)) if seen == self.generation => {
-            }
-            (_, Some(_)) => return turn.reject(id, Rejection::RebalanceInProgress),
+            (_, None) => return ctx.reject(id, Rejection::NonEmptyGroup),
+            (Phase::Stable | Phase::CompletingRebalance, Some(expected))
+                if expected == self.generation => {}
+            (_, Some(_)) => return ctx.reject(id, Rejection::RebalanceInProgress),
         }
-        let answer = partitions
+        let results = partitions
             .iter()
             .map(|partition| (*partition, Ok(())))
             .collect();
         let records = partitions
             .iter()
-            .map(|partition| Key::Offset(String::from(&*self.id), *partition).alone())
+            .map(|partition| Key::Offset(String::from(&*self.id), *partition).without_value())
             .collect::<Vec<_>>();
         if records.is_empty() {
-            return turn.reply(id, Ok(GroupResponse::OffsetsDeleted(answer)));
+            return ctx.reply(id, Ok(GroupResponse::OffsetsDeleted(results)));
         }
         let change = Change::OffsetsRemoved {
             id: Some(id),
             partitions,
-            answer,
+            results,
         };
-        if let Err(rejection) = self.append(records, None, change, turn) {
-            turn.reject(id, rejection);
+        if let Err(rejection) = self.append(records, None, change, ctx) {
+            ctx.reject(id, rejection);
         }
     }
 
     /// Whether the group has offsets of a topic.
     pub(super) fn has_topic(&self, topic: TopicId) -> bool {
-        self.offsets.range(partitions_of(topic)).next().is_some()
+        self.offsets.range(topic_range(topic)).next().is_some()
     }
 
     /// Drops the offsets of a topic.
-    pub(super) fn forget_topic(&mut self, topic: TopicId) {
-        let partitions = self.offsets.range(partitions_of(topic));
+    pub(super) fn purge_topic(&mut self, topic: TopicId) {
+        let partitions = self.offsets.range(topic_range(topic));
         for partition in partitions
             .map(|(partition, _)| *partition)
             .collect::<Vec<_>>()
@@ -200,31 +201,34 @@ impl Group {
         }
     }
 
-    /// Handles a removal of the group, asked for or (`None`) due: one record says that the group
-    /// is gone with its offsets.
-    pub(super) fn delete(&mut self, id: Option<RequestId>, turn: &mut Turn<'_>) {
-        let refusal = match self.phase {
+    /// Deletes the group and its offsets with a single tombstone. `id` is `None` if the group has
+    /// expired.
+    pub(super) fn delete(&mut self, id: Option<RequestId>, ctx: &mut Context<'_>) {
+        let error = match self.phase {
             _ if self.deleting => Some(Rejection::CoordinatorUnavailable),
-            // Returned static members wait to come in: their record must not follow the removal.
-            Phase::Empty if self.returns.is_empty() && !self.returning => None,
+            // Pending static member replacements block deletion, because their record must not
+            // follow the tombstone.
+            Phase::Empty if self.queued_replacements.is_empty() && !self.replacement_in_flight => {
+                None
+            }
             _ => Some(Rejection::NonEmptyGroup),
         };
-        let result = match refusal {
+        let result = match error {
             Some(rejection) => Err(rejection),
             None => {
-                let record = Key::Group(String::from(&*self.id)).alone();
-                self.append(vec![record], None, Change::Deletion(id), turn)
+                let record = Key::Group(String::from(&*self.id)).without_value();
+                self.append(vec![record], None, Change::Deletion(id), ctx)
             }
         };
         match (result, id) {
             (Ok(_), _) => self.deleting = true,
-            (Err(rejection), Some(id)) => turn.reject(id, rejection),
+            (Err(rejection), Some(id)) => ctx.reject(id, rejection),
             (Err(_), None) => {}
         }
     }
 }
 
-fn partitions_of(topic: TopicId) -> core::ops::RangeInclusive<PartitionId> {
+fn topic_range(topic: TopicId) -> core::ops::RangeInclusive<PartitionId> {
     let partition = |index| PartitionId {
         topic,
         partition: PartitionIndex(index),
@@ -232,16 +236,16 @@ fn partitions_of(topic: TopicId) -> core::ops::RangeInclusive<PartitionId> {
     partition(0)..=partition(u32::MAX)
 }
 
-fn stored(wanted: OffsetToCommit, turn: &Turn<'_>) -> StoredOffset {
+fn to_stored_offset(entry: OffsetToCommit, ctx: &Context<'_>) -> StoredOffset {
     StoredOffset {
-        offset: wanted.offset,
-        leader_epoch: wanted.leader_epoch,
-        metadata: wanted.metadata,
-        commit_time_ms: turn.clock.stamp_ms(turn.now),
+        offset: entry.offset,
+        leader_epoch: entry.leader_epoch,
+        metadata: entry.metadata,
+        commit_time_ms: ctx.clock.timestamp_ms(ctx.now),
     }
 }
 
-fn shown((partition, stored): (&PartitionId, &StoredOffset)) -> CommittedOffset {
+fn to_committed_offset((partition, stored): (&PartitionId, &StoredOffset)) -> CommittedOffset {
     CommittedOffset {
         partition: *partition,
         offset: stored.offset,

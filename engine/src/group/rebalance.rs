@@ -1,21 +1,20 @@
-//! The phases of a group and the steps between them.
+//! The rebalance state machine of a group.
 //!
 //! ```text
-//! Empty --join--> PreparingRebalance --all came, or time is up--> CompletingRebalance
-//!   ^                  ^   |                                        |          |
-//!   |                  |   +--nobody is left--> Empty               | the      |
-//!   |                  |                                            | leader's |
-//!   |                  +-----a member comes, goes or changes--------+ sync is  |
-//!   |                  |                                              on record|
-//!   +--nobody is left--+---------------------- Stable <------------------------+
+//! Empty               -> PreparingRebalance   a member joins
+//! PreparingRebalance  -> CompletingRebalance  all members joined, or the timeout expired
+//! PreparingRebalance  -> Empty                no members remain
+//! CompletingRebalance -> Stable               the leader's assignment is committed
+//! CompletingRebalance -> PreparingRebalance   a member joins, leaves or changes
+//! Stable              -> PreparingRebalance   a member joins, leaves or changes
 //! ```
 //!
 //! Invariants:
-//! 1. A generation is given out once: before its first member hears of it, the log says that it
-//!    may have been given out, so no restart gives it out again. (A restart between a generation's
-//!    joins and its assignment leads back to the one before, with the members and the assignment
-//!    that it had; the lost one is nobody's.)
-//! 2. A member hears its assignment after the log holds it.
+//! 1. A generation is never reused, even after a restart, because it is reserved in the log before
+//!    any member receives it. A restart between a generation's join phase and its assignment
+//!    restores the previous generation with its members and assignment, and the interrupted
+//!    generation is skipped.
+//! 2. A member receives its assignment only after the assignment is committed to the log.
 
 use alloc::collections::BTreeMap;
 use alloc::string::String;
@@ -25,44 +24,45 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 
 use super::effect::{GroupEffect, RebalanceEvent};
-use super::outstanding::{Change, Turn};
+use super::pending::{Change, Context};
 use super::record::{Key, encode_generation};
 use super::settings::{GENERATION_BLOCK, RETRY_MS};
 use super::state::{Group, Member};
-use crate::identity::Generation;
+use crate::ids::Generation;
 use crate::rejection::Rejection;
 use crate::request::{GroupResponse, Joined, JoinedMember, RequestId};
 use crate::time::Monotonic;
 
-/// Where a group stands.
+/// The rebalance phase of a group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Phase {
     /// No members.
     Empty,
     /// Members are joining.
     PreparingRebalance {
-        /// Who has not joined by then is left behind.
+        /// Dynamic members that have not joined by this time are removed.
         deadline: Monotonic,
-        /// Set while a group that was empty waits for further members.
-        gathering: Option<Gathering>,
+        /// Set while a previously empty group waits for more members.
+        initial_delay: Option<InitialDelay>,
     },
-    /// The generation has begun and waits for its leader's assignment.
+    /// The generation has started and is waiting for the leader's assignment.
     CompletingRebalance,
-    /// Everyone's assignment is on record.
+    /// The assignment is committed.
     Stable,
 }
 
-/// A group that was empty waits a little for those who start together.
+/// Delays the first rebalance of an empty group, so that consumers that start together join the
+/// same generation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Gathering {
-    /// No extension goes past this.
-    ends: Monotonic,
-    /// Somebody came since the last deadline.
-    grew: bool,
+pub(super) struct InitialDelay {
+    /// The delay is not extended past this time.
+    max_deadline: Monotonic,
+    /// Whether a member has joined since the deadline was last set.
+    has_new_members: bool,
 }
 
 impl Group {
-    /// The longest time that a member may take to join again, in milliseconds.
+    /// The longest rebalance timeout of any member, in milliseconds.
     fn rebalance_timeout_ms(&self) -> u64 {
         let longest = self
             .members
@@ -72,41 +72,41 @@ impl Group {
         u64::from(longest.unwrap_or(0))
     }
 
-    /// A member is new or has changed what it offers: everybody must join again.
-    pub(super) fn rebalance(&mut self, turn: &mut Turn<'_>) {
+    /// Starts or continues a rebalance after a member joined or changed its protocols.
+    pub(super) fn rebalance(&mut self, ctx: &mut Context<'_>) {
         match self.phase {
             Phase::PreparingRebalance {
                 deadline,
-                gathering,
+                initial_delay,
             } => {
-                let gathering = gathering.map(|gathering| Gathering {
-                    grew: true,
-                    ..gathering
+                let initial_delay = initial_delay.map(|initial_delay| InitialDelay {
+                    has_new_members: true,
+                    ..initial_delay
                 });
                 self.phase = Phase::PreparingRebalance {
                     deadline,
-                    gathering,
+                    initial_delay,
                 };
-                self.complete_join_if_all_came(turn);
+                self.try_complete_join(ctx);
             }
             Phase::Empty | Phase::CompletingRebalance | Phase::Stable => {
-                self.begin_join_phase("a member joined or rejoined", turn)
+                self.begin_join_phase("a member joined or rejoined", ctx)
             }
         }
     }
 
-    /// Members were removed.
-    pub(super) fn members_changed(&mut self, reason: &'static str, turn: &mut Turn<'_>) {
+    /// Starts or continues a rebalance after members were removed.
+    pub(super) fn members_changed(&mut self, reason: &'static str, ctx: &mut Context<'_>) {
         match self.phase {
             Phase::Empty => {}
-            Phase::PreparingRebalance { .. } => self.complete_join_if_all_came(turn),
-            Phase::CompletingRebalance | Phase::Stable => self.begin_join_phase(reason, turn),
+            Phase::PreparingRebalance { .. } => self.try_complete_join(ctx),
+            Phase::CompletingRebalance | Phase::Stable => self.begin_join_phase(reason, ctx),
         }
     }
 
     /// Reports the start of a rebalance with its `reason`, or its completion.
-    pub(super) fn report_rebalance(&self, reason: Option<&'static str>, turn: &mut Turn<'_>) {
-        turn.out.push(GroupEffect::Rebalance(RebalanceEvent {
+    pub(super) fn report_rebalance(&self, reason: Option<&'static str>, ctx: &mut Context<'_>) {
+        ctx.out.push(GroupEffect::Rebalance(RebalanceEvent {
             group: String::from(&*self.id),
             generation: self.generation,
             members: self.members.len(),
@@ -114,33 +114,34 @@ impl Group {
         }));
     }
 
-    fn begin_join_phase(&mut self, reason: &'static str, turn: &mut Turn<'_>) {
-        self.report_rebalance(Some(reason), turn);
-        let now = turn.now.monotonic;
+    fn begin_join_phase(&mut self, reason: &'static str, ctx: &mut Context<'_>) {
+        self.report_rebalance(Some(reason), ctx);
+        let now = ctx.now.monotonic;
         let timeout_ms = self.rebalance_timeout_ms();
-        let delay_ms = turn.settings.initial_rebalance_delay_ms.min(timeout_ms);
-        let gathers = self.phase == Phase::Empty && delay_ms > 0;
-        let deadline = now.plus_ms(if gathers { delay_ms } else { timeout_ms });
+        let delay_ms = ctx.settings.initial_rebalance_delay_ms.min(timeout_ms);
+        let is_initial = self.phase == Phase::Empty && delay_ms > 0;
+        let deadline = now.plus_ms(if is_initial { delay_ms } else { timeout_ms });
         self.phase = Phase::PreparingRebalance {
             deadline,
-            gathering: gathers.then(|| Gathering {
-                ends: now.plus_ms(timeout_ms),
-                grew: false,
+            initial_delay: is_initial.then(|| InitialDelay {
+                max_deadline: now.plus_ms(timeout_ms),
+                has_new_members: false,
             }),
         };
         self.sync_deadline = None;
-        self.assigning = false;
+        self.assignment_in_flight = false;
         self.empty_since_ms = None;
         self.empty_unrecorded = false;
-        self.refuse_syncs(Rejection::RebalanceInProgress, turn);
+        self.reject_syncs(Rejection::RebalanceInProgress, ctx);
         self.wake_by(deadline);
         if !self.members.is_empty() {
-            self.reserve_generation(turn);
+            self.reserve_generation(ctx);
         }
-        self.complete_join_if_all_came(turn);
+        self.try_complete_join(ctx);
     }
 
-    /// Takes the waiting requests of all members of one kind, and starts their sessions anew.
+    /// Removes the parked request that `take` selects from each member, and renews the sessions of
+    /// the members that had one.
     fn take_waiting(
         &mut self,
         now: Monotonic,
@@ -148,7 +149,7 @@ impl Group {
     ) -> Vec<(String, RequestId)> {
         let mut taken = Vec::new();
         for id in self.members.keys().cloned().collect::<Vec<_>>() {
-            if let Some(request) = self.change_member(&id, &take).flatten() {
+            if let Some(request) = self.update_member(&id, &take).flatten() {
                 self.renew_session(&id, now);
                 taken.push((id, request));
             }
@@ -156,88 +157,89 @@ impl Group {
         taken
     }
 
-    /// Refuses waiting syncs.
-    pub(super) fn refuse_syncs(&mut self, rejection: Rejection, turn: &mut Turn<'_>) {
-        let waiting = self.take_waiting(turn.now.monotonic, |member| member.sync_waiting.take());
+    /// Rejects all parked syncs.
+    pub(super) fn reject_syncs(&mut self, rejection: Rejection, ctx: &mut Context<'_>) {
+        let waiting = self.take_waiting(ctx.now.monotonic, |member| member.pending_sync.take());
         for (_, id) in waiting {
-            turn.reject(id, rejection);
+            ctx.reject(id, rejection);
         }
     }
 
-    /// Refuses waiting joins, and gives everybody the whole time to join again.
-    fn send_joins_away(&mut self, rejection: Rejection, turn: &mut Turn<'_>) {
-        let waiting = self.take_waiting(turn.now.monotonic, |member| member.join_waiting.take());
+    /// Rejects all parked joins and restarts the rebalance timeout.
+    fn reject_joins(&mut self, rejection: Rejection, ctx: &mut Context<'_>) {
+        let waiting = self.take_waiting(ctx.now.monotonic, |member| member.pending_join.take());
         for (_, id) in waiting {
-            turn.reject(id, rejection);
+            ctx.reject(id, rejection);
         }
         if matches!(self.phase, Phase::PreparingRebalance { .. }) {
             let timeout_ms = self.rebalance_timeout_ms().max(RETRY_MS);
-            self.extend_join_phase(timeout_ms, turn);
+            self.extend_join_phase(timeout_ms, ctx);
         }
     }
 
-    /// The generation that the next rebalance begins.
+    /// The generation that the next rebalance starts.
     fn next_generation(&self) -> Generation {
-        let last = self.generation.max(self.spent).get();
+        let last = self.generation.max(self.max_used_generation).get();
         Generation(if last >= i32::MAX as u32 { 1 } else { last + 1 })
     }
 
-    /// Puts on record that the next generation may be given out, unless it is.
-    fn reserve_generation(&mut self, turn: &mut Turn<'_>) {
+    /// Reserves a block of generations in the log, unless the next generation is already reserved.
+    fn reserve_generation(&mut self, ctx: &mut Context<'_>) {
         let next = self.next_generation();
-        if next <= self.reserved || self.reserving {
+        if next <= self.reserved_generation || self.reservation_in_flight {
             return;
         }
-        let upto = Generation(
+        let up_to = Generation(
             next.get()
                 .saturating_add(GENERATION_BLOCK - 1)
                 .min(i32::MAX as u32),
         );
-        let record = Key::Generation(String::from(&*self.id)).with(encode_generation(upto));
-        match self.append(vec![record], None, Change::Generations(upto), turn) {
-            Ok(_) => self.reserving = true,
-            Err(rejection) => self.send_joins_away(rejection, turn),
+        let record = Key::Generation(String::from(&*self.id)).with_value(encode_generation(up_to));
+        match self.append(vec![record], None, Change::GenerationsReserved(up_to), ctx) {
+            Ok(_) => self.reservation_in_flight = true,
+            Err(rejection) => self.reject_joins(rejection, ctx),
         }
     }
 
-    /// The log's word on a reservation.
-    pub(super) fn generations_reserved(
+    /// Handles the result of appending a generation reservation.
+    pub(super) fn complete_reservation(
         &mut self,
-        upto: Generation,
+        up_to: Generation,
         result: Result<(), Rejection>,
-        turn: &mut Turn<'_>,
+        ctx: &mut Context<'_>,
     ) {
-        self.reserving = false;
+        self.reservation_in_flight = false;
         match result {
             Ok(()) => {
-                self.reserved = self.reserved.max(upto);
-                self.complete_join_if_all_came(turn);
-                self.end_join_phase_if_due(turn);
+                self.reserved_generation = self.reserved_generation.max(up_to);
+                self.try_complete_join(ctx);
+                self.end_join_phase_if_due(ctx);
             }
-            Err(rejection) => self.send_joins_away(rejection, turn),
+            Err(rejection) => self.reject_joins(rejection, ctx),
         }
     }
 
-    /// Ends the join phase early once nobody is missing.
-    pub(super) fn complete_join_if_all_came(&mut self, turn: &mut Turn<'_>) {
-        let Phase::PreparingRebalance { gathering, .. } = self.phase else {
+    /// Ends the join phase early if all members have joined.
+    pub(super) fn try_complete_join(&mut self, ctx: &mut Context<'_>) {
+        let Phase::PreparingRebalance { initial_delay, .. } = self.phase else {
             return;
         };
-        let all_came =
-            gathering.is_none() && self.given_ids.is_empty() && self.joining == self.members.len();
+        let all_joined = initial_delay.is_none()
+            && self.pending_members.is_empty()
+            && self.joining == self.members.len();
         if self.members.is_empty() {
-            self.become_empty(turn);
-        } else if all_came {
-            self.begin_generation(turn);
+            self.become_empty(ctx);
+        } else if all_joined {
+            self.begin_generation(ctx);
         }
     }
 
-    /// Ends the join phase, or a stretch of gathering, when its time is up.
-    pub(super) fn end_join_phase_if_due(&mut self, turn: &mut Turn<'_>) {
-        let now = turn.now.monotonic;
+    /// Ends the join phase or extends the initial delay if the deadline has passed.
+    pub(super) fn end_join_phase_if_due(&mut self, ctx: &mut Context<'_>) {
+        let now = ctx.now.monotonic;
         let Phase::PreparingRebalance {
             deadline,
-            gathering,
+            initial_delay,
         } = self.phase
         else {
             return;
@@ -245,117 +247,125 @@ impl Group {
         if now < deadline {
             return;
         }
-        match gathering {
-            Some(Gathering { ends, grew: true }) if now < ends => {
-                let delay_ms = turn.settings.initial_rebalance_delay_ms;
-                let deadline = now.plus_ms(delay_ms).min(ends);
-                let gathering = Some(Gathering { ends, grew: false });
+        match initial_delay {
+            Some(InitialDelay {
+                max_deadline,
+                has_new_members: true,
+            }) if now < max_deadline => {
+                let delay_ms = ctx.settings.initial_rebalance_delay_ms;
+                let deadline = now.plus_ms(delay_ms).min(max_deadline);
+                let initial_delay = Some(InitialDelay {
+                    max_deadline,
+                    has_new_members: false,
+                });
                 self.phase = Phase::PreparingRebalance {
                     deadline,
-                    gathering,
+                    initial_delay,
                 };
                 self.wake_by(deadline);
             }
-            _ => self.begin_generation(turn),
+            _ => self.begin_generation(ctx),
         }
     }
 
-    /// Keeps the join phase open for a while longer.
-    fn extend_join_phase(&mut self, by_ms: u64, turn: &Turn<'_>) {
-        let deadline = turn.now.monotonic.plus_ms(by_ms);
+    /// Moves the deadline of the join phase to `by_ms` from now.
+    fn extend_join_phase(&mut self, by_ms: u64, ctx: &Context<'_>) {
+        let deadline = ctx.now.monotonic.plus_ms(by_ms);
         self.phase = Phase::PreparingRebalance {
             deadline,
-            gathering: None,
+            initial_delay: None,
         };
         self.wake_by(deadline);
     }
 
-    /// Begins the next generation with those who came. A static member that did not stays until
-    /// its session ends (KIP-345); others are left behind.
-    fn begin_generation(&mut self, turn: &mut Turn<'_>) {
-        let left_behind: Vec<String> = self
+    /// Starts the next generation. Dynamic members that have not rejoined are removed; static
+    /// members remain until their session expires (KIP-345).
+    fn begin_generation(&mut self, ctx: &mut Context<'_>) {
+        let missing: Vec<String> = self
             .members
             .iter()
-            .filter(|(_, member)| member.join_waiting.is_none() && member.instance_id.is_none())
+            .filter(|(_, member)| member.pending_join.is_none() && member.instance_id.is_none())
             .map(|(id, _)| id.clone())
             .collect();
-        for id in left_behind {
-            self.remove_member(&id, turn);
+        for id in missing {
+            self.remove_member(&id, ctx);
         }
         if self.members.is_empty() {
-            return self.become_empty(turn);
+            return self.become_empty(ctx);
         }
         if self.joining == 0 {
             let timeout_ms = self.rebalance_timeout_ms().max(RETRY_MS);
-            return self.extend_join_phase(timeout_ms, turn);
+            return self.extend_join_phase(timeout_ms, ctx);
         }
-        if self.next_generation() > self.reserved {
-            self.extend_join_phase(RETRY_MS, turn);
-            return self.reserve_generation(turn);
+        if self.next_generation() > self.reserved_generation {
+            self.extend_join_phase(RETRY_MS, ctx);
+            return self.reserve_generation(ctx);
         }
         self.elect_leader();
         self.protocol = self.choose_protocol();
         self.generation = self.next_generation();
-        self.spent = self.generation;
+        self.max_used_generation = self.generation;
         self.phase = Phase::CompletingRebalance;
-        let deadline = turn
+        let deadline = ctx
             .now
             .monotonic
             .plus_ms(self.rebalance_timeout_ms().max(RETRY_MS));
         self.sync_deadline = Some(deadline);
         self.wake_by(deadline);
-        self.answer_joins(turn);
+        self.respond_to_joins(ctx);
     }
 
-    /// Keeps the leader if it came, else takes the first that did.
+    /// Keeps the leader if it has rejoined, and otherwise picks the joined member with the lowest
+    /// id.
     fn elect_leader(&mut self) {
-        let came = |id: &String| {
+        let has_joined = |id: &String| {
             self.members
                 .get(id)
-                .is_some_and(|member| member.join_waiting.is_some())
+                .is_some_and(|member| member.pending_join.is_some())
         };
-        if !self.leader.as_ref().is_some_and(came) {
-            self.leader = self.members.keys().find(|id| came(id)).cloned();
+        if !self.leader.as_ref().is_some_and(has_joined) {
+            self.leader = self.members.keys().find(|id| has_joined(id)).cloned();
         }
     }
 
-    /// The protocol that most members prefer among those that all of them offer; the first by
-    /// name if several are.
+    /// Chooses the protocol that most members prefer among those that all members support. Ties are
+    /// broken by name.
     pub(super) fn choose_protocol(&self) -> String {
         let mut votes: BTreeMap<&str, usize> = BTreeMap::new();
-        let offered_by_all = |name: &&str| self.offers.get(*name) == Some(&self.members.len());
+        let supported_by_all =
+            |name: &&str| self.protocol_counts.get(*name) == Some(&self.members.len());
         for member in self.members.values() {
             let mut preferred = member.protocols.iter().map(|(name, _)| name.as_str());
-            if let Some(vote) = preferred.find(offered_by_all) {
+            if let Some(vote) = preferred.find(supported_by_all) {
                 *votes.entry(vote).or_default() += 1;
             }
         }
-        let most = votes.values().max().copied().unwrap_or(0);
-        let winner = votes.into_iter().find(|(_, count)| *count == most);
+        let max_votes = votes.values().max().copied().unwrap_or(0);
+        let winner = votes.into_iter().find(|(_, count)| *count == max_votes);
         winner.map_or_else(String::new, |(name, _)| String::from(name))
     }
 
-    fn answer_joins(&mut self, turn: &mut Turn<'_>) {
+    fn respond_to_joins(&mut self, ctx: &mut Context<'_>) {
         for id in self.members.keys().cloned().collect::<Vec<_>>() {
-            self.change_member(&id, |member| {
+            self.update_member(&id, |member| {
                 member.assignment = Bytes::new();
                 member.synced = false;
             });
-            self.renew_session(&id, turn.now.monotonic);
+            self.renew_session(&id, ctx.now.monotonic);
         }
-        let waiting = self.take_waiting(turn.now.monotonic, |member| member.join_waiting.take());
+        let waiting = self.take_waiting(ctx.now.monotonic, |member| member.pending_join.take());
         for (member_id, request) in waiting {
-            self.answer_join(request, &member_id, false, turn);
+            self.respond_to_join(request, &member_id, false, ctx);
         }
     }
 
-    /// Tells a member of the present generation.
-    pub(super) fn answer_join(
+    /// Sends a member the JoinGroup response for the current generation.
+    pub(super) fn respond_to_join(
         &mut self,
         request: RequestId,
         member_id: &str,
         skip_assignment: bool,
-        turn: &mut Turn<'_>,
+        ctx: &mut Context<'_>,
     ) {
         let generation = self.generation;
         if let Some(member) = self.members.get_mut(member_id) {
@@ -376,7 +386,7 @@ impl Group {
             members,
             skip_assignment,
         };
-        turn.reply(request, Ok(GroupResponse::Joined(joined)));
+        ctx.reply(request, Ok(GroupResponse::Joined(joined)));
     }
 
     fn joined_members(&self) -> Vec<JoinedMember> {
@@ -388,47 +398,52 @@ impl Group {
         members.collect()
     }
 
-    /// Nobody is left. The log must say so before anything rests on it: see
-    /// [`Group::empty_record`].
-    fn become_empty(&mut self, turn: &mut Turn<'_>) {
+    /// Transitions to `Empty`. The empty state must reach the log no later than any change that
+    /// depends on it; see [`Group::record_empty`].
+    fn become_empty(&mut self, ctx: &mut Context<'_>) {
         self.phase = Phase::Empty;
         self.generation = self.next_generation();
-        self.spent = self.generation;
+        self.max_used_generation = self.generation;
         self.protocol = String::new();
         self.leader = None;
         self.sync_deadline = None;
-        self.empty_since_ms = Some(turn.clock.stamp_ms(turn.now));
+        self.empty_since_ms = Some(ctx.clock.timestamp_ms(ctx.now));
         self.empty_unrecorded = true;
-        self.emptying = false;
-        self.report_rebalance(None, turn);
-        self.record_empty(turn);
-        self.plan_wakes(turn);
+        self.empty_record_in_flight = false;
+        self.report_rebalance(None, ctx);
+        self.record_empty(ctx);
+        self.update_next_wake(ctx);
     }
 
-    /// Puts on record that the group is empty. A failure is made good later.
-    pub(super) fn record_empty(&mut self, turn: &mut Turn<'_>) {
-        if self.emptying || self.deleting {
+    /// Appends a group record with no members. A failed append is retried later.
+    pub(super) fn record_empty(&mut self, ctx: &mut Context<'_>) {
+        if self.empty_record_in_flight || self.deleting {
             return;
         }
-        let value = self.image().encode();
+        let value = self.to_recorded().encode();
         let record = self.record(value.clone());
         let change = Change::Emptied(self.generation);
-        match self.append(vec![record], Some(value), change, turn) {
-            Ok(_) => self.emptying = true,
-            Err(_) => self.wake_by(turn.now.monotonic.plus_ms(RETRY_MS)),
+        match self.append(vec![record], Some(value), change, ctx) {
+            Ok(_) => self.empty_record_in_flight = true,
+            Err(_) => self.wake_by(ctx.now.monotonic.plus_ms(RETRY_MS)),
         }
     }
 
-    /// The log's word on a record that says that the group is empty since `generation`.
-    pub(super) fn emptied(&mut self, generation: Generation, committed: bool, turn: &Turn<'_>) {
+    /// Handles the result of recording that the group became empty in `generation`.
+    pub(super) fn complete_record_empty(
+        &mut self,
+        generation: Generation,
+        committed: bool,
+        ctx: &Context<'_>,
+    ) {
         if self.phase != Phase::Empty || self.generation != generation {
             return;
         }
-        self.emptying = false;
+        self.empty_record_in_flight = false;
         if committed {
             self.empty_unrecorded = false;
         } else {
-            self.wake_by(turn.now.monotonic.plus_ms(RETRY_MS));
+            self.wake_by(ctx.now.monotonic.plus_ms(RETRY_MS));
         }
     }
 }

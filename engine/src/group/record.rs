@@ -1,19 +1,19 @@
-//! The records of the offsets topic: a compact format of the coordinator's own.
+//! The record format of the offsets topic. It is specific to corelog.
 //!
-//! A key is magic, version, kind and what it names; a value is magic, version and fields. Numbers
-//! and lengths are variable-length (seven bits a byte, lowest first). Framing and checksum are the
-//! batch's. Whatever a length claims is held against the bytes that remain before anything is
-//! reserved, so a malformed record costs an error and no more.
+//! A key consists of a magic byte, version, kind and key fields. A value consists of a magic byte,
+//! version and value fields. Integers and lengths are unsigned LEB128 varints. The enclosing batch
+//! provides framing and the checksum. Every length is checked against the remaining input before
+//! memory is allocated, so a malformed record only causes an error.
 //!
-//! | kind | key names | value |
+//! | kind | key fields | value |
 //! |---|---|---|
-//! | 1 | group | generation, protocol, members with metadata and assignments; none: the group is gone, with its offsets |
-//! | 2 | group, partition | a committed offset; none: it is gone |
-//! | 3 | group | the highest generation that may have been given out |
-//! | 4 | topic | none: the topic's offsets are gone in every group |
-//! | 5, 6 | | a snapshot begins, ends |
+//! | 1 | group | generation, protocol, members and assignments; null deletes the group and its offsets |
+//! | 2 | group, partition | a committed offset; null deletes it |
+//! | 3 | group | the highest reserved generation |
+//! | 4 | topic | null: deletes the topic's offsets in every group |
+//! | 5, 6 | | null: marks the beginning and end of a snapshot |
 //!
-//! The high bit of the kind marks a copy within a snapshot.
+//! The high bit of the kind is set for records copied into a snapshot.
 
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -21,20 +21,21 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 
 use super::{GroupRecord, ReplayError};
-use crate::identity::{Generation, LeaderEpoch, Offset, PartitionId, PartitionIndex, TopicId};
+use crate::ids::{Generation, LeaderEpoch, Offset, PartitionId, PartitionIndex, TopicId};
 
 const KEY_MAGIC: u8 = 0xC7;
 const VALUE_MAGIC: u8 = 0xC8;
 const VERSION: u8 = 1;
-const COPY: u8 = 0x80;
+const SNAPSHOT_FLAG: u8 = 0x80;
 
-/// No member takes fewer bytes than this; bounds how many a record can claim.
+/// Minimum encoded size of a member, in bytes. Bounds the member count that a record can declare.
 const MEMBER_BYTES_MIN: usize = 8;
 
-/// Room is reserved for at most this many items on a record's word; more grow as they are read.
+/// Maximum number of items to preallocate based on a declared count. Longer lists grow during
+/// decoding.
 const RESERVED_ITEMS_MAX: usize = 256;
 
-/// What a record is about.
+/// A decoded record key.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Key {
     Group(String),
@@ -45,19 +46,19 @@ pub(super) enum Key {
     SnapshotEnd,
 }
 
-/// A group as its record keeps it.
+/// The value of a group record.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct RecordedGroup {
     pub generation: Generation,
     pub protocol_type: String,
     pub protocol: String,
     pub leader: Option<String>,
-    /// Since when the group has had no members; `None` while it has some.
+    /// When the group became empty, or `None` if it has members.
     pub empty_since_ms: Option<u64>,
     pub members: Vec<RecordedMember>,
 }
 
-/// A member as the record of its group keeps it.
+/// A member in a group record.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct RecordedMember {
     pub member_id: String,
@@ -70,7 +71,7 @@ pub(super) struct RecordedMember {
     pub assignment: Bytes,
 }
 
-/// A committed offset, as stored and as recorded.
+/// A committed offset, in memory and in the log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct StoredOffset {
     pub offset: Offset,
@@ -80,8 +81,8 @@ pub(super) struct StoredOffset {
 }
 
 impl Key {
-    /// The key's bytes; `copy` marks a copy within a snapshot.
-    pub(super) fn encode(&self, copy: bool) -> Bytes {
+    /// Encodes the key. `in_snapshot` marks a record copied into a snapshot.
+    pub(super) fn encode(&self, in_snapshot: bool) -> Bytes {
         let mut out = Vec::with_capacity(48);
         let kind = match self {
             Self::Group(_) => 1,
@@ -91,13 +92,21 @@ impl Key {
             Self::SnapshotBegin => 5,
             Self::SnapshotEnd => 6,
         };
-        out.extend_from_slice(&[KEY_MAGIC, VERSION, if copy { kind | COPY } else { kind }]);
+        out.extend_from_slice(&[
+            KEY_MAGIC,
+            VERSION,
+            if in_snapshot {
+                kind | SNAPSHOT_FLAG
+            } else {
+                kind
+            },
+        ]);
         match self {
             Self::Group(group) | Self::Generation(group) => put_bytes(&mut out, group.as_bytes()),
             Self::Offset(group, partition) => {
                 put_bytes(&mut out, group.as_bytes());
                 out.extend_from_slice(partition.topic.bytes());
-                put_number(&mut out, u64::from(partition.partition.get()));
+                put_varint(&mut out, u64::from(partition.partition.get()));
             }
             Self::Topic(topic) => out.extend_from_slice(topic.bytes()),
             Self::SnapshotBegin | Self::SnapshotEnd => {}
@@ -105,47 +114,47 @@ impl Key {
         Bytes::from(out)
     }
 
-    /// The key, and whether it is a copy within a snapshot.
+    /// Returns the key and whether the record is part of a snapshot.
     pub(super) fn decode(bytes: &Bytes) -> Result<(Self, bool), ReplayError> {
         let mut reader = Reader::open(bytes, KEY_MAGIC, "record key")?;
         let kind = reader.byte()?;
-        let key = match kind & !COPY {
-            1 => Self::Group(reader.text()?),
+        let key = match kind & !SNAPSHOT_FLAG {
+            1 => Self::Group(reader.string()?),
             2 => Self::Offset(
-                reader.text()?,
+                reader.string()?,
                 PartitionId {
                     topic: reader.topic()?,
-                    partition: PartitionIndex(reader.number_u32()?),
+                    partition: PartitionIndex(reader.varint_u32()?),
                 },
             ),
-            3 => Self::Generation(reader.text()?),
+            3 => Self::Generation(reader.string()?),
             4 => Self::Topic(reader.topic()?),
             5 => Self::SnapshotBegin,
             6 => Self::SnapshotEnd,
             _ => return Err(reader.malformed()),
         };
-        reader.end()?;
-        Ok((key, kind & COPY != 0))
+        reader.expect_end()?;
+        Ok((key, kind & SNAPSHOT_FLAG != 0))
     }
 
-    /// A record that removes what the key names, or needs no value.
-    pub(super) fn alone(&self) -> GroupRecord {
+    /// Builds a tombstone or a snapshot marker with this key.
+    pub(super) fn without_value(&self) -> GroupRecord {
         GroupRecord {
             key: self.encode(false),
             value: None,
         }
     }
 
-    /// A record that sets what the key names.
-    pub(super) fn with(&self, value: Bytes) -> GroupRecord {
+    /// Builds a record with this key and `value`.
+    pub(super) fn with_value(&self, value: Bytes) -> GroupRecord {
         GroupRecord {
             key: self.encode(false),
             value: Some(value),
         }
     }
 
-    /// The same as a snapshot carries it.
-    pub(super) fn copied(&self, value: Bytes) -> GroupRecord {
+    /// Builds a record with this key and `value` for use in a snapshot.
+    pub(super) fn snapshot_record(&self, value: Bytes) -> GroupRecord {
         GroupRecord {
             key: self.encode(true),
             value: Some(value),
@@ -156,23 +165,23 @@ impl Key {
 impl RecordedGroup {
     pub(super) fn encode(&self) -> Bytes {
         let mut out = value_header();
-        put_number(&mut out, u64::from(self.generation.get()));
+        put_varint(&mut out, u64::from(self.generation.get()));
         put_bytes(&mut out, self.protocol_type.as_bytes());
         put_bytes(&mut out, self.protocol.as_bytes());
-        put_option(&mut out, self.leader.as_deref());
-        put_number(
+        put_optional_string(&mut out, self.leader.as_deref());
+        put_varint(
             &mut out,
             self.empty_since_ms.map_or(0, |ms| ms.saturating_add(1)),
         );
-        put_number(&mut out, self.members.len() as u64);
+        put_varint(&mut out, self.members.len() as u64);
         for member in &self.members {
             put_bytes(&mut out, member.member_id.as_bytes());
-            put_option(&mut out, member.instance_id.as_deref());
+            put_optional_string(&mut out, member.instance_id.as_deref());
             put_bytes(&mut out, member.client_id.as_bytes());
             put_bytes(&mut out, member.client_host.as_bytes());
-            put_number(&mut out, u64::from(member.session_timeout_ms));
-            put_number(&mut out, u64::from(member.rebalance_timeout_ms));
-            put_number(&mut out, member.protocols.len() as u64);
+            put_varint(&mut out, u64::from(member.session_timeout_ms));
+            put_varint(&mut out, u64::from(member.rebalance_timeout_ms));
+            put_varint(&mut out, member.protocols.len() as u64);
             for (name, metadata) in &member.protocols {
                 put_bytes(&mut out, name.as_bytes());
                 put_bytes(&mut out, metadata);
@@ -182,20 +191,20 @@ impl RecordedGroup {
         Bytes::from(out)
     }
 
-    /// The group; metadata and assignments are slices of `bytes`.
+    /// Decodes a group. Metadata and assignments are slices of `bytes`.
     pub(super) fn decode(bytes: &Bytes) -> Result<Self, ReplayError> {
         let mut reader = Reader::open(bytes, VALUE_MAGIC, "group record")?;
         let generation = reader.generation()?;
-        let protocol_type = reader.text()?;
-        let protocol = reader.text()?;
-        let leader = reader.option()?;
-        let empty_since_ms = reader.number()?.checked_sub(1);
+        let protocol_type = reader.string()?;
+        let protocol = reader.string()?;
+        let leader = reader.optional_string()?;
+        let empty_since_ms = reader.varint()?.checked_sub(1);
         let count = reader.count(MEMBER_BYTES_MIN)?;
         let mut members = Vec::with_capacity(count.min(RESERVED_ITEMS_MAX));
         for _ in 0..count {
             members.push(RecordedMember::decode(&mut reader)?);
         }
-        reader.end()?;
+        reader.expect_end()?;
         Ok(Self {
             generation,
             protocol_type,
@@ -209,16 +218,16 @@ impl RecordedGroup {
 
 impl RecordedMember {
     fn decode(reader: &mut Reader<'_>) -> Result<Self, ReplayError> {
-        let member_id = reader.text()?;
-        let instance_id = reader.option()?;
-        let client_id = reader.text()?;
-        let client_host = reader.text()?;
-        let session_timeout_ms = reader.number_u32()?;
-        let rebalance_timeout_ms = reader.number_u32()?;
+        let member_id = reader.string()?;
+        let instance_id = reader.optional_string()?;
+        let client_id = reader.string()?;
+        let client_host = reader.string()?;
+        let session_timeout_ms = reader.varint_u32()?;
+        let rebalance_timeout_ms = reader.varint_u32()?;
         let count = reader.count(2)?;
         let mut protocols = Vec::with_capacity(count.min(RESERVED_ITEMS_MAX));
         for _ in 0..count {
-            protocols.push((reader.text()?, reader.blob()?));
+            protocols.push((reader.string()?, reader.blob()?));
         }
         Ok(Self {
             member_id,
@@ -236,28 +245,28 @@ impl RecordedMember {
 impl StoredOffset {
     pub(super) fn encode(&self) -> Bytes {
         let mut out = value_header();
-        put_number(&mut out, self.offset.get());
+        put_varint(&mut out, self.offset.get());
         let epoch = self
             .leader_epoch
             .map_or(0, |epoch| u64::from(epoch.get()) + 1);
-        put_number(&mut out, epoch);
-        put_number(&mut out, self.commit_time_ms);
+        put_varint(&mut out, epoch);
+        put_varint(&mut out, self.commit_time_ms);
         put_bytes(&mut out, self.metadata.as_bytes());
         Bytes::from(out)
     }
 
     pub(super) fn decode(bytes: &Bytes) -> Result<Self, ReplayError> {
         let mut reader = Reader::open(bytes, VALUE_MAGIC, "offset record")?;
-        let offset = Offset(reader.number()?);
-        let leader_epoch = match reader.number()?.checked_sub(1) {
+        let offset = Offset(reader.varint()?);
+        let leader_epoch = match reader.varint()?.checked_sub(1) {
             None => None,
             Some(epoch) => Some(LeaderEpoch(
                 u32::try_from(epoch).map_err(|_| reader.malformed())?,
             )),
         };
-        let commit_time_ms = reader.number()?;
-        let metadata = reader.text()?;
-        reader.end()?;
+        let commit_time_ms = reader.varint()?;
+        let metadata = reader.string()?;
+        reader.expect_end()?;
         if offset.get() > i64::MAX as u64 {
             return Err(reader.malformed());
         }
@@ -270,18 +279,18 @@ impl StoredOffset {
     }
 }
 
-/// The value of a generation record.
+/// Encodes the value of a generation record.
 pub(super) fn encode_generation(generation: Generation) -> Bytes {
     let mut out = value_header();
-    put_number(&mut out, u64::from(generation.get()));
+    put_varint(&mut out, u64::from(generation.get()));
     Bytes::from(out)
 }
 
-/// The generation of such a value.
+/// Decodes the value of a generation record.
 pub(super) fn decode_generation(bytes: &Bytes) -> Result<Generation, ReplayError> {
     let mut reader = Reader::open(bytes, VALUE_MAGIC, "generation record")?;
     let generation = reader.generation()?;
-    reader.end()?;
+    reader.expect_end()?;
     Ok(generation)
 }
 
@@ -291,7 +300,7 @@ fn value_header() -> Vec<u8> {
     out
 }
 
-fn put_number(out: &mut Vec<u8>, mut number: u64) {
+fn put_varint(out: &mut Vec<u8>, mut number: u64) {
     while number >= 0x80 {
         out.push(number as u8 | 0x80);
         number >>= 7;
@@ -300,11 +309,11 @@ fn put_number(out: &mut Vec<u8>, mut number: u64) {
 }
 
 fn put_bytes(out: &mut Vec<u8>, bytes: &[u8]) {
-    put_number(out, bytes.len() as u64);
+    put_varint(out, bytes.len() as u64);
     out.extend_from_slice(bytes);
 }
 
-fn put_option(out: &mut Vec<u8>, text: Option<&str>) {
+fn put_optional_string(out: &mut Vec<u8>, text: Option<&str>) {
     match text {
         None => out.push(0),
         Some(text) => {
@@ -314,20 +323,20 @@ fn put_option(out: &mut Vec<u8>, text: Option<&str>) {
     }
 }
 
-/// Reads fields off the front of a key or value.
+/// Reads the fields of a key or value sequentially.
 struct Reader<'a> {
     bytes: &'a Bytes,
     position: usize,
-    what: &'static str,
+    kind: &'static str,
 }
 
 impl<'a> Reader<'a> {
     /// Checks magic and version.
-    fn open(bytes: &'a Bytes, magic: u8, what: &'static str) -> Result<Self, ReplayError> {
+    fn open(bytes: &'a Bytes, magic: u8, kind: &'static str) -> Result<Self, ReplayError> {
         let mut reader = Self {
             bytes,
             position: 0,
-            what,
+            kind,
         };
         if reader.byte()? != magic {
             return Err(reader.malformed());
@@ -335,12 +344,12 @@ impl<'a> Reader<'a> {
         match reader.byte()? {
             0 => Err(reader.malformed()),
             VERSION => Ok(reader),
-            version => Err(ReplayError::Newer { what, version }),
+            version => Err(ReplayError::NewerVersion { kind, version }),
         }
     }
 
     fn malformed(&self) -> ReplayError {
-        ReplayError::Malformed { what: self.what }
+        ReplayError::Malformed { kind: self.kind }
     }
 
     fn remaining(&self) -> usize {
@@ -356,7 +365,7 @@ impl<'a> Reader<'a> {
         Ok(byte)
     }
 
-    fn number(&mut self) -> Result<u64, ReplayError> {
+    fn varint(&mut self) -> Result<u64, ReplayError> {
         let mut number = 0_u64;
         for shift in (0..64).step_by(7) {
             let byte = self.byte()?;
@@ -372,21 +381,22 @@ impl<'a> Reader<'a> {
         Err(self.malformed())
     }
 
-    fn number_u32(&mut self) -> Result<u32, ReplayError> {
-        let number = self.number()?;
+    fn varint_u32(&mut self) -> Result<u32, ReplayError> {
+        let number = self.varint()?;
         u32::try_from(number).map_err(|_| self.malformed())
     }
 
     fn generation(&mut self) -> Result<Generation, ReplayError> {
-        match self.number_u32()? {
+        match self.varint_u32()? {
             generation if generation <= i32::MAX as u32 => Ok(Generation(generation)),
             _ => Err(self.malformed()),
         }
     }
 
-    /// A count of items that take at least `item_bytes_min` each.
+    /// Reads an item count and checks that the remaining input holds at least `item_bytes_min`
+    /// bytes per item.
     fn count(&mut self, item_bytes_min: usize) -> Result<usize, ReplayError> {
-        let count = usize::try_from(self.number()?).map_err(|_| self.malformed())?;
+        let count = usize::try_from(self.varint()?).map_err(|_| self.malformed())?;
         if count > self.remaining() / item_bytes_min {
             return Err(self.malformed());
         }
@@ -400,7 +410,7 @@ impl<'a> Reader<'a> {
         Ok(blob)
     }
 
-    fn text(&mut self) -> Result<String, ReplayError> {
+    fn string(&mut self) -> Result<String, ReplayError> {
         let length = self.count(1)?;
         let bytes = &self.bytes[self.position..self.position + length];
         let text = core::str::from_utf8(bytes).map_err(|_| self.malformed())?;
@@ -408,10 +418,10 @@ impl<'a> Reader<'a> {
         Ok(String::from(text))
     }
 
-    fn option(&mut self) -> Result<Option<String>, ReplayError> {
+    fn optional_string(&mut self) -> Result<Option<String>, ReplayError> {
         match self.byte()? {
             0 => Ok(None),
-            1 => self.text().map(Some),
+            1 => self.string().map(Some),
             _ => Err(self.malformed()),
         }
     }
@@ -424,7 +434,7 @@ impl<'a> Reader<'a> {
         Ok(TopicId(id))
     }
 
-    fn end(&self) -> Result<(), ReplayError> {
+    fn expect_end(&self) -> Result<(), ReplayError> {
         if self.remaining() == 0 {
             Ok(())
         } else {

@@ -1,4 +1,4 @@
-//! Rebuilding a coordinator's groups from the log of its partition.
+//! Rebuilds a coordinator's groups from the log of its partition.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;
@@ -10,54 +10,55 @@ use bytes::Bytes;
 use super::record::{Key, RecordedGroup, StoredOffset, decode_generation};
 use super::snapshot::SnapshotSchedule;
 use super::state::Group;
-use crate::identity::TopicId;
+use crate::ids::TopicId;
 
-/// Why a record of the log cannot be used. The partition must not be served then.
+/// A log record could not be decoded. The partition must then not be served.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ReplayError {
     /// Written by a newer version of corelog.
-    Newer {
-        /// Which format.
-        what: &'static str,
+    NewerVersion {
+        /// The kind of key or value.
+        kind: &'static str,
         /// The version found.
         version: u8,
     },
-    /// Not a record of this format, or one whose lengths disagree.
+    /// The record has an unknown format or inconsistent lengths.
     Malformed {
-        /// What was wrong.
-        what: &'static str,
+        /// The kind of key or value.
+        kind: &'static str,
     },
 }
 
 impl fmt::Display for ReplayError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Newer { what, version } => write!(
+            Self::NewerVersion { kind, version } => write!(
                 f,
-                "{what} of version {version}: the offsets topic was written by a newer corelog; start that one"
+                "unsupported {kind} version {version}: the offsets topic was written by a newer \
+                 corelog; upgrade this broker"
             ),
-            Self::Malformed { what } => write!(f, "malformed {what} in the offsets topic"),
+            Self::Malformed { kind } => write!(f, "malformed {kind} in the offsets topic"),
         }
     }
 }
 
-/// What has been written since a snapshot began, while it is not complete: its copies of these
-/// may be older, and do not count.
+/// The keys modified since the current snapshot began. Snapshot records for these keys may be stale
+/// and are ignored.
 #[derive(Debug, Default)]
-pub(super) struct Touched {
-    is_open: bool,
+pub(super) struct ModifiedKeys {
+    in_snapshot: bool,
     keys: BTreeSet<Key>,
     groups: BTreeSet<String>,
     topics: BTreeSet<TopicId>,
 }
 
-impl Touched {
-    fn note(&mut self, key: &Key, is_removal: bool) {
-        if !self.is_open {
+impl ModifiedKeys {
+    fn insert(&mut self, key: &Key, is_tombstone: bool) {
+        if !self.in_snapshot {
             return;
         }
         match key {
-            Key::Group(group) if is_removal => {
+            Key::Group(group) if is_tombstone => {
                 self.groups.insert(group.clone());
             }
             Key::Topic(topic) => {
@@ -69,49 +70,49 @@ impl Touched {
         }
     }
 
-    /// Whether a copy counts. One whose snapshot began before the log does counts for nothing: a
-    /// newer snapshot follows, as the log begins at or before a complete one.
-    fn lets_in(&self, key: &Key) -> bool {
-        let covered = match key {
+    /// Whether a snapshot record should be applied. A snapshot that began before the log start
+    /// offset is ignored: the log starts at or before a complete snapshot, so a newer one follows.
+    fn should_apply(&self, key: &Key) -> bool {
+        let is_deleted = match key {
             Key::Group(group) | Key::Generation(group) => self.groups.contains(group),
             Key::Offset(group, partition) => {
                 self.groups.contains(group) || self.topics.contains(&partition.topic)
             }
             Key::Topic(_) | Key::SnapshotBegin | Key::SnapshotEnd => false,
         };
-        self.is_open && !covered && !self.keys.contains(key)
+        self.in_snapshot && !is_deleted && !self.keys.contains(key)
     }
 }
 
 /// Applies one record of the log.
 pub(super) fn apply(
     groups: &mut BTreeMap<Arc<str>, Group>,
-    touched: &mut Touched,
+    modified: &mut ModifiedKeys,
     schedule: &mut SnapshotSchedule,
     key_bytes: &Bytes,
     value: Option<&Bytes>,
 ) -> Result<(), ReplayError> {
-    let (key, is_copy) = Key::decode(key_bytes)?;
+    let (key, is_snapshot_record) = Key::decode(key_bytes)?;
     let bytes = key_bytes.len() + value.map_or(0, Bytes::len);
-    schedule.replayed(&key, is_copy, bytes as u64);
+    schedule.count_replayed(&key, is_snapshot_record, bytes as u64);
     match &key {
         Key::SnapshotBegin => {
-            *touched = Touched {
-                is_open: true,
-                ..Touched::default()
+            *modified = ModifiedKeys {
+                in_snapshot: true,
+                ..ModifiedKeys::default()
             };
         }
-        Key::SnapshotEnd => *touched = Touched::default(),
-        _ if is_copy && !touched.lets_in(&key) => return Ok(()),
-        _ if is_copy => {}
-        _ => touched.note(&key, value.is_none()),
+        Key::SnapshotEnd => *modified = ModifiedKeys::default(),
+        _ if is_snapshot_record && !modified.should_apply(&key) => return Ok(()),
+        _ if is_snapshot_record => {}
+        _ => modified.insert(&key, value.is_none()),
     }
     let name = match &key {
         Key::Group(name) | Key::Generation(name) | Key::Offset(name, _) => name.as_str(),
         Key::Topic(topic) => {
             groups
                 .values_mut()
-                .for_each(|group| group.forget_topic(*topic));
+                .for_each(|group| group.purge_topic(*topic));
             return Ok(());
         }
         Key::SnapshotBegin | Key::SnapshotEnd => return Ok(()),
@@ -136,15 +137,15 @@ pub(super) fn apply(
     };
     match key {
         Key::Group(_) => {
-            // A copy of its own: the record's batch need not stay in memory.
+            // Copy the value so that it does not keep the entire batch in memory.
             let value = Bytes::copy_from_slice(value);
             let recorded = RecordedGroup::decode(&value)?;
             group.restore(value, recorded);
         }
         Key::Generation(_) => {
             let reserved = decode_generation(value)?;
-            group.reserved = group.reserved.max(reserved);
-            group.spent = group.spent.max(reserved);
+            group.reserved_generation = group.reserved_generation.max(reserved);
+            group.max_used_generation = group.max_used_generation.max(reserved);
         }
         Key::Offset(_, partition) => group.put_offset(partition, StoredOffset::decode(value)?),
         Key::Topic(_) | Key::SnapshotBegin | Key::SnapshotEnd => {}

@@ -1,70 +1,73 @@
-//! What an operator may set, and the bounds of coordinators.
+//! Group coordinator settings and limits.
 //!
-//! Groups, their bytes and their requests are bounded for all coordinators of a core together
-//! ([`super::GroupLoad`]). Appends are bounded for each coordinator, since each waits for the disk of
-//! its own partition: a core has [`OFFSETS_TOPIC_PARTITIONS`](crate::limits::OFFSETS_TOPIC_PARTITIONS)
-//! of them at most.
+//! The limits on groups, memory and requests apply to all coordinators of a core together
+//! ([`super::GroupLoad`]). The limits on appends apply per coordinator, because each one waits for
+//! writes to its own partition. A core has at most
+//! [`OFFSETS_TOPIC_PARTITIONS`](crate::limits::OFFSETS_TOPIC_PARTITIONS) coordinators.
 
 use core::ops::RangeInclusive;
 
 use crate::limits;
 
-/// Longest group id, member id, static id, protocol name or client id, in bytes. Longer ids are
-/// refused; client ids and hosts, which serve descriptions only, are cut.
+/// Maximum length of a group id, member id, instance id, protocol name or client id, in bytes.
+/// Longer values are rejected, except for client ids and hosts, which are informational and are
+/// truncated.
 pub const NAME_BYTES_MAX: usize = 1_024;
 
-/// Most protocols one member may offer.
+/// Maximum number of protocols per member.
 pub const PROTOCOLS_MAX: usize = 64;
 
 /// Generations reserved in the log at a time.
 pub const GENERATION_BLOCK: u32 = 64;
 
-/// A failed append of the coordinator's own is tried again after this long, in milliseconds.
+/// Delay before retrying a failed append that the coordinator initiated, in milliseconds.
 pub const RETRY_MS: u64 = 1_000;
 
-/// Most groups whose timers are served in one tick; the next tick is due at once.
+/// Maximum number of group timers processed per tick. If more have expired, the next tick is due
+/// immediately.
 pub const WAKES_PER_TICK_MAX: usize = 256;
 
-/// Most offsets removed by one append.
+/// Maximum number of expired offsets removed by one append.
 pub const REMOVALS_PER_APPEND_MAX: usize = 4_096;
 
-/// Settings and bounds of coordinators. All are `start` settings.
+/// Group coordinator settings and limits. Changing them requires a restart.
 #[derive(Clone, Debug)]
 pub struct Settings {
-    /// An empty group waits this long for further members after its first one (Kafka:
-    /// `group.initial.rebalance.delay.ms`), in milliseconds.
+    /// How long an empty group waits for more members after the first one joins, in milliseconds
+    /// (Kafka: `group.initial.rebalance.delay.ms`).
     pub initial_rebalance_delay_ms: u64,
-    /// Offsets of a group that has been empty for this long go (Kafka: `offsets.retention.minutes`),
-    /// in milliseconds.
+    /// How long the offsets of an empty group are retained, in milliseconds (Kafka:
+    /// `offsets.retention.minutes`).
     pub offsets_retention_ms: u64,
-    /// A group without members and offsets goes after this long, in milliseconds.
-    pub empty_group_ms: u64,
-    /// Nothing expires in the first such time after loading, in milliseconds: a wall clock that
-    /// was wrong at the start has been set by then.
-    pub first_expiry_ms: u64,
+    /// How long a group with no members and no offsets is retained, in milliseconds.
+    pub empty_group_retention_ms: u64,
+    /// No offsets or groups expire for this many milliseconds after loading, so that a wall clock
+    /// that was wrong at startup can be corrected first.
+    pub expiry_grace_ms: u64,
     /// Accepted session timeouts, in milliseconds.
     pub session_timeout_ms: RangeInclusive<u32>,
-    /// Most groups on one core.
+    /// Maximum number of groups per core.
     pub groups_max: usize,
-    /// Most members of one group, those that have only been given an id included.
+    /// Maximum number of members per group, including pending members.
     pub members_max: usize,
-    /// Most stored offsets of one group.
+    /// Maximum number of committed offsets per group.
     pub offsets_max: usize,
-    /// Most bytes that the members of one group may bring: ids, protocols, metadata.
+    /// Maximum total size of the member ids, protocols and metadata of one group, in bytes.
     pub group_members_bytes_max: usize,
-    /// Most bytes of all groups on one core, members and offsets together.
+    /// Maximum memory of all groups on one core, including members and offsets, in bytes.
     pub bytes_max: usize,
-    /// Most bytes of one append.
+    /// Maximum size of one append, in bytes.
     pub append_bytes_max: usize,
-    /// Most appends not yet reported back.
+    /// Maximum number of in-flight appends.
     pub appends_waiting_max: usize,
-    /// Most bytes of appends not yet reported back.
+    /// Maximum total size of in-flight appends, in bytes.
     pub append_bytes_waiting_max: usize,
-    /// Most requests on one core not yet answered.
+    /// Maximum number of pending requests per core.
     pub requests_waiting_max: usize,
-    /// A snapshot is due after this many bytes of records, or twice its own size if that is more.
+    /// A snapshot is due after this many bytes of records, or after twice the size of the previous
+    /// snapshot if that is larger.
     pub snapshot_interval_bytes: u64,
-    /// Bytes of one part of a snapshot; one group's record may be larger.
+    /// Target size of one snapshot part, in bytes. A single group record may exceed it.
     pub snapshot_part_bytes: usize,
 }
 
@@ -73,8 +76,8 @@ impl Default for Settings {
         Self {
             initial_rebalance_delay_ms: 100,
             offsets_retention_ms: 7 * 24 * 3_600_000,
-            empty_group_ms: 600_000,
-            first_expiry_ms: 600_000,
+            empty_group_retention_ms: 600_000,
+            expiry_grace_ms: 600_000,
             session_timeout_ms: limits::SESSION_TIMEOUT_MS,
             groups_max: limits::GROUPS_PER_CORE_MAX,
             members_max: limits::GROUP_MEMBERS_MAX,

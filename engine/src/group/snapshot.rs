@@ -1,18 +1,20 @@
-//! Snapshots keep the offsets topic short: the state is written anew, in parts, and the log may
-//! then begin where that began.
+//! Snapshots bound the size of the offsets topic. The coordinator rewrites its state to the log in
+//! parts, then advances the log start offset to the beginning of the snapshot.
 //!
-//! The parts go out one at a time, each with what is on record when it is made, and ordinary
-//! records fall between them. So a part may carry less than what the log already holds before it:
-//! replay takes a copy only of what no ordinary record has touched since the snapshot began. Such
-//! a copy is right, as nothing has changed since then; whatever was touched has a newer record.
-//! What lies before the newest complete snapshot may be there in full, in part (segments go whole)
-//! or not at all: the outcome is the same.
+//! Parts are appended one at a time, interleaved with ordinary records. Each part contains the
+//! state that was committed when it was built, so it may be older than records that precede it in
+//! the log. Replay therefore applies a snapshot record only if no ordinary record has modified its
+//! key since the snapshot began. An unmodified key is up to date in the snapshot, and a modified
+//! key has a newer record.
+//!
+//! Records before the latest complete snapshot may be present, absent or partly present, because
+//! only entire segments are deleted. Replay produces the same state in each case.
 //!
 //! Invariants:
-//! 1. Parts are made after the opening record is committed, so each append that was asked for
-//!    before it has had its outcome, and counts or does not.
-//! 2. The log start moves only when the closing record is committed; until then, and after a
-//!    restart in between, the log still begins at an earlier snapshot.
+//! 1. Parts are built only after the begin marker is committed, so every earlier append has either
+//!    been applied or failed.
+//! 2. The log start offset advances only after the end marker is committed. Until then, even across
+//!    a restart, the log starts at an earlier snapshot.
 
 use alloc::collections::BTreeMap;
 use alloc::string::String;
@@ -21,48 +23,51 @@ use alloc::vec;
 use alloc::vec::Vec;
 use core::ops::Bound;
 
-use super::outstanding::{Change, Turn};
+use super::pending::{Change, Context};
 use super::record::{Key, encode_generation};
 use super::settings::RETRY_MS;
 use super::state::Group;
 use super::{GroupEffect, GroupRecord, Settings};
-use crate::identity::{Generation, Offset, PartitionId};
+use crate::ids::{Generation, Offset, PartitionId};
 use crate::rejection::Rejection;
 use crate::time::Monotonic;
 
-/// Where a snapshot stands.
+/// The progress of a snapshot.
 #[derive(Debug, Default)]
 enum Progress {
     #[default]
     Idle,
-    /// The opening record has no outcome yet.
+    /// The begin marker is in flight.
     Opening,
     /// Parts are being written.
-    Writing { opened: Offset, cursor: Cursor },
-    /// The closing record has no outcome yet.
-    Closing { opened: Offset },
+    Writing {
+        begin_offset: Offset,
+        cursor: Cursor,
+    },
+    /// The end marker is in flight.
+    Closing { begin_offset: Offset },
 }
 
-/// What the next part begins with.
+/// The position at which the next part starts.
 #[derive(Clone, Debug)]
 enum Cursor {
-    /// This group (or the next after it), from its record on.
+    /// At the group record of the first group within this bound.
     Group(Bound<Arc<str>>),
-    /// This group, with its offsets after this one.
+    /// At the offsets of this group that follow this partition.
     Offsets(Arc<str>, PartitionId),
-    /// Nothing is left.
+    /// All state has been written.
     End,
 }
 
-/// When snapshots are due, and how the one being written stands.
+/// Schedules snapshots and tracks the one in progress.
 #[derive(Debug, Default)]
 pub(super) struct SnapshotSchedule {
     progress: Progress,
     /// Bytes of ordinary records since the newest complete snapshot began.
     bytes_since: u64,
-    /// The part of these that came before the newest opening record.
+    /// The portion of `bytes_since` that precedes the latest begin marker.
     bytes_before: u64,
-    /// Bytes of copies since then.
+    /// Bytes of snapshot records since the latest begin marker.
     size: u64,
     last_size: u64,
     not_before: Monotonic,
@@ -81,106 +86,113 @@ impl SnapshotSchedule {
 
     /// When to begin a snapshot, if one is due and none is being written.
     pub(super) fn due(&self, settings: &Settings) -> Option<Monotonic> {
-        let enough = settings.snapshot_interval_bytes.max(2 * self.last_size);
-        let is_due = self.is_idle() && self.bytes_since >= enough;
+        let threshold = settings.snapshot_interval_bytes.max(2 * self.last_size);
+        let is_due = self.is_idle() && self.bytes_since >= threshold;
         is_due.then_some(self.not_before)
     }
 
-    fn opened(&mut self) {
+    fn on_begin(&mut self) {
         self.bytes_before = self.bytes_since;
         self.size = 0;
     }
 
-    fn closed(&mut self) {
+    fn on_end(&mut self) {
         self.bytes_since -= self.bytes_before.min(self.bytes_since);
         self.bytes_before = 0;
         self.last_size = self.size;
     }
 
-    /// Counts a record of the log at a start.
-    pub(super) fn replayed(&mut self, key: &Key, is_copy: bool, bytes: u64) {
+    /// Accounts for a record during replay.
+    pub(super) fn count_replayed(&mut self, key: &Key, is_snapshot_record: bool, bytes: u64) {
         match key {
-            Key::SnapshotBegin => self.opened(),
-            Key::SnapshotEnd => self.closed(),
-            _ if is_copy => self.size += bytes,
+            Key::SnapshotBegin => self.on_begin(),
+            Key::SnapshotEnd => self.on_end(),
+            _ if is_snapshot_record => self.size += bytes,
             _ => self.bytes_since += bytes,
         }
     }
 
     /// Counts ordinary records that were committed.
-    pub(super) fn committed(&mut self, bytes: usize) {
+    pub(super) fn count_committed(&mut self, bytes: usize) {
         self.bytes_since += bytes as u64;
     }
 
-    /// Opens a snapshot.
-    pub(super) fn begin(&mut self, turn: &mut Turn<'_>) {
-        let records = vec![Key::SnapshotBegin.alone()];
-        match turn.append(None, records, None, Change::SnapshotBegin) {
+    /// Starts a snapshot by appending its begin marker.
+    pub(super) fn begin(&mut self, ctx: &mut Context<'_>) {
+        let records = vec![Key::SnapshotBegin.without_value()];
+        match ctx.append(None, records, None, Change::SnapshotBegin) {
             Ok(_) => self.progress = Progress::Opening,
-            Err(_) => self.give_up(turn),
+            Err(_) => self.abort(ctx),
         }
     }
 
-    /// The snapshot is not completed. Another begins later.
-    fn give_up(&mut self, turn: &Turn<'_>) {
+    /// Abandons the snapshot and delays the next attempt.
+    fn abort(&mut self, ctx: &Context<'_>) {
         self.progress = Progress::Idle;
-        self.not_before = turn.now.monotonic.plus_ms(RETRY_MS);
+        self.not_before = ctx.now.monotonic.plus_ms(RETRY_MS);
     }
 
-    /// The log's word on a record of the snapshot: goes on with it.
+    /// Handles the result of a snapshot append and issues the next one.
     pub(super) fn advance(
         &mut self,
         result: Result<Offset, Rejection>,
         bytes: usize,
         groups: &BTreeMap<Arc<str>, Group>,
-        turn: &mut Turn<'_>,
+        ctx: &mut Context<'_>,
     ) {
         let Ok(offset) = result else {
-            return self.give_up(turn);
+            return self.abort(ctx);
         };
         match core::mem::take(&mut self.progress) {
             Progress::Idle => {}
             Progress::Opening => {
-                self.opened();
+                self.on_begin();
                 let cursor = Cursor::Group(Bound::Unbounded);
-                self.write(offset, cursor, groups, turn);
+                self.write(offset, cursor, groups, ctx);
             }
-            Progress::Writing { opened, cursor } => {
+            Progress::Writing {
+                begin_offset,
+                cursor,
+            } => {
                 self.size += bytes as u64;
-                self.write(opened, cursor, groups, turn);
+                self.write(begin_offset, cursor, groups, ctx);
             }
-            Progress::Closing { opened } => {
-                self.closed();
-                turn.out.push(GroupEffect::MoveLogStart(opened));
+            Progress::Closing { begin_offset } => {
+                self.on_end();
+                ctx.out.push(GroupEffect::AdvanceLogStart(begin_offset));
             }
         }
     }
 
-    /// Writes the next part, or the closing record.
+    /// Appends the next part, or the end marker.
     fn write(
         &mut self,
-        opened: Offset,
+        begin_offset: Offset,
         cursor: Cursor,
         groups: &BTreeMap<Arc<str>, Group>,
-        turn: &mut Turn<'_>,
+        ctx: &mut Context<'_>,
     ) {
-        let (records, cursor) = part(groups, cursor, turn.settings.snapshot_part_bytes);
+        let (records, cursor) = next_part(groups, cursor, ctx.settings.snapshot_part_bytes);
         let result = if records.is_empty() {
-            self.progress = Progress::Closing { opened };
-            let closing = vec![Key::SnapshotEnd.alone()];
-            turn.append(None, closing, None, Change::SnapshotEnd)
+            self.progress = Progress::Closing { begin_offset };
+            let closing = vec![Key::SnapshotEnd.without_value()];
+            ctx.append(None, closing, None, Change::SnapshotEnd)
         } else {
-            self.progress = Progress::Writing { opened, cursor };
-            turn.append(None, records, None, Change::SnapshotPart)
+            self.progress = Progress::Writing {
+                begin_offset,
+                cursor,
+            };
+            ctx.append(None, records, None, Change::SnapshotPart)
         };
         if result.is_err() {
-            self.give_up(turn);
+            self.abort(ctx);
         }
     }
 }
 
-/// The next part, of at least one record unless nothing is left, and where the one after begins.
-fn part(
+/// Builds the next part and returns it with the updated cursor. The part is empty only if no state
+/// remains.
+fn next_part(
     groups: &BTreeMap<Arc<str>, Group>,
     cursor: Cursor,
     bytes_max: usize,
@@ -195,7 +207,8 @@ fn part(
         Cursor::Group(from) => from,
         Cursor::Offsets(id, after) => {
             let group = groups.get(&id);
-            if let Some(last) = group.and_then(|group| part.offsets(group, Bound::Excluded(after)))
+            if let Some(last) =
+                group.and_then(|group| part.add_offsets(group, Bound::Excluded(after)))
             {
                 return (part.records, Cursor::Offsets(id, last));
             }
@@ -208,11 +221,11 @@ fn part(
         let Some((id, group)) = found else {
             return (part.records, Cursor::End);
         };
-        let fits = part.group(group);
+        let fits = part.add_group(group);
         if !fits {
             return (part.records, Cursor::Group(Bound::Included(id.clone())));
         }
-        if let Some(last) = part.offsets(group, Bound::Unbounded) {
+        if let Some(last) = part.add_offsets(group, Bound::Unbounded) {
             return (part.records, Cursor::Offsets(id.clone(), last));
         }
         next = Bound::Excluded(id.clone());
@@ -232,31 +245,35 @@ impl Part {
         self.records.push(record);
     }
 
-    /// Adds a group's record and reserved generations, if they fit or nothing is there yet.
-    fn group(&mut self, group: &Group) -> bool {
-        let more = group.recorded.as_ref().map_or(0, bytes::Bytes::len) + 2 * group.id.len() + 64;
-        if !self.records.is_empty() && self.bytes + more > self.bytes_max {
+    /// Adds a group's record and generation reservation if they fit or the part is empty. Returns
+    /// whether it did.
+    fn add_group(&mut self, group: &Group) -> bool {
+        let added_bytes =
+            group.recorded.as_ref().map_or(0, bytes::Bytes::len) + 2 * group.id.len() + 64;
+        if !self.records.is_empty() && self.bytes + added_bytes > self.bytes_max {
             return false;
         }
         let name = String::from(&*group.id);
         if let Some(recorded) = &group.recorded {
-            self.push(Key::Group(name.clone()).copied(recorded.clone()));
+            self.push(Key::Group(name.clone()).snapshot_record(recorded.clone()));
         }
-        if group.reserved > Generation::ZERO {
-            self.push(Key::Generation(name).copied(encode_generation(group.reserved)));
+        if group.reserved_generation > Generation::ZERO {
+            self.push(
+                Key::Generation(name).snapshot_record(encode_generation(group.reserved_generation)),
+            );
         }
         true
     }
 
-    /// Adds offsets of a group; the last one added, if they do not all fit.
-    fn offsets(&mut self, group: &Group, from: Bound<PartitionId>) -> Option<PartitionId> {
+    /// Adds a group's offsets. If they do not all fit, returns the last partition added.
+    fn add_offsets(&mut self, group: &Group, from: Bound<PartitionId>) -> Option<PartitionId> {
         let mut last = None;
         for (partition, stored) in group.offsets.range((from, Bound::Unbounded)) {
             if last.is_some() && self.bytes >= self.bytes_max {
                 return last;
             }
             let key = Key::Offset(String::from(&*group.id), *partition);
-            self.push(key.copied(stored.encode()));
+            self.push(key.snapshot_record(stored.encode()));
             last = Some(*partition);
         }
         None

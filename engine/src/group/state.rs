@@ -1,10 +1,12 @@
-//! One group: its members, its offsets, and what of it is on record.
+//! The state of one group: its members, its offsets and its last committed record.
 //!
 //! Invariants:
-//! 1. `members` that keep a static id and `instances` name each other.
+//! 1. `instances` maps the instance id of each static member in `members` to its member id, and has
+//!    no other entries.
 //! 2. All members share at least one protocol.
-//! 3. `bytes`, `members_bytes`, `joining` and `offers` are what counting anew finds.
-//! 4. `recorded` is the value of the newest record of this group in the log.
+//! 3. The cached totals `bytes`, `members_bytes`, `joining` and `protocol_counts` equal their
+//!    recomputed values.
+//! 4. `recorded` is the value of the latest group record in the log.
 
 use alloc::collections::BTreeMap;
 use alloc::string::String;
@@ -13,17 +15,18 @@ use alloc::vec::Vec;
 
 use bytes::Bytes;
 
-use super::outstanding::{Change, Turn};
+use super::pending::{Change, Context};
 use super::rebalance::Phase;
 use super::record::{Key, RecordedGroup, RecordedMember, StoredOffset};
 use super::settings::NAME_BYTES_MAX;
 use super::{AppendToken, GroupRecord};
-use crate::identity::{Generation, PartitionId};
+use crate::ids::{Generation, PartitionId};
 use crate::rejection::Rejection;
 use crate::request::{GroupState, Join, MemberFence, RequestId};
 use crate::time::Monotonic;
 
-/// What a group, a member and an offset take beside their texts and blobs, in bytes, about.
+/// Estimated fixed memory of a group, a member and an offset, in bytes, excluding strings and
+/// blobs.
 const GROUP_BYTES: usize = 512;
 const MEMBER_BYTES: usize = 384;
 const OFFSET_BYTES: usize = 128;
@@ -36,91 +39,92 @@ pub(super) struct Member {
     pub client_host: String,
     pub session_timeout_ms: u32,
     pub rebalance_timeout_ms: u32,
-    /// In its order of preference, with metadata.
+    /// The supported protocols with their metadata, in order of preference.
     pub protocols: Vec<(String, Bytes)>,
     pub assignment: Bytes,
-    /// The newest generation that it was told to be in.
+    /// The generation in the member's latest JoinGroup response.
     pub generation: Option<Generation>,
-    pub session_ends: Monotonic,
-    pub join_waiting: Option<RequestId>,
-    pub sync_waiting: Option<RequestId>,
-    /// Whether it has its assignment of this generation.
+    pub session_deadline: Monotonic,
+    pub pending_join: Option<RequestId>,
+    pub pending_sync: Option<RequestId>,
+    /// Whether the member has received its assignment for the current generation.
     pub synced: bool,
 }
 
-/// A group.
+/// A consumer group.
 #[derive(Debug)]
 pub(super) struct Group {
     pub id: Arc<str>,
     pub phase: Phase,
     pub generation: Generation,
-    /// Generations up to this one may have been given out, also before a restart.
-    pub spent: Generation,
-    /// Generations up to this one are on record as given out, so they may be.
-    pub reserved: Generation,
-    pub reserving: bool,
+    /// The highest generation that may have been used, including before a restart.
+    pub max_used_generation: Generation,
+    /// Generations up to this one are reserved in the log and may be used.
+    pub reserved_generation: Generation,
+    pub reservation_in_flight: bool,
     pub protocol_type: String,
     pub protocol: String,
     pub leader: Option<String>,
     pub members: BTreeMap<String, Member>,
     pub instances: BTreeMap<String, String>,
-    /// Ids given to members that must come back with them, and until when.
-    pub given_ids: BTreeMap<String, Monotonic>,
+    /// Member ids assigned to clients that have not yet rejoined with them (KIP-394), and their
+    /// deadlines.
+    pub pending_members: BTreeMap<String, Monotonic>,
     pub offsets: BTreeMap<PartitionId, StoredOffset>,
-    /// Since when the group has had no members, if it ever had some.
+    /// When the group became empty, if it ever had members.
     pub empty_since_ms: Option<u64>,
     pub recorded: Option<Bytes>,
-    /// The group has become empty, and the log does not say so yet.
+    /// The group has become empty, but that state is not yet committed to the log.
     pub empty_unrecorded: bool,
-    pub emptying: bool,
+    pub empty_record_in_flight: bool,
     /// The leader's assignment is being appended.
-    pub assigning: bool,
-    /// Static ids are being passed on.
-    pub returning: bool,
-    /// Appends of this group that carry its record and have no outcome.
-    pub records_waiting: usize,
-    /// Appends of this group without an outcome.
-    pub appends_waiting: usize,
-    /// Joins of returned static members that wait for `records_waiting` to fall to zero.
-    pub returns: Vec<(RequestId, Join)>,
-    /// What the joins of returned static members take, in bytes, about.
-    pub returns_bytes: usize,
+    pub assignment_in_flight: bool,
+    /// A static member replacement is being appended.
+    pub replacement_in_flight: bool,
+    /// The number of in-flight appends that contain a group record.
+    pub records_in_flight: usize,
+    /// The number of in-flight appends for this group.
+    pub appends_in_flight: usize,
+    /// Joins of restarted static members, queued until `records_in_flight` is zero.
+    pub queued_replacements: Vec<(RequestId, Join)>,
+    /// Estimated memory of queued and in-flight replacements, in bytes.
+    pub replacement_bytes: usize,
     pub deleting: bool,
-    /// Members without an assignment at this moment are removed.
+    /// Members that have not sent SyncGroup by this time are removed.
     pub sync_deadline: Option<Monotonic>,
-    /// What the group takes, in bytes, about.
+    /// Estimated memory of the group, in bytes.
     pub bytes: usize,
-    /// What its members take of that.
+    /// The portion of `bytes` used by members.
     pub members_bytes: usize,
-    /// Members whose join waits.
+    /// The number of members with a pending join.
     pub joining: usize,
-    /// How many members offer each protocol.
-    pub offers: BTreeMap<String, usize>,
-    /// The wake that stands in the coordinator's timetable.
-    pub planned_wake: Option<Monotonic>,
-    /// The wake that should.
-    pub wanted_wake: Option<Monotonic>,
+    /// The number of members that support each protocol.
+    pub protocol_counts: BTreeMap<String, usize>,
+    /// The deadline registered in the coordinator's timer set.
+    pub scheduled_wake: Option<Monotonic>,
+    /// The deadline that the group needs next.
+    pub requested_wake: Option<Monotonic>,
 }
 
 impl Member {
-    pub(super) fn new(join: Join, session_ends: Monotonic) -> Self {
+    pub(super) fn new(join: Join, session_deadline: Monotonic) -> Self {
         Self {
             instance_id: join.instance_id,
-            client_id: cut(join.client_id),
-            client_host: cut(join.client_host),
+            client_id: truncate_name(join.client_id),
+            client_host: truncate_name(join.client_host),
             session_timeout_ms: join.session_timeout_ms,
             rebalance_timeout_ms: join.rebalance_timeout_ms,
             protocols: join.protocols,
             assignment: Bytes::new(),
             generation: None,
-            session_ends,
-            join_waiting: None,
-            sync_waiting: None,
+            session_deadline,
+            pending_join: None,
+            pending_sync: None,
             synced: false,
         }
     }
 
-    fn recorded(recorded: RecordedMember, generation: Generation) -> Self {
+    fn from_record(recorded: RecordedMember, generation: Generation) -> Self {
         Self {
             instance_id: recorded.instance_id,
             client_id: recorded.client_id,
@@ -130,37 +134,37 @@ impl Member {
             protocols: recorded.protocols,
             assignment: recorded.assignment,
             generation: Some(generation),
-            session_ends: Monotonic::default(),
-            join_waiting: None,
-            sync_waiting: None,
+            session_deadline: Monotonic::default(),
+            pending_join: None,
+            pending_sync: None,
             synced: true,
         }
     }
 
-    /// Whether a join or sync of it waits; its session does not end meanwhile.
+    /// Whether the member has a pending join or sync. Its session does not expire while it does.
     pub(super) fn is_waiting(&self) -> bool {
-        self.join_waiting.is_some() || self.sync_waiting.is_some()
+        self.pending_join.is_some() || self.pending_sync.is_some()
     }
 
     /// The metadata for a protocol.
     pub(super) fn metadata(&self, protocol: &str) -> Bytes {
-        let offered = self.protocols.iter().find(|(name, _)| name == protocol);
-        offered.map_or_else(Bytes::new, |(_, metadata)| metadata.clone())
+        let entry = self.protocols.iter().find(|(name, _)| name == protocol);
+        entry.map_or_else(Bytes::new, |(_, metadata)| metadata.clone())
     }
 
-    /// Whether it offers a protocol.
-    pub(super) fn offers(&self, protocol: &str) -> bool {
+    /// Whether the member supports `protocol`.
+    pub(super) fn supports(&self, protocol: &str) -> bool {
         self.protocols.iter().any(|(name, _)| name == protocol)
     }
 
-    /// What it offers, each name once.
+    /// The names of the supported protocols, without duplicates.
     fn protocol_names(&self) -> impl Iterator<Item = &str> {
         let names = self.protocols.iter().map(|(name, _)| name.as_str());
-        names.enumerate().filter_map(|(at, name)| {
-            let again = self.protocols[..at]
+        names.enumerate().filter_map(|(index, name)| {
+            let is_duplicate = self.protocols[..index]
                 .iter()
-                .any(|(before, _)| before == name);
-            (!again).then_some(name)
+                .any(|(previous, _)| previous == name);
+            (!is_duplicate).then_some(name)
         })
     }
 
@@ -183,15 +187,15 @@ impl Member {
     }
 }
 
-/// Cuts a text that serves descriptions only.
-fn cut(mut text: String) -> String {
+/// Truncates an informational string to at most [`NAME_BYTES_MAX`] bytes.
+fn truncate_name(mut text: String) -> String {
     if text.len() > NAME_BYTES_MAX {
         text.truncate(text.floor_char_boundary(NAME_BYTES_MAX));
     }
     text
 }
 
-fn given_bytes(id: &str) -> usize {
+fn pending_member_bytes(id: &str) -> usize {
     OFFSET_BYTES + id.len()
 }
 
@@ -206,38 +210,38 @@ impl Group {
             id,
             phase: Phase::Empty,
             generation: Generation::ZERO,
-            spent: Generation::ZERO,
-            reserved: Generation::ZERO,
-            reserving: false,
+            max_used_generation: Generation::ZERO,
+            reserved_generation: Generation::ZERO,
+            reservation_in_flight: false,
             protocol_type: String::new(),
             protocol: String::new(),
             leader: None,
             members: BTreeMap::new(),
             instances: BTreeMap::new(),
-            given_ids: BTreeMap::new(),
+            pending_members: BTreeMap::new(),
             offsets: BTreeMap::new(),
             empty_since_ms: None,
             recorded: None,
             empty_unrecorded: false,
-            emptying: false,
-            assigning: false,
-            returning: false,
-            records_waiting: 0,
-            appends_waiting: 0,
-            returns: Vec::new(),
-            returns_bytes: 0,
+            empty_record_in_flight: false,
+            assignment_in_flight: false,
+            replacement_in_flight: false,
+            records_in_flight: 0,
+            appends_in_flight: 0,
+            queued_replacements: Vec::new(),
+            replacement_bytes: 0,
             deleting: false,
             sync_deadline: None,
             bytes,
             members_bytes: 0,
             joining: 0,
-            offers: BTreeMap::new(),
-            planned_wake: None,
-            wanted_wake: None,
+            protocol_counts: BTreeMap::new(),
+            scheduled_wake: None,
+            requested_wake: None,
         }
     }
 
-    /// The state to show.
+    /// The state reported to clients.
     pub(super) fn state(&self) -> GroupState {
         match self.phase {
             _ if self.deleting => GroupState::Dead,
@@ -248,47 +252,50 @@ impl Group {
         }
     }
 
-    /// Whether an append about the group has no outcome yet.
+    /// Whether an append for this group is in flight.
     pub(super) fn is_busy(&self) -> bool {
-        self.deleting || self.appends_waiting > 0
+        self.deleting || self.appends_in_flight > 0
     }
 
-    /// Whether the log knows more of the group than offsets.
-    pub(super) fn is_on_record(&self) -> bool {
-        self.recorded.is_some() || self.reserved > Generation::ZERO
+    /// Whether the log contains a group record or a generation reservation for this group.
+    pub(super) fn has_persisted_metadata(&self) -> bool {
+        self.recorded.is_some() || self.reserved_generation > Generation::ZERO
     }
 
-    /// Whether nothing would be lost with it.
-    pub(super) fn is_void(&self) -> bool {
+    /// Whether the group can be dropped from memory without losing state.
+    pub(super) fn is_removable(&self) -> bool {
         self.phase == Phase::Empty
             && self.offsets.is_empty()
-            && self.given_ids.is_empty()
+            && self.pending_members.is_empty()
             && !self.is_busy()
-            && !self.is_on_record()
+            && !self.has_persisted_metadata()
             && !self.empty_unrecorded
     }
 
-    /// Asks for an append about this group; see [`Turn::append`].
+    /// Requests an append for this group; see [`Context::append`].
     pub(super) fn append(
         &mut self,
         records: Vec<GroupRecord>,
         recorded: Option<Bytes>,
         change: Change,
-        turn: &mut Turn<'_>,
+        ctx: &mut Context<'_>,
     ) -> Result<AppendToken, Rejection> {
         let with_record = recorded.is_some();
-        let token = turn.append(Some(&self.id), records, recorded, change)?;
-        self.appends_waiting += 1;
-        self.records_waiting += usize::from(with_record);
+        let token = ctx.append(Some(&self.id), records, recorded, change)?;
+        self.appends_in_flight += 1;
+        self.records_in_flight += usize::from(with_record);
         Ok(token)
     }
 
-    /// Makes sure that the group is looked at by then.
+    /// Ensures that the group's timer fires no later than `at`.
     pub(super) fn wake_by(&mut self, at: Monotonic) {
-        self.wanted_wake = Some(self.wanted_wake.map_or(at, |wanted| wanted.min(at)));
+        self.requested_wake = Some(
+            self.requested_wake
+                .map_or(at, |requested| requested.min(at)),
+        );
     }
 
-    /// Refuses whoever is not a member, or is a static one whose id another member has now.
+    /// Rejects an unknown member, and a static member whose instance id has been taken over.
     pub(super) fn check_member(
         &self,
         member_id: &str,
@@ -308,62 +315,62 @@ impl Group {
         }
     }
 
-    /// Refuses whoever is not a member of the present generation.
+    /// Rejects a caller that is not a member of the current generation.
     pub(super) fn check_fence(&self, fence: &MemberFence) -> Result<(), Rejection> {
         self.check_member(&fence.member_id, fence.instance_id.as_deref())?;
-        let told = self
+        let member_generation = self
             .members
             .get(&fence.member_id)
             .and_then(|member| member.generation);
-        if fence.generation == self.generation && told == Some(self.generation) {
+        if fence.generation == self.generation && member_generation == Some(self.generation) {
             Ok(())
         } else {
             Err(Rejection::IllegalGeneration)
         }
     }
 
-    /// Gives a member a full session from now.
+    /// Restarts a member's session timeout.
     pub(super) fn renew_session(&mut self, member_id: &str, now: Monotonic) {
         if let Some(member) = self.members.get_mut(member_id) {
-            member.session_ends = now.plus_ms(u64::from(member.session_timeout_ms));
-            let ends = member.session_ends;
-            self.wake_by(ends);
+            member.session_deadline = now.plus_ms(u64::from(member.session_timeout_ms));
+            let deadline = member.session_deadline;
+            self.wake_by(deadline);
         }
     }
 
-    /// Adds a member, or puts another in its place.
+    /// Inserts a member, replacing any member with the same id.
     pub(super) fn put_member(&mut self, id: String, member: Member) {
         self.take_member(&id);
-        self.count_in(&id, &member);
+        self.add_to_totals(&id, &member);
         if let Some(instance) = &member.instance_id {
             self.instances.insert(instance.clone(), id.clone());
         }
         if self.leader.is_none() {
             self.leader = Some(id.clone());
         }
-        let ends = member.session_ends;
+        let deadline = member.session_deadline;
         self.members.insert(id, member);
-        self.wake_by(ends);
+        self.wake_by(deadline);
     }
 
-    /// Takes a member out without telling anybody.
+    /// Removes and returns a member without responding to its pending requests.
     pub(super) fn take_member(&mut self, id: &str) -> Option<Member> {
         let member = self.members.remove(id)?;
-        self.count_out(id, &member);
+        self.subtract_from_totals(id, &member);
         if let Some(instance) = &member.instance_id {
             self.instances.remove(instance);
         }
         Some(member)
     }
 
-    /// Removes a member; its waiting requests are refused.
-    pub(super) fn remove_member(&mut self, id: &str, turn: &mut Turn<'_>) {
+    /// Removes a member and rejects its pending requests.
+    pub(super) fn remove_member(&mut self, id: &str, ctx: &mut Context<'_>) {
         if let Some(member) = self.take_member(id) {
-            for waiting in [member.join_waiting, member.sync_waiting]
+            for waiting in [member.pending_join, member.pending_sync]
                 .into_iter()
                 .flatten()
             {
-                turn.reject(waiting, Rejection::UnknownMember);
+                ctx.reject(waiting, Rejection::UnknownMember);
             }
         }
         if self.leader.as_deref() == Some(id) {
@@ -371,99 +378,98 @@ impl Group {
         }
     }
 
-    /// Changes what a member offers, has or waits for; not its static id.
-    pub(super) fn change_member<R>(
+    /// Modifies a member and updates the cached totals. `change` must not modify the instance id.
+    pub(super) fn update_member<R>(
         &mut self,
         id: &str,
         change: impl FnOnce(&mut Member) -> R,
     ) -> Option<R> {
         let (id, mut member) = self.members.remove_entry(id)?;
-        self.count_out(&id, &member);
+        self.subtract_from_totals(&id, &member);
         let result = change(&mut member);
-        self.count_in(&id, &member);
+        self.add_to_totals(&id, &member);
         self.members.insert(id, member);
         Some(result)
     }
 
-    fn count_in(&mut self, id: &str, member: &Member) {
+    fn add_to_totals(&mut self, id: &str, member: &Member) {
         let bytes = member.bytes(id);
         self.bytes += bytes;
         self.members_bytes += bytes;
-        self.joining += usize::from(member.join_waiting.is_some());
+        self.joining += usize::from(member.pending_join.is_some());
         for name in member.protocol_names() {
-            match self.offers.get_mut(name) {
+            match self.protocol_counts.get_mut(name) {
                 Some(count) => *count += 1,
                 None => {
-                    self.offers.insert(String::from(name), 1);
+                    self.protocol_counts.insert(String::from(name), 1);
                 }
             }
         }
     }
 
-    fn count_out(&mut self, id: &str, member: &Member) {
+    fn subtract_from_totals(&mut self, id: &str, member: &Member) {
         let bytes = member.bytes(id);
         self.bytes -= bytes;
         self.members_bytes -= bytes;
-        self.joining -= usize::from(member.join_waiting.is_some());
+        self.joining -= usize::from(member.pending_join.is_some());
         for name in member.protocol_names() {
-            if let Some(count) = self.offers.get_mut(name) {
+            if let Some(count) = self.protocol_counts.get_mut(name) {
                 *count -= 1;
             }
         }
-        self.offers.retain(|_, count| *count > 0);
+        self.protocol_counts.retain(|_, count| *count > 0);
     }
 
-    /// Gives an id to a member that must come back with it.
-    pub(super) fn give_id(&mut self, id: String, ends: Monotonic) {
-        self.bytes += given_bytes(&id);
-        self.given_ids.insert(id, ends);
-        self.wake_by(ends);
+    /// Registers a member id with which the client must rejoin before `deadline`.
+    pub(super) fn add_pending_member(&mut self, id: String, deadline: Monotonic) {
+        self.bytes += pending_member_bytes(&id);
+        self.pending_members.insert(id, deadline);
+        self.wake_by(deadline);
     }
 
-    /// Takes back a given id.
-    pub(super) fn take_given_id(&mut self, id: &str) {
-        if self.given_ids.remove(id).is_some() {
-            self.bytes -= given_bytes(id);
+    pub(super) fn remove_pending_member(&mut self, id: &str) {
+        if self.pending_members.remove(id).is_some() {
+            self.bytes -= pending_member_bytes(id);
         }
     }
 
-    /// Counts a join that waits for a static id to pass on, or no longer does.
-    pub(super) fn count_return(&mut self, join: &Join, waits: bool) {
+    /// Adds or subtracts the memory of a pending static member replacement.
+    pub(super) fn account_replacement(&mut self, join: &Join, is_added: bool) {
         let protocols = join
             .protocols
             .iter()
             .map(|(name, blob)| name.len() + blob.len() + 64);
         let bytes = MEMBER_BYTES + join.new_member_id.len() + protocols.sum::<usize>();
-        if waits {
-            self.returns_bytes += bytes;
+        if is_added {
+            self.replacement_bytes += bytes;
             self.bytes += bytes;
         } else {
-            self.returns_bytes -= bytes;
+            self.replacement_bytes -= bytes;
             self.bytes -= bytes;
         }
     }
 
     pub(super) fn put_offset(&mut self, partition: PartitionId, stored: StoredOffset) {
         self.bytes += offset_bytes(&stored);
-        if let Some(before) = self.offsets.insert(partition, stored) {
-            self.bytes -= offset_bytes(&before);
+        if let Some(previous) = self.offsets.insert(partition, stored) {
+            self.bytes -= offset_bytes(&previous);
         }
     }
 
     pub(super) fn remove_offset(&mut self, partition: PartitionId) {
-        if let Some(before) = self.offsets.remove(&partition) {
-            self.bytes -= offset_bytes(&before);
+        if let Some(previous) = self.offsets.remove(&partition) {
+            self.bytes -= offset_bytes(&previous);
         }
     }
 
     pub(super) fn set_recorded(&mut self, recorded: Bytes) {
         self.bytes += recorded.len();
-        if let Some(before) = self.recorded.replace(recorded) {
-            self.bytes -= before.len();
+        if let Some(previous) = self.recorded.replace(recorded) {
+            self.bytes -= previous.len();
         }
     }
 
-    /// What the group takes, in bytes, about, counted anew.
+    /// Recomputes the estimated memory of the group, in bytes.
     #[cfg(test)]
     pub(super) fn count_bytes(&self) -> usize {
         let members: usize = self
@@ -473,12 +479,22 @@ impl Group {
             .sum();
         let offsets: usize = self.offsets.values().map(offset_bytes).sum();
         let recorded = self.recorded.as_ref().map_or(0, Bytes::len);
-        let given: usize = self.given_ids.keys().map(|id| given_bytes(id)).sum();
-        GROUP_BYTES + self.id.len() + members + offsets + recorded + given + self.returns_bytes
+        let pending: usize = self
+            .pending_members
+            .keys()
+            .map(|id| pending_member_bytes(id))
+            .sum();
+        GROUP_BYTES
+            + self.id.len()
+            + members
+            + offsets
+            + recorded
+            + pending
+            + self.replacement_bytes
     }
 
-    /// The group as its next record keeps it.
-    pub(super) fn image(&self) -> RecordedGroup {
+    /// The current state as the value of a group record.
+    pub(super) fn to_recorded(&self) -> RecordedGroup {
         let members = self.members.iter().map(|(id, member)| RecordedMember {
             member_id: id.clone(),
             instance_id: member.instance_id.clone(),
@@ -499,12 +515,12 @@ impl Group {
         }
     }
 
-    /// The record of this group.
+    /// Builds a group record with `value`.
     pub(super) fn record(&self, value: Bytes) -> GroupRecord {
-        Key::Group(String::from(&*self.id)).with(value)
+        Key::Group(String::from(&*self.id)).with_value(value)
     }
 
-    /// Becomes what a record of the log says.
+    /// Restores the group from a replayed group record.
     pub(super) fn restore(&mut self, value: Bytes, recorded: RecordedGroup) {
         for id in self.members.keys().cloned().collect::<Vec<_>>() {
             self.take_member(&id);
@@ -515,13 +531,13 @@ impl Group {
             Phase::Stable
         };
         self.generation = recorded.generation;
-        self.spent = self.spent.max(recorded.generation);
+        self.max_used_generation = self.max_used_generation.max(recorded.generation);
         self.protocol_type = recorded.protocol_type;
         self.protocol = recorded.protocol;
         self.empty_since_ms = recorded.empty_since_ms;
         for mut member in recorded.members {
             let id = core::mem::take(&mut member.member_id);
-            self.put_member(id, Member::recorded(member, recorded.generation));
+            self.put_member(id, Member::from_record(member, recorded.generation));
         }
         self.leader = recorded.leader;
         self.set_recorded(value);

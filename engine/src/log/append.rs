@@ -1,4 +1,4 @@
-//! Appends, the writes that carry them, and when a segment rolls.
+//! Appends, data writes and segment rolling.
 
 use alloc::vec::Vec;
 
@@ -6,31 +6,32 @@ use bytes::{Bytes, BytesMut};
 use corelog_batch::BatchHeader;
 
 use super::Log;
+use super::appender::{SegmentAppender, add_batch_crc};
 use super::operations::DiskQueue;
 use super::progress::{Appended, LogPhase};
 use super::segment::Segment;
-use super::tail::{Tail, add_batch_crc};
-use super::task::{Planned, Task};
+use super::task::{PlannedRequest, Task};
+use crate::batch_validation::{VerifiedBatch, VerifiedBatches};
 use crate::disk::{DiskRequest, LogFile};
-use crate::identity::{LeaderEpoch, Offset, Position};
+use crate::ids::{LeaderEpoch, Offset, Position};
 use crate::limits::EXTEND_BYTES_MIN;
-use crate::publish::{VerifiedBatch, VerifiedBatches};
 use crate::time::Now;
 
-/// Whatever the settings say, an index entry must be able to point into a segment.
+/// Caps the configured segment size so that positions fit in an index entry.
 const SEGMENT_BYTES_CEILING: u64 = u32::MAX as u64 / 2;
-/// As above, for offsets.
+/// Caps the offsets per segment so that offset deltas fit in an index entry.
 const SEGMENT_OFFSETS_CEILING: u64 = u32::MAX as u64 / 2;
 
 impl Log {
-    /// Gives `batches` their offsets and stages them for a durable write; `DurableEnd` follows.
+    /// Assigns offsets to `batches` and stages them for a durable write. Reports `DurableEnd` on
+    /// completion.
     ///
-    /// The batches are stamped in place if their buffer is owned by nobody else, and copied once if
-    /// it is not.
+    /// The headers are updated in place if the buffer is uniquely owned. Otherwise the buffer is
+    /// copied once.
     ///
     /// # Panics
-    /// Unless the phase is `Ready` (or `Cutting`: then the caller has not waited) and [`Log::epoch`]
-    /// is `epoch`.
+    /// If the phase is not `Ready` (the caller must wait for `Truncating` to end), or `epoch` is
+    /// not [`Log::epoch`].
     pub fn append(
         &mut self,
         batches: VerifiedBatches,
@@ -40,13 +41,13 @@ impl Log {
     ) -> Appended {
         assert!(
             self.phase == LogPhase::Ready,
-            "an append to a log not ready"
+            "append to a log that is not ready"
         );
         assert!(
             self.epoch() == Some(epoch),
-            "an append in an epoch not begun"
+            "append in epoch {epoch}, which is not the log's current epoch"
         );
-        self.keeper.begin_changes();
+        self.state_writer.mark_dirty();
         self.last_append_ms = self.last_append_ms.max(now.wall.0);
         self.was_active = true;
         let first_offset = self.end();
@@ -64,46 +65,49 @@ impl Log {
         }
     }
 
-    /// Adds a batch that carries its offset and epoch at the log's end.
+    /// Stages a batch at the log end. Its offset and epoch must already be set.
     pub(super) fn stage(&mut self, header: &BatchHeader, bytes: Bytes, now: Now) {
         let batch_bytes = bytes.len() as u64;
         if self.must_roll_before(batch_bytes, now) {
             self.roll();
         }
         let append_ms = self.last_append_ms;
-        let Some(tail) = self.tails.back_mut() else {
+        let Some(appender) = self.appenders.back_mut() else {
             return;
         };
-        let (base, position, offset) = (tail.base, tail.end(), tail.end_offset());
-        tail.crc = tail.crc.map(|crc| add_batch_crc(crc, &bytes, header.crc));
-        tail.first_append_ms.get_or_insert(append_ms);
-        tail.stage(bytes, offset.plus(records(header)));
+        let (base, position, offset) = (appender.base, appender.end(), appender.end_offset());
+        appender.crc = appender
+            .crc
+            .map(|crc| add_batch_crc(crc, &bytes, header.crc));
+        appender.first_append_ms.get_or_insert(append_ms);
+        appender.stage(bytes, offset.plus(record_count(header)));
         self.bytes_since_checkpoint += batch_bytes;
         self.unmetered_bytes += batch_bytes;
         if let Some(segment) = self.segment_mut(base) {
             segment.bytes = position + batch_bytes;
             segment.last_append_ms = Some(append_ms);
             if let Some(index) = segment.index.entries_mut() {
-                index.note(offset, position, header.max_timestamp_ms);
+                index.add_batch(offset, position, header.max_timestamp_ms);
             }
         }
     }
 
     fn must_roll_before(&self, batch_bytes: u64, now: Now) -> bool {
-        let Some(tail) = self.tails.back() else {
+        let Some(appender) = self.appenders.back() else {
             return true;
         };
         let bytes_max = self.settings.segment_bytes_max.min(SEGMENT_BYTES_CEILING);
-        let offsets = tail.end_offset().get() - tail.base.get();
-        tail.end() > 0
-            && (tail.end() + batch_bytes > bytes_max
+        let offsets = appender.end_offset().get() - appender.base.get();
+        appender.end() > 0
+            && (appender.end() + batch_bytes > bytes_max
                 || offsets > SEGMENT_OFFSETS_CEILING
-                || self.is_old(tail, now))
+                || self.exceeds_segment_age(appender, now))
     }
 
-    fn is_old(&self, tail: &Tail, now: Now) -> bool {
-        let age_ms = self.settings.segment_ms - self.jitter_ms(tail.base);
-        tail.first_append_ms
+    fn exceeds_segment_age(&self, appender: &SegmentAppender, now: Now) -> bool {
+        let age_ms = self.settings.segment_ms - self.jitter_ms(appender.base);
+        appender
+            .first_append_ms
             .is_some_and(|first| first.saturating_add(age_ms) <= now.wall.0)
     }
 
@@ -121,62 +125,67 @@ impl Log {
     }
 
     /// Rolls the last segment if its first batch is older than the settings allow.
-    pub(super) fn roll_if_old(&mut self, now: Now) {
+    pub(super) fn roll_by_age(&mut self, now: Now) {
         let is_due = self
-            .tails
+            .appenders
             .back()
-            .is_some_and(|tail| tail.end() > 0 && self.is_old(tail, now));
+            .is_some_and(|appender| appender.end() > 0 && self.exceeds_segment_age(appender, now));
         if is_due {
-            self.keeper.begin_changes();
+            self.state_writer.mark_dirty();
             self.roll();
         }
     }
 
-    /// Makes state file and first segment of a log that has none, so that it has begun before it promises or
-    /// acknowledges anything; `Begun` follows. Nothing if it has begun.
+    /// Creates the state file and the first segment, which must exist before the replica promises
+    /// or acknowledges anything. Reports `Initialized` on completion. Does nothing if the log is
+    /// already initialized.
     ///
     /// # Panics
-    /// While recovering.
-    pub fn begin(&mut self, queue: &mut DiskQueue<'_>) {
+    /// If the log is recovering.
+    pub fn initialize(&mut self, queue: &mut DiskQueue<'_>) {
         assert!(
             self.phase != LogPhase::Recovering,
-            "a beginning before recovery"
+            "cannot initialize a log during recovery"
         );
-        if self.phase == LogPhase::Ready && self.tails.is_empty() {
-            self.keeper.begin_changes();
+        if self.phase == LogPhase::Ready && self.appenders.is_empty() {
+            self.state_writer.mark_dirty();
             self.roll();
             self.advance(queue);
         }
     }
 
-    /// Begins a segment at the log's end, in memory. It is made once the one before is durable.
+    /// Starts a new segment in memory. Its file is created once the previous segment is durable.
     pub(super) fn roll(&mut self) {
         let base = self.end();
         self.segments.push_back(Segment::empty(base));
-        self.tails.push_back(Tail::to_be_created(base));
+        self.appenders
+            .push_back(SegmentAppender::without_file(base));
     }
 
-    /// Issues what may be written of the segment that takes writes, and goes on to the next one when
-    /// it is full and durable.
+    /// Issues the pending writes of the first appender, moving to the next once it is full and
+    /// durable.
     pub(super) fn write_batches(&mut self, queue: &mut DiskQueue<'_>) {
-        if !self.keeper.allows_changes() || self.is_rewriting() {
+        if !self.state_writer.allows_changes() || self.is_rewriting() {
             return;
         }
-        while self.retire_tail() {}
-        let Some(tail) = self.tails.front_mut() else {
+        while self.retire_appender() {}
+        let Some(appender) = self.appenders.front_mut() else {
             return;
         };
-        let base = tail.base;
-        if !tail.created {
+        let base = appender.base;
+        if !appender.created {
             return self.create_segment(base, queue);
         }
-        if let Some((position, length_bytes)) = tail.head_to_read() {
+        if let Some((position, length_bytes)) = appender.start_partial_block_read() {
             let request = DiskRequest::Read {
                 file: self.file(LogFile::Segment(base)),
                 position: Position(position),
                 length_bytes,
             };
-            self.submit(queue, Planned::foreground(Task::ReadHead { base }, request));
+            self.submit(
+                queue,
+                PlannedRequest::foreground(Task::ReadPartialBlock { base }, request),
+            );
         }
         self.issue_writes(base, queue);
     }
@@ -186,28 +195,29 @@ impl Log {
         if !self.has_task(|other| *other == task) {
             let request = DiskRequest::Create {
                 file: self.file(LogFile::Segment(base)),
-                written_bytes: EXTEND_BYTES_MIN,
+                zeroed_bytes: EXTEND_BYTES_MIN,
             };
-            self.submit(queue, Planned::foreground(task, request));
+            self.submit(queue, PlannedRequest::foreground(task, request));
         }
     }
 
-    /// Takes the first tail away if it is durable and another one follows; its segment is then closed.
-    fn retire_tail(&mut self) -> bool {
-        let is_full = self.tails.len() > 1
+    /// Removes the first appender if it is idle and has a successor, and marks its segment for
+    /// closing.
+    fn retire_appender(&mut self) -> bool {
+        let is_full = self.appenders.len() > 1
             && self
-                .tails
+                .appenders
                 .front()
-                .is_some_and(|tail| tail.created && tail.is_idle());
+                .is_some_and(|appender| appender.created && appender.is_idle());
         if !is_full {
             return false;
         }
-        let Some(tail) = self.tails.pop_front() else {
+        let Some(appender) = self.appenders.pop_front() else {
             return false;
         };
-        if let Some(segment) = self.segment_mut(tail.base) {
+        if let Some(segment) = self.segment_mut(appender.base) {
             segment.is_closing = true;
-            segment.crc = tail.crc;
+            segment.crc = appender.crc;
         }
         true
     }
@@ -216,10 +226,10 @@ impl Log {
         let settings = self.settings;
         let file = self.file(LogFile::Segment(base));
         loop {
-            let Some(tail) = self.tail_mut(base) else {
+            let Some(appender) = self.appender_mut(base) else {
                 return;
             };
-            let Some(mut write) = tail.plan_write(&settings) else {
+            let Some(mut write) = appender.plan_write(&settings) else {
                 break;
             };
             let request = DiskRequest::Write {
@@ -229,16 +239,16 @@ impl Log {
             };
             let operation = self.submit(
                 queue,
-                Planned::foreground(Task::WriteData { base }, request),
+                PlannedRequest::foreground(Task::WriteData { base }, request),
             );
-            if let Some(tail) = self.tail_mut(base) {
-                tail.issued(operation, write);
+            if let Some(appender) = self.appender_mut(base) {
+                appender.on_write_issued(operation, write);
             }
         }
         let limit_bytes = self.preallocation_limit();
-        let Some((range, space)) = self
-            .tail_mut(base)
-            .and_then(|tail| tail.plan_extension(&settings, limit_bytes))
+        let Some((range, mode)) = self
+            .appender_mut(base)
+            .and_then(|appender| appender.plan_extension(&settings, limit_bytes))
         else {
             return;
         };
@@ -246,16 +256,19 @@ impl Log {
             file,
             from: Position(range.start),
             to: Position(range.end),
-            space,
+            mode,
         };
-        let operation = self.submit(queue, Planned::background(Task::Extend { base }, request));
-        if let Some(tail) = self.tail_mut(base) {
-            tail.extension_issued(operation, range);
+        let operation = self.submit(
+            queue,
+            PlannedRequest::background(Task::Extend { base }, request),
+        );
+        if let Some(appender) = self.appender_mut(base) {
+            appender.on_extension_issued(operation, range);
         }
     }
 }
 
-fn records(header: &BatchHeader) -> u64 {
+fn record_count(header: &BatchHeader) -> u64 {
     u64::from(header.last_offset_delta.unsigned_abs()) + 1
 }
 
@@ -276,7 +289,7 @@ fn stamp_all(
             offset.to_wire(),
             epoch.to_wire(),
         );
-        offset = offset.plus(records(&batch.header));
+        offset = offset.plus(record_count(&batch.header));
     }
     let stamped = buffer.freeze();
     verified

@@ -1,40 +1,42 @@
-//! Checkpoints and the clean stop.
+//! Checkpoints and clean shutdown.
 //!
-//! Order: everything below is durable and every segment below is closed; then producer snapshot and
-//! index files; then the state slot that names them; then the older snapshot goes.
+//! 1. Wait until all earlier records are durable and all earlier segments are closed.
+//! 2. Write the producer snapshot and the index files.
+//! 3. Write the state slot that references them.
+//! 4. Remove the previous snapshot.
 
 use alloc::boxed::Box;
 
 use bytes::Bytes;
 
 use super::Log;
+use super::appender::SegmentAppender;
 use super::operations::DiskQueue;
 use super::progress::{LogPhase, LogProgress};
 use super::seal::encode_producers;
 use super::state::Checkpoint;
-use super::tail::Tail;
-use super::task::{Planned, Task};
+use super::task::{PlannedRequest, Task};
 use crate::disk::{DiskRequest, LogFile};
-use crate::identity::Offset;
+use crate::ids::Offset;
 use crate::limits::SCAN_READ_BYTES;
 
-/// A checkpoint that is to be taken.
+/// A checkpoint in progress.
 #[derive(Debug)]
 pub(super) struct PendingCheckpoint {
     checkpoint: Checkpoint,
     snapshot: Bytes,
     is_stop: bool,
-    /// The snapshot that this checkpoint makes needless.
-    older_producers: Option<Offset>,
+    /// Offset of the producer snapshot that this checkpoint replaces.
+    superseded_snapshot: Option<Offset>,
     step: Step,
 }
 
 #[derive(Debug, PartialEq, Eq)]
 enum Step {
     Waiting,
-    Files(usize),
-    FilesDone,
-    State(u64),
+    WritingFiles(usize),
+    FilesWritten,
+    WritingState(u64),
 }
 
 impl Log {
@@ -43,7 +45,8 @@ impl Log {
         self.phase == LogPhase::Ready && self.pending_checkpoint.is_none()
     }
 
-    /// Whether enough was appended since the last checkpoint, or a segment was closed.
+    /// Whether enough bytes were appended, a segment was closed, or the producer snapshot was lost
+    /// since the last checkpoint.
     pub fn checkpoint_due(&self) -> bool {
         self.can_checkpoint()
             && (self.bytes_since_checkpoint >= self.settings.checkpoint_bytes
@@ -51,23 +54,25 @@ impl Log {
                 || self.is_snapshot_lost)
     }
 
-    /// Checkpoints at the present [`Log::end`]: `producers_snapshot` is the producer table as it stands
-    /// there (empty bytes: no producers). It takes hold once everything below is durable;
-    /// `Checkpointed` follows. Does nothing while another one is under way, or without any append.
+    /// Starts a checkpoint at the current [`Log::end`]. `producers_snapshot` is the producer table
+    /// at that offset, or empty if there are no producers.
+    ///
+    /// The checkpoint is written once all earlier records are durable, and reports `Checkpointed`.
+    /// Does nothing if a checkpoint is in progress or the log has no segment.
     pub fn checkpoint(&mut self, producers_snapshot: Bytes, queue: &mut DiskQueue<'_>) {
         if self.can_checkpoint() {
             if self.is_snapshot_lost {
-                self.keeper.begin_changes();
+                self.state_writer.mark_dirty();
             }
             self.plan_checkpoint(producers_snapshot, false);
             self.advance(queue);
         }
     }
 
-    /// Finishes: everything accepted becomes durable, then a checkpoint with the clean mark;
-    /// `Stopped` follows. If there is nothing to do the phase is `Stopped` on return.
+    /// Flushes all appended batches, writes a checkpoint with the clean-shutdown mark, and reports
+    /// `Stopped`. If there is nothing to write, the phase is `Stopped` on return.
     ///
-    /// A log that is recovering stops as it is; one that has failed stays failed.
+    /// A recovering log stops immediately. A failed log remains failed.
     pub fn stop(&mut self, producers_snapshot: Bytes, queue: &mut DiskQueue<'_>) {
         match self.phase {
             LogPhase::Recovering => {
@@ -75,16 +80,20 @@ impl Log {
                 self.phase = LogPhase::Stopped;
                 self.outbox.push(LogProgress::Stopped);
             }
-            LogPhase::Ready | LogPhase::Cutting => {
-                // The snapshot may speak of what is being cut off: then the next start reads the log.
-                let is_whole = self.phase == LogPhase::Ready;
+            LogPhase::Ready | LogPhase::Truncating => {
+                // The snapshot may cover truncated batches. In that case the next startup scans the
+                // log.
+                let is_snapshot_valid = self.phase == LogPhase::Ready;
                 self.phase = LogPhase::Stopping;
                 self.pending_checkpoint = None;
-                self.restart = self.restart.take().filter(|restart| restart.is_decided());
+                self.reset = self
+                    .reset
+                    .take()
+                    .filter(|restart| restart.is_irreversible());
                 if self.is_snapshot_lost {
-                    self.keeper.begin_changes();
+                    self.state_writer.mark_dirty();
                 }
-                if is_whole && !self.keeper.state().clean {
+                if is_snapshot_valid && !self.state_writer.state().clean {
                     self.plan_checkpoint(producers_snapshot, true);
                 }
                 self.advance(queue);
@@ -94,17 +103,17 @@ impl Log {
     }
 
     fn plan_checkpoint(&mut self, snapshot: Bytes, is_stop: bool) {
-        let Some(tail) = self.tails.back() else {
+        let Some(appender) = self.appenders.back() else {
             return;
         };
         let checkpoint = Checkpoint {
-            offset: tail.end_offset(),
-            segment: tail.base,
-            position: tail.end(),
-            crc: tail.crc,
+            offset: appender.end_offset(),
+            segment: appender.base,
+            position: appender.end(),
+            crc: appender.crc,
             last_append_ms: self.last_append_ms,
-            first_append_ms: tail.first_append_ms.unwrap_or(0),
-            producers: !snapshot.is_empty(),
+            first_append_ms: appender.first_append_ms.unwrap_or(0),
+            has_snapshot: !snapshot.is_empty(),
         };
         self.bytes_since_checkpoint = 0;
         self.has_closed_since_checkpoint = false;
@@ -112,19 +121,19 @@ impl Log {
             checkpoint,
             snapshot,
             is_stop,
-            older_producers: None,
+            superseded_snapshot: None,
             step: Step::Waiting,
         }));
     }
 
-    /// Takes the pending checkpoint one step on.
+    /// Advances the pending checkpoint by one step.
     pub(super) fn advance_checkpoint(&mut self, queue: &mut DiskQueue<'_>) {
         let Some(pending) = &self.pending_checkpoint else {
             return;
         };
         match pending.step {
-            // Without room for the seals below it there is no checkpoint, and a stop is not clean.
-            Step::Waiting if pending.is_stop && self.waits_for_room => {
+            // Without space to seal the earlier segments, skip the checkpoint and stop uncleanly.
+            Step::Waiting if pending.is_stop && self.waits_for_space => {
                 self.pending_checkpoint = None;
             }
             Step::Waiting => {
@@ -132,10 +141,10 @@ impl Log {
                     self.write_checkpoint_files(queue);
                 }
             }
-            Step::Files(_) => {}
-            Step::FilesDone => self.write_checkpoint_state(queue),
-            Step::State(version) => {
-                if self.keeper.is_durable(version) {
+            Step::WritingFiles(_) => {}
+            Step::FilesWritten => self.write_checkpoint_state(queue),
+            Step::WritingState(version) => {
+                if self.state_writer.is_durable(version) {
                     self.finish_checkpoint();
                 }
             }
@@ -149,46 +158,49 @@ impl Log {
             .segments
             .iter()
             .any(|segment| segment.is_closing && segment.base < checkpoint.segment);
-        let is_there = self
-            .tail(checkpoint.segment)
-            .is_none_or(|tail| tail.created);
-        let is_quiet = !pending.is_stop
+        let is_created = self
+            .appender(checkpoint.segment)
+            .is_none_or(|appender| appender.created);
+        let is_quiescent = !pending.is_stop
             || (!self.is_rewriting()
-                && self.tails.len() == 1
-                && self.tails.iter().all(|tail| tail.created && tail.is_idle())
+                && self.appenders.len() == 1
+                && self
+                    .appenders
+                    .iter()
+                    .all(|appender| appender.created && appender.is_idle())
                 && self.closing.is_none()
                 && !self.is_removing_files);
-        // Files of an earlier one that this one has replaced must not be taken for its own.
+        // Completions of a superseded checkpoint must not be attributed to this one.
         let snapshot = LogFile::Producers(checkpoint.offset);
-        let has_files = self.has_task(|task| match task {
+        let has_conflicting_io = self.has_task(|task| match task {
             Task::CheckpointFile => true,
             Task::Remove { files } => files.contains(&snapshot),
             _ => false,
         });
-        self.keeper.allows_changes()
-            && !has_files
+        self.state_writer.allows_changes()
+            && !has_conflicting_io
             && is_durable
             && is_closed
-            && is_there
-            && is_quiet
-            && (!self.wants_index_file(checkpoint)
+            && is_created
+            && is_quiescent
+            && (!self.needs_index_file(checkpoint)
                 || self
                     .segment(checkpoint.segment)
-                    .is_none_or(|segment| segment.index.whole().is_some()))
+                    .is_none_or(|segment| segment.index.complete().is_some()))
     }
 
-    /// Whether a restart would have to read more than one piece to make the index anew.
-    fn wants_index_file(&self, checkpoint: &Checkpoint) -> bool {
+    /// Whether rebuilding the index after a restart would take more than one read.
+    fn needs_index_file(&self, checkpoint: &Checkpoint) -> bool {
         checkpoint.position > SCAN_READ_BYTES as u64
-            && checkpoint.offset != self.keeper.state().checkpoint.offset
-            && self.tail(checkpoint.segment).is_some()
+            && checkpoint.offset != self.state_writer.state().checkpoint.offset
+            && self.appender(checkpoint.segment).is_some()
     }
 
-    /// The segment that a checkpoint's index file waits for.
-    pub(super) fn checkpoint_index_wanted(&self) -> Option<Offset> {
+    /// The segment whose index must be loaded before the checkpoint can write it.
+    pub(super) fn checkpoint_awaiting_index(&self) -> Option<Offset> {
         let pending = self.pending_checkpoint.as_ref()?;
-        let is_wanted = pending.step == Step::Waiting && self.wants_index_file(&pending.checkpoint);
-        is_wanted.then_some(pending.checkpoint.segment)
+        let is_needed = pending.step == Step::Waiting && self.needs_index_file(&pending.checkpoint);
+        is_needed.then_some(pending.checkpoint.segment)
     }
 
     fn write_checkpoint_files(&mut self, queue: &mut DiskQueue<'_>) {
@@ -201,21 +213,25 @@ impl Log {
         let mut replace = |log: &mut Self, file: LogFile, content: Bytes| {
             let file = log.file(file);
             let request = DiskRequest::Replace { file, content };
-            log.submit(queue, Planned::background(Task::CheckpointFile, request));
+            log.submit(
+                queue,
+                PlannedRequest::background(Task::CheckpointFile, request),
+            );
             files += 1;
         };
-        let is_new = checkpoint.offset != self.keeper.state().checkpoint.offset;
-        if checkpoint.producers && (is_new || self.is_snapshot_lost) {
+        let is_new = checkpoint.offset != self.state_writer.state().checkpoint.offset;
+        if checkpoint.has_snapshot && (is_new || self.is_snapshot_lost) {
             let content = encode_producers(checkpoint.offset, &snapshot);
             let file = LogFile::Producers(checkpoint.offset);
-            // An earlier one of this offset, refused for want of room, was still to be removed.
-            self.dead_files.retain(|dead| *dead != file);
+            // A checkpoint at the same offset that ran out of space may have queued this file for
+            // removal.
+            self.obsolete_files.retain(|obsolete| *obsolete != file);
             replace(self, file, content);
         }
-        if self.wants_index_file(&checkpoint) {
+        if self.needs_index_file(&checkpoint) {
             let encoded = self
                 .segment(checkpoint.segment)
-                .and_then(|segment| segment.index.whole())
+                .and_then(|segment| segment.index.complete())
                 .map(|index| index.encode(checkpoint.position));
             if let Some((offsets, times)) = encoded {
                 replace(self, LogFile::OffsetIndex(checkpoint.segment), offsets);
@@ -224,9 +240,9 @@ impl Log {
         }
         if let Some(pending) = &mut self.pending_checkpoint {
             pending.step = if files == 0 {
-                Step::FilesDone
+                Step::FilesWritten
             } else {
-                Step::Files(files)
+                Step::WritingFiles(files)
             };
         }
         if files == 0 {
@@ -234,87 +250,90 @@ impl Log {
         }
     }
 
-    /// One of the files is there.
+    /// Handles the completed write of one checkpoint file.
     pub(super) fn on_checkpoint_file(&mut self) {
         if let Some(pending) = &mut self.pending_checkpoint
-            && let Step::Files(files) = pending.step
+            && let Step::WritingFiles(files) = pending.step
         {
             pending.step = match files - 1 {
-                0 => Step::FilesDone,
-                left => Step::Files(left),
+                0 => Step::FilesWritten,
+                remaining => Step::WritingFiles(remaining),
             };
         }
     }
 
-    /// There was no room for one of the files: the old checkpoint stays. A stop goes on without the
-    /// clean mark.
-    pub(super) fn on_checkpoint_refused(&mut self) {
-        self.give_up_checkpoint();
+    /// Keeps the previous checkpoint because a file could not be written. A shutdown continues
+    /// without the clean-shutdown mark.
+    pub(super) fn on_checkpoint_failed(&mut self) {
+        self.abort_checkpoint();
         self.has_closed_since_checkpoint = true;
     }
 
-    /// Gives up the checkpoint under way, if there is one. The snapshot that nothing names then goes. Where
-    /// the state that names the new one is on its way already it is the older one, which must stay until
-    /// that state is durable: the caller removes no file before.
-    pub(super) fn give_up_checkpoint(&mut self) {
+    /// Aborts the pending checkpoint, if any, and queues the unreferenced snapshot for removal.
+    ///
+    /// If the new state is already being written, the unreferenced snapshot is the previous one.
+    /// The caller must not remove files until that state is durable.
+    pub(super) fn abort_checkpoint(&mut self) {
         let Some(pending) = self.pending_checkpoint.take() else {
             return;
         };
         let checkpoint = pending.checkpoint;
-        let needless = match pending.step {
-            Step::State(_) => pending.older_producers,
-            // That of the old checkpoint's own offset is the old one's.
+        let unreferenced = match pending.step {
+            Step::WritingState(_) => pending.superseded_snapshot,
+            // A snapshot at the previous checkpoint's offset is still referenced by that
+            // checkpoint.
             _ => Some(checkpoint.offset).filter(|offset| {
-                checkpoint.producers && *offset != self.keeper.state().checkpoint.offset
+                checkpoint.has_snapshot && *offset != self.state_writer.state().checkpoint.offset
             }),
         };
-        self.dead_files.extend(needless.map(LogFile::Producers));
+        self.obsolete_files
+            .extend(unreferenced.map(LogFile::Producers));
     }
 
     fn write_checkpoint_state(&mut self, queue: &mut DiskQueue<'_>) {
         let Some(pending) = &mut self.pending_checkpoint else {
             return;
         };
-        let old = self.keeper.state().checkpoint;
+        let old = self.state_writer.state().checkpoint;
         let new = Checkpoint {
             // The snapshot of an offset is written once, unless it is lost.
-            producers: if old.offset == pending.checkpoint.offset && !self.is_snapshot_lost {
-                old.producers
+            has_snapshot: if old.offset == pending.checkpoint.offset && !self.is_snapshot_lost {
+                old.has_snapshot
             } else {
-                pending.checkpoint.producers
+                pending.checkpoint.has_snapshot
             },
             ..pending.checkpoint
         };
-        if old.producers && old.offset != new.offset {
-            pending.older_producers = Some(old.offset);
+        if old.has_snapshot && old.offset != new.offset {
+            pending.superseded_snapshot = Some(old.offset);
         }
-        let mut version = self.keeper.change(|state| state.checkpoint = new);
+        let mut version = self.state_writer.update(|state| state.checkpoint = new);
         if pending.is_stop {
-            version = self.keeper.mark_clean();
+            version = self.state_writer.mark_clean();
         }
-        pending.step = Step::State(version);
+        pending.step = Step::WritingState(version);
         self.write_state(queue);
     }
 
     fn finish_checkpoint(&mut self) {
         if let Some(pending) = self.pending_checkpoint.take() {
             self.is_snapshot_lost = false;
-            self.dead_files
-                .extend(pending.older_producers.map(LogFile::Producers));
+            self.obsolete_files
+                .extend(pending.superseded_snapshot.map(LogFile::Producers));
             self.outbox
                 .push(LogProgress::Checkpointed(pending.checkpoint.offset));
         }
     }
 
-    /// The stop is over once nothing is in flight.
+    /// Completes the shutdown once no I/O is in flight.
     pub(super) fn finish_stop(&mut self) {
-        let is_over = self.phase == LogPhase::Stopping
+        let is_done = self.phase == LogPhase::Stopping
             && self.pending_checkpoint.is_none()
             && !self.is_rewriting()
             && self.tasks.is_empty()
-            && self.tails.iter().all(Tail::is_idle)
-            && (self.keeper.is_idle() || !self.keeper.exists);
-        if is_over {
+            && self.appenders.iter().all(SegmentAppender::is_idle)
+            && (self.state_writer.is_idle() || !self.state_writer.exists);
+        if is_done {
             self.phase = LogPhase::Stopped;
             self.outbox.push(LogProgress::Stopped);
         }

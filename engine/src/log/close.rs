@@ -1,7 +1,7 @@
-//! Closing a full segment: cut to its length, then its indexes and its seal, in the background.
+//! Closes full segments in the background: trims the file, then writes the indexes and the seal.
 //!
-//! A closed segment is a plain Kafka log segment. Until the seal stands the checkpoint stays below, so
-//! that recovery scans the segment again and closing starts anew.
+//! A closed segment is a plain Kafka log segment. The checkpoint does not pass a segment until its
+//! seal is durable, so after a crash recovery rescans the segment and closes it again.
 
 use alloc::vec::Vec;
 
@@ -10,25 +10,25 @@ use bytes::Bytes;
 use super::Log;
 use super::operations::DiskQueue;
 use super::seal::Seal;
-use super::task::{Planned, Task};
+use super::task::{PlannedRequest, Task};
 use crate::disk::{DiskRequest, LogFile};
-use crate::identity::Offset;
+use crate::ids::Offset;
 
-/// The closing under way: its remaining requests, the next one last.
+/// A close in progress, with its remaining requests in reverse order.
 #[derive(Debug)]
-pub(super) struct Closing {
+pub(super) struct PendingClose {
     base: Offset,
     remaining: Vec<DiskRequest>,
 }
 
 impl Log {
-    /// Starts to close the oldest segment that is to be closed, if none is being closed.
+    /// Continues the current close, or starts closing the oldest unsealed segment.
     pub(super) fn close_segments(&mut self, queue: &mut DiskQueue<'_>) {
-        if !self.keeper.allows_changes() {
+        if !self.state_writer.allows_changes() {
             return;
         }
-        if self.closing.is_none() && !self.waits_for_room && !self.is_rewriting() {
-            self.closing = self.next_closing();
+        if self.closing.is_none() && !self.waits_for_space && !self.is_rewriting() {
+            self.closing = self.plan_close();
         }
         if self.has_task(|task| *task == Task::Close) {
             return;
@@ -38,16 +38,19 @@ impl Log {
             .as_mut()
             .and_then(|closing| closing.remaining.pop())
         {
-            self.submit(queue, Planned::background(Task::Close, request));
+            self.submit(queue, PlannedRequest::background(Task::Close, request));
         }
     }
 
-    /// The oldest segment that is to be closed, as soon as its index and checksum are known.
-    fn next_closing(&self) -> Option<Closing> {
-        let at = self.segments.iter().position(|one| one.is_closing)?;
+    /// Plans the close of the oldest unsealed segment, if its index and checksum are known.
+    fn plan_close(&self) -> Option<PendingClose> {
+        let at = self
+            .segments
+            .iter()
+            .position(|segment| segment.is_closing)?;
         let segment = self.segments.get(at)?;
         let end = self.segments.get(at + 1)?.base;
-        let index = segment.index.whole()?;
+        let index = segment.index.complete()?;
         let base = segment.base;
         let (offsets, times) = index.encode(segment.bytes);
         let seal = Seal {
@@ -71,26 +74,29 @@ impl Log {
                 length_bytes: segment.bytes,
             },
         ];
-        Some(Closing { base, remaining })
+        Some(PendingClose { base, remaining })
     }
 
-    /// One step of the closing is done.
-    pub(super) fn on_closed(&mut self) {
+    /// Handles the completion of one close request.
+    pub(super) fn on_close_step(&mut self) {
         let Some(closing) = self.closing.take_if(|closing| closing.remaining.is_empty()) else {
             return;
         };
         self.has_closed_since_checkpoint = true;
         if let Some(segment) = self.segment_mut(closing.base) {
             segment.is_closing = false;
-            segment.max_timestamp_ms = segment.index.whole().map(|index| index.max_timestamp_ms());
+            segment.max_timestamp_ms = segment
+                .index
+                .complete()
+                .map(|index| index.max_timestamp_ms());
         }
         self.evict_indexes();
     }
 
-    /// The segment whose closing waits for its index or checksum.
-    pub(super) fn closing_that_waits(&self) -> Option<Offset> {
+    /// The segment that cannot be closed until its index or checksum is known.
+    pub(super) fn close_awaiting_index(&self) -> Option<Offset> {
         let segment = self.segments.iter().find(|segment| segment.is_closing)?;
-        let waits = segment.index.whole().is_none() || segment.crc.is_none();
+        let waits = segment.index.complete().is_none() || segment.crc.is_none();
         waits.then_some(segment.base)
     }
 }

@@ -1,37 +1,41 @@
-//! Epochs and promises: what an election rests on.
+//! The epoch history and the promised epoch, on which leader election depends.
 //!
 //! Invariants:
-//! 1. An entry that [`Log::durable_epoch`] has told is in the history after every crash, until it is left,
-//!    or cut off, on purpose.
-//! 2. A promise is told once it is durable, and never falls.
+//! 1. An entry returned by [`Log::durable_epoch`] survives every crash until it is explicitly
+//!    removed or truncated.
+//! 2. A promise is reported only once it is durable, and never decreases.
 
 use super::Log;
+use super::appender::SegmentAppender;
 use super::operations::DiskQueue;
 use super::progress::LogPhase;
-use super::tail::Tail;
-use crate::identity::{LeaderEpoch, Offset};
+use crate::ids::{LeaderEpoch, Offset};
 use crate::replication::EpochStart;
-use crate::replication::rules::{Rule, holds};
+use crate::replication::mutations::{Rule, holds};
 
 impl Log {
-    /// The epoch history as it stands in memory, oldest first.
+    /// The in-memory epoch history, oldest first.
     pub fn history(&self) -> impl Iterator<Item = EpochStart> + '_ {
-        self.keeper.state().history.iter().copied()
+        self.state_writer.state().history.iter().copied()
     }
 
     /// The epoch of the newest history entry.
     pub fn epoch(&self) -> Option<LeaderEpoch> {
-        self.keeper.state().history.last().map(|entry| entry.epoch)
+        self.state_writer
+            .state()
+            .history
+            .last()
+            .map(|entry| entry.epoch)
     }
 
-    /// The epoch of the newest history entry that is durable: the entry, and every record before it.
-    /// `None` also while that entry is being removed.
+    /// The epoch of the newest durable history entry, provided that all records before it are
+    /// durable too. Returns `None` while that entry is being removed.
     pub fn durable_epoch(&self) -> Option<LeaderEpoch> {
-        // A crash that takes records before an epoch takes the epoch, too.
+        // If a crash loses records before an epoch entry, recovery drops the entry too.
         let is_reached = |newest: &EpochStart| {
             newest.first_offset <= self.durable_end() || !holds(Rule::EntryOnceDurable)
         };
-        let newest = self.keeper.durable_epoch().filter(is_reached);
+        let newest = self.state_writer.durable_epoch().filter(is_reached);
         newest.map(|newest| newest.epoch)
     }
 
@@ -41,11 +45,11 @@ impl Log {
         self.epoch_of(Offset(self.end().get().checked_sub(1)?))
     }
 
-    /// The epoch of the record at `offset`, as far as history tells.
+    /// The epoch of the record at `offset`, if the history covers it.
     pub fn epoch_of(&self, offset: Offset) -> Option<LeaderEpoch> {
-        let state = self.keeper.state();
+        let state = self.state_writer.state();
         let next = offset.plus(1);
-        for start in [self.log_start(), state.log_start()] {
+        for start in [self.log_start_offset(), state.log_start_offset()] {
             if next == start.offset {
                 return start.epoch;
             }
@@ -53,10 +57,10 @@ impl Log {
         state.epoch_at(offset)
     }
 
-    /// The newest epoch not newer than `epoch`, and where it ends (Kafka: OffsetForLeaderEpoch).
-    /// `None` if history does not reach back so far.
+    /// The newest epoch at or below `epoch` and its end offset, as in Kafka's OffsetForLeaderEpoch.
+    /// Returns `None` if the history has no such epoch.
     pub fn end_of_epoch(&self, epoch: LeaderEpoch) -> Option<(LeaderEpoch, Offset)> {
-        let history = &self.keeper.state().history;
+        let history = &self.state_writer.state().history;
         let after = history.partition_point(|entry| entry.epoch <= epoch);
         let found = history.get(after.checked_sub(1)?)?;
         let end = history
@@ -67,78 +71,83 @@ impl Log {
 
     /// The highest epoch promised, durably or not.
     pub fn promised(&self) -> LeaderEpoch {
-        self.keeper.state().promised
+        self.state_writer.state().promised
     }
 
-    /// The highest promise that the log's state on disk holds; zero before there is one.
+    /// The highest promised epoch in the state file, or zero if there is none.
     pub fn durable_promise(&self) -> LeaderEpoch {
-        self.keeper.durable().promised
+        self.state_writer.durable().promised
     }
 
-    /// Whether all that was accepted (batches, history entries, the promise, cuts) is durable and nothing
-    /// of it is in flight. An election is answered only then. False before the log has a state file.
+    /// Whether all accepted batches, epoch entries, promises and truncations are durable. A replica
+    /// responds to an election only in this state. False until the state file exists.
     ///
-    /// It can become true with every [`LogProgress`](super::LogProgress) that tells of something durable,
-    /// and does not otherwise.
+    /// The value becomes true only together with a [`LogProgress`](super::LogProgress) event that
+    /// reports durability.
     pub fn is_settled(&self) -> bool {
         self.phase == LogPhase::Ready
-            && self.keeper.is_settled()
-            && self.tails.iter().all(Tail::is_settled)
+            && self.state_writer.is_settled()
+            && self.appenders.iter().all(SegmentAppender::is_settled)
     }
 
-    /// Promises `epoch` durably; `Promised` follows. A lower one than promised before changes nothing and
-    /// is answered with the higher.
+    /// Durably promises `epoch` and reports `Promised`. If a higher epoch is already promised, that
+    /// epoch is reported and nothing changes.
     ///
     /// # Panics
-    /// While recovering: what was promised is not known yet.
+    /// If the log is recovering, because the previous promise is not known yet.
     pub fn promise(&mut self, epoch: LeaderEpoch, queue: &mut DiskQueue<'_>) {
         assert!(
             self.phase != LogPhase::Recovering,
-            "a promise before recovery"
+            "cannot promise an epoch during recovery"
         );
-        self.state_wanted = true;
+        self.needs_state_file = true;
         if epoch > self.promised() {
-            let version = self.keeper.change(|state| state.promised = epoch);
-            self.keeper.gate(version);
+            let version = self.state_writer.update(|state| state.promised = epoch);
+            self.state_writer.barrier(version);
         } else {
-            self.told_promised = LeaderEpoch::ZERO;
-            self.tell_durable_state();
+            self.reported_promise = LeaderEpoch::ZERO;
+            self.report_durable_state();
         }
         self.advance(queue);
     }
 
-    /// Takes the promise that comes with the record which names this log. It stays in memory until the
-    /// log begins. Nothing if there is a state file: then that says what was promised.
+    /// Adopts the promise from the metadata record that assigns this log. It stays in memory until
+    /// the log is initialized. Does nothing if a state file exists, because the file is
+    /// authoritative.
     pub fn adopt_promise(&mut self, epoch: LeaderEpoch) {
-        let is_new = self.phase == LogPhase::Ready && !self.keeper.exists;
+        let is_new = self.phase == LogPhase::Ready && !self.state_writer.exists;
         if is_new && epoch > self.promised() {
-            self.keeper.change(|state| state.promised = epoch);
+            self.state_writer.update(|state| state.promised = epoch);
         }
     }
 
-    /// Enters (`epoch`, end) into the history and promises the epoch. The entry is durable before any
-    /// batch of the epoch is written. On a log not begun it waits in memory for the first append.
+    /// Promises `epoch` and adds an epoch entry at the log end. The entry is durable before any
+    /// batch of the epoch is written. In an uninitialized log it stays in memory until the first
+    /// append.
     ///
-    /// The leader of a replicated partition calls this on a settled log ([`Log::is_settled`]). Otherwise a
-    /// crash may take records before the entry, and the entry with them.
+    /// The leader of a replicated partition must wait for [`Log::is_settled`] first. Otherwise a
+    /// crash can lose earlier records, and the entry with them.
     ///
     /// # Panics
-    /// If `epoch` is below one promised or entered before, or while recovering.
+    /// If `epoch` is below the promised epoch or the newest entry, or if the log is recovering.
     pub fn begin_epoch(&mut self, epoch: LeaderEpoch, queue: &mut DiskQueue<'_>) {
         assert!(
             self.phase != LogPhase::Recovering,
-            "an epoch before recovery"
+            "cannot begin an epoch during recovery"
         );
-        assert!(epoch >= self.promised(), "an epoch below the promise");
+        assert!(
+            epoch >= self.promised(),
+            "epoch {epoch} is below the promised epoch"
+        );
         if self.epoch() == Some(epoch) && self.promised() == epoch {
             return;
         }
         let end = self.end();
-        let version = self.keeper.change(|state| {
+        let version = self.state_writer.update(|state| {
             state.promised = epoch;
             state.begin_epoch(epoch, end);
         });
-        self.keeper.gate(version);
+        self.state_writer.barrier(version);
         self.advance(queue);
     }
 }

@@ -1,44 +1,44 @@
-//! The frame around every small file of our own: magic, version, length, checksum.
+//! Framing for the state, index, seal and snapshot files.
 //!
-//! Layout, big-endian: magic (8), version (2), zero (2), body length (4), CRC-32C (4) of the 16 bytes
-//! before it and the body, body.
+//! Layout, big-endian, with sizes in bytes: magic (8), version (2), zero (2), body length (4),
+//! CRC-32C (4), body. The CRC covers the first 16 bytes and the body.
 
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 
 /// Bytes before the body.
-pub(super) const FRAME_HEAD_BYTES: usize = 20;
-const CRC_AT: usize = 16;
+pub(super) const FRAME_HEADER_BYTES: usize = 20;
+const CRC_POSITION: usize = 16;
 
 /// One kind of framed file.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Format {
     /// First eight bytes.
     pub magic: [u8; 8],
-    /// The version written, and the newest one read.
+    /// The version that this build writes, and the newest that it reads.
     pub version: u16,
-    /// For messages.
+    /// The name used in error messages.
     pub name: &'static str,
 }
 
-/// Why bytes are not a frame.
+/// An error decoding a frame.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum FrameFault {
-    /// Nothing, or zeros only: never written.
+pub(super) enum FrameError {
+    /// The input is empty or all zeros, so it was never written.
     Blank,
-    /// Anything else, in words.
-    Bad(String),
+    /// The frame is malformed, for the given reason.
+    Invalid(String),
     /// A newer build wrote it.
-    Newer(String),
+    UnsupportedVersion(String),
 }
 
-impl FrameFault {
-    /// In words, for a [`crate::corruption::Corruption`].
-    pub fn what(self) -> String {
+impl FrameError {
+    /// The description to use in a [`crate::corruption::Corruption`].
+    pub fn into_reason(self) -> String {
         match self {
-            Self::Blank => String::from("never written"),
-            Self::Bad(what) | Self::Newer(what) => what,
+            Self::Blank => String::from("file is empty or all zeros"),
+            Self::Invalid(reason) | Self::UnsupportedVersion(reason) => reason,
         }
     }
 }
@@ -46,8 +46,11 @@ impl FrameFault {
 /// Frames `body`.
 pub(super) fn encode(format: &Format, body: &[u8]) -> Vec<u8> {
     let length = u32::try_from(body.len()).unwrap_or(u32::MAX);
-    assert!(length < u32::MAX, "a small file that is not small");
-    let mut out = Vec::with_capacity(FRAME_HEAD_BYTES + body.len());
+    assert!(
+        length < u32::MAX,
+        "frame body exceeds the 32-bit length field"
+    );
+    let mut out = Vec::with_capacity(FRAME_HEADER_BYTES + body.len());
     out.extend_from_slice(&format.magic);
     out.extend_from_slice(&format.version.to_be_bytes());
     out.extend_from_slice(&[0, 0]);
@@ -58,45 +61,45 @@ pub(super) fn encode(format: &Format, body: &[u8]) -> Vec<u8> {
     out
 }
 
-/// The body of the frame at the start of `bytes`; what follows it is not looked at.
-pub(super) fn decode<'a>(format: &Format, bytes: &'a [u8]) -> Result<&'a [u8], FrameFault> {
+/// Returns the body of the frame at the start of `bytes`. Trailing bytes are ignored.
+pub(super) fn decode<'a>(format: &Format, bytes: &'a [u8]) -> Result<&'a [u8], FrameError> {
     decode_versioned(format, bytes).map(|(_, body)| body)
 }
 
-/// As [`decode`], with the version that the body was written in.
+/// Like [`decode`], but also returns the format version.
 pub(super) fn decode_versioned<'a>(
     format: &Format,
     bytes: &'a [u8],
-) -> Result<(u16, &'a [u8]), FrameFault> {
+) -> Result<(u16, &'a [u8]), FrameError> {
     if bytes.iter().all(|byte| *byte == 0) {
-        return Err(FrameFault::Blank);
+        return Err(FrameError::Blank);
     }
-    let bad = |what: &str| FrameFault::Bad(format!("{}: {what}", format.name));
-    let head = bytes
-        .first_chunk::<FRAME_HEAD_BYTES>()
-        .ok_or_else(|| bad("too short"))?;
-    if head[..8] != format.magic {
-        return Err(bad("wrong magic"));
+    let invalid = |reason: &str| FrameError::Invalid(format!("{}: {reason}", format.name));
+    let header = bytes
+        .first_chunk::<FRAME_HEADER_BYTES>()
+        .ok_or_else(|| invalid("truncated header"))?;
+    if header[..8] != format.magic {
+        return Err(invalid("wrong magic"));
     }
-    let version = u16::from_be_bytes([head[8], head[9]]);
-    let length = u32::from_be_bytes([head[12], head[13], head[14], head[15]]) as usize;
-    let stored = u32::from_be_bytes([head[16], head[17], head[18], head[19]]);
-    let end = FRAME_HEAD_BYTES.saturating_add(length);
+    let version = u16::from_be_bytes([header[8], header[9]]);
+    let length = u32::from_be_bytes([header[12], header[13], header[14], header[15]]) as usize;
+    let stored_crc = u32::from_be_bytes([header[16], header[17], header[18], header[19]]);
+    let end = FRAME_HEADER_BYTES.saturating_add(length);
     let body = bytes
-        .get(FRAME_HEAD_BYTES..end)
-        .ok_or_else(|| bad("shorter than its length says"))?;
-    if crc32c::crc32c_append(crc32c::crc32c(&head[..CRC_AT]), body) != stored {
-        return Err(bad("checksum mismatch"));
+        .get(FRAME_HEADER_BYTES..end)
+        .ok_or_else(|| invalid("truncated body"))?;
+    if crc32c::crc32c_append(crc32c::crc32c(&header[..CRC_POSITION]), body) != stored_crc {
+        return Err(invalid("checksum mismatch"));
     }
-    // Only a frame whose checksum holds can say which version it is.
+    // The version field can be trusted only after the checksum is verified.
     if version > format.version {
-        return Err(FrameFault::Newer(format!(
-            "{}: format version {version}, and this build knows up to {}",
+        return Err(FrameError::UnsupportedVersion(format!(
+            "{}: unsupported format version {version}; this build supports up to {}",
             format.name, format.version
         )));
     }
     if version == 0 {
-        return Err(bad("format version 0"));
+        return Err(invalid("invalid format version 0"));
     }
     Ok((version, body))
 }

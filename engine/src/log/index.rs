@@ -1,16 +1,16 @@
-//! The sparse index of a segment: by offset and by time. It can be rebuilt and proves nothing.
+//! The sparse offset and time index of a segment. It can be rebuilt and is only a hint.
 //!
 //! Invariants:
-//! 1. Entries rise strictly in offset and position; the first one stands at the segment's start.
-//! 2. An entry's largest stamp is at least that of every batch from it up to the next entry.
-//! 3. What an entry points to is believed only once the batch header there agrees.
+//! 1. Offsets and positions strictly increase, and the first entry is at the segment start.
+//! 2. An entry's maximum timestamp is an upper bound for all batches up to the next entry.
+//! 3. An entry is trusted only after the batch header at its position confirms it.
 
 use alloc::vec::Vec;
 
 use bytes::{Buf, BufMut, Bytes};
 
-use super::frame::{self, FRAME_HEAD_BYTES, Format};
-use crate::identity::Offset;
+use super::frame::{self, FRAME_HEADER_BYTES, Format};
+use crate::ids::Offset;
 use crate::limits::INDEX_INTERVAL_BYTES;
 
 const OFFSETS: Format = Format {
@@ -23,10 +23,10 @@ const TIMES: Format = Format {
     version: 1,
     name: "time index",
 };
-const BODY_HEAD_BYTES: usize = 8 + 8 + 4;
+const BODY_HEADER_BYTES: usize = 8 + 8 + 4;
 const ENTRY_BYTES: usize = 8;
 
-/// The stretch of log from here to the next entry.
+/// Describes the batches from one position up to the next entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct IndexEntry {
     offset_delta: u32,
@@ -34,20 +34,20 @@ pub(super) struct IndexEntry {
     max_timestamp_ms: i64,
 }
 
-/// A stretch of a segment.
+/// The part of a segment that one index entry covers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Stretch {
+pub(super) struct IndexRange {
     /// Offset of its first batch.
     pub offset: Offset,
     /// Position of its first batch.
     pub position: u64,
-    /// Position of the next stretch; `None` for the last one.
+    /// Position of the next range, or `None` for the last range.
     pub end_position: Option<u64>,
-    /// No record in it has a larger stamp.
+    /// Upper bound of the record timestamps in the range.
     pub max_timestamp_ms: i64,
 }
 
-/// The entries of one segment, or of its part from some position on.
+/// The index entries of a segment, or of a suffix of it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct SparseIndex {
     base: Offset,
@@ -55,7 +55,7 @@ pub(super) struct SparseIndex {
 }
 
 impl SparseIndex {
-    /// Nothing yet of the segment that begins at `base`.
+    /// Creates an empty index for the segment at `base`.
     pub fn new(base: Offset) -> Self {
         Self {
             base,
@@ -63,11 +63,11 @@ impl SparseIndex {
         }
     }
 
-    /// Notes a batch. Batches come in order.
+    /// Indexes a batch. Batches must be added in order.
     ///
     /// # Panics
-    /// If the segment is larger than an entry can say; segments roll before that.
-    pub fn note(&mut self, offset: Offset, position: u64, max_timestamp_ms: i64) {
+    /// If the position or offset delta exceeds 32 bits. Segments roll before that.
+    pub fn add_batch(&mut self, offset: Offset, position: u64, max_timestamp_ms: i64) {
         if let Some(last) = self.entries.last_mut()
             && position - u64::from(last.position) < INDEX_INTERVAL_BYTES
         {
@@ -76,7 +76,7 @@ impl SparseIndex {
         }
         let narrow = |wide: u64| match u32::try_from(wide) {
             Ok(narrow) => narrow,
-            Err(_) => beyond_a_segment(),
+            Err(_) => index_overflow(),
         };
         self.entries.push(IndexEntry {
             offset_delta: narrow(offset.get() - self.base.get()),
@@ -85,34 +85,34 @@ impl SparseIndex {
         });
     }
 
-    /// Where the stretch that contains `offset` begins.
-    pub fn floor(&self, offset: Offset) -> Option<Stretch> {
+    /// The range that contains `offset`.
+    pub fn floor(&self, offset: Offset) -> Option<IndexRange> {
         let delta = offset.get().checked_sub(self.base.get())?;
         let after = self
             .entries
             .partition_point(|entry| u64::from(entry.offset_delta) <= delta);
-        self.stretch(after.checked_sub(1)?)
+        self.range(after.checked_sub(1)?)
     }
 
-    /// All stretches, in order.
-    pub fn stretches(&self) -> impl Iterator<Item = Stretch> + '_ {
-        (0..self.entries.len()).filter_map(|at| self.stretch(at))
+    /// All ranges, in order.
+    pub fn ranges(&self) -> impl Iterator<Item = IndexRange> + '_ {
+        (0..self.entries.len()).filter_map(|index| self.range(index))
     }
 
-    fn stretch(&self, at: usize) -> Option<Stretch> {
-        let entry = self.entries.get(at)?;
-        Some(Stretch {
+    fn range(&self, index: usize) -> Option<IndexRange> {
+        let entry = self.entries.get(index)?;
+        Some(IndexRange {
             offset: self.base.plus(u64::from(entry.offset_delta)),
             position: u64::from(entry.position),
             end_position: self
                 .entries
-                .get(at + 1)
+                .get(index + 1)
                 .map(|next| u64::from(next.position)),
             max_timestamp_ms: entry.max_timestamp_ms,
         })
     }
 
-    /// The largest stamp of all; `i64::MIN` without entries.
+    /// The largest timestamp, or `i64::MIN` if the index is empty.
     pub fn max_timestamp_ms(&self) -> i64 {
         self.entries
             .iter()
@@ -121,31 +121,33 @@ impl SparseIndex {
             .unwrap_or(i64::MIN)
     }
 
-    /// Forgets the stretches that begin at or past `position`.
-    pub fn cut(&mut self, position: u64) {
+    /// Removes the entries at or after `position`.
+    pub fn truncate(&mut self, position: u64) {
         let keep = self
             .entries
             .partition_point(|entry| u64::from(entry.position) < position);
         self.entries.truncate(keep);
     }
 
-    /// Puts `later`, an index of the same segment from `position` on, behind this one.
-    pub fn join(&mut self, later: &Self, position: u64) {
-        self.cut(position);
+    /// Replaces the entries at or after `position` with `later`, which indexes that part of the
+    /// segment.
+    pub fn merge(&mut self, later: &Self, position: u64) {
+        self.truncate(position);
         self.entries.extend_from_slice(&later.entries);
     }
 
-    /// The two files' contents; `covered_bytes` is how much of the segment they speak of.
+    /// Encodes the offset and time index files, which cover the first `covered_bytes` of the
+    /// segment.
     pub fn encode(&self, covered_bytes: u64) -> (Bytes, Bytes) {
-        let head = || {
-            let mut body = Vec::with_capacity(BODY_HEAD_BYTES + self.entries.len() * ENTRY_BYTES);
+        let header = || {
+            let mut body = Vec::with_capacity(BODY_HEADER_BYTES + self.entries.len() * ENTRY_BYTES);
             body.put_u64(self.base.get());
             body.put_u64(covered_bytes);
             body.put_u32(self.entries.len() as u32);
             body
         };
-        let mut offsets = head();
-        let mut times = head();
+        let mut offsets = header();
+        let mut times = header();
         for entry in &self.entries {
             offsets.put_u32(entry.offset_delta);
             offsets.put_u32(entry.position);
@@ -157,22 +159,22 @@ impl SparseIndex {
         )
     }
 
-    /// Largest size of either file for a segment of so many bytes.
+    /// Maximum size of either index file for a segment of `segment_bytes`.
     pub fn file_bytes_max(segment_bytes: u64) -> usize {
         let entries = segment_bytes / INDEX_INTERVAL_BYTES + 1;
-        FRAME_HEAD_BYTES + BODY_HEAD_BYTES + entries as usize * ENTRY_BYTES
+        FRAME_HEADER_BYTES + BODY_HEADER_BYTES + entries as usize * ENTRY_BYTES
     }
 
-    /// Reads both files; `None` if they are not whole, not of this segment, or cover less than
-    /// `covered_bytes_min` of it.
+    /// Decodes both files. Returns `None` if they are corrupt, belong to another segment, or cover
+    /// less than `covered_bytes_min`.
     pub fn decode(
         base: Offset,
         covered_bytes_min: u64,
         offsets: &[u8],
         times: &[u8],
     ) -> Option<Self> {
-        let (count, mut offsets) = Self::decode_head(&OFFSETS, base, covered_bytes_min, offsets)?;
-        let (times_count, mut times) = Self::decode_head(&TIMES, base, covered_bytes_min, times)?;
+        let (count, mut offsets) = Self::decode_header(&OFFSETS, base, covered_bytes_min, offsets)?;
+        let (times_count, mut times) = Self::decode_header(&TIMES, base, covered_bytes_min, times)?;
         if count != times_count {
             return None;
         }
@@ -197,23 +199,23 @@ impl SparseIndex {
         Some(Self { base, entries })
     }
 
-    fn decode_head<'a>(
+    fn decode_header<'a>(
         format: &Format,
         base: Offset,
         covered_bytes_min: u64,
         file: &'a [u8],
     ) -> Option<(usize, &'a [u8])> {
         let mut body = frame::decode(format, file).ok()?;
-        let its_base = body.try_get_u64().ok()?;
+        let stored_base = body.try_get_u64().ok()?;
         let covered_bytes = body.try_get_u64().ok()?;
         let count = body.try_get_u32().ok()? as usize;
-        let whole = body.remaining() == count.checked_mul(ENTRY_BYTES)?;
-        (its_base == base.get() && covered_bytes >= covered_bytes_min && whole)
+        let is_complete = body.remaining() == count.checked_mul(ENTRY_BYTES)?;
+        (stored_base == base.get() && covered_bytes >= covered_bytes_min && is_complete)
             .then_some((count, body))
     }
 }
 
 #[allow(clippy::panic)]
-fn beyond_a_segment() -> ! {
-    panic!("a segment larger than its index can say")
+fn index_overflow() -> ! {
+    panic!("segment exceeds the 32-bit range of its index")
 }

@@ -1,60 +1,62 @@
-//! One partition's log: a state machine over [`crate::disk`].
+//! The log of one partition: a state machine on top of [`crate::disk`].
 //!
-//! The owner calls [`Log`]'s methods and hands every reply whose operation belongs to this partition
-//! ([`OperationIds::finish`]) to [`Log::on_disk`], which tells what came of it as [`LogProgress`].
-//! What a call other than `on_disk` brought about at once is told by the next [`Log::drain_progress`].
+//! The owner calls the methods of [`Log`] and passes each disk completion for this partition (see
+//! [`OperationIds::finish`]) to [`Log::on_disk`], which reports the outcome as [`LogProgress`].
+//! Progress made synchronously by other methods is returned by the next [`Log::drain_progress`].
 //!
-//! The life of a log: [`Log::open`] → `Recovered` → [`Log::begin_epoch`] → [`Log::append`] … →
-//! `DurableEnd` … → [`Log::stop`] → `Stopped`. A follower's log takes the leader's history and batches as
-//! they are instead: [`Log::enter_epoch`], [`Log::append_copies`], and where they differ [`Log::cut`],
-//! [`Log::leave_epochs`] or [`Log::restart`].
+//! Lifecycle: [`Log::open`] → `Recovered` → [`Log::begin_epoch`] → [`Log::append`] … → `DurableEnd`
+//! … → [`Log::stop`] → `Stopped`. A follower instead copies the leader's epoch history and batches
+//! with [`Log::append_epoch_entry`] and [`Log::append_replicated`], and resolves divergence with
+//! [`Log::truncate`], [`Log::remove_epochs`] or [`Log::reset`].
 //!
-//! The life of an append: `append` gives offsets, stamps, stages (`tail`) → the first one of a log
-//! makes state file and segment, each durably → a state change that it depends on becomes durable
-//! (`keeper`) → durable writes of whole blocks → the contiguous durable prefix moves → `DurableEnd`.
+//! Append path: `append` assigns offsets and stages the batches (`appender`) → the first append
+//! durably creates the state file and a segment → any state change that the append depends on
+//! becomes durable (`state_writer`) → whole blocks are written durably → the contiguous durable
+//! prefix advances → `DurableEnd`.
 //!
 //! Invariants:
-//! 1. An offset is given once: the end never falls but by a cut or a new beginning, which is durable
-//!    before the next append is written.
-//! 2. Nothing of the log is changed on disk while the state there is marked clean.
-//! 3. `DurableEnd` is told only for a contiguous prefix of batches whose every byte was reported to be
-//!    on stable storage, in files whose directory entries are, too.
-//! 4. The end of a log is found from batches: magic, length, CRC, continuing offsets and the epoch by
-//!    history. What lies behind it is removed durably before anything is appended.
-//! 5. A checkpoint is at a durable offset, and every segment below its own is closed and sealed.
-//! 6. A failed durable write ends all writing.
-//! 7. A segment that a read or look-up holds is not removed.
+//! 1. Each offset is assigned once. Only a truncation or reset lowers the log end, and it is
+//!    durable before the next append is written.
+//! 2. No log file is modified while the state on disk carries the clean-shutdown mark.
+//! 3. `DurableEnd` covers only a contiguous prefix of batches whose bytes, and whose files'
+//!    directory entries, are confirmed to be on stable storage.
+//! 4. The log end is determined by validating batches: magic, length, CRC, offset continuity and
+//!    epoch. Any bytes after it are durably removed before the next append.
+//! 5. The checkpoint offset is durable, and all segments before the checkpoint's segment are closed
+//!    and sealed.
+//! 6. After a durable write fails, the log issues no more writes.
+//! 7. A segment is not removed while a read or lookup uses it.
 
 mod append;
 mod batch_check;
 mod checkpoint;
 mod close;
-mod cut;
+mod truncate;
 mod epochs;
-mod find_time;
-mod follow;
+mod time_lookup;
+mod follower;
 mod frame;
 mod index;
-mod index_load;
-mod keeper;
-mod look_through;
-mod mending;
+mod index_loader;
+mod state_writer;
+mod time_scan;
+mod repair;
 mod operations;
 mod preallocation;
 mod progress;
 mod read;
-mod rebuild;
+mod producer_rebuild;
 mod recovery;
 mod removal;
-mod restart;
+mod reset;
 mod retention;
 mod scan;
 mod seal;
 mod segment;
 mod settings;
 mod state;
-mod step;
-mod tail;
+mod dispatch;
+mod appender;
 mod task;
 #[cfg(test)]
 pub(crate) mod tests;
@@ -62,8 +64,8 @@ pub(crate) mod tests;
 pub use operations::{DiskQueue, OperationIds};
 pub use preallocation::{PreallocationBudget, PreallocationSettings};
 pub use progress::{
-    Appended, FoundRecord, LogFault, LogPhase, LogProgress, Pieces, ReadId, Recovered, Started,
-    TimeQuery,
+    Appended, BatchChunks, FoundRecord, LogError, LogPhase, LogProgress, ReadId, ReadStatus,
+    Recovered, TimeQuery,
 };
 pub use settings::LogSettings;
 
@@ -72,25 +74,25 @@ use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 
 use crate::disk::{DiskRequest, FileId, LogFile, OperationId};
-use crate::identity::{LeaderEpoch, LogId, Offset, PartitionId, ProcessId};
+use crate::ids::{IncarnationId, LeaderEpoch, LogId, Offset, PartitionId};
 use crate::replication::LogStart;
 use crate::time::Now;
 
+use appender::SegmentAppender;
 use checkpoint::PendingCheckpoint;
-use close::Closing;
-use cut::Cut;
-use find_time::LookUp;
-use index_load::IndexJob;
-use keeper::StateKeeper;
-use mending::Mending;
+use close::PendingClose;
+use index_loader::IndexJob;
 use read::{Cursor, PendingRead};
 use recovery::Recovery;
 use removal::Removal;
-use restart::Restart;
+use repair::Repair;
+use reset::Reset;
 use segment::Segment;
 use state::DurableState;
-use tail::Tail;
+use state_writer::StateWriter;
 use task::Task;
+use time_lookup::TimeLookup;
+use truncate::Truncation;
 
 /// One partition's log.
 #[derive(Debug)]
@@ -101,57 +103,58 @@ pub struct Log {
     phase: LogPhase,
     tasks: Vec<(OperationId, Task)>,
     outbox: Vec<LogProgress>,
-    keeper: StateKeeper,
+    state_writer: StateWriter,
     recovery: Option<Box<Recovery>>,
-    /// All retained segments, by base. Those of `tails` are the last ones.
+    /// All retained segments, ordered by base offset. The last ones belong to `appenders`.
     segments: VecDeque<Segment>,
-    /// Segments that still grow or are to be made: the first takes writes, the last takes appends.
-    tails: VecDeque<Tail>,
-    /// Somebody needs the state file, even without an append.
-    state_wanted: bool,
-    has_begun: bool,
-    told_durable_end: Offset,
-    told_promised: LeaderEpoch,
-    told_start: Offset,
+    /// Segments that are still open or not yet created. Writes go to the first, appends to the
+    /// last.
+    appenders: VecDeque<SegmentAppender>,
+    /// The state file must be created even if nothing is appended.
+    needs_state_file: bool,
+    is_initialized: bool,
+    reported_durable_end: Offset,
+    reported_promise: LeaderEpoch,
+    reported_start: Offset,
     last_append_ms: u64,
     bytes_since_checkpoint: u64,
     has_closed_since_checkpoint: bool,
-    /// The checkpoint's producer snapshot is damaged or gone: the next checkpoint writes it anew.
+    /// The checkpoint's producer snapshot is corrupt or missing. The next checkpoint rewrites it.
     is_snapshot_lost: bool,
-    closing: Option<Closing>,
+    closing: Option<PendingClose>,
     pending_checkpoint: Option<Box<PendingCheckpoint>>,
-    /// A background step found no room; [`Log::tick`] tries again.
-    waits_for_room: bool,
+    /// A background operation ran out of disk space. [`Log::tick`] retries it.
+    waits_for_space: bool,
     index_job: Option<IndexJob>,
-    index_uses: u64,
+    index_clock: u64,
     reads: Vec<PendingRead>,
-    look_ups: Vec<LookUp>,
+    lookups: Vec<TimeLookup>,
     cursors: Vec<Cursor>,
-    next_read: u64,
-    mending: Option<Box<Mending>>,
-    cut: Option<Box<Cut>>,
-    /// Files to remove, and whether a removal is in flight.
-    dead_files: Vec<LogFile>,
+    last_read_id: u64,
+    repair: Option<Box<Repair>>,
+    truncation: Option<Box<Truncation>>,
+    /// Files that are queued for removal.
+    obsolete_files: Vec<LogFile>,
     is_removing_files: bool,
-    restart: Option<Box<Restart>>,
+    reset: Option<Box<Reset>>,
     removal: Removal,
     was_active: bool,
     /// Bytes that the [`PreallocationBudget`] lets this log preallocate. Unlimited without a budget.
     preallocation_grant: u64,
-    /// Bytes appended since the budget last looked at this log.
+    /// Bytes appended since the last budget update for this log.
     unmetered_bytes: u64,
 }
 
 impl Log {
-    /// Starts to find out what is on the disk; `Recovered` or `Failed` follows.
+    /// Opens the log and starts recovery, which reports `Recovered` or `Failed`.
     ///
-    /// `begun`: the metadata says that the log has had its first append. Then a missing or unreadable
-    /// folder or state is corruption. Otherwise no folder is expected, and nothing is made before the
-    /// first append (or [`Log::promise`]).
+    /// `initialized` means that the metadata records the log as created on disk, so a missing or
+    /// unreadable directory or state file is corruption. Otherwise no directory is expected, and
+    /// none is created before the first append or [`Log::promise`].
     pub fn open(
         partition: PartitionId,
         log_id: LogId,
-        begun: bool,
+        initialized: bool,
         settings: LogSettings,
         queue: &mut DiskQueue<'_>,
     ) -> Self {
@@ -162,33 +165,33 @@ impl Log {
             phase: LogPhase::Recovering,
             tasks: Vec::new(),
             outbox: Vec::new(),
-            keeper: StateKeeper::fresh(DurableState::new(partition, log_id)),
-            recovery: Some(Box::new(Recovery::new(begun))),
+            state_writer: StateWriter::new(DurableState::new(partition, log_id)),
+            recovery: Some(Box::new(Recovery::new(initialized))),
             segments: VecDeque::new(),
-            tails: VecDeque::new(),
-            state_wanted: false,
-            has_begun: false,
-            told_durable_end: Offset::ZERO,
-            told_promised: LeaderEpoch::ZERO,
-            told_start: Offset::ZERO,
+            appenders: VecDeque::new(),
+            needs_state_file: false,
+            is_initialized: false,
+            reported_durable_end: Offset::ZERO,
+            reported_promise: LeaderEpoch::ZERO,
+            reported_start: Offset::ZERO,
             last_append_ms: 0,
             bytes_since_checkpoint: 0,
             has_closed_since_checkpoint: false,
             is_snapshot_lost: false,
             closing: None,
             pending_checkpoint: None,
-            waits_for_room: false,
+            waits_for_space: false,
             index_job: None,
-            index_uses: 0,
+            index_clock: 0,
             reads: Vec::new(),
-            look_ups: Vec::new(),
+            lookups: Vec::new(),
             cursors: Vec::new(),
-            next_read: 0,
-            mending: None,
-            cut: None,
-            dead_files: Vec::new(),
+            last_read_id: 0,
+            repair: None,
+            truncation: None,
+            obsolete_files: Vec::new(),
             is_removing_files: false,
-            restart: None,
+            reset: None,
             removal: Removal::None,
             was_active: false,
             preallocation_grant: u64::MAX,
@@ -196,25 +199,32 @@ impl Log {
         };
         log.submit(
             queue,
-            task::Planned::foreground(Task::List, DiskRequest::List { partition }),
+            task::PlannedRequest::foreground(Task::List, DiskRequest::List { partition }),
         );
         log
     }
 
-    /// Says who makes the log if there is none yet, and who made the one that has begun, if that is known. What
-    /// another one made stands on a disk that was taken out before its log had begun, and another log took its place
-    /// and its id: it is damage to take it for that. To be called before anything came of the opening.
-    pub fn with_makers(mut self, process: ProcessId, on_record: Option<ProcessId>) -> Self {
-        self.keeper.set_maker(process);
+    /// Sets the broker incarnation to store if the log is created now, and the creator recorded in
+    /// the metadata, if known. Must be called before the first disk completion.
+    ///
+    /// Recovery treats a log with a different creator as corrupt. Such a log comes from a disk that
+    /// was removed before initialization finished, after which another log was created with the
+    /// same id.
+    pub fn with_creators(
+        mut self,
+        incarnation: IncarnationId,
+        recorded_creator: Option<IncarnationId>,
+    ) -> Self {
+        self.state_writer.set_creator(incarnation);
         if let Some(recovery) = &mut self.recovery {
-            recovery.maker = on_record;
+            recovery.creator = recorded_creator;
         }
         self
     }
 
-    /// The process that made the log, or will make it.
-    pub fn maker(&self) -> ProcessId {
-        self.keeper.state().maker
+    /// The broker incarnation that created or will create the log.
+    pub fn creator(&self) -> IncarnationId {
+        self.state_writer.state().creator
     }
 
     /// The partition.
@@ -227,7 +237,7 @@ impl Log {
         self.log_id
     }
 
-    /// How it stands.
+    /// The current lifecycle phase.
     pub fn phase(&self) -> LogPhase {
         self.phase
     }
@@ -237,43 +247,46 @@ impl Log {
         &self.settings
     }
 
-    /// Takes new settings; they hold from the next decision on.
+    /// Replaces the settings. They apply to subsequent operations.
     pub fn set_settings(&mut self, settings: LogSettings) {
         self.settings = settings;
     }
 
-    /// The oldest retained offset. It moves once that is durable, so that it never goes back.
+    /// The oldest retained offset. It advances only once the change is durable, so a crash cannot
+    /// lower it.
     pub fn start(&self) -> Offset {
-        self.log_start().offset
+        self.log_start_offset().offset
     }
 
-    /// Where the retained log begins, with the epoch of the record before it.
-    pub fn log_start(&self) -> LogStart {
-        let state = self.keeper.state();
-        match state.restarting {
-            // What was there before can no longer be read.
-            true => state.log_start(),
-            false => self.keeper.durable().start,
+    /// The log start offset and the epoch of the preceding record.
+    pub fn log_start_offset(&self) -> LogStart {
+        let state = self.state_writer.state();
+        match state.resetting {
+            // The records from before the reset are no longer readable.
+            true => state.log_start_offset(),
+            false => self.state_writer.durable().start,
         }
     }
 
     /// One past the last record, durable or not.
     pub fn end(&self) -> Offset {
-        self.tails
-            .back()
-            .map_or(self.keeper.state().checkpoint.offset, Tail::end_offset)
+        self.appenders.back().map_or(
+            self.state_writer.state().checkpoint.offset,
+            SegmentAppender::end_offset,
+        )
     }
 
     /// The offset below which everything is durable.
     pub fn durable_end(&self) -> Offset {
-        self.tails
-            .front()
-            .map_or(self.keeper.state().checkpoint.offset, Tail::durable_offset)
+        self.appenders.front().map_or(
+            self.state_writer.state().checkpoint.offset,
+            SegmentAppender::durable_offset,
+        )
     }
 
-    /// Whether folder, state and a segment are durable on the disk.
-    pub fn has_begun(&self) -> bool {
-        self.has_begun
+    /// Whether the directory, the state file and a segment durably exist.
+    pub fn is_initialized(&self) -> bool {
+        self.is_initialized
     }
 
     /// Bytes of all retained segments.
@@ -281,34 +294,38 @@ impl Log {
         self.segments.iter().map(|segment| segment.bytes).sum()
     }
 
-    /// Bytes accepted and not durable yet. The owner refuses publishes above
+    /// Bytes appended but not yet durable. The owner rejects publishes above
     /// [`STAGED_BYTES_PER_PARTITION_MAX`](crate::limits::STAGED_BYTES_PER_PARTITION_MAX).
     pub fn staged_bytes(&self) -> u64 {
-        self.tails.iter().map(Tail::staged_bytes).sum()
+        self.appenders
+            .iter()
+            .map(SegmentAppender::staged_bytes)
+            .sum()
     }
 
-    /// Append time of the last append, in milliseconds. It never falls but by [`Log::restart`]; after a
-    /// crash it may be later than true.
+    /// Time of the last append, in milliseconds. Only [`Log::reset`] lowers it. It may be
+    /// overestimated after a crash.
     pub fn last_append_ms(&self) -> u64 {
         self.last_append_ms
     }
 
-    /// Time has passed: rolls a segment that is old enough, tries again what found no room, forgets
-    /// buffers of an idle log. Cheap when there is nothing to do; some seconds between calls are fine.
+    /// Runs periodic maintenance: rolls the active segment by age, retries operations that ran out
+    /// of space, and frees the buffers of an idle log. Cheap if there is no work. A call every few
+    /// seconds suffices.
     pub fn tick(&mut self, now: Now, queue: &mut DiskQueue<'_>) {
-        self.waits_for_room = false;
+        self.waits_for_space = false;
         if self.phase == LogPhase::Ready {
-            self.roll_if_old(now);
+            self.roll_by_age(now);
             if !core::mem::take(&mut self.was_active)
-                && let Some(tail) = self.tails.front_mut()
+                && let Some(appender) = self.appenders.front_mut()
             {
-                tail.forget_head();
+                appender.release_buffers();
             }
         }
         self.advance(queue);
     }
 
-    /// Moves what was brought about since the last call into `progress`.
+    /// Moves the progress events accumulated since the last call into `progress`.
     pub fn drain_progress(&mut self, progress: &mut Vec<LogProgress>) {
         progress.append(&mut self.outbox);
     }
@@ -320,48 +337,50 @@ impl Log {
         }
     }
 
-    fn segment_at(&self, base: Offset) -> Option<usize> {
+    fn segment_index(&self, base: Offset) -> Option<usize> {
         self.segments
             .binary_search_by_key(&base, |segment| segment.base)
             .ok()
     }
 
     fn segment(&self, base: Offset) -> Option<&Segment> {
-        self.segments.get(self.segment_at(base)?)
+        self.segments.get(self.segment_index(base)?)
     }
 
     fn segment_mut(&mut self, base: Offset) -> Option<&mut Segment> {
-        let at = self.segment_at(base)?;
-        self.segments.get_mut(at)
+        let index = self.segment_index(base)?;
+        self.segments.get_mut(index)
     }
 
-    fn tail(&self, base: Offset) -> Option<&Tail> {
-        self.tails.iter().find(|tail| tail.base == base)
+    fn appender(&self, base: Offset) -> Option<&SegmentAppender> {
+        self.appenders.iter().find(|appender| appender.base == base)
     }
 
-    fn tail_mut(&mut self, base: Offset) -> Option<&mut Tail> {
-        self.tails.iter_mut().find(|tail| tail.base == base)
+    fn appender_mut(&mut self, base: Offset) -> Option<&mut SegmentAppender> {
+        self.appenders
+            .iter_mut()
+            .find(|appender| appender.base == base)
     }
 
-    /// The segment that holds `offset`, or would hold it.
-    fn segment_of(&self, offset: Offset) -> Option<Offset> {
+    /// Base offset of the segment that contains, or would contain, `offset`.
+    fn segment_containing(&self, offset: Offset) -> Option<Offset> {
         let after = self
             .segments
             .partition_point(|segment| segment.base <= offset);
         Some(self.segments.get(after.checked_sub(1)?)?.base)
     }
 
-    /// Where the durable batches of a segment end: position and offset.
+    /// The end position and end offset of a segment's durable batches.
     fn durable_end_of(&self, base: Offset) -> (u64, Offset) {
-        if let Some(tail) = self.tail(base) {
-            return (tail.durable(), tail.durable_offset());
+        if let Some(appender) = self.appender(base) {
+            return (appender.durable_position(), appender.durable_offset());
         }
-        let at = self.segment_at(base);
-        let bytes = at
-            .and_then(|at| self.segments.get(at))
+        let index = self.segment_index(base);
+        let bytes = index
+            .and_then(|index| self.segments.get(index))
             .map_or(0, |segment| segment.bytes);
-        let end = at
-            .and_then(|at| self.segments.get(at + 1))
+        let end = index
+            .and_then(|index| self.segments.get(index + 1))
             .map_or(self.durable_end(), |next| next.base);
         (bytes, end)
     }

@@ -1,14 +1,14 @@
-//! Numbers for disk requests, and whose they are.
+//! Ids of disk operations and their mapping to partitions.
 
 use hashbrown::HashMap;
 
 use crate::disk::{DiskRequest, OperationId};
 use crate::effect::{Effect, Effects};
-use crate::identity::PartitionId;
+use crate::ids::PartitionId;
 
-/// Hands out the operation ids of one core and remembers which partition waits for which.
+/// Allocates operation ids and tracks the partition of each in-flight operation.
 ///
-/// One per core, so that ids are unique within the core's life (they are never used again).
+/// Each core has one instance, which never reuses an id.
 #[derive(Debug)]
 pub struct OperationIds {
     last: u64,
@@ -22,7 +22,8 @@ impl Default for OperationIds {
 }
 
 impl OperationIds {
-    /// None handed out yet. The hash is keyed by constants: ids are our own.
+    /// Creates an empty allocator. Fixed hash seeds are safe because clients do not control the
+    /// keys.
     pub fn new() -> Self {
         Self {
             last: 0,
@@ -38,29 +39,28 @@ impl OperationIds {
         operation
     }
 
-    /// The partition that waits for `operation`, which is then forgotten; `None` for an id that is
-    /// not in flight.
+    /// Stops tracking `operation` and returns its partition, or `None` if it is not in flight.
     pub fn finish(&mut self, operation: OperationId) -> Option<PartitionId> {
         self.in_flight.remove(&operation)
     }
 
-    /// Requests not answered yet.
+    /// The number of operations in flight.
     pub fn in_flight(&self) -> usize {
         self.in_flight.len()
     }
 }
 
-/// Where a log puts its disk requests: the core's ids and the effects of the present step.
+/// The sink for a log's disk requests.
 #[derive(Debug)]
 pub struct DiskQueue<'a> {
-    /// The core's ids.
+    /// The core's operation id allocator.
     pub operations: &'a mut OperationIds,
-    /// The present step's effects.
+    /// The effects of the current step.
     pub effects: &'a mut Effects,
 }
 
 impl DiskQueue<'_> {
-    /// Puts `request` among the effects and returns its id.
+    /// Emits `request` as an effect and returns its id.
     pub(super) fn push(
         &mut self,
         partition: PartitionId,

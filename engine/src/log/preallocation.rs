@@ -16,11 +16,11 @@
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
-use super::tail::Tail;
-use super::task::{Planned, Task};
+use super::appender::SegmentAppender;
+use super::task::{PlannedRequest, Task};
 use super::{DiskQueue, Log, LogPhase};
 use crate::disk::{DiskRequest, LogFile};
-use crate::identity::PartitionId;
+use crate::ids::PartitionId;
 use crate::time::Monotonic;
 
 /// A log's demand is this multiple of the bytes it appended in the current and previous window.
@@ -158,7 +158,10 @@ impl Log {
 
     /// Preallocated bytes, or zero if they are within the minimum that every log may keep.
     fn preallocated_bytes(&self) -> u64 {
-        let bytes = self.tails.front().map(Tail::preallocated_bytes);
+        let bytes = self
+            .appenders
+            .front()
+            .map(SegmentAppender::preallocated_bytes);
         bytes
             .filter(|bytes| *bytes > self.settings.extend_bytes.0)
             .unwrap_or(0)
@@ -166,8 +169,8 @@ impl Log {
 
     /// The most that the log would hold without a limit: it extends when half a step is left.
     fn useful_preallocation(&self) -> u64 {
-        self.tails.front().map_or(0, |tail| {
-            let (_, (_, step)) = tail.extension_steps(&self.settings);
+        self.appenders.front().map_or(0, |appender| {
+            let (_, (_, step)) = appender.extension_steps(&self.settings);
             step + step / 2
         })
     }
@@ -176,25 +179,25 @@ impl Log {
     fn release_preallocation(&mut self, queue: &mut DiskQueue<'_>) -> bool {
         let keep_bytes = self.preallocation_limit();
         let is_ready = self.phase == LogPhase::Ready && !self.is_rewriting();
-        let Some(tail) = self
-            .tails
+        let Some(appender) = self
+            .appenders
             .front_mut()
-            .filter(|tail| is_ready && tail.is_idle())
+            .filter(|appender| is_ready && appender.is_idle())
         else {
             return false;
         };
-        if self.keeper.allows_changes() {
-            let (base, length_bytes) = (tail.base, tail.start_release(keep_bytes));
+        if self.state_writer.allows_changes() {
+            let (base, length_bytes) = (appender.base, appender.start_release(keep_bytes));
             let file = self.file(LogFile::Segment(base));
             let request = DiskRequest::Truncate { file, length_bytes };
             // Foreground, because an append that arrives now waits for it.
             self.submit(
                 queue,
-                Planned::foreground(Task::Release { base, length_bytes }, request),
+                PlannedRequest::foreground(Task::Release { base, length_bytes }, request),
             );
         } else {
             // The clean-shutdown mark must be cleared durably first. The next round truncates.
-            self.keeper.begin_changes();
+            self.state_writer.mark_dirty();
             self.write_state(queue);
         }
         true

@@ -1,4 +1,4 @@
-//! What a log tells its owner.
+//! Events, results and errors that a log reports to its owner.
 
 use alloc::vec::Vec;
 use core::fmt;
@@ -7,180 +7,180 @@ use bytes::Bytes;
 
 use crate::corruption::Corruption;
 use crate::disk::DiskError;
-use crate::identity::{LeaderEpoch, Offset};
+use crate::ids::{LeaderEpoch, Offset};
 
-/// Pairs a read or look-up with its result. Unique within one log's life in memory.
+/// Correlates a read or lookup with its result. Unique within one `Log` instance.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ReadId(pub u64);
 
-/// How a log stands.
+/// The lifecycle phase of a log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LogPhase {
-    /// Finding out what is on the disk. Nothing may be asked of it but to wait.
+    /// Recovery is in progress. The log accepts neither reads nor appends.
     Recovering,
-    /// Reads and appends.
+    /// The log accepts reads and appends.
     Ready,
-    /// Reads; a cut or a new beginning is under way, so appends wait.
-    Cutting,
-    /// Finishing what was accepted; reads still.
+    /// A truncation or reset is in progress. Reads are served, but appends must wait.
+    Truncating,
+    /// The log is flushing for shutdown. Reads are still served.
     Stopping,
-    /// Checkpointed and marked clean; nothing more happens.
+    /// Shutdown is complete.
     Stopped,
-    /// A durable write failed. What was durable can be read; nothing is ever written again.
+    /// A durable write failed. Durable records remain readable, but no more writes are issued.
     Failed,
-    /// What must be there is not, or is damaged, or cannot be read; or the log is being thrown away.
-    /// Neither reads nor appends. [`LogFault`] says whether the log has forgotten.
+    /// Required data is missing, corrupt or unreadable, or the log is being discarded. The log
+    /// accepts neither reads nor appends. The [`LogError`] indicates whether durable state was
+    /// lost.
     Corrupt,
-    /// The folder is gone.
+    /// The directory has been removed.
     Removed,
 }
 
-/// Why a log stopped for good, or a read found nothing.
+/// The cause of a failed read or of a permanent log failure.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum LogFault {
-    /// Bad bytes where good ones were durable. A log that stops with this has forgotten what it had
-    /// promised or acknowledged: it ends below its checkpoint or below an end that a later write knew to
-    /// be durable, holds a bad batch there, or its state is unreadable or gone. Any other bad batch is cut
-    /// off at recovery, and is no fault.
+pub enum LogError {
+    /// Durable data is corrupt. A log that fails with this error has lost promised or acknowledged
+    /// state: its state file is missing or unreadable, or its valid batches end below the
+    /// checkpoint or a recorded durable end. Recovery truncates any other invalid batch without an
+    /// error.
     Corruption(Corruption),
-    /// A whole file that this build does not read: a newer one wrote it. Nothing is lost.
+    /// A file is intact but was written by a newer build. No data is lost.
     Unsupported(Corruption),
-    /// What was to be read has been cut off meanwhile.
-    CutOff,
+    /// The requested records were truncated during the read.
+    Truncated,
     /// A bounded read needs this many bytes for its first batch. The log is intact.
     Oversized(usize),
-    /// The device or file system refused.
+    /// The device or file system returned an error.
     Disk(DiskError),
 }
 
-impl fmt::Display for LogFault {
+impl fmt::Display for LogError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Corruption(what) | Self::Unsupported(what) => write!(f, "{what}"),
+            Self::Corruption(reason) | Self::Unsupported(reason) => write!(f, "{reason}"),
             Self::Oversized(bytes) => write!(f, "a batch of {bytes} bytes exceeds the read limit"),
-            Self::CutOff => f.write_str("cut off meanwhile"),
+            Self::Truncated => f.write_str("log was truncated during the read"),
             Self::Disk(DiskError::Missing) => f.write_str("a file is missing"),
             Self::Disk(DiskError::Full) => f.write_str("the disk is full"),
-            Self::Disk(DiskError::Failed(what)) => write!(f, "the disk failed: {what}"),
+            Self::Disk(DiskError::Failed(reason)) => write!(f, "disk I/O failed: {reason}"),
         }
     }
 }
 
-/// What recovery found.
+/// The result of recovery.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Recovered {
     /// The oldest retained offset.
     pub start: Offset,
-    /// Where the log ends; everything below it is durable.
+    /// The log end offset. All records below it are durable.
     pub end: Offset,
     /// The epoch of the newest history entry.
     pub epoch: Option<LeaderEpoch>,
     /// The highest epoch promised.
     pub promised: LeaderEpoch,
-    /// The producer table as it stood at `snapshot_offset`, as given to [`super::Log::checkpoint`];
-    /// `None`: it was empty there. The headers of all batches from that offset on have gone to
-    /// `on_scanned`.
+    /// The producer table at `snapshot_offset`, as passed to [`super::Log::checkpoint`], or `None`
+    /// if it was empty. The headers of all batches from that offset were passed to `on_scanned`.
     pub producers_snapshot: Option<Bytes>,
-    /// See `producers_snapshot`.
+    /// The offset at which `producers_snapshot` was taken.
     pub snapshot_offset: Offset,
-    /// The snapshot was lost, and how: there is none, and `snapshot_offset` is where the oldest
-    /// retained segment begins.
+    /// The cause, if the snapshot was lost. In that case `producers_snapshot` is `None` and
+    /// `snapshot_offset` is the base offset of the oldest retained segment.
     pub snapshot_lost: Option<Corruption>,
     /// Bytes read above the checkpoint.
     pub scanned_bytes: u64,
-    /// Bytes of a torn or stale tail that were cut.
-    pub cut_bytes: u64,
+    /// Bytes of a torn or stale tail that were truncated.
+    pub truncated_bytes: u64,
     /// Whether the log had been stopped cleanly.
     pub clean: bool,
 }
 
-/// Batches that were given their offsets.
+/// Appended batches and their assigned offsets.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Appended {
     /// Offset of the first record.
     pub first_offset: Offset,
     /// One past the last record.
     pub end_offset: Offset,
-    /// Append time in milliseconds; it never falls.
+    /// Append time in milliseconds. It never decreases.
     pub append_time_ms: u64,
-    /// The stamped batches, each in one piece, for the tail cache.
+    /// The batches with offset and epoch set, one buffer each, for the tail cache.
     pub batches: Vec<Bytes>,
 }
 
-/// Whole batches from the disk or from memory.
+/// Batches read from disk or memory.
 ///
-/// Each piece holds one or more whole batches, in order. The first may start below the offset that
-/// was asked for: the batch that contains it is served whole.
-pub type Pieces = Vec<Bytes>;
+/// Each chunk holds one or more complete batches, in order. The first batch may start below the
+/// requested offset, because batches are never split.
+pub type BatchChunks = Vec<Bytes>;
 
-/// How a read or look-up began.
+/// The immediate outcome of starting a read or lookup.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Started<T> {
-    /// It is done.
+pub enum ReadStatus<T> {
+    /// The operation completed synchronously.
     Ready(T),
-    /// The result comes as [`LogProgress`] under this id.
+    /// The result will be reported as [`LogProgress`] with this id.
     Pending(ReadId),
 }
 
-/// A record found by its time stamp.
+/// A record found by timestamp.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FoundRecord {
-    /// Its offset.
+    /// The record's offset.
     pub offset: Offset,
-    /// Its time stamp.
+    /// The record's timestamp, in milliseconds.
     pub timestamp_ms: i64,
     /// The epoch of its batch.
     pub leader_epoch: LeaderEpoch,
 }
 
-/// What a record is looked up by.
+/// The criterion of a timestamp lookup.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TimeQuery {
-    /// The first record, by offset, with a stamp at or past this many milliseconds.
+    /// The lowest-offset record whose timestamp is at least this value, in milliseconds.
     AtOrAfterMs(i64),
-    /// The first record, by offset, with the largest stamp of all.
+    /// The lowest-offset record with the largest timestamp.
     Largest,
 }
 
-/// Something that came of a disk request.
+/// An event that a log reports to its owner.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum LogProgress {
     /// The log is ready.
     Recovered(Recovered),
-    /// The folder and its state are durable: the log has begun. Precedes the first
+    /// The directory, state file and first segment are durable. Precedes the first
     /// [`LogProgress::DurableEnd`] of a new log.
-    Begun,
+    Initialized,
     /// Every batch below this offset is on stable storage.
     DurableEnd(Offset),
     /// This promise is durable.
     Promised(LeaderEpoch),
-    /// A change of the log's state is durable. With it goes [`super::Log::durable_epoch`] as it is now.
-    History(Option<LeaderEpoch>),
-    /// The log start is durably here.
-    Start(Offset),
-    /// The checkpoint is durably at this offset.
+    /// A state update is durable. Carries the current [`super::Log::durable_epoch`].
+    StateDurable(Option<LeaderEpoch>),
+    /// This log start offset is durable.
+    LogStart(Offset),
+    /// A checkpoint at this offset is durable.
     Checkpointed(Offset),
-    /// The cut is durable; the log ends here.
-    Cut(Offset),
-    /// The log has begun anew, durably, at this offset, and is empty.
-    Restarted(Offset),
-    /// A read is done.
-    Read(ReadId, Result<Pieces, LogFault>),
-    /// Bad bytes were met in the segment that begins here, where good ones were durable.
-    Damaged(Offset),
-    /// A batch that begins here has rotted: see [`super::Log::wanted_batch`].
-    BatchWanted(Offset),
-    /// All batches of the segment that begins here are good.
-    Mended(Offset),
-    /// A look-up by time is done.
-    Found(ReadId, Result<Option<FoundRecord>, LogFault>),
-    /// There was no room to write space ahead, or to begin anew. The log works on; publishes should be
-    /// refused until there is room.
-    NoRoom,
-    /// The log is stopped cleanly.
+    /// A truncation is durable. Carries the new log end offset.
+    Truncated(Offset),
+    /// A reset is durable. The log is empty and starts at this offset.
+    Reset(Offset),
+    /// A read completed.
+    Read(ReadId, Result<BatchChunks, LogError>),
+    /// Corruption was detected in the segment with this base offset.
+    CorruptSegment(Offset),
+    /// The batch with this base offset is corrupt. See [`super::Log::batch_to_repair`].
+    RepairNeeded(Offset),
+    /// All batches in the segment with this base offset are valid.
+    Repaired(Offset),
+    /// A timestamp lookup completed.
+    Found(ReadId, Result<Option<FoundRecord>, LogError>),
+    /// Preallocation or a reset ran out of disk space. The log remains usable, but publishes should
+    /// be rejected until space is available.
+    NoSpace,
+    /// Shutdown is complete.
     Stopped,
-    /// The folder is gone.
+    /// The directory has been removed.
     Removed,
-    /// The log is stopped by a fault, for good. Comes once.
-    Failed(LogFault),
+    /// The log has failed permanently. Reported once.
+    Failed(LogError),
 }

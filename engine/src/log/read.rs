@@ -1,4 +1,4 @@
-//! Reads of whole batches: from what is staged, or from a segment by its index.
+//! Reads complete batches from staged data, or from a segment through its index.
 
 use alloc::string::String;
 
@@ -6,21 +6,21 @@ use bytes::Bytes;
 use corelog_batch::BatchHeader;
 
 use super::Log;
-use super::batch_check::{Checked, check_header, is_misplaced, next_offset};
+use super::batch_check::{BatchCheck, check_header, is_misplaced, next_offset};
 use super::operations::DiskQueue;
-use super::progress::{LogFault, LogProgress, Pieces, ReadId, Started};
+use super::progress::{BatchChunks, LogError, LogProgress, ReadId, ReadStatus};
 use super::segment::Index;
-use super::task::{Planned, Task};
+use super::task::{PlannedRequest, Task};
 use crate::disk::{DiskError, DiskRequest, LogFile};
-use crate::identity::{Offset, Position};
+use crate::ids::{Offset, Position};
 use crate::limits::{BLOCK_BYTES, FETCH_BYTES_MAX, INDEX_INTERVAL_BYTES};
 
-/// Places where reads stopped, so that the next one goes on without an index.
+/// Maximum number of cached read end positions, which let sequential reads bypass the index.
 const CURSORS_MAX: usize = 4;
 /// A segment of at most this many bytes is read from its start.
-const WITHOUT_INDEX_BYTES_MAX: u64 = 64 << 10;
+const UNINDEXED_READ_BYTES_MAX: u64 = 64 << 10;
 
-/// Where the batch of an offset begins.
+/// The location of a batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Cursor {
     pub base: Offset,
@@ -28,7 +28,7 @@ pub(super) struct Cursor {
     pub position: u64,
 }
 
-/// A read on its way.
+/// A read in progress.
 #[derive(Debug)]
 pub(super) struct PendingRead {
     id: ReadId,
@@ -36,66 +36,68 @@ pub(super) struct PendingRead {
     offset: Offset,
     bytes_max: usize,
     up_to: Offset,
-    /// Of a cut, which only wants to know where the batch of `offset` begins.
+    /// The read only locates the batch that contains `offset`, for a truncation.
     is_locating: bool,
     /// See [`Log::read_bounded`].
     is_bounded: bool,
     step: Step,
 }
 
-/// What to read next.
+/// The next disk read to issue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Place {
+struct ReadPlan {
     /// The offset of the batch at `position`.
     expected: Offset,
     position: u64,
     length: usize,
-    /// An index file said so, which proves nothing.
+    /// The position comes from an index file and is not yet verified.
     is_hint: bool,
 }
 
 #[derive(Debug, PartialEq, Eq)]
 enum Step {
     /// Waits for the segment's index.
-    Index,
-    Planned(Place),
-    Reading(Place),
+    AwaitingIndex,
+    Planned(ReadPlan),
+    Reading(ReadPlan),
 }
 
 impl PendingRead {
-    pub(super) fn holds(&self, base: Offset) -> bool {
+    pub(super) fn pins(&self, base: Offset) -> bool {
         self.base == base
     }
 
     pub(super) fn waits_for_index(&self) -> Option<Offset> {
-        (self.step == Step::Index).then_some(self.base)
+        (self.step == Step::AwaitingIndex).then_some(self.base)
     }
 }
 
-/// What a piece of a segment gave.
-enum Walked {
-    /// Served bytes, where they begin, and where the next batch does.
+/// The result of parsing one chunk of a segment.
+enum ChunkOutcome {
+    /// The batches to return, with the locations of the first one and of the batch after the last.
     Served {
         bytes: Bytes,
         first: Cursor,
         next: Cursor,
     },
-    /// Nothing yet: read on from there, at least so much.
-    More { from: Cursor, needed_bytes: usize },
-    /// Not what belongs there.
-    Bad {
+    /// No complete batch was found. Read at least `needed_bytes` at `from`.
+    Incomplete { from: Cursor, needed_bytes: usize },
+    /// The data is not the expected batch.
+    Invalid {
         position: u64,
-        what: String,
-        /// The first batch is not the one that belongs there.
+        reason: String,
+        /// The chunk does not start with the expected batch.
         is_misplaced: bool,
     },
 }
 
 impl Log {
-    /// Reads whole batches from the one that contains `offset` on, all below `up_to`, at most
-    /// `bytes_max` bytes; the first batch comes even if it is larger. Less than that may come (a read
-    /// stays within a segment, and within what is durable or what is not); nothing comes only for
-    /// `offset` at or past `up_to`. Every batch served from the disk has had its CRC and its epoch checked.
+    /// Reads complete batches below `up_to`, starting with the one that contains `offset`.
+    ///
+    /// Returns at most `bytes_max` bytes, except that the first batch is returned even if it is
+    /// larger. The result may be shorter, because a read crosses neither a segment boundary nor the
+    /// durable end. It is empty only if no complete batch lies in the range. The CRC and epoch of
+    /// every batch read from disk are verified.
     ///
     /// # Panics
     /// If `offset` is below [`Log::start`] or `up_to` is above [`Log::end`].
@@ -105,21 +107,27 @@ impl Log {
         bytes_max: usize,
         up_to: Offset,
         queue: &mut DiskQueue<'_>,
-    ) -> Started<Pieces> {
-        assert!(offset >= self.start(), "a read below the log start");
-        assert!(up_to <= self.end(), "a read past the log's end");
+    ) -> ReadStatus<BatchChunks> {
+        assert!(
+            offset >= self.start(),
+            "read at offset {offset} is below the log start"
+        );
+        assert!(
+            up_to <= self.end(),
+            "read up to offset {up_to} is past the log end"
+        );
         if offset >= up_to {
-            return Started::Ready(Pieces::new());
+            return ReadStatus::Ready(BatchChunks::new());
         }
         if offset >= self.durable_end() {
-            return Started::Ready(self.read_staged(offset, bytes_max, up_to));
+            return ReadStatus::Ready(self.read_staged(offset, bytes_max, up_to));
         }
         let id = self.start_read(offset, bytes_max, up_to, false);
         self.advance(queue);
-        Started::Pending(id)
+        ReadStatus::Pending(id)
     }
 
-    /// As [`Log::read`], but completes with [`LogFault::Oversized`] instead of loading a first batch larger than
+    /// As [`Log::read`], but completes with [`LogError::Oversized`] instead of loading a first batch larger than
     /// `bytes_max` from disk, so that the caller can reserve memory for it first.
     pub fn read_bounded(
         &mut self,
@@ -127,17 +135,17 @@ impl Log {
         bytes_max: usize,
         up_to: Offset,
         queue: &mut DiskQueue<'_>,
-    ) -> Started<Pieces> {
-        let started = self.read(offset, bytes_max, up_to, queue);
-        if let Started::Pending(id) = started
+    ) -> ReadStatus<BatchChunks> {
+        let status = self.read(offset, bytes_max, up_to, queue);
+        if let ReadStatus::Pending(id) = status
             && let Some(read) = self.reads.iter_mut().rfind(|read| read.id == id)
         {
             read.is_bounded = true;
         }
-        started
+        status
     }
 
-    /// A read that finds where the batch of `offset` begins, for a cut.
+    /// Starts a read that locates the batch containing `offset`, for a truncation.
     pub(super) fn locate(&mut self, offset: Offset) {
         self.start_read(offset, 1, self.durable_end(), true);
     }
@@ -149,79 +157,83 @@ impl Log {
         up_to: Offset,
         is_locating: bool,
     ) -> ReadId {
-        self.next_read += 1;
-        let id = ReadId(self.next_read);
+        self.last_read_id += 1;
+        let id = ReadId(self.last_read_id);
         self.reads.push(PendingRead {
             id,
-            base: self.segment_of(offset).unwrap_or(Offset::ZERO),
+            base: self.segment_containing(offset).unwrap_or(Offset::ZERO),
             offset,
             bytes_max: bytes_max.min(FETCH_BYTES_MAX),
             up_to,
             is_locating,
             is_bounded: false,
-            step: Step::Index,
+            step: Step::AwaitingIndex,
         });
         id
     }
 
-    fn read_staged(&self, offset: Offset, bytes_max: usize, up_to: Offset) -> Pieces {
-        let mut pieces = Pieces::new();
+    fn read_staged(&self, offset: Offset, bytes_max: usize, up_to: Offset) -> BatchChunks {
+        let mut chunks = BatchChunks::new();
         let mut bytes = 0;
-        let staged = self.tails.iter().flat_map(|tail| tail.staged().iter());
+        let staged = self
+            .appenders
+            .iter()
+            .flat_map(|appender| appender.staged().iter());
         for batch in staged.skip_while(|batch| batch.end_offset <= offset) {
-            let is_over =
+            let exceeds_limit =
                 batch.end_offset > up_to || (bytes > 0 && bytes + batch.bytes.len() > bytes_max);
-            if is_over {
+            if exceeds_limit {
                 break;
             }
             bytes += batch.bytes.len();
-            pieces.push(batch.bytes.clone());
+            chunks.push(batch.bytes.clone());
         }
-        pieces
+        chunks
     }
 
-    /// Issues every read whose place is known.
+    /// Issues every read whose file position is known.
     pub(super) fn advance_reads(&mut self, queue: &mut DiskQueue<'_>) {
-        for at in 0..self.reads.len() {
-            let Some(read) = self.reads.get(at) else {
+        for index in 0..self.reads.len() {
+            let Some(read) = self.reads.get(index) else {
                 break;
             };
             let (base, id) = (read.base, read.id);
-            let place = match &read.step {
+            let plan = match &read.step {
                 Step::Reading(_) => continue,
-                Step::Planned(place) => Some(*place),
-                Step::Index => self.place(base, read.offset, read.bytes_max),
+                Step::Planned(plan) => Some(*plan),
+                Step::AwaitingIndex => self.plan_read(base, read.offset, read.bytes_max),
             };
-            let Some(mut place) = place else {
+            let Some(mut plan) = plan else {
                 continue;
             };
-            let left = self.durable_end_of(base).0.saturating_sub(place.position);
-            let left = usize::try_from(left).unwrap_or(usize::MAX);
-            place.length = place.length.max(BLOCK_BYTES).min(left);
+            let remaining = self.durable_end_of(base).0.saturating_sub(plan.position);
+            let remaining = usize::try_from(remaining).unwrap_or(usize::MAX);
+            plan.length = plan.length.max(BLOCK_BYTES).min(remaining);
             let request = DiskRequest::Read {
                 file: self.file(LogFile::Segment(base)),
-                position: Position(place.position),
-                length_bytes: place.length,
+                position: Position(plan.position),
+                length_bytes: plan.length,
             };
-            let length = place.length;
+            let length = plan.length;
             self.submit(
                 queue,
-                Planned::foreground(Task::Read { id, length }, request),
+                PlannedRequest::foreground(Task::Read { id, length }, request),
             );
-            if let Some(read) = self.reads.get_mut(at) {
-                read.step = Step::Reading(place);
+            if let Some(read) = self.reads.get_mut(index) {
+                read.step = Step::Reading(plan);
             }
         }
     }
 
-    /// Where to read from, if that is known without the segment's index or its index is in memory.
-    fn place(&mut self, base: Offset, offset: Offset, bytes_max: usize) -> Option<Place> {
-        let known = self
+    /// Determines the file range to read. Returns `None` if the segment's index must be loaded
+    /// first.
+    fn plan_read(&mut self, base: Offset, offset: Offset, bytes_max: usize) -> Option<ReadPlan> {
+        let cached = self
             .cursors
             .iter()
             .find(|cursor| cursor.base == base && cursor.offset == offset);
-        if let Some(cursor) = known {
-            return Some(Place {
+        if let Some(cursor) = cached {
+            return Some(ReadPlan {
                 expected: offset,
                 position: cursor.position,
                 length: bytes_max,
@@ -229,28 +241,34 @@ impl Log {
             });
         }
         let durable_bytes = self.durable_end_of(base).0;
-        self.index_uses += 1;
-        let used = self.index_uses;
+        self.index_clock += 1;
+        let last_used = self.index_clock;
         let segment = self.segment_mut(base)?;
-        if let Some(stretch) = segment
+        if let Some(range) = segment
             .index
             .entries()
             .and_then(|index| index.floor(offset))
         {
-            segment.index_used = used;
-            let skipped = match stretch.offset == offset {
+            segment.index_last_used = last_used;
+            let skipped = match range.offset == offset {
                 true => 0,
-                false => stretch.end_position.unwrap_or(durable_bytes) - stretch.position,
+                false => range.end_position.unwrap_or(durable_bytes) - range.position,
             };
-            return Some(Place {
-                expected: stretch.offset,
-                position: stretch.position,
+            return Some(ReadPlan {
+                expected: range.offset,
+                position: range.position,
                 // Every batch starts within one interval of its index entry, however large the last one is.
                 length: bytes_max.saturating_add(skipped.min(INDEX_INTERVAL_BYTES) as usize),
-                is_hint: matches!(segment.index, Index::Whole { is_read: true, .. }),
+                is_hint: matches!(
+                    segment.index,
+                    Index::Complete {
+                        from_file: true,
+                        ..
+                    }
+                ),
             });
         }
-        (durable_bytes <= WITHOUT_INDEX_BYTES_MAX).then_some(Place {
+        (durable_bytes <= UNINDEXED_READ_BYTES_MAX).then_some(ReadPlan {
             expected: base,
             position: 0,
             length: durable_bytes as usize,
@@ -258,54 +276,54 @@ impl Log {
         })
     }
 
-    /// Bytes for a read.
+    /// Handles a completed disk read.
     pub(super) fn on_read(&mut self, id: ReadId, bytes: Result<Bytes, DiskError>, length: usize) {
-        let Some(at) = self.reads.iter().position(|read| read.id == id) else {
+        let Some(index) = self.reads.iter().position(|read| read.id == id) else {
             return;
         };
-        let Some(read) = self.reads.get(at) else {
+        let Some(read) = self.reads.get(index) else {
             return;
         };
         let base = read.base;
-        let Step::Reading(place) = read.step else {
+        let Step::Reading(plan) = read.step else {
             return;
         };
-        let walked = match bytes {
+        let outcome = match bytes {
             Ok(bytes) => {
-                let is_cut_off = bytes.len() < length;
-                self.walk(read, place, &bytes, is_cut_off)
+                let is_short_read = bytes.len() < length;
+                self.extract_batches(read, plan, &bytes, is_short_read)
             }
-            Err(DiskError::Missing) => Walked::Bad {
+            Err(DiskError::Missing) => ChunkOutcome::Invalid {
                 position: 0,
-                what: String::from("the segment is missing"),
+                reason: String::from("segment file is missing"),
                 is_misplaced: false,
             },
             Err(error) => {
-                let read = self.reads.swap_remove(at);
-                return self.finish_read(read, Err(LogFault::Disk(error)));
+                let read = self.reads.swap_remove(index);
+                return self.finish_read(read, Err(LogError::Disk(error)));
             }
         };
-        match walked {
-            Walked::Served { bytes, first, next } => {
-                let read = self.reads.swap_remove(at);
-                self.remember(next);
+        match outcome {
+            ChunkOutcome::Served { bytes, first, next } => {
+                let read = self.reads.swap_remove(index);
+                self.cache_cursor(next);
                 if read.is_locating {
                     self.on_located(first);
                 } else {
-                    // Empty where `up_to` lies within the first batch.
-                    let pieces = core::iter::once(bytes).filter(|piece| !piece.is_empty());
-                    self.finish_read(read, Ok(pieces.collect()));
+                    // Empty if `up_to` is within the first batch.
+                    let chunks = core::iter::once(bytes).filter(|chunk| !chunk.is_empty());
+                    self.finish_read(read, Ok(chunks.collect()));
                 }
             }
-            Walked::More { needed_bytes, .. }
+            ChunkOutcome::Incomplete { needed_bytes, .. }
                 if read.is_bounded && needed_bytes > read.bytes_max =>
             {
-                let read = self.reads.swap_remove(at);
-                self.finish_read(read, Err(LogFault::Oversized(needed_bytes)));
+                let read = self.reads.swap_remove(index);
+                self.finish_read(read, Err(LogError::Oversized(needed_bytes)));
             }
-            Walked::More { from, needed_bytes } => {
-                if let Some(read) = self.reads.get_mut(at) {
-                    read.step = Step::Planned(Place {
+            ChunkOutcome::Incomplete { from, needed_bytes } => {
+                if let Some(read) = self.reads.get_mut(index) {
+                    read.step = Step::Planned(ReadPlan {
                         expected: from.offset,
                         position: from.position,
                         length: needed_bytes.max(read.bytes_max),
@@ -313,35 +331,37 @@ impl Log {
                     });
                 }
             }
-            Walked::Bad {
+            ChunkOutcome::Invalid {
                 is_misplaced: true, ..
-            } if place.is_hint => {
-                // The index file lied; the segment itself is asked.
+            } if plan.is_hint => {
+                // The index file is wrong. Rebuild the index from the segment.
                 if let Some(segment) = self.segment_mut(base) {
                     segment.index = Index::OnDisk;
-                    segment.rebuild = true;
+                    segment.needs_index_rebuild = true;
                 }
-                if let Some(read) = self.reads.get_mut(at) {
-                    read.step = Step::Index;
+                if let Some(read) = self.reads.get_mut(index) {
+                    read.step = Step::AwaitingIndex;
                 }
             }
-            Walked::Bad { position, what, .. } => {
-                let fault = self.corruption(LogFile::Segment(base), position, what);
-                let read = self.reads.swap_remove(at);
-                self.tell_damage(base);
-                self.finish_read(read, Err(fault));
+            ChunkOutcome::Invalid {
+                position, reason, ..
+            } => {
+                let error = self.corruption(LogFile::Segment(base), position, reason);
+                let read = self.reads.swap_remove(index);
+                self.report_corruption(base);
+                self.finish_read(read, Err(error));
             }
         }
     }
 
-    fn finish_read(&mut self, read: PendingRead, result: Result<Pieces, LogFault>) {
+    fn finish_read(&mut self, read: PendingRead, result: Result<BatchChunks, LogError>) {
         match result {
-            Err(fault) if read.is_locating => self.fail(fault),
+            Err(error) if read.is_locating => self.fail(error),
             result => self.outbox.push(LogProgress::Read(read.id, result)),
         }
     }
 
-    fn remember(&mut self, cursor: Cursor) {
+    fn cache_cursor(&mut self, cursor: Cursor) {
         if self.cursors.contains(&cursor) {
             return;
         }
@@ -351,117 +371,125 @@ impl Log {
         self.cursors.push(cursor);
     }
 
-    /// Every read and look-up of records from `end` on is over: they have been cut off.
-    pub(super) fn end_reads_past(&mut self, end: Offset) {
+    /// Fails all reads and lookups of records at or past `end`, to which the log was truncated.
+    pub(super) fn cancel_reads_past(&mut self, end: Offset) {
         let outbox = &mut self.outbox;
         self.reads.retain(|read| {
             let is_kept = read.offset < end;
             if !is_kept {
-                outbox.push(LogProgress::Read(read.id, Err(LogFault::CutOff)));
+                outbox.push(LogProgress::Read(read.id, Err(LogError::Truncated)));
             }
             is_kept
         });
-        self.end_look_ups_past(end);
+        self.cancel_lookups_past(end);
     }
 
-    /// Every read of the segment ends with this fault.
-    pub(super) fn fail_reads_of(&mut self, base: Offset, fault: &LogFault) {
-        let mut at = 0;
-        while let Some(read) = self.reads.get(at) {
-            if read.base == base && read.step == Step::Index {
-                let read = self.reads.swap_remove(at);
-                self.finish_read(read, Err(fault.clone()));
+    /// Fails all reads that are waiting for the segment's index.
+    pub(super) fn fail_segment_reads(&mut self, base: Offset, error: &LogError) {
+        let mut index = 0;
+        while let Some(read) = self.reads.get(index) {
+            if read.base == base && read.step == Step::AwaitingIndex {
+                let read = self.reads.swap_remove(index);
+                self.finish_read(read, Err(error.clone()));
             } else {
-                at += 1;
+                index += 1;
             }
         }
     }
 
-    /// Steps over batches that end at or below the wanted offset, then takes whole ones.
-    fn walk(&self, read: &PendingRead, place: Place, bytes: &Bytes, is_cut_off: bool) -> Walked {
+    /// Skips the batches before the requested offset, then collects complete batches.
+    fn extract_batches(
+        &self,
+        read: &PendingRead,
+        plan: ReadPlan,
+        bytes: &Bytes,
+        is_short_read: bool,
+    ) -> ChunkOutcome {
         let (limit, segment_end) = self.durable_end_of(read.base);
         let end = segment_end.min(read.up_to);
         let mut served: Option<(usize, Cursor)> = None;
-        let mut at = 0;
-        let mut expected = place.expected;
+        let mut consumed = 0;
+        let mut expected = plan.expected;
         loop {
-            let here = Cursor {
+            let cursor = Cursor {
                 base: read.base,
                 offset: expected,
-                position: place.position + at as u64,
+                position: plan.position + consumed as u64,
             };
-            let rest = bytes.get(at..).unwrap_or_default();
-            let located = || Walked::Served {
+            let rest = bytes.get(consumed..).unwrap_or_default();
+            let located = || ChunkOutcome::Served {
                 bytes: Bytes::new(),
-                first: here,
-                next: here,
+                first: cursor,
+                next: cursor,
             };
-            // What an index file says of a place is believed once the header there agrees.
-            let is_known = at > 0 || !place.is_hint;
-            if read.is_locating && is_known && expected == read.offset {
+            // A position from an index file is trusted only after the batch header confirms it.
+            let is_verified = consumed > 0 || !plan.is_hint;
+            if read.is_locating && is_verified && expected == read.offset {
                 return located();
             }
             let is_skipped = |header: &BatchHeader| next_offset(header) <= read.offset;
             let checked = match (served, check_header(rest, expected)) {
-                _ if expected >= end => Checked::Bad(String::from("the batches end too early")),
-                (None, Checked::Batch(header, batch_bytes)) if is_skipped(&header) => {
+                _ if expected >= end => {
+                    BatchCheck::Invalid(String::from("batches end before the requested offset"))
+                }
+                (None, BatchCheck::Valid(header, batch_bytes)) if is_skipped(&header) => {
                     if batch_bytes <= rest.len() {
-                        at += batch_bytes;
+                        consumed += batch_bytes;
                         expected = next_offset(&header);
                         continue;
                     }
-                    Checked::Short(batch_bytes)
+                    BatchCheck::Incomplete(batch_bytes)
                 }
-                (None, Checked::Batch(header, _)) if next_offset(&header) > segment_end => {
-                    Checked::Bad(String::from("a batch reaches into the next segment"))
+                (None, BatchCheck::Valid(header, _)) if next_offset(&header) > segment_end => {
+                    BatchCheck::Invalid(String::from("batch overlaps the next segment"))
                 }
-                // It goes, whatever else is in it.
-                (None, Checked::Batch(..)) if read.is_locating => return located(),
-                (_, Checked::Batch(..)) => self.check_stored(rest, expected),
+                // The batch is about to be truncated, so its body need not be valid.
+                (None, BatchCheck::Valid(..)) if read.is_locating => return located(),
+                (_, BatchCheck::Valid(..)) => self.check_stored(rest, expected),
                 (_, other) => other,
             };
             match (checked, served) {
-                (Checked::Batch(header, batch_bytes), first) => {
-                    let (start, first) = first.unwrap_or((at, here));
-                    let taken = at - start;
-                    let is_over = next_offset(&header) > end
+                (BatchCheck::Valid(header, batch_bytes), first) => {
+                    let (start, first) = first.unwrap_or((consumed, cursor));
+                    let taken = consumed - start;
+                    let exceeds_limit = next_offset(&header) > end
                         || (taken > 0 && taken + batch_bytes > read.bytes_max);
-                    if is_over {
-                        return Walked::Served {
-                            bytes: bytes.slice(start..at),
+                    if exceeds_limit {
+                        return ChunkOutcome::Served {
+                            bytes: bytes.slice(start..consumed),
                             first,
-                            next: here,
+                            next: cursor,
                         };
                     }
                     served = Some((start, first));
-                    at += batch_bytes;
+                    consumed += batch_bytes;
                     expected = next_offset(&header);
                 }
                 (_, Some((start, first))) => {
-                    return Walked::Served {
-                        bytes: bytes.slice(start..at),
+                    return ChunkOutcome::Served {
+                        bytes: bytes.slice(start..consumed),
                         first,
-                        next: here,
+                        next: cursor,
                     };
                 }
-                (Checked::Short(needed_bytes), None) => {
-                    if is_cut_off || here.position + needed_bytes as u64 > limit {
-                        return Walked::Bad {
-                            position: here.position,
-                            what: String::from("the segment ends within a batch"),
-                            is_misplaced: at == 0,
+                (BatchCheck::Incomplete(needed_bytes), None) => {
+                    if is_short_read || cursor.position + needed_bytes as u64 > limit {
+                        return ChunkOutcome::Invalid {
+                            position: cursor.position,
+                            reason: String::from("segment ends in the middle of a batch"),
+                            is_misplaced: consumed == 0,
                         };
                     }
-                    return Walked::More {
-                        from: here,
+                    return ChunkOutcome::Incomplete {
+                        from: cursor,
                         needed_bytes,
                     };
                 }
-                (Checked::Bad(what), None) => {
-                    return Walked::Bad {
-                        position: here.position,
-                        what,
-                        is_misplaced: at == 0 && is_misplaced(rest, expected),
+                (BatchCheck::Invalid(reason), None) => {
+                    return ChunkOutcome::Invalid {
+                        position: cursor.position,
+                        reason,
+                        is_misplaced: consumed == 0 && is_misplaced(rest, expected),
                     };
                 }
             }

@@ -1,9 +1,11 @@
-//! Finding out what is on the disk.
+//! Log recovery at startup.
 //!
-//! Order: files of the folder; state file; producer snapshot; batches above the checkpoint, segment by
-//! segment; then repair: the stale tail is cut off, and what was found is made durable anew before it
-//! counts. A clean log is not scanned. The batches are read in `scan`; where the producer snapshot is lost,
-//! `rebuild` reads what lies below the checkpoint too.
+//! 1. List the directory, then read the state file and the producer snapshot. If the snapshot is
+//!    lost, `producer_rebuild` reads the batches below the checkpoint instead.
+//! 2. Validate the batches above the checkpoint, segment by segment (`scan`).
+//! 3. Truncate the stale tail, and sync the recovered files before treating them as durable.
+//!
+//! Steps 2 and 3 are skipped after a clean shutdown.
 
 use alloc::format;
 use alloc::string::String;
@@ -12,51 +14,51 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 
 use super::Log;
-use super::frame::FrameFault;
-use super::keeper::StateKeeper;
+use super::appender::SegmentAppender;
+use super::frame::FrameError;
 use super::operations::DiskQueue;
+use super::producer_rebuild::ProducerRebuild;
 use super::progress::{LogPhase, LogProgress, Recovered};
-use super::rebuild::Rebuild;
 use super::seal::PRODUCERS_FILE_BYTES_MAX;
 use super::segment::Segment;
 use super::state::{STATE_FILE_BYTES, Slots, read_slots};
-use super::tail::Tail;
-use super::task::{Planned, Task};
+use super::state_writer::StateWriter;
+use super::task::{PlannedRequest, Task};
 use crate::disk::{DiskRequest, LogFile};
-use crate::identity::{LeaderEpoch, Offset, Position, ProcessId};
-use crate::replication::rules::{Rule, holds};
+use crate::ids::{IncarnationId, LeaderEpoch, Offset, Position};
+use crate::replication::mutations::{Rule, holds};
 use crate::time::Now;
 
-/// A recovery under way.
+/// A recovery in progress.
 #[derive(Debug)]
 pub(super) struct Recovery {
-    begun: bool,
-    /// The process that made the log that has begun.
-    pub(super) maker: Option<ProcessId>,
+    initialized: bool,
+    /// The broker incarnation that created the log, according to the metadata.
+    pub(super) creator: Option<IncarnationId>,
     files: Vec<(LogFile, u64)>,
     pub(super) snapshot: Option<Bytes>,
-    /// The producer snapshot is lost, and what it said is read from the log.
-    pub(super) rebuild: Option<Rebuild>,
-    /// The segment being scanned, and where in it.
+    /// Set if the producer table must be rebuilt from the log.
+    pub(super) rebuild: Option<ProducerRebuild>,
+    /// Base offset of the segment being scanned.
     pub(super) segment: Offset,
     pub(super) position: u64,
     pub(super) expected: Offset,
     pub(super) crc: Option<u32>,
     pub(super) scanned: Vec<Offset>,
     pub(super) scanned_bytes: u64,
-    pub(super) cut_bytes: u64,
-    /// Length of the last segment's file after the repair.
+    pub(super) truncated_bytes: u64,
+    /// Length of the last segment file after its stale tail is truncated.
     pub(super) file_bytes: u64,
-    pub(super) dead: Vec<LogFile>,
-    /// Repairs in flight.
-    repairs: usize,
+    pub(super) obsolete: Vec<LogFile>,
+    /// The number of final sync and remove requests in flight.
+    pending_syncs: usize,
 }
 
 impl Recovery {
-    pub(super) fn new(begun: bool) -> Self {
+    pub(super) fn new(initialized: bool) -> Self {
         Self {
-            begun,
-            maker: None,
+            initialized,
+            creator: None,
             files: Vec::new(),
             snapshot: None,
             rebuild: None,
@@ -66,22 +68,22 @@ impl Recovery {
             crc: None,
             scanned: Vec::new(),
             scanned_bytes: 0,
-            cut_bytes: 0,
+            truncated_bytes: 0,
             file_bytes: 0,
-            dead: Vec::new(),
-            repairs: 0,
+            obsolete: Vec::new(),
+            pending_syncs: 0,
         }
     }
 
-    pub(super) fn size_of(&self, file: LogFile) -> Option<u64> {
+    pub(super) fn file_size(&self, file: LogFile) -> Option<u64> {
         self.files
             .iter()
             .find(|(name, _)| *name == file)
             .map(|(_, bytes)| *bytes)
     }
 
-    /// Takes out all files but those of which that is true.
-    pub(super) fn take_files_but(&mut self, is_kept: impl Fn(&LogFile) -> bool) -> Vec<LogFile> {
+    /// Removes the files that do not match `is_kept` from the listing and returns them.
+    pub(super) fn take_files_except(&mut self, is_kept: impl Fn(&LogFile) -> bool) -> Vec<LogFile> {
         let (kept, taken) = core::mem::take(&mut self.files)
             .into_iter()
             .partition(|(file, _)| is_kept(file));
@@ -90,7 +92,7 @@ impl Recovery {
         taken.into_iter().map(|(file, _)| file).collect()
     }
 
-    /// A file is there since the folder was listed.
+    /// Records a file that was created after the directory was listed.
     pub(super) fn add_file(&mut self, file: LogFile, bytes: u64) {
         self.files.push((file, bytes));
     }
@@ -110,7 +112,7 @@ impl Recovery {
 }
 
 impl Log {
-    /// The folder's files, or that there is no folder.
+    /// Handles the directory listing. `files` is `None` if the directory does not exist.
     pub(super) fn on_listed(
         &mut self,
         files: Option<Vec<(LogFile, u64)>>,
@@ -119,49 +121,53 @@ impl Log {
         let Some(recovery) = &mut self.recovery else {
             return;
         };
-        let begun = recovery.begun;
-        let is_folder = files.is_some();
+        let initialized = recovery.initialized;
+        let has_directory = files.is_some();
         recovery.files = files.unwrap_or_default();
-        let state_bytes = recovery.size_of(LogFile::State);
+        let state_bytes = recovery.file_size(LogFile::State);
         let is_empty = recovery.files.is_empty();
         let has_segments = !recovery.segments().is_empty();
         match state_bytes {
-            None if begun || has_segments => {
-                let what = if is_folder {
-                    "missing beside what it should describe"
+            None if initialized || has_segments => {
+                let reason = if has_directory {
+                    "state file is missing"
                 } else {
-                    "the whole folder is missing"
+                    "partition directory is missing"
                 };
-                self.stop_corrupt(LogFile::State, 0, what);
+                self.fail_corrupt(LogFile::State, 0, reason);
             }
-            None if is_empty => self.recovered_blank(),
-            // Small files alone describe nothing; none is made before the state.
-            None => self.remove_blank(queue),
+            None if is_empty => self.finish_empty_recovery(),
+            // Auxiliary files are meaningless without the state file, which is always created
+            // first.
+            None => self.remove_blank_directory(queue),
             Some(state_bytes) => {
                 let length_bytes = STATE_FILE_BYTES.min(state_bytes as usize);
                 if length_bytes == 0 {
-                    return self.on_state(&Bytes::new(), queue);
+                    return self.on_state_read(&Bytes::new(), queue);
                 }
                 let request = DiskRequest::Read {
                     file: self.file(LogFile::State),
                     position: Position::ZERO,
                     length_bytes,
                 };
-                self.submit(queue, Planned::foreground(Task::ReadState, request));
+                self.submit(queue, PlannedRequest::foreground(Task::ReadState, request));
             }
         }
     }
 
-    /// The folder was made, and nothing ever written in it: a crash in the first append.
-    fn remove_blank(&mut self, queue: &mut DiskQueue<'_>) {
-        let request = DiskRequest::RemoveFolder {
+    /// Removes a directory that holds no data, as left by a crash during the first append.
+    fn remove_blank_directory(&mut self, queue: &mut DiskQueue<'_>) {
+        let request = DiskRequest::RemoveDirectory {
             partition: self.partition,
         };
-        self.submit(queue, Planned::foreground(Task::RemoveBlank, request));
+        self.submit(
+            queue,
+            PlannedRequest::foreground(Task::RemoveBlank, request),
+        );
     }
 
-    /// There is nothing, as is right for a log not begun.
-    pub(super) fn recovered_blank(&mut self) {
+    /// Completes the recovery of an uninitialized log that has no files.
+    pub(super) fn finish_empty_recovery(&mut self) {
         if self.recovery.take().is_none() {
             return;
         }
@@ -175,17 +181,17 @@ impl Log {
             snapshot_offset: Offset::ZERO,
             snapshot_lost: None,
             scanned_bytes: 0,
-            cut_bytes: 0,
+            truncated_bytes: 0,
             clean: true,
         }));
     }
 
-    /// The bytes of the state file.
-    pub(super) fn on_state(&mut self, bytes: &Bytes, queue: &mut DiskQueue<'_>) {
+    /// Handles the contents of the state file.
+    pub(super) fn on_state_read(&mut self, bytes: &Bytes, queue: &mut DiskQueue<'_>) {
         let Some(recovery) = &self.recovery else {
             return;
         };
-        let (begun, maker) = (recovery.begun, recovery.maker);
+        let (initialized, creator) = (recovery.initialized, recovery.creator);
         let has_segments = !recovery.segments().is_empty();
         let (state, sequence, slot) = match read_slots(bytes) {
             Slots::State {
@@ -193,56 +199,62 @@ impl Log {
                 sequence,
                 slot,
             } => (state, sequence, slot),
-            // Nothing was promised before the first segment was there.
-            Slots::Blank | Slots::Torn(_) if !begun && !has_segments => {
-                return self.remove_blank(queue);
+            // No promise is sent before the first segment exists.
+            Slots::Blank | Slots::Torn(_) if !initialized && !has_segments => {
+                return self.remove_blank_directory(queue);
             }
-            Slots::Blank => return self.stop_corrupt(LogFile::State, 0, "blank"),
-            Slots::Bad(FrameFault::Newer(what)) => {
-                return self.stop_unsupported(LogFile::State, what);
+            Slots::Blank => return self.fail_corrupt(LogFile::State, 0, "state file is blank"),
+            Slots::Invalid(FrameError::UnsupportedVersion(reason)) => {
+                return self.fail_unsupported(LogFile::State, reason);
             }
-            Slots::Torn(fault) | Slots::Bad(fault) => {
-                return self.stop_corrupt(LogFile::State, 0, fault.what());
+            Slots::Torn(error) | Slots::Invalid(error) => {
+                return self.fail_corrupt(LogFile::State, 0, error.into_reason());
             }
         };
         if state.partition != self.partition {
-            let what = format!("of partition {}", state.partition);
-            return self.stop_corrupt(LogFile::State, 0, what);
+            let reason = format!("state file belongs to partition {}", state.partition);
+            return self.fail_corrupt(LogFile::State, 0, reason);
         }
         if state.log_id != self.log_id {
-            let what = format!("of log {} where {} belongs", state.log_id, self.log_id);
-            return self.stop_corrupt(LogFile::State, 0, what);
+            let reason = format!(
+                "state file has log id {}, expected {}",
+                state.log_id, self.log_id
+            );
+            return self.fail_corrupt(LogFile::State, 0, reason);
         }
-        let is_known = state.maker != ProcessId::ZERO;
-        if let Some(maker) = maker.filter(|maker| is_known && *maker != state.maker) {
-            let what = format!("made by process {}, not by {maker}", state.maker);
-            return self.stop_corrupt(LogFile::State, 0, what);
+        let is_known = state.creator != IncarnationId::ZERO;
+        if let Some(creator) = creator.filter(|creator| is_known && *creator != state.creator) {
+            let reason = format!(
+                "log was created by broker incarnation {}, expected {creator}",
+                state.creator
+            );
+            return self.fail_corrupt(LogFile::State, 0, reason);
         }
-        self.keeper = StateKeeper::read(state, sequence, slot);
-        self.told_promised = self.keeper.durable().promised;
-        self.told_start = self.keeper.durable().start.offset;
-        self.last_append_ms = self.keeper.state().checkpoint.last_append_ms;
-        match self.keeper.state().restarting {
-            true => self.recover_restart(queue),
+        self.state_writer = StateWriter::recovered(state, sequence, slot);
+        self.reported_promise = self.state_writer.durable().promised;
+        self.reported_start = self.state_writer.durable().start.offset;
+        self.last_append_ms = self.state_writer.state().checkpoint.last_append_ms;
+        match self.state_writer.state().resetting {
+            true => self.recover_reset(queue),
             false => self.recover_segments(queue),
         }
     }
 
     pub(super) fn recover_segments(&mut self, queue: &mut DiskQueue<'_>) {
-        if self.take_segments() {
+        if self.classify_files() {
             self.read_producers(queue);
         }
     }
 
-    /// Sorts the folder's files: segments, and what nothing needs. False if the log stops.
-    fn take_segments(&mut self) -> bool {
+    /// Separates retained segments from obsolete files. Returns false if the log is corrupt.
+    fn classify_files(&mut self) -> bool {
         let Some(mut recovery) = self.recovery.take() else {
             return false;
         };
-        let state = self.keeper.state();
+        let state = self.state_writer.state();
         let checkpoint = state.checkpoint;
         let mut segments = recovery.segments();
-        // A removal that a crash cut short: its log start is durable.
+        // A crash interrupted the removal of segments below the durable log start.
         while let [(first, _), (next, _), ..] = segments[..]
             && next <= state.start
             && first < checkpoint.segment
@@ -252,7 +264,7 @@ impl Log {
         let last = segments.last().map(|(base, _)| *base);
         let is_kept = |file: &LogFile| match file {
             LogFile::State => true,
-            LogFile::Producers(offset) => checkpoint.producers && *offset == checkpoint.offset,
+            LogFile::Producers(offset) => checkpoint.has_snapshot && *offset == checkpoint.offset,
             LogFile::Segment(base) | LogFile::OffsetIndex(base) | LogFile::TimeIndex(base) => {
                 segments.iter().any(|(kept, _)| kept == base)
             }
@@ -260,107 +272,123 @@ impl Log {
                 Some(*base) != last && segments.iter().any(|(kept, _)| kept == base)
             }
         };
-        recovery.dead = recovery
+        recovery.obsolete = recovery
             .files
             .iter()
             .map(|(file, _)| *file)
             .filter(|file| !is_kept(file))
             .collect();
         let durable_end = state.durable_end;
-        let fault = match segments
+        let error = match segments
             .iter()
             .find(|(base, _)| *base == checkpoint.segment)
         {
             None if segments.is_empty()
-                && !recovery.begun
+                && !recovery.initialized
                 && checkpoint.offset == Offset::ZERO
                 && durable_end == Offset::ZERO =>
             {
                 None
             }
-            None => Some((0, String::from("missing, and the checkpoint is in it"))),
+            None => Some((
+                0,
+                String::from("segment containing the checkpoint is missing"),
+            )),
             Some((_, bytes)) if *bytes < checkpoint.position => {
-                Some((*bytes, String::from("the file ends below the checkpoint")))
+                Some((*bytes, String::from("segment ends before the checkpoint")))
             }
-            Some(_) if state.clean && last != Some(checkpoint.segment) => {
-                Some((0, String::from("another segment behind a clean end")))
-            }
+            Some(_) if state.clean && last != Some(checkpoint.segment) => Some((
+                0,
+                String::from("unexpected segment after the clean-shutdown checkpoint"),
+            )),
             Some(_) => None,
         };
         let lost_start = segments.first().filter(|(first, _)| *first > state.start);
-        let fault = fault.map(|(position, what)| (checkpoint.segment, position, what));
-        let fault = fault.or_else(|| {
-            let what = String::from("missing, and the log start is in it");
-            lost_start.map(|_| (state.start, 0, what))
+        let error = error.map(|(position, reason)| (checkpoint.segment, position, reason));
+        let error = error.or_else(|| {
+            let reason = String::from("segment containing the log start is missing");
+            lost_start.map(|_| (state.start, 0, reason))
         });
         self.segments = segments
             .iter()
             .map(|(base, bytes)| Segment::on_disk(*base, *bytes))
             .collect();
         self.recovery = Some(recovery);
-        if let Some((segment, position, what)) = fault {
-            self.stop_corrupt(LogFile::Segment(segment), position, what);
+        if let Some((segment, position, reason)) = error {
+            self.fail_corrupt(LogFile::Segment(segment), position, reason);
             return false;
         }
         true
     }
 
     fn read_producers(&mut self, queue: &mut DiskQueue<'_>) {
-        let checkpoint = self.keeper.state().checkpoint;
-        if !checkpoint.producers {
+        let checkpoint = self.state_writer.state().checkpoint;
+        if !checkpoint.has_snapshot {
             return self.start_scan(None, queue);
         }
         let file = LogFile::Producers(checkpoint.offset);
         let size = self
             .recovery
             .as_ref()
-            .and_then(|recovery| recovery.size_of(file));
+            .and_then(|recovery| recovery.file_size(file));
         let Some(bytes) = size.filter(|bytes| (1..=PRODUCERS_FILE_BYTES_MAX).contains(bytes))
         else {
-            return self.rebuild_producers("missing, empty or larger than any".into(), queue);
+            return self.rebuild_producers(
+                "producer snapshot is missing, empty or too large".into(),
+                queue,
+            );
         };
         let request = DiskRequest::Read {
             file: self.file(file),
             position: Position::ZERO,
             length_bytes: bytes as usize,
         };
-        self.submit(queue, Planned::foreground(Task::ReadProducers, request));
+        self.submit(
+            queue,
+            PlannedRequest::foreground(Task::ReadProducers, request),
+        );
     }
 
-    /// The stale tail is gone.
-    pub(super) fn on_tail_repaired(&mut self, queue: &mut DiskQueue<'_>) {
-        self.repair(queue);
+    /// Continues recovery after the stale tail is truncated.
+    pub(super) fn on_tail_truncated(&mut self, queue: &mut DiskQueue<'_>) {
+        self.sync_recovered_files(queue);
     }
 
-    /// Makes durable anew what was found: segments, state, and the folder that names them.
-    pub(super) fn repair(&mut self, queue: &mut DiskQueue<'_>) {
+    /// Syncs the scanned segments, the state file and the directory, and removes obsolete files.
+    pub(super) fn sync_recovered_files(&mut self, queue: &mut DiskQueue<'_>) {
         let Some(recovery) = &mut self.recovery else {
             return;
         };
-        let files = core::mem::take(&mut recovery.dead);
+        let files = core::mem::take(&mut recovery.obsolete);
         let scanned = core::mem::take(&mut recovery.scanned);
-        recovery.repairs = scanned.len() + 2;
+        recovery.pending_syncs = scanned.len() + 2;
         let scanned = scanned.into_iter().map(LogFile::Segment);
         for file in scanned.chain([LogFile::State]) {
             let request = DiskRequest::Sync {
                 file: self.file(file),
             };
-            self.submit(queue, Planned::foreground(Task::Repair, request));
+            self.submit(
+                queue,
+                PlannedRequest::foreground(Task::SyncRecovered, request),
+            );
         }
         let request = DiskRequest::Remove {
             partition: self.partition,
             files,
         };
-        self.submit(queue, Planned::foreground(Task::Repair, request));
+        self.submit(
+            queue,
+            PlannedRequest::foreground(Task::SyncRecovered, request),
+        );
     }
 
-    /// One repair is done.
-    pub(super) fn on_repaired(&mut self, _now: Now) {
+    /// Handles the completion of one sync or remove request.
+    pub(super) fn on_recovery_synced(&mut self, _now: Now) {
         let Some(recovery) = &mut self.recovery else {
             return;
         };
-        recovery.repairs -= 1;
-        if recovery.repairs == 0 {
+        recovery.pending_syncs -= 1;
+        if recovery.pending_syncs == 0 {
             self.finish_recovery(true);
         }
     }
@@ -369,46 +397,46 @@ impl Log {
         let Some(recovery) = self.recovery.take() else {
             return;
         };
-        let checkpoint = self.keeper.state().checkpoint;
+        let checkpoint = self.state_writer.state().checkpoint;
         let last_append_ms = self.last_append_ms;
         if let Some(segment) = self.segment_mut(recovery.segment) {
             segment.bytes = recovery.position;
             segment.last_append_ms = Some(last_append_ms);
-            let mut tail = Tail::new(
+            let mut appender = SegmentAppender::new(
                 recovery.segment,
                 recovery.position,
                 recovery.expected,
                 recovery.file_bytes,
             );
-            tail.crc = recovery.crc;
-            tail.first_append_ms = match recovery.position {
+            appender.crc = recovery.crc;
+            appender.first_append_ms = match recovery.position {
                 0 => None,
                 _ if checkpoint.segment == recovery.segment && checkpoint.first_append_ms > 0 => {
                     Some(checkpoint.first_append_ms)
                 }
-                // Later than true.
+                // The actual time is unknown, so use an upper bound.
                 _ => Some(last_append_ms),
             };
-            self.tails.push_back(tail);
-            self.has_begun = true;
+            self.appenders.push_back(appender);
+            self.is_initialized = true;
         }
-        self.dead_files.extend(recovery.dead);
-        let state = self.keeper.state();
-        if state.cut_to.is_some() || state.restarting {
-            let version = self.keeper.change(|state| {
-                state.cut_to = None;
-                state.restarting = false;
+        self.obsolete_files.extend(recovery.obsolete);
+        let state = self.state_writer.state();
+        if state.truncate_to.is_some() || state.resetting {
+            let version = self.state_writer.update(|state| {
+                state.truncate_to = None;
+                state.resetting = false;
             });
-            self.keeper.gate(version);
+            self.state_writer.barrier(version);
         }
-        self.forget_epochs_without_records();
+        self.drop_epochs_past_end();
         self.bytes_since_checkpoint = recovery.scanned_bytes;
         self.is_snapshot_lost = recovery.rebuild.is_some();
         let (snapshot_offset, snapshot_lost) = match recovery.rebuild {
-            Some(rebuild) => (rebuild.from, Some(rebuild.fault)),
+            Some(rebuild) => (rebuild.from, Some(rebuild.error)),
             None => (checkpoint.offset, None),
         };
-        self.told_durable_end = self.end();
+        self.reported_durable_end = self.end();
         self.phase = LogPhase::Ready;
         self.outbox.push(LogProgress::Recovered(Recovered {
             start: self.start(),
@@ -419,20 +447,22 @@ impl Log {
             snapshot_offset,
             snapshot_lost,
             scanned_bytes: recovery.scanned_bytes,
-            cut_bytes: recovery.cut_bytes,
+            truncated_bytes: recovery.truncated_bytes,
             clean: !was_scanned,
         }));
     }
 
-    /// An epoch can be durable before what was appended ahead of it is; where a crash takes that, the
-    /// epoch begins above the end. Its promise stays.
-    fn forget_epochs_without_records(&mut self) {
+    /// An epoch entry can become durable before the preceding records. If a crash loses those
+    /// records, the entry starts past the log end and is dropped. The promise is kept.
+    fn drop_epochs_past_end(&mut self) {
         let end = self.end();
-        let history = &self.keeper.state().history;
+        let history = &self.state_writer.state().history;
         let is_above = history.last().is_some_and(|last| last.first_offset > end);
         if is_above && holds(Rule::EntryOnceDurable) {
-            let version = self.keeper.change(|state| state.cut_history(end));
-            self.keeper.gate(version);
+            let version = self
+                .state_writer
+                .update(|state| state.truncate_history(end));
+            self.state_writer.barrier(version);
         }
     }
 }

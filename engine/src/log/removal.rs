@@ -1,37 +1,39 @@
-//! The end of a log: its folder goes, of a deleted topic or of a log that has forgotten.
+//! Removes the log of a deleted topic, or a log that has lost durable state.
 
 use super::Log;
 use super::operations::DiskQueue;
 use super::progress::LogPhase;
-use super::task::{Planned, Task};
+use super::task::{PlannedRequest, Task};
 use crate::disk::{DiskRequest, LogFile};
 
-/// What is being removed.
+/// The next step of a removal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Removal {
-    /// Nothing.
+    /// No removal was requested.
     None,
-    /// The state, and then the folder.
+    /// Remove the state file, then the directory.
     State,
-    /// The folder.
-    Folder,
+    /// Remove the directory.
+    Directory,
 }
 
 impl Log {
-    /// Removes the log and its folder once nothing is in flight; `Removed` follows. For deleted
-    /// topics; possible in every phase. Nothing else may be asked of it any more.
+    /// Removes the log of a deleted topic once no I/O is in flight, and reports `Removed`. Allowed
+    /// in every phase. The caller must not start other operations afterward.
     pub fn remove(&mut self, queue: &mut DiskQueue<'_>) {
         if self.removal == Removal::None {
-            self.removal = Removal::Folder;
+            self.removal = Removal::Directory;
         }
         self.recovery = None;
         self.advance(queue);
     }
 
-    /// Throws the log away, its state durably first: whatever a crash leaves of it can never answer again as
-    /// what it was. `Removed` follows. For a log that has forgotten, or was struck; possible in every phase,
-    /// `Corrupt` and `Failed` too. From now on the phase is `Corrupt`, nothing more is told of it, and
-    /// nothing else may be asked.
+    /// Removes a log that has lost durable state or was marked lost, and reports `Removed`. The
+    /// state file is durably removed first, so files left by a crash cannot be recovered as the
+    /// original log.
+    ///
+    /// Allowed in every phase, including `Corrupt` and `Failed`. The phase becomes `Corrupt`, no
+    /// other progress is reported, and the caller must not start other operations.
     pub fn discard(&mut self, queue: &mut DiskQueue<'_>) {
         if self.phase == LogPhase::Removed {
             return;
@@ -39,13 +41,13 @@ impl Log {
         self.removal = Removal::State;
         self.recovery = None;
         self.phase = LogPhase::Corrupt;
-        self.waits_for_room = false;
+        self.waits_for_space = false;
         self.advance(queue);
     }
 
-    /// Takes the removal one step on.
+    /// Advances the removal by one step.
     pub(super) fn advance_removal(&mut self, queue: &mut DiskQueue<'_>) {
-        if !self.tasks.is_empty() || self.phase == LogPhase::Removed || self.waits_for_room {
+        if !self.tasks.is_empty() || self.phase == LogPhase::Removed || self.waits_for_space {
             return;
         }
         let partition = self.partition;
@@ -58,8 +60,11 @@ impl Log {
                     files: alloc::vec![LogFile::State],
                 },
             ),
-            Removal::Folder => (Task::RemoveFolder, DiskRequest::RemoveFolder { partition }),
+            Removal::Directory => (
+                Task::RemoveDirectory,
+                DiskRequest::RemoveDirectory { partition },
+            ),
         };
-        self.submit(queue, Planned::background(task, request));
+        self.submit(queue, PlannedRequest::background(task, request));
     }
 }

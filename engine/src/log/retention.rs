@@ -1,47 +1,52 @@
-//! Retention and the log start: whole segments go, oldest first.
+//! Retention and the log start offset. Whole segments are deleted, oldest first.
 //!
-//! It goes by the broker's append time, which never falls; what a producer stamped has no say. The log
-//! start moves durably first, then files are removed. A segment stays while a read, a look-up or a
-//! scan holds it, and while the checkpoint has not passed it.
+//! Retention uses the broker's append time, which never decreases, and ignores producer timestamps.
+//! The new log start is durable before files are removed. A segment is kept while a read, lookup or
+//! scan uses it, and until the checkpoint has passed it.
 
 use super::Log;
 use super::operations::DiskQueue;
 use super::progress::LogPhase;
 use super::seal::{SEAL_FILE_BYTES, Seal};
 use super::segment::Segment;
-use super::task::{Planned, Task};
+use super::task::{PlannedRequest, Task};
 use crate::disk::{DiskError, DiskRequest, LogFile};
-use crate::identity::{Offset, Position};
+use crate::ids::{Offset, Position};
 use crate::time::Now;
 
 impl Log {
-    /// Moves the log start to `offset`, at most to the durable end and never back; `Start` follows, and
-    /// whole segments below it go.
+    /// Advances the log start to `offset`, capped at the durable end, and reports `LogStart`.
+    /// Segments entirely below it are deleted. The log start never decreases.
     pub fn delete_before(&mut self, offset: Offset, queue: &mut DiskQueue<'_>) {
         let to = offset.min(self.durable_end());
-        if self.phase == LogPhase::Ready && self.keeper.exists {
-            if to > self.keeper.state().start {
-                self.keeper.change(|state| state.move_start(to));
+        if self.phase == LogPhase::Ready && self.state_writer.exists {
+            if to > self.state_writer.state().start {
+                self.state_writer.update(|state| state.advance_start(to));
             } else {
-                self.told_start = Offset::ZERO;
-                self.tell_durable_state();
+                self.reported_start = Offset::ZERO;
+                self.report_durable_state();
             }
             self.advance(queue);
         }
     }
 
-    /// Deletes what the retention settings no longer keep: segments whose last append is too old, and
-    /// segments without which the log is still as large as allowed. A growing segment that is too old
-    /// is rolled, so that a later call finds it closed.
+    /// Deletes segments whose last append is older than the retention time, and segments without
+    /// which the log still reaches the retention size. An expired active segment is rolled, so that
+    /// a later call can delete it.
     ///
-    /// May first have to read a segment's seal; then a later call goes on.
-    pub fn retain(&mut self, now: Now, queue: &mut DiskQueue<'_>) {
-        self.retain_committed(self.end(), now, queue);
+    /// If a segment's seal must be read first, a later call continues the work.
+    pub fn apply_retention(&mut self, now: Now, queue: &mut DiskQueue<'_>) {
+        self.apply_retention_below(self.end(), now, queue);
     }
 
-    /// As [`Log::retain`], but whatever the settings say the log start stays at or below `watermark`: where
-    /// there is more than one replica, only what is committed may go.
-    pub fn retain_committed(&mut self, watermark: Offset, now: Now, queue: &mut DiskQueue<'_>) {
+    /// Like [`Log::apply_retention`], but keeps the log start at or below `high_watermark`. A
+    /// replicated partition may delete only committed records.
+    pub fn apply_retention_below(
+        &mut self,
+        high_watermark: Offset,
+        now: Now,
+        queue: &mut DiskQueue<'_>,
+    ) {
         if self.phase != LogPhase::Ready {
             return;
         }
@@ -50,16 +55,17 @@ impl Log {
             .retention_bytes
             .map_or(0, |bytes_max| self.bytes().saturating_sub(bytes_max));
         let mut start = None;
-        for at in 0..self.segments.len().saturating_sub(1) {
-            let (Some(segment), Some(next)) = (self.segments.get(at), self.segments.get(at + 1))
+        for index in 0..self.segments.len().saturating_sub(1) {
+            let (Some(segment), Some(next)) =
+                (self.segments.get(index), self.segments.get(index + 1))
             else {
                 break;
             };
             let base = segment.base;
-            if next.base > watermark
+            if next.base > high_watermark
                 || segment.is_closing
-                || self.tail(base).is_some()
-                || self.is_held(base)
+                || self.appender(base).is_some()
+                || self.is_pinned(base)
             {
                 break;
             }
@@ -81,15 +87,15 @@ impl Log {
             start = Some(next.base);
         }
         if let Some(start) = start
-            && start > self.keeper.state().start
+            && start > self.state_writer.state().start
         {
-            self.keeper.change(|state| state.move_start(start));
+            self.state_writer.update(|state| state.advance_start(start));
         }
-        let is_last_expired = self.tails.len() == 1
-            && self.tails.iter().all(|tail| tail.end() > 0)
+        let is_last_expired = self.appenders.len() == 1
+            && self.appenders.iter().all(|appender| appender.end() > 0)
             && self.is_expired(self.last_append_ms, now);
         if is_last_expired {
-            self.keeper.begin_changes();
+            self.state_writer.mark_dirty();
             self.roll();
         }
         self.advance(queue);
@@ -110,11 +116,14 @@ impl Log {
             position: Position::ZERO,
             length_bytes: SEAL_FILE_BYTES,
         };
-        self.submit(queue, Planned::background(Task::ReadSeal { base }, request));
+        self.submit(
+            queue,
+            PlannedRequest::background(Task::ReadSeal { base }, request),
+        );
     }
 
-    /// A seal was read. Where it is lost, a later append time is assumed.
-    pub(super) fn on_seal(&mut self, base: Offset, file: Result<&[u8], DiskError>, now: Now) {
+    /// Handles the read of a seal. If the seal is lost, the latest possible append time is assumed.
+    pub(super) fn on_seal_read(&mut self, base: Offset, file: Result<&[u8], DiskError>, now: Now) {
         let seal = file
             .ok()
             .and_then(Seal::decode)
@@ -127,47 +136,50 @@ impl Log {
         }
     }
 
-    /// Whether a read, a look-up, a scan or a mending needs the segment.
-    fn is_held(&self, base: Offset) -> bool {
-        self.reads.iter().any(|read| read.holds(base))
-            || self.look_ups.iter().any(|look_up| look_up.holds(base))
+    /// Whether a read, lookup, index load or repair is using the segment.
+    fn is_pinned(&self, base: Offset) -> bool {
+        self.reads.iter().any(|read| read.pins(base))
+            || self.lookups.iter().any(|lookup| lookup.pins(base))
             || self.index_job.as_ref().is_some_and(|job| job.base == base)
             || self
-                .mending
+                .repair
                 .as_ref()
-                .is_some_and(|one| one.base == base && !one.is_waiting())
+                .is_some_and(|repair| repair.base == base && !repair.is_waiting())
     }
 
-    /// Removes the files of segments wholly below the durable log start, and others that are dead.
+    /// Removes the segments entirely below the durable log start, and other obsolete files.
     pub(super) fn remove_segments(&mut self, queue: &mut DiskQueue<'_>) {
-        if self.is_removing_files || self.waits_for_room || self.is_rewriting() {
+        if self.is_removing_files || self.waits_for_space || self.is_rewriting() {
             return;
         }
-        let facts = *self.keeper.durable();
+        let summary = *self.state_writer.durable();
         while let (Some(first), Some(next)) = (self.segments.front(), self.segments.get(1)) {
             let base = first.base;
-            let is_dead = next.base <= facts.start.offset
-                && base < facts.checkpoint_segment
+            let is_obsolete = next.base <= summary.start.offset
+                && base < summary.checkpoint_segment
                 && !first.is_closing
-                && !self.is_held(base)
-                && self.tail(base).is_none()
-                && self.keeper.allows_changes();
-            if !is_dead {
+                && !self.is_pinned(base)
+                && self.appender(base).is_none()
+                && self.state_writer.allows_changes();
+            if !is_obsolete {
                 break;
             }
             self.segments.pop_front();
             self.cursors.retain(|cursor| cursor.base != base);
-            self.dead_files.extend(Segment::files(base));
+            self.obsolete_files.extend(Segment::files(base));
         }
-        if self.dead_files.is_empty() {
+        if self.obsolete_files.is_empty() {
             return;
         }
-        let files = core::mem::take(&mut self.dead_files);
+        let files = core::mem::take(&mut self.obsolete_files);
         self.is_removing_files = true;
         let request = DiskRequest::Remove {
             partition: self.partition,
             files: files.clone(),
         };
-        self.submit(queue, Planned::background(Task::Remove { files }, request));
+        self.submit(
+            queue,
+            PlannedRequest::background(Task::Remove { files }, request),
+        );
     }
 }

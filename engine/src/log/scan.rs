@@ -1,8 +1,9 @@
-//! Recovery's way through the batches above the checkpoint: the log ends where they do.
+//! The recovery scan, which finds the log end by validating the batches above the checkpoint.
 //!
-//! A bad batch is where the log ends, also if good ones follow: several writes in flight and a power cut
-//! leave such holes. It is a loss only where something written later knew it to be durable: the next
-//! segment, which is made once the one before is durable, or the durable end that the state carries.
+//! The log ends at the first invalid batch even if valid ones follow, because a power loss during
+//! concurrent writes leaves such holes. It counts as data loss only if a later write proves that
+//! the batch was durable: either the next segment, which is created once its predecessor is
+//! durable, or the durable end in the state file.
 
 use alloc::format;
 use alloc::string::String;
@@ -11,21 +12,21 @@ use bytes::Bytes;
 use corelog_batch::BatchHeader;
 
 use super::Log;
-use super::batch_check::{Checked, check_batch, next_offset};
+use super::appender::add_batch_crc;
+use super::batch_check::{BatchCheck, check_batch, next_offset};
 use super::index::SparseIndex;
 use super::operations::DiskQueue;
 use super::segment::{Index, Segment};
-use super::tail::add_batch_crc;
-use super::task::{Planned, Task};
+use super::task::{PlannedRequest, Task};
 use crate::disk::{DiskRequest, LogFile};
-use crate::identity::{Offset, Position};
+use crate::ids::{Offset, Position};
 use crate::limits::SCAN_READ_BYTES;
 use crate::time::Now;
 
 impl Log {
-    /// Reads on from the checkpoint. `snapshot` is the producer table there.
+    /// Starts the scan at the checkpoint. `snapshot` is the producer table at that offset.
     pub(super) fn start_scan(&mut self, snapshot: Option<Bytes>, queue: &mut DiskQueue<'_>) {
-        let state = self.keeper.state();
+        let state = self.state_writer.state();
         let (checkpoint, start, is_clean) = (state.checkpoint, state.start, state.clean);
         let Some(recovery) = &mut self.recovery else {
             return;
@@ -39,32 +40,32 @@ impl Log {
         } else {
             checkpoint.crc
         };
-        let file_bytes = recovery.size_of(LogFile::Segment(checkpoint.segment));
+        let file_bytes = recovery.file_size(LogFile::Segment(checkpoint.segment));
         recovery.file_bytes = file_bytes.unwrap_or(0);
         self.open_index(checkpoint.segment, checkpoint.position);
         if is_clean || file_bytes.is_none() {
             if checkpoint.offset < start {
-                return self.stop_before_start(checkpoint.offset);
+                return self.fail_end_below_start(checkpoint.offset);
             }
             return match is_clean {
                 true => self.finish_recovery(false),
-                false => self.repair(queue),
+                false => self.sync_recovered_files(queue),
             };
         }
         self.read_scan(SCAN_READ_BYTES, queue);
     }
 
-    /// Whatever the scan finds goes into an index of the segment from `position` on.
+    /// Creates the in-memory index for the batches scanned from `position`.
     fn open_index(&mut self, base: Offset, position: u64) {
         if let Some(segment) = self.segment_mut(base) {
             let index = SparseIndex::new(base);
             segment.index = if position == 0 {
-                Index::Whole {
+                Index::Complete {
                     index,
-                    is_read: false,
+                    from_file: false,
                 }
             } else {
-                Index::From { position, index }
+                Index::Partial { position, index }
             };
         }
     }
@@ -78,10 +79,13 @@ impl Log {
             position: Position(recovery.position),
             length_bytes: length,
         };
-        self.submit(queue, Planned::foreground(Task::Scan { length }, request));
+        self.submit(
+            queue,
+            PlannedRequest::foreground(Task::Scan { length }, request),
+        );
     }
 
-    /// A piece of a segment above the checkpoint.
+    /// Processes one chunk of a segment above the checkpoint.
     pub(super) fn on_scan(
         &mut self,
         bytes: &Bytes,
@@ -94,11 +98,11 @@ impl Log {
             return;
         };
         let is_end_of_file = bytes.len() < length;
-        let mut at = 0;
+        let mut consumed = 0;
         let end = loop {
-            let rest = bytes.get(at..).unwrap_or_default();
+            let rest = bytes.get(consumed..).unwrap_or_default();
             match self.check_scanned(rest, recovery.expected) {
-                Checked::Batch(header, batch_bytes) => {
+                BatchCheck::Valid(header, batch_bytes) => {
                     on_scanned(&header);
                     self.last_append_ms = self.last_append_ms.max(now.wall.0);
                     recovery.crc = recovery
@@ -107,7 +111,7 @@ impl Log {
                     if let Some(segment) = self.segment_mut(recovery.segment)
                         && let Some(index) = segment.index.entries_mut()
                     {
-                        index.note(
+                        index.add_batch(
                             recovery.expected,
                             recovery.position,
                             header.max_timestamp_ms,
@@ -116,12 +120,12 @@ impl Log {
                     recovery.expected = next_offset(&header);
                     recovery.position += batch_bytes as u64;
                     recovery.scanned_bytes += batch_bytes as u64;
-                    at += batch_bytes;
+                    consumed += batch_bytes;
                 }
-                Checked::Short(needed_bytes) if !is_end_of_file => {
+                BatchCheck::Incomplete(needed_bytes) if !is_end_of_file => {
                     break Err(needed_bytes.max(SCAN_READ_BYTES));
                 }
-                Checked::Short(_) | Checked::Bad(_) => break Ok(rest),
+                BatchCheck::Incomplete(_) | BatchCheck::Invalid(_) => break Ok(rest),
             }
         };
         match end {
@@ -134,7 +138,7 @@ impl Log {
                     .iter()
                     .rposition(|byte| *byte != 0)
                     .map_or(0, |last| last as u64 + 1);
-                // More than was read may be there, and none of it is looked at.
+                // The unread rest of the file may contain stale data.
                 let is_stale = stale_bytes > 0 || !is_end_of_file;
                 self.recovery = Some(recovery);
                 self.on_segment_end(stale_bytes, is_stale, queue);
@@ -142,27 +146,32 @@ impl Log {
         }
     }
 
-    /// As [`Log::check_stored`], with a cut under way.
-    fn check_scanned(&self, rest: &[u8], expected: Offset) -> Checked {
+    /// Like [`Log::check_stored`], but also rejects batches past the target of an interrupted
+    /// truncation.
+    fn check_scanned(&self, rest: &[u8], expected: Offset) -> BatchCheck {
         let checked = self.check_stored(rest, expected);
-        let cut_to = self.keeper.state().cut_to;
+        let truncate_to = self.state_writer.state().truncate_to;
         match &checked {
-            Checked::Batch(header, _) if cut_to.is_some_and(|to| next_offset(header) > to) => {
-                Checked::Bad(String::from("cut off"))
+            BatchCheck::Valid(header, _)
+                if truncate_to.is_some_and(|to| next_offset(header) > to) =>
+            {
+                BatchCheck::Invalid(String::from("batch is past the truncation offset"))
             }
             _ => checked,
         }
     }
 
-    /// As [`check_batch`], and whether the batch is of the epoch that the history gives for its offset: no CRC
-    /// covers that.
-    pub(super) fn check_stored(&self, rest: &[u8], expected: Offset) -> Checked {
+    /// Like [`check_batch`], but also checks the leader epoch against the history, because the CRC
+    /// does not cover it.
+    pub(super) fn check_stored(&self, rest: &[u8], expected: Offset) -> BatchCheck {
         let checked = check_batch(rest, expected);
-        let epoch = self.keeper.state().epoch_at(expected);
+        let epoch = self.state_writer.state().epoch_at(expected);
         match (&checked, epoch) {
-            (Checked::Batch(header, _), Some(epoch)) if header.leader_epoch != epoch.to_wire() => {
-                Checked::Bad(format!(
-                    "epoch {} where {epoch} belongs",
+            (BatchCheck::Valid(header, _), Some(epoch))
+                if header.leader_epoch != epoch.to_wire() =>
+            {
+                BatchCheck::Invalid(format!(
+                    "batch has leader epoch {}, expected {epoch}",
                     header.leader_epoch
                 ))
             }
@@ -170,10 +179,10 @@ impl Log {
         }
     }
 
-    /// The batches of one segment end here.
+    /// Handles the end of a segment's valid batches.
     fn on_segment_end(&mut self, stale_bytes: u64, is_stale: bool, queue: &mut DiskQueue<'_>) {
-        let cut_to = self.keeper.state().cut_to;
-        let durable_end = self.keeper.state().durable_end;
+        let truncate_to = self.state_writer.state().truncate_to;
+        let durable_end = self.state_writer.state().durable_end;
         let Some(recovery) = &mut self.recovery else {
             return;
         };
@@ -184,9 +193,9 @@ impl Log {
             .iter()
             .map(|segment| segment.base)
             .find(|other| *other > base);
-        let is_cut_here = cut_to.is_some_and(|to| end >= to);
+        let is_truncation_point = truncate_to.is_some_and(|to| end >= to);
         match next {
-            Some(_) if is_cut_here => {}
+            Some(_) if is_truncation_point => {}
             Some(next) if next == end => {
                 recovery.segment = next;
                 recovery.position = 0;
@@ -202,55 +211,60 @@ impl Log {
                 return self.read_scan(SCAN_READ_BYTES, queue);
             }
             Some(next) => {
-                let what = format!(
-                    "the batches end at offset {end}, and the next segment begins at {next}"
+                let reason = format!(
+                    "valid batches end at offset {end}, but the next segment starts at {next}"
                 );
-                return self.stop_corrupt(LogFile::Segment(base), position, what);
+                return self.fail_corrupt(LogFile::Segment(base), position, reason);
             }
             None => {}
         }
         if end < durable_end {
-            let what =
-                format!("the batches end at offset {end}, and were durable up to {durable_end}");
-            return self.stop_corrupt(LogFile::Segment(base), position, what);
+            let reason = format!(
+                "valid batches end at offset {end}, but the log was durable up to {durable_end}"
+            );
+            return self.fail_corrupt(LogFile::Segment(base), position, reason);
         }
-        if end < self.keeper.state().start {
-            return self.stop_before_start(end);
+        if end < self.state_writer.state().start {
+            return self.fail_end_below_start(end);
         }
-        // A cut under way: the segments above go.
+        // Complete an interrupted truncation by removing the later segments.
         while let Some(last) = self.segments.back()
             && last.base > base
         {
             if let Some(recovery) = &mut self.recovery {
-                recovery.dead.extend(Segment::files(last.base));
+                recovery.obsolete.extend(Segment::files(last.base));
             }
             self.segments.pop_back();
         }
-        let file_bytes = self
-            .recovery
-            .as_ref()
-            .map(|recovery| recovery.size_of(LogFile::Segment(base)).unwrap_or(position));
+        let file_bytes = self.recovery.as_ref().map(|recovery| {
+            recovery
+                .file_size(LogFile::Segment(base))
+                .unwrap_or(position)
+        });
         let Some(recovery) = &mut self.recovery else {
             return;
         };
-        recovery.cut_bytes = stale_bytes;
+        recovery.truncated_bytes = stale_bytes;
         if is_stale {
             recovery.file_bytes = position;
             let request = DiskRequest::Truncate {
                 file: self.file(LogFile::Segment(base)),
                 length_bytes: position,
             };
-            self.submit(queue, Planned::foreground(Task::RepairTail, request));
+            self.submit(
+                queue,
+                PlannedRequest::foreground(Task::TruncateTail, request),
+            );
         } else {
             recovery.file_bytes = file_bytes.unwrap_or(position);
-            self.repair(queue);
+            self.sync_recovered_files(queue);
         }
     }
 
-    /// The state claims a start that its batches do not reach: one of them is wrong.
-    fn stop_before_start(&mut self, end: Offset) {
-        let start = self.keeper.state().start;
-        let what = format!("the log starts at offset {start}, and its batches end at {end}");
-        self.stop_corrupt(LogFile::State, 0, what);
+    /// Fails the log because its batches end below the log start in the state file.
+    fn fail_end_below_start(&mut self, end: Offset) {
+        let start = self.state_writer.state().start;
+        let reason = format!("log starts at offset {start}, but valid batches end at {end}");
+        self.fail_corrupt(LogFile::State, 0, reason);
     }
 }

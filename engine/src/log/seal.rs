@@ -1,11 +1,11 @@
-//! What is sealed with a closed segment, and the frame around a producer snapshot.
+//! File formats of segment seals and producer snapshots.
 
 use alloc::vec::Vec;
 
 use bytes::{Buf, BufMut, Bytes};
 
-use super::frame::{self, FRAME_HEAD_BYTES, Format, FrameFault};
-use crate::identity::Offset;
+use super::frame::{self, FRAME_HEADER_BYTES, Format, FrameError};
+use crate::ids::Offset;
 
 const SEAL: Format = Format {
     magic: *b"corelogE",
@@ -19,11 +19,11 @@ const PRODUCERS: Format = Format {
 };
 
 /// Bytes of a seal file.
-pub(super) const SEAL_FILE_BYTES: usize = FRAME_HEAD_BYTES + 8 + 8 + 8 + 4 + 8 + 8;
-/// Largest producer snapshot file read.
+pub(super) const SEAL_FILE_BYTES: usize = FRAME_HEADER_BYTES + 8 + 8 + 8 + 4 + 8 + 8;
+/// Maximum size of a producer snapshot file that recovery reads.
 pub(super) const PRODUCERS_FILE_BYTES_MAX: u64 = 64 << 20;
 
-/// Facts about a closed segment, for scrubbing, repair, tiering and retention.
+/// Summary of a closed segment, for scrubbing, repair, tiering and retention.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Seal {
     /// First offset.
@@ -34,14 +34,14 @@ pub(super) struct Seal {
     pub length_bytes: u64,
     /// CRC-32C of the whole file.
     pub crc: u32,
-    /// Append time of the last batch in milliseconds; later than true if a crash lost it.
+    /// Append time of the last batch, in milliseconds. May be overestimated after a crash.
     pub last_append_ms: u64,
-    /// No record has a larger stamp.
+    /// Upper bound of the record timestamps.
     pub max_timestamp_ms: i64,
 }
 
 impl Seal {
-    /// The file's content.
+    /// Encodes the seal file.
     pub fn encode(&self) -> Bytes {
         let mut body = Vec::with_capacity(SEAL_FILE_BYTES);
         body.put_u64(self.base.get());
@@ -53,7 +53,8 @@ impl Seal {
         Bytes::from(frame::encode(&SEAL, &body))
     }
 
-    /// Reads a seal file; `None` if it is damaged. Then later append times are assumed.
+    /// Decodes a seal file. Returns `None` if it is corrupt, in which case retention assumes a
+    /// later append time.
     pub fn decode(file: &[u8]) -> Option<Self> {
         let mut body = frame::decode(&SEAL, file).ok()?;
         let seal = Self {
@@ -68,7 +69,7 @@ impl Seal {
     }
 }
 
-/// The content of a producer snapshot file of `offset`.
+/// Encodes the producer snapshot file for `offset`.
 pub(super) fn encode_producers(offset: Offset, snapshot: &[u8]) -> Bytes {
     let mut body = Vec::with_capacity(8 + snapshot.len());
     body.put_u64(offset.get());
@@ -76,13 +77,13 @@ pub(super) fn encode_producers(offset: Offset, snapshot: &[u8]) -> Bytes {
     Bytes::from(frame::encode(&PRODUCERS, &body))
 }
 
-/// The snapshot in a producer snapshot file, which must be of `offset`.
-pub(super) fn decode_producers(offset: Offset, file: &Bytes) -> Result<Bytes, FrameFault> {
+/// Decodes a producer snapshot file and verifies that it was taken at `offset`.
+pub(super) fn decode_producers(offset: Offset, file: &Bytes) -> Result<Bytes, FrameError> {
     let mut body = frame::decode(&PRODUCERS, file)?;
     match body.try_get_u64() {
-        Ok(its_offset) if its_offset == offset.get() => Ok(file.slice_ref(body)),
-        _ => Err(FrameFault::Bad(
-            "producer snapshot: of another offset".into(),
+        Ok(stored_offset) if stored_offset == offset.get() => Ok(file.slice_ref(body)),
+        _ => Err(FrameError::Invalid(
+            "producer snapshot: offset does not match the checkpoint".into(),
         )),
     }
 }

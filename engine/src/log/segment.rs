@@ -1,20 +1,21 @@
-//! What is known in memory of one segment.
+//! In-memory state of a segment.
 
 use alloc::vec::Vec;
 
 use super::index::SparseIndex;
 use crate::disk::LogFile;
-use crate::identity::Offset;
+use crate::ids::Offset;
 
 /// How much of a segment's index is in memory.
 #[derive(Debug)]
 pub(super) enum Index {
-    /// Nothing.
+    /// No entries are loaded.
     OnDisk,
-    /// What lies from this position on; the rest is on disk.
-    From { position: u64, index: SparseIndex },
-    /// Everything. `is_read`: it came from a file, so a mismatch is the file's fault first.
-    Whole { index: SparseIndex, is_read: bool },
+    /// The entries from `position` are in memory, and the rest are on disk.
+    Partial { position: u64, index: SparseIndex },
+    /// All entries are in memory. If `from_file` is set, a mismatch with the segment is first
+    /// attributed to the index file.
+    Complete { index: SparseIndex, from_file: bool },
 }
 
 impl Index {
@@ -22,22 +23,22 @@ impl Index {
     pub fn entries(&self) -> Option<&SparseIndex> {
         match self {
             Self::OnDisk => None,
-            Self::From { index, .. } | Self::Whole { index, .. } => Some(index),
+            Self::Partial { index, .. } | Self::Complete { index, .. } => Some(index),
         }
     }
 
-    /// The entries in memory, to add to.
+    /// Mutable access to the entries in memory.
     pub fn entries_mut(&mut self) -> Option<&mut SparseIndex> {
         match self {
             Self::OnDisk => None,
-            Self::From { index, .. } | Self::Whole { index, .. } => Some(index),
+            Self::Partial { index, .. } | Self::Complete { index, .. } => Some(index),
         }
     }
 
     /// All entries, if they are in memory.
-    pub fn whole(&self) -> Option<&SparseIndex> {
+    pub fn complete(&self) -> Option<&SparseIndex> {
         match self {
-            Self::Whole { index, .. } => Some(index),
+            Self::Complete { index, .. } => Some(index),
             _ => None,
         }
     }
@@ -46,37 +47,37 @@ impl Index {
 /// One segment.
 #[derive(Debug)]
 pub(super) struct Segment {
-    /// Its first offset.
+    /// The base offset.
     pub base: Offset,
     /// Bytes of its batches, durable or not.
     pub bytes: u64,
     pub index: Index,
-    /// A number that rises with each use of the index.
-    pub index_used: u64,
-    /// The index file proved wrong or is not there: scan.
-    pub rebuild: bool,
-    /// The segment has a bad batch and cannot be scanned: its index file is believed.
-    pub is_index_believed: bool,
-    /// Nothing is added to it any more, and it is not sealed yet.
+    /// Logical time of the last index use, for LRU eviction.
+    pub index_last_used: u64,
+    /// The index file is wrong or missing, so the segment must be scanned.
+    pub needs_index_rebuild: bool,
+    /// A corrupt batch prevents scanning the segment, so its index file is trusted.
+    pub is_index_trusted: bool,
+    /// The segment accepts no more batches but is not yet sealed.
     pub is_closing: bool,
-    /// CRC-32C of all of it, if known; of a segment that grows its tail knows.
+    /// CRC-32C of the whole segment, if known. The appender tracks it for an active segment.
     pub crc: Option<u32>,
-    /// Append time of its last batch in milliseconds; `None`: its seal says.
+    /// Append time of the last batch in milliseconds, or `None` if it must be read from the seal.
     pub last_append_ms: Option<u64>,
-    /// No record has a larger stamp; `None`: its index says.
+    /// Upper bound of the record timestamps, or `None` if it must be read from the index.
     pub max_timestamp_ms: Option<i64>,
 }
 
 impl Segment {
-    /// A segment of `bytes` bytes that is only known by its name.
+    /// A segment for which only the base offset and file size are known.
     pub fn on_disk(base: Offset, bytes: u64) -> Self {
         Self {
             base,
             bytes,
             index: Index::OnDisk,
-            index_used: 0,
-            rebuild: false,
-            is_index_believed: false,
+            index_last_used: 0,
+            needs_index_rebuild: false,
+            is_index_trusted: false,
             is_closing: false,
             crc: None,
             last_append_ms: None,
@@ -87,17 +88,17 @@ impl Segment {
     /// A segment without batches.
     pub fn empty(base: Offset) -> Self {
         Self {
-            index: Index::Whole {
+            index: Index::Complete {
                 index: SparseIndex::new(base),
-                is_read: false,
+                from_file: false,
             },
             crc: Some(0),
             ..Self::on_disk(base, 0)
         }
     }
 
-    /// Every file of the segment that begins at `base`. The segment goes first: what is left of the
-    /// others then belongs to nothing.
+    /// All files of the segment at `base`, in removal order. The data file is first, so an
+    /// interrupted removal leaves only orphaned auxiliary files.
     pub fn files(base: Offset) -> Vec<LogFile> {
         alloc::vec![
             LogFile::Segment(base),

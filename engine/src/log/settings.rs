@@ -1,11 +1,11 @@
-//! What a topic's and the broker's settings say about one log.
+//! Per-log settings, derived from the topic and broker configuration.
 
 use crate::limits::{
     CHECKPOINT_INTERVAL_BYTES, EXTEND_BYTES_MAX, EXTEND_BYTES_MIN, RESERVE_BYTES,
     SEGMENT_BYTES_DEFAULT, WRITE_BYTES_MAX,
 };
 
-/// Settings of one log. All of them may change while it lives ([`super::Log::set_settings`]).
+/// Settings of one log. All can be changed at runtime with [`super::Log::set_settings`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LogSettings {
     /// A segment rolls before it would grow past this (topic setting `segment.bytes`).
@@ -14,25 +14,27 @@ pub struct LogSettings {
     pub segment_ms: u64,
     /// A segment rolls up to this much earlier (`segment.jitter.ms`).
     pub segment_jitter_ms: u64,
-    /// Closed segments go when their last append is this old (`retention.ms`); `None`: never.
+    /// Closed segments are deleted when their last append is this old (`retention.ms`). `None`
+    /// means no limit.
     pub retention_ms: Option<u64>,
-    /// Closed segments go while the log is larger than this (`retention.bytes`); `None`: never.
+    /// Closed segments are deleted while the log is larger than this (`retention.bytes`). `None`
+    /// means no limit.
     pub retention_bytes: Option<u64>,
     /// A checkpoint is due after this many appended bytes.
     pub checkpoint_bytes: u64,
-    /// Most durable writes of one log in flight. At least one.
+    /// Maximum number of concurrent durable writes per log. At least one.
     pub writes_in_flight_max: usize,
-    /// Most bytes in one durable write.
+    /// Maximum size of one durable write.
     pub write_bytes_max: usize,
-    /// While the block at the log's end is being written, what lies behind that block starts a
-    /// write of its own if it is at least this much; less gathers (the group commit).
+    /// Minimum bytes beyond a block that is being written to start a concurrent write. Smaller
+    /// amounts wait and are coalesced (group commit).
     pub parallel_bytes_min: usize,
-    /// Space is written ahead with zeros while the mean write is smaller than this. Before larger
-    /// ones it is only reserved: zeros would cost as much as the data.
+    /// Preallocation writes zeros while the mean write size is below this. For larger writes it
+    /// only reserves extents, because the zeros would cost as much as the data.
     pub extend_below_bytes: usize,
-    /// First and largest stretch written ahead.
+    /// Minimum and maximum preallocation step when writing zeros.
     pub extend_bytes: (u64, u64),
-    /// First and largest stretch reserved ahead.
+    /// Minimum and maximum preallocation step when reserving extents.
     pub reserve_bytes: (u64, u64),
 }
 

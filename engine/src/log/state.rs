@@ -1,72 +1,74 @@
-//! The state file: what must be lost together with the log or not at all.
+//! The state file, which holds the state that must be lost together with the log or not at all.
 //!
-//! Two slots, each [`SLOT_BYTES`] long, written in turn by durable writes. A slot is one framed
-//! [`DurableState`] with a sequence number; the valid one with the higher number counts.
+//! The file has two slots of [`SLOT_BYTES`], which are written alternately and durably. Each holds
+//! a framed [`DurableState`] and a sequence number. The valid slot with the higher number is
+//! current.
 //!
 //! Invariants:
-//! 1. The slot that counts is never the one being written.
-//! 2. Once a state is durable it is written to the other slot too, so that at rest one slot may rot.
-//! 3. History is ordered: epochs rise strictly, first offsets never fall. At most
-//!    [`HISTORY_ENTRIES_MAX`] entries; the oldest go first.
+//! 1. The current slot is never overwritten.
+//! 2. A durable state is mirrored to the other slot, so an idle log tolerates corruption of one
+//!    slot.
+//! 3. In the history, epochs strictly increase and first offsets never decrease. It holds at most
+//!    [`HISTORY_ENTRIES_MAX`] entries, and the oldest are evicted first.
 
 use alloc::vec::Vec;
 
 use bytes::{Buf, BufMut};
 
-use super::frame::{self, FRAME_HEAD_BYTES, Format, FrameFault};
-use crate::identity::{
-    LeaderEpoch, LogId, Offset, PartitionId, PartitionIndex, ProcessId, TopicId,
-};
+use super::frame::{self, FRAME_HEADER_BYTES, Format, FrameError};
+use crate::ids::{IncarnationId, LeaderEpoch, LogId, Offset, PartitionId, PartitionIndex, TopicId};
 use crate::limits::{BLOCK_BYTES, HISTORY_ENTRIES_MAX};
 use crate::replication::{EpochStart, LogStart};
 
-/// Bytes from one slot's start to the next one's.
+/// Size of one slot.
 pub(super) const SLOT_BYTES: usize = 4 * BLOCK_BYTES;
 /// Bytes of both slots.
 pub(super) const STATE_FILE_BYTES: usize = 2 * SLOT_BYTES;
 
-/// No state was ever written as often: a larger number is damage, and leaves no room for the next.
+/// A larger sequence number is unreachable in practice and could overflow, so it is treated as
+/// corruption.
 const SEQUENCE_MAX: u64 = 1 << 60;
 
 const FORMAT: Format = Format {
     magic: *b"corelogS",
     version: 3,
-    name: "state of a log",
+    name: "log state",
 };
 const ENTRY_BYTES: usize = 12;
 const FIXED_BYTES_MAX: usize = 256;
 const _: () = assert!(
-    FRAME_HEAD_BYTES + FIXED_BYTES_MAX + HISTORY_ENTRIES_MAX * ENTRY_BYTES <= SLOT_BYTES,
+    FRAME_HEADER_BYTES + FIXED_BYTES_MAX + HISTORY_ENTRIES_MAX * ENTRY_BYTES <= SLOT_BYTES,
     "a full history must fit into a slot"
 );
 
-/// Below it everything is durable and has been found good; recovery reads from there on.
+/// The point from which recovery scans. All earlier data is durable and validated.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Checkpoint {
-    /// The offset.
+    /// The first offset that recovery scans.
     pub offset: Offset,
-    /// The segment that goes on there.
+    /// Base offset of the segment that was active at the checkpoint.
     pub segment: Offset,
-    /// Where in it.
+    /// Byte position in that segment.
     pub position: u64,
-    /// CRC-32C of the segment up to there, if known.
+    /// CRC-32C of the segment up to `position`, if known.
     pub crc: Option<u32>,
-    /// Append time of the last batch below, in milliseconds.
+    /// Append time of the last batch before the checkpoint, in milliseconds.
     pub last_append_ms: u64,
     /// Append time of the segment's first batch, in milliseconds; zero if it has none.
     pub first_append_ms: u64,
     /// Whether there is a producer snapshot of this offset.
-    pub producers: bool,
+    pub has_snapshot: bool,
 }
 
-/// What a slot holds.
+/// The contents of a slot.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct DurableState {
     pub partition: PartitionId,
     pub log_id: LogId,
-    /// The process that made the log; zero before version 3.
-    pub maker: ProcessId,
-    /// Whether the log was stopped at its checkpoint and not touched since.
+    /// The broker incarnation that created the log. Zero before version 3.
+    pub creator: IncarnationId,
+    /// The clean-shutdown mark: the log was stopped at its checkpoint and has not been modified
+    /// since.
     pub clean: bool,
     pub promised: LeaderEpoch,
     pub checkpoint: Checkpoint,
@@ -76,11 +78,11 @@ pub(super) struct DurableState {
     pub start_epoch: Option<LeaderEpoch>,
     /// The durable end when this was written.
     pub durable_end: Offset,
-    /// A cut to this offset is under way, and is finished by recovery if need be.
-    pub cut_to: Option<Offset>,
-    /// The log begins anew at `start`, and recovery finishes that if need be: no file counts but this one
-    /// and the checkpoint's producer snapshot. Since version 2.
-    pub restarting: bool,
+    /// Target of a truncation in progress, which recovery completes after a crash.
+    pub truncate_to: Option<Offset>,
+    /// A reset to `start` is in progress, which recovery completes after a crash. Only this file
+    /// and the checkpoint's producer snapshot are valid. Since version 2.
+    pub resetting: bool,
     pub history: Vec<EpochStart>,
 }
 
@@ -90,40 +92,43 @@ impl DurableState {
         Self {
             partition,
             log_id,
-            maker: ProcessId::ZERO,
+            creator: IncarnationId::ZERO,
             clean: false,
             promised: LeaderEpoch::ZERO,
             checkpoint: Checkpoint::default(),
             start: Offset::ZERO,
             start_epoch: None,
             durable_end: Offset::ZERO,
-            cut_to: None,
-            restarting: false,
+            truncate_to: None,
+            resetting: false,
             history: Vec::new(),
         }
     }
 
-    /// Where the retained log begins.
-    pub fn log_start(&self) -> LogStart {
+    /// The log start offset and the epoch of the preceding record.
+    pub fn log_start_offset(&self) -> LogStart {
         LogStart {
             offset: self.start,
             epoch: self.start_epoch,
         }
     }
 
-    /// Enters (`epoch`, `first_offset`) unless that epoch is the newest already.
+    /// Adds an epoch entry, unless `epoch` is already the newest.
     ///
     /// # Panics
-    /// If the entry would break the order (invariant 3).
+    /// If the entry would be out of order (invariant 3).
     pub fn begin_epoch(&mut self, epoch: LeaderEpoch, first_offset: Offset) {
         if let Some(last) = self.history.last() {
             if last.epoch == epoch {
                 return;
             }
-            assert!(last.epoch < epoch, "an epoch older than the history's");
+            assert!(
+                last.epoch < epoch,
+                "epoch entry is not newer than the last entry"
+            );
             assert!(
                 last.first_offset <= first_offset,
-                "an epoch that begins before the last one"
+                "epoch entry starts before the previous entry"
             );
         }
         if self.history.len() >= HISTORY_ENTRIES_MAX {
@@ -135,14 +140,15 @@ impl DurableState {
         });
     }
 
-    /// Forgets the epochs that begin above `end`, of which no record is left.
-    pub fn cut_history(&mut self, end: Offset) {
+    /// Removes the epoch entries that start above `end`.
+    pub fn truncate_history(&mut self, end: Offset) {
         self.history.retain(|entry| entry.first_offset <= end);
     }
 
-    /// Takes these epochs out. A log that began anew may know nothing older than its log start: where the last
-    /// entry there goes, the epoch of the record before stands for it.
-    pub fn leave_epochs(&mut self, epochs: &[LeaderEpoch]) {
+    /// Removes `epochs` from the history. A log that was reset may have no entry older than its log
+    /// start. If no remaining entry covers the log start, one is inserted with the epoch of the
+    /// preceding record.
+    pub fn remove_epochs(&mut self, epochs: &[LeaderEpoch]) {
         self.history.retain(|entry| !epochs.contains(&entry.epoch));
         let first = self.history.first();
         let is_covered = first.is_some_and(|first| first.first_offset <= self.start);
@@ -169,12 +175,14 @@ impl DurableState {
         Some(self.history.get(after.checked_sub(1)?)?.epoch)
     }
 
-    /// Forgets what lies below `start`, but the newest entry below it and all that begin there: the records
-    /// behind them may still be cut off, and the epochs left one by one. The epoch before that entry stays, too:
-    /// `start` may lie within the entry's first batch, and a follower that begins anew does so where that batch
-    /// begins.
-    pub fn move_start(&mut self, start: Offset) {
-        assert!(self.start <= start, "a log start never goes back");
+    /// Advances the log start and prunes the epoch history.
+    ///
+    /// The newest entry below `start` and all entries at `start` are kept, because later records
+    /// may still be truncated and their epochs removed one by one. The epoch before that newest
+    /// entry is kept too: `start` may be inside the entry's first batch, and a follower resets to
+    /// the beginning of that batch.
+    pub fn advance_start(&mut self, start: Offset) {
+        assert!(self.start <= start, "log start must not decrease");
         if start > self.start {
             self.start_epoch = self.epoch_at(Offset(start.get() - 1)).or(self.start_epoch);
         }
@@ -184,19 +192,19 @@ impl DurableState {
             let after = history.partition_point(|entry| entry.first_offset < offset);
             after.checked_sub(1)
         };
-        let newest = below(start).and_then(|at| self.history.get(at));
+        let newest = below(start).and_then(|index| self.history.get(index));
         let kept = newest.and_then(|newest| below(newest.first_offset).or(below(start)));
         self.history.drain(..kept.unwrap_or(0));
     }
 
-    /// The slot's bytes.
+    /// Encodes one slot.
     pub fn encode(&self, sequence: u64) -> Vec<u8> {
         let mut body = Vec::with_capacity(FIXED_BYTES_MAX + self.history.len() * ENTRY_BYTES);
         body.put_u64(sequence);
         body.put_slice(self.partition.topic.bytes());
         body.put_u32(self.partition.partition.get());
         body.put_slice(self.log_id.bytes());
-        body.put_slice(self.maker.bytes());
+        body.put_slice(self.creator.bytes());
         body.put_u8(u8::from(self.clean));
         body.put_u32(self.promised.get());
         body.put_u64(self.checkpoint.offset.get());
@@ -205,12 +213,12 @@ impl DurableState {
         put_optional_u32(&mut body, self.checkpoint.crc);
         body.put_u64(self.checkpoint.last_append_ms);
         body.put_u64(self.checkpoint.first_append_ms);
-        body.put_u8(u8::from(self.checkpoint.producers));
+        body.put_u8(u8::from(self.checkpoint.has_snapshot));
         body.put_u64(self.start.get());
         put_optional_u32(&mut body, self.start_epoch.map(LeaderEpoch::get));
         body.put_u64(self.durable_end.get());
-        body.put_u64(self.cut_to.map_or(u64::MAX, Offset::get));
-        body.put_u8(u8::from(self.restarting));
+        body.put_u64(self.truncate_to.map_or(u64::MAX, Offset::get));
+        body.put_u8(u8::from(self.resetting));
         body.put_u32(self.history.len() as u32);
         for entry in &self.history {
             body.put_u32(entry.epoch.get());
@@ -219,11 +227,11 @@ impl DurableState {
         frame::encode(&FORMAT, &body)
     }
 
-    /// Reads one slot.
-    pub fn decode(slot: &[u8]) -> Result<(u64, Self), FrameFault> {
+    /// Decodes one slot into its sequence number and state.
+    pub fn decode(slot: &[u8]) -> Result<(u64, Self), FrameError> {
         let (version, body) = frame::decode_versioned(&FORMAT, slot)?;
         Self::decode_body(version, body)
-            .ok_or_else(|| FrameFault::Bad("state of a log: bad fields".into()))
+            .ok_or_else(|| FrameError::Invalid("log state: invalid fields".into()))
     }
 
     fn decode_body(version: u16, mut body: &[u8]) -> Option<(u64, Self)> {
@@ -235,9 +243,9 @@ impl DurableState {
         let topic = TopicId(get_id(body)?);
         let partition = PartitionIndex(body.try_get_u32().ok()?);
         let log_id = LogId(get_id(body)?);
-        let maker = match version {
-            1 | 2 => ProcessId::ZERO,
-            _ => ProcessId(get_id(body)?),
+        let creator = match version {
+            1 | 2 => IncarnationId::ZERO,
+            _ => IncarnationId(get_id(body)?),
         };
         let clean = get_bool(body)?;
         let promised = get_epoch(body)?;
@@ -248,7 +256,7 @@ impl DurableState {
             crc: get_optional_u32(body)?,
             last_append_ms: body.try_get_u64().ok()?,
             first_append_ms: body.try_get_u64().ok()?,
-            producers: get_bool(body)?,
+            has_snapshot: get_bool(body)?,
         };
         // A segment's indexes count offsets and positions from its base in 32 bits.
         let in_segment = checkpoint
@@ -260,20 +268,20 @@ impl DurableState {
         }
         let start = get_offset(body)?;
         let start_epoch = match get_optional_u32(body)? {
-            Some(epoch) => Some(epoch_of(epoch)?),
+            Some(epoch) => Some(checked_epoch(epoch)?),
             None => None,
         };
         let durable_end = get_offset(body)?;
-        let cut_to = match body.try_get_u64().ok()? {
+        let truncate_to = match body.try_get_u64().ok()? {
             u64::MAX => None,
             offset => Some(Offset(offset).checked()?),
         };
-        let restarting = version >= 2 && get_bool(body)?;
-        let is_anew = checkpoint.position == 0
+        let resetting = version >= 2 && get_bool(body)?;
+        let is_empty_log = checkpoint.position == 0
             && checkpoint.offset == start
             && checkpoint.segment == start
-            && cut_to.is_none();
-        if restarting && !is_anew {
+            && truncate_to.is_none();
+        if resetting && !is_empty_log {
             return None;
         }
         let count = body.try_get_u32().ok()? as usize;
@@ -294,7 +302,7 @@ impl DurableState {
             }
             history.push(entry);
         }
-        // Nothing enters the history of an epoch that was not promised.
+        // An epoch is always promised before it is added to the history.
         let is_promised = history.last().is_none_or(|last| last.epoch <= promised);
         if checkpoint.segment > checkpoint.offset || !is_promised {
             return None;
@@ -302,26 +310,26 @@ impl DurableState {
         let state = Self {
             partition: PartitionId { topic, partition },
             log_id,
-            maker,
+            creator,
             clean,
             promised,
             checkpoint,
             start,
             start_epoch,
             durable_end,
-            cut_to,
-            restarting,
+            truncate_to,
+            resetting,
             history,
         };
         Some((sequence, state))
     }
 }
 
-trait Checked: Sized {
+trait RangeChecked: Sized {
     fn checked(self) -> Option<Self>;
 }
 
-impl Checked for Offset {
+impl RangeChecked for Offset {
     /// Offsets are at most `i64::MAX`.
     fn checked(self) -> Option<Self> {
         (self.0 <= i64::MAX as u64).then_some(self)
@@ -351,37 +359,37 @@ fn put_optional_u32(body: &mut Vec<u8>, value: Option<u32>) {
     body.put_u32(value.unwrap_or(0));
 }
 
-/// An epoch that the wire can say.
-fn epoch_of(number: u32) -> Option<LeaderEpoch> {
+/// Converts `number` to an epoch if it fits the wire format.
+fn checked_epoch(number: u32) -> Option<LeaderEpoch> {
     LeaderEpoch::from_wire(i32::try_from(number).ok()?)
 }
 
 fn get_epoch(body: &mut &[u8]) -> Option<LeaderEpoch> {
-    epoch_of(body.try_get_u32().ok()?)
+    checked_epoch(body.try_get_u32().ok()?)
 }
 
 fn get_optional_u32(body: &mut &[u8]) -> Option<Option<u32>> {
-    let there = get_bool(body)?;
+    let is_present = get_bool(body)?;
     let value = body.try_get_u32().ok()?;
-    Some(there.then_some(value))
+    Some(is_present.then_some(value))
 }
 
-/// What the two slots of a state file say.
+/// The result of decoding both slots of a state file.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Slots {
     /// Neither was ever written.
     Blank,
-    /// The state that counts, its sequence number, and the slot it stands in.
+    /// The current state, its sequence number and its slot.
     State {
         state: DurableState,
         sequence: u64,
         slot: usize,
     },
-    /// The one that is written first is damaged, and the other was never written: the first write of all
-    /// was torn, or what it wrote has rotted since.
-    Torn(FrameFault),
-    /// Nothing can be made of them.
-    Bad(FrameFault),
+    /// One slot is corrupt and the other is blank. The first write was torn, or was corrupted
+    /// later.
+    Torn(FrameError),
+    /// Both slots are corrupt, or one has an unsupported version.
+    Invalid(FrameError),
 }
 
 /// Reads a state file, which may be shorter than both slots.
@@ -392,30 +400,30 @@ pub(super) fn read_slots(file: &[u8]) -> Slots {
         file.get(start..end).unwrap_or_default()
     };
     let read = [0, 1].map(|slot| DurableState::decode(slot_bytes(slot)));
-    let mut best: Option<(u64, DurableState, usize)> = None;
-    let mut fault = None;
+    let mut newest: Option<(u64, DurableState, usize)> = None;
+    let mut error = None;
     let mut blank = 0;
     for (slot, result) in read.into_iter().enumerate() {
         match result {
             Ok((sequence, state)) => {
-                if best.as_ref().is_none_or(|(other, ..)| *other < sequence) {
-                    best = Some((sequence, state, slot));
+                if newest.as_ref().is_none_or(|(other, ..)| *other < sequence) {
+                    newest = Some((sequence, state, slot));
                 }
             }
-            // A newer build has been here; what the other slot says is no longer true.
-            Err(fault @ FrameFault::Newer(_)) => return Slots::Bad(fault),
-            Err(FrameFault::Blank) => blank += 1,
-            Err(bad) => fault = Some(bad),
+            // A newer build has written this file, so the other slot may be stale.
+            Err(error @ FrameError::UnsupportedVersion(_)) => return Slots::Invalid(error),
+            Err(FrameError::Blank) => blank += 1,
+            Err(invalid) => error = Some(invalid),
         }
     }
-    match (best, fault) {
+    match (newest, error) {
         (Some((sequence, state, slot)), _) => Slots::State {
             state,
             sequence,
             slot,
         },
-        (None, Some(fault)) if blank == 1 => Slots::Torn(fault),
-        (None, Some(fault)) => Slots::Bad(fault),
+        (None, Some(error)) if blank == 1 => Slots::Torn(error),
+        (None, Some(error)) => Slots::Invalid(error),
         (None, None) => Slots::Blank,
     }
 }

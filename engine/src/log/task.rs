@@ -1,130 +1,130 @@
-//! What each request in flight is for.
+//! The purpose and error policy of each disk request.
 
 use super::progress::ReadId;
 use crate::disk::{DiskError, DiskRequest, LogFile};
-use crate::identity::Offset;
+use crate::ids::Offset;
 
 /// The purpose of one request in flight.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Task {
-    /// Recovery: the folder's files.
+    /// Recovery: list the directory.
     List,
-    /// Recovery: the state file.
+    /// Recovery: read the state file.
     ReadState,
-    /// Recovery: a folder in which nothing was ever written goes.
+    /// Recovery: remove a directory that holds no data.
     RemoveBlank,
-    /// Recovery: the producer snapshot.
+    /// Recovery: read the producer snapshot.
     ReadProducers,
-    /// Recovery: batches below the checkpoint, for a producer table whose snapshot is lost.
+    /// Recovery: read batches below the checkpoint to rebuild the producer table.
     Rebuild { length: usize },
-    /// Recovery: batches above the checkpoint; so many bytes were asked for.
+    /// Recovery: read `length` bytes above the checkpoint.
     Scan { length: usize },
-    /// Recovery: the stale tail goes.
-    RepairTail,
-    /// Recovery: what was found is made durable anew.
-    Repair,
-    /// The state file is made.
+    /// Recovery: truncate the stale tail.
+    TruncateTail,
+    /// Recovery: sync a recovered file or the directory.
+    SyncRecovered,
+    /// Create the state file.
     CreateState,
-    /// A slot of it is written.
+    /// Write a slot of the state file.
     WriteState,
-    /// A segment is made.
+    /// Create a segment file.
     CreateSegment { base: Offset },
-    /// The block that the tail goes on in.
-    ReadHead { base: Offset },
-    /// Batches.
+    /// Read the partially filled last block of a segment.
+    ReadPartialBlock { base: Offset },
+    /// Write batches.
     WriteData { base: Offset },
-    /// Zeros ahead.
+    /// Preallocate space.
     Extend { base: Offset },
-    /// A truncation that releases preallocated space.
+    /// Truncate a segment to release preallocated space.
     Release { base: Offset, length_bytes: u64 },
-    /// One step of closing a segment.
+    /// Perform one step of closing a segment.
     Close,
-    /// One of a checkpoint's files.
+    /// Write a snapshot or index file for a checkpoint.
     CheckpointFile,
-    /// Files that nothing needs any more.
+    /// Remove obsolete files.
     Remove { files: alloc::vec::Vec<LogFile> },
-    /// A segment's seal.
+    /// Read a segment's seal.
     ReadSeal { base: Offset },
-    /// A segment's index.
+    /// Load or rebuild a segment's index.
     LoadIndex { length: usize },
-    /// Batches for a read.
+    /// Read batches for a caller.
     Read { id: ReadId, length: usize },
-    /// Batches for a look-up by time.
-    LookUp { id: ReadId, length: usize },
-    /// The next turn of a look-up by time.
-    LookUpTurn { id: ReadId },
-    /// A piece of a segment that is mended.
-    MendRead {
+    /// Read batches for a timestamp lookup.
+    Lookup { id: ReadId, length: usize },
+    /// Yield between the steps of a timestamp lookup.
+    LookupYield { id: ReadId },
+    /// Repair: read a chunk of the segment.
+    RepairRead {
         base: Offset,
         position: u64,
         length: usize,
     },
-    /// A batch that is put back in its place, or the file's length behind it.
-    MendWrite,
-    /// A cut's files.
-    CutRemove,
-    /// A cut's tail.
-    CutTruncate,
-    /// The producer snapshot of a log that begins anew.
-    RestartSnapshot,
-    /// The old files of a log that begins anew.
-    RestartRemove,
-    /// Recovery: the same, after a crash.
-    RecoverRestart,
-    /// Recovery: the first segment of a log that begins anew is made.
+    /// Repair: overwrite a corrupt batch, or restore the file length afterward.
+    RepairWrite,
+    /// Truncation: remove obsolete files.
+    TruncateRemove,
+    /// Truncation: shorten the last segment.
+    TruncateSegment,
+    /// Reset: write the producer snapshot.
+    ResetSnapshot,
+    /// Reset: remove the old files.
+    ResetRemove,
+    /// Recovery: remove the old files of an interrupted reset.
+    RecoverReset,
+    /// Recovery: create the first segment of an interrupted reset.
     RecreateSegment,
-    /// The state file of a log that is thrown away.
+    /// Remove the state file of a discarded log.
     RemoveState,
-    /// The whole folder.
-    RemoveFolder,
+    /// Remove the partition directory.
+    RemoveDirectory,
 }
 
-/// What an error of a request means.
+/// How the log handles a failed request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum OnError {
-    /// The log stops.
-    Final,
-    /// The request's own answer says so.
-    Told,
-    /// It is tried again later.
-    Later,
+pub(super) enum ErrorPolicy {
+    /// Fail the log.
+    Fatal,
+    /// Pass the error to the task's handler.
+    Propagate,
+    /// Retry later.
+    Retry,
 }
 
 impl Task {
-    /// What `error` means for this task.
-    pub fn on_error(&self, error: &DiskError) -> OnError {
+    /// Returns the policy for `error` in this task.
+    pub fn error_policy(&self, error: &DiskError) -> ErrorPolicy {
         match self {
-            // The log says the same as the snapshot.
-            Self::ReadProducers => OnError::Told,
+            // The producer table can be rebuilt from the log.
+            Self::ReadProducers => ErrorPolicy::Propagate,
             Self::LoadIndex { .. }
             | Self::Read { .. }
-            | Self::LookUp { .. }
-            | Self::LookUpTurn { .. }
-            | Self::MendRead { .. }
-            | Self::ReadSeal { .. } => OnError::Told,
-            Self::Extend { .. } if *error == DiskError::Full => OnError::Later,
-            // A small file is written aside: what stood before still stands.
-            Self::Close | Self::CheckpointFile | Self::RestartSnapshot
+            | Self::Lookup { .. }
+            | Self::LookupYield { .. }
+            | Self::RepairRead { .. }
+            | Self::ReadSeal { .. } => ErrorPolicy::Propagate,
+            Self::Extend { .. } if *error == DiskError::Full => ErrorPolicy::Retry,
+            // These files are replaced atomically, so the previous version is intact.
+            Self::Close | Self::CheckpointFile | Self::ResetSnapshot
                 if *error == DiskError::Full =>
             {
-                OnError::Later
+                ErrorPolicy::Retry
             }
-            Self::RemoveState if *error == DiskError::Missing => OnError::Told,
-            Self::Remove { .. } | Self::RemoveState | Self::RemoveFolder => OnError::Later,
-            _ => OnError::Final,
+            Self::RemoveState if *error == DiskError::Missing => ErrorPolicy::Propagate,
+            Self::Remove { .. } | Self::RemoveState | Self::RemoveDirectory => ErrorPolicy::Retry,
+            _ => ErrorPolicy::Fatal,
         }
     }
 }
 
 /// A request together with its purpose and whether it is background work.
-pub(super) struct Planned {
+pub(super) struct PlannedRequest {
     pub request: DiskRequest,
     pub task: Task,
     pub background: bool,
 }
 
-impl Planned {
-    /// Something that somebody waits for.
+impl PlannedRequest {
+    /// A latency-sensitive request.
     pub fn foreground(task: Task, request: DiskRequest) -> Self {
         Self {
             request,
@@ -133,7 +133,7 @@ impl Planned {
         }
     }
 
-    /// Something that runs in paced turns.
+    /// A paced, low-priority request.
     pub fn background(task: Task, request: DiskRequest) -> Self {
         Self {
             background: true,

@@ -1,4 +1,4 @@
-//! The rules by which records change the image.
+//! Applies metadata records to the image.
 
 use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
@@ -10,68 +10,68 @@ use super::image::{Broker, Image, Partition, Replica, Topic};
 use super::record::{
     BrokerRegistered, MetadataRecord, PartitionAssignment, ReplicaAssignment, TopicCreated,
 };
-use super::votes::{Office, Votes};
+use super::votes::{Leadership, Votes};
 use super::{BROKERS_MAX, REPLICAS_MAX, TopicSettings, TopicTag};
-use crate::identity::{
-    BrokerId, CoreIndex, LeaderEpoch, LogId, PartitionId, PartitionIndex, ProcessId, Producer,
+use crate::ids::{
+    BrokerId, CoreIndex, IncarnationId, LeaderEpoch, LogId, PartitionId, PartitionIndex, Producer,
     ProducerId, TopicId,
 };
 use crate::limits::{SLOTS_PER_PARTITION, TOPIC_PARTITIONS_MAX};
 
-/// What a record has changed.
+/// The change that a record made to the image.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Applied {
-    /// Nothing: it said what was known.
+    /// The record had no effect.
     Nothing,
-    /// The cluster's feature level.
+    /// The cluster's feature level was set.
     FeatureLevel(u16),
-    /// A broker's addresses or zone.
+    /// A broker registered, or its addresses, zone, cordon or fencing changed.
     Broker(BrokerId),
-    /// The epochs of all partitions that this broker leads.
+    /// A broker has a new incarnation, which affects all partitions that it led.
     BrokerStarted(BrokerId),
-    /// The owning cores of this broker's replicas.
+    /// A broker's replicas were redistributed over its cores.
     CoresChanged(BrokerId),
-    /// A topic is there.
+    /// A topic was created.
     TopicCreated(TopicId),
-    /// A topic is gone; this is what it was, so that its logs can go.
+    /// A topic was deleted. Carries its last state, so that its logs can be removed.
     TopicDeleted(Box<Topic>),
-    /// A topic's settings.
+    /// A topic's settings changed.
     TopicSettings(TopicId),
-    /// A topic has more partitions, from this one on. Its settings may have changed too.
+    /// Partitions were added, starting with this one. The topic's settings may have changed too.
     PartitionsAdded(PartitionId),
-    /// A replica's log has begun.
-    LogBegun(PartitionId),
-    /// These partitions are electing a new epoch; in one of them a log may have been struck.
+    /// A replica's log was initialized.
+    LogInitialized(PartitionId),
+    /// These partitions started an election, possibly because a log was marked lost.
     Elections(Vec<PartitionId>),
     /// These partitions have a new leader.
     Leaders(Vec<PartitionId>),
-    /// The voters of these partitions' epochs are the established ones.
+    /// The current epochs and voter sets of these partitions were established.
     Established(Vec<PartitionId>),
-    /// A partition has a replica more or less, or one of its logs is struck.
+    /// A partition's replicas were added, removed, reordered or marked lost.
     Replicas(PartitionId),
     /// A producer has a new epoch.
-    ProducerRaised(Producer),
+    ProducerEpochBumped(Producer),
     /// Producer ids were granted.
     ProducerIds {
-        /// To whom.
+        /// The broker that received the block.
         broker: BrokerId,
-        /// The first.
+        /// The first id.
         first: ProducerId,
-        /// How many.
+        /// The number of ids.
         count: u64,
     },
 }
 
-/// Why a record does not fit what is known; it has changed nothing. Records are decided on an image
-/// that may be older than the one they meet: this is where a lost race shows.
+/// The reason a record was rejected, leaving the image unchanged. A record may be planned on an
+/// older image than it is applied to, so concurrent changes surface as these errors.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ApplyError {
-    /// The cluster has as many brokers as it may.
+    /// The cluster has reached [`BROKERS_MAX`].
     TooManyBrokers,
     /// No such broker.
-    BrokerUnknown(BrokerId),
+    UnknownBroker(BrokerId),
     /// No such topic.
-    TopicUnknown(TopicId),
+    UnknownTopic(TopicId),
     /// The topic changed after the record was computed.
     TopicChanged(TopicId),
     /// The topic's name is taken.
@@ -79,67 +79,83 @@ pub enum ApplyError {
     /// The topic's id is taken.
     TopicIdTaken(TopicId),
     /// No such partition.
-    PartitionUnknown(PartitionId),
+    UnknownPartition(PartitionId),
     /// The partition has no replica with this log.
-    LogUnknown(PartitionId, LogId),
-    /// A replica that votes cannot be removed.
-    LogVotes(PartitionId, LogId),
-    /// Replicas that cannot be: none or too many, two in one zone, a leader that is none of them, a
-    /// core that is not there.
-    AssignmentImpossible(TopicId),
-    /// A broker's number of cores changes by `CoresChanged` alone.
-    CoreCountDiffers(BrokerId),
+    UnknownLog(PartitionId, LogId),
+    /// A voter cannot be removed.
+    ReplicaIsVoter(PartitionId, LogId),
+    /// The replica assignment is invalid: for example, no or too many replicas, two in one zone, a
+    /// leader that is not a replica, or a nonexistent core.
+    InvalidAssignment(TopicId),
+    /// A registration has a different core count. Only `CoresChanged` may change it.
+    CoreCountMismatch(BrokerId),
     /// A replica of this broker would be left without a core.
     CoreMissing(BrokerId),
     /// The broker's new zone has another voter of this partition.
-    ZoneTaken(BrokerId, PartitionId),
-    /// The producer ids are not the next ones.
-    ProducerIdsTaken {
-        /// What is next.
+    ZoneConflict(BrokerId, PartitionId),
+    /// A producer id block does not start at the next free id, or an epoch bump is stale or for an
+    /// unknown id.
+    ProducerIdConflict {
+        /// The next free producer id.
         next: ProducerId,
     },
-    /// A feature level never falls.
-    FeatureLevelFalls,
-    /// The leader epoch of a partition is at its end.
+    /// The record would lower the feature level.
+    FeatureLevelDowngrade,
+    /// The partition has reached the maximum leader epoch.
     EpochsExhausted(PartitionId),
 }
 
 impl fmt::Display for ApplyError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::TooManyBrokers => write!(f, "a cluster has at most {BROKERS_MAX} brokers"),
-            Self::BrokerUnknown(broker) => write!(f, "broker {broker} is unknown"),
-            Self::TopicUnknown(topic) => write!(f, "no topic has the id {topic}"),
+            Self::TooManyBrokers => write!(
+                f,
+                "the cluster has reached the limit of {BROKERS_MAX} brokers"
+            ),
+            Self::UnknownBroker(broker) => write!(f, "broker {broker} is unknown"),
+            Self::UnknownTopic(topic) => write!(f, "topic id {topic} does not exist"),
             Self::TopicChanged(topic) => write!(f, "topic {topic} was changed concurrently"),
-            Self::TopicNameTaken(name) => write!(f, "a topic {name} exists"),
-            Self::TopicIdTaken(topic) => write!(f, "a topic with the id {topic} exists"),
-            Self::PartitionUnknown(partition) => write!(f, "there is no partition {partition}"),
-            Self::LogUnknown(partition, log) => {
-                write!(f, "log {log} is none of partition {partition}")
+            Self::TopicNameTaken(name) => write!(f, "topic {name} already exists"),
+            Self::TopicIdTaken(topic) => write!(f, "topic id {topic} already exists"),
+            Self::UnknownPartition(partition) => write!(f, "partition {partition} does not exist"),
+            Self::UnknownLog(partition, log) => {
+                write!(f, "partition {partition} has no replica with log id {log}")
             }
-            Self::LogVotes(partition, log) => {
-                write!(f, "log {log} of partition {partition} has a vote")
+            Self::ReplicaIsVoter(partition, log) => {
+                write!(
+                    f,
+                    "cannot remove log {log} of partition {partition}: it is a voter"
+                )
             }
-            Self::AssignmentImpossible(topic) => {
-                write!(f, "the replicas of topic {topic} cannot be placed so")
+            Self::InvalidAssignment(topic) => {
+                write!(f, "invalid replica assignment for topic {topic}")
             }
-            Self::CoreCountDiffers(broker) => {
-                write!(f, "broker {broker} has another number of cores")
+            Self::CoreCountMismatch(broker) => {
+                write!(
+                    f,
+                    "broker {broker} is registered with a different core count"
+                )
             }
             Self::CoreMissing(broker) => {
                 write!(f, "a replica on broker {broker} would have no core")
             }
-            Self::ZoneTaken(broker, partition) => write!(
+            Self::ZoneConflict(broker, partition) => write!(
                 f,
                 "broker {broker} cannot change its zone: partition {partition} has another replica there; \
                  decommission the broker first"
             ),
-            Self::ProducerIdsTaken { next } => {
-                write!(f, "the next producer id to grant is {next}")
+            Self::ProducerIdConflict { next } => {
+                write!(
+                    f,
+                    "conflicting producer id or epoch; the next free producer id is {next}"
+                )
             }
-            Self::FeatureLevelFalls => f.write_str("the feature level never falls"),
+            Self::FeatureLevelDowngrade => f.write_str("the feature level cannot be lowered"),
             Self::EpochsExhausted(partition) => {
-                write!(f, "partition {partition} has no leader epoch left")
+                write!(
+                    f,
+                    "the leader epochs of partition {partition} are exhausted"
+                )
             }
         }
     }
@@ -148,17 +164,18 @@ impl fmt::Display for ApplyError {
 impl core::error::Error for ApplyError {}
 
 impl Image {
-    /// Takes the next record.
+    /// Applies the next record of the metadata log.
     ///
     /// # Errors
-    /// [`ApplyError`], with nothing changed, if the record does not fit what is known.
+    /// [`ApplyError`] if the record conflicts with the image, which is then unchanged.
     pub fn apply(&mut self, record: &MetadataRecord) -> Result<Applied, ApplyError> {
         match record {
             MetadataRecord::FeatureLevel { level } => self.raise_feature_level(*level),
             MetadataRecord::BrokerRegistered(registered) => self.register_broker(registered),
-            MetadataRecord::BrokerStarted { broker, process } => {
-                self.start_broker(*broker, *process)
-            }
+            MetadataRecord::BrokerStarted {
+                broker,
+                incarnation,
+            } => self.start_broker(*broker, *incarnation),
             MetadataRecord::CoresChanged {
                 broker,
                 cores,
@@ -166,7 +183,7 @@ impl Image {
             } => self.change_cores(*broker, *cores, placements),
             MetadataRecord::TopicCreated(created) => self.create_topic(created),
             MetadataRecord::TopicDeleted { topic, expected } => {
-                self.topic_if(*topic, *expected)?;
+                self.topic_with_tag(*topic, *expected)?;
                 self.delete_topic(*topic)
             }
             MetadataRecord::TopicChanged {
@@ -176,9 +193,9 @@ impl Image {
                 added,
             } => self.change_topic(*topic, *expected, settings, added),
             MetadataRecord::TopicSettingsChanged { topic, settings } => {
-                let known = self.topics.get_mut(topic);
-                let known = known.ok_or(ApplyError::TopicUnknown(*topic))?;
-                known.settings = settings.clone();
+                let entry = self.topics.get_mut(topic);
+                let entry = entry.ok_or(ApplyError::UnknownTopic(*topic))?;
+                entry.settings = settings.clone();
                 Ok(Applied::TopicSettings(*topic))
             }
             MetadataRecord::PartitionsAdded {
@@ -186,19 +203,19 @@ impl Image {
                 partitions,
                 slots,
             } => self.add_partitions(*topic, partitions, *slots),
-            MetadataRecord::LogBegun {
+            MetadataRecord::LogInitialized {
                 partition,
                 log_id,
-                maker,
-            } => self.begin_log(*partition, *log_id, *maker),
+                creator,
+            } => self.initialize_log(*partition, *log_id, *creator),
             MetadataRecord::ProducerIdBlockGranted {
                 broker,
                 first,
                 count,
             } => self.grant_producer_ids(*broker, *first, *count),
-            MetadataRecord::ProducerRaised(raised) => self.raise_producer(*raised),
-            MetadataRecord::ElectionsBegun(elections) => Ok(self.begin_elections(elections)),
-            MetadataRecord::LeadersAppointed(leaders) => Ok(self.appoint_leaders(leaders)),
+            MetadataRecord::ProducerEpochBumped(bumped) => self.bump_producer_epoch(*bumped),
+            MetadataRecord::ElectionsStarted(elections) => Ok(self.start_elections(elections)),
+            MetadataRecord::LeadersAssigned(leaders) => Ok(self.assign_leaders(leaders)),
             MetadataRecord::EpochsEstablished(epochs) => Ok(self.establish_epochs(epochs)),
             MetadataRecord::ReplicaAdded {
                 partition,
@@ -213,31 +230,33 @@ impl Image {
                 order,
                 retiring,
             } => self.reassign(*partition, order, retiring),
-            MetadataRecord::LogStruck { partition, log_id } => self.strike_log(*partition, *log_id),
+            MetadataRecord::LogMarkedLost { partition, log_id } => {
+                self.mark_log_lost(*partition, *log_id)
+            }
             MetadataRecord::LossAccepted(loss) => self.accept_loss(loss),
             MetadataRecord::BrokerCordoned {
                 broker,
                 cordoned,
                 draining,
             } => {
-                let known = self.brokers.get_mut(broker);
-                let known = known.ok_or(ApplyError::BrokerUnknown(*broker))?;
-                known.cordoned = *cordoned;
-                known.draining = *cordoned && *draining;
+                let entry = self.brokers.get_mut(broker);
+                let entry = entry.ok_or(ApplyError::UnknownBroker(*broker))?;
+                entry.cordoned = *cordoned;
+                entry.draining = *cordoned && *draining;
                 Ok(Applied::Broker(*broker))
             }
             MetadataRecord::BrokerFenced {
                 broker,
-                process,
+                incarnation,
                 fenced,
             } => {
-                let known = self.brokers.get_mut(broker);
-                let known = known.ok_or(ApplyError::BrokerUnknown(*broker))?;
-                // A later process has nothing to do with it.
-                if known.process != Some(*process) || known.fenced == *fenced {
+                let entry = self.brokers.get_mut(broker);
+                let entry = entry.ok_or(ApplyError::UnknownBroker(*broker))?;
+                // The record does not apply to a later incarnation.
+                if entry.incarnation != Some(*incarnation) || entry.fenced == *fenced {
                     return Ok(Applied::Nothing);
                 }
-                known.fenced = *fenced;
+                entry.fenced = *fenced;
                 Ok(Applied::Broker(*broker))
             }
         }
@@ -245,7 +264,7 @@ impl Image {
 
     fn raise_feature_level(&mut self, level: u16) -> Result<Applied, ApplyError> {
         if level < self.feature_level {
-            return Err(ApplyError::FeatureLevelFalls);
+            return Err(ApplyError::FeatureLevelDowngrade);
         }
         self.feature_level = level;
         Ok(Applied::FeatureLevel(level))
@@ -254,12 +273,12 @@ impl Image {
     fn register_broker(&mut self, registered: &BrokerRegistered) -> Result<Applied, ApplyError> {
         let id = registered.broker;
         let full = self.brokers.len() >= BROKERS_MAX;
-        if let Some(partition) = self.partition_with_voter_in(&registered.zone, id) {
-            return Err(ApplyError::ZoneTaken(id, partition));
+        if let Some(partition) = self.find_zone_conflict(&registered.zone, id) {
+            return Err(ApplyError::ZoneConflict(id, partition));
         }
         match self.brokers.get_mut(&id) {
             Some(broker) if broker.cores() != registered.cores => {
-                return Err(ApplyError::CoreCountDiffers(id));
+                return Err(ApplyError::CoreCountMismatch(id));
             }
             Some(broker) => {
                 broker.zone.clone_from(&registered.zone);
@@ -270,11 +289,11 @@ impl Image {
                 let broker = Broker {
                     zone: registered.zone.clone(),
                     addresses: registered.addresses.clone(),
-                    process: None,
+                    incarnation: None,
                     cordoned: false,
                     draining: false,
                     fenced: false,
-                    leads: 0,
+                    leader_count: 0,
                     replicas_per_core: alloc::vec![0; usize::from(registered.cores)],
                 };
                 self.brokers.insert(id, broker);
@@ -283,39 +302,49 @@ impl Image {
         Ok(Applied::Broker(id))
     }
 
-    fn start_broker(&mut self, id: BrokerId, process: ProcessId) -> Result<Applied, ApplyError> {
+    fn start_broker(
+        &mut self,
+        id: BrokerId,
+        incarnation: IncarnationId,
+    ) -> Result<Applied, ApplyError> {
         let broker = self.brokers.get_mut(&id);
-        let broker = broker.ok_or(ApplyError::BrokerUnknown(id))?;
-        if broker.process == Some(process) {
+        let broker = broker.ok_or(ApplyError::UnknownBroker(id))?;
+        if broker.incarnation == Some(incarnation) {
             return Ok(Applied::Nothing);
         }
         let exhausted = self
             .topics
             .values()
             .flat_map(Topic::iter)
-            .find(|(_, led)| led.is_alone_on(id) && led.leader_epoch.0 >= i32::MAX as u32);
+            .find(|(_, partition)| {
+                partition.has_sole_voter_on(id) && partition.leader_epoch.0 >= i32::MAX as u32
+            });
         if let Some((partition, _)) = exhausted {
             return Err(ApplyError::EpochsExhausted(partition));
         }
-        broker.process = Some(process);
+        broker.incarnation = Some(incarnation);
         broker.fenced = false;
-        // Where others vote, the office of the process before has lapsed, and an election follows.
-        let mut led_by_others = Vec::new();
+        // A sole voter leads a new epoch immediately. Other partitions that the previous
+        // incarnation led need an election.
+        let mut previous_leaders = Vec::new();
         for partition in self.topics.values_mut().flat_map(|t| &mut t.partitions) {
-            partition.forget_former(id);
-            let Some(log_id) = partition.only_voter_on(id).map(|voter| voter.log_id) else {
+            partition.clear_former_core(id);
+            let Some(log_id) = partition.sole_voter_on(id).map(|voter| voter.log_id) else {
                 continue;
             };
             partition.leader_epoch = LeaderEpoch(partition.leader_epoch.0 + 1);
             partition.established_epoch = partition.leader_epoch;
-            partition.office = Office::Held { log_id, process };
+            partition.leadership = Leadership::Held {
+                log_id,
+                incarnation,
+            };
             if partition.leader != id {
-                let former = core::mem::replace(&mut partition.leader, id);
-                led_by_others.push(former);
+                let previous = core::mem::replace(&mut partition.leader, id);
+                previous_leaders.push(previous);
             }
         }
-        for former in led_by_others {
-            self.count_lead(former, id);
+        for previous in previous_leaders {
+            self.transfer_leader_count(previous, id);
         }
         Ok(Applied::BrokerStarted(id))
     }
@@ -327,7 +356,7 @@ impl Image {
         placements: &[(PartitionId, CoreIndex)],
     ) -> Result<Applied, ApplyError> {
         if !self.brokers.contains_key(&id) {
-            return Err(ApplyError::BrokerUnknown(id));
+            return Err(ApplyError::UnknownBroker(id));
         }
         let moved: BTreeMap<PartitionId, CoreIndex> = placements.iter().copied().collect();
         let mut replicas_per_core = alloc::vec![0_u32; usize::from(cores)];
@@ -352,11 +381,11 @@ impl Image {
             let (partition, _) = unknown
                 .or(placements.first())
                 .ok_or(ApplyError::CoreMissing(id))?;
-            return Err(ApplyError::PartitionUnknown(*partition));
+            return Err(ApplyError::UnknownPartition(*partition));
         }
         for (partition, core) in moved {
-            let lives_here = |replica: &Replica| replica.broker == id && !replica.struck;
-            if let Some(replica) = self.replica_mut(partition, lives_here) {
+            let is_local = |replica: &Replica| replica.broker == id && !replica.marked_lost;
+            if let Some(replica) = self.replica_mut(partition, is_local) {
                 replica.core = core;
             }
         }
@@ -373,15 +402,15 @@ impl Image {
         }
         if self.topic_named(&created.tenant, &created.name).is_some()
             || self
-                .topic_colliding(&created.tenant, &created.name)
+                .colliding_topic(&created.tenant, &created.name)
                 .is_some()
         {
             return Err(ApplyError::TopicNameTaken(created.name.clone()));
         }
-        if created.slots == 0 || !self.can_place(&created.partitions, 0) {
-            return Err(ApplyError::AssignmentImpossible(id));
+        if created.slots == 0 || !self.are_valid_assignments(&created.partitions, 0) {
+            return Err(ApplyError::InvalidAssignment(id));
         }
-        self.count_replicas(&created.partitions);
+        self.add_to_broker_counts(&created.partitions);
         let names = self.tenants.entry(created.tenant.clone()).or_default();
         names.insert(&created.name, id);
         let topic = Topic {
@@ -399,8 +428,12 @@ impl Image {
     }
 
     /// The topic, provided that it has the `expected` tag.
-    fn topic_if(&self, id: TopicId, expected: Option<TopicTag>) -> Result<&Topic, ApplyError> {
-        let topic = self.topics.get(&id).ok_or(ApplyError::TopicUnknown(id))?;
+    fn topic_with_tag(
+        &self,
+        id: TopicId,
+        expected: Option<TopicTag>,
+    ) -> Result<&Topic, ApplyError> {
+        let topic = self.topics.get(&id).ok_or(ApplyError::UnknownTopic(id))?;
         if expected.is_some_and(|tag| tag != topic.tag()) {
             return Err(ApplyError::TopicChanged(id));
         }
@@ -414,7 +447,7 @@ impl Image {
         settings: &TopicSettings,
         added: &[PartitionAssignment],
     ) -> Result<Applied, ApplyError> {
-        let topic = self.topic_if(id, Some(expected))?;
+        let topic = self.topic_with_tag(id, Some(expected))?;
         let slots = (topic.partition_count() + added.len() as u32) * SLOTS_PER_PARTITION;
         let applied = match added {
             [] if topic.settings == *settings => Applied::Nothing,
@@ -429,16 +462,16 @@ impl Image {
 
     fn delete_topic(&mut self, id: TopicId) -> Result<Applied, ApplyError> {
         let topic = self.topics.remove(&id);
-        let topic = topic.ok_or(ApplyError::TopicUnknown(id))?;
-        let kept = topic.partitions.iter().flat_map(|p| &p.replicas);
-        for replica in kept.filter(|replica| !replica.struck) {
+        let topic = topic.ok_or(ApplyError::UnknownTopic(id))?;
+        let replicas = topic.partitions.iter().flat_map(|p| &p.replicas);
+        for replica in replicas.filter(|replica| !replica.marked_lost) {
             if let Some(count) = self.core_count_mut(replica.broker, replica.core) {
                 *count -= 1;
             }
         }
         for partition in &topic.partitions {
-            if let Some(leads) = self.lead_count_mut(partition.leader) {
-                *leads -= 1;
+            if let Some(leader_count) = self.leader_count_mut(partition.leader) {
+                *leader_count -= 1;
             }
         }
         if let Some(names) = self.tenants.get_mut(&topic.tenant) {
@@ -456,15 +489,16 @@ impl Image {
         added: &[PartitionAssignment],
         slots: u32,
     ) -> Result<Applied, ApplyError> {
-        let topic = self.topics.get(&id).ok_or(ApplyError::TopicUnknown(id))?;
-        let present = topic.partition_count();
-        // Another broker may have decided on more partitions at the same moment: then this was meant for a topic of fewer.
-        let partitions = present as usize + added.len();
-        let is_meant = slots as usize == partitions * SLOTS_PER_PARTITION as usize;
-        if !is_meant || !self.can_place(added, present) {
-            return Err(ApplyError::AssignmentImpossible(id));
+        let topic = self.topics.get(&id).ok_or(ApplyError::UnknownTopic(id))?;
+        let existing = topic.partition_count();
+        // The slot count reveals whether another broker added partitions after this record was
+        // planned.
+        let partitions = existing as usize + added.len();
+        let slots_match = slots as usize == partitions * SLOTS_PER_PARTITION as usize;
+        if !slots_match || !self.are_valid_assignments(added, existing) {
+            return Err(ApplyError::InvalidAssignment(id));
         }
-        self.count_replicas(added);
+        self.add_to_broker_counts(added);
         let new = self.new_partitions(added);
         if let Some(topic) = self.topics.get_mut(&id) {
             topic.slots = slots;
@@ -472,26 +506,26 @@ impl Image {
         }
         Ok(Applied::PartitionsAdded(PartitionId {
             topic: id,
-            partition: PartitionIndex(present),
+            partition: PartitionIndex(existing),
         }))
     }
 
-    fn begin_log(
+    fn initialize_log(
         &mut self,
         id: PartitionId,
         log_id: LogId,
-        maker: ProcessId,
+        creator: IncarnationId,
     ) -> Result<Applied, ApplyError> {
         if self.partition(id).is_none() {
-            return Err(ApplyError::PartitionUnknown(id));
+            return Err(ApplyError::UnknownPartition(id));
         }
         match self.replica_mut(id, |replica| replica.log_id == log_id) {
-            None => Err(ApplyError::LogUnknown(id, log_id)),
-            Some(replica) if replica.begun => Ok(Applied::Nothing),
+            None => Err(ApplyError::UnknownLog(id, log_id)),
+            Some(replica) if replica.initialized => Ok(Applied::Nothing),
             Some(replica) => {
-                replica.begun = true;
-                replica.maker = maker;
-                Ok(Applied::LogBegun(id))
+                replica.initialized = true;
+                replica.creator = creator;
+                Ok(Applied::LogInitialized(id))
             }
         }
     }
@@ -503,7 +537,7 @@ impl Image {
         count: u64,
     ) -> Result<Applied, ApplyError> {
         if !self.brokers.contains_key(&broker) {
-            return Err(ApplyError::BrokerUnknown(broker));
+            return Err(ApplyError::UnknownBroker(broker));
         }
         let next = self.next_producer_id;
         let end = first.0.checked_add(count);
@@ -516,19 +550,20 @@ impl Image {
                     count,
                 })
             }
-            _ => Err(ApplyError::ProducerIdsTaken { next }),
+            _ => Err(ApplyError::ProducerIdConflict { next }),
         }
     }
 
-    /// Whether these partitions can follow `present` ones: bounded, each with brokers that are known
-    /// and stand in different zones, cores that exist and a leader among them.
-    fn can_place(&self, added: &[PartitionAssignment], present: u32) -> bool {
-        let room = TOPIC_PARTITIONS_MAX.saturating_sub(present) as usize;
-        let fits = |partition: &PartitionAssignment| {
+    /// Whether `added` can be appended to a topic with `existing` partitions. The total must be
+    /// within the limit. Each partition needs registered brokers in distinct zones, existing cores
+    /// and a leader among its replicas.
+    fn are_valid_assignments(&self, added: &[PartitionAssignment], existing: u32) -> bool {
+        let capacity = TOPIC_PARTITIONS_MAX.saturating_sub(existing) as usize;
+        let is_valid = |partition: &PartitionAssignment| {
             let replicas = &partition.replicas;
-            let zone_of = |broker: BrokerId| self.brokers.get(&broker).map(|known| &known.zone);
-            let distinct = |at: usize, replica: &ReplicaAssignment| {
-                let mut before = replicas.iter().take(at);
+            let zone_of = |broker: BrokerId| self.brokers.get(&broker).map(|info| &info.zone);
+            let distinct = |index: usize, replica: &ReplicaAssignment| {
+                let mut before = replicas.iter().take(index);
                 before.all(|other| {
                     other.log_id != replica.log_id
                         && zone_of(other.broker) != zone_of(replica.broker)
@@ -536,32 +571,32 @@ impl Image {
             };
             (1..=REPLICAS_MAX).contains(&replicas.len())
                 && replicas.iter().any(|r| r.broker == partition.leader)
-                && replicas.iter().enumerate().all(|(at, replica)| {
+                && replicas.iter().enumerate().all(|(index, replica)| {
                     let broker = self.brokers.get(&replica.broker);
                     broker.is_some_and(|broker| replica.core.0 < broker.cores())
-                        && distinct(at, replica)
+                        && distinct(index, replica)
                 })
         };
-        !added.is_empty() && added.len() <= room && added.iter().all(fits)
+        !added.is_empty() && added.len() <= capacity && added.iter().all(is_valid)
     }
 
-    fn count_replicas(&mut self, added: &[PartitionAssignment]) {
+    fn add_to_broker_counts(&mut self, added: &[PartitionAssignment]) {
         for replica in added.iter().flat_map(|partition| &partition.replicas) {
             if let Some(count) = self.core_count_mut(replica.broker, replica.core) {
                 *count += 1;
             }
         }
         for partition in added {
-            if let Some(leads) = self.lead_count_mut(partition.leader) {
-                *leads += 1;
+            if let Some(leader_count) = self.leader_count_mut(partition.leader) {
+                *leader_count += 1;
             }
         }
     }
 
-    pub(super) fn lead_count_mut(&mut self, broker: BrokerId) -> Option<&mut u32> {
+    pub(super) fn leader_count_mut(&mut self, broker: BrokerId) -> Option<&mut u32> {
         self.brokers
             .get_mut(&broker)
-            .map(|broker| &mut broker.leads)
+            .map(|broker| &mut broker.leader_count)
     }
 
     pub(super) fn core_count_mut(&mut self, broker: BrokerId, core: CoreIndex) -> Option<&mut u32> {
@@ -572,35 +607,36 @@ impl Image {
     fn replica_mut(
         &mut self,
         id: PartitionId,
-        wanted: impl Fn(&Replica) -> bool,
+        predicate: impl Fn(&Replica) -> bool,
     ) -> Option<&mut Replica> {
         let topic = self.topics.get_mut(&id.topic)?;
         let partition = topic.partitions.get_mut(id.partition.0 as usize)?;
         partition
             .replicas
             .iter_mut()
-            .find(|replica| wanted(replica))
+            .find(|replica| predicate(replica))
     }
 }
 
 impl Image {
-    /// New partitions are led at once: their logs are empty and promise their epoch by this record.
+    /// New partitions need no election: their logs are empty, and the record serves as their
+    /// promise of the first epoch.
     fn new_partitions(&self, added: &[PartitionAssignment]) -> Vec<Partition> {
         let new = |assignment: &PartitionAssignment| {
             let broker = self.brokers.get(&assignment.leader);
             let mut replicas = assignment.replicas.iter();
             let leader = replicas.find(|replica| replica.broker == assignment.leader);
-            let office = match (leader, broker.and_then(|broker| broker.process)) {
-                (Some(leader), Some(process)) => Office::Held {
+            let leadership = match (leader, broker.and_then(|broker| broker.incarnation)) {
+                (Some(leader), Some(incarnation)) => Leadership::Held {
                     log_id: leader.log_id,
-                    process,
+                    incarnation,
                 },
-                _ => Office::Vacant,
+                _ => Leadership::Vacant,
             };
             Partition {
                 leader: assignment.leader,
                 leader_epoch: LeaderEpoch::ZERO,
-                office,
+                leadership,
                 established_epoch: LeaderEpoch::ZERO,
                 loss_epoch: None,
                 replicas: assignment.replicas.iter().map(Replica::voter).collect(),
@@ -612,16 +648,16 @@ impl Image {
 }
 
 impl Replica {
-    /// A new replica that votes from the start.
+    /// Creates a replica that is a member of all voter sets.
     pub(super) fn voter(assigned: &ReplicaAssignment) -> Self {
         Self {
             broker: assigned.broker,
             log_id: assigned.log_id,
             core: assigned.core,
-            begun: false,
-            maker: ProcessId::ZERO,
+            initialized: false,
+            creator: IncarnationId::ZERO,
             votes: Votes::ALL,
-            struck: false,
+            marked_lost: false,
             retiring: false,
             replaces: None,
         }

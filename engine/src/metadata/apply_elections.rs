@@ -1,39 +1,41 @@
-//! How elections and changes of replica sets change the image (`docs/REPLICATION.md`).
+//! Applies elections and replica set changes to the image (`docs/replication.md`).
 //!
-//! A record about many partitions changes those that it still fits, and passes over the others: its condition
-//! is judged here, where it is applied, not where it was decided.
+//! Preconditions are checked when a record is applied. A record for many partitions skips those
+//! whose preconditions no longer hold.
 //!
 //! Invariants:
-//! 1. An epoch on record never falls, and is given a leader once.
-//! 2. The elected set is the established one, the pending one or, while nothing is pending, another by one
-//!    voter added, removed or replaced.
-//! 3. A set that has had a leader stays pending until a later epoch is established, whatever was elected since.
+//! 1. A leader epoch never decreases and is assigned at most one leader.
+//! 2. The elected set is the established set or the pending set. If no set is pending, it may also
+//!    differ from the established set by one added, removed or replaced voter.
+//! 3. A set that has had a leader stays pending until a later epoch is established, regardless of
+//!    elections in between.
 //! 4. No set has two voters in a zone.
-//! 5. A log that is struck is never appointed, nor is a leader whose election may have counted its answer.
+//! 5. A log that is marked lost never becomes leader, and an election that may have counted its
+//!    promise assigns no leader.
 //! 6. A retiring replica has no successor.
 
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
 use super::apply::{Applied, ApplyError};
-use super::election_records::{ElectionBegun, LeaderAppointed, LossAccepted};
+use super::election_records::{ElectionStarted, LeaderAssigned, LossAccepted};
 use super::image::{Image, Partition, Replica};
 use super::record::ReplicaAssignment;
-use super::votes::{Office, VoterSet, Votes};
-use super::{PRODUCERS_RAISED_MAX, REPLICAS_KEPT_MAX, REPLICAS_MAX};
-use crate::identity::{BrokerId, LeaderEpoch, LogId, PartitionId, Producer};
-use crate::replication::rules::{Rule, holds};
+use super::votes::{Leadership, VoterSet, Votes};
+use super::{PRODUCER_EPOCHS_MAX, REPLICAS_MAX, REPLICAS_TOTAL_MAX};
+use crate::ids::{BrokerId, LeaderEpoch, LogId, PartitionId, Producer};
+use crate::replication::mutations::{Rule, holds};
 
 impl Image {
-    pub(super) fn begin_elections(&mut self, begun: &[ElectionBegun]) -> Applied {
+    pub(super) fn start_elections(&mut self, elections: &[ElectionStarted]) -> Applied {
         let mut changed = Vec::new();
-        for election in begun {
+        for election in elections {
             if !self.may_elect(election) {
                 continue;
             }
             if let Some(partition) = self.partition_mut(election.partition) {
                 partition.leader_epoch = election.epoch;
-                partition.office = Office::Vacant;
+                partition.leadership = Leadership::Vacant;
                 for replica in &mut partition.replicas {
                     replica.votes.elected = election.voters.contains(&replica.log_id);
                 }
@@ -43,43 +45,44 @@ impl Image {
         Applied::Elections(changed)
     }
 
-    /// Whether an election may begin, as far as the records say.
-    pub fn may_elect(&self, election: &ElectionBegun) -> bool {
+    /// Whether the image allows `election` to start.
+    pub fn may_elect(&self, election: &ElectionStarted) -> bool {
         let Some(partition) = self.partition(election.partition) else {
             return false;
         };
-        let wanted: BTreeSet<LogId> = election.voters.iter().copied().collect();
+        let proposed: BTreeSet<LogId> = election.voters.iter().copied().collect();
         let set =
             |set| -> BTreeSet<LogId> { partition.voters(set).map(|voter| voter.log_id).collect() };
-        let (established, appointed) = (set(VoterSet::Established), set(VoterSet::Appointed));
-        let is_known = wanted == established || wanted == appointed;
-        // A log that has begun holds what it was taught; one that has not could not even promise. A learner comes
-        // in the place of the one it replaces, not beside it, and a voter that was replaced does not come back.
+        let (established, assigned) = (set(VoterSet::Established), set(VoterSet::Assigned));
+        let is_known = proposed == established || proposed == assigned;
+        // A joining log must be initialized, or it could not promise. A successor must not vote
+        // alongside the voter it replaces, and a replaced voter must not rejoin.
         let may_join = |log: &LogId| {
-            let has_place = |replica: &&Replica| {
-                let is_beside = replica.replaces.is_some_and(|log| wanted.contains(&log));
+            let is_eligible = |replica: &&Replica| {
+                let keeps_replaced_voter =
+                    replica.replaces.is_some_and(|log| proposed.contains(&log));
                 let mut voters = partition.voters(VoterSet::Established);
-                !is_beside && voters.all(|voter| voter.replaces != Some(replica.log_id))
+                !keeps_replaced_voter && voters.all(|voter| voter.replaces != Some(replica.log_id))
             };
             let replica = partition.replica_of(*log);
-            let replica = replica.filter(|replica| replica.begun && !replica.struck);
-            replica.is_some_and(|replica| has_place(&replica))
+            let replica = replica.filter(|replica| replica.initialized && !replica.marked_lost);
+            replica.is_some_and(|replica| is_eligible(&replica))
         };
-        let is_free = !partition.is_pending() || !holds(Rule::OneChange);
-        let is_one_step = is_free
-            && wanted.len() <= REPLICAS_MAX
-            && wanted.difference(&established).count() <= 1
-            && established.difference(&wanted).count() <= 1
-            && wanted.difference(&established).all(may_join)
-            && self.stand_in_different_zones(partition, &wanted);
+        let may_change = !partition.is_pending() || !holds(Rule::OneChange);
+        let is_single_change = may_change
+            && proposed.len() <= REPLICAS_MAX
+            && proposed.difference(&established).count() <= 1
+            && established.difference(&proposed).count() <= 1
+            && proposed.difference(&established).all(may_join)
+            && self.are_in_distinct_zones(partition, &proposed);
         election.epoch > partition.leader_epoch
             && election.epoch.0 <= i32::MAX as u32
-            && !wanted.is_empty()
-            && wanted.len() == election.voters.len()
-            && (is_known || is_one_step)
+            && !proposed.is_empty()
+            && proposed.len() == election.voters.len()
+            && (is_known || is_single_change)
     }
 
-    fn stand_in_different_zones(&self, partition: &Partition, logs: &BTreeSet<LogId>) -> bool {
+    fn are_in_distinct_zones(&self, partition: &Partition, logs: &BTreeSet<LogId>) -> bool {
         let zone_of = |log: &LogId| {
             let replica = partition.replica_of(*log)?;
             Some(self.broker(replica.broker)?.zone.as_str())
@@ -88,71 +91,71 @@ impl Image {
         zones.len() == logs.len() && !zones.contains(&None)
     }
 
-    /// A partition in one of whose sets `broker` votes beside another broker of `zone`. None if the broker
-    /// stands there already.
-    pub(super) fn partition_with_voter_in(
-        &self,
-        zone: &str,
-        broker: BrokerId,
-    ) -> Option<PartitionId> {
-        let known = self.broker(broker)?;
-        if known.zone == zone {
+    /// A partition that would have two voters of one set in `zone` if `broker` moved there. `None`
+    /// if the broker is already in that zone.
+    pub(super) fn find_zone_conflict(&self, zone: &str, broker: BrokerId) -> Option<PartitionId> {
+        let info = self.broker(broker)?;
+        if info.zone == zone {
             return None;
         }
-        let stands_there = |other: &Replica| {
+        let is_in_zone = |other: &Replica| {
             let other = self.broker(other.broker);
             other.is_some_and(|other| other.zone == zone)
         };
-        let meets = |partition: &Partition| {
+        let conflicts = |partition: &Partition| {
             let mut own = partition.replicas.iter().filter(|own| own.broker == broker);
             own.any(|own| {
                 let mut others = partition.replicas.iter();
                 others.any(|other| {
-                    other.broker != broker && own.votes.meet(other.votes) && stands_there(other)
+                    other.broker != broker && own.votes.intersects(other.votes) && is_in_zone(other)
                 })
             })
         };
         self.partitions()
-            .find(|(_, partition)| meets(partition))
+            .find(|(_, partition)| conflicts(partition))
             .map(|(id, _)| id)
     }
 
-    pub(super) fn appoint_leaders(&mut self, appointed: &[LeaderAppointed]) -> Applied {
+    pub(super) fn assign_leaders(&mut self, assigned: &[LeaderAssigned]) -> Applied {
         let mut changed = Vec::new();
-        for leader in appointed {
-            let runs = self
+        for leader in assigned {
+            let is_current_incarnation = self
                 .broker(leader.broker)
-                .is_some_and(|broker| broker.process == Some(leader.process));
+                .is_some_and(|broker| broker.incarnation == Some(leader.incarnation));
             let Some(partition) = self.partition_mut(leader.partition) else {
                 continue;
             };
             let may_lead = |replica: &Replica| {
-                replica.votes.elected && !replica.struck && replica.broker == leader.broker
+                replica.votes.elected && !replica.marked_lost && replica.broker == leader.broker
             };
-            // Whoever has not begun has promised and acknowledged nothing yet.
-            let is_promised =
-                !leader.without_promises || partition.replicas.iter().all(|replica| !replica.begun);
-            let is_electing =
-                partition.leader_epoch == leader.epoch && partition.office == Office::Vacant;
-            let fits = runs
+            // An uninitialized log has not promised or acknowledged anything.
+            let is_promised = !leader.without_promises
+                || partition
+                    .replicas
+                    .iter()
+                    .all(|replica| !replica.initialized);
+            let is_electing = partition.leader_epoch == leader.epoch
+                && partition.leadership == Leadership::Vacant;
+            let is_valid = is_current_incarnation
                 && is_promised
-                && (is_electing || !holds(Rule::JudgedWhereApplied))
-                && !partition.is_election_spoilt()
+                && (is_electing || !holds(Rule::CheckedOnApply))
+                && !partition.is_election_invalidated()
                 && partition.replica_of(leader.log_id).is_some_and(may_lead);
-            if fits {
-                let former = core::mem::replace(&mut partition.leader, leader.broker);
-                partition.office = Office::Held {
+            if is_valid {
+                let previous = core::mem::replace(&mut partition.leader, leader.broker);
+                partition.leadership = Leadership::Held {
                     log_id: leader.log_id,
-                    process: leader.process,
+                    incarnation: leader.incarnation,
                 };
                 let mut replicas = partition.replicas.iter();
-                let is_other = replicas.any(|one| one.votes.elected != one.votes.established);
-                if is_other || !holds(Rule::PendingThoughWithdrawn) {
+                let changes_voters =
+                    replicas.any(|replica| replica.votes.elected != replica.votes.established);
+                if changes_voters || !holds(Rule::PendingThoughWithdrawn) {
                     for replica in &mut partition.replicas {
-                        replica.votes.appointed = replica.votes.elected;
+                        replica.votes.assigned = replica.votes.elected;
                     }
                 }
-                self.count_lead(former, leader.broker);
+                self.transfer_leader_count(previous, leader.broker);
                 changed.push(leader.partition);
             }
         }
@@ -166,11 +169,14 @@ impl Image {
                 continue;
             };
             let is_new = partition.established_epoch < *epoch;
-            if is_new && partition.leader_epoch == *epoch && partition.office != Office::Vacant {
+            if is_new
+                && partition.leader_epoch == *epoch
+                && partition.leadership != Leadership::Vacant
+            {
                 partition.established_epoch = *epoch;
                 for replica in &mut partition.replicas {
                     replica.votes.established = replica.votes.elected;
-                    replica.votes.appointed = replica.votes.elected;
+                    replica.votes.assigned = replica.votes.elected;
                 }
                 changed.push(*id);
             }
@@ -178,7 +184,7 @@ impl Image {
         Applied::Established(changed)
     }
 
-    /// A learner: it has the log's id from now on, and no vote.
+    /// Adds a learner.
     pub(super) fn add_replica(
         &mut self,
         id: PartitionId,
@@ -189,23 +195,23 @@ impl Image {
             .broker(added.broker)
             .is_some_and(|broker| added.core.0 < broker.cores());
         let partition = self.partition(id);
-        let partition = partition.ok_or(ApplyError::PartitionUnknown(id))?;
-        // Two learners for one place could never both have it.
-        let is_free = |log| {
+        let partition = partition.ok_or(ApplyError::UnknownPartition(id))?;
+        // A replica can have only one successor.
+        let is_replaceable = |log| {
             let mut replicas = partition.replicas.iter();
             partition.replica_of(log).is_some()
-                && replicas.all(|other| other.replaces != Some(log) || other.struck)
+                && replicas.all(|other| other.replaces != Some(log) || other.marked_lost)
         };
-        let fits = has_core
-            && partition.replicas.len() < REPLICAS_KEPT_MAX
-            && replaces.is_none_or(is_free)
+        let is_valid = has_core
+            && partition.replicas.len() < REPLICAS_TOTAL_MAX
+            && replaces.is_none_or(is_replaceable)
             && partition.replica_on(added.broker).is_none()
             && partition
                 .core_on(added.broker)
                 .is_none_or(|core| core == added.core)
             && partition.replica_of(added.log_id).is_none();
-        if !fits {
-            return Err(ApplyError::AssignmentImpossible(id.topic));
+        if !is_valid {
+            return Err(ApplyError::InvalidAssignment(id.topic));
         }
         if let Some(partition) = self.partition_mut(id) {
             let learner = Replica {
@@ -238,9 +244,10 @@ impl Image {
             .topic(id.topic)
             .map(|topic| topic.settings.durability.min_replicas());
         let found = self.partition_mut(id).zip(required);
-        let (partition, required) = found.ok_or(ApplyError::PartitionUnknown(id))?;
+        let (partition, required) = found.ok_or(ApplyError::UnknownPartition(id))?;
         let may_retire = |log: &LogId| {
-            let is_settled = |one: &Replica| one.votes == Votes::ALL && one.replaces.is_none();
+            let is_settled =
+                |replica: &Replica| replica.votes == Votes::ALL && replica.replaces.is_none();
             partition.replica_of(*log).is_some_and(is_settled)
                 && partition
                     .replicas
@@ -248,73 +255,78 @@ impl Image {
                     .all(|other| other.replaces != Some(*log))
         };
         let mut changed = partition.clone();
-        for voter in changed.replicas.iter_mut().filter(|one| one.votes.any()) {
+        for voter in changed
+            .replicas
+            .iter_mut()
+            .filter(|replica| replica.votes.any())
+        {
             voter.retiring = retiring.contains(&voter.log_id);
         }
-        if !retiring.iter().all(may_retire) || (!retiring.is_empty() && changed.places() < required)
+        if !retiring.iter().all(may_retire)
+            || (!retiring.is_empty() && changed.replication_factor() < required)
         {
-            return Err(ApplyError::AssignmentImpossible(id.topic));
+            return Err(ApplyError::InvalidAssignment(id.topic));
         }
-        let rank = |one: &Replica| order.iter().position(|broker| *broker == one.broker);
+        let rank = |replica: &Replica| order.iter().position(|broker| *broker == replica.broker);
         changed
             .replicas
-            .sort_by_key(|one| rank(one).unwrap_or(usize::MAX));
+            .sort_by_key(|replica| rank(replica).unwrap_or(usize::MAX));
         *partition = changed;
         Ok(Applied::Replicas(id))
     }
 
-    /// Only a replica without a vote goes.
+    /// Removes a replica, which must not be a voter.
     pub(super) fn remove_replica(
         &mut self,
         id: PartitionId,
         log_id: LogId,
     ) -> Result<Applied, ApplyError> {
         let partition = self.partition_mut(id);
-        let partition = partition.ok_or(ApplyError::PartitionUnknown(id))?;
+        let partition = partition.ok_or(ApplyError::UnknownPartition(id))?;
         let replica = partition.replica_of(log_id).copied();
-        let replica = replica.ok_or(ApplyError::LogUnknown(id, log_id))?;
+        let replica = replica.ok_or(ApplyError::UnknownLog(id, log_id))?;
         if replica.votes.any() {
-            return Err(ApplyError::LogVotes(id, log_id));
+            return Err(ApplyError::ReplicaIsVoter(id, log_id));
         }
         let mut replicas = core::mem::take(&mut partition.replicas).into_vec();
         replicas.retain(|replica| replica.log_id != log_id);
         for successor in &mut replicas {
-            successor.replaces = successor.replaces.filter(|former| *former != log_id);
+            successor.replaces = successor.replaces.filter(|previous| *previous != log_id);
         }
         partition.replicas = replicas.into_boxed_slice();
-        if !replica.struck {
-            partition.note_former(&replica);
+        if !replica.marked_lost {
+            partition.add_former_core(&replica);
             self.release_core(&replica);
         }
         Ok(Applied::Replicas(id))
     }
 
-    /// The log has forgotten something that it had promised: it counts nowhere any more. An election that is
-    /// under way may have counted its answer, so it goes on in another epoch, with other promises.
-    pub(super) fn strike_log(
+    /// Excludes a log that lost durable state from all quorums. An election in progress may have
+    /// counted its promise, so the election restarts in a new epoch.
+    pub(super) fn mark_log_lost(
         &mut self,
         id: PartitionId,
         log_id: LogId,
     ) -> Result<Applied, ApplyError> {
         let partition = self.partition_mut(id);
-        let partition = partition.ok_or(ApplyError::PartitionUnknown(id))?;
+        let partition = partition.ok_or(ApplyError::UnknownPartition(id))?;
         let mut replicas = partition.replicas.iter_mut();
         let replica = replicas.find(|replica| replica.log_id == log_id);
-        let replica = replica.ok_or(ApplyError::LogUnknown(id, log_id))?;
-        if replica.struck {
+        let replica = replica.ok_or(ApplyError::UnknownLog(id, log_id))?;
+        if replica.marked_lost {
             return Ok(Applied::Nothing);
         }
-        replica.struck = true;
+        replica.marked_lost = true;
         let replica = *replica;
-        partition.note_former(&replica);
-        let counts = replica.votes.established || replica.votes.appointed;
-        let is_void = counts && partition.office == Office::Vacant;
-        if is_void {
+        partition.add_former_core(&replica);
+        let is_voter = replica.votes.established || replica.votes.assigned;
+        let restarts_election = is_voter && partition.leadership == Leadership::Vacant;
+        if restarts_election {
             let next = (partition.leader_epoch.0 + 1).min(i32::MAX as u32);
             partition.leader_epoch = LeaderEpoch(next);
         }
         self.release_core(&replica);
-        if is_void {
+        if restarts_election {
             return Ok(Applied::Elections(alloc::vec![id]));
         }
         Ok(Applied::Replicas(id))
@@ -326,64 +338,69 @@ impl Image {
         }
     }
 
-    pub(super) fn count_lead(&mut self, former: BrokerId, leader: BrokerId) {
-        for (broker, step) in [(former, -1), (leader, 1)] {
-            if let Some(leads) = self.lead_count_mut(broker) {
-                *leads = leads.saturating_add_signed(step);
+    pub(super) fn transfer_leader_count(&mut self, previous: BrokerId, leader: BrokerId) {
+        for (broker, delta) in [(previous, -1), (leader, 1)] {
+            if let Some(leader_count) = self.leader_count_mut(broker) {
+                *leader_count = leader_count.saturating_add_signed(delta);
             }
         }
     }
 
-    /// The one change that the protocol does not hold safe: it is asked for by name, and marked for good.
+    /// Forces a new voter set. This bypasses the protocol's safety rules, so it requires an
+    /// explicit command and is recorded permanently in `loss_epoch`.
     pub(super) fn accept_loss(&mut self, loss: &LossAccepted) -> Result<Applied, ApplyError> {
         let id = loss.partition;
         let partition = self.partition(id);
-        let partition = partition.ok_or(ApplyError::PartitionUnknown(id))?;
-        let wanted: BTreeSet<LogId> = loss.voters.iter().copied().collect();
-        let is_there = |log: &LogId| {
+        let partition = partition.ok_or(ApplyError::UnknownPartition(id))?;
+        let proposed: BTreeSet<LogId> = loss.voters.iter().copied().collect();
+        let is_intact = |log: &LogId| {
             partition
                 .replica_of(*log)
-                .is_some_and(|replica| !replica.struck)
+                .is_some_and(|replica| !replica.marked_lost)
         };
-        let fits = loss.epoch > partition.leader_epoch
+        let is_valid = loss.epoch > partition.leader_epoch
             && loss.epoch.0 <= i32::MAX as u32
-            && (1..=REPLICAS_MAX).contains(&wanted.len())
-            && wanted.len() == loss.voters.len()
-            && wanted.iter().all(is_there)
-            && self.stand_in_different_zones(partition, &wanted);
-        if !fits {
-            return Err(ApplyError::AssignmentImpossible(id.topic));
+            && (1..=REPLICAS_MAX).contains(&proposed.len())
+            && proposed.len() == loss.voters.len()
+            && proposed.iter().all(is_intact)
+            && self.are_in_distinct_zones(partition, &proposed);
+        if !is_valid {
+            return Err(ApplyError::InvalidAssignment(id.topic));
         }
         if let Some(partition) = self.partition_mut(id) {
             partition.leader_epoch = loss.epoch;
-            partition.office = Office::Vacant;
+            partition.leadership = Leadership::Vacant;
             partition.loss_epoch = Some(loss.epoch);
             for replica in &mut partition.replicas {
-                let votes = wanted.contains(&replica.log_id);
-                replica.votes = if votes { Votes::ALL } else { Votes::default() };
-                replica.retiring &= !votes;
-                // Whoever votes beside its former self has a place of its own.
-                replica.replaces = replica.replaces.filter(|log| !wanted.contains(log));
+                let is_voter = proposed.contains(&replica.log_id);
+                replica.votes = if is_voter {
+                    Votes::ALL
+                } else {
+                    Votes::default()
+                };
+                replica.retiring &= !is_voter;
+                // A replica that remains a voter is no longer being replaced.
+                replica.replaces = replica.replaces.filter(|log| !proposed.contains(log));
             }
         }
         Ok(Applied::Elections(alloc::vec![id]))
     }
 
-    /// A producer's epochs are counted here, so that no two brokers give out the same one.
-    pub(super) fn raise_producer(&mut self, raised: Producer) -> Result<Applied, ApplyError> {
-        let is_granted = raised.id < self.next_producer_id;
-        let known = self.raised_producers.get(&raised.id);
-        if !is_granted || known.is_some_and(|known| *known >= raised.epoch) {
-            return Err(ApplyError::ProducerIdsTaken {
+    /// Producer epochs are tracked in the image, so that two brokers never issue the same one.
+    pub(super) fn bump_producer_epoch(&mut self, bumped: Producer) -> Result<Applied, ApplyError> {
+        let is_granted = bumped.id < self.next_producer_id;
+        let current = self.producer_epochs.get(&bumped.id);
+        if !is_granted || current.is_some_and(|current| *current >= bumped.epoch) {
+            return Err(ApplyError::ProducerIdConflict {
                 next: self.next_producer_id,
             });
         }
-        self.raised_producers.insert(raised.id, raised.epoch);
-        // Ids grow, so the smallest is the one that was given out first.
-        while self.raised_producers.len() > PRODUCERS_RAISED_MAX {
-            self.raised_producers.pop_first();
+        self.producer_epochs.insert(bumped.id, bumped.epoch);
+        // Ids are issued in increasing order, so this evicts the oldest producer.
+        while self.producer_epochs.len() > PRODUCER_EPOCHS_MAX {
+            self.producer_epochs.pop_first();
         }
-        Ok(Applied::ProducerRaised(raised))
+        Ok(Applied::ProducerEpochBumped(bumped))
     }
 
     fn partition_mut(&mut self, id: PartitionId) -> Option<&mut Partition> {

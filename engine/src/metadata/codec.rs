@@ -1,57 +1,58 @@
-//! Bytes of metadata: little-endian numbers, counted strings, bounded before anything is reserved.
+//! Encoding primitives for metadata: little-endian integers and length-prefixed strings. Lengths
+//! are validated before memory is allocated.
 
 use alloc::string::String;
 use alloc::vec::Vec;
 use core::fmt;
 
-/// Longest string in any metadata record, in bytes. Hosts, zones and tenants are below it, topic
-/// names have a limit of their own.
+/// Maximum length of a string in a metadata record, in bytes. Applies to hosts, zones and tenants.
+/// Topic names have a separate limit.
 pub const STRING_BYTES_MAX: usize = 1_024;
 
-/// Why bytes were not taken for metadata.
+/// An error from decoding metadata.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum DecodeError {
-    /// Written by a newer build; nothing is wrong with the bytes.
-    Newer {
-        /// What was read.
-        what: &'static str,
-        /// Its version.
+    /// The data was written by a newer build. This does not indicate corruption.
+    UnsupportedVersion {
+        /// The name of the structure being decoded.
+        context: &'static str,
+        /// The version found.
         version: u16,
         /// The newest version that this build reads.
         supported: u16,
     },
-    /// A kind of record that this build does not know: a newer build wrote it, too.
+    /// An unknown record kind, written by a newer build.
     UnknownKind(u8),
-    /// The bytes end before what they announce.
+    /// The input is shorter than its contents require.
     Truncated(&'static str),
     /// The checksum does not match.
     Checksum(&'static str),
-    /// A magic number, tag, count or length outside its rules.
+    /// A magic number, tag, count or length is invalid.
     Invalid(&'static str),
-    /// Bytes are left over.
+    /// Bytes remain after the encoded value.
     TrailingBytes(&'static str),
 }
 
 impl fmt::Display for DecodeError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Newer {
-                what,
+            Self::UnsupportedVersion {
+                context,
                 version,
                 supported,
             } => write!(
                 f,
-                "{what} has format version {version}, this build reads up to {supported}: start a \
-                 newer corelog on it"
+                "{context} has format version {version}, but this build supports up to \
+                 {supported}; use a newer corelog"
             ),
             Self::UnknownKind(kind) => write!(
                 f,
-                "a metadata record of kind {kind} is unknown to this build: start a newer corelog"
+                "unknown metadata record kind {kind}; use a newer corelog"
             ),
-            Self::Truncated(what) => write!(f, "{what} ends too early"),
-            Self::Checksum(what) => write!(f, "{what} does not match its checksum"),
-            Self::Invalid(what) => write!(f, "{what} is outside its rules"),
-            Self::TrailingBytes(what) => write!(f, "{what} is followed by bytes that are not its"),
+            Self::Truncated(context) => write!(f, "{context} is truncated"),
+            Self::Checksum(context) => write!(f, "checksum mismatch in {context}"),
+            Self::Invalid(context) => write!(f, "{context} contains an invalid field"),
+            Self::TrailingBytes(context) => write!(f, "{context} has trailing bytes"),
         }
     }
 }
@@ -88,20 +89,24 @@ impl Writer {
     }
 
     /// # Panics
-    /// If the string is longer than [`STRING_BYTES_MAX`]: whoever made the record checks that.
+    /// If the string is longer than [`STRING_BYTES_MAX`]. Callers validate this when they build the
+    /// record.
     pub(crate) fn string(&mut self, value: &str) {
         assert!(
             value.len() <= STRING_BYTES_MAX,
-            "a metadata string is bounded where it is made"
+            "metadata string exceeds STRING_BYTES_MAX"
         );
         self.u16(value.len() as u16);
         self.bytes(value.as_bytes());
     }
 
     /// # Panics
-    /// If there are more than `u32::MAX`, which no limit allows.
+    /// If `value` exceeds `u32::MAX`, which is above every limit.
     pub(crate) fn count(&mut self, value: usize) {
-        assert!(value <= u32::MAX as usize, "a metadata count is bounded");
+        assert!(
+            value <= u32::MAX as usize,
+            "metadata count exceeds u32::MAX"
+        );
         self.u32(value as u32);
     }
 
@@ -116,17 +121,20 @@ impl Writer {
     }
 }
 
-/// Takes numbers and strings from a buffer; refuses whatever is not there.
+/// Reads numbers and strings from a buffer with bounds checks.
 #[derive(Debug)]
 pub(crate) struct Reader<'a> {
     rest: &'a [u8],
-    what: &'static str,
+    context: &'static str,
 }
 
 impl<'a> Reader<'a> {
-    /// `what` names the thing read in errors.
-    pub(crate) fn new(bytes: &'a [u8], what: &'static str) -> Self {
-        Self { rest: bytes, what }
+    /// `context` names the decoded structure in errors.
+    pub(crate) fn new(bytes: &'a [u8], context: &'static str) -> Self {
+        Self {
+            rest: bytes,
+            context,
+        }
     }
 
     pub(crate) fn remaining(&self) -> usize {
@@ -134,26 +142,26 @@ impl<'a> Reader<'a> {
     }
 
     pub(crate) fn invalid<T>(&self) -> Result<T, DecodeError> {
-        Err(DecodeError::Invalid(self.what))
+        Err(DecodeError::Invalid(self.context))
     }
 
     pub(crate) fn take(&mut self, count: usize) -> Result<&'a [u8], DecodeError> {
         match self.rest.split_at_checked(count) {
-            Some((taken, rest)) => {
+            Some((prefix, rest)) => {
                 self.rest = rest;
-                Ok(taken)
+                Ok(prefix)
             }
-            None => Err(DecodeError::Truncated(self.what)),
+            None => Err(DecodeError::Truncated(self.context)),
         }
     }
 
     pub(crate) fn array<const N: usize>(&mut self) -> Result<[u8; N], DecodeError> {
         match self.rest.split_first_chunk::<N>() {
-            Some((taken, rest)) => {
+            Some((prefix, rest)) => {
                 self.rest = rest;
-                Ok(*taken)
+                Ok(*prefix)
             }
-            None => Err(DecodeError::Truncated(self.what)),
+            None => Err(DecodeError::Truncated(self.context)),
         }
     }
 
@@ -192,13 +200,13 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// A count of items that take at least `item_bytes_min` each, so that what is reserved for
-    /// them is bounded by the bytes that are there.
+    /// Reads the count of items of at least `item_bytes_min` bytes each. The items must fit in the
+    /// remaining input, which bounds the caller's allocation.
     pub(crate) fn count(&mut self, item_bytes_min: usize) -> Result<usize, DecodeError> {
         let count = self.u32()? as usize;
         match count.checked_mul(item_bytes_min) {
             Some(bytes) if bytes <= self.remaining() => Ok(count),
-            _ => Err(DecodeError::Truncated(self.what)),
+            _ => Err(DecodeError::Truncated(self.context)),
         }
     }
 
@@ -210,12 +218,12 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// Everything has been read.
+    /// Checks that the whole input was consumed.
     pub(crate) fn finish(self) -> Result<(), DecodeError> {
         if self.rest.is_empty() {
             Ok(())
         } else {
-            Err(DecodeError::TrailingBytes(self.what))
+            Err(DecodeError::TrailingBytes(self.context))
         }
     }
 }

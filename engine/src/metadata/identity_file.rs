@@ -1,48 +1,51 @@
-//! The record by which a data directory knows itself: whose it is and how it is laid out.
+//! The identity file, which records the owner and format version of a data directory.
 //!
-//! 52 bytes: magic 8, format version u32, length u32, crc32c u32 (over the fields before it and the
-//! body), then the body: cluster id 16, broker u32, time of making u64 (milliseconds since 1970),
-//! 4 bytes of zero. Numbers are little-endian. Whoever owns the directory reads, writes and locks
-//! the file.
+//! The file has 52 bytes, and numbers are little-endian:
+//! - Header: magic (8 bytes), format version (u32), body length (u32), and a CRC-32C (u32) of the
+//!   preceding fields and the body.
+//! - Body: cluster id (16 bytes), broker id (u32), creation time (u64, Unix milliseconds) and 4
+//!   zero bytes.
+//!
+//! The caller reads, writes and locks the file.
 
 use super::codec::{DecodeError, Reader, Writer};
-use crate::identity::{BrokerId, ClusterId};
+use crate::ids::{BrokerId, ClusterId};
 use alloc::vec::Vec;
 
 /// Name of the file within the data directory.
 pub const IDENTITY_FILE_NAME: &str = "identity";
 
-/// The layout of data directories that this build writes, and the newest it opens.
+/// The data directory format version that this build writes, and the newest that it can open.
 pub const DATA_DIRECTORY_VERSION: u16 = 1;
 
-/// Longest identity record ever read, in bytes.
+/// Maximum number of bytes read from an identity file.
 pub const IDENTITY_FILE_BYTES_MAX: usize = 4096;
 
 const MAGIC: [u8; 8] = *b"CORELOGD";
-const WHAT: &str = "the data directory";
+const CONTEXT: &str = "the data directory";
 const BODY_BYTES: usize = 32;
-const HEAD_BYTES: usize = 20;
+const HEADER_BYTES: usize = 20;
 
-/// Whose a data directory is.
+/// The owner of a data directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct DataDirectoryIdentity {
-    /// The cluster; a broker of another one must not open it.
+    /// The cluster id. A broker of another cluster must not open the directory.
     pub cluster: ClusterId,
-    /// The broker; another one must not open it.
+    /// The broker id. Another broker must not open the directory.
     pub broker: BrokerId,
-    /// When it was made, in milliseconds since 1970; for the operator alone.
+    /// The creation time in milliseconds since the Unix epoch. Informational only.
     pub created_at_ms: u64,
 }
 
 impl DataDirectoryIdentity {
-    /// The record's bytes.
+    /// Encodes the contents of the identity file.
     pub fn encode(&self) -> Vec<u8> {
         let mut body = Writer::default();
         body.bytes(&self.cluster.0);
         body.u32(self.broker.0);
         body.u64(self.created_at_ms);
         body.u32(0);
-        let mut out = Writer(Vec::with_capacity(HEAD_BYTES + BODY_BYTES));
+        let mut out = Writer(Vec::with_capacity(HEADER_BYTES + BODY_BYTES));
         out.bytes(&MAGIC);
         out.u32(DATA_DIRECTORY_VERSION.into());
         out.u32(body.0.len() as u32);
@@ -52,41 +55,41 @@ impl DataDirectoryIdentity {
         out.0
     }
 
-    /// The record that these bytes are.
+    /// Decodes the contents of an identity file.
     ///
     /// # Errors
-    /// See [`DecodeError`]. A newer format is refused by name, whatever else it holds.
+    /// See [`DecodeError`]. A newer format is reported as such regardless of the remaining bytes.
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
-        let mut head = Reader::new(bytes, WHAT);
-        if head.array::<8>()? != MAGIC {
-            return head.invalid();
+        let mut header = Reader::new(bytes, CONTEXT);
+        if header.array::<8>()? != MAGIC {
+            return header.invalid();
         }
-        let version = head.u32()?;
+        let version = header.u32()?;
         if version > DATA_DIRECTORY_VERSION.into() {
-            return Err(DecodeError::Newer {
-                what: WHAT,
+            return Err(DecodeError::UnsupportedVersion {
+                context: CONTEXT,
                 version: version.try_into().unwrap_or(u16::MAX),
                 supported: DATA_DIRECTORY_VERSION,
             });
         }
-        if version == 0 || head.u32()? as usize != BODY_BYTES {
-            return head.invalid();
+        if version == 0 || header.u32()? as usize != BODY_BYTES {
+            return header.invalid();
         }
-        let crc = head.u32()?;
-        let body = head.take(BODY_BYTES)?;
-        head.finish()?;
-        let covered = bytes.get(..HEAD_BYTES - 4).unwrap_or_default();
+        let crc = header.u32()?;
+        let body = header.take(BODY_BYTES)?;
+        header.finish()?;
+        let covered = bytes.get(..HEADER_BYTES - 4).unwrap_or_default();
         if crc32c::crc32c_append(crc32c::crc32c(covered), body) != crc {
-            return Err(DecodeError::Checksum(WHAT));
+            return Err(DecodeError::Checksum(CONTEXT));
         }
-        let mut from = Reader::new(body, WHAT);
+        let mut reader = Reader::new(body, CONTEXT);
         let identity = Self {
-            cluster: ClusterId(from.array()?),
-            broker: BrokerId(from.u32()?),
-            created_at_ms: from.u64()?,
+            cluster: ClusterId(reader.array()?),
+            broker: BrokerId(reader.u32()?),
+            created_at_ms: reader.u64()?,
         };
-        from.u32()?;
-        from.finish()?;
+        reader.u32()?;
+        reader.finish()?;
         Ok(identity)
     }
 }

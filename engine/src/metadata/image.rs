@@ -1,4 +1,4 @@
-//! What is known: brokers, topics, partitions, and how to look them up.
+//! The metadata image and its lookups: brokers, topics and partitions.
 
 use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
@@ -10,168 +10,171 @@ use super::codec::Writer;
 use super::record::Address;
 use super::recovery::Recovery;
 use super::settings::{Partitioner, TopicSettings};
-use super::topic_name::folded;
-use super::votes::{Office, Votes};
+use super::topic_name::normalized_name;
+use super::votes::{Leadership, Votes};
 use super::{DEFAULT_TENANT, OFFSETS_TOPIC};
-use crate::identity::{
-    BrokerId, CoreIndex, LeaderEpoch, LogId, PartitionId, PartitionIndex, ProcessId, Producer,
+use crate::ids::{
+    BrokerId, CoreIndex, IncarnationId, LeaderEpoch, LogId, PartitionId, PartitionIndex, Producer,
     ProducerEpoch, ProducerId, TopicId,
 };
 use crate::limits::OFFSETS_TOPIC_PARTITIONS;
 
-/// Everything the cluster knows, after some record of its log.
+/// The cluster metadata after a prefix of the metadata log has been applied.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Image {
     pub(super) feature_level: u16,
     pub(super) next_producer_id: ProducerId,
-    /// The newest epoch of each producer that has had another than its first.
-    pub(super) raised_producers: BTreeMap<ProducerId, ProducerEpoch>,
+    /// The latest epoch of each producer whose epoch was bumped.
+    pub(super) producer_epochs: BTreeMap<ProducerId, ProducerEpoch>,
     pub(super) brokers: BTreeMap<BrokerId, Broker>,
     pub(super) topics: BTreeMap<TopicId, Topic>,
-    pub(super) tenants: BTreeMap<String, Names>,
+    pub(super) tenants: BTreeMap<String, TopicNames>,
     /// Bounded because each recovery consumes part of the leader epoch range.
     pub(super) recoveries: Vec<Recovery>,
 }
 
 /// A tenant's topics by name.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Names {
+pub(super) struct TopicNames {
     pub(super) by_name: BTreeMap<String, TopicId>,
-    /// By name with `.` as `_`, of those names that have either: metrics would mix up two topics
-    /// that share one.
-    by_folded: BTreeMap<String, TopicId>,
+    /// Topics whose name contains `.` or `_`, keyed with `.` replaced by `_`. Topics with the same
+    /// key would collide in metric names.
+    by_normalized: BTreeMap<String, TopicId>,
 }
 
 /// A broker.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Broker {
-    /// Where it stands.
+    /// The broker's zone.
     pub zone: String,
-    /// Where it is reached.
+    /// The advertised listener addresses.
     pub addresses: Vec<Address>,
-    /// Its newest start; `None` before the first.
-    pub process: Option<ProcessId>,
-    /// Whether it is to get no new replicas and no leaders.
+    /// The latest incarnation, or `None` before the first start.
+    pub incarnation: Option<IncarnationId>,
+    /// Whether the broker is avoided for new replicas and leaders.
     pub cordoned: bool,
-    /// Whether what it keeps is on its way to others. Only of a cordoned one.
+    /// Whether the broker's replicas are being moved to other brokers. Implies `cordoned`.
     pub draining: bool,
-    /// Whether the control plane has not heard of its newest process for so long that it counts as dead.
+    /// Whether the latest incarnation's session has ended, so that the broker is considered down.
     pub fenced: bool,
-    /// How many partitions it leads, or led last.
-    pub(super) leads: u32,
-    /// How many replicas each of its cores owns.
+    /// The number of partitions whose current or most recent leader is this broker.
+    pub(super) leader_count: u32,
+    /// Replica counts, indexed by core.
     pub(super) replicas_per_core: Vec<u32>,
 }
 
 /// A topic.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Topic {
-    /// Its incarnation.
+    /// The unique id. A recreated topic gets a new one.
     pub id: TopicId,
-    /// Whose it is.
+    /// The owning tenant.
     pub tenant: String,
-    /// Its name within the tenant.
+    /// The name, unique within the tenant.
     pub name: String,
-    /// How keys find partitions.
+    /// The hash that maps keys to partitions.
     pub partitioner: Partitioner,
-    /// How many slots keys map to; slot s lies in partition s mod partitions.
+    /// The number of key slots. Slot `s` belongs to partition `s % partitions`.
     pub slots: u32,
-    /// Kept by the broker itself; clients do not write to it.
+    /// Whether the broker manages the topic. Clients cannot write to an internal topic.
     pub internal: bool,
-    /// Its settings.
+    /// The topic's settings.
     pub settings: TopicSettings,
-    /// Its partitions, from zero.
+    /// The partitions, in index order.
     pub partitions: Vec<Partition>,
 }
 
-/// Stands for what a topic is: another incarnation, other settings or more partitions give another one. By it an
-/// administrator says what a change was meant for.
+/// A checksum of a topic's id, partition count and settings. Like an HTTP ETag, it makes a change
+/// conditional on the state that the caller read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TopicTag(pub u32);
 
 impl TopicTag {
-    /// That of a topic with so many partitions and these settings.
-    pub(super) fn of(topic: TopicId, partitions: u32, settings: &TopicSettings) -> Self {
-        let mut written = Writer::default();
-        written.bytes(&topic.0);
-        written.u32(partitions);
-        settings.encode(&mut written);
-        Self(crc32c::crc32c(&written.0))
+    pub(super) fn compute(topic: TopicId, partitions: u32, settings: &TopicSettings) -> Self {
+        let mut out = Writer::default();
+        out.bytes(&topic.0);
+        out.u32(partitions);
+        settings.encode(&mut out);
+        Self(crc32c::crc32c(&out.0))
     }
 }
 
 /// A partition.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Partition {
-    /// Who leads or, during an election, led last. [`Image::leader_in_office`] tells whether it does.
+    /// The current leader or, during an election, the previous one. [`Image::active_leader`] checks
+    /// whether it still leads.
     pub leader: BrokerId,
     /// The newest epoch, whether it has a leader yet or not.
     pub leader_epoch: LeaderEpoch,
-    /// Who was appointed in that epoch.
-    pub office: Office,
-    /// The newest epoch whose entry is known to be committed: once it is the newest one, its leader has been
-    /// heard. Epoch zero counts as such, since nothing came before it.
+    /// The leader assignment of `leader_epoch`.
+    pub leadership: Leadership,
+    /// The newest epoch whose epoch entry is known to be committed. It reaches `leader_epoch` once
+    /// the leader has reported the commit. Epoch zero has no predecessor and is established from
+    /// the start.
     pub established_epoch: LeaderEpoch,
-    /// The newest epoch that an operator began at the risk of losing records.
+    /// The newest epoch started by an unsafe recovery, which may have lost records.
     pub loss_epoch: Option<LeaderEpoch>,
-    /// Who keeps it: voters, learners, and logs that are struck and not removed yet.
+    /// The voters, the learners, and lost replicas that have not been removed yet.
     pub replicas: Box<[Replica]>,
-    /// Which cores may still be removing the logs of former replicas: one for each broker that has had one since
-    /// its process started.
+    /// Cores that may still be deleting the log of a former replica. There is one entry per broker
+    /// that had a replica removed or marked lost in its current incarnation.
     pub(super) former_cores: Box<[(BrokerId, CoreIndex)]>,
 }
 
 /// A replica of a partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Replica {
-    /// On which broker.
+    /// The hosting broker.
     pub broker: BrokerId,
-    /// The id its log was made with.
+    /// The unique id of the replica's log.
     pub log_id: LogId,
-    /// Which core of the broker owns it.
+    /// The core that owns the replica.
     pub core: CoreIndex,
-    /// Whether it has had a first append; if so, a missing log is a loss, never new.
-    pub begun: bool,
-    /// The process that made the log, once it has begun; zero where an older build recorded it.
-    pub maker: ProcessId,
-    /// In which sets it votes.
+    /// Whether the log was initialized for its first append. If so, a missing log means data loss
+    /// and must not be recreated as empty.
+    pub initialized: bool,
+    /// The incarnation that created the log. Zero before initialization, or if an older build
+    /// recorded it.
+    pub creator: IncarnationId,
+    /// The voter sets that include the replica.
     pub votes: Votes,
-    /// Whether it has forgotten what it had promised: such a log counts nowhere, and its broker is to get
-    /// another.
-    pub struck: bool,
+    /// Whether the log lost durable state. Such a log counts toward no quorum and must be replaced.
+    pub marked_lost: bool,
     /// Whether a reassignment removes this replica without a replacement.
     pub retiring: bool,
-    /// The log whose place it takes, as long as that is on record; a learner without one becomes one voter more.
+    /// The log that this replica replaces, until that log is removed. A learner without one becomes
+    /// an additional voter.
     pub replaces: Option<LogId>,
 }
 
 impl Broker {
-    /// How many cores it has.
+    /// The number of cores.
     pub fn cores(&self) -> u16 {
         self.replicas_per_core.len() as u16
     }
 
-    /// How many replicas it keeps.
+    /// The number of replicas on the broker.
     pub fn replica_count(&self) -> u32 {
         self.replicas_per_core.iter().sum()
     }
 
-    /// Whether it was emptied for good, and is switched off.
-    pub fn has_left(&self) -> bool {
+    /// Whether the broker is fully drained and shut down.
+    pub fn is_decommissioned(&self) -> bool {
         self.draining && self.fenced && self.replica_count() == 0
     }
 
-    /// How many partitions it leads, or led last.
-    pub fn lead_count(&self) -> u32 {
-        self.leads
+    /// The number of partitions whose current or most recent leader is this broker.
+    pub fn leader_count(&self) -> u32 {
+        self.leader_count
     }
 
-    /// How many replicas each of its cores owns.
+    /// Replica counts, indexed by core.
     pub fn replicas_per_core(&self) -> &[u32] {
         &self.replicas_per_core
     }
 
-    /// Where this listener is reached.
+    /// The advertised address of `listener`.
     pub fn address(&self, listener: &str) -> Option<&Address> {
         self.addresses
             .iter()
@@ -180,22 +183,22 @@ impl Broker {
 }
 
 impl Topic {
-    /// The partition of that number.
+    /// The partition with the given index.
     pub fn partition(&self, index: PartitionIndex) -> Option<&Partition> {
         self.partitions.get(index.0 as usize)
     }
 
-    /// How many partitions it has.
+    /// The number of partitions.
     pub fn partition_count(&self) -> u32 {
         self.partitions.len() as u32
     }
 
-    /// Stands for what it is now.
+    /// The tag of the topic's current state.
     pub fn tag(&self) -> TopicTag {
-        TopicTag::of(self.id, self.partition_count(), &self.settings)
+        TopicTag::compute(self.id, self.partition_count(), &self.settings)
     }
 
-    /// Its partitions with their ids.
+    /// Iterates over the partitions and their ids.
     pub fn iter(&self) -> impl Iterator<Item = (PartitionId, &Partition)> {
         self.partitions.iter().zip(0..).map(|(partition, index)| {
             let id = PartitionId {
@@ -208,23 +211,24 @@ impl Topic {
 }
 
 impl Partition {
-    /// The replica on that broker; a log that is struck is none.
+    /// The replica on `broker`, ignoring replicas that are marked lost.
     pub fn replica_on(&self, broker: BrokerId) -> Option<&Replica> {
         let mut replicas = self.replicas.iter();
-        replicas.find(|replica| replica.broker == broker && !replica.struck)
+        replicas.find(|replica| replica.broker == broker && !replica.marked_lost)
     }
 
-    /// The core that a new replica on that broker has to have, if it is not free to choose: the one that has, or may
-    /// still be removing, a former one. So no two cores work in one folder.
+    /// The core that a new replica on `broker` must use, if constrained: the core that owns a
+    /// replica of this partition or may still be deleting one. This prevents two cores from using
+    /// the same directory.
     pub fn core_on(&self, broker: BrokerId) -> Option<CoreIndex> {
-        let present = self.replica_on(broker).map(|replica| replica.core);
+        let current = self.replica_on(broker).map(|replica| replica.core);
         let mut former = self.former_cores.iter();
-        present.or_else(|| former.find(|(of, _)| *of == broker).map(|(_, core)| *core))
+        current.or_else(|| former.find(|(id, _)| *id == broker).map(|(_, core)| *core))
     }
 
-    /// Notes that a replica is gone, and its core has its log to remove.
-    pub(super) fn note_former(&mut self, replica: &Replica) {
-        let is_known = |(of, _): &(BrokerId, CoreIndex)| *of == replica.broker;
+    /// Records that the replica's core has to delete its log.
+    pub(super) fn add_former_core(&mut self, replica: &Replica) {
+        let is_known = |(id, _): &(BrokerId, CoreIndex)| *id == replica.broker;
         if !self.former_cores.iter().any(is_known) {
             let mut cores = core::mem::take(&mut self.former_cores).into_vec();
             cores.push((replica.broker, replica.core));
@@ -232,22 +236,22 @@ impl Partition {
         }
     }
 
-    /// A process that has ended removes nothing any more.
-    pub(super) fn forget_former(&mut self, broker: BrokerId) {
+    /// Drops the entry of a restarted broker, whose previous process can no longer be deleting
+    /// files.
+    pub(super) fn clear_former_core(&mut self, broker: BrokerId) {
         if !self.former_cores.is_empty() {
             let mut cores = core::mem::take(&mut self.former_cores).into_vec();
-            cores.retain(|(of, _)| *of != broker);
+            cores.retain(|(id, _)| *id != broker);
             self.former_cores = cores.into_boxed_slice();
         }
     }
 
-    /// How many replicas it is to have: one that is lost or on its way elsewhere keeps its place until its successor
-    /// has taken it.
-    pub fn places(&self) -> usize {
-        let is_on_record = |log: LogId| self.replicas.iter().any(|other| other.log_id == log);
-        let has_own =
-            |replica: &&Replica| !replica.retiring && !replica.replaces.is_some_and(is_on_record);
-        self.replicas.iter().filter(has_own).count()
+    /// The intended number of replicas. A lost or moving replica and its successor count as one.
+    pub fn replication_factor(&self) -> usize {
+        let exists = |log: LogId| self.replicas.iter().any(|other| other.log_id == log);
+        let is_counted =
+            |replica: &&Replica| !replica.retiring && !replica.replaces.is_some_and(exists);
+        self.replicas.iter().filter(is_counted).count()
     }
 
     /// Whether a reassignment is removing a replica.
@@ -259,27 +263,29 @@ impl Partition {
     pub fn is_leaving(&self, replica: &Replica) -> bool {
         let mut others = self.replicas.iter();
         replica.retiring
-            || others.any(|other| other.replaces == Some(replica.log_id) && !other.struck)
+            || others.any(|other| other.replaces == Some(replica.log_id) && !other.marked_lost)
     }
 
     /// The brokers that host the partition once all replica changes have finished, the preferred leader first.
     pub fn target_brokers(&self) -> Vec<BrokerId> {
-        let stays = |one: &&Replica| !self.is_leaving(one) && (one.votes.any() || !one.struck);
+        let stays = |replica: &&Replica| {
+            !self.is_leaving(replica) && (replica.votes.any() || !replica.marked_lost)
+        };
         self.replicas
             .iter()
             .filter(stays)
-            .map(|one| one.broker)
+            .map(|replica| replica.broker)
             .collect()
     }
 }
 
 impl Image {
-    /// An image of nothing, before the first record.
+    /// Creates an empty image.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// The cluster's feature level; zero before the first.
+    /// The cluster's feature level, or zero if it has not been set.
     pub fn feature_level(&self) -> u16 {
         self.feature_level
     }
@@ -289,24 +295,24 @@ impl Image {
         self.next_producer_id
     }
 
-    /// The newest epoch that was given out of a producer.
+    /// The producer with its latest issued epoch, or `None` if the id was never granted.
     pub fn newest_producer(&self, id: ProducerId) -> Option<Producer> {
-        let epoch = self.raised_producers.get(&id).copied().unwrap_or_default();
+        let epoch = self.producer_epochs.get(&id).copied().unwrap_or_default();
         (id < self.next_producer_id).then_some(Producer { id, epoch })
     }
 
     /// Whether the newest epoch of a producer may have been evicted from the bounded table of epochs.
     pub fn is_producer_epoch_evicted(&self, id: ProducerId) -> bool {
-        let oldest = self.raised_producers.keys().next();
-        self.raised_producers.len() >= super::PRODUCERS_RAISED_MAX && Some(&id) < oldest
+        let oldest = self.producer_epochs.keys().next();
+        self.producer_epochs.len() >= super::PRODUCER_EPOCHS_MAX && Some(&id) < oldest
     }
 
-    /// All brokers, by id.
+    /// All brokers, ordered by id.
     pub fn brokers(&self) -> impl Iterator<Item = (BrokerId, &Broker)> {
         self.brokers.iter().map(|(&id, broker)| (id, broker))
     }
 
-    /// One broker.
+    /// Looks up a broker.
     pub fn broker(&self, id: BrokerId) -> Option<&Broker> {
         self.brokers.get(&id)
     }
@@ -316,23 +322,23 @@ impl Image {
         self.topics.len() - usize::from(self.offsets_topic().is_some())
     }
 
-    /// All topics, by id.
+    /// All topics, ordered by id.
     pub fn topics(&self) -> impl Iterator<Item = &Topic> {
         self.topics.values()
     }
 
-    /// One topic.
+    /// Looks up a topic by id.
     pub fn topic(&self, id: TopicId) -> Option<&Topic> {
         self.topics.get(&id)
     }
 
-    /// The topic of that name.
+    /// Looks up a topic by tenant and name.
     pub fn topic_named(&self, tenant: &str, name: &str) -> Option<&Topic> {
         let id = self.tenants.get(tenant)?.by_name.get(name)?;
         self.topics.get(id)
     }
 
-    /// A tenant's topics, by name.
+    /// A tenant's topics, ordered by name.
     pub fn topics_of(&self, tenant: &str) -> impl Iterator<Item = &Topic> {
         let names = self.tenants.get(tenant);
         names
@@ -341,43 +347,46 @@ impl Image {
             .filter_map(|id| self.topics.get(id))
     }
 
-    /// The topic whose name metrics could not tell from this one, or that has it: names that differ
-    /// in `.` and `_` alone.
-    pub fn topic_colliding(&self, tenant: &str, name: &str) -> Option<&Topic> {
+    /// The topic whose name equals `name` when `.` and `_` are treated as equal, as in metric
+    /// names. `None` if `name` contains neither.
+    pub fn colliding_topic(&self, tenant: &str, name: &str) -> Option<&Topic> {
         let names = self.tenants.get(tenant)?;
-        let id = names.by_folded.get(folded(name)?.as_str())?;
+        let id = names.by_normalized.get(normalized_name(name)?.as_str())?;
         self.topics.get(id)
     }
 
-    /// One partition.
+    /// Looks up a partition.
     pub fn partition(&self, id: PartitionId) -> Option<&Partition> {
         self.topics.get(&id.topic)?.partition(id.partition)
     }
 
-    /// The replica of a partition on a broker: log id, owning core, whether it has begun.
+    /// The partition's replica on `broker`, ignoring replicas that are marked lost.
     pub fn replica(&self, id: PartitionId, broker: BrokerId) -> Option<&Replica> {
         self.partition(id)?.replica_on(broker)
     }
 
-    /// All partitions, by topic id and number.
+    /// All partitions, ordered by topic id and index.
     pub fn partitions(&self) -> impl Iterator<Item = (PartitionId, &Partition)> {
         self.topics.values().flat_map(Topic::iter)
     }
 
-    /// All partitions behind `after`, or all there are, by topic id and number.
+    /// The partitions that follow `after`, or all if it is `None`, ordered by topic id and index.
     pub fn partitions_after(
         &self,
         after: Option<PartitionId>,
     ) -> impl Iterator<Item = (PartitionId, &Partition)> {
-        let begun = after.and_then(|after| self.topics.get(&after.topic));
+        let current_topic = after.and_then(|after| self.topics.get(&after.topic));
         let skipped = after.map_or(0, |after| after.partition.0 as usize + 1);
         let from = after.map_or(Bound::Unbounded, |after| Bound::Excluded(after.topic));
-        let behind = self.topics.range((from, Bound::Unbounded));
-        let begun = begun.into_iter().flat_map(Topic::iter).skip(skipped);
-        begun.chain(behind.flat_map(|(_, topic)| topic.iter()))
+        let later_topics = self.topics.range((from, Bound::Unbounded));
+        let current_topic = current_topic
+            .into_iter()
+            .flat_map(Topic::iter)
+            .skip(skipped);
+        current_topic.chain(later_topics.flat_map(|(_, topic)| topic.iter()))
     }
 
-    /// What a broker keeps, by topic id and number.
+    /// The replicas on a broker, ordered by topic id and partition index.
     pub fn replicas_on(
         &self,
         broker: BrokerId,
@@ -388,7 +397,7 @@ impl Image {
         })
     }
 
-    /// What one core of a broker owns, by topic id and number.
+    /// The replicas on one core of a broker, ordered by topic id and partition index.
     pub fn replicas_on_core(
         &self,
         broker: BrokerId,
@@ -398,12 +407,13 @@ impl Image {
             .filter(move |(_, _, replica)| replica.core == core)
     }
 
-    /// The internal topic of groups and offsets, once it is made.
+    /// The internal offsets topic, if it has been created.
     pub fn offsets_topic(&self) -> Option<&Topic> {
         self.topic_named(DEFAULT_TENANT, OFFSETS_TOPIC)
     }
 
-    /// The partition of the offsets topic that keeps a group; `None` before that topic is made.
+    /// The partition of the offsets topic that stores `group`, or `None` before that topic is
+    /// created.
     pub fn group_coordinator(&self, group: &str) -> Option<PartitionId> {
         let topic = self.offsets_topic()?;
         Some(PartitionId {
@@ -413,29 +423,29 @@ impl Image {
     }
 }
 
-impl Names {
+impl TopicNames {
     pub(super) fn insert(&mut self, name: &str, id: TopicId) {
         self.by_name.insert(name.into(), id);
-        if let Some(folded) = folded(name) {
-            self.by_folded.insert(folded, id);
+        if let Some(normalized) = normalized_name(name) {
+            self.by_normalized.insert(normalized, id);
         }
     }
 
     pub(super) fn remove(&mut self, name: &str) {
         self.by_name.remove(name);
-        if let Some(folded) = folded(name) {
-            self.by_folded.remove(&folded);
+        if let Some(normalized) = normalized_name(name) {
+            self.by_normalized.remove(&normalized);
         }
     }
 }
 
-/// The partition of the offsets topic that keeps a group, by the hash that Kafka's brokers use, so
-/// that tools which compute it themselves agree.
+/// The partition of the offsets topic that stores `group`. Uses Kafka's hash, so that external
+/// tools compute the same partition.
 pub fn group_partition(group: &str) -> PartitionIndex {
     group_partition_of(group, OFFSETS_TOPIC_PARTITIONS)
 }
 
-/// Java's `String.hashCode` without its sign, modulo the partitions.
+/// Java's `String.hashCode` with the sign bit cleared, modulo the partition count.
 fn group_partition_of(group: &str, partitions: u32) -> PartitionIndex {
     let hash = group.encode_utf16().fold(0_u32, |hash, unit| {
         hash.wrapping_mul(31).wrapping_add(u32::from(unit))

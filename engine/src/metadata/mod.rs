@@ -1,19 +1,19 @@
-//! The metadata image: what the cluster knows, as a pure `apply` of ordered records.
+//! Cluster metadata: an image built by applying an ordered log of records.
 //!
-//! [`record`] says what can change, [`image`] what is known,
-//! [`apply`] how a record changes it, [`decisions`] which records a
-//! wish becomes. The control plane orders and stores records; every core keeps its own [`Image`],
-//! fed by the same records in the same order.
+//! [`record`] defines the records and [`image`] the state. [`apply`] applies a record to the image,
+//! and [`decisions`] converts requests into records. The control plane orders and stores the
+//! records. Every core applies them in that order to its own [`Image`].
 //!
 //! Invariants:
 //!
-//! 1. `apply` looks at the image and the record only, so equal records in equal order give equal
-//!    images everywhere.
-//! 2. A record that `apply` refuses has changed nothing.
-//! 3. A topic's id, and a replica's log id, are never given twice; a topic made again under an old
-//!    name shares nothing with its predecessor.
-//! 4. A partition's leader epoch never falls, and rises whenever the process that leads changes.
-//! 5. Each replica's core exists on its broker, and a leader is appointed among the voters only.
+//! 1. `apply` depends only on the image and the record, so the same sequence of records always
+//!    produces the same image.
+//! 2. A record that `apply` rejects leaves the image unchanged.
+//! 3. Topic ids and log ids are never reused. A recreated topic shares nothing with its
+//!    predecessor.
+//! 4. A partition's leader epoch never decreases, and increases whenever the leader's incarnation
+//!    changes.
+//! 5. Each replica's core exists on its broker, and only a voter is assigned as leader.
 //! 6. A producer id is granted once.
 
 pub mod apply;
@@ -25,7 +25,7 @@ pub mod identity_file;
 pub mod image;
 pub mod record;
 pub mod recovery;
-mod refusal;
+mod rejection;
 pub mod settings;
 pub mod snapshot;
 pub mod topic_name;
@@ -37,42 +37,43 @@ mod tests;
 
 pub use apply::{Applied, ApplyError};
 pub use codec::{DecodeError, STRING_BYTES_MAX};
-pub use election_records::{ElectionBegun, LeaderAppointed, LossAccepted};
+pub use election_records::{ElectionStarted, LeaderAssigned, LossAccepted};
 pub use image::{Broker, Image, Partition, Replica, Topic, TopicTag, group_partition};
 pub use record::{
     Address, BrokerRegistered, MetadataRecord, PartitionAssignment, ReplicaAssignment, TopicCreated,
 };
-pub use refusal::Refusal;
+pub use rejection::DetailedRejection;
 pub use settings::{
     KeyOrder, ListEdit, Partitioner, Setting, SettingDescription, SettingKind, TimestampType,
     TopicSettings,
 };
 
-pub use votes::{Office, VoterSet, Votes, commit_quorum, fence_quorum};
+pub use votes::{Leadership, VoterSet, Votes, commit_quorum, fence_quorum};
 
-/// The tenant of everybody, until credentials name others.
+/// The tenant of every client whose credentials do not specify one.
 pub const DEFAULT_TENANT: &str = "default";
 
-/// The internal topic that keeps groups and their offsets, under Kafka's name for it.
+/// The internal topic that stores groups and their offsets. The name is the same as in Kafka.
 pub const OFFSETS_TOPIC: &str = "__consumer_offsets";
 
-/// The newest cluster feature level that this build knows.
+/// The highest cluster feature level that this build supports.
 pub const FEATURE_LEVEL_SUPPORTED: u16 = 1;
 
-/// Most voters of one partition.
+/// Maximum voters per partition.
 pub const REPLICAS_MAX: usize = 7;
 
-/// Most replicas of one partition together with those that learn or are to go: each voter may have a successor.
-pub const REPLICAS_KEPT_MAX: usize = 2 * REPLICAS_MAX;
+/// Maximum replicas per partition, including learners and replicas awaiting removal. Each voter may
+/// have a successor.
+pub const REPLICAS_TOTAL_MAX: usize = 2 * REPLICAS_MAX;
 
-/// Most producers whose newest epoch is remembered; beyond it the one with the oldest id is forgotten.
-pub const PRODUCERS_RAISED_MAX: usize = 10_000;
+/// Maximum producers whose bumped epoch is tracked. Beyond this, the oldest producer id is evicted.
+pub const PRODUCER_EPOCHS_MAX: usize = 10_000;
 
-/// Most cores of one broker.
+/// Maximum cores per broker.
 pub const CORES_MAX: u16 = 1_024;
 
-/// Most brokers of one cluster.
+/// Maximum brokers per cluster.
 pub const BROKERS_MAX: usize = 1_000;
 
-/// Most addresses of one broker.
+/// Maximum addresses per broker.
 pub const BROKER_ADDRESSES_MAX: usize = 16;

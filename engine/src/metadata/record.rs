@@ -1,60 +1,61 @@
-//! One change of metadata, and its bytes.
+//! Metadata records and their encoding.
 //!
-//! A record is `kind u8, version u8, length u32, crc32c u32, body`; numbers are little-endian, the
-//! checksum covers the three fields before it and the body. Each kind has a version of its own.
+//! A record is `kind u8, version u8, length u32, crc32c u32, body`. Numbers are little-endian. The
+//! checksum covers the three preceding fields and the body. Each kind is versioned separately.
 
 use alloc::string::String;
 use alloc::vec::Vec;
 
 use super::codec::{DecodeError, Reader, Writer};
 use super::election_records::{
-    ElectionBegun, LeaderAppointed, LossAccepted, decode_epoch, decode_log_ids, decode_option_log,
+    ElectionStarted, LeaderAssigned, LossAccepted, decode_epoch, decode_log_ids, decode_option_log,
     encode_epoch, encode_log_ids, encode_option_log,
 };
 use super::settings::TopicSettings;
 use super::topic_records::{decode_assignments, encode_assignments};
 use super::{BROKER_ADDRESSES_MAX, CORES_MAX, FEATURE_LEVEL_SUPPORTED, REPLICAS_MAX, TopicTag};
-use crate::identity::{
-    BrokerId, CoreIndex, LeaderEpoch, LogId, PartitionId, PartitionIndex, ProcessId, Producer,
+use crate::ids::{
+    BrokerId, CoreIndex, IncarnationId, LeaderEpoch, LogId, PartitionId, PartitionIndex, Producer,
     ProducerEpoch, ProducerId, TopicId,
 };
 
 pub use super::topic_records::{PartitionAssignment, ReplicaAssignment, TopicCreated};
 
-/// Longest body of one record, in bytes: the cores of every partition that a broker may hold.
+/// Maximum size of a record body in bytes. Large enough for a `CoresChanged` record that lists
+/// every replica of a broker.
 pub const RECORD_BODY_BYTES_MAX: usize = 8 << 20;
 
-const HEAD_BYTES: usize = 10;
+const HEADER_BYTES: usize = 10;
 
-/// One change of metadata.
+/// One change to the cluster metadata.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum MetadataRecord {
-    /// From now on records up to this cluster feature level may appear.
+    /// Sets the cluster feature level, which determines the records that may follow.
     FeatureLevel {
         /// The level.
         level: u16,
     },
-    /// A broker is known, or its addresses or zone have changed.
+    /// Registers a broker, or updates its addresses or zone.
     BrokerRegistered(BrokerRegistered),
-    /// A broker's process has started: every partition that it leads enters a new leader epoch.
+    /// A broker started. Every partition that it led needs a new leader epoch.
     BrokerStarted {
         /// The broker.
         broker: BrokerId,
-        /// This start of it.
-        process: ProcessId,
+        /// The new incarnation.
+        incarnation: IncarnationId,
     },
-    /// A broker has another number of cores, and all its replicas have a core among them.
+    /// Changes a broker's core count and redistributes its replicas.
     CoresChanged {
         /// The broker.
         broker: BrokerId,
-        /// How many it has now.
+        /// The new core count.
         cores: u16,
         /// The core of each replica that moves.
         placements: Vec<(PartitionId, CoreIndex)>,
     },
-    /// A topic exists.
+    /// Creates a topic.
     TopicCreated(TopicCreated),
-    /// A topic, its partitions and their logs are gone.
+    /// Deletes a topic with its partitions and their logs.
     TopicDeleted {
         /// The topic.
         topic: TopicId,
@@ -72,60 +73,62 @@ pub enum MetadataRecord {
         /// The new partitions, if any.
         added: Vec<PartitionAssignment>,
     },
-    /// A topic has other settings.
+    /// Replaces a topic's settings.
     TopicSettingsChanged {
         /// The topic.
         topic: TopicId,
-        /// All of them.
+        /// The complete new settings.
         settings: TopicSettings,
     },
-    /// A topic has more partitions.
+    /// Adds partitions to a topic.
     PartitionsAdded {
         /// The topic.
         topic: TopicId,
-        /// The new ones, following the last.
+        /// The new partitions, numbered after the existing ones.
         partitions: Vec<PartitionAssignment>,
-        /// The topic's slots from now on.
+        /// The topic's new slot count.
         slots: u32,
     },
-    /// A replica's log is about to have its first append: a log that is missing after this is a
-    /// loss, never new.
-    LogBegun {
+    /// A replica's log is ready for its first append. After this record, a missing log means data
+    /// loss and must not be recreated as empty.
+    LogInitialized {
         /// The partition.
         partition: PartitionId,
         /// The replica's log.
         log_id: LogId,
-        /// The process that made it, as the log itself says: a disk that was taken out before may hold another log
-        /// of the same id.
-        maker: ProcessId,
+        /// The incarnation that created the log, which the log also stores. It distinguishes the
+        /// log from one with the same id on a previously removed disk.
+        creator: IncarnationId,
     },
-    /// Producer ids that one broker may hand out.
+    /// Grants a block of producer ids to a broker.
     ProducerIdBlockGranted {
         /// The broker.
         broker: BrokerId,
-        /// The first.
+        /// The first id.
         first: ProducerId,
-        /// How many.
+        /// The number of ids.
         count: u64,
     },
-    /// A producer goes on in this epoch of its id, and older ones are fenced.
-    ProducerRaised(Producer),
-    /// Partitions enter new epochs, whose leaders are still to be found.
-    ElectionsBegun(Vec<ElectionBegun>),
-    /// Elections are over.
-    LeadersAppointed(Vec<LeaderAppointed>),
-    /// These epochs' entries are committed: their voters are the established ones.
+    /// Bumps a producer's epoch, which fences its older epochs.
+    ProducerEpochBumped(Producer),
+    /// Starts leader elections in new epochs.
+    ElectionsStarted(Vec<ElectionStarted>),
+    /// Completes elections by assigning their leaders.
+    LeadersAssigned(Vec<LeaderAssigned>),
+    /// The epoch entries of these epochs are committed, so their voters become the established
+    /// sets.
     EpochsEstablished(Vec<(PartitionId, LeaderEpoch)>),
-    /// A partition has one more replica, which learns and does not vote.
+    /// Adds a learner to a partition.
     ReplicaAdded {
         /// The partition.
         partition: PartitionId,
-        /// The replica; no log had its id before.
+        /// The new replica. Its log id must be unused.
         replica: ReplicaAssignment,
-        /// The log whose place it takes once it has caught up; `None`: it becomes one voter more.
+        /// The log that the learner replaces once it has caught up, or `None` for an additional
+        /// voter.
         replaces: Option<LogId>,
     },
-    /// A replica that does not vote is gone, and its log with it.
+    /// Removes a non-voting replica and its log.
     ReplicaRemoved {
         /// The partition.
         partition: PartitionId,
@@ -138,57 +141,57 @@ pub enum MetadataRecord {
         partition: PartitionId,
         /// The replicas on these brokers come first, in this order.
         order: Vec<BrokerId>,
-        /// The voters to remove without a replacement. The removal of any other voter is cancelled.
+        /// The voters to remove without a replacement. The removal of any other voter is canceled.
         retiring: Vec<LogId>,
     },
-    /// A log has forgotten what it had promised, and counts nowhere from now on.
-    LogStruck {
+    /// Excludes a log that lost durable state from all quorums.
+    LogMarkedLost {
         /// The partition.
         partition: PartitionId,
         /// The log.
         log_id: LogId,
     },
-    /// A partition goes on with fewer copies than the rules ask for.
+    /// Forces a partition to continue without a quorum.
     LossAccepted(LossAccepted),
-    /// A broker is to get no new replicas and no leaders, or may get them again.
+    /// Cordons or uncordons a broker. A cordoned broker is avoided for new replicas and leaders.
     BrokerCordoned {
         /// The broker.
         broker: BrokerId,
-        /// Whether it is.
+        /// Whether the broker is cordoned.
         cordoned: bool,
-        /// Whether what it keeps goes elsewhere, too. Only of a cordoned one.
+        /// Whether its replicas move to other brokers. Ignored unless `cordoned` is set.
         draining: bool,
     },
-    /// A broker's process counts as dead, or has been heard again.
+    /// Fences a broker whose session ended, or unfences one whose heartbeats resumed.
     BrokerFenced {
         /// The broker.
         broker: BrokerId,
-        /// The process; the record changes nothing once there is a later one.
-        process: ProcessId,
-        /// Whether it counts as dead.
+        /// The incarnation. The record has no effect if the broker has restarted since.
+        incarnation: IncarnationId,
+        /// Whether the broker is considered down.
         fenced: bool,
     },
 }
 
-/// A broker and where it is.
+/// A broker's registration.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BrokerRegistered {
     /// The broker.
     pub broker: BrokerId,
-    /// Where it stands; replicas of one partition stand in different zones.
+    /// The broker's zone. The replicas of a partition are placed in different zones.
     pub zone: String,
-    /// How many cores it has.
+    /// The number of cores.
     pub cores: u16,
-    /// Where it is reached, listener by listener.
+    /// The advertised address of each listener.
     pub addresses: Vec<Address>,
 }
 
-/// Where one listener of a broker is reached.
+/// The advertised address of a listener.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Address {
     /// The listener: `kafka`, `http`, `peer`.
     pub listener: String,
-    /// Host name or IP address, as clients are told.
+    /// The host name or IP address advertised to clients.
     pub host: String,
     /// TCP port.
     pub port: u16,
@@ -202,23 +205,23 @@ const TOPIC_CREATED: u8 = 5;
 const TOPIC_DELETED: u8 = 6;
 const TOPIC_SETTINGS_CHANGED: u8 = 7;
 const PARTITIONS_ADDED: u8 = 8;
-const LOG_BEGUN: u8 = 9;
+const LOG_INITIALIZED: u8 = 9;
 const PRODUCER_ID_BLOCK_GRANTED: u8 = 10;
-const PRODUCER_RAISED: u8 = 11;
-const ELECTIONS_BEGUN: u8 = 12;
-const LEADERS_APPOINTED: u8 = 13;
+const PRODUCER_EPOCH_BUMPED: u8 = 11;
+const ELECTIONS_STARTED: u8 = 12;
+const LEADERS_ASSIGNED: u8 = 13;
 const EPOCHS_ESTABLISHED: u8 = 14;
 const REPLICA_ADDED: u8 = 15;
 const REPLICA_REMOVED: u8 = 16;
-const LOG_STRUCK: u8 = 17;
+const LOG_MARKED_LOST: u8 = 17;
 const LOSS_ACCEPTED: u8 = 18;
 const BROKER_CORDONED: u8 = 19;
 const BROKER_FENCED: u8 = 20;
 const REPLICAS_REASSIGNED: u8 = 21;
 const TOPIC_CHANGED: u8 = 22;
 
-/// Name and newest version of a kind.
-fn kind_known(kind: u8) -> Result<(&'static str, u8), DecodeError> {
+/// The name and newest supported version of a record kind.
+fn describe_kind(kind: u8) -> Result<(&'static str, u8), DecodeError> {
     Ok(match kind {
         FEATURE_LEVEL => ("metadata record FeatureLevel", 1),
         BROKER_REGISTERED => ("metadata record BrokerRegistered", 1),
@@ -229,16 +232,16 @@ fn kind_known(kind: u8) -> Result<(&'static str, u8), DecodeError> {
         TOPIC_CHANGED => ("metadata record TopicChanged", 1),
         TOPIC_SETTINGS_CHANGED => ("metadata record TopicSettingsChanged", 2),
         PARTITIONS_ADDED => ("metadata record PartitionsAdded", 1),
-        LOG_BEGUN => ("metadata record LogBegun", 2),
+        LOG_INITIALIZED => ("metadata record LogInitialized", 2),
         PRODUCER_ID_BLOCK_GRANTED => ("metadata record ProducerIdBlockGranted", 1),
-        PRODUCER_RAISED => ("metadata record ProducerRaised", 1),
-        ELECTIONS_BEGUN => ("metadata record ElectionsBegun", 1),
-        LEADERS_APPOINTED => ("metadata record LeadersAppointed", 1),
+        PRODUCER_EPOCH_BUMPED => ("metadata record ProducerEpochBumped", 1),
+        ELECTIONS_STARTED => ("metadata record ElectionsStarted", 1),
+        LEADERS_ASSIGNED => ("metadata record LeadersAssigned", 1),
         EPOCHS_ESTABLISHED => ("metadata record EpochsEstablished", 1),
         REPLICA_ADDED => ("metadata record ReplicaAdded", 1),
         REPLICA_REMOVED => ("metadata record ReplicaRemoved", 1),
         REPLICAS_REASSIGNED => ("metadata record ReplicasReassigned", 1),
-        LOG_STRUCK => ("metadata record LogStruck", 1),
+        LOG_MARKED_LOST => ("metadata record LogMarkedLost", 1),
         LOSS_ACCEPTED => ("metadata record LossAccepted", 1),
         BROKER_CORDONED => ("metadata record BrokerCordoned", 1),
         BROKER_FENCED => ("metadata record BrokerFenced", 1),
@@ -247,19 +250,19 @@ fn kind_known(kind: u8) -> Result<(&'static str, u8), DecodeError> {
 }
 
 impl MetadataRecord {
-    /// The record's bytes.
+    /// Encodes the record with its header.
     ///
     /// # Panics
-    /// If a string or list in it is beyond its limit; whoever makes a record keeps to them.
+    /// If a string or list exceeds its limit. Callers validate this when they build the record.
     pub fn encode(&self) -> Vec<u8> {
         let mut body = Writer::default();
         let (kind, version) = self.encode_body(&mut body);
         let body = body.0;
         assert!(
             body.len() <= RECORD_BODY_BYTES_MAX,
-            "a metadata record is bounded where it is made"
+            "metadata record exceeds RECORD_BODY_BYTES_MAX"
         );
-        let mut out = Writer(Vec::with_capacity(HEAD_BYTES + body.len()));
+        let mut out = Writer(Vec::with_capacity(HEADER_BYTES + body.len()));
         out.u8(kind);
         out.u8(version);
         out.u32(body.len() as u32);
@@ -269,10 +272,10 @@ impl MetadataRecord {
         out.0
     }
 
-    /// The record that these bytes are, no more and no less.
+    /// Decodes exactly one record.
     ///
     /// # Errors
-    /// See [`DecodeError`]; a newer version is refused by name.
+    /// [`DecodeError`] if the input is malformed, has trailing bytes or has a newer version.
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         let (record, rest) = Self::decode_first(bytes)?;
         if rest.is_empty() {
@@ -282,39 +285,39 @@ impl MetadataRecord {
         }
     }
 
-    /// The first of several records that stand one behind the other, and the bytes behind it.
+    /// Decodes the first of several concatenated records and returns it with the remaining bytes.
     ///
     /// # Errors
-    /// As [`Self::decode`].
+    /// [`DecodeError`] if the record is malformed or has a newer version.
     pub fn decode_first(bytes: &[u8]) -> Result<(Self, &[u8]), DecodeError> {
-        let mut head = Reader::new(bytes, "a metadata record");
-        let kind = head.u8()?;
-        let version = head.u8()?;
-        let length = head.u32()? as usize;
-        let crc = head.u32()?;
+        let mut header = Reader::new(bytes, "a metadata record");
+        let kind = header.u8()?;
+        let version = header.u8()?;
+        let length = header.u32()? as usize;
+        let crc = header.u32()?;
         if length > RECORD_BODY_BYTES_MAX {
-            return head.invalid();
+            return header.invalid();
         }
-        let body = head.take(length)?;
-        let covered = bytes.get(..HEAD_BYTES - 4).unwrap_or_default();
+        let body = header.take(length)?;
+        let covered = bytes.get(..HEADER_BYTES - 4).unwrap_or_default();
         if crc32c::crc32c_append(crc32c::crc32c(covered), body) != crc {
             return Err(DecodeError::Checksum("a metadata record"));
         }
-        let (what, supported) = kind_known(kind)?;
+        let (context, supported) = describe_kind(kind)?;
         if version > supported {
-            return Err(DecodeError::Newer {
-                what,
+            return Err(DecodeError::UnsupportedVersion {
+                context,
                 version: version.into(),
                 supported: supported.into(),
             });
         }
-        let mut from = Reader::new(body, what);
+        let mut reader = Reader::new(body, context);
         if version == 0 {
-            return from.invalid();
+            return reader.invalid();
         }
-        let record = Self::decode_body(kind, version, &mut from)?;
-        from.finish()?;
-        let rest = bytes.get(HEAD_BYTES + length..).unwrap_or_default();
+        let record = Self::decode_body(kind, version, &mut reader)?;
+        reader.finish()?;
+        let rest = bytes.get(HEADER_BYTES + length..).unwrap_or_default();
         Ok((record, rest))
     }
 
@@ -328,9 +331,12 @@ impl MetadataRecord {
                 registered.encode(out);
                 (BROKER_REGISTERED, 1)
             }
-            Self::BrokerStarted { broker, process } => {
+            Self::BrokerStarted {
+                broker,
+                incarnation,
+            } => {
                 out.u32(broker.0);
-                out.bytes(&process.0);
+                out.bytes(&incarnation.0);
                 (BROKER_STARTED, 1)
             }
             Self::CoresChanged {
@@ -386,15 +392,15 @@ impl MetadataRecord {
                 encode_assignments(partitions, out);
                 (PARTITIONS_ADDED, 1)
             }
-            Self::LogBegun {
+            Self::LogInitialized {
                 partition,
                 log_id,
-                maker,
+                creator,
             } => {
                 encode_partition_id(*partition, out);
                 out.bytes(&log_id.0);
-                out.bytes(&maker.0);
-                (LOG_BEGUN, 2)
+                out.bytes(&creator.0);
+                (LOG_INITIALIZED, 2)
             }
             Self::ProducerIdBlockGranted {
                 broker,
@@ -406,20 +412,20 @@ impl MetadataRecord {
                 out.u64(*count);
                 (PRODUCER_ID_BLOCK_GRANTED, 1)
             }
-            Self::ProducerRaised(Producer { id, epoch }) => {
+            Self::ProducerEpochBumped(Producer { id, epoch }) => {
                 out.u64(id.0);
                 out.u16(epoch.0);
-                (PRODUCER_RAISED, 1)
+                (PRODUCER_EPOCH_BUMPED, 1)
             }
-            Self::ElectionsBegun(elections) => {
+            Self::ElectionsStarted(elections) => {
                 out.count(elections.len());
                 elections.iter().for_each(|election| election.encode(out));
-                (ELECTIONS_BEGUN, 1)
+                (ELECTIONS_STARTED, 1)
             }
-            Self::LeadersAppointed(leaders) => {
+            Self::LeadersAssigned(leaders) => {
                 out.count(leaders.len());
                 leaders.iter().for_each(|leader| leader.encode(out));
-                (LEADERS_APPOINTED, 1)
+                (LEADERS_ASSIGNED, 1)
             }
             Self::EpochsEstablished(epochs) => {
                 out.count(epochs.len());
@@ -455,10 +461,10 @@ impl MetadataRecord {
                 encode_log_ids(retiring, out);
                 (REPLICAS_REASSIGNED, 1)
             }
-            Self::LogStruck { partition, log_id } => {
+            Self::LogMarkedLost { partition, log_id } => {
                 encode_partition_id(*partition, out);
                 out.bytes(&log_id.0);
-                (LOG_STRUCK, 1)
+                (LOG_MARKED_LOST, 1)
             }
             Self::LossAccepted(loss) => {
                 loss.encode(out);
@@ -476,37 +482,37 @@ impl MetadataRecord {
             }
             Self::BrokerFenced {
                 broker,
-                process,
+                incarnation,
                 fenced,
             } => {
                 out.u32(broker.0);
-                out.bytes(&process.0);
+                out.bytes(&incarnation.0);
                 out.bool(*fenced);
                 (BROKER_FENCED, 1)
             }
         }
     }
 
-    fn decode_body(kind: u8, version: u8, from: &mut Reader<'_>) -> Result<Self, DecodeError> {
+    fn decode_body(kind: u8, version: u8, reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
         Ok(match kind {
             FEATURE_LEVEL => Self::FeatureLevel {
-                level: decode_feature_level(from)?,
+                level: decode_feature_level(reader)?,
             },
-            BROKER_REGISTERED => Self::BrokerRegistered(BrokerRegistered::decode(from)?),
+            BROKER_REGISTERED => Self::BrokerRegistered(BrokerRegistered::decode(reader)?),
             BROKER_STARTED => Self::BrokerStarted {
-                broker: BrokerId(from.u32()?),
-                process: ProcessId(from.array()?),
+                broker: BrokerId(reader.u32()?),
+                incarnation: IncarnationId(reader.array()?),
             },
             CORES_CHANGED => {
-                let broker = BrokerId(from.u32()?);
-                let cores = from.u16()?;
-                let count = from.count(22)?;
+                let broker = BrokerId(reader.u32()?);
+                let cores = reader.u16()?;
+                let count = reader.count(22)?;
                 if cores > CORES_MAX {
-                    return from.invalid();
+                    return reader.invalid();
                 }
                 let mut placements = Vec::with_capacity(count);
                 for _ in 0..count {
-                    placements.push((decode_partition_id(from)?, CoreIndex(from.u16()?)));
+                    placements.push((decode_partition_id(reader)?, CoreIndex(reader.u16()?)));
                 }
                 Self::CoresChanged {
                     broker,
@@ -514,95 +520,95 @@ impl MetadataRecord {
                     placements,
                 }
             }
-            TOPIC_CREATED => Self::TopicCreated(TopicCreated::decode(from)?),
+            TOPIC_CREATED => Self::TopicCreated(TopicCreated::decode(reader)?),
             TOPIC_DELETED => Self::TopicDeleted {
-                topic: TopicId(from.array()?),
+                topic: TopicId(reader.array()?),
                 expected: match version {
                     1 => None,
-                    _ => Some(TopicTag(from.u32()?)),
+                    _ => Some(TopicTag(reader.u32()?)),
                 },
             },
             TOPIC_CHANGED => Self::TopicChanged {
-                topic: TopicId(from.array()?),
-                expected: TopicTag(from.u32()?),
-                settings: TopicSettings::decode(from)?,
-                added: decode_assignments(from)?,
+                topic: TopicId(reader.array()?),
+                expected: TopicTag(reader.u32()?),
+                settings: TopicSettings::decode(reader)?,
+                added: decode_assignments(reader)?,
             },
             TOPIC_SETTINGS_CHANGED => Self::TopicSettingsChanged {
-                topic: TopicId(from.array()?),
-                settings: TopicSettings::decode(from)?,
+                topic: TopicId(reader.array()?),
+                settings: TopicSettings::decode(reader)?,
             },
             PARTITIONS_ADDED => Self::PartitionsAdded {
-                topic: TopicId(from.array()?),
-                slots: from.u32()?,
-                partitions: decode_assignments(from)?,
+                topic: TopicId(reader.array()?),
+                slots: reader.u32()?,
+                partitions: decode_assignments(reader)?,
             },
-            LOG_BEGUN => Self::LogBegun {
-                partition: decode_partition_id(from)?,
-                log_id: LogId(from.array()?),
-                maker: match version {
-                    1 => ProcessId::ZERO,
-                    _ => ProcessId(from.array()?),
+            LOG_INITIALIZED => Self::LogInitialized {
+                partition: decode_partition_id(reader)?,
+                log_id: LogId(reader.array()?),
+                creator: match version {
+                    1 => IncarnationId::ZERO,
+                    _ => IncarnationId(reader.array()?),
                 },
             },
             PRODUCER_ID_BLOCK_GRANTED => Self::ProducerIdBlockGranted {
-                broker: BrokerId(from.u32()?),
-                first: ProducerId(from.u64()?),
-                count: from.u64()?,
+                broker: BrokerId(reader.u32()?),
+                first: ProducerId(reader.u64()?),
+                count: reader.u64()?,
             },
-            PRODUCER_RAISED => Self::ProducerRaised(decode_producer(from)?),
-            ELECTIONS_BEGUN => {
-                let count = from.count(ElectionBegun::BYTES_MIN)?;
-                let elections = (0..count).map(|_| ElectionBegun::decode(from));
-                Self::ElectionsBegun(elections.collect::<Result<_, _>>()?)
+            PRODUCER_EPOCH_BUMPED => Self::ProducerEpochBumped(decode_producer(reader)?),
+            ELECTIONS_STARTED => {
+                let count = reader.count(ElectionStarted::BYTES_MIN)?;
+                let elections = (0..count).map(|_| ElectionStarted::decode(reader));
+                Self::ElectionsStarted(elections.collect::<Result<_, _>>()?)
             }
-            LEADERS_APPOINTED => {
-                let count = from.count(LeaderAppointed::BYTES)?;
-                let leaders = (0..count).map(|_| LeaderAppointed::decode(from));
-                Self::LeadersAppointed(leaders.collect::<Result<_, _>>()?)
+            LEADERS_ASSIGNED => {
+                let count = reader.count(LeaderAssigned::BYTES)?;
+                let leaders = (0..count).map(|_| LeaderAssigned::decode(reader));
+                Self::LeadersAssigned(leaders.collect::<Result<_, _>>()?)
             }
             EPOCHS_ESTABLISHED => {
-                let count = from.count(24)?;
+                let count = reader.count(24)?;
                 let epochs =
-                    (0..count).map(|_| Ok((decode_partition_id(from)?, decode_epoch(from)?)));
+                    (0..count).map(|_| Ok((decode_partition_id(reader)?, decode_epoch(reader)?)));
                 Self::EpochsEstablished(epochs.collect::<Result<_, _>>()?)
             }
             REPLICA_ADDED => Self::ReplicaAdded {
-                partition: decode_partition_id(from)?,
-                replica: ReplicaAssignment::decode(from)?,
-                replaces: decode_option_log(from)?,
+                partition: decode_partition_id(reader)?,
+                replica: ReplicaAssignment::decode(reader)?,
+                replaces: decode_option_log(reader)?,
             },
             REPLICA_REMOVED => Self::ReplicaRemoved {
-                partition: decode_partition_id(from)?,
-                log_id: LogId(from.array()?),
+                partition: decode_partition_id(reader)?,
+                log_id: LogId(reader.array()?),
             },
             REPLICAS_REASSIGNED => {
-                let partition = decode_partition_id(from)?;
-                let count = from.count(4)?;
+                let partition = decode_partition_id(reader)?;
+                let count = reader.count(4)?;
                 if count > REPLICAS_MAX {
-                    return from.invalid();
+                    return reader.invalid();
                 }
-                let order = (0..count).map(|_| from.u32().map(BrokerId));
+                let order = (0..count).map(|_| reader.u32().map(BrokerId));
                 Self::ReplicasReassigned {
                     partition,
                     order: order.collect::<Result<_, _>>()?,
-                    retiring: decode_log_ids(from)?,
+                    retiring: decode_log_ids(reader)?,
                 }
             }
-            LOG_STRUCK => Self::LogStruck {
-                partition: decode_partition_id(from)?,
-                log_id: LogId(from.array()?),
+            LOG_MARKED_LOST => Self::LogMarkedLost {
+                partition: decode_partition_id(reader)?,
+                log_id: LogId(reader.array()?),
             },
-            LOSS_ACCEPTED => Self::LossAccepted(LossAccepted::decode(from)?),
+            LOSS_ACCEPTED => Self::LossAccepted(LossAccepted::decode(reader)?),
             BROKER_CORDONED => Self::BrokerCordoned {
-                broker: BrokerId(from.u32()?),
-                cordoned: from.bool()?,
-                draining: from.bool()?,
+                broker: BrokerId(reader.u32()?),
+                cordoned: reader.bool()?,
+                draining: reader.bool()?,
             },
             BROKER_FENCED => Self::BrokerFenced {
-                broker: BrokerId(from.u32()?),
-                process: ProcessId(from.array()?),
-                fenced: from.bool()?,
+                broker: BrokerId(reader.u32()?),
+                incarnation: IncarnationId(reader.array()?),
+                fenced: reader.bool()?,
             },
             unknown => return Err(DecodeError::UnknownKind(unknown)),
         })
@@ -613,7 +619,7 @@ impl BrokerRegistered {
     pub(crate) fn encode(&self, out: &mut Writer) {
         assert!(
             self.addresses.len() <= BROKER_ADDRESSES_MAX,
-            "a broker's addresses are bounded where they are configured"
+            "address count exceeds BROKER_ADDRESSES_MAX"
         );
         out.u32(self.broker.0);
         out.string(&self.zone);
@@ -626,20 +632,20 @@ impl BrokerRegistered {
         }
     }
 
-    pub(crate) fn decode(from: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        let broker = BrokerId(from.u32()?);
-        let zone = from.string()?;
-        let cores = from.u16()?;
-        let count = from.count(6)?;
+    pub(crate) fn decode(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
+        let broker = BrokerId(reader.u32()?);
+        let zone = reader.string()?;
+        let cores = reader.u16()?;
+        let count = reader.count(6)?;
         if count > BROKER_ADDRESSES_MAX || cores > CORES_MAX {
-            return from.invalid();
+            return reader.invalid();
         }
         let mut addresses = Vec::with_capacity(count);
         for _ in 0..count {
             addresses.push(Address {
-                listener: from.string()?,
-                host: from.string()?,
-                port: from.u16()?,
+                listener: reader.string()?,
+                host: reader.string()?,
+                port: reader.u16()?,
             });
         }
         Ok(Self {
@@ -651,10 +657,10 @@ impl BrokerRegistered {
     }
 }
 
-pub(super) fn decode_producer(from: &mut Reader<'_>) -> Result<Producer, DecodeError> {
-    let (id, epoch) = (ProducerId(from.u64()?), ProducerEpoch(from.u16()?));
+pub(super) fn decode_producer(reader: &mut Reader<'_>) -> Result<Producer, DecodeError> {
+    let (id, epoch) = (ProducerId(reader.u64()?), ProducerEpoch(reader.u16()?));
     if id.0 > i64::MAX as u64 || epoch > ProducerEpoch::MAX {
-        return from.invalid();
+        return reader.invalid();
     }
     Ok(Producer { id, epoch })
 }
@@ -664,20 +670,20 @@ pub(super) fn encode_partition_id(partition: PartitionId, out: &mut Writer) {
     out.u32(partition.partition.0);
 }
 
-pub(super) fn decode_partition_id(from: &mut Reader<'_>) -> Result<PartitionId, DecodeError> {
+pub(super) fn decode_partition_id(reader: &mut Reader<'_>) -> Result<PartitionId, DecodeError> {
     Ok(PartitionId {
-        topic: TopicId(from.array()?),
-        partition: PartitionIndex(from.u32()?),
+        topic: TopicId(reader.array()?),
+        partition: PartitionIndex(reader.u32()?),
     })
 }
 
-/// A level above what this build knows must stop it, not be skipped: the records that the level
-/// allows would be misread.
-pub(crate) fn decode_feature_level(from: &mut Reader<'_>) -> Result<u16, DecodeError> {
-    let level = from.u16()?;
+/// An unsupported level is an error and must not be skipped, because this build would misinterpret
+/// the records that follow.
+pub(crate) fn decode_feature_level(reader: &mut Reader<'_>) -> Result<u16, DecodeError> {
+    let level = reader.u16()?;
     if level > FEATURE_LEVEL_SUPPORTED {
-        return Err(DecodeError::Newer {
-            what: "the cluster's feature level",
+        return Err(DecodeError::UnsupportedVersion {
+            context: "the cluster's feature level",
             version: level,
             supported: FEATURE_LEVEL_SUPPORTED,
         });

@@ -16,10 +16,10 @@ use alloc::vec::Vec;
 use super::codec::{DecodeError, Reader, Writer};
 use super::decisions::RandomId;
 use super::{
-    Image, Office, Partition, Refusal, Replica, ReplicaAssignment, STRING_BYTES_MAX, VoterSet,
-    Votes, commit_quorum,
+    DetailedRejection, Image, Leadership, Partition, Replica, ReplicaAssignment, STRING_BYTES_MAX,
+    VoterSet, Votes, commit_quorum,
 };
-use crate::identity::{BrokerId, ClusterId, CoreIndex, LogId, PartitionId, ProducerId};
+use crate::ids::{BrokerId, ClusterId, CoreIndex, LogId, PartitionId, ProducerId};
 use crate::limits::{PRODUCER_ID_BLOCK, PRODUCER_ID_SPREAD};
 use crate::rejection::Rejection;
 use crate::time::Wall;
@@ -79,25 +79,26 @@ impl Image {
         request: RecoveryRequest,
         metadata_index: u64,
         random_id: RandomId<'_>,
-    ) -> Result<Self, Refusal> {
+    ) -> Result<Self, DetailedRejection> {
         self.check_recovery(&request)
-            .map_err(|detail| Refusal::new(Rejection::InvalidRequest, detail))?;
+            .map_err(|detail| DetailedRejection::new(Rejection::InvalidRequest, detail))?;
         self.next_producer_id.0 += PRODUCER_ID_GAP;
-        self.raised_producers.clear();
+        self.producer_epochs.clear();
         let survivors = &request.survivors;
         let lost = self
             .brokers()
-            .filter(|(id, broker)| !survivors.contains(id) && !broker.has_left());
+            .filter(|(id, broker)| !survivors.contains(id) && !broker.is_decommissioned());
         let lost_brokers = lost.map(|(id, _)| id).collect();
         // A broker is unfenced when it starts.
         self.brokers.values_mut().for_each(|it| it.fenced = true);
 
-        let survives = |replica: &Replica| !replica.struck && survivors.contains(&replica.broker);
+        let survives =
+            |replica: &Replica| !replica.marked_lost && survivors.contains(&replica.broker);
         let (mut unclean_partitions, mut offline_partitions) = (0, 0);
         let mut topics = core::mem::take(&mut self.topics);
         for partition in topics.values_mut().flat_map(|topic| &mut topic.partitions) {
             partition.leader_epoch.0 += LEADER_EPOCH_GAP;
-            partition.office = Office::Vacant;
+            partition.leadership = Leadership::Vacant;
             if !partition.replicas.iter().any(survives) {
                 offline_partitions += 1;
                 // Keeps the partition leaderless until the operator restarts it empty with `unsafe-recover`.
@@ -105,7 +106,7 @@ impl Image {
                 partition
                     .replicas
                     .iter_mut()
-                    .for_each(|it| it.struck = true);
+                    .for_each(|it| it.marked_lost = true);
             } else if !has_quorums(partition, survives) {
                 unclean_partitions += 1;
                 let replicas = self.recovered_replicas(partition, survives, random_id);
@@ -150,7 +151,8 @@ impl Image {
         }
     }
 
-    /// At most one replica per zone: the survivors as voters, then learners. Reassignments in progress are cancelled.
+    /// At most one replica per zone: the survivors as voters, then learners. Reassignments in
+    /// progress are canceled.
     fn recovered_replicas(
         &self,
         partition: &Partition,
@@ -163,7 +165,7 @@ impl Image {
         let has_voter = candidates.iter().any(|it| survives(it) && it.votes.any());
         let mut zones = BTreeSet::new();
         candidates.retain(|it| zones.insert(self.broker(it.broker).map(|broker| &broker.zone)));
-        candidates.truncate(partition.places().max(1));
+        candidates.truncate(partition.replication_factor().max(1));
         for replica in &mut candidates {
             let is_voter = survives(replica) && (replica.votes.any() || !has_voter);
             if !survives(replica) {
@@ -196,7 +198,7 @@ impl Image {
     }
 
     fn adjust_replica_counts(&mut self, replicas: &[Replica], delta: i32) {
-        for replica in replicas.iter().filter(|replica| !replica.struck) {
+        for replica in replicas.iter().filter(|replica| !replica.marked_lost) {
             if let Some(count) = self.core_count_mut(replica.broker, replica.core) {
                 *count = count.saturating_add_signed(delta);
             }
@@ -208,14 +210,10 @@ impl Image {
 fn has_quorums(partition: &Partition, survives: impl Fn(&Replica) -> bool + Copy) -> bool {
     let can_commit = |set| {
         let voters = partition.voters(set);
-        voters.clone().filter(|it| survives(it)).count() >= commit_quorum(voters.count())
+        voters.clone().filter(|voter| survives(voter)).count() >= commit_quorum(voters.count())
     };
-    let sets = [
-        VoterSet::Established,
-        VoterSet::Appointed,
-        VoterSet::Elected,
-    ];
-    partition.is_fenced_by(survives) && sets.into_iter().all(can_commit)
+    let sets = [VoterSet::Established, VoterSet::Assigned, VoterSet::Elected];
+    partition.has_fence_quorum(survives) && sets.into_iter().all(can_commit)
 }
 
 impl Recovery {
@@ -238,27 +236,27 @@ impl Recovery {
         out.u32(self.offline_partitions);
     }
 
-    pub(super) fn decode(from: &mut Reader<'_>) -> Result<Self, DecodeError> {
+    pub(super) fn decode(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
         Ok(Self {
             request: RecoveryRequest {
-                time: Wall(from.u64()?),
-                operator: from.string()?,
-                reason: from.string()?,
-                previous_cluster: ClusterId(from.array()?),
-                cluster: ClusterId(from.array()?),
-                survivors: decode_brokers(from)?,
+                time: Wall(reader.u64()?),
+                operator: reader.string()?,
+                reason: reader.string()?,
+                previous_cluster: ClusterId(reader.array()?),
+                cluster: ClusterId(reader.array()?),
+                survivors: decode_brokers(reader)?,
             },
-            lost_brokers: decode_brokers(from)?,
-            metadata_index: from.u64()?,
-            first_producer_id: ProducerId(from.u64()?),
-            unclean_partitions: from.u32()?,
-            offline_partitions: from.u32()?,
+            lost_brokers: decode_brokers(reader)?,
+            metadata_index: reader.u64()?,
+            first_producer_id: ProducerId(reader.u64()?),
+            unclean_partitions: reader.u32()?,
+            offline_partitions: reader.u32()?,
         })
     }
 }
 
-fn decode_brokers(from: &mut Reader<'_>) -> Result<BTreeSet<BrokerId>, DecodeError> {
-    (0..from.count(4)?)
-        .map(|_| from.u32().map(BrokerId))
+fn decode_brokers(reader: &mut Reader<'_>) -> Result<BTreeSet<BrokerId>, DecodeError> {
+    (0..reader.count(4)?)
+        .map(|_| reader.u32().map(BrokerId))
         .collect()
 }

@@ -1,4 +1,5 @@
-//! The whole image as bytes: magic, version, length, checksum, then brokers and topics.
+//! The snapshot format of the image: magic, version, length and checksum, followed by the brokers
+//! and topics.
 
 use alloc::vec::Vec;
 
@@ -8,18 +9,21 @@ use super::image::{Broker, Image, Partition, Replica, Topic};
 use super::record::{BrokerRegistered, decode_feature_level, decode_producer};
 use super::recovery::Recovery;
 use super::settings::{Partitioner, TopicSettings};
-use super::votes::{Office, Votes};
-use super::{BROKERS_MAX, PRODUCERS_RAISED_MAX, REPLICAS_KEPT_MAX};
-use crate::identity::{BrokerId, CoreIndex, LogId, ProcessId, ProducerId, TopicId};
+use super::votes::{Leadership, Votes};
+use super::{BROKERS_MAX, PRODUCER_EPOCHS_MAX, REPLICAS_TOTAL_MAX};
+use crate::ids::{BrokerId, CoreIndex, IncarnationId, LogId, ProducerId, TopicId};
 use crate::limits::TOPIC_PARTITIONS_MAX;
 
 const MAGIC: [u8; 8] = *b"CLOGIMAG";
-/// Version 1 knew no elections: its partitions were led by their only voter. Version 2 knew neither fenced brokers,
-/// nor the cores of former replicas, nor who made a log. Version 4 added topic settings that are stored by name.
-/// Version 5 added the audit records of recoveries.
+/// Format history:
+/// 1. No elections. Each partition is led by its only voter.
+/// 2. Adds elections.
+/// 3. Adds fenced brokers, the cores of former replicas and the creator of each log.
+/// 4. Adds topic settings that are stored by name.
+/// 5. Adds the audit records of recoveries.
 const VERSION: u16 = 5;
-const HEAD_BYTES: usize = 22;
-const WHAT: &str = "the snapshot of the metadata image";
+const HEADER_BYTES: usize = 22;
+const CONTEXT: &str = "the metadata snapshot";
 const PARTITION_BYTES_MIN: usize = 9;
 const TOPIC_BYTES_MIN: usize = 60;
 const BROKER_BYTES_MIN: usize = 13;
@@ -27,13 +31,13 @@ const BROKER_BYTES_MIN: usize = 13;
 const RETIRING: u8 = 1 << 3;
 
 impl Image {
-    /// The image as bytes, equal for equal images.
+    /// Encodes the image. Equal images produce identical bytes.
     pub fn encode_snapshot(&self) -> Vec<u8> {
         let mut body = Writer::default();
         body.u16(self.feature_level);
         body.u64(self.next_producer_id.0);
-        body.count(self.raised_producers.len());
-        for (id, epoch) in &self.raised_producers {
+        body.count(self.producer_epochs.len());
+        for (id, epoch) in &self.producer_epochs {
             body.u64(id.0);
             body.u16(epoch.0);
         }
@@ -50,7 +54,7 @@ impl Image {
             recovery.encode(&mut body);
         }
         let body = body.0;
-        let mut out = Writer(Vec::with_capacity(HEAD_BYTES + body.len()));
+        let mut out = Writer(Vec::with_capacity(HEADER_BYTES + body.len()));
         out.bytes(&MAGIC);
         out.u16(VERSION);
         out.u64(body.len() as u64);
@@ -60,108 +64,108 @@ impl Image {
         out.0
     }
 
-    /// The image that these bytes are.
+    /// Decodes a snapshot.
     ///
     /// # Errors
-    /// See [`DecodeError`]; a newer version is refused by name, and what breaks an invariant of the
-    /// image is invalid.
+    /// [`DecodeError`] if the snapshot is malformed, has a newer version or violates an invariant
+    /// of the image.
     pub fn decode_snapshot(bytes: &[u8]) -> Result<Self, DecodeError> {
-        let mut head = Reader::new(bytes, WHAT);
-        if head.array::<8>()? != MAGIC {
-            return head.invalid();
+        let mut header = Reader::new(bytes, CONTEXT);
+        if header.array::<8>()? != MAGIC {
+            return header.invalid();
         }
-        let version = head.u16()?;
+        let version = header.u16()?;
         if version > VERSION {
-            return Err(DecodeError::Newer {
-                what: WHAT,
+            return Err(DecodeError::UnsupportedVersion {
+                context: CONTEXT,
                 version,
                 supported: VERSION,
             });
         }
         if version == 0 {
-            return head.invalid();
+            return header.invalid();
         }
-        let length = head.u64()?;
-        let crc = head.u32()?;
-        let length = usize::try_from(length).or_else(|_| head.invalid())?;
-        let body = head.take(length)?;
-        head.finish()?;
-        let covered = bytes.get(..HEAD_BYTES - 4).unwrap_or_default();
+        let length = header.u64()?;
+        let crc = header.u32()?;
+        let length = usize::try_from(length).or_else(|_| header.invalid())?;
+        let body = header.take(length)?;
+        header.finish()?;
+        let covered = bytes.get(..HEADER_BYTES - 4).unwrap_or_default();
         if crc32c::crc32c_append(crc32c::crc32c(covered), body) != crc {
-            return Err(DecodeError::Checksum(WHAT));
+            return Err(DecodeError::Checksum(CONTEXT));
         }
         decode_body(body, version)
     }
 }
 
 fn decode_body(body: &[u8], version: u16) -> Result<Image, DecodeError> {
-    let mut from = Reader::new(body, WHAT);
+    let mut reader = Reader::new(body, CONTEXT);
     let mut image = Image {
-        feature_level: decode_feature_level(&mut from)?,
-        next_producer_id: ProducerId(from.u64()?),
+        feature_level: decode_feature_level(&mut reader)?,
+        next_producer_id: ProducerId(reader.u64()?),
         ..Image::default()
     };
     if image.next_producer_id.0 > i64::MAX as u64 {
-        return from.invalid();
+        return reader.invalid();
     }
     if version > 1 {
-        let count = from.count(10)?;
-        for _ in 0..count.min(PRODUCERS_RAISED_MAX + 1) {
-            let raised = decode_producer(&mut from)?;
-            image.raised_producers.insert(raised.id, raised.epoch);
+        let count = reader.count(10)?;
+        for _ in 0..count.min(PRODUCER_EPOCHS_MAX + 1) {
+            let bumped = decode_producer(&mut reader)?;
+            image.producer_epochs.insert(bumped.id, bumped.epoch);
         }
-        if count > PRODUCERS_RAISED_MAX || image.raised_producers.len() != count {
-            return from.invalid();
+        if count > PRODUCER_EPOCHS_MAX || image.producer_epochs.len() != count {
+            return reader.invalid();
         }
     }
-    let broker_count = from.count(BROKER_BYTES_MIN)?;
+    let broker_count = reader.count(BROKER_BYTES_MIN)?;
     if broker_count > BROKERS_MAX {
-        return from.invalid();
+        return reader.invalid();
     }
     for _ in 0..broker_count {
-        let (id, broker) = decode_broker(&mut from, version)?;
+        let (id, broker) = decode_broker(&mut reader, version)?;
         if image.brokers.insert(id, broker).is_some() {
-            return from.invalid();
+            return reader.invalid();
         }
     }
-    for _ in 0..from.count(TOPIC_BYTES_MIN)? {
-        let mut topic = decode_topic(&mut from, version)?;
+    for _ in 0..reader.count(TOPIC_BYTES_MIN)? {
+        let mut topic = decode_topic(&mut reader, version)?;
         if version == 1 {
-            image.appoint_only_voters(&mut topic);
+            image.assign_v1_leaders(&mut topic);
         }
-        let live = |replica: &&Replica| !replica.struck;
+        let is_intact = |replica: &&Replica| !replica.marked_lost;
         for replica in topic
             .partitions
             .iter()
             .flat_map(|p| &p.replicas)
-            .filter(live)
+            .filter(is_intact)
         {
             match image.core_count_mut(replica.broker, replica.core) {
                 Some(count) => *count += 1,
-                None => return from.invalid(),
+                None => return reader.invalid(),
             }
         }
         for partition in &topic.partitions {
-            match image.lead_count_mut(partition.leader) {
-                Some(leads) => *leads += 1,
-                None => return from.invalid(),
+            match image.leader_count_mut(partition.leader) {
+                Some(leader_count) => *leader_count += 1,
+                None => return reader.invalid(),
             }
         }
         if image.topics.contains_key(&topic.id)
             || image.topic_named(&topic.tenant, &topic.name).is_some()
         {
-            return from.invalid();
+            return reader.invalid();
         }
         let names = image.tenants.entry(topic.tenant.clone()).or_default();
         names.insert(&topic.name, topic.id);
         image.topics.insert(topic.id, topic);
     }
     if version > 4 {
-        for _ in 0..from.count(Recovery::BYTES_MIN)? {
-            image.recoveries.push(Recovery::decode(&mut from)?);
+        for _ in 0..reader.count(Recovery::BYTES_MIN)? {
+            image.recoveries.push(Recovery::decode(&mut reader)?);
         }
     }
-    from.finish()?;
+    reader.finish()?;
     Ok(image)
 }
 
@@ -173,29 +177,29 @@ fn encode_broker(id: BrokerId, broker: &Broker, out: &mut Writer) {
         addresses: broker.addresses.clone(),
     };
     registered.encode(out);
-    out.bool(broker.process.is_some());
-    if let Some(process) = broker.process {
-        out.bytes(&process.0);
+    out.bool(broker.incarnation.is_some());
+    if let Some(incarnation) = broker.incarnation {
+        out.bytes(&incarnation.0);
     }
     out.bool(broker.cordoned);
     out.bool(broker.draining);
     out.bool(broker.fenced);
 }
 
-fn decode_broker(from: &mut Reader<'_>, version: u16) -> Result<(BrokerId, Broker), DecodeError> {
-    let registered = BrokerRegistered::decode(from)?;
-    let process = match from.bool()? {
+fn decode_broker(reader: &mut Reader<'_>, version: u16) -> Result<(BrokerId, Broker), DecodeError> {
+    let registered = BrokerRegistered::decode(reader)?;
+    let incarnation = match reader.bool()? {
         false => None,
-        true => Some(ProcessId(from.array()?)),
+        true => Some(IncarnationId(reader.array()?)),
     };
     let broker = Broker {
         zone: registered.zone,
         addresses: registered.addresses,
-        process,
-        cordoned: version > 1 && from.bool()?,
-        draining: version > 1 && from.bool()?,
-        fenced: version > 2 && from.bool()?,
-        leads: 0,
+        incarnation,
+        cordoned: version > 1 && reader.bool()?,
+        draining: version > 1 && reader.bool()?,
+        fenced: version > 2 && reader.bool()?,
+        leader_count: 0,
         replicas_per_core: alloc::vec![0; usize::from(registered.cores)],
     };
     Ok((registered.broker, broker))
@@ -218,12 +222,15 @@ fn encode_topic(topic: &Topic, out: &mut Writer) {
 fn encode_partition(partition: &Partition, out: &mut Writer) {
     out.u32(partition.leader.0);
     encode_epoch(partition.leader_epoch, out);
-    match partition.office {
-        Office::Vacant => out.u8(0),
-        Office::Held { log_id, process } => {
+    match partition.leadership {
+        Leadership::Vacant => out.u8(0),
+        Leadership::Held {
+            log_id,
+            incarnation,
+        } => {
             out.u8(1);
             out.bytes(&log_id.0);
-            out.bytes(&process.0);
+            out.bytes(&incarnation.0);
         }
     }
     encode_epoch(partition.established_epoch, out);
@@ -236,10 +243,10 @@ fn encode_partition(partition: &Partition, out: &mut Writer) {
         out.u32(replica.broker.0);
         out.bytes(&replica.log_id.0);
         out.u16(replica.core.0);
-        out.bool(replica.begun);
-        out.bytes(&replica.maker.0);
+        out.bool(replica.initialized);
+        out.bytes(&replica.creator.0);
         out.u8(replica.votes.bits() | if replica.retiring { RETIRING } else { 0 });
-        out.bool(replica.struck);
+        out.bool(replica.marked_lost);
         encode_option_log(replica.replaces, out);
     }
     out.count(partition.former_cores.len());
@@ -249,69 +256,69 @@ fn encode_partition(partition: &Partition, out: &mut Writer) {
     }
 }
 
-fn decode_topic(from: &mut Reader<'_>, version: u16) -> Result<Topic, DecodeError> {
+fn decode_topic(reader: &mut Reader<'_>, version: u16) -> Result<Topic, DecodeError> {
     let mut topic = Topic {
-        id: TopicId(from.array()?),
-        tenant: from.string()?,
-        name: from.string()?,
-        partitioner: Partitioner::decode(from)?,
-        slots: from.u32()?,
-        internal: from.bool()?,
-        settings: TopicSettings::decode(from)?,
+        id: TopicId(reader.array()?),
+        tenant: reader.string()?,
+        name: reader.string()?,
+        partitioner: Partitioner::decode(reader)?,
+        slots: reader.u32()?,
+        internal: reader.bool()?,
+        settings: TopicSettings::decode(reader)?,
         partitions: Vec::new(),
     };
-    let count = from.count(PARTITION_BYTES_MIN)?;
+    let count = reader.count(PARTITION_BYTES_MIN)?;
     if topic.slots == 0 || count == 0 || count > TOPIC_PARTITIONS_MAX as usize {
-        return from.invalid();
+        return reader.invalid();
     }
     topic.partitions.reserve_exact(count);
     for _ in 0..count {
-        topic.partitions.push(decode_partition(from, version)?);
+        topic.partitions.push(decode_partition(reader, version)?);
     }
     Ok(topic)
 }
 
-fn decode_partition(from: &mut Reader<'_>, version: u16) -> Result<Partition, DecodeError> {
-    let leader = BrokerId(from.u32()?);
-    let leader_epoch = decode_epoch(from)?;
-    let office = match version {
-        1 => Office::Vacant,
-        _ if !from.bool()? => Office::Vacant,
-        _ => Office::Held {
-            log_id: LogId(from.array()?),
-            process: ProcessId(from.array()?),
+fn decode_partition(reader: &mut Reader<'_>, version: u16) -> Result<Partition, DecodeError> {
+    let leader = BrokerId(reader.u32()?);
+    let leader_epoch = decode_epoch(reader)?;
+    let leadership = match version {
+        1 => Leadership::Vacant,
+        _ if !reader.bool()? => Leadership::Vacant,
+        _ => Leadership::Held {
+            log_id: LogId(reader.array()?),
+            incarnation: IncarnationId(reader.array()?),
         },
     };
     let established_epoch = match version {
         1 => leader_epoch,
-        _ => decode_epoch(from)?,
+        _ => decode_epoch(reader)?,
     };
-    let has_loss = version > 1 && from.bool()?;
+    let has_loss = version > 1 && reader.bool()?;
     let loss_epoch = if has_loss {
-        Some(decode_epoch(from)?)
+        Some(decode_epoch(reader)?)
     } else {
         None
     };
-    let count = usize::from(from.u8()?);
-    if count > REPLICAS_KEPT_MAX {
-        return from.invalid();
+    let count = usize::from(reader.u8()?);
+    if count > REPLICAS_TOTAL_MAX {
+        return reader.invalid();
     }
     let mut replicas = Vec::with_capacity(count);
     for _ in 0..count {
-        replicas.push(decode_replica(from, version)?);
+        replicas.push(decode_replica(reader, version)?);
     }
-    let former = if version > 2 { from.count(6)? } else { 0 };
-    if former > BROKERS_MAX {
-        return from.invalid();
+    let former_count = if version > 2 { reader.count(6)? } else { 0 };
+    if former_count > BROKERS_MAX {
+        return reader.invalid();
     }
-    let mut former_cores = Vec::with_capacity(former);
-    for _ in 0..former {
-        former_cores.push((BrokerId(from.u32()?), CoreIndex(from.u16()?)));
+    let mut former_cores = Vec::with_capacity(former_count);
+    for _ in 0..former_count {
+        former_cores.push((BrokerId(reader.u32()?), CoreIndex(reader.u16()?)));
     }
     Ok(Partition {
         leader,
         leader_epoch,
-        office,
+        leadership,
         established_epoch,
         loss_epoch,
         replicas: replicas.into_boxed_slice(),
@@ -319,46 +326,47 @@ fn decode_partition(from: &mut Reader<'_>, version: u16) -> Result<Partition, De
     })
 }
 
-fn decode_replica(from: &mut Reader<'_>, version: u16) -> Result<Replica, DecodeError> {
+fn decode_replica(reader: &mut Reader<'_>, version: u16) -> Result<Replica, DecodeError> {
     let mut replica = Replica {
-        broker: BrokerId(from.u32()?),
-        log_id: LogId(from.array()?),
-        core: CoreIndex(from.u16()?),
-        begun: from.bool()?,
-        maker: match version {
-            1 | 2 => ProcessId::ZERO,
-            _ => ProcessId(from.array()?),
+        broker: BrokerId(reader.u32()?),
+        log_id: LogId(reader.array()?),
+        core: CoreIndex(reader.u16()?),
+        initialized: reader.bool()?,
+        creator: match version {
+            1 | 2 => IncarnationId::ZERO,
+            _ => IncarnationId(reader.array()?),
         },
         votes: Votes::ALL,
-        struck: false,
+        marked_lost: false,
         retiring: false,
         replaces: None,
     };
     if version > 1 {
-        let bits = from.u8()?;
+        let bits = reader.u8()?;
         replica.retiring = bits & RETIRING != 0;
         replica.votes = match Votes::from_bits(bits & !RETIRING) {
             Some(votes) => votes,
-            None => return from.invalid(),
+            None => return reader.invalid(),
         };
-        replica.struck = from.bool()?;
-        replica.replaces = decode_option_log(from)?;
+        replica.marked_lost = reader.bool()?;
+        replica.replaces = decode_option_log(reader)?;
     }
     Ok(replica)
 }
 
 impl Image {
-    /// What version 1 left unsaid: who led was the process that ran last.
-    fn appoint_only_voters(&self, topic: &mut Topic) {
+    /// Version 1 stored no leader assignments. The latest incarnation of the leader's broker was
+    /// implied.
+    fn assign_v1_leaders(&self, topic: &mut Topic) {
         for partition in &mut topic.partitions {
-            let process = self
+            let incarnation = self
                 .broker(partition.leader)
-                .and_then(|broker| broker.process);
+                .and_then(|broker| broker.incarnation);
             let leader = partition.replica_on(partition.leader);
-            if let (Some(process), Some(leader)) = (process, leader) {
-                partition.office = Office::Held {
+            if let (Some(incarnation), Some(leader)) = (incarnation, leader) {
+                partition.leadership = Leadership::Held {
                     log_id: leader.log_id,
-                    process,
+                    incarnation,
                 };
             }
         }

@@ -1,4 +1,4 @@
-//! What records say of a new topic and its replicas, and its bytes.
+//! Records for new topics and replica assignments, and their encoding.
 
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -6,46 +6,46 @@ use alloc::vec::Vec;
 use super::REPLICAS_MAX;
 use super::codec::{DecodeError, Reader, Writer};
 use super::settings::{Partitioner, TopicSettings};
-use crate::identity::{BrokerId, CoreIndex, LogId, TopicId};
+use crate::ids::{BrokerId, CoreIndex, LogId, TopicId};
 
-/// A new topic, complete.
+/// The complete definition of a new topic.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TopicCreated {
-    /// Its incarnation.
+    /// The unique id. A recreated topic gets a new one.
     pub topic: TopicId,
-    /// Whose it is.
+    /// The owning tenant.
     pub tenant: String,
-    /// Its name within the tenant.
+    /// The name, unique within the tenant.
     pub name: String,
-    /// How keys find partitions.
+    /// The hash that maps keys to partitions.
     pub partitioner: Partitioner,
-    /// How many slots keys map to; slot s lies in partition s mod partitions.
+    /// The number of key slots. Slot `s` belongs to partition `s % partitions`.
     pub slots: u32,
-    /// Kept by the broker itself; clients do not write to it.
+    /// Whether the broker manages the topic. Clients cannot write to an internal topic.
     pub internal: bool,
-    /// Its settings.
+    /// The topic's settings.
     pub settings: TopicSettings,
-    /// Its partitions, from zero.
+    /// The partitions, in index order.
     pub partitions: Vec<PartitionAssignment>,
 }
 
 /// The replicas of a new partition.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PartitionAssignment {
-    /// Who leads, first.
+    /// The initial leader.
     pub leader: BrokerId,
-    /// Who keeps it.
+    /// The replicas, including the leader's.
     pub replicas: Vec<ReplicaAssignment>,
 }
 
 /// A new replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ReplicaAssignment {
-    /// On which broker.
+    /// The hosting broker.
     pub broker: BrokerId,
-    /// The id its log is made with.
+    /// The unique id of the replica's log.
     pub log_id: LogId,
-    /// Which core of the broker owns it.
+    /// The core that owns the replica.
     pub core: CoreIndex,
 }
 
@@ -61,16 +61,16 @@ impl TopicCreated {
         encode_assignments(&self.partitions, out);
     }
 
-    pub(super) fn decode(from: &mut Reader<'_>) -> Result<Self, DecodeError> {
+    pub(super) fn decode(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
         Ok(Self {
-            topic: TopicId(from.array()?),
-            tenant: from.string()?,
-            name: from.string()?,
-            partitioner: Partitioner::decode(from)?,
-            slots: from.u32()?,
-            internal: from.bool()?,
-            settings: TopicSettings::decode(from)?,
-            partitions: decode_assignments(from)?,
+            topic: TopicId(reader.array()?),
+            tenant: reader.string()?,
+            name: reader.string()?,
+            partitioner: Partitioner::decode(reader)?,
+            slots: reader.u32()?,
+            internal: reader.bool()?,
+            settings: TopicSettings::decode(reader)?,
+            partitions: decode_assignments(reader)?,
         })
     }
 }
@@ -82,11 +82,11 @@ impl ReplicaAssignment {
         out.u16(self.core.0);
     }
 
-    pub(super) fn decode(from: &mut Reader<'_>) -> Result<Self, DecodeError> {
+    pub(super) fn decode(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
         Ok(Self {
-            broker: BrokerId(from.u32()?),
-            log_id: LogId(from.array()?),
-            core: CoreIndex(from.u16()?),
+            broker: BrokerId(reader.u32()?),
+            log_id: LogId(reader.array()?),
+            core: CoreIndex(reader.u16()?),
         })
     }
 }
@@ -96,7 +96,7 @@ pub(super) fn encode_assignments(partitions: &[PartitionAssignment], out: &mut W
     for partition in partitions {
         assert!(
             partition.replicas.len() <= REPLICAS_MAX,
-            "replicas are bounded where they are placed"
+            "replica count exceeds REPLICAS_MAX"
         );
         out.u32(partition.leader.0);
         out.u8(partition.replicas.len() as u8);
@@ -107,22 +107,22 @@ pub(super) fn encode_assignments(partitions: &[PartitionAssignment], out: &mut W
 }
 
 pub(super) fn decode_assignments(
-    from: &mut Reader<'_>,
+    reader: &mut Reader<'_>,
 ) -> Result<Vec<PartitionAssignment>, DecodeError> {
-    let count = from.count(5)?;
+    let count = reader.count(5)?;
     if count > crate::limits::TOPIC_PARTITIONS_MAX as usize {
-        return from.invalid();
+        return reader.invalid();
     }
     let mut partitions = Vec::with_capacity(count);
     for _ in 0..count {
-        let leader = BrokerId(from.u32()?);
-        let replica_count = usize::from(from.u8()?);
+        let leader = BrokerId(reader.u32()?);
+        let replica_count = usize::from(reader.u8()?);
         if replica_count > REPLICAS_MAX {
-            return from.invalid();
+            return reader.invalid();
         }
         let mut replicas = Vec::with_capacity(replica_count);
         for _ in 0..replica_count {
-            replicas.push(ReplicaAssignment::decode(from)?);
+            replicas.push(ReplicaAssignment::decode(reader)?);
         }
         partitions.push(PartitionAssignment { leader, replicas });
     }

@@ -1,94 +1,97 @@
-//! Which replicas of a partition vote, in which of its sets, and who leads (`docs/REPLICATION.md`).
+//! Voter sets, quorums and leadership of a partition (`docs/replication.md`).
 //!
-//! A partition has up to three sets of voters at a time:
+//! A partition has up to three voter sets at a time:
 //!
-//! - the **established** one: the voters of the newest epoch whose entry is known to be committed;
-//! - the **appointed** one: the other set that was given a leader since, if there is one. It is *pending*
-//!   until some epoch is established, also while the established set has a leader again: what was committed in
-//!   it may be on its own voters alone. While nothing is pending it is the established set;
-//! - the **elected** one: the voters of the newest epoch, whether it has a leader yet or not. They are those
-//!   whose acknowledgements a leader in office counts.
+//! - The **established** set contains the voters of the newest epoch whose epoch entry is known to
+//!   be committed.
+//! - The **assigned** set is a different set that has been assigned a leader since then, or else
+//!   the established set. A different set is *pending* until another epoch is established, even if
+//!   the established set gets a leader again, because records that it committed may exist only on
+//!   its voters.
+//! - The **elected** set contains the voters of the newest epoch, whether or not it has a leader.
+//!   The leader counts their acknowledgments.
 
 use super::image::{Partition, Replica};
 use super::{Broker, Image};
-use crate::identity::{BrokerId, LogId, ProcessId};
-use crate::replication::rules::{Rule, holds};
+use crate::ids::{BrokerId, IncarnationId, LogId};
+use crate::replication::mutations::{Rule, holds};
 
-/// In which sets a replica votes. In none of them it is a learner.
+/// A replica's membership in the voter sets. A replica in no set is a learner.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Votes {
     /// In the established set.
     pub established: bool,
-    /// In the appointed set.
-    pub appointed: bool,
+    /// In the assigned set.
+    pub assigned: bool,
     /// In the elected set.
     pub elected: bool,
 }
 
 impl Votes {
-    /// In all sets: a voter while nothing is pending.
+    /// Membership in all sets, which every voter has while no change is in progress.
     pub const ALL: Self = Self {
         established: true,
-        appointed: true,
+        assigned: true,
         elected: true,
     };
 
-    /// Whether it votes at all.
+    /// Whether the replica is in any voter set.
     pub fn any(self) -> bool {
-        self.established || self.appointed || self.elected
+        self.established || self.assigned || self.elected
     }
 
-    /// Whether both are voters of one set.
-    pub(super) fn meet(self, other: Self) -> bool {
+    /// Whether the two replicas share a voter set.
+    pub(super) fn intersects(self, other: Self) -> bool {
         self.bits() & other.bits() != 0
     }
 
     pub(super) fn bits(self) -> u8 {
-        u8::from(self.established) | u8::from(self.appointed) << 1 | u8::from(self.elected) << 2
+        u8::from(self.established) | u8::from(self.assigned) << 1 | u8::from(self.elected) << 2
     }
 
     pub(super) fn from_bits(bits: u8) -> Option<Self> {
         (bits < 8).then_some(Self {
             established: bits & 1 != 0,
-            appointed: bits & 2 != 0,
+            assigned: bits & 2 != 0,
             elected: bits & 4 != 0,
         })
     }
 }
 
-/// One of a partition's sets of voters.
+/// Selects one of a partition's voter sets.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum VoterSet {
-    /// See the module.
+    /// The voters of the newest epoch whose epoch entry is known to be committed.
     Established,
-    /// See the module.
-    Appointed,
-    /// See the module.
+    /// The pending set if there is one, otherwise the established set.
+    Assigned,
+    /// The voters of the newest epoch.
     Elected,
 }
 
-/// Who leads a partition in its newest epoch.
+/// The leader assignment of a partition's newest epoch.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Office {
-    /// Nobody yet: its election is under way.
+pub enum Leadership {
+    /// The election is in progress.
     #[default]
     Vacant,
-    /// This log, as long as this process of its broker runs: a leader that restarts has lost office.
+    /// A leader is assigned. It loses leadership if its broker restarts.
     Held {
         /// The leader's log.
         log_id: LogId,
-        /// The start of the leader's broker that was appointed.
-        process: ProcessId,
+        /// The broker incarnation to which leadership was assigned.
+        incarnation: IncarnationId,
     },
 }
 
-/// How many of `voters` must hold a batch before it is committed: two of three, two of two, one of one.
+/// The number of voters that must store a batch to commit it: two of three, two of two, or one of
+/// one.
 pub const fn commit_quorum(voters: usize) -> usize {
     voters / 2 + 1
 }
 
-/// How many of `voters` must have promised a new epoch before it gets a leader. Every fence quorum meets
-/// every commit quorum.
+/// The number of voters that must promise a new epoch before it gets a leader. Every fence quorum
+/// intersects every commit quorum.
 pub const fn fence_quorum(voters: usize) -> usize {
     voters + 1 - commit_quorum(voters)
 }
@@ -97,7 +100,7 @@ pub const fn fence_quorum(voters: usize) -> usize {
 fn needs_quorum_of(set: VoterSet) -> bool {
     match set {
         VoterSet::Established => holds(Rule::FenceOfEstablished),
-        VoterSet::Appointed => holds(Rule::FenceOfPending),
+        VoterSet::Assigned => holds(Rule::FenceOfPending),
         VoterSet::Elected => false,
     }
 }
@@ -107,42 +110,43 @@ impl Partition {
     pub fn voters(&self, set: VoterSet) -> impl Iterator<Item = &Replica> + Clone {
         self.replicas.iter().filter(move |replica| match set {
             VoterSet::Established => replica.votes.established,
-            VoterSet::Appointed => replica.votes.appointed,
+            VoterSet::Assigned => replica.votes.assigned,
             VoterSet::Elected => replica.votes.elected,
         })
     }
 
-    /// Whether the appointed set is another than the established one: then no third one may come.
-    ///
-    /// It is read from the votes, which only differ while that is so.
+    /// Whether the assigned set differs from the established set. No third set may be elected while
+    /// it does.
     pub fn is_pending(&self) -> bool {
         self.replicas
             .iter()
-            .any(|replica| replica.votes.established != replica.votes.appointed)
+            .any(|replica| replica.votes.established != replica.votes.assigned)
     }
 
-    /// Whether an election is under way that is to give a log its first vote, and that log is lost: it is given
-    /// up, and another one begins. Given a leader, its set would be pending, and no third one could come to its aid.
-    pub fn is_election_spoilt(&self) -> bool {
+    /// Whether the election in progress promotes a learner that has been marked lost. Such an
+    /// election must restart. If it completed, its set would become pending and block the change
+    /// that replaces the lost log.
+    pub fn is_election_invalidated(&self) -> bool {
         let mut replicas = self.replicas.iter();
-        self.office == Office::Vacant
+        self.leadership == Leadership::Vacant
             && replicas.any(|replica| {
                 let Votes {
                     established,
-                    appointed,
+                    assigned,
                     elected,
                 } = replica.votes;
-                replica.struck && elected && !established && !appointed
+                replica.marked_lost && elected && !established && !assigned
             })
     }
 
-    /// Whether promises of a newer epoch by these replicas are enough for it to have a leader: no older leader
-    /// can commit anything more, and what is committed is on one of them.
-    pub fn is_fenced_by(&self, has_promised: impl Fn(&Replica) -> bool) -> bool {
-        // What the lost copies held nobody knows: until an epoch without them is established, all that is left
-        // is compared.
+    /// Whether the replicas selected by `has_promised` form the fence quorums needed to assign a
+    /// leader. If so, no older leader can commit, and at least one of these replicas has every
+    /// committed record.
+    pub fn has_fence_quorum(&self, has_promised: impl Fn(&Replica) -> bool) -> bool {
+        // Quorum intersection does not hold after an unsafe recovery. All survivors must therefore
+        // be compared until a new epoch is established.
         let is_recovering = self.loss_epoch > Some(self.established_epoch);
-        [VoterSet::Established, VoterSet::Appointed]
+        [VoterSet::Established, VoterSet::Assigned]
             .into_iter()
             .filter(|set| needs_quorum_of(*set))
             .all(|set| {
@@ -156,41 +160,45 @@ impl Partition {
             })
     }
 
-    /// The replica of that log.
+    /// The replica with the given log id.
     pub fn replica_of(&self, log_id: LogId) -> Option<&Replica> {
         self.replicas
             .iter()
             .find(|replica| replica.log_id == log_id)
     }
 
-    /// Whether the only voter is a replica on this broker.
-    pub fn is_alone_on(&self, broker: BrokerId) -> bool {
-        self.only_voter_on(broker).is_some()
+    /// Whether the partition's only voter is on `broker`.
+    pub fn has_sole_voter_on(&self, broker: BrokerId) -> bool {
+        self.sole_voter_on(broker).is_some()
     }
 
-    /// The only voter, if that is a replica on this broker: then a start of the broker begins a new epoch by
-    /// itself, since nobody else has to promise it.
-    pub fn only_voter_on(&self, broker: BrokerId) -> Option<&Replica> {
+    /// The partition's only voter, if it is intact and on `broker`. Starting that broker then
+    /// starts a new epoch without an election, because no other replica has to promise it.
+    pub fn sole_voter_on(&self, broker: BrokerId) -> Option<&Replica> {
         let mut voters = self.replicas.iter().filter(|replica| replica.votes.any());
         let first = voters.next()?;
-        let is_alone = first.broker == broker && first.votes == Votes::ALL && !first.struck;
-        (is_alone && voters.next().is_none()).then_some(first)
+        let is_eligible = first.broker == broker && first.votes == Votes::ALL && !first.marked_lost;
+        (is_eligible && voters.next().is_none()).then_some(first)
     }
 }
 
 impl Image {
-    /// The replica that leads a partition now: appointed, not struck since, and of a process that still runs as
-    /// far as is known.
-    pub fn leader_in_office<'a>(&self, partition: &'a Partition) -> Option<&'a Replica> {
-        let Office::Held { log_id, process } = partition.office else {
+    /// The partition's assigned leader, unless it has since been marked lost or its broker has
+    /// restarted.
+    pub fn active_leader<'a>(&self, partition: &'a Partition) -> Option<&'a Replica> {
+        let Leadership::Held {
+            log_id,
+            incarnation,
+        } = partition.leadership
+        else {
             return None;
         };
         let replica = partition
             .replica_of(log_id)
-            .filter(|replica| !replica.struck)?;
-        let runs = |broker: &Broker| broker.process == Some(process);
+            .filter(|replica| !replica.marked_lost)?;
+        let is_current_incarnation = |broker: &Broker| broker.incarnation == Some(incarnation);
         self.broker(replica.broker)
-            .is_some_and(runs)
+            .is_some_and(is_current_incarnation)
             .then_some(replica)
     }
 }
@@ -200,7 +208,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_fence_quorum_meets_every_commit_quorum() {
+    fn fence_and_commit_quorums_intersect() {
         assert_eq!(fence_quorum(0), 0);
         for voters in 1..=7 {
             assert!(commit_quorum(voters) + fence_quorum(voters) > voters);
@@ -212,7 +220,7 @@ mod tests {
     }
 
     #[test]
-    fn votes_come_back_from_their_bits() {
+    fn votes_round_trip_through_bits() {
         for bits in 0..8 {
             assert_eq!(Votes::from_bits(bits).map(Votes::bits), Some(bits));
         }

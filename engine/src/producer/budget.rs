@@ -7,12 +7,12 @@
 //! Invariants:
 //! 1. An entry that was active within the horizon is never chosen for eviction.
 //! 2. No producer is admitted at or above the capacity. A follower cannot reject the producers that its leader
-//!    admitted, so replication can exceed it (`docs/LIMITS.md`).
+//!    admitted, so replication can exceed it (`docs/limits.md`).
 
 use alloc::collections::{BTreeMap, BTreeSet};
 
 use super::ProducerTable;
-use crate::identity::PartitionId;
+use crate::ids::PartitionId;
 use crate::limits::PRODUCERS_PER_PARTITION_MAX;
 use crate::time::{Monotonic, Now};
 
@@ -112,7 +112,7 @@ impl ProducerBudget {
     /// Returns the partition to evict from, if memory is short and it may have an idle producer.
     pub fn eviction_candidate(&self, idle_before_ms: u64) -> Option<PartitionId> {
         let &(oldest_ms, partition) = self.by_age.first()?;
-        (self.is_short() && oldest_ms < idle_before_ms).then_some(partition)
+        (self.is_under_pressure() && oldest_ms < idle_before_ms).then_some(partition)
     }
 
     /// Whether `table` may grow by one producer, on a core that hosts `replicas` replicas.
@@ -120,10 +120,10 @@ impl ProducerBudget {
         let share = self.capacity.div_ceil(replicas.max(1));
         self.used < self.capacity
             && table.len() < PRODUCERS_PER_PARTITION_MAX
-            && (!self.is_short() || table.len() < share)
+            && (!self.is_under_pressure() || table.len() < share)
     }
 
-    fn is_short(&self) -> bool {
+    fn is_under_pressure(&self) -> bool {
         self.used >= self.capacity - self.capacity / 4
     }
 }

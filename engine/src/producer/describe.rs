@@ -1,11 +1,11 @@
-//! Who is remembered.
+//! Read-only accessors of the producer table.
 
 use super::ProducerTable;
-use crate::identity::{Producer, ProducerId};
+use crate::ids::{Producer, ProducerId};
 use crate::request::ActiveProducer;
 
 impl ProducerTable {
-    /// Everyone who is remembered, by id.
+    /// All tracked producers, ordered by id.
     pub fn active(&self) -> impl Iterator<Item = ActiveProducer> {
         self.producers.iter().map(|(&id, state)| ActiveProducer {
             producer: Producer {
@@ -17,17 +17,17 @@ impl ProducerTable {
         })
     }
 
-    /// Whether this producer is remembered.
-    pub fn knows(&self, producer: ProducerId) -> bool {
+    /// Whether the table contains `producer`.
+    pub fn contains(&self, producer: ProducerId) -> bool {
         self.producers.contains_key(&producer)
     }
 
-    /// How many producers are remembered.
+    /// The number of tracked producers.
     pub fn len(&self) -> usize {
         self.producers.len()
     }
 
-    /// Whether no producer is remembered.
+    /// Whether the table has no producers.
     pub fn is_empty(&self) -> bool {
         self.producers.is_empty()
     }

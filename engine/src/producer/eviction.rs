@@ -2,12 +2,12 @@
 
 use alloc::collections::BTreeSet;
 
-use super::{ProducerState, ProducerTable, RememberedBatch};
-use crate::identity::{Offset, ProducerId};
+use super::{BatchMetadata, ProducerState, ProducerTable};
+use crate::ids::{Offset, ProducerId};
 use crate::limits::PRODUCERS_PER_PARTITION_MAX;
 use crate::time::Monotonic;
 
-/// Fewest new producers that make a snapshot due.
+/// Minimum number of new producers that makes a snapshot due.
 const SNAPSHOT_ADDED_MIN: usize = 64;
 
 /// The eviction order of a table. It is derived state and not part of a snapshot.
@@ -32,7 +32,7 @@ impl Recency {
 }
 
 fn key(id: ProducerId, state: &ProducerState) -> (u64, Offset, ProducerId) {
-    let end = state.batches.back().map(RememberedBatch::end_offset);
+    let end = state.batches.back().map(BatchMetadata::end_offset);
     (state.appended_ms, end.unwrap_or_default(), id)
 }
 
@@ -47,11 +47,11 @@ impl ProducerTable {
 
     /// Measures idleness on the monotonic clock as well. Append time never decreases, so after a wall clock has been
     /// far ahead, no producer would become idle by append time alone.
-    pub fn tick(&mut self, log_end: Offset, now: Monotonic, horizon_ms: u64) {
+    pub fn tick(&mut self, log_end_offset: Offset, now: Monotonic, horizon_ms: u64) {
         let (offset, due) = self.recency.pending;
         if now >= due {
             self.recency.idle_below = offset;
-            self.recency.pending = (log_end, now.plus_ms(horizon_ms));
+            self.recency.pending = (log_end_offset, now.plus_ms(horizon_ms));
         }
     }
 

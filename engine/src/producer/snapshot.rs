@@ -1,7 +1,7 @@
-//! The producer table as bytes, to stand beside the log offset that it belongs to.
+//! Serializes the producer table as a snapshot for a given log offset.
 //!
-//! Version 1 did not tell where a producer's unbroken sequences begin. Version 3 also says what lies before the
-//! remembered batches, which only matters to a log that may be cut.
+//! Version 2 adds the start of each producer's contiguous sequence range. Version 3 adds the
+//! summary of batches that are no longer tracked, which is needed only if the log can be truncated.
 
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
@@ -9,34 +9,34 @@ use core::fmt;
 
 use bytes::Bytes;
 
-use super::{Older, ProducerState, ProducerTable, RememberedBatch, UNBROKEN_MAX};
-use crate::identity::{LeaderEpoch, Offset, ProducerEpoch, ProducerId, Sequence};
+use super::{BatchMetadata, CONTIGUOUS_SEQUENCES_MAX, OlderBatches, ProducerState, ProducerTable};
+use crate::ids::{LeaderEpoch, Offset, ProducerEpoch, ProducerId, Sequence};
 use crate::limits::{PRODUCER_BATCHES, PRODUCERS_PER_PARTITION_MAX};
 
 const MAGIC: [u8; 4] = *b"clpr";
-const HEAD_BYTES: usize = 4 + 2 + 4;
-const PRODUCER_HEAD_BYTES: usize = 8 + 2 + 8 + 1;
-const REMEMBERED_BYTES: usize = 4 + 4 + 4 + 8;
+const HEADER_BYTES: usize = 4 + 2 + 4;
+const PRODUCER_HEADER_BYTES: usize = 8 + 2 + 8 + 1;
+const BATCH_METADATA_BYTES: usize = 4 + 4 + 4 + 8;
 
-/// The newest version that is read.
-const VERSION_KNOWN: u16 = SnapshotForm::Replicated as u16;
+/// The highest supported version.
+const VERSION_MAX: u16 = SnapshotFormat::Replicated as u16;
 
-/// What a snapshot holds. The number is its version.
+/// The format of a snapshot. The discriminant is the format version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u16)]
-pub enum SnapshotForm {
-    /// The remembered batches: enough for a log that nobody else has.
-    Alone = 2,
-    /// What lies before them, too.
+pub enum SnapshotFormat {
+    /// Contains the tracked batches, which is sufficient for an unreplicated log.
+    Unreplicated = 2,
+    /// Also contains the summary of older batches.
     Replicated = 3,
 }
 
-/// A snapshot that cannot be read.
+/// A snapshot could not be decoded.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum SnapshotError {
-    /// It is of a newer format than this build reads.
+    /// The snapshot has a newer version than this build supports.
     NewerVersion(u16),
-    /// Its bytes are not a snapshot.
+    /// The snapshot is malformed, for the given reason.
     Malformed(&'static str),
 }
 
@@ -45,31 +45,33 @@ impl fmt::Display for SnapshotError {
         match self {
             Self::NewerVersion(version) => write!(
                 f,
-                "producer table of version {version}, and this build knows up to {VERSION_KNOWN}"
+                "unsupported producer snapshot version {version}; this build supports up to \
+                 version {VERSION_MAX}"
             ),
-            Self::Malformed(what) => write!(f, "no producer table: {what}"),
+            Self::Malformed(reason) => write!(f, "malformed producer snapshot: {reason}"),
         }
     }
 }
 
 impl ProducerTable {
-    /// The table as bytes. Whoever stores it adds a checksum.
-    pub fn snapshot(&self, form: SnapshotForm) -> Bytes {
-        // Only the longer form has the next sequence of a producer whose tracked batches were all truncated.
+    /// Encodes the table. The caller adds a checksum when storing it.
+    pub fn snapshot(&self, format: SnapshotFormat) -> Bytes {
+        // Only version 3 stores the next sequence of a producer whose tracked batches were all
+        // truncated.
         let mut states = self.producers.values();
-        let form = match states.any(|state| state.batches.is_empty()) {
-            true => SnapshotForm::Replicated,
-            false => form,
+        let format = match states.any(|state| state.batches.is_empty()) {
+            true => SnapshotFormat::Replicated,
+            false => format,
         };
-        let mut out = Vec::with_capacity(HEAD_BYTES + self.producers.len() * 64);
+        let mut out = Vec::with_capacity(HEADER_BYTES + self.producers.len() * 64);
         out.extend_from_slice(&MAGIC);
-        out.extend_from_slice(&(form as u16).to_be_bytes());
+        out.extend_from_slice(&(format as u16).to_be_bytes());
         out.extend_from_slice(&(self.producers.len() as u32).to_be_bytes());
         for (id, state) in &self.producers {
             out.extend_from_slice(&id.get().to_be_bytes());
             out.extend_from_slice(&state.epoch.get().to_be_bytes());
             out.extend_from_slice(&state.appended_ms.to_be_bytes());
-            out.extend_from_slice(&state.unbroken_from.get().to_be_bytes());
+            out.extend_from_slice(&state.contiguous_from.get().to_be_bytes());
             out.push(state.batches.len() as u8);
             for batch in &state.batches {
                 out.extend_from_slice(&batch.first_sequence.get().to_be_bytes());
@@ -77,34 +79,34 @@ impl ProducerTable {
                 out.extend_from_slice(&batch.leader_epoch.get().to_be_bytes());
                 out.extend_from_slice(&batch.first_offset.get().to_be_bytes());
             }
-            if form == SnapshotForm::Replicated {
+            if format == SnapshotFormat::Replicated {
                 out.push(u8::from(state.older.is_some()));
                 if let Some(older) = state.older {
-                    out.extend_from_slice(&older.next.get().to_be_bytes());
-                    out.extend_from_slice(&older.end.get().to_be_bytes());
+                    out.extend_from_slice(&older.next_sequence.get().to_be_bytes());
+                    out.extend_from_slice(&older.end_offset.get().to_be_bytes());
                 }
             }
         }
         Bytes::from(out)
     }
 
-    /// The table from [`ProducerTable::snapshot`]'s bytes.
+    /// Decodes the output of [`ProducerTable::snapshot`].
     ///
     /// # Errors
-    /// If the bytes are of a newer version, or not a snapshot.
+    /// If the snapshot has a newer version or is malformed.
     pub fn restore(bytes: &[u8]) -> Result<Self, SnapshotError> {
         let mut input = Input { rest: bytes };
         if input.take::<4>()? != MAGIC {
-            return Err(SnapshotError::Malformed("not a producer snapshot"));
+            return Err(SnapshotError::Malformed("invalid magic"));
         }
         let version = u16::from_be_bytes(input.take()?);
-        if version > VERSION_KNOWN {
+        if version > VERSION_MAX {
             return Err(SnapshotError::NewerVersion(version));
         }
         let count = u32::from_be_bytes(input.take()?) as usize;
-        if count > PRODUCERS_PER_PARTITION_MAX || count > input.rest.len() / PRODUCER_HEAD_BYTES {
+        if count > PRODUCERS_PER_PARTITION_MAX || count > input.rest.len() / PRODUCER_HEADER_BYTES {
             return Err(SnapshotError::Malformed(
-                "more producers than bytes for them",
+                "producer count exceeds the limit or the input size",
             ));
         }
         let mut table = Self::default();
@@ -113,7 +115,9 @@ impl ProducerTable {
             table.producers.insert(id, state);
         }
         if !input.rest.is_empty() {
-            return Err(SnapshotError::Malformed("bytes behind the last producer"));
+            return Err(SnapshotError::Malformed(
+                "trailing bytes after the last producer",
+            ));
         }
         table.reindex();
         Ok(table)
@@ -127,7 +131,7 @@ struct Input<'a> {
 impl Input<'_> {
     fn take<const N: usize>(&mut self) -> Result<[u8; N], SnapshotError> {
         let Some((head, rest)) = self.rest.split_first_chunk::<N>() else {
-            return Err(SnapshotError::Malformed("cut short"));
+            return Err(SnapshotError::Malformed("unexpected end of input"));
         };
         self.rest = rest;
         Ok(*head)
@@ -136,7 +140,7 @@ impl Input<'_> {
     fn offset(&mut self) -> Result<Offset, SnapshotError> {
         let value = u64::from_be_bytes(self.take()?);
         if value > i64::MAX as u64 {
-            return Err(SnapshotError::Malformed("an offset out of range"));
+            return Err(SnapshotError::Malformed("offset out of range"));
         }
         Ok(Offset(value))
     }
@@ -145,25 +149,27 @@ impl Input<'_> {
         let value = u32::try_from(i32::from_be_bytes(self.take()?));
         value
             .map(Sequence)
-            .map_err(|_| SnapshotError::Malformed("a negative sequence"))
+            .map_err(|_| SnapshotError::Malformed("negative sequence"))
     }
 
     fn producer(&mut self, version: u16) -> Result<(ProducerId, ProducerState), SnapshotError> {
         let id = ProducerId(u64::from_be_bytes(self.take()?));
         let epoch = ProducerEpoch(u16::from_be_bytes(self.take()?));
         let appended_ms = u64::from_be_bytes(self.take()?);
-        let unbroken_from = match version {
+        let contiguous_from = match version {
             1 => None,
             _ => Some(self.sequence()?),
         };
         let [count] = self.take::<1>()?;
         let count = usize::from(count);
-        if count > PRODUCER_BATCHES || count > self.rest.len() / REMEMBERED_BYTES {
-            return Err(SnapshotError::Malformed("more batches than are remembered"));
+        if count > PRODUCER_BATCHES || count > self.rest.len() / BATCH_METADATA_BYTES {
+            return Err(SnapshotError::Malformed(
+                "batch count exceeds the limit or the input size",
+            ));
         }
         let mut batches = VecDeque::with_capacity(PRODUCER_BATCHES);
         for _ in 0..count {
-            let batch = RememberedBatch {
+            let batch = BatchMetadata {
                 first_sequence: self.sequence()?,
                 last_sequence: self.sequence()?,
                 leader_epoch: LeaderEpoch(u32::from_be_bytes(self.take()?)),
@@ -171,20 +177,20 @@ impl Input<'_> {
             };
             let span = batch.first_sequence.distance_to(batch.last_sequence);
             if batch.first_offset.get() + u64::from(span) >= i64::MAX as u64 {
-                return Err(SnapshotError::Malformed("an end offset out of range"));
+                return Err(SnapshotError::Malformed("end offset out of range"));
             }
             batches.push_back(batch);
         }
         let newest = batches
             .back()
-            .map(|batch: &RememberedBatch| batch.last_sequence);
-        let as_far_as_can_be = newest.unwrap_or_default().back(UNBROKEN_MAX);
+            .map(|batch: &BatchMetadata| batch.last_sequence);
+        let earliest_trackable = newest.unwrap_or_default().minus(CONTIGUOUS_SEQUENCES_MAX);
         let state = ProducerState {
             epoch,
             appended_ms,
-            unbroken_from: unbroken_from.unwrap_or(as_far_as_can_be),
+            contiguous_from: contiguous_from.unwrap_or(earliest_trackable),
             batches,
-            older: match version >= SnapshotForm::Replicated as u16 {
+            older: match version >= SnapshotFormat::Replicated as u16 {
                 true => self.older()?,
                 false => None,
             },
@@ -192,14 +198,14 @@ impl Input<'_> {
         Ok((id, state))
     }
 
-    fn older(&mut self) -> Result<Option<Older>, SnapshotError> {
+    fn older(&mut self) -> Result<Option<OlderBatches>, SnapshotError> {
         match self.take::<1>()? {
             [0] => Ok(None),
-            [1] => Ok(Some(Older {
-                next: self.sequence()?,
-                end: self.offset()?,
+            [1] => Ok(Some(OlderBatches {
+                next_sequence: self.sequence()?,
+                end_offset: self.offset()?,
             })),
-            _ => Err(SnapshotError::Malformed("neither yes nor no")),
+            _ => Err(SnapshotError::Malformed("invalid presence flag")),
         }
     }
 }
@@ -209,8 +215,8 @@ impl Input<'_> {
 mod tests {
     use super::*;
 
-    /// One producer with one batch of sequences 5 to 7, as a broker alone wrote it.
-    fn written(version: u16) -> Vec<u8> {
+    /// Encodes one producer with one batch of sequences 5 to 7, as a standalone broker would.
+    fn encoded_snapshot(version: u16) -> Vec<u8> {
         let mut bytes = MAGIC.to_vec();
         bytes.extend_from_slice(&version.to_be_bytes());
         bytes.extend_from_slice(&1_u32.to_be_bytes());
@@ -231,10 +237,10 @@ mod tests {
     #[test]
     fn batch_with_a_sequence_or_end_offset_out_of_range_is_rejected() {
         for (from_end, value) in [
-            (REMEMBERED_BYTES, &[0xff][..]),
+            (BATCH_METADATA_BYTES, &[0xff][..]),
             (8, &i64::MAX.to_be_bytes()),
         ] {
-            let mut bytes = written(2);
+            let mut bytes = encoded_snapshot(2);
             let at = bytes.len() - from_end;
             bytes[at..at + value.len()].copy_from_slice(value);
             assert!(ProducerTable::restore(&bytes).is_err());
@@ -242,18 +248,21 @@ mod tests {
     }
 
     #[test]
-    fn tables_of_every_version_on_disks_are_read() {
-        let first = ProducerTable::restore(&written(1)).unwrap();
-        let second = ProducerTable::restore(&written(2)).unwrap();
-        let of = |table: &ProducerTable| table.producers[&ProducerId(7)].clone();
-        assert_eq!(of(&first).unbroken_from, Sequence(7).back(UNBROKEN_MAX));
-        assert_eq!(of(&second).unbroken_from, Sequence(3));
-        for state in [of(&first), of(&second)] {
+    fn older_snapshot_versions_are_readable() {
+        let first = ProducerTable::restore(&encoded_snapshot(1)).unwrap();
+        let second = ProducerTable::restore(&encoded_snapshot(2)).unwrap();
+        let producer_state = |table: &ProducerTable| table.producers[&ProducerId(7)].clone();
+        assert_eq!(
+            producer_state(&first).contiguous_from,
+            Sequence(7).minus(CONTIGUOUS_SEQUENCES_MAX)
+        );
+        assert_eq!(producer_state(&second).contiguous_from, Sequence(3));
+        for state in [producer_state(&first), producer_state(&second)] {
             assert_eq!((state.epoch, state.appended_ms), (ProducerEpoch(2), 1_000));
             assert_eq!(state.older, None);
             assert_eq!(
                 state.batches,
-                [RememberedBatch {
+                [BatchMetadata {
                     first_sequence: Sequence(5),
                     last_sequence: Sequence(7),
                     leader_epoch: LeaderEpoch(4),
@@ -261,9 +270,12 @@ mod tests {
                 }]
             );
         }
-        assert_eq!(second.snapshot(SnapshotForm::Alone), written(2));
         assert_eq!(
-            ProducerTable::restore(&written(4)),
+            second.snapshot(SnapshotFormat::Unreplicated),
+            encoded_snapshot(2)
+        );
+        assert_eq!(
+            ProducerTable::restore(&encoded_snapshot(4)),
             Err(SnapshotError::NewerVersion(4))
         );
     }

@@ -1,26 +1,26 @@
-//! One partition's replica on this core: its log, its producers, its role, what waits for its watermark, and
-//! the newest batches in memory.
+//! The local replica of a partition: its log, producer table, role, pending requests and tail
+//! cache.
 //!
-//! [`leading`] and [`following`] do with the log what [`crate::replication`] asks; [`electing`] promises
-//! epochs and takes office; [`publishing`] is a publish's way.
+//! [`leader`] and [`follower`] apply the decisions of [`crate::replication`] to the log.
+//! [`election`] handles promises and leadership changes, and [`produce`] handles publishes.
 //!
 //! Invariants:
-//! 1. The watermark never falls. A follower's is at most its own durable end; nobody's passes log start
-//!    before the metadata says that the log has begun.
-//! 2. The tail holds the newest batches without a gap, up to the log's end.
-//! 3. Nothing leaves a replica in an epoch that is not its newest promise.
+//! 1. The high watermark never decreases. On a follower it is at most the durable end offset. It
+//!    stays at the log start offset until the metadata marks the log as initialized.
+//! 2. The tail cache is a contiguous suffix of the log.
+//! 3. A replica only sends messages in its newest promised epoch.
 
-mod electing;
-mod following;
-mod leading;
-mod publishing;
-mod reporting;
+mod election;
+mod follower;
+mod leader;
+mod produce;
+mod reports;
 mod tail_cache;
 
-pub use electing::Offices;
-pub use following::{Followed, Record};
-pub use leading::Outgoing;
-pub use publishing::{Placed, Waiter, WaitingPublish};
+pub use election::LeadershipEpochs;
+pub use follower::{FollowerOutcome, MetadataEpochs};
+pub use leader::Outgoing;
+pub use produce::{AppendOutcome, PendingPublish, Waiter};
 
 use alloc::boxed::Box;
 use alloc::collections::{BTreeSet, VecDeque};
@@ -29,88 +29,89 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 
 use crate::effect::Effects;
-use crate::identity::{LeaderEpoch, Offset, PartitionId, ProcessId};
+use crate::ids::{IncarnationId, LeaderEpoch, Offset, PartitionId};
 use crate::log::{
-    DiskQueue, Log, LogFault, LogPhase, LogSettings, OperationIds, Pieces, Recovered,
+    BatchChunks, DiskQueue, Log, LogError, LogPhase, LogSettings, OperationIds, Recovered,
 };
 use crate::metadata::{Setting, TimestampType, TopicSettings};
-use crate::producer::{ProducerTable, SnapshotError, SnapshotForm};
+use crate::producer::{ProducerTable, SnapshotError, SnapshotFormat};
 use crate::rejection::Rejection;
-use crate::replication::following::Following;
-use crate::replication::leading::Leading;
-use crate::replication::rules::{Rule, holds};
+use crate::replication::follower::FollowerState;
+use crate::replication::leader::LeaderState;
+use crate::replication::mutations::{Rule, holds};
 use crate::replication::{Preceding, ReplicaReport};
 use crate::request::{ActiveProducer, Durability, PartitionDescription, RequestId};
 use crate::time::Monotonic;
 
-use following::Agreed;
+use follower::TruncationFloor;
 use tail_cache::TailCache;
 
-/// What a replica does for its partition.
+/// The role of a replica in its partition.
 #[derive(Debug)]
 pub enum Role {
-    /// It leads, and there is no other: what its own disk holds is committed.
-    Alone,
-    /// It leads an epoch.
-    Leading(Box<Leading>),
-    /// It follows whoever leads, or waits for a leader.
-    Following(Box<Following>),
+    /// The leader and only replica. Records are committed once they are durable locally.
+    Unreplicated,
+    /// The leader of an epoch.
+    Leader(Box<LeaderState>),
+    /// A follower, possibly waiting for a leader to be elected.
+    Follower(Box<FollowerState>),
 }
 
-/// See the module.
+/// The replica of one partition on this core.
 #[derive(Debug)]
 pub struct Replica {
     partition: PartitionId,
     /// The log.
     pub log: Log,
     producers: ProducerTable,
-    scanned: ProducerTable,
-    /// The table of a log that is about to begin anew.
-    restarting: Option<ProducerTable>,
+    scanned_producers: ProducerTable,
+    /// The producer table to install when the pending log reset completes.
+    reset_producers: Option<ProducerTable>,
     role: Role,
-    /// The epoch that it leads, or last heard of.
+    /// The epoch that the replica leads, or the newest one that it has seen.
     epoch: LeaderEpoch,
-    /// An election's epoch, which it has promised or is about to.
-    promising: Option<LeaderEpoch>,
-    /// The newest epoch that this process has led.
-    led: Option<LeaderEpoch>,
-    begun: bool,
-    /// Below it every record is committed, as far as it has learned. Unused where it is alone.
+    /// The epoch of the ongoing election, which the replica has promised or is about to promise.
+    election_epoch: Option<LeaderEpoch>,
+    /// The newest epoch that this broker incarnation has led.
+    last_led_epoch: Option<LeaderEpoch>,
+    is_initialized: bool,
+    /// All records below this offset are known to be committed. Unused when unreplicated.
     committed: Offset,
-    /// Where its log begins once that is durable, as far as its leader or somebody who deletes asks for it.
-    asked_start: Offset,
-    /// It was asked to take back what it knows to be committed, and has stopped for good.
-    pub is_condemned: bool,
-    /// What it must never cut off.
-    agreed: Agreed,
+    /// The log start offset requested by the leader or by DeleteRecords, which may not be durable
+    /// yet.
+    requested_start: Offset,
+    /// The replica stopped permanently because a leader required truncation of committed records.
+    pub is_marked_corrupt: bool,
+    /// Records below this point must never be truncated.
+    truncation_floor: TruncationFloor,
     timestamp_type: TimestampType,
     durability: Durability,
     min_insync: usize,
     tail: TailCache,
-    publishes: VecDeque<WaitingPublish>,
-    /// When somebody read of it last.
-    pub read_at: Option<Monotonic>,
-    /// Fetches that wait for the watermark to move.
+    publishes: VecDeque<PendingPublish>,
+    /// The time of the last fetch.
+    pub last_read_at: Option<Monotonic>,
+    /// Fetches parked until the high watermark advances.
     pub fetches: BTreeSet<RequestId>,
-    /// Publishes by producers without state here, until the core counts them.
+    /// Publishes from unknown producers that are not yet added to the core's counters.
     pub unknown_producers: u64,
-    /// The newest epoch that an election gave it.
-    pub appointed: Option<LeaderEpoch>,
-    /// What the metadata asks of it may be another role than it has.
-    pub is_role_open: bool,
-    /// What the control plane was told, and when last.
-    pub said: Vec<(ReplicaReport, Monotonic)>,
-    /// When the metadata was last asked to note that the log has begun.
-    pub begun_said_at: Option<Monotonic>,
-    /// The batch that it last asked others for, when, and how often.
-    asked_batch: Option<(Offset, Monotonic, u32)>,
-    /// When the core looks after it by itself.
+    /// The newest epoch assigned by an election.
+    pub elected_epoch: Option<LeaderEpoch>,
+    /// Whether the current role may differ from the one in the metadata.
+    pub is_role_stale: bool,
+    /// Reports sent to the controller, each with its last send time.
+    pub sent_reports: Vec<(ReplicaReport, Monotonic)>,
+    /// When the replica last proposed marking its log as initialized.
+    pub init_proposed_at: Option<Monotonic>,
+    /// The offset, send time and retry count of the last repair request.
+    repair_request: Option<(Offset, Monotonic, u32)>,
+    /// The deadline of the replica's timer, if armed.
     pub wake_at: Option<Monotonic>,
-    /// What appends that wait take of the core's budget.
+    /// Bytes of the core's memory budget reserved for queued appends.
     pub reserved_bytes: usize,
 }
 
-/// The log settings that a topic's settings ask for.
+/// Derives log settings from a topic's settings and the defaults in `base`.
 pub fn log_settings(settings: &TopicSettings, internal: bool, base: &LogSettings) -> LogSettings {
     let expires = !internal && settings.applies_retention();
     LogSettings {
@@ -124,89 +125,96 @@ pub fn log_settings(settings: &TopicSettings, internal: bool, base: &LogSettings
 }
 
 impl Replica {
-    /// A replica whose log begins to recover, or to be, in this process. `is_alone`: it is the only one on record, and
-    /// leads `epoch`.
+    /// Opens a replica and starts recovering or creating its log. `is_unreplicated` means that it
+    /// is the only replica in the metadata and leads `epoch`.
     pub fn open(
         partition: PartitionId,
         replica: &crate::metadata::Replica,
-        process: ProcessId,
-        (epoch, is_alone): (LeaderEpoch, bool),
+        incarnation: IncarnationId,
+        (epoch, is_unreplicated): (LeaderEpoch, bool),
         topic: &crate::metadata::Topic,
         base: &LogSettings,
         queue: &mut DiskQueue<'_>,
     ) -> Self {
         let settings = log_settings(&topic.settings, topic.internal, base);
-        let role = match is_alone {
-            true => Role::Alone,
-            false => Role::Following(Box::new(Following::new(LeaderEpoch::ZERO))),
+        let role = match is_unreplicated {
+            true => Role::Unreplicated,
+            false => Role::Follower(Box::new(FollowerState::new(LeaderEpoch::ZERO))),
         };
-        // The only copy is never taken for another one's.
-        let maker = Some(replica.maker).filter(|maker| *maker != ProcessId::ZERO && !is_alone);
-        let log = Log::open(partition, replica.log_id, replica.begun, settings, queue);
+        // The creator check does not apply to the only replica.
+        let creator = Some(replica.creator)
+            .filter(|creator| *creator != IncarnationId::ZERO && !is_unreplicated);
+        let log = Log::open(
+            partition,
+            replica.log_id,
+            replica.initialized,
+            settings,
+            queue,
+        );
         Self {
             partition,
-            log: log.with_makers(process, maker),
+            log: log.with_creators(incarnation, creator),
             producers: ProducerTable::default(),
-            scanned: ProducerTable::default(),
-            restarting: None,
+            scanned_producers: ProducerTable::default(),
+            reset_producers: None,
             role,
             epoch,
-            promising: None,
-            led: None,
-            begun: replica.begun,
+            election_epoch: None,
+            last_led_epoch: None,
+            is_initialized: replica.initialized,
             committed: Offset::ZERO,
-            asked_start: Offset::ZERO,
-            is_condemned: false,
-            agreed: Agreed::default(),
+            requested_start: Offset::ZERO,
+            is_marked_corrupt: false,
+            truncation_floor: TruncationFloor::default(),
             timestamp_type: topic.settings.timestamp_type,
             durability: topic.settings.durability,
             min_insync: topic.settings.integer(Setting::MinInsyncReplicas) as usize,
             tail: TailCache::default(),
             publishes: VecDeque::new(),
-            read_at: None,
+            last_read_at: None,
             fetches: BTreeSet::new(),
             unknown_producers: 0,
-            appointed: None,
-            is_role_open: !is_alone,
-            said: Vec::new(),
-            begun_said_at: None,
-            asked_batch: None,
+            elected_epoch: None,
+            is_role_stale: !is_unreplicated,
+            sent_reports: Vec::new(),
+            init_proposed_at: None,
+            repair_request: None,
             wake_at: None,
             reserved_bytes: 0,
         }
     }
 
-    /// Which partition.
+    /// The partition ID.
     pub fn partition(&self) -> PartitionId {
         self.partition
     }
 
-    /// The epoch in which it leads, or the newest that it has heard of.
+    /// The epoch that the replica leads, or the newest one that it has seen.
     pub fn epoch(&self) -> LeaderEpoch {
         self.epoch
     }
 
-    /// What it does.
+    /// The current role.
     pub fn role(&self) -> &Role {
         &self.role
     }
 
-    /// Whether it leads and there is no other replica: then nobody has to be asked or told anything.
-    pub fn is_alone(&self) -> bool {
-        matches!(self.role, Role::Alone)
+    /// Whether this is the leader and only replica, which needs no replication messages.
+    pub fn is_unreplicated(&self) -> bool {
+        matches!(self.role, Role::Unreplicated)
     }
 
-    /// Whether its metadata knows that the log has begun.
-    pub fn begun(&self) -> bool {
-        self.begun
+    /// Whether the metadata marks the log as initialized.
+    pub fn is_initialized(&self) -> bool {
+        self.is_initialized
     }
 
-    /// The metadata knows now that the log has begun.
-    pub fn set_begun(&mut self) {
-        self.begun = true;
+    /// Records that the metadata now marks the log as initialized.
+    pub fn mark_initialized(&mut self) {
+        self.is_initialized = true;
     }
 
-    /// Takes a topic's changed settings.
+    /// Applies changed topic settings.
     pub fn set_topic(&mut self, topic: &crate::metadata::Topic, base: &LogSettings) {
         self.log
             .set_settings(log_settings(&topic.settings, topic.internal, base));
@@ -216,29 +224,29 @@ impl Replica {
     }
 
     /// The offset below which every record is committed, as far as this replica knows.
-    pub fn watermark(&self) -> Offset {
+    pub fn high_watermark(&self) -> Offset {
         match self.role {
-            Role::Alone if self.begun => self.log.durable_end(),
-            Role::Alone => self.log.start(),
+            Role::Unreplicated if self.is_initialized => self.log.durable_end(),
+            Role::Unreplicated => self.log.start(),
             _ => self.committed.max(self.log.start()),
         }
     }
 
-    /// Takes note of a batch that recovery found above the producer snapshot.
+    /// Returns the log and the table for batches that recovery scans above the producer snapshot.
     ///
-    /// Scanned batches come before the snapshot is known, so they gather in a table of their own.
-    pub fn scanned_table(&mut self) -> (&mut Log, &mut ProducerTable) {
-        (&mut self.log, &mut self.scanned)
+    /// The scan runs before the snapshot is available, so its results need a separate table.
+    pub fn log_and_scanned_producers(&mut self) -> (&mut Log, &mut ProducerTable) {
+        (&mut self.log, &mut self.scanned_producers)
     }
 
-    /// The log is recovered: the producer table is its snapshot and what was scanned above it.
+    /// Builds the producer table from the recovered snapshot and the batches scanned above it.
     ///
-    /// Returns whether the metadata must still hear that the log has begun.
+    /// Returns whether the log still has to be marked as initialized in the metadata.
     ///
     /// # Errors
-    /// If the snapshot, whose checksum holds, is none that this build reads. The log is stopped then:
-    /// it says why, and refuses whoever asks.
-    pub fn recovered(&mut self, recovered: &Recovered) -> Result<bool, SnapshotError> {
+    /// If the snapshot has a valid checksum but this build cannot decode it. The log then stops,
+    /// reports the cause and rejects requests.
+    pub fn finish_recovery(&mut self, recovered: &Recovered) -> Result<bool, SnapshotError> {
         let snapshot = recovered.producers_snapshot.clone().unwrap_or_default();
         let restored = if snapshot.is_empty() {
             Ok(ProducerTable::default())
@@ -248,80 +256,88 @@ impl Replica {
         let mut table = match restored {
             Ok(table) => table,
             Err(error) => {
-                self.log.condemn_snapshot(recovered.snapshot_offset, &error);
+                self.log.reject_snapshot(recovered.snapshot_offset, &error);
                 return Err(error);
             }
         };
-        table.absorb(core::mem::take(&mut self.scanned));
-        table.cut(recovered.end);
+        table.merge(core::mem::take(&mut self.scanned_producers));
+        table.truncate(recovered.end);
         self.producers = table;
-        if let Role::Following(following) = &mut self.role {
-            following.epoch = recovered.promised;
+        if let Role::Follower(follower) = &mut self.role {
+            follower.epoch = recovered.promised;
         }
-        let begins = !self.begun && self.log.has_begun();
-        Ok(begins)
+        let needs_proposal = !self.is_initialized && self.log.is_initialized();
+        Ok(needs_proposal)
     }
 
-    /// Whether the replica takes requests in the epoch the client believes in.
+    /// Checks the client's leader epoch against the replica's (KIP-320).
     ///
     /// # Errors
-    /// The refusal.
-    pub fn check_epoch(&self, believed: Option<LeaderEpoch>) -> Result<(), Rejection> {
-        match believed {
+    /// [`Rejection::FencedLeaderEpoch`] if it is older, and [`Rejection::UnknownLeaderEpoch`] if it
+    /// is newer.
+    pub fn check_epoch(&self, client_epoch: Option<LeaderEpoch>) -> Result<(), Rejection> {
+        match client_epoch {
             Some(epoch) if epoch < self.epoch => Err(Rejection::FencedLeaderEpoch),
             Some(epoch) if epoch > self.epoch => Err(Rejection::UnknownLeaderEpoch),
             _ => Ok(()),
         }
     }
 
-    /// Whether the log can be read.
+    /// Checks that the log is readable.
     ///
     /// # Errors
-    /// The refusal.
+    /// If the log is recovering, stopped, corrupt or removed.
     pub fn check_readable(&self) -> Result<(), Rejection> {
         match self.log.phase() {
-            LogPhase::Ready | LogPhase::Cutting | LogPhase::Stopping | LogPhase::Failed => Ok(()),
+            LogPhase::Ready | LogPhase::Truncating | LogPhase::Stopping | LogPhase::Failed => {
+                Ok(())
+            }
             LogPhase::Recovering | LogPhase::Stopped => Err(Rejection::NotLeader),
             LogPhase::Corrupt => Err(Rejection::StorageError),
             LogPhase::Removed => Err(Rejection::UnknownTopicOrPartition),
         }
     }
 
-    /// Whether it leads the partition now, and answers for it.
+    /// Checks that the replica is the active leader.
     ///
     /// # Errors
-    /// [`Rejection::NotLeader`].
-    pub fn check_leads(&self) -> Result<(), Rejection> {
-        let is_fenced = self.promising.is_some() && holds(Rule::BoundLeader);
+    /// [`Rejection::NotLeader`] if it is a follower or an election has fenced it.
+    pub fn check_leader(&self) -> Result<(), Rejection> {
+        let is_fenced = self.election_epoch.is_some() && holds(Rule::FencedLeader);
         match self.role {
-            Role::Alone => Ok(()),
-            Role::Leading(_) if !is_fenced => Ok(()),
+            Role::Unreplicated => Ok(()),
+            Role::Leader(_) if !is_fenced => Ok(()),
             _ => Err(Rejection::NotLeader),
         }
     }
 
-    /// Whether its watermark is the true one: a new leader only knows what it had learned as a follower until
-    /// its epoch's entry is committed.
+    /// Checks that the high watermark is current. A new leader has only the value that it learned
+    /// as a follower until its epoch entry is committed.
     ///
     /// # Errors
     /// [`Rejection::OffsetNotAvailable`] until then.
-    pub fn check_watermark(&self) -> Result<(), Rejection> {
+    pub fn check_high_watermark(&self) -> Result<(), Rejection> {
         match &self.role {
-            Role::Leading(leading) if !leading.is_entry_committed => {
+            Role::Leader(leader) if !leader.is_entry_committed => {
                 Err(Rejection::OffsetNotAvailable)
             }
             _ => Ok(()),
         }
     }
 
-    /// Forgets the batches in memory that end at `end` or before it, and says how large they were.
-    pub fn forget_tail(&mut self, end: Offset) -> usize {
-        self.tail.forget(end)
+    /// Evicts cached batches that end at or before `end`. Returns the bytes freed.
+    pub fn evict_tail(&mut self, end: Offset) -> usize {
+        self.tail.evict(end)
     }
 
-    /// Whole batches from memory, from the one that contains `offset`, below `up_to`; the first
-    /// even if it is larger than `bytes_max`. `None`: memory does not reach back so far.
-    pub fn read_tail(&self, offset: Offset, bytes_max: usize, up_to: Offset) -> Option<Pieces> {
+    /// Reads whole cached batches below `up_to`, starting with the one that contains `offset`. The
+    /// first batch may exceed `bytes_max`. Returns `None` on a cache miss.
+    pub fn read_tail(
+        &self,
+        offset: Offset,
+        bytes_max: usize,
+        up_to: Offset,
+    ) -> Option<BatchChunks> {
         self.tail.read(offset, bytes_max, up_to)
     }
 
@@ -335,33 +351,33 @@ impl Replica {
         &mut self.producers
     }
 
-    /// The producer table for a checkpoint at the log's end; empty bytes for an empty table.
+    /// Encodes the producer table for a checkpoint at the log end. An empty table yields no bytes.
     pub fn producers_snapshot(&mut self) -> Bytes {
         self.producers.mark_checkpointed();
-        let form = match self.is_alone() {
-            true => SnapshotForm::Alone,
-            false => SnapshotForm::Replicated,
+        let form = match self.is_unreplicated() {
+            true => SnapshotFormat::Unreplicated,
+            false => SnapshotFormat::Replicated,
         };
-        snapshot_of(&self.producers, form)
+        encode_producers(&self.producers, form)
     }
 
-    /// Who publishes to it, by id.
+    /// The active producers, ordered by ID.
     pub fn active_producers(&self) -> Vec<ActiveProducer> {
         self.producers.active().collect()
     }
 
-    /// What it holds.
+    /// Returns the replica's epoch, offsets and size.
     pub fn describe(&self) -> PartitionDescription {
         PartitionDescription {
             leader_epoch: self.epoch,
-            log_start: self.log.start(),
-            watermark: self.watermark(),
-            log_end: self.log.end(),
+            log_start_offset: self.log.start(),
+            high_watermark: self.high_watermark(),
+            log_end_offset: self.log.end(),
             log_bytes: self.log.bytes(),
         }
     }
 
-    /// What precedes `offset` in the log.
+    /// Pairs `offset` with the epoch of the record before it.
     fn preceding(&self, offset: Offset) -> Preceding {
         let last = offset.get().checked_sub(1).map(Offset);
         Preceding {
@@ -371,8 +387,8 @@ impl Replica {
     }
 }
 
-/// A producer table's bytes; none for an empty one.
-fn snapshot_of(producers: &ProducerTable, form: SnapshotForm) -> Bytes {
+/// Encodes a producer table. An empty table yields no bytes.
+fn encode_producers(producers: &ProducerTable, form: SnapshotFormat) -> Bytes {
     match producers.is_empty() {
         true => Bytes::new(),
         false => producers.snapshot(form),
@@ -387,12 +403,12 @@ pub fn queue<'a>(operations: &'a mut OperationIds, effects: &'a mut Effects) -> 
     }
 }
 
-/// The refusal that a reader or writer gets for a fault of the log.
-pub fn rejection_of(fault: &LogFault) -> Rejection {
-    match fault {
-        LogFault::Disk(crate::disk::DiskError::Full) => Rejection::StorageFull,
-        // Only the log of a replica that does not lead is cut.
-        LogFault::CutOff => Rejection::NotLeader,
+/// Maps a log error to the error returned to clients.
+pub fn rejection_of(error: &LogError) -> Rejection {
+    match error {
+        LogError::Disk(crate::disk::DiskError::Full) => Rejection::StorageFull,
+        // Only followers truncate their logs.
+        LogError::Truncated => Rejection::NotLeader,
         _ => Rejection::StorageError,
     }
 }

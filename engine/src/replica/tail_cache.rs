@@ -1,13 +1,13 @@
-//! The newest batches of a log, in memory.
+//! An in-memory cache of a log's newest batches.
 //!
-//! Invariant: without a gap, up to the log's end.
+//! Invariant: the cached batches are contiguous and end at the log end offset.
 
 use alloc::collections::VecDeque;
 
 use bytes::Bytes;
 
-use crate::identity::Offset;
-use crate::log::Pieces;
+use crate::ids::Offset;
+use crate::log::BatchChunks;
 
 #[derive(Clone, Debug)]
 struct TailBatch {
@@ -16,31 +16,31 @@ struct TailBatch {
     bytes: Bytes,
 }
 
-/// See the module.
+/// The cached suffix of one log.
 #[derive(Debug, Default)]
 pub(super) struct TailCache {
     batches: VecDeque<TailBatch>,
 }
 
 impl TailCache {
-    /// Adds the batch that the log ends with now.
+    /// Adds the batch that was just appended to the log.
     pub fn push(&mut self, first: Offset, end: Offset, bytes: Bytes) {
         assert!(
             self.batches.back().is_none_or(|last| last.end == first),
-            "the tail has a gap"
+            "offset gap in the tail cache"
         );
         self.batches.push_back(TailBatch { first, end, bytes });
     }
 
-    /// Whether memory reaches back to `offset`.
-    pub fn reaches(&self, offset: Offset) -> bool {
+    /// Whether the cache starts at or before `offset`.
+    pub fn covers(&self, offset: Offset) -> bool {
         self.batches
             .front()
             .is_some_and(|batch| batch.first <= offset)
     }
 
-    /// Forgets the batches up to `end`, and says how large they were.
-    pub fn forget(&mut self, end: Offset) -> usize {
+    /// Evicts batches that end at or before `end`. Returns the bytes freed.
+    pub fn evict(&mut self, end: Offset) -> usize {
         let mut bytes = 0;
         while let Some(batch) = self.batches.pop_front_if(|batch| batch.end <= end) {
             bytes += batch.bytes.len();
@@ -48,8 +48,8 @@ impl TailCache {
         bytes
     }
 
-    /// Forgets what was cut off the log, and says how large it was.
-    pub fn cut(&mut self, end: Offset) -> usize {
+    /// Removes batches that extend past `end`. Returns the bytes freed.
+    pub fn truncate(&mut self, end: Offset) -> usize {
         let mut bytes = 0;
         while let Some(batch) = self.batches.pop_back_if(|batch| batch.end > end) {
             bytes += batch.bytes.len();
@@ -57,23 +57,23 @@ impl TailCache {
         bytes
     }
 
-    /// Whole batches from the one that contains `offset`, below `up_to`; the first even if it is larger than
-    /// `bytes_max`. `None`: memory does not reach back so far.
-    pub fn read(&self, offset: Offset, bytes_max: usize, up_to: Offset) -> Option<Pieces> {
-        if !self.reaches(offset) {
+    /// Reads whole batches below `up_to`, starting with the one that contains `offset`. The first
+    /// batch may exceed `bytes_max`. Returns `None` on a cache miss.
+    pub fn read(&self, offset: Offset, bytes_max: usize, up_to: Offset) -> Option<BatchChunks> {
+        if !self.covers(offset) {
             return None;
         }
-        let begin = self.batches.partition_point(|batch| batch.end <= offset);
-        let mut pieces = Pieces::new();
+        let start = self.batches.partition_point(|batch| batch.end <= offset);
+        let mut chunks = BatchChunks::new();
         let mut bytes = 0_usize;
-        for batch in self.batches.range(begin..) {
-            let fits = pieces.is_empty() || bytes + batch.bytes.len() <= bytes_max;
+        for batch in self.batches.range(start..) {
+            let fits = chunks.is_empty() || bytes + batch.bytes.len() <= bytes_max;
             if batch.end > up_to || !fits {
                 break;
             }
             bytes += batch.bytes.len();
-            pieces.push(batch.bytes.clone());
+            chunks.push(batch.bytes.clone());
         }
-        Some(pieces)
+        Some(chunks)
     }
 }

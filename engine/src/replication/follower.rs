@@ -1,381 +1,272 @@
-//! One follower, as the leader of an epoch sees it: what it holds, and what is on its way to it.
+//! Decides how a follower applies the leader's appends, in order and one durable step at a time.
 //!
-//! Nothing is sent twice by a clock. A follower that misses something says so when it hears the next append
-//! or heartbeat, and the leader goes on from where it stands.
+//! [`next_step`] derives the next action from the oldest unfinished append and the log. It is
+//! called again after each step and whenever the log makes progress, so there is no intermediate
+//! state for a crash to lose.
 //!
 //! Invariants:
-//! 1. `acknowledged` is what the follower's log said of itself in this epoch, with the epoch's entry durable.
-//!    It never falls.
-//! 2. No two messages carry the same time, so that an answer tells which one it is for.
-//! 3. What is on its way and not acknowledged is at most the window and one append.
+//! 1. The log is known to match the leader's log below `match_offset`.
+//! 2. Only a conflict causes truncation. A late or duplicate append never does.
+//! 3. The leader's epoch entries are added in order, each after all preceding records are matched
+//!    and durable, and before any batch at or above its offset. Entries that the leader lacks are
+//!    removed first.
 
 use alloc::collections::VecDeque;
+use alloc::vec::Vec;
 
-use super::message::{Acknowledge, Diverge};
-use super::rules::{Rule, holds};
-use super::settings::ReplicationSettings;
-use crate::identity::{LeaderEpoch, LogId, Offset};
-use crate::limits::REPLICA_LAG_MS_MAX;
+use super::message::{EpochStart, Preceding};
+use super::mutations::{Rule, holds};
+use super::validation::{LeaderMessage, StoredBatch};
+use crate::ids::{LeaderEpoch, LogId, Offset};
+use crate::limits::{APPENDS_WAITING_BYTES_MAX, APPENDS_WAITING_MAX};
+use crate::log::{Log, LogPhase};
 use crate::time::Monotonic;
 
-/// After so many questions without an answer a follower gets heartbeats as seldom as all others.
-const PROBES_QUICK: u32 = 7;
-
-/// How the leader goes on with a follower.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Mode {
-    /// It is being found out where the two logs agree.
-    Probing,
-    /// Batches go out as they come.
-    Streaming,
-    /// The follower begins anew where the batch at the leader's log start begins.
-    Restarting,
-    /// It came back with less than it had acknowledged, and counts for nothing.
-    Forgotten,
-}
-
-/// What is to be sent now.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Wants {
-    /// Nothing.
-    Nothing,
-    /// An append without batches.
-    Heartbeat,
-    /// What lies at [`Follower::next`], or at the log start if that is higher.
-    Batches,
-    /// A new beginning at [`Follower::next`].
-    Restart,
-}
-
-/// Where the leader's log stands.
-#[derive(Clone, Copy, Debug)]
-pub struct LeaderLog {
-    /// Where it begins.
-    pub start: Offset,
-    /// Where it ends.
-    pub end: Offset,
-    /// Below it every record is committed.
-    pub watermark: Offset,
-}
-
-/// See the module.
+/// The volatile state of a follower in one epoch.
 #[derive(Debug)]
-pub struct Follower {
-    /// Its log.
-    pub log_id: LogId,
-    /// Whether its acknowledgements count.
-    pub votes: bool,
-    mode: Mode,
-    next: Offset,
-    acknowledged: Option<Offset>,
-    /// The time that the last message before that acknowledgement carried. An answer to a later one was given
-    /// by a log that had acknowledged.
-    acknowledged_after: Monotonic,
-    in_flight: VecDeque<(Offset, usize)>,
-    in_flight_bytes: usize,
-    /// Questions since it answered last, while it is found out where it stands.
-    probes: u32,
-    /// When something was said last; `None`: it is to be told at once.
-    said_at: Option<Monotonic>,
-    /// The time that the last message carried.
-    stamp: Monotonic,
-    /// Answers to messages older than this are late.
-    since: Monotonic,
-    heard: Option<Monotonic>,
-    /// The follower holds every record that was committed at this time.
-    caught_up_at: Option<Monotonic>,
-    /// The high watermark at an earlier time, which the follower has not reached yet.
-    catch_up_target: Option<(Offset, Monotonic)>,
-    told_watermark: Offset,
-    /// A log start of the leader, and where its batch begins: the log start may lie within one.
-    aligned: Option<(Offset, Offset)>,
-    /// Batches for it are being read.
-    pub is_reading: bool,
-    /// There was no room to read for it, or the read failed: it only gets heartbeats until the next one.
-    is_resting: bool,
+pub struct FollowerState {
+    /// The promised epoch.
+    pub epoch: LeaderEpoch,
+    /// The offset below which the log is known to match the leader's.
+    pub match_offset: Offset,
+    /// The highest high watermark received from the leader.
+    pub leader_high_watermark: Offset,
+    /// Unfinished appends. The first may be partially applied.
+    pub queue: VecDeque<LeaderMessage>,
+    /// The leader's log ID and the timestamp of its newest applied message.
+    pub last_message: Option<(LogId, Monotonic)>,
+    /// When a message was last applied, on the local clock.
+    pub last_message_at: Monotonic,
+    /// Whether an acknowledgment is required even without progress.
+    pub is_ack_due: bool,
+    /// The history epoch and end offset of the last acknowledgment.
+    pub last_ack: Option<(Option<LeaderEpoch>, Offset)>,
+    /// The log starts above the leader's log end and must be reset.
+    pub must_reset: bool,
 }
 
-impl Follower {
-    /// A follower that nothing is known of: it is asked whether it holds the leader's log up to `next`.
-    pub fn new(log_id: LogId, votes: bool, next: Offset) -> Self {
+/// The next action for an append.
+#[derive(Debug, PartialEq, Eq)]
+pub enum Step {
+    /// Wait for a write to become durable or for the log to become ready.
+    Wait,
+    /// Report that the log lacks the record preceding the append.
+    Diverge,
+    /// Reset the log.
+    Reset,
+    /// Durably truncate the log at this offset.
+    Truncate(Offset),
+    /// Remove these epoch entries, which the leader lacks.
+    RemoveEpochs(Vec<LeaderEpoch>),
+    /// Add this entry to the epoch history.
+    AddEpoch(EpochStart),
+    /// Append this number of batches.
+    Append(usize),
+    /// Drop the message, which contradicts earlier ones from the same leader.
+    Reject,
+    /// The append is fully applied.
+    Done,
+}
+
+impl FollowerState {
+    /// Creates the state for a new epoch or after a restart, with a match offset of zero.
+    pub fn new(epoch: LeaderEpoch) -> Self {
         Self {
-            log_id,
-            votes,
-            mode: Mode::Probing,
-            next,
-            acknowledged: None,
-            acknowledged_after: Monotonic::default(),
-            in_flight: VecDeque::new(),
-            in_flight_bytes: 0,
-            probes: 0,
-            said_at: None,
-            stamp: Monotonic::default(),
-            since: Monotonic::default(),
-            heard: None,
-            caught_up_at: None,
-            catch_up_target: None,
-            told_watermark: Offset::ZERO,
-            aligned: None,
-            is_reading: false,
-            is_resting: false,
+            epoch,
+            match_offset: Offset::ZERO,
+            leader_high_watermark: Offset::ZERO,
+            queue: VecDeque::new(),
+            last_message: None,
+            last_message_at: Monotonic::default(),
+            is_ack_due: false,
+            last_ack: None,
+            must_reset: false,
         }
     }
 
-    /// The first offset that was not sent.
-    pub fn next(&self) -> Offset {
-        self.next
+    /// The size of the queued appends, in bytes.
+    pub fn queued_bytes(&self) -> usize {
+        self.queue.iter().map(|message| message.bytes).sum()
     }
 
-    /// What it holds durably, once it holds the epoch's entry.
-    pub fn acknowledged(&self) -> Option<Offset> {
-        self.acknowledged.filter(|_| !self.has_forgotten())
-    }
-
-    /// Whether it came back with less than it had acknowledged.
-    pub fn has_forgotten(&self) -> bool {
-        self.mode == Mode::Forgotten
-    }
-
-    /// Whether it answered something that was sent at `earliest` or later.
-    pub fn has_answered_since(&self, earliest: Monotonic) -> bool {
-        !self.has_forgotten() && self.heard.is_some_and(|heard| heard >= earliest)
-    }
-
-    /// Whether it holds everything up to the watermark, and gets batches as they come.
-    pub fn is_live(&self, log: &LeaderLog) -> bool {
-        self.mode == Mode::Streaming
-            && self.next >= log.end
-            && !self.is_reading
-            && self.acknowledged() >= Some(log.watermark)
-    }
-
-    /// Updates the follower's lag after an acknowledgement. Under load the slower follower is always behind the
-    /// current high watermark, so it is also compared with an earlier one.
-    pub fn track_lag(&mut self, high_watermark: Offset, now: Monotonic) {
-        let held = self.acknowledged();
-        if let Some((_, at)) = self
-            .catch_up_target
-            .take_if(|(target, _)| held >= Some(*target))
-        {
-            self.caught_up_at = Some(at);
+    /// Queues a message and returns whether it was accepted in full. Above the byte limit its
+    /// batches are dropped and it acts as a probe. Above the message limit it is dropped entirely,
+    /// as if lost in transit.
+    pub fn receive(&mut self, mut message: LeaderMessage) -> bool {
+        if !holds(Rule::MatchedHighWatermark) {
+            self.leader_high_watermark = self.leader_high_watermark.max(message.high_watermark);
         }
-        if held >= Some(high_watermark) {
-            self.caught_up_at = Some(now);
-        } else {
-            self.catch_up_target.get_or_insert((high_watermark, now));
+        if self.queue.len() >= APPENDS_WAITING_MAX {
+            return false;
         }
-    }
-
-    /// Whether the follower lags by at most [`REPLICA_LAG_MS_MAX`].
-    pub fn is_in_sync(&self, now: Monotonic) -> bool {
-        let is_recent = |at| now.ms_since(at) <= REPLICA_LAG_MS_MAX;
-        !self.has_forgotten() && self.caught_up_at.is_some_and(is_recent)
-    }
-
-    /// Whether it is within one append of the log's end.
-    pub fn is_near(&self, log: &LeaderLog, settings: &ReplicationSettings) -> bool {
-        self.mode == Mode::Streaming
-            && self.next >= log.end
-            && self.in_flight_bytes <= settings.append_bytes
-    }
-
-    /// Takes an acknowledgement of this epoch.
-    pub fn acknowledge(&mut self, told: &Acknowledge, epoch: LeaderEpoch, now: Monotonic) {
-        self.hear(told.sent_at, now);
-        let is_after = told.sent_at > self.acknowledged_after;
-        let counted = match holds(Rule::AcknowledgementOfEpoch) {
-            true => epoch,
-            false => told.epoch,
-        };
-        if told.history_epoch == Some(counted) || !holds(Rule::EntryBeforeCommit) {
-            if self.acknowledged < Some(told.end) {
-                self.acknowledged = Some(told.end);
-                self.acknowledged_after = self.stamp;
-            }
-        } else if self.acknowledged.is_some() && is_after {
-            // It had the epoch's entry durably, and has it no more.
-            self.mode = Mode::Forgotten;
+        let has_capacity =
+            self.queued_bytes().saturating_add(message.bytes) <= APPENDS_WAITING_BYTES_MAX;
+        if !has_capacity {
+            message.drop_batches();
         }
-        while let Some((_, bytes)) = self.in_flight.pop_front_if(|(end, _)| *end <= told.end) {
-            self.in_flight_bytes -= bytes;
+        self.queue.push_back(message);
+        has_capacity
+    }
+}
+
+/// Returns the next action for `message`, and removes from it the batches that the log already has.
+pub fn next_step(
+    message: &mut LeaderMessage,
+    match_offset: &mut Offset,
+    must_reset: bool,
+    log: &Log,
+) -> Step {
+    if log.phase() != LogPhase::Ready {
+        return Step::Wait;
+    }
+    let has_preceding = contains_preceding(log, &message.preceding);
+    if message.reset.is_some() {
+        if !has_preceding || must_reset {
+            return Step::Reset;
         }
-        let is_found = matches!(self.mode, Mode::Probing | Mode::Restarting);
-        if is_found && self.said_at.is_some() && told.sent_at >= self.since {
-            self.mode = Mode::Streaming;
+        *match_offset = message.preceding.offset.max(*match_offset);
+        return Step::Done;
+    }
+    if !has_preceding {
+        return Step::Diverge;
+    }
+    let duplicates = message
+        .batches
+        .iter()
+        .take_while(|batch| contains_batch(log, batch))
+        .count();
+    message.take_batches(duplicates);
+    let offset = message.preceding.offset;
+    let is_late = duplicates > 0 && message.batches.is_empty() && log.end() > offset;
+    if is_late && !holds(Rule::LateAppendNeverTruncates) {
+        return Step::Truncate(offset);
+    }
+    if message.is_probe && !holds(Rule::ProbeMatchesToPreceding) {
+        *match_offset = log.end();
+    }
+    let matched = offset.max(*match_offset);
+    if let Some(step) = remove_stale_epochs(message, matched, log) {
+        return step;
+    }
+    *match_offset = matched;
+    let newest = log
+        .history()
+        .filter(|local| local.first_offset <= matched)
+        .last()
+        .map(|local| local.epoch);
+    let missing = || {
+        message
+            .history
+            .iter()
+            .filter(|remote| Some(remote.epoch) > newest)
+    };
+    let is_entry_first = message.batches.is_empty() || holds(Rule::EntryBeforeBatch);
+    if is_entry_first && let Some(step) = add_next_epoch(missing(), matched, log) {
+        return step;
+    }
+    let Some(first) = message.batches.front() else {
+        return Step::Done;
+    };
+    if log.end() > offset {
+        return Step::Truncate(offset);
+    }
+    let next_entry = missing().next().map(|entry| entry.first_offset);
+    let is_before = |batch: &&StoredBatch| next_entry.is_none_or(|next| batch.end <= next);
+    let count = message.batches.iter().take_while(is_before).count();
+    if !holds(Rule::EntryBeforeBatch) {
+        return Step::Append(message.batches.len());
+    }
+    if count == 0 || log.epoch() != Some(first.epoch) {
+        return Step::Reject;
+    }
+    Step::Append(count)
+}
+
+/// Whether the log has the record that `preceding` identifies. Records below the log start are
+/// committed, so they match every leader's log.
+fn contains_preceding(log: &Log, preceding: &Preceding) -> bool {
+    let Some(last) = preceding.offset.get().checked_sub(1) else {
+        return true;
+    };
+    let is_same = || {
+        let local = log.epoch_of(Offset(last));
+        local.is_none() || local == preceding.epoch || preceding.offset <= log.start()
+    };
+    preceding.offset <= log.end() && (is_same() || !holds(Rule::PrecedingHeld))
+}
+
+/// Whether the log has the batch. An epoch and an offset identify a batch uniquely.
+fn contains_batch(log: &Log, batch: &StoredBatch) -> bool {
+    let is_same = || {
+        let local = log.epoch_of(batch.first.max(log.start()));
+        local.is_none() || local == Some(batch.epoch)
+    };
+    batch.end <= log.end() && (batch.end <= log.start() || is_same())
+}
+
+/// Removes epoch entries at or below `matched` that the leader lacks. Their records conflict and
+/// are truncated first.
+fn remove_stale_epochs(message: &LeaderMessage, matched: Offset, log: &Log) -> Option<Step> {
+    let first_sent_epoch = message.history.first()?.epoch;
+    let log_start_offset = log.log_start_offset();
+    let is_on_leader = |local: &EpochStart| {
+        // Once older entries are deleted, an entry at the log start also covers earlier offsets.
+        let may_be_older = local.first_offset <= log_start_offset.offset;
+        message.history.iter().any(|remote| {
+            let offset_matches = remote.first_offset == local.first_offset
+                || (may_be_older && remote.first_offset < local.first_offset);
+            remote.epoch == local.epoch && offset_matches
+        })
+    };
+    let is_stale = |local: &EpochStart| {
+        local.epoch >= first_sent_epoch
+            && local.first_offset <= matched
+            && Some(local.epoch) != log_start_offset.epoch
+            && !is_on_leader(local)
+    };
+    if message.stale_epochs_removed {
+        return None;
+    }
+    if !holds(Rule::StaleEntriesRemoved) || !log.history().any(|local| is_stale(&local)) {
+        return None;
+    }
+    let mut stale = Vec::new();
+    let mut entries = log.history().peekable();
+    while let Some(local) = entries.next() {
+        if !is_stale(&local) {
+            continue;
         }
-    }
-
-    /// It does not hold what preceded an append. `own` is the newest epoch of the leader's log that is not
-    /// newer than the one answered, and its end there.
-    pub fn diverge(
-        &mut self,
-        told: &Diverge,
-        own: Option<(LeaderEpoch, Offset)>,
-        log_start: Offset,
-        now: Monotonic,
-    ) {
-        self.hear(told.sent_at, now);
-        if told.sent_at < self.since || !matches!(self.mode, Mode::Probing | Mode::Streaming) {
-            return;
+        let end = entries.peek().map_or(log.end(), |next| next.first_offset);
+        let first = local.first_offset.max(log.start());
+        if end > first {
+            return Some(Step::Truncate(first));
         }
-        // A log that holds the epoch's entry can always name an epoch. If it names none, the question was one
-        // whose epoch is gone from the leader's history.
-        let has_lost =
-            told.last_epoch.is_some() && self.acknowledged.is_some_and(|held| told.end < held);
-        if has_lost && told.sent_at > self.acknowledged_after {
-            self.mode = Mode::Forgotten;
-            return;
-        }
-        let agreed = match own {
-            Some((_, end)) => told.end.min(end),
-            None => told.end.min(log_start),
-        };
-        // Each round goes further back, whatever is answered.
-        let next = if agreed < told.refused {
-            agreed
-        } else {
-            log_start
-        };
-        if next < log_start || told.refused <= log_start {
-            return self.begin_anew(log_start);
-        }
-        // Where both logs have the same epoch they agree up to the smaller of its ends.
-        let is_found = own.is_some_and(|(epoch, _)| told.last_epoch == Some(epoch));
-        self.go_on_from(next);
-        self.mode = match is_found {
-            true => Mode::Streaming,
-            false => Mode::Probing,
-        };
+        stale.push(local.epoch);
     }
+    Some(Step::RemoveEpochs(stale))
+}
 
-    /// Everything below `log_start` is gone: whoever needs it begins anew.
-    pub fn follow_log_start(&mut self, log_start: Offset) {
-        let lowest = self.base_of(log_start);
-        let has_to = match self.mode {
-            Mode::Probing | Mode::Streaming => self.next < lowest.unwrap_or(log_start),
-            Mode::Restarting => lowest.is_none() && self.next != log_start,
-            Mode::Forgotten => false,
-        };
-        if has_to {
-            self.begin_anew(log_start);
-        }
-    }
-
-    /// Whether the follower begins anew, and where is not known yet.
-    pub fn needs_base(&self, log_start: Offset) -> bool {
-        self.mode == Mode::Restarting && self.base_of(log_start).is_none()
-    }
-
-    /// The batch at `log_start` begins at `base`: there the follower begins anew.
-    pub fn align(&mut self, log_start: Offset, base: Offset) {
-        self.aligned = Some((log_start, base));
-        if self.mode == Mode::Restarting {
-            self.go_on_from(base);
-        }
-    }
-
-    fn base_of(&self, log_start: Offset) -> Option<Offset> {
-        let known = self.aligned.filter(|(start, _)| *start == log_start);
-        known.map(|(_, base)| base)
-    }
-
-    fn begin_anew(&mut self, log_start: Offset) {
-        self.go_on_from(self.base_of(log_start).unwrap_or(log_start));
-        self.mode = Mode::Restarting;
-    }
-
-    fn go_on_from(&mut self, next: Offset) {
-        self.next = next;
-        self.in_flight.clear();
-        self.in_flight_bytes = 0;
-        self.said_at = None;
-        self.since = Monotonic(self.stamp.0 + 1);
-    }
-
-    /// The leader's clock tells how old the question is that was answered.
-    fn hear(&mut self, sent_at: Monotonic, now: Monotonic) {
-        self.probes = 0;
-        self.heard = self.heard.max(Some(sent_at.min(now)));
-    }
-
-    /// What to send now.
-    pub fn wants(
-        &self,
-        log: &LeaderLog,
-        now: Monotonic,
-        window_bytes: usize,
-        settings: &ReplicationSettings,
-    ) -> Wants {
-        let has_room = self.in_flight_bytes < window_bytes;
-        let has_more = self.mode == Mode::Streaming && self.next < log.end && has_room;
-        let may_read = !self.is_reading && !self.is_resting;
-        if (has_more || self.needs_base(log.start)) && may_read {
-            return Wants::Batches;
-        }
-        match self.due_at(log, settings) {
-            Some(due) if due <= now => match self.mode {
-                // What cannot be had now is asked for again after it.
-                Mode::Restarting if self.needs_base(log.start) && self.is_resting => {
-                    Wants::Heartbeat
-                }
-                Mode::Restarting if self.needs_base(log.start) => Wants::Nothing,
-                Mode::Restarting => Wants::Restart,
-                _ => Wants::Heartbeat,
-            },
-            _ => Wants::Nothing,
-        }
-    }
-
-    /// When something is to be said again, if nothing happens before.
-    pub fn due_at(&self, log: &LeaderLog, settings: &ReplicationSettings) -> Option<Monotonic> {
-        let after_ms = match self.mode {
-            Mode::Forgotten => return None,
-            Mode::Restarting => settings.heartbeat_ms.max(settings.report_again_ms),
-            Mode::Streaming if self.told_watermark < log.watermark => {
-                settings.watermark_ms.min(settings.heartbeat_ms)
-            }
-            // It may not have heard of the partition yet: the first questions come quicker.
-            Mode::Probing => (settings.heartbeat_ms >> (PROBES_QUICK - self.probes)).max(1),
-            Mode::Streaming => settings.heartbeat_ms,
-        };
-        Some(
-            self.said_at
-                .map_or(Monotonic::default(), |said| said.plus_ms(after_ms)),
-        )
-    }
-
-    /// Batches cannot be had for it now.
-    pub fn rest(&mut self, is_resting: bool) {
-        self.is_resting = is_resting;
-    }
-
-    /// The time that the last message carried.
-    pub fn last_stamp(&self) -> Monotonic {
-        self.stamp
-    }
-
-    /// The next message is due at once, and carries a later time than `last`.
-    pub fn ask_after(&mut self, last: Monotonic) {
-        self.stamp = self.stamp.max(last);
-        if self.mode == Mode::Streaming {
-            self.said_at = None;
-        }
-    }
-
-    /// The time that the next message carries. It tells the watermark.
-    pub fn stamp(&mut self, watermark: Offset, now: Monotonic) -> Monotonic {
-        self.is_resting = false;
-        self.probes = (self.probes + 1).min(PROBES_QUICK);
-        self.said_at = Some(now);
-        self.told_watermark = watermark;
-        self.stamp = now.max(Monotonic(self.stamp.0 + 1));
-        self.stamp
-    }
-
-    /// Batches up to `end` are on their way.
-    pub fn sent(&mut self, end: Offset, bytes: usize) {
-        self.next = end;
-        self.in_flight.push_back((end, bytes));
-        self.in_flight_bytes += bytes;
-    }
+/// Adds the next missing epoch entry, if all preceding records match.
+fn add_next_epoch<'a>(
+    missing: impl Iterator<Item = &'a EpochStart>,
+    matched: Offset,
+    log: &Log,
+) -> Option<Step> {
+    let known_end = match holds(Rule::MatchedAcknowledgement) {
+        true => matched,
+        false => log.durable_end(),
+    };
+    let mut ready = missing.filter(|entry| entry.first_offset <= known_end);
+    let entry = match holds(Rule::EntriesInOrder) {
+        true => ready.next(),
+        false => ready.last(),
+    }?;
+    let first = entry.first_offset;
+    Some(if log.end() > first && holds(Rule::EntryTruncates) {
+        Step::Truncate(first)
+    } else if log.durable_end() < first && holds(Rule::EntryOnceDurable) {
+        Step::Wait
+    } else {
+        Step::AddEpoch(*entry)
+    })
 }

@@ -1,66 +1,66 @@
-//! What replicas say to each other, and to the control plane.
+//! Messages between replicas, and between a replica and the controller.
 //!
-//! Messages may be lost, late, doubled and out of order; none rests on another having arrived. What must
-//! arrive is said again until the metadata, or the other side's answer, shows that it did.
+//! Messages may be lost, delayed, duplicated or reordered, and none depends on the delivery of
+//! another. Required messages are resent until a response or the metadata confirms them.
 
 use alloc::vec::Vec;
 
-use crate::identity::{LeaderEpoch, LogId, Offset, PartitionId, ProcessId};
-use crate::log::Pieces;
+use crate::ids::{IncarnationId, LeaderEpoch, LogId, Offset, PartitionId};
+use crate::log::BatchChunks;
 use crate::time::Monotonic;
 
-/// From the core that owns one replica to the core that owns another.
+/// A message between the cores that own two replicas of a partition.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PeerMessage {
-    /// The partition, with its topic's incarnation.
+    /// The partition, identified by its unique topic ID.
     pub partition: PartitionId,
-    /// The log that says it.
+    /// The sender's log ID.
     pub from: LogId,
-    /// The log that it is for. Another one in its place does not take it.
+    /// The recipient's log ID. A replacement log with a different ID ignores the message.
     pub to: LogId,
-    /// What is said.
+    /// The payload.
     pub body: PeerBody,
 }
 
-/// What one replica says to another.
+/// The payload of a [`PeerMessage`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum PeerBody {
-    /// From the leader: batches, or a heartbeat without any.
+    /// From the leader: batches to append, or a heartbeat if there are none.
     Append(Append),
-    /// From a follower: how far it holds the leader's log durably.
+    /// From a follower: its durable match offset.
     Acknowledge(Acknowledge),
-    /// From a follower: it does not hold what precedes the append.
+    /// From a follower: it lacks the record preceding the append.
     Diverge(Diverge),
-    /// From anyone who has promised a newer epoch than the message's: the sender's time is over.
-    Stale {
-        /// The epoch promised.
+    /// From a replica that has promised a newer epoch: the leader must step down.
+    StaleEpoch {
+        /// The promised epoch.
         promised: LeaderEpoch,
     },
-    /// From anyone: the committed batch that begins here has rotted on its disk.
-    BatchWanted {
+    /// From any replica: a request for a committed batch that is corrupt on its disk.
+    RepairRequest {
         /// The batch's first offset.
         offset: Offset,
     },
-    /// To whoever wants it: a committed batch as it stands in the log.
-    BatchCopy {
-        /// The whole batch.
+    /// The response to a repair request.
+    RepairResponse {
+        /// The complete batch, as stored in the log.
         batch: bytes::Bytes,
     },
-    /// From the leader: the follower's log ends, or agrees, only below the leader's log start, and begins
-    /// anew there.
-    Restart(Restart),
+    /// From the leader: the follower must reset its log, which ends or diverges below the leader's
+    /// log start offset.
+    Reset(Reset),
 }
 
-/// The record before a log's, or an append's, first one.
+/// Identifies the record that precedes a log or an append.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Preceding {
-    /// The first offset behind it.
+    /// The offset after that record.
     pub offset: Offset,
-    /// Its epoch; `None` at the very beginning, where there is no record before.
+    /// The epoch of that record, or `None` if there is no preceding record.
     pub epoch: Option<LeaderEpoch>,
 }
 
-/// Where the retained log begins: the oldest offset, and the epoch of the record before it.
+/// The log start offset and the epoch of the record before it.
 pub type LogStart = Preceding;
 
 /// An entry of the epoch history.
@@ -68,7 +68,7 @@ pub type LogStart = Preceding;
 pub struct EpochStart {
     /// The epoch.
     pub epoch: LeaderEpoch,
-    /// The log's end when it began.
+    /// The log end offset when the epoch started.
     pub first_offset: Offset,
 }
 
@@ -77,75 +77,78 @@ pub struct EpochStart {
 pub struct Append {
     /// The leader's epoch.
     pub epoch: LeaderEpoch,
-    /// What precedes the first batch in the leader's log; without batches, where that log ends.
+    /// The record preceding the first batch. In a heartbeat, the record preceding the next offset
+    /// to send.
     pub preceding: Preceding,
-    /// The leader's history, from the entry of the preceding epoch on. Until the follower has acknowledged
-    /// the leader's own epoch it is the whole history.
+    /// The leader's epoch history, starting at the preceding record's epoch. The whole history is
+    /// sent until the follower has acknowledged the leader's epoch.
     pub history: Vec<EpochStart>,
-    /// Append time of the last batch here, or of a later one, in milliseconds.
+    /// An upper bound on the append time of the last batch, in milliseconds.
     pub append_time_ms: u64,
-    /// Where the leader's log begins.
-    pub log_start: LogStart,
-    /// The leader's commit watermark.
-    pub watermark: Offset,
-    /// When it was sent, by the leader's clock; comes back with the answer.
+    /// The start of the leader's log.
+    pub log_start_offset: LogStart,
+    /// The leader's high watermark.
+    pub high_watermark: Offset,
+    /// The send time on the leader's clock, which the response echoes.
     pub sent_at: Monotonic,
-    /// Whole batches, one behind the other.
-    pub batches: Pieces,
+    /// Complete, consecutive batches.
+    pub batches: BatchChunks,
 }
 
-/// How far a follower holds the log of the epoch's leader.
+/// A follower's acknowledgment of the leader's log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Acknowledge {
     /// The epoch, which the follower has promised durably.
     pub epoch: LeaderEpoch,
-    /// Its newest durable history entry. Nothing counts towards a commit before this is `epoch`.
+    /// The follower's newest durable epoch entry. The acknowledgment counts toward a commit only if
+    /// this equals `epoch`.
     pub history_epoch: Option<LeaderEpoch>,
-    /// The smaller of its durable end and its agreed end.
+    /// The minimum of the follower's durable end offset and match offset.
     pub end: Offset,
-    /// When the newest append that it has heard was sent, by the leader's clock.
+    /// The send time of the newest applied append, on the leader's clock.
     pub sent_at: Monotonic,
 }
 
-/// A follower's log leaves the leader's before the append's preceding record.
+/// A follower's rejection of an append whose preceding record is not in its log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Diverge {
     /// The append's epoch.
     pub epoch: LeaderEpoch,
-    /// The follower's newest epoch that is not newer than the *preceding* one; `None` if it has none.
+    /// The follower's newest epoch at or below that of the *preceding* record, if any.
     pub last_epoch: Option<LeaderEpoch>,
-    /// Where that epoch ends in the follower's log.
+    /// The end offset of that epoch in the follower's log.
     pub end: Offset,
-    /// The append's preceding offset, so that late answers are known as such.
-    pub refused: Offset,
+    /// The append's preceding offset, which identifies stale responses.
+    pub rejected_offset: Offset,
     /// As in [`Acknowledge`].
     pub sent_at: Monotonic,
 }
 
-/// A log that begins anew where the leader's begins.
+/// Instructs a follower to replace its log with an empty one at the leader's log start.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Restart {
+pub struct Reset {
     /// The leader's epoch.
     pub epoch: LeaderEpoch,
-    /// Where the log begins.
-    pub log_start: LogStart,
-    /// The leader's history at and below that point: its newest entry there.
+    /// The new log start.
+    pub log_start_offset: LogStart,
+    /// The leader's newest epoch entry at or below the new log start.
     pub history: Vec<EpochStart>,
-    /// The producer table as it stands at that point; empty bytes for an empty one.
+    /// The producer snapshot at the new log start. Empty if there are no producers.
     pub producers: bytes::Bytes,
-    /// Append time of the last batch before that point, in milliseconds; later than true where unknown.
+    /// An upper bound on the append time of the last batch before the new log start, in
+    /// milliseconds.
     pub append_time_ms: u64,
     /// As in [`Append`].
     pub sent_at: Monotonic,
 }
 
-/// What a replica tells whoever leads the control plane. It is said again until the metadata shows that it
-/// was heard, or that it no longer matters.
+/// A report from a replica to the controller. It is resent until the metadata reflects it or it no
+/// longer applies.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ReplicaReport {
-    /// An election's epoch is promised.
+    /// The replica has promised an election's epoch.
     Promised(Promised),
-    /// The leader's entry is committed: its voters are the established ones.
+    /// The leader's epoch entry is committed, so its voters become the established set.
     Established {
         /// The epoch.
         epoch: LeaderEpoch,
@@ -155,54 +158,55 @@ pub enum ReplicaReport {
         /// The epoch.
         epoch: LeaderEpoch,
     },
-    /// The leader's log had to be opened again, or a newer epoch was heard of: it does not lead this one again.
-    LeftOffice {
+    /// The leader stepped down because its log was reopened or it saw a newer epoch. It will not
+    /// lead this epoch again.
+    Resigned {
         /// The epoch.
         epoch: LeaderEpoch,
     },
-    /// A learner holds the log up to the watermark and follows live. From the leader.
+    /// From the leader: a learner has reached the high watermark and is keeping up.
     CaughtUp {
         /// The leader's epoch.
         epoch: LeaderEpoch,
-        /// The learner's log.
+        /// The learner's log ID.
         learner: LogId,
     },
-    /// A log has forgotten what it had promised or acknowledged: its own broker found that out, and has thrown
-    /// the log away durably, or the leader did.
-    Forgot {
-        /// The log.
+    /// A log lost a promise or acknowledged records. Sent by its own broker after durably
+    /// discarding it, or by the leader that detected the loss.
+    LogLost {
+        /// The ID of the lost log.
         log_id: LogId,
     },
-    /// The leader has stopped taking batches, and `to` holds all of its log.
+    /// The leader has stopped accepting publishes, and `to` has its entire log.
     HandoverReady {
         /// The leader's epoch.
         epoch: LeaderEpoch,
-        /// Who is to lead next.
+        /// The next leader.
         to: LogId,
     },
 }
 
-/// The answer of one log to an election.
+/// A replica's response to an election.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Promised {
     /// The epoch that the log has promised, durably.
     pub epoch: LeaderEpoch,
-    /// The process that answers; a later one of the same broker has to promise again.
-    pub process: ProcessId,
+    /// The responding broker incarnation. A later incarnation must promise again.
+    pub incarnation: IncarnationId,
     /// The newest durable entry of the log's history.
     pub history_epoch: Option<LeaderEpoch>,
-    /// Where the log ends; all of it is durable, and nothing is in flight.
+    /// The log end offset. The whole log is durable, and no write is in flight.
     pub durable_end: Offset,
 }
 
-/// What the control plane asks of a replica, beside what the metadata says.
+/// A request from the controller to a replica that is not recorded in the metadata.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ControlRequest {
-    /// Stop taking batches for as long as a planned move of the leader may take, until `to` holds everything.
-    HandOver {
+    /// Pause publishes for up to the handover timeout, so that `to` can catch up.
+    Handover {
         /// The leader's epoch.
         epoch: LeaderEpoch,
-        /// Who is to lead next.
+        /// The next leader.
         to: LogId,
     },
 }

@@ -1,22 +1,22 @@
-//! The replication protocol of one partition (`docs/REPLICATION.md`), as pure state.
+//! The replication protocol of one partition (`docs/replication.md`), as pure state.
 //!
-//! [`message`] is what replicas say to each other and to the control plane. [`leading`] is what a leader
-//! remembers of its epoch, with one [`follower`] for each other replica. [`following`] is what a follower
-//! makes of its leader's appends, once [`incoming`] has checked them. [`rules`] lets test builds break what
-//! must hold.
+//! [`message`] defines the messages between replicas and to the controller. [`leader`] holds the
+//! leader's state, including the [`progress`] of each other replica. [`follower`] decides how to
+//! apply the leader's appends after [`validation`]. [`mutations`] lets test builds disable safety
+//! rules.
 //!
-//! Nothing here touches a log: `crate::replica` asks these what to do, and does it.
+//! This module never modifies a log. `crate::replica` executes its decisions.
 
+pub mod progress;
 pub mod follower;
-pub mod following;
-pub mod incoming;
-pub mod leading;
+pub mod validation;
+pub mod leader;
 pub mod message;
-pub mod rules;
+pub mod mutations;
 mod settings;
 
 pub use message::{
     Acknowledge, Append, ControlRequest, Diverge, EpochStart, LogStart, PeerBody, PeerMessage,
-    Preceding, Promised, ReplicaReport, Restart,
+    Preceding, Promised, ReplicaReport, Reset,
 };
 pub use settings::ReplicationSettings;

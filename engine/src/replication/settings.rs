@@ -1,30 +1,33 @@
-//! What replicas are set to.
+//! Replication settings.
 
 use crate::limits::{CATCH_UP_READ_BYTES, CATCH_UP_WINDOW_BYTES, REPLICATION_WINDOW_BYTES};
 
 /// Settings of all replicas of a core.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ReplicationSettings {
-    /// A follower hears from its leader at least this often, in milliseconds.
+    /// Maximum interval between messages from a leader to a follower, in milliseconds.
     pub heartbeat_ms: u64,
-    /// A watermark that has moved is told this soon where nothing else is to be sent, in milliseconds; with what else is due, and
-    /// so up to 10 ms later.
-    pub watermark_ms: u64,
-    /// A leader serves as long as a quorum answered something that it sent within this time, in milliseconds.
+    /// Delay before a new high watermark is sent to an otherwise idle follower, in milliseconds.
+    /// Timer coalescing adds up to 10 ms.
+    pub high_watermark_delay_ms: u64,
+    /// A leader serves requests while a quorum has responded to a message sent within this period,
+    /// in milliseconds.
     pub leader_lease_ms: u64,
-    /// A leader takes publishes for this long after the control plane's last answer, in milliseconds.
+    /// A leader accepts publishes for this long after the controller's last response, in
+    /// milliseconds.
     pub control_lease_ms: u64,
-    /// A leader that could not commit for this long says so, in milliseconds.
+    /// A leader that cannot commit for this long reports it to the controller, in milliseconds.
     pub commit_timeout_ms: u64,
-    /// For a planned move of the leader publishes are refused for this long at most, in milliseconds.
+    /// Maximum time that a leadership handover blocks publishes, in milliseconds.
     pub handover_ms: u64,
-    /// What the control plane must hear is said again this often, in milliseconds.
-    pub report_again_ms: u64,
-    /// Most bytes on their way to one follower that it has not acknowledged.
+    /// Retry interval for reports to the controller, in milliseconds.
+    pub report_retry_ms: u64,
+    /// Maximum unacknowledged bytes in flight to one follower.
     pub window_bytes: usize,
-    /// The same for batches that are read from the disk: many followers may catch up on one link at a time.
+    /// The window for batches read from disk, in bytes. Many followers may catch up over one link
+    /// at once.
     pub catch_up_window_bytes: usize,
-    /// Most bytes in one append, unless a single batch is larger.
+    /// Maximum bytes in one append, unless a single batch is larger.
     pub append_bytes: usize,
 }
 
@@ -32,12 +35,12 @@ impl Default for ReplicationSettings {
     fn default() -> Self {
         Self {
             heartbeat_ms: 500,
-            watermark_ms: 10,
+            high_watermark_delay_ms: 10,
             leader_lease_ms: 2_500,
             control_lease_ms: 10 * 60_000,
             commit_timeout_ms: 10_000,
             handover_ms: 2_000,
-            report_again_ms: 500,
+            report_retry_ms: 500,
             window_bytes: REPLICATION_WINDOW_BYTES,
             catch_up_window_bytes: CATCH_UP_WINDOW_BYTES,
             append_bytes: CATCH_UP_READ_BYTES,

@@ -1,4 +1,4 @@
-//! JSON bodies: strict, bounded, borrowing text where it needs no unescaping.
+//! Strict, bounded parsing of JSON bodies. Strings without escapes are borrowed from the input.
 
 use std::borrow::Cow;
 use std::fmt;
@@ -11,28 +11,30 @@ use serde::de::{Deserialize, Deserializer, Error, SeqAccess, Visitor};
 
 use super::problem::Problem;
 
-/// Base64 as in RFC 4648, section 4; padding is written, and may be missing when read.
+/// Base64 (RFC 4648, section 4). Padding is written when encoding and optional when decoding.
 pub(super) const BASE64: GeneralPurpose = GeneralPurpose::new(
     &STANDARD,
     GeneralPurposeConfig::new().with_decode_padding_mode(DecodePaddingMode::Indifferent),
 );
 
-/// Reads a body. An empty one is an empty object, so `curl -X POST` alone works where nothing is
-/// required.
+/// Parses a JSON body. An empty body is treated as an empty object, so a bare `curl -X POST` works
+/// if no field is required.
 ///
 /// # Errors
 ///
-/// 400 with the place and the reason: bad JSON, unknown or repeated fields, wrong types, lists above
-/// their limits, anything after the object.
+/// 400 with the position and reason for invalid JSON, unknown or duplicate fields, wrong types,
+/// lists over their limits, or trailing data.
 pub fn parse_body<'a, T: Deserialize<'a>>(body: &'a [u8]) -> Result<T, Problem> {
     let body = if body.trim_ascii().is_empty() {
         b"{}".as_slice()
     } else {
         body
     };
-    // The library would also take the members in their order, as a list.
+    // serde would also accept a struct written as an array of its fields.
     if !body.trim_ascii_start().starts_with(b"{") {
-        return Err(Problem::invalid("line 1: a body is a JSON object"));
+        return Err(Problem::invalid(
+            "line 1: request body must be a JSON object",
+        ));
     }
     serde_json::from_slice(body).map_err(|error| Problem::invalid(error.to_string()))
 }
@@ -41,10 +43,10 @@ pub fn parse_body<'a, T: Deserialize<'a>>(body: &'a [u8]) -> Result<T, Problem> 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Text<'a>(pub Cow<'a, str>);
 
-/// A field that may be absent, null or a string, where all three mean different things.
+/// A string field that distinguishes an absent value from null.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum Field<'a> {
-    /// Not in the object.
+    /// The field is omitted.
     #[default]
     Absent,
     /// `null`.
@@ -89,26 +91,29 @@ impl<'de: 'a, 'a> Deserialize<'de> for Field<'a> {
             fn visit_none<E: Error>(self) -> Result<Self::Value, E> {
                 Ok(Field::Null)
             }
-            fn visit_some<D: Deserializer<'de>>(self, some: D) -> Result<Self::Value, D::Error> {
-                Text::deserialize(some).map(Field::Text)
+            fn visit_some<D: Deserializer<'de>>(
+                self,
+                deserializer: D,
+            ) -> Result<Self::Value, D::Error> {
+                Text::deserialize(deserializer).map(Field::Text)
             }
         }
         deserializer.deserialize_option(FieldVisitor(PhantomData))
     }
 }
 
-/// Why a pair like `payload` and `payload_base64` names no bytes.
+/// An error in a field pair such as `payload` and `payload_base64`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum PairFault {
-    Both,
-    NotBase64,
+pub(super) enum BytesFieldError {
+    BothPresent,
+    InvalidBase64,
 }
 
-/// The bytes that a field or its base64 twin names: absent, null, or bytes.
-pub(super) fn bytes_of<'f>(
+/// Decodes a value that is given either as plain text or as base64.
+pub(super) fn decode_bytes_field<'f>(
     plain: &'f Field<'_>,
     base64: &'f Field<'_>,
-) -> Result<DecodedField<'f>, PairFault> {
+) -> Result<DecodedField<'f>, BytesFieldError> {
     match (plain, base64) {
         (Field::Absent, Field::Absent) => Ok(DecodedField::Absent),
         (Field::Null, Field::Absent) | (Field::Absent, Field::Null) => Ok(DecodedField::Null),
@@ -118,12 +123,12 @@ pub(super) fn bytes_of<'f>(
         (Field::Absent, Field::Text(text)) => BASE64
             .decode(text.0.as_bytes())
             .map(|bytes| DecodedField::Bytes(Cow::Owned(bytes)))
-            .map_err(|_| PairFault::NotBase64),
-        _ => Err(PairFault::Both),
+            .map_err(|_| BytesFieldError::InvalidBase64),
+        _ => Err(BytesFieldError::BothPresent),
     }
 }
 
-/// As [`Field`], decoded.
+/// A [`Field`] decoded to bytes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum DecodedField<'a> {
     Absent,
@@ -132,7 +137,7 @@ pub(super) enum DecodedField<'a> {
 }
 
 impl DecodedField<'_> {
-    /// Null and absent alike as `None`.
+    /// Returns the bytes, or `None` if the field is null or absent.
     pub(super) fn as_deref(&self) -> Option<&[u8]> {
         match self {
             Self::Bytes(bytes) => Some(bytes),
@@ -141,8 +146,8 @@ impl DecodedField<'_> {
     }
 }
 
-/// A list of at most `MAX` elements: the element past the limit ends the reading, so memory never
-/// follows the body. For `#[serde(deserialize_with)]`.
+/// Deserializes a list of at most `MAX` elements, for use with `#[serde(deserialize_with)]`. Fails
+/// at the first excess element, which bounds memory use regardless of the body size.
 pub(super) fn bounded<'de, D, T, const MAX: usize>(deserializer: D) -> Result<Vec<T>, D::Error>
 where
     D: Deserializer<'de>,
@@ -170,7 +175,7 @@ where
     deserializer.deserialize_seq(ListVisitor::<T, MAX>(PhantomData))
 }
 
-/// As [`bounded`], for a list that may be null or, with `#[serde(default)]`, absent.
+/// Like [`bounded`], for a list that may be null or, with `#[serde(default)]`, absent.
 pub(super) fn bounded_option<'de, D, T, const MAX: usize>(
     deserializer: D,
 ) -> Result<Option<Vec<T>>, D::Error>
@@ -190,8 +195,11 @@ where
         fn visit_unit<E: Error>(self) -> Result<Self::Value, E> {
             Ok(None)
         }
-        fn visit_some<D: Deserializer<'de>>(self, some: D) -> Result<Self::Value, D::Error> {
-            bounded::<D, T, MAX>(some).map(Some)
+        fn visit_some<D: Deserializer<'de>>(
+            self,
+            deserializer: D,
+        ) -> Result<Self::Value, D::Error> {
+            bounded::<D, T, MAX>(deserializer).map(Some)
         }
     }
     deserializer.deserialize_option(OptionVisitor::<T, MAX>(PhantomData))
@@ -216,14 +224,14 @@ mod tests {
         choice: Option<Vec<u32>>,
     }
 
-    fn refusal(body: &str) -> String {
+    fn error_detail(body: &str) -> String {
         let problem = parse_body::<Sample<'_>>(body.as_bytes()).unwrap_err();
         assert_eq!(problem.status(), 400);
         problem.detail().to_owned()
     }
 
     #[test]
-    fn bad_json_is_refused_with_its_place() {
+    fn invalid_json_error_includes_position() {
         for bad in [
             "{",
             "[1]",
@@ -233,15 +241,15 @@ mod tests {
             "\u{feff}{}",
             "{\"text\":1}",
         ] {
-            assert!(refusal(bad).contains("line 1"), "{bad}");
+            assert!(error_detail(bad).contains("line 1"), "{bad}");
         }
         assert!(parse_body::<Sample<'_>>(b"{\"text\":\"\xff\"}").is_err());
-        assert!(refusal("{\"txet\":\"a\"}").contains("unknown field `txet`"));
-        assert!(refusal("{\"text\":\"a\",\"text\":\"b\"}").contains("duplicate field"));
+        assert!(error_detail("{\"txet\":\"a\"}").contains("unknown field `txet`"));
+        assert!(error_detail("{\"text\":\"a\",\"text\":\"b\"}").contains("duplicate field"));
     }
 
     #[test]
-    fn deep_nesting_is_refused_and_does_not_exhaust_the_stack() {
+    fn deep_nesting_is_rejected_without_stack_overflow() {
         let deep = format!("{{\"list\":{}", "[".repeat(1 << 20));
         assert_eq!(
             parse_body::<Sample<'_>>(deep.as_bytes())
@@ -254,13 +262,13 @@ mod tests {
     }
 
     #[test]
-    fn an_empty_body_is_an_empty_object() {
+    fn empty_body_parses_as_empty_object() {
         let sample: Sample<'_> = parse_body(b" \n").unwrap();
         assert_eq!(sample.text, Field::Absent);
     }
 
     #[test]
-    fn absent_null_and_text_are_told_apart_and_text_is_borrowed() {
+    fn field_distinguishes_null_and_borrows_unescaped_text() {
         let sample: Sample<'_> = parse_body(br#"{"text":null}"#).unwrap();
         assert_eq!(sample.text, Field::Null);
         let sample: Sample<'_> = parse_body(br#"{"text":"plain"}"#).unwrap();
@@ -273,19 +281,19 @@ mod tests {
     }
 
     #[test]
-    fn lists_end_at_their_limit() {
+    fn lists_over_limit_are_rejected() {
         let sample: Sample<'_> = parse_body(br#"{"list":[1,2,3],"choice":null}"#).unwrap();
         assert_eq!(sample.list, [1, 2, 3]);
         assert_eq!(sample.choice, None);
-        assert!(refusal(r#"{"list":[1,2,3,4]}"#).contains("more than 3"));
-        assert!(refusal(r#"{"choice":[1,2,3,4]}"#).contains("more than 3"));
+        assert!(error_detail(r#"{"list":[1,2,3,4]}"#).contains("more than 3"));
+        assert!(error_detail(r#"{"choice":[1,2,3,4]}"#).contains("more than 3"));
     }
 
     #[test]
-    fn a_pair_names_bytes_once_and_base64_is_checked() {
+    fn bytes_field_accepts_either_text_or_valid_base64() {
         let read = |body: &str| {
             let sample: Sample<'_> = parse_body(body.as_bytes()).unwrap();
-            bytes_of(&sample.text, &sample.text_base64).map(|field| match field {
+            decode_bytes_field(&sample.text, &sample.text_base64).map(|field| match field {
                 DecodedField::Bytes(bytes) => Some(bytes.into_owned()),
                 _ => None,
             })
@@ -296,11 +304,11 @@ mod tests {
         assert_eq!(read(r#"{"text_base64":"AP8"}"#), Ok(Some(vec![0, 255])));
         assert_eq!(
             read(r#"{"text":"a","text_base64":"AP8="}"#),
-            Err(PairFault::Both)
+            Err(BytesFieldError::BothPresent)
         );
         for bad in ["*", "A", "AP8==", "AP 8", "A-_="] {
             let body = format!("{{\"text_base64\":\"{bad}\"}}");
-            assert_eq!(read(&body), Err(PairFault::NotBase64), "{bad}");
+            assert_eq!(read(&body), Err(BytesFieldError::InvalidBase64), "{bad}");
         }
     }
 }

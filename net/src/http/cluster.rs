@@ -1,32 +1,32 @@
-//! `/v1/cluster`: the brokers, and what operators change about who keeps and leads what.
+//! `/v1/cluster`: broker status, and admin operations on replica placement and leadership.
 
-use corelog_engine::controller::Wish;
+use corelog_engine::controller::AdminCommand;
 use corelog_engine::health::ClusterView;
-use corelog_engine::identity::{BrokerId, Offset, PartitionId, PartitionIndex};
+use corelog_engine::ids::{BrokerId, Offset, PartitionId, PartitionIndex};
 use corelog_engine::metadata::decisions::missing_replicas;
 use corelog_engine::metadata::recovery::Recovery;
 use corelog_engine::metadata::{Address, Image, Topic};
 use corelog_engine::rejection::Rejection;
 use serde::{Deserialize, Serialize};
 
-use super::Answer;
+use super::HttpResponse;
 use crate::endpoint::Endpoint;
 use crate::kafka::EXTERNAL_LISTENER;
 
 #[derive(Serialize)]
 struct ClusterBody<'a> {
     cluster: &'a str,
-    control_leader: Option<u32>,
+    controller_id: Option<u32>,
     brokers: Vec<BrokerBody<'a>>,
     recoveries: Vec<RecoveryRecord>,
     #[serde(flatten)]
-    partitions: PartitionSums,
+    partitions: PartitionCounts,
 }
 
-/// How the partitions of a cluster stand.
+/// Cluster-wide partition counts by state.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
-pub struct PartitionSums {
-    /// All of them.
+pub struct PartitionCounts {
+    /// Total number of partitions.
     pub partitions: u64,
     /// Partitions without a leader that can commit.
     pub leaderless: u64,
@@ -34,21 +34,22 @@ pub struct PartitionSums {
     pub under_replicated: u64,
 }
 
-impl PartitionSums {
+impl PartitionCounts {
     /// Counts the partitions of `image` by their state in `view`.
-    pub fn of(image: &Image, view: &ClusterView) -> Self {
+    pub fn compute(image: &Image, view: &ClusterView) -> Self {
         let missing = missing_replicas(image);
-        let mut sums = Self::default();
+        let mut counts = Self::default();
         for (id, partition) in image.partitions() {
             let replicas = partition.replicas.iter();
             let in_sync = replicas.filter(|replica| view.is_in_sync(image, id, partition, replica));
-            sums.partitions += 1;
-            sums.leaderless += u64::from(view.active_leader(image, id, partition).is_none());
-            let is_narrow = missing.iter().any(|(narrow, _)| *narrow == id);
-            let lacks_some = is_narrow || in_sync.count() < partition.places();
-            sums.under_replicated += u64::from(lacks_some);
+            counts.partitions += 1;
+            counts.leaderless += u64::from(view.active_leader(image, id, partition).is_none());
+            let has_missing_replicas = missing.iter().any(|(missing_id, _)| *missing_id == id);
+            let is_under_replicated =
+                has_missing_replicas || in_sync.count() < partition.replication_factor();
+            counts.under_replicated += u64::from(is_under_replicated);
         }
-        sums
+        counts
     }
 }
 
@@ -62,38 +63,38 @@ struct BrokerBody<'a> {
     http: Option<String>,
     cores: u16,
     replicas: u32,
-    leads: u32,
+    leader_count: u32,
 }
 
-/// To `GET /v1/cluster`.
-pub fn cluster_answer(image: &Image, cluster: &str, view: &ClusterView) -> Answer {
-    let reached = |address: &Address| Endpoint::from(address).to_string();
+/// Builds the response to `GET /v1/cluster`.
+pub fn cluster_response(image: &Image, cluster: &str, view: &ClusterView) -> HttpResponse {
+    let format_address = |address: &Address| Endpoint::from(address).to_string();
     let brokers = image.brokers().map(|(id, broker)| BrokerBody {
         id: id.get(),
         zone: &broker.zone,
         state: match broker {
-            broker if broker.has_left() => "removed",
+            broker if broker.is_decommissioned() => "removed",
             broker if broker.fenced => "down",
             _ if !view.is_online(image, id) => "unreachable",
             broker if broker.draining => "draining",
             broker if broker.cordoned => "cordoned",
             _ => "up",
         },
-        kafka: broker.address("kafka").map(reached),
-        external_kafka: broker.address(EXTERNAL_LISTENER).map(reached),
-        http: broker.address("http").map(reached),
+        kafka: broker.address("kafka").map(format_address),
+        external_kafka: broker.address(EXTERNAL_LISTENER).map(format_address),
+        http: broker.address("http").map(format_address),
         cores: broker.cores(),
         replicas: broker.replica_count(),
-        leads: broker.lead_count(),
+        leader_count: broker.leader_count(),
     });
     let body = ClusterBody {
         cluster,
-        control_leader: view.controller.map(BrokerId::get),
+        controller_id: view.controller.map(BrokerId::get),
         brokers: brokers.collect(),
         recoveries: image.recoveries().iter().map(Into::into).collect(),
-        partitions: PartitionSums::of(image, view),
+        partitions: PartitionCounts::compute(image, view),
     };
-    Answer::json(200, &body)
+    HttpResponse::json(200, &body)
 }
 
 /// The JSON form of a [`Recovery`] audit record.
@@ -134,33 +135,33 @@ impl From<&Recovery> for RecoveryRecord {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "change", rename_all = "snake_case", deny_unknown_fields)]
 pub enum ClusterChange {
-    /// Another broker leads a partition.
+    /// Transfers the leadership of a partition to another broker.
     MoveLeader {
         /// The partition's topic.
         topic: String,
-        /// Its number.
+        /// The partition number.
         partition: u32,
-        /// Who is to lead it.
+        /// The broker id of the new leader.
         to: u32,
     },
-    /// A replica goes to another broker.
+    /// Moves a replica to another broker.
     MoveReplica {
         /// The partition's topic.
         topic: String,
-        /// Its number.
+        /// The partition number.
         partition: u32,
-        /// Where the replica is.
+        /// The source broker.
         from: u32,
-        /// Where it goes.
+        /// The destination broker.
         to: u32,
     },
-    /// A partition gets one replica more.
+    /// Adds a replica to a partition.
     AddReplica {
         /// The partition's topic.
         topic: String,
-        /// Its number.
+        /// The partition number.
         partition: u32,
-        /// Where it goes.
+        /// The broker that will host the replica.
         to: u32,
     },
     /// Adds, moves, removes and reorders replicas until the partition has exactly these.
@@ -172,43 +173,44 @@ pub enum ClusterChange {
         /// The target brokers, the preferred leader first.
         replicas: Vec<u32>,
     },
-    /// Replicas that are on their way, and have no vote yet, go no further.
+    /// Cancels pending moves whose new replicas are not voters yet.
     CancelMoves {
         /// The partition's topic.
         topic: String,
-        /// Its number.
+        /// The partition number.
         partition: u32,
     },
-    /// A broker gets no new replicas and no leaders.
+    /// Stops assigning new replicas and leaders to a broker.
     Cordon {
         /// The broker.
         broker: u32,
     },
-    /// A broker may get replicas and leaders again.
+    /// Makes a broker eligible for replicas and leaders again.
     Uncordon {
         /// The broker.
         broker: u32,
     },
-    /// Everything on a broker goes elsewhere.
+    /// Moves all replicas and leaders off a broker.
     Decommission {
         /// The broker.
         broker: u32,
     },
-    /// A partition goes on with what is left of it, and records may be lost.
+    /// Recovers a partition from its surviving replicas. Records may be lost.
     UnsafeRecover {
         /// The partition's topic.
         topic: String,
-        /// Its number.
+        /// The partition number.
         partition: u32,
-        /// The brokers whose copies it goes on with. All others must be off.
+        /// The brokers with the surviving replicas. The brokers of all other replicas must be
+        /// offline.
         survivors: Vec<u32>,
-        /// Records from here on may be lost.
-        lost_from: u64,
+        /// The first offset whose loss is accepted.
+        accept_loss_from: u64,
     },
 }
 
 impl ClusterChange {
-    /// The topic that it names.
+    /// Returns the name of the affected topic, if any.
     pub fn topic(&self) -> Option<&str> {
         match self {
             Self::MoveLeader { topic, .. }
@@ -221,15 +223,15 @@ impl ClusterChange {
         }
     }
 
-    /// What the control plane is asked. `topic` is the one that it names.
+    /// Converts the change to a controller command. `topic` is the metadata for [`Self::topic`].
     ///
     /// # Errors
     /// [`Rejection::UnknownTopicOrPartition`].
-    pub fn wish(&self, topic: Option<&Topic>) -> Result<Wish, Rejection> {
-        let find = |number: u32| {
+    pub fn to_admin_command(&self, topic: Option<&Topic>) -> Result<AdminCommand, Rejection> {
+        let resolve_partition = |index: u32| {
             let unknown = Rejection::UnknownTopicOrPartition;
             let topic = topic.ok_or(unknown)?;
-            let partition = PartitionIndex(number);
+            let partition = PartitionIndex(index);
             topic.partition(partition).ok_or(unknown)?;
             Ok(PartitionId {
                 topic: topic.id,
@@ -238,8 +240,8 @@ impl ClusterChange {
         };
         let broker = BrokerId;
         Ok(match self {
-            Self::MoveLeader { partition, to, .. } => Wish::MoveLeader {
-                partition: find(*partition)?,
+            Self::MoveLeader { partition, to, .. } => AdminCommand::MoveLeader {
+                partition: resolve_partition(*partition)?,
                 to: broker(*to),
             },
             Self::MoveReplica {
@@ -247,40 +249,40 @@ impl ClusterChange {
                 from,
                 to,
                 ..
-            } => Wish::MoveReplica {
-                partition: find(*partition)?,
+            } => AdminCommand::MoveReplica {
+                partition: resolve_partition(*partition)?,
                 from: broker(*from),
                 to: broker(*to),
             },
-            Self::AddReplica { partition, to, .. } => Wish::AddReplica {
-                partition: find(*partition)?,
+            Self::AddReplica { partition, to, .. } => AdminCommand::AddReplica {
+                partition: resolve_partition(*partition)?,
                 to: broker(*to),
             },
             Self::Reassign {
                 partition,
                 replicas,
                 ..
-            } => Wish::Reassign {
-                partition: find(*partition)?,
+            } => AdminCommand::Reassign {
+                partition: resolve_partition(*partition)?,
                 replicas: replicas.iter().copied().map(broker).collect(),
             },
-            Self::CancelMoves { partition, .. } => Wish::CancelMoves {
-                partition: find(*partition)?,
+            Self::CancelMoves { partition, .. } => AdminCommand::CancelMoves {
+                partition: resolve_partition(*partition)?,
             },
-            Self::Cordon { broker: id } | Self::Uncordon { broker: id } => Wish::Cordon {
+            Self::Cordon { broker: id } | Self::Uncordon { broker: id } => AdminCommand::Cordon {
                 broker: broker(*id),
                 cordoned: matches!(self, Self::Cordon { .. }),
             },
-            Self::Decommission { broker: id } => Wish::Decommission(broker(*id)),
+            Self::Decommission { broker: id } => AdminCommand::Decommission(broker(*id)),
             Self::UnsafeRecover {
                 partition,
                 survivors,
-                lost_from,
+                accept_loss_from,
                 ..
-            } => Wish::UnsafeRecover {
-                partition: find(*partition)?,
+            } => AdminCommand::UnsafeRecover {
+                partition: resolve_partition(*partition)?,
                 survivors: survivors.iter().copied().map(broker).collect(),
-                lost_from: Offset(*lost_from),
+                accept_loss_from: Offset(*accept_loss_from),
             },
         })
     }

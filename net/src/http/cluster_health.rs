@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 
 use corelog_engine::disk::DiskLevel;
 use corelog_engine::health::ClusterView;
-use corelog_engine::identity::{BrokerId, PartitionId};
+use corelog_engine::ids::{BrokerId, PartitionId};
 use corelog_engine::metadata::{Image, Setting, Topic, VoterSet};
 use serde::Serialize;
 
-use super::Answer;
-use super::cluster::PartitionSums;
+use super::HttpResponse;
+use super::cluster::PartitionCounts;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "snake_case")]
@@ -39,11 +39,11 @@ pub fn quorum_problem(view: &ClusterView) -> Option<String> {
     })
 }
 
-/// Most partitions that one problem names.
+/// Maximum number of partitions listed in one problem.
 const NAMED_PARTITIONS_MAX: usize = 10;
 
 /// The reason why a partition rejects `acks=all` publishes, if it does.
-fn outage(
+fn outage_reason(
     image: &Image,
     view: &ClusterView,
     topic: &Topic,
@@ -77,7 +77,7 @@ impl ClusterHealth {
     }
 
     /// The health of the cluster as observed by `broker`.
-    pub fn of(broker: BrokerId, image: &Image, view: &ClusterView) -> Self {
+    pub fn evaluate(broker: BrokerId, image: &Image, view: &ClusterView) -> Self {
         let mut health = Self {
             status: Status::Healthy,
             broker_id: broker.get(),
@@ -98,7 +98,10 @@ impl ClusterHealth {
     }
 
     fn check_brokers(&mut self, image: &Image, view: &ClusterView) {
-        for (id, broker) in image.brokers().filter(|(_, broker)| !broker.has_left()) {
+        for (id, broker) in image
+            .brokers()
+            .filter(|(_, broker)| !broker.is_decommissioned())
+        {
             let problem = match view.disk_levels.get(&id) {
                 _ if broker.fenced => "is down",
                 _ if view.unreachable.contains(&id) => "is unreachable",
@@ -112,12 +115,12 @@ impl ClusterHealth {
     }
 
     fn check_partitions(&mut self, image: &Image, view: &ClusterView) {
-        let sums = PartitionSums::of(image, view);
-        let total = sums.partitions;
+        let counts = PartitionCounts::compute(image, view);
+        let total = counts.partitions;
         let mut outages: BTreeMap<&str, (usize, Vec<String>)> = BTreeMap::new();
         for topic in image.topics() {
             for (id, _) in topic.iter() {
-                let Some(reason) = outage(image, view, topic, id) else {
+                let Some(reason) = outage_reason(image, view, topic, id) else {
                     continue;
                 };
                 let (count, names) = outages.entry(reason).or_default();
@@ -135,7 +138,7 @@ impl ClusterHealth {
                 format!("{count} of {total} partitions {reason}: {names}{more}"),
             );
         }
-        if let count @ 1.. = sums.under_replicated {
+        if let count @ 1.. = counts.under_replicated {
             self.add(
                 Status::Degraded,
                 format!("{count} of {total} partitions under-replicated"),
@@ -144,10 +147,10 @@ impl ClusterHealth {
     }
 
     /// 200 if the cluster is healthy or degraded, 503 if it is unavailable.
-    pub fn response(&self) -> Answer {
+    pub fn response(&self) -> HttpResponse {
         match self.status {
-            Status::Healthy | Status::Degraded => Answer::json(200, self),
-            Status::Unavailable => Answer::json(503, self),
+            Status::Healthy | Status::Degraded => HttpResponse::json(200, self),
+            Status::Unavailable => HttpResponse::json(503, self),
         }
     }
 }

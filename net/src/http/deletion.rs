@@ -1,46 +1,49 @@
-//! `POST /v1/topics/{topic}/messages:delete`: the oldest messages of partitions go before their time.
+//! `POST /v1/topics/{topic}/messages:delete`: deletes the oldest messages of partitions ahead of
+//! retention.
 
 use std::collections::BTreeMap;
 
-use corelog_engine::identity::{Offset, PartitionIndex};
+use corelog_engine::ids::{Offset, PartitionIndex};
 use corelog_engine::rejection::Rejection;
 use serde::{Deserialize, Serialize};
 
-use super::answer::Answer;
 use super::body::bounded;
-use super::fetch::wire_offset;
+use super::fetch::validate_offset;
 use super::limits::PARTITIONS_MAX;
-use super::problem::{PartProblem, Problem, shared_rejection};
+use super::problem::{ItemProblem, Problem, all_rejected};
+use super::response::HttpResponse;
 
-/// The body.
+/// The request body.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct DeleteMessagesBody {
     #[serde(deserialize_with = "bounded::<_, _, PARTITIONS_MAX>")]
-    offsets: Vec<FirstKept>,
+    offsets: Vec<DeleteBefore>,
 }
 
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
-struct FirstKept {
+struct DeleteBefore {
     partition: u32,
     offset: u64,
 }
 
 impl DeleteMessagesBody {
-    /// The first offset to keep of each partition.
+    /// Returns the first offset to retain in each partition.
     ///
     /// # Errors
-    /// 400 if there is none, a partition stands twice, or an offset is out of the range of logs.
-    pub fn check(self) -> Result<BTreeMap<PartitionIndex, Offset>, Problem> {
+    /// 400 if the list is empty, a partition is duplicated, or an offset exceeds `i64::MAX`.
+    pub fn validate(self) -> Result<BTreeMap<PartitionIndex, Offset>, Problem> {
         let mut offsets = BTreeMap::new();
         for entry in self.offsets {
             let partition = PartitionIndex(entry.partition);
             if offsets
-                .insert(partition, wire_offset(entry.offset)?)
+                .insert(partition, validate_offset(entry.offset)?)
                 .is_some()
             {
-                return Err(Problem::invalid("a partition stands twice in offsets"));
+                return Err(Problem::invalid(
+                    "duplicate partition {partition} in offsets",
+                ));
             }
         }
         if offsets.is_empty() {
@@ -50,9 +53,12 @@ impl DeleteMessagesBody {
     }
 }
 
-/// 200 with the oldest offset that each partition holds now, and how many `failed`. If nothing was deleted anywhere, a
-/// problem with the first refusal and the entries in its member `offsets`.
-pub fn messages_deleted_answer(outcomes: &[(PartitionIndex, Result<Offset, Rejection>)]) -> Answer {
+/// Returns 200 with the new log start offset of each partition and the `failed` count. If all
+/// partitions failed, returns a problem for the first error, with the per-partition results in
+/// `offsets`.
+pub fn delete_messages_response(
+    outcomes: &[(PartitionIndex, Result<Offset, Rejection>)],
+) -> HttpResponse {
     #[derive(Serialize)]
     struct Deleted {
         offsets: Vec<DeletedView>,
@@ -62,9 +68,9 @@ pub fn messages_deleted_answer(outcomes: &[(PartitionIndex, Result<Offset, Rejec
     struct DeletedView {
         partition: u32,
         status: &'static str,
-        log_start: Option<u64>,
+        log_start_offset: Option<u64>,
         #[serde(skip_serializing_if = "Option::is_none")]
-        error: Option<PartProblem>,
+        error: Option<ItemProblem>,
     }
     let view = |(partition, outcome): &(PartitionIndex, Result<Offset, Rejection>)| DeletedView {
         partition: partition.get(),
@@ -73,18 +79,18 @@ pub fn messages_deleted_answer(outcomes: &[(PartitionIndex, Result<Offset, Rejec
         } else {
             "rejected"
         },
-        log_start: outcome.ok().map(Offset::get),
+        log_start_offset: outcome.ok().map(Offset::get),
         error: outcome
             .err()
-            .map(|rejection| PartProblem::new(rejection, None)),
+            .map(|rejection| ItemProblem::new(rejection, None)),
     };
     let offsets: Vec<DeletedView> = outcomes.iter().map(view).collect();
-    if let Some(refused) = shared_rejection(outcomes.iter().map(|(_, outcome)| outcome.err())) {
-        return refused.into_problem("offsets", &offsets).into_answer();
+    if let Some(rejected) = all_rejected(outcomes.iter().map(|(_, outcome)| outcome.err())) {
+        return rejected.into_problem("offsets", &offsets).into_response();
     }
     let failed = outcomes.iter().filter(|(_, outcome)| outcome.is_err());
     let failed = failed.count();
-    Answer::json(200, &Deleted { offsets, failed })
+    HttpResponse::json(200, &Deleted { offsets, failed })
 }
 
 #[cfg(test)]
@@ -95,30 +101,31 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_partition_names_what_it_keeps_once() {
-        let read = |body: &str| parse_body::<DeleteMessagesBody>(body.as_bytes())?.check();
-        let offsets = read(r#"{"offsets":[{"partition":1,"offset":7}]}"#).unwrap();
+    fn body_requires_one_valid_offset_per_partition() {
+        let parse = |body: &str| parse_body::<DeleteMessagesBody>(body.as_bytes())?.validate();
+        let offsets = parse(r#"{"offsets":[{"partition":1,"offset":7}]}"#).unwrap();
         assert_eq!(offsets[&PartitionIndex(1)], Offset(7));
-        for refused in [
+        for rejected in [
             "{}",
             r#"{"offsets":[]}"#,
             r#"{"offsets":[{"partition":1}]}"#,
             r#"{"offsets":[{"partition":1,"offset":9223372036854775808}]}"#,
             r#"{"offsets":[{"partition":1,"offset":7},{"partition":1,"offset":8}]}"#,
         ] {
-            assert_eq!(read(refused).unwrap_err().status(), 400, "{refused}");
+            assert_eq!(parse(rejected).unwrap_err().status(), 400, "{rejected}");
         }
     }
 
     #[test]
-    fn one_deletion_is_a_success_and_none_is_a_refusal() {
-        let beyond = (PartitionIndex(1), Err(Rejection::OffsetOutOfRange));
-        let answer = messages_deleted_answer(&[(PartitionIndex(0), Ok(Offset(7))), beyond]);
-        assert_eq!(answer.status, 200);
-        let body: serde_json::Value = serde_json::from_slice(&answer.body).unwrap();
-        assert_eq!(body["offsets"][0]["log_start"], 7);
+    fn response_is_an_error_only_if_all_partitions_fail() {
+        let out_of_range = (PartitionIndex(1), Err(Rejection::OffsetOutOfRange));
+        let response =
+            delete_messages_response(&[(PartitionIndex(0), Ok(Offset(7))), out_of_range]);
+        assert_eq!(response.status, 200);
+        let body: serde_json::Value = serde_json::from_slice(&response.body).unwrap();
+        assert_eq!(body["offsets"][0]["log_start_offset"], 7);
         assert_eq!(body["offsets"][1]["error"]["type"], "offset_out_of_range");
         assert_eq!(body["failed"], 1);
-        assert_eq!(messages_deleted_answer(&[beyond]).status, 416);
+        assert_eq!(delete_messages_response(&[out_of_range]).status, 416);
     }
 }

@@ -1,34 +1,35 @@
 //! `POST /v1/groups/{group}/messages:fetch`.
 //!
-//! Two ways to read:
+//! There are two modes:
 //!
-//! - **Without a member**: all partitions of the named topics, each from its `positions` entry, else
-//!   from what the group committed, else from the end that `from` names (`earliest` unless it says
-//!   `latest`). Nothing is reserved for the reader, so two readers of one group see the same messages.
-//! - **As a member** (`member_id` and `generation`, from `members:join`): the partitions that the group
-//!   assigned to it, or those of them whose topics are named. A member of an older generation is refused.
-//!   The shard asks the group for the assignment with an empty sync, which checks the fence and counts as a
-//!   sign of life.
+//! - **Without membership**: reads all partitions of the requested topics. Each partition starts at
+//!   its `positions` entry, otherwise at the group's committed offset, otherwise at `from`
+//!   (`earliest` by default, or `latest`). Partitions are not assigned, so two consumers in the
+//!   same group receive the same messages.
+//! - **As a member** (`member_id` and `generation` from `members:join`): reads the member's
+//!   assigned partitions, restricted to the requested topics if there are any. A stale generation
+//!   is rejected. The shard obtains the assignment with an empty sync request, which validates the
+//!   generation and counts as a heartbeat.
 //!
-//! A fetch moves nothing: what it returned is committed by `offsets:commit`, and `next_offsets` of
-//! one answer are the `positions` of the next fetch until then.
+//! A fetch does not commit offsets; `offsets:commit` does. Between commits, the client passes the
+//! `next_offsets` of each response as the `positions` of the next request.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use corelog_engine::identity::{Generation, Offset, PartitionIndex};
+use corelog_engine::ids::{Generation, Offset, PartitionIndex};
 use corelog_engine::limits::FETCH_WAIT_MS_MAX;
 use corelog_engine::rejection::Rejection;
 use corelog_engine::request::MemberFence;
 use serde::{Deserialize, Serialize};
 
-use super::answer::Answer;
 use super::body::{bounded, bounded_option};
 use super::limits::{
     FETCH_BYTES_DEFAULT, FETCH_BYTES_MAX, FETCH_MESSAGES_DEFAULT, FETCH_MESSAGES_MAX,
     PARTITIONS_MAX, TOPICS_MAX,
 };
 use super::messages::{Message, MessageReader};
-use super::problem::{PartProblem, Problem, Retained, shared_rejection};
+use super::problem::{ItemProblem, Problem, RetainedRange, all_rejected};
+use super::response::HttpResponse;
 
 /// The body of a fetch.
 #[derive(Debug, Default, Deserialize)]
@@ -48,14 +49,14 @@ pub struct FetchBody {
     instance_id: Option<String>,
 }
 
-/// Where to begin on a partition that the group has not committed.
+/// The start position for a partition without a committed offset.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum FetchFrom {
-    /// At the oldest retained record.
+    /// The log start offset.
     #[default]
     Earliest,
-    /// At the watermark.
+    /// The high watermark.
     Latest,
 }
 
@@ -67,28 +68,28 @@ struct Position {
     offset: u64,
 }
 
-/// A checked fetch.
+/// A validated fetch request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FetchRequest {
-    /// The topics named; a member may name none.
+    /// The requested topics. May be empty for a group member.
     pub topics: BTreeSet<String>,
-    /// Where the asker wants to begin, by topic and partition.
+    /// Explicit start offsets, by topic and partition.
     pub positions: BTreeMap<(String, PartitionIndex), Offset>,
-    /// Where to begin elsewhere, where nothing is committed.
+    /// The start position for partitions with neither an explicit nor a committed offset.
     pub from: FetchFrom,
-    /// The member, if the asker is one.
+    /// The caller's identity, if it is a group member.
     pub fence: Option<MemberFence>,
-    /// Most messages to answer.
+    /// Maximum number of messages to return.
     pub messages_max: usize,
-    /// Most bytes of keys, payloads and headers to answer.
+    /// Maximum total size of the returned keys, payloads and headers, in bytes.
     pub bytes_max: usize,
-    /// How long to wait for a first message.
+    /// Maximum time to wait for the first message, in milliseconds.
     pub wait_ms: u64,
 }
 
 impl FetchRequest {
-    /// For the message at one place, now.
-    pub const fn of_one_message() -> Self {
+    /// Creates a request that reads one message without waiting.
+    pub const fn single_message() -> Self {
         Self {
             topics: BTreeSet::new(),
             positions: BTreeMap::new(),
@@ -100,24 +101,24 @@ impl FetchRequest {
         }
     }
 
-    /// A reader with this request's limits.
+    /// Creates a reader with this request's limits.
     pub const fn reader(&self) -> MessageReader {
         MessageReader::new(self.messages_max, self.bytes_max)
     }
 }
 
 impl FetchBody {
-    /// Checks what can be checked without the broker's state.
+    /// Performs the validation that does not depend on broker state.
     ///
     /// # Errors
     ///
-    /// 400 for contradictions: no topic and no member, a position outside the named topics or named
-    /// twice, a number outside its limits.
-    pub fn check(self) -> Result<FetchRequest, Problem> {
+    /// 400 if neither a topic nor a member is given, a position is duplicated or refers to a topic
+    /// that is not requested, or a number is out of range.
+    pub fn validate(self) -> Result<FetchRequest, Problem> {
         let fence = member_fence(self.member_id, self.generation, self.instance_id)?;
         let topics = match (self.topic, self.topics) {
             (Some(_), Some(_)) => {
-                return Err(Problem::invalid("topic and topics exclude each other"));
+                return Err(Problem::invalid("topic and topics are mutually exclusive"));
             }
             (Some(topic), None) => BTreeSet::from([topic]),
             (None, Some(topics)) => topics.into_iter().collect(),
@@ -125,21 +126,21 @@ impl FetchBody {
         };
         if topics.is_empty() && fence.is_none() {
             return Err(Problem::invalid(
-                "name a topic, or the member_id and generation from members:join",
+                "specify a topic, or the member_id and generation from members:join",
             ));
         }
         let mut positions = BTreeMap::new();
         for position in self.positions {
-            let topic = topic_of(position.topic, &topics)?;
+            let topic = resolve_topic(position.topic, &topics)?;
             if !topics.is_empty() && !topics.contains(&topic) {
                 return Err(Problem::invalid(
-                    "a position names a topic that is not read",
+                    "positions contains a topic that is not being fetched",
                 ));
             }
-            let offset = wire_offset(position.offset)?;
+            let offset = validate_offset(position.offset)?;
             let key = (topic, PartitionIndex(position.partition));
             if positions.insert(key, offset).is_some() {
-                return Err(Problem::invalid("a partition has two positions"));
+                return Err(Problem::invalid("duplicate partition in positions"));
             }
         }
         let messages_max = self.max_messages.unwrap_or(FETCH_MESSAGES_DEFAULT);
@@ -147,17 +148,17 @@ impl FetchBody {
         let wait_ms = self.max_wait_ms.unwrap_or(0);
         if !(1..=FETCH_MESSAGES_MAX).contains(&messages_max) {
             return Err(Problem::invalid(format!(
-                "max_messages is 1 to {FETCH_MESSAGES_MAX}"
+                "max_messages must be between 1 and {FETCH_MESSAGES_MAX}, got {messages_max}"
             )));
         }
         if !(1..=FETCH_BYTES_MAX).contains(&bytes_max) {
             return Err(Problem::invalid(format!(
-                "max_bytes is 1 to {FETCH_BYTES_MAX}"
+                "max_bytes must be between 1 and {FETCH_BYTES_MAX}, got {bytes_max}"
             )));
         }
         if wait_ms > FETCH_WAIT_MS_MAX {
             return Err(Problem::invalid(format!(
-                "max_wait_ms is 0 to {FETCH_WAIT_MS_MAX}"
+                "max_wait_ms must be between 0 and {FETCH_WAIT_MS_MAX}, got {wait_ms}"
             )));
         }
         Ok(FetchRequest {
@@ -172,7 +173,8 @@ impl FetchBody {
     }
 }
 
-/// Both of `member_id` and `generation`, or neither (and then no static id).
+/// Validates that `member_id` and `generation` are both present or both absent. `instance_id`
+/// requires both.
 pub(super) fn member_fence(
     member_id: Option<String>,
     generation: Option<u32>,
@@ -186,38 +188,41 @@ pub(super) fn member_fence(
         })),
         (None, None) if instance_id.is_none() => Ok(None),
         _ => Err(Problem::invalid(
-            "member_id and generation go together; take both from members:join",
+            "a member must specify both member_id and generation, as returned by members:join",
         )),
     }
 }
 
-/// The topic of one entry: its own, or the only one that the request names.
-pub(super) fn topic_of(own: Option<String>, named: &BTreeSet<String>) -> Result<String, Problem> {
-    match (own, named.first()) {
-        (Some(own), _) => Ok(own),
-        (None, Some(only)) if named.len() == 1 => Ok(only.clone()),
+/// Returns the topic of an entry, which defaults to the request's topic if there is exactly one.
+pub(super) fn resolve_topic(
+    entry_topic: Option<String>,
+    request_topics: &BTreeSet<String>,
+) -> Result<String, Problem> {
+    match (entry_topic, request_topics.first()) {
+        (Some(entry_topic), _) => Ok(entry_topic),
+        (None, Some(only)) if request_topics.len() == 1 => Ok(only.clone()),
         _ => Err(Problem::invalid(
-            "an entry for a partition must name its topic",
+            "each partition entry must specify its topic unless the request has exactly one topic",
         )),
     }
 }
 
-/// An offset within the range of logs.
-pub(super) fn wire_offset(offset: u64) -> Result<Offset, Problem> {
+/// Validates that an offset fits in Kafka's signed 64-bit range.
+pub(super) fn validate_offset(offset: u64) -> Result<Offset, Problem> {
     match i64::try_from(offset) {
         Ok(_) => Ok(Offset(offset)),
-        Err(_) => Err(Problem::invalid("an offset is at most 2^63 - 1")),
+        Err(_) => Err(Problem::invalid("offset must be at most 2^63 - 1")),
     }
 }
 
-/// Where to begin on one partition.
+/// The start position in one partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FetchStart {
-    /// There.
+    /// A known offset.
     At(Offset),
-    /// At the log's start, to be asked for.
+    /// The log start offset, which the caller must look up.
     Earliest,
-    /// At the watermark, to be asked for.
+    /// The high watermark, which the caller must look up.
     Latest,
 }
 
@@ -228,18 +233,19 @@ pub struct PlannedFetch {
     pub topic: String,
     /// The partition.
     pub partition: PartitionIndex,
-    /// Where to begin.
+    /// The start position.
     pub start: FetchStart,
 }
 
-/// Chooses where to begin on each of `readable`: all partitions of the named topics, or what the member
-/// was assigned. `committed` are the group's offsets. `rotation` says which comes first, so that a busy
-/// partition does not starve the others from request to request.
+/// Selects the start position for each partition in `readable`, which contains either all
+/// partitions of the requested topics or the member's assignment. `committed` contains the group's
+/// offsets. `rotation` selects the first partition, so that a busy partition cannot starve the
+/// others across requests.
 ///
 /// # Errors
 ///
-/// 400 for a position on a partition that is not among `readable`; for a member that means it is not
-/// (or no longer) assigned.
+/// 400 for a position whose partition is not in `readable`. For a member, this means that the
+/// partition is not currently assigned to it.
 pub fn plan_fetch(
     request: &FetchRequest,
     readable: &BTreeSet<(String, PartitionIndex)>,
@@ -252,13 +258,14 @@ pub fn plan_fetch(
         .find(|key| !readable.contains(*key))
     {
         return Err(Problem::invalid(format!(
-            "partition {partition} of {topic} has a position and is not among those to read"
+            "positions contains partition {partition} of topic {topic}, which does not exist or \
+             is not assigned to this member"
         )));
     }
-    let wanted = |topic: &String| request.topics.is_empty() || request.topics.contains(topic);
+    let is_requested = |topic: &String| request.topics.is_empty() || request.topics.contains(topic);
     let mut planned: Vec<PlannedFetch> = readable
         .iter()
-        .filter(|(topic, _)| wanted(topic))
+        .filter(|(topic, _)| is_requested(topic))
         .map(|key| PlannedFetch {
             topic: key.0.clone(),
             partition: key.1,
@@ -279,21 +286,21 @@ pub fn plan_fetch(
     Ok(planned)
 }
 
-/// What became of one partition of a fetch.
+/// The fetch result for one partition.
 #[derive(Clone, Debug)]
 pub struct FetchedPartition {
     /// The topic.
     pub topic: String,
     /// The partition.
     pub partition: PartitionIndex,
-    /// Where to go on; for a refused partition where it was asked for, if that is known.
+    /// The next offset to fetch. For a rejected partition, the requested offset if it is known.
     pub next_offset: Option<Offset>,
-    /// The oldest retained offset, where known.
-    pub log_start: Option<Offset>,
-    /// The first offset not yet readable, where known.
-    pub watermark: Option<Offset>,
-    /// Why it was not read, or not to the end, and what exactly.
-    pub refusal: Option<(Rejection, Option<String>)>,
+    /// The log start offset, if known.
+    pub log_start_offset: Option<Offset>,
+    /// The high watermark, if known.
+    pub high_watermark: Option<Offset>,
+    /// The error that prevented or interrupted the read, with optional detail.
+    pub rejection: Option<(Rejection, Option<String>)>,
 }
 
 #[derive(Serialize)]
@@ -301,45 +308,45 @@ struct NextOffsetView<'a> {
     topic: &'a str,
     partition: u32,
     offset: u64,
-    watermark: Option<u64>,
+    high_watermark: Option<u64>,
 }
 
 #[derive(Serialize)]
 struct PartitionErrorView<'a> {
     topic: &'a str,
     partition: u32,
-    log_start: Option<u64>,
-    watermark: Option<u64>,
-    error: PartProblem,
+    log_start_offset: Option<u64>,
+    high_watermark: Option<u64>,
+    error: ItemProblem,
 }
 
-/// 200 with `messages`, `next_offsets` (the positions of the next fetch, one per partition) and
-/// `errors` of partitions that were not read to the end. If there is no message and every partition was
-/// refused, a problem with the first refusal; for offsets out of range it names what is `retained`.
-pub fn fetch_answer(messages: &[Message], partitions: &[FetchedPartition]) -> Answer {
+/// Returns 200 with `messages`, `next_offsets` (the next fetch position of each partition) and
+/// per-partition `errors`. If there are no messages and all partitions failed, returns a problem
+/// for the first error, with the valid offset ranges in `retained`.
+pub fn fetch_response(messages: &[Message], partitions: &[FetchedPartition]) -> HttpResponse {
     let errors: Vec<PartitionErrorView<'_>> = partitions
         .iter()
-        .filter_map(|part| {
-            let (rejection, detail) = part.refusal.clone()?;
+        .filter_map(|fetched| {
+            let (rejection, detail) = fetched.rejection.clone()?;
             Some(PartitionErrorView {
-                topic: &part.topic,
-                partition: part.partition.get(),
-                log_start: part.log_start.map(Offset::get),
-                watermark: part.watermark.map(Offset::get),
-                error: PartProblem::new(rejection, detail),
+                topic: &fetched.topic,
+                partition: fetched.partition.get(),
+                log_start_offset: fetched.log_start_offset.map(Offset::get),
+                high_watermark: fetched.high_watermark.map(Offset::get),
+                error: ItemProblem::new(rejection, detail),
             })
         })
         .collect();
-    let refusals = partitions
+    let rejections = partitions
         .iter()
-        .map(|part| part.refusal.as_ref().map(|refusal| refusal.0));
+        .map(|fetched| fetched.rejection.as_ref().map(|rejection| rejection.0));
     if messages.is_empty()
-        && let Some(refused) = shared_rejection(refusals)
+        && let Some(rejected) = all_rejected(rejections)
     {
-        let problem = refused.into_problem("errors", &errors);
+        let problem = rejected.into_problem("errors", &errors);
         return problem
-            .with_retained(&retained_of(partitions))
-            .into_answer();
+            .with_retained(&retained_ranges(partitions))
+            .into_response();
     }
     #[derive(Serialize)]
     struct Fetched<'a> {
@@ -349,16 +356,16 @@ pub fn fetch_answer(messages: &[Message], partitions: &[FetchedPartition]) -> An
     }
     let next_offsets = partitions
         .iter()
-        .filter_map(|part| {
+        .filter_map(|fetched| {
             Some(NextOffsetView {
-                topic: &part.topic,
-                partition: part.partition.get(),
-                offset: part.next_offset?.get(),
-                watermark: part.watermark.map(Offset::get),
+                topic: &fetched.topic,
+                partition: fetched.partition.get(),
+                offset: fetched.next_offset?.get(),
+                high_watermark: fetched.high_watermark.map(Offset::get),
             })
         })
         .collect();
-    Answer::json(
+    HttpResponse::json(
         200,
         &Fetched {
             messages,
@@ -368,15 +375,15 @@ pub fn fetch_answer(messages: &[Message], partitions: &[FetchedPartition]) -> An
     )
 }
 
-pub(super) fn retained_of(partitions: &[FetchedPartition]) -> Vec<Retained> {
+pub(super) fn retained_ranges(partitions: &[FetchedPartition]) -> Vec<RetainedRange> {
     partitions
         .iter()
-        .filter_map(|part| {
-            Some(Retained {
-                topic: part.topic.clone(),
-                partition: part.partition.get(),
-                log_start: part.log_start?.get(),
-                watermark: part.watermark?.get(),
+        .filter_map(|fetched| {
+            Some(RetainedRange {
+                topic: fetched.topic.clone(),
+                partition: fetched.partition.get(),
+                log_start_offset: fetched.log_start_offset?.get(),
+                high_watermark: fetched.high_watermark?.get(),
             })
         })
         .collect()

@@ -1,4 +1,4 @@
-//! What is checked of a request's head before its body is read, and what else it says that matters.
+//! Validation of request headers before the body is read.
 
 use std::mem::replace;
 
@@ -8,32 +8,33 @@ use super::problem::Problem;
 use super::route::Route;
 
 /// Media types of a JSON body.
-pub(super) const JSON: &[&str] = &["application/json"];
+pub(super) const JSON_MEDIA_TYPES: &[&str] = &["application/json"];
 
-/// Media types of a change, where null stands for what was there before anybody chose (RFC 7396).
-pub(super) const JSON_PATCHES: &[&str] = &["application/json", "application/merge-patch+json"];
+/// Media types of a PATCH body, in which null restores the default value (RFC 7396).
+pub(super) const PATCH_MEDIA_TYPES: &[&str] = &["application/json", "application/merge-patch+json"];
 
-/// Media types of a publish: messages as JSON, or the payload of one message as it is.
-pub(super) const MESSAGES: &[&str] = &["application/json", OCTETS, TEXT];
+/// Media types of a publish body: JSON messages, or the raw payload of one message.
+pub(super) const PUBLISH_MEDIA_TYPES: &[&str] = &["application/json", OCTET_STREAM, TEXT_PLAIN];
 
-pub(super) const OCTETS: &str = "application/octet-stream";
-pub(super) const TEXT: &str = "text/plain";
+pub(super) const OCTET_STREAM: &str = "application/octet-stream";
+pub(super) const TEXT_PLAIN: &str = "text/plain";
 
-/// The header fields that matter, as the connection found them.
+/// The unparsed request headers that describe the body.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Head<'a> {
+pub struct RequestHead<'a> {
     /// `content-type`.
     pub content_type: Option<&'a [u8]>,
     /// `content-encoding`.
     pub content_encoding: Option<&'a [u8]>,
-    /// `content-length`, where the body is not chunked.
+    /// `content-length`, unless the body is chunked.
     pub content_length: Option<u64>,
     /// `expect`.
     pub expect: Option<&'a [u8]>,
 }
 
-/// Lines that stand once at most: of two, only one would count, and others on the way may have believed the other one.
-const ONCE: [&str; 5] = [
+/// Headers that may appear at most once. With duplicates, a proxy and the broker could use
+/// different values.
+const SINGLETON_HEADERS: [&str; 5] = [
     "host",
     "content-type",
     "content-encoding",
@@ -41,29 +42,29 @@ const ONCE: [&str; 5] = [
     "if-match",
 ];
 
-/// Refuses a head that can be read in more than one way. `lines` are names in lower case and values; only HTTP/1.0 goes
-/// without `host` (RFC 9112, section 3.2).
+/// Rejects ambiguous request headers. `headers` yields lowercase names and their values. Only
+/// HTTP/1.0 may omit `host` (RFC 9112, section 3.2).
 ///
 /// # Errors
 ///
-/// 400 for a line that is missing or stands twice, 501 for a body in another transfer coding than `chunked`.
-pub fn check_lines<'a>(
+/// 400 for a missing or duplicate header; 501 for a transfer coding other than `chunked`.
+pub fn check_headers<'a>(
     is_http_1_0: bool,
-    lines: impl Iterator<Item = (&'a str, &'a [u8])>,
+    headers: impl Iterator<Item = (&'a str, &'a [u8])>,
 ) -> Result<(), Problem> {
-    let mut seen = [false; ONCE.len()];
-    for (name, value) in lines {
-        let mut once = ONCE.iter().zip(&mut seen);
-        let once = once.find(|(once, _)| **once == name);
-        if once.is_some_and(|(_, seen)| replace(seen, true)) {
-            let what = format!("the header line {name} stands twice");
-            return Err(Problem::invalid(what));
+    let mut seen = [false; SINGLETON_HEADERS.len()];
+    for (name, value) in headers {
+        let mut singleton = SINGLETON_HEADERS.iter().zip(&mut seen);
+        let singleton = singleton.find(|(singleton, _)| **singleton == name);
+        if singleton.is_some_and(|(_, seen)| replace(seen, true)) {
+            let detail = format!("duplicate {name} header");
+            return Err(Problem::invalid(detail));
         }
         if name == "transfer-encoding" && !value.trim_ascii().eq_ignore_ascii_case(b"chunked") {
             return Err(Problem::rejected(Rejection::InvalidRequest).with_kind(
                 "not_implemented",
                 501,
-                "the only transfer coding that is read is chunked",
+                "only the chunked transfer coding is supported",
             ));
         }
     }
@@ -71,17 +72,19 @@ pub fn check_lines<'a>(
     if has_host || is_http_1_0 {
         return Ok(());
     }
-    Err(Problem::invalid("a request of HTTP/1.1 names its host"))
+    Err(Problem::invalid("HTTP/1.1 requests require a host header"))
 }
 
-/// Refuses what would not be read anyway. A chunked body has no stated length: the connection must stop
-/// reading past the route's `body_bytes_max` itself and answer [`body_too_large`].
+/// Rejects an unacceptable body based on the headers alone. A chunked body has no declared length,
+/// so the caller must enforce the route's `body_bytes_max` while reading and respond with
+/// [`body_too_large`].
 ///
 /// # Errors
 ///
-/// 413 for a stated length above the route's, 415 for a type that the route does not take, JSON in another charset than
-/// UTF-8 or a compressed body, 417 for an expectation other than `100-continue`.
-pub fn check_head(head: &Head<'_>, route: &Route) -> Result<(), Problem> {
+/// 413 if the declared length exceeds the route's limit; 415 for an unsupported media type, a JSON
+/// charset other than UTF-8, or a compressed body; 417 for an expectation other than
+/// `100-continue`.
+pub fn check_head(head: &RequestHead<'_>, route: &Route) -> Result<(), Problem> {
     let body_bytes_max = route.body_bytes_max();
     if let Some(expect) = head.expect
         && !expect.eq_ignore_ascii_case(b"100-continue")
@@ -89,7 +92,7 @@ pub fn check_head(head: &Head<'_>, route: &Route) -> Result<(), Problem> {
         return Err(Problem::rejected(Rejection::InvalidRequest).with_kind(
             "expectation_failed",
             417,
-            "the only expectation met is 100-continue",
+            "only the 100-continue expectation is supported",
         ));
     }
     if let Some(length) = head.content_length
@@ -97,50 +100,54 @@ pub fn check_head(head: &Head<'_>, route: &Route) -> Result<(), Problem> {
     {
         return Err(body_too_large(body_bytes_max));
     }
-    // Where a body means nothing its type does not matter either.
+    // The content type is irrelevant on routes without a body.
     if body_bytes_max == 0 {
         return Ok(());
     }
     if let Some(encoding) = head.content_encoding
         && !encoding.trim_ascii().eq_ignore_ascii_case(b"identity")
     {
-        return Err(unsupported_media_type().with_detail("a body must not be compressed"));
+        return Err(
+            unsupported_media_type().with_detail("compressed request bodies are not supported")
+        );
     }
     match head.content_type {
-        Some(content_type) if !is_taken(content_type, route.media_types()) => {
+        Some(content_type) if !matches_media_type(content_type, route.media_types()) => {
             let types = route.media_types().join(" or ");
-            Err(unsupported_media_type().with_detail(format!("this request takes {types}")))
+            Err(unsupported_media_type().with_detail(format!("content-type must be {types}")))
         }
         _ => Ok(()),
     }
 }
 
-/// Whether the body of a publish is the payload of one message as it is.
-pub fn is_payload(content_type: Option<&[u8]>) -> bool {
-    content_type.is_some_and(|content_type| is_taken(content_type, &[OCTETS, TEXT]))
+/// Whether a publish body is the raw payload of one message.
+pub fn is_raw_payload(content_type: Option<&[u8]>) -> bool {
+    content_type
+        .is_some_and(|content_type| matches_media_type(content_type, &[OCTET_STREAM, TEXT_PLAIN]))
 }
 
-/// 413: the body is larger than this route takes.
+/// Returns the 413 error for a body that exceeds the route's limit.
 pub fn body_too_large(body_bytes_max: usize) -> Problem {
     Problem::rejected(Rejection::RecordListTooLarge).with_detail(format!(
-        "a body of this request has at most {body_bytes_max} bytes"
+        "request body exceeds the limit of {body_bytes_max} bytes"
     ))
 }
 
-/// The refusal of bytes that are no HTTP/1.1 request, under the status that the connection chose: 414, 431, else 400.
-pub fn no_request(status: u16) -> Problem {
+/// Returns the error for input that cannot be parsed as HTTP/1.1. A `status` of 414 or 431 is
+/// preserved; any other becomes 400.
+pub fn malformed_request(status: u16) -> Problem {
     match status {
         414 => uri_too_long(),
         431 => Problem::rejected(Rejection::InvalidRequest).with_kind(
             "request_header_fields_too_large",
             431,
-            "the head of the request has too many lines or too many bytes",
+            "request headers exceed the count or size limit",
         ),
-        _ => Problem::invalid("this is no HTTP/1.1 request"),
+        _ => Problem::invalid("malformed HTTP/1.1 request"),
     }
 }
 
-/// 414: the path or the query is longer than any that is served.
+/// Returns the 414 error for a path or query that exceeds its limit.
 pub(super) fn uri_too_long() -> Problem {
     Problem::rejected(Rejection::InvalidRequest).with_kind(
         "uri_too_long",
@@ -149,12 +156,13 @@ pub(super) fn uri_too_long() -> Problem {
     )
 }
 
-/// 408: the body came too slowly, or stopped coming. Nothing was done, so the same request may come again.
-pub fn body_too_slow() -> Problem {
+/// Returns the 408 error for a slow or stalled body. The request had no effect and is safe to
+/// retry.
+pub fn body_timeout() -> Problem {
     Problem::rejected(Rejection::RequestTimedOut).with_kind(
         "request_timeout",
         408,
-        "the body came too slowly; send it again",
+        "timed out reading the request body; retry the request",
     )
 }
 
@@ -162,23 +170,23 @@ fn unsupported_media_type() -> Problem {
     Problem::rejected(Rejection::InvalidRequest).with_kind(
         "unsupported_media_type",
         415,
-        "a body of this type is not read here; JSON is application/json in UTF-8, with curl --json",
+        "unsupported media type; send JSON as application/json in UTF-8, for example with curl --json",
     )
 }
 
-/// One of `media_types`. JSON may say that it is in UTF-8 and nothing else (RFC 8259); text is taken as the bytes that
-/// it is.
-fn is_taken(content_type: &[u8], media_types: &[&str]) -> bool {
+/// Whether `content_type` is one of `media_types`. JSON may only declare the UTF-8 charset (RFC
+/// 8259). Plain text may declare any charset, because it is stored as raw bytes.
+fn matches_media_type(content_type: &[u8], media_types: &[&str]) -> bool {
     let mut parts = content_type.split(|&byte| byte == b';');
-    let named = parts.next().unwrap_or_default().trim_ascii();
-    let is_named = |media_type: &&str| named.eq_ignore_ascii_case(media_type.as_bytes());
-    media_types.iter().any(is_named)
+    let base_type = parts.next().unwrap_or_default().trim_ascii();
+    let is_match = |media_type: &&str| base_type.eq_ignore_ascii_case(media_type.as_bytes());
+    media_types.iter().any(is_match)
         && parts.all(|parameter| {
-            let mut sides = parameter.splitn(2, |&byte| byte == b'=');
-            let name = sides.next().unwrap_or_default().trim_ascii();
-            let value = sides.next().unwrap_or_default().trim_ascii();
+            let mut pair = parameter.splitn(2, |&byte| byte == b'=');
+            let name = pair.next().unwrap_or_default().trim_ascii();
+            let value = pair.next().unwrap_or_default().trim_ascii();
             !name.eq_ignore_ascii_case(b"charset")
-                || named.eq_ignore_ascii_case(TEXT.as_bytes())
+                || base_type.eq_ignore_ascii_case(TEXT_PLAIN.as_bytes())
                 || value.eq_ignore_ascii_case(b"utf-8")
                 || value.eq_ignore_ascii_case(b"\"utf-8\"")
         })
@@ -191,29 +199,29 @@ mod tests {
     use super::super::route::route;
     use super::*;
 
-    fn status(head: Head<'_>) -> Option<u16> {
+    fn status(head: RequestHead<'_>) -> Option<u16> {
         check_head(&head, &Route::CreateTopic)
             .err()
             .map(|problem| problem.status())
     }
 
-    fn with_type(content_type: &'static str) -> Head<'static> {
-        Head {
+    fn with_type(content_type: &'static str) -> RequestHead<'static> {
+        RequestHead {
             content_type: Some(content_type.as_bytes()),
-            ..Head::default()
+            ..RequestHead::default()
         }
     }
 
     #[test]
-    fn a_head_that_can_be_read_in_two_ways_is_refused() {
+    fn ambiguous_headers_are_rejected() {
         let status = |is_http_1_0, head: &'static str| {
             let lines = head.lines().map(|line| line.split_once(": ").unwrap());
             let lines = lines.map(|(name, value)| (name, value.as_bytes()));
-            check_lines(is_http_1_0, lines)
+            check_headers(is_http_1_0, lines)
                 .err()
                 .map(|problem| problem.status())
         };
-        for (head, refused) in [
+        for (head, expected) in [
             ("host: a\ntransfer-encoding: Chunked", None),
             ("host: a\naccept: a\naccept: b", None),
             ("accept: a", Some(400)),
@@ -225,15 +233,15 @@ mod tests {
                 Some(501),
             ),
         ] {
-            assert_eq!(status(false, head), refused, "{head}");
+            assert_eq!(status(false, head), expected, "{head}");
         }
         assert_eq!(status(true, "accept: a"), None);
         assert_eq!(status(true, "host: a\nhost: b"), Some(400));
     }
 
     #[test]
-    fn json_in_utf8_or_no_type_is_read() {
-        assert_eq!(status(Head::default()), None);
+    fn utf8_json_or_missing_content_type_is_accepted() {
+        assert_eq!(status(RequestHead::default()), None);
         for accepted in [
             "application/json",
             "Application/JSON; charset=UTF-8",
@@ -245,27 +253,27 @@ mod tests {
 
     #[test]
     fn other_types_and_compressed_bodies_are_415() {
-        for refused in [
+        for rejected in [
             "application/x-www-form-urlencoded",
             "text/plain",
             "",
             "application/json; charset=latin1",
             "application/jsonl",
         ] {
-            assert_eq!(status(with_type(refused)), Some(415), "{refused}");
+            assert_eq!(status(with_type(rejected)), Some(415), "{rejected}");
         }
-        let head = Head {
+        let head = RequestHead {
             content_encoding: Some(b"gzip"),
-            ..Head::default()
+            ..RequestHead::default()
         };
         assert_eq!(status(head), Some(415));
     }
 
     #[test]
-    fn a_payload_as_it_is_and_a_merge_patch_are_taken_where_they_mean_something() {
+    fn raw_payload_and_merge_patch_are_accepted_only_on_their_routes() {
         let publish = route("POST", "/v1/topics/t/messages:publish", None).unwrap();
         let change = route("PATCH", "/v1/topics/t", None).unwrap();
-        for (content_type, published, changed) in [
+        for (content_type, publish_accepts, patch_accepts) in [
             ("application/json", true, true),
             ("application/octet-stream", true, false),
             ("text/plain; charset=latin1", true, false),
@@ -273,36 +281,39 @@ mod tests {
             ("text/html", false, false),
         ] {
             let head = with_type(content_type);
-            assert_eq!(check_head(&head, &publish).is_ok(), published);
-            assert_eq!(check_head(&head, &change).is_ok(), changed);
+            assert_eq!(check_head(&head, &publish).is_ok(), publish_accepts);
+            assert_eq!(check_head(&head, &change).is_ok(), patch_accepts);
             let is_json = content_type.contains("json");
-            assert_eq!(is_payload(head.content_type), published && !is_json);
+            assert_eq!(
+                is_raw_payload(head.content_type),
+                publish_accepts && !is_json
+            );
         }
-        assert!(!is_payload(None));
+        assert!(!is_raw_payload(None));
     }
 
     #[test]
-    fn a_stated_length_above_the_limit_is_413_before_the_body() {
-        let with_length = |length| Head {
+    fn content_length_over_limit_returns_413() {
+        let with_length = |length| RequestHead {
             content_length: Some(length),
-            ..Head::default()
+            ..RequestHead::default()
         };
-        let most = Route::CreateTopic.body_bytes_max() as u64;
-        assert_eq!(status(with_length(most)), None);
-        assert_eq!(status(with_length(most + 1)), Some(413));
-        let of_any_type = Head {
+        let max = Route::CreateTopic.body_bytes_max() as u64;
+        assert_eq!(status(with_length(max)), None);
+        assert_eq!(status(with_length(max + 1)), Some(413));
+        let empty_html_body = RequestHead {
             content_length: Some(0),
             ..with_type("text/html")
         };
-        assert!(check_head(&of_any_type, &Route::Live).is_ok());
+        assert!(check_head(&empty_html_body, &Route::Live).is_ok());
         assert!(check_head(&with_length(1), &Route::Live).is_err());
     }
 
     #[test]
-    fn only_100_continue_may_be_expected() {
-        let expecting = |expect: &'static [u8]| Head {
+    fn expect_supports_only_100_continue() {
+        let expecting = |expect: &'static [u8]| RequestHead {
             expect: Some(expect),
-            ..Head::default()
+            ..RequestHead::default()
         };
         assert_eq!(status(expecting(b"100-Continue")), None);
         assert_eq!(status(expecting(b"gold")), Some(417));

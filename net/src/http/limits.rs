@@ -1,59 +1,61 @@
-//! Bounds of the HTTP face, beside those of `corelog_engine::limits`. Each is checked before memory
-//! is reserved.
+//! Limits of the HTTP API, in addition to `corelog_engine::limits`. Each is checked before memory
+//! is allocated.
 
 use corelog_engine::limits::FRAME_BYTES_MAX;
 
-/// Longest path accepted, in bytes, before percent-decoding.
+/// Maximum path length before percent-decoding, in bytes.
 pub const PATH_BYTES_MAX: usize = 4_096;
 
-/// Longest query accepted, in bytes.
+/// Maximum query string length, in bytes.
 pub const QUERY_BYTES_MAX: usize = 4_096;
 
-/// Largest body of a publish, in bytes.
+/// Maximum body size of a publish request, in bytes.
 pub const PUBLISH_BODY_BYTES_MAX: usize = FRAME_BYTES_MAX;
 
-/// Largest body of every other request, in bytes.
+/// Maximum body size of all other requests, in bytes.
 pub const BODY_BYTES_MAX: usize = 4 << 20;
 
-/// Most messages in one publish. A message of a few bytes of JSON takes some hundreds in memory, so the
-/// body's size alone is no bound.
+/// Maximum number of messages per publish request. The body size limit is not sufficient, because a
+/// few bytes of JSON can expand to hundreds of bytes in memory.
 pub const PUBLISH_MESSAGES_MAX: usize = 10_000;
 
-/// Most headers of one published message, for the same reason.
+/// Maximum number of headers per published message. Bounds memory use like
+/// [`PUBLISH_MESSAGES_MAX`].
 pub const MESSAGE_HEADERS_MAX: usize = 100;
 
-/// Longest `message_id`, in bytes.
+/// Maximum length of a `message_id`, in bytes.
 pub const MESSAGE_ID_BYTES_MAX: usize = 256;
 
-/// Most settings in the creation of one topic.
+/// Maximum number of topic settings per request.
 pub const TOPIC_SETTINGS_MAX: usize = 100;
 
-/// Most topics named by one fetch or join.
+/// Maximum number of topics per fetch or join request.
 pub const TOPICS_MAX: usize = 1_000;
 
-/// Most partitions named by one fetch, commit or reset.
+/// Maximum number of partitions per fetch, commit or reset request.
 pub const PARTITIONS_MAX: usize = 20_000;
 
-/// Messages in one fetch answer, unless the request says otherwise.
+/// Default limit on the number of messages per fetch response.
 pub const FETCH_MESSAGES_DEFAULT: u32 = 500;
 
-/// Most messages in one fetch answer.
+/// Maximum number of messages per fetch response.
 pub const FETCH_MESSAGES_MAX: u32 = 10_000;
 
-/// Keys, payloads and headers in one fetch answer, in bytes, unless the request says otherwise.
+/// Default limit on the total size of keys, payloads and headers per fetch response, in bytes.
 pub const FETCH_BYTES_DEFAULT: usize = 1 << 20;
 
-/// Most of the same. JSON may make up to six times as much of it.
+/// Maximum total size of keys, payloads and headers per fetch response, in bytes. JSON escaping can
+/// expand the data up to six times.
 pub const FETCH_BYTES_MAX: usize = 16 << 20;
 
-/// Lease of a group member, in milliseconds, unless the join says otherwise (Kafka's own default).
+/// Default session timeout of a group member, in milliseconds. Matches Kafka's default.
 pub const LEASE_MS_DEFAULT: u32 = 45_000;
 
-/// Names in one page of a listing, unless the query says otherwise.
-pub const PAGE_DEFAULT: usize = 1_000;
+/// Default number of entries per page of a listing.
+pub const PAGE_SIZE_DEFAULT: usize = 1_000;
 
-/// Most names in one page of a listing.
-pub const PAGE_MAX: usize = 10_000;
+/// Maximum number of entries per page of a listing.
+pub const PAGE_SIZE_MAX: usize = 10_000;
 
-/// Longest explanation in a problem, in bytes; it may quote the request.
+/// Maximum length of a problem's `detail`, which may quote the request, in bytes.
 pub const DETAIL_BYTES_MAX: usize = 512;

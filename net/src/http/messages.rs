@@ -1,28 +1,29 @@
-//! Fetched record batches to messages, and messages to JSON.
+//! Conversion of fetched record batches to messages, and of messages to JSON.
 //!
 //! Invariants:
 //!
-//! 1. The offset that [`MessageReader::take`] returns is where the next read has to begin: every record
-//!    below it has been handed out, or was below the asked offset, or is not data.
-//! 2. A compressed batch opens to at most `BATCH_OPENED_BYTES_MAX`; one that does not, or cannot be read,
-//!    stops its partition there and no other.
+//! 1. [`MessageReader::read_records`] returns the start offset for the next read. Every earlier
+//!    record was returned, precedes the requested offset, or is a control record.
+//! 2. A batch decompresses to at most `BATCH_DECOMPRESSED_BYTES_MAX` bytes. A larger or unreadable
+//!    batch ends the read of its partition and does not affect other partitions.
 
 use std::fmt;
 
 use base64::Engine as _;
 use bytes::Bytes;
 use corelog_batch::{
-    BatchError, BatchErrorKind, BatchHeader, Batches, Codec, Header, Opener, Record, Turn, records,
+    BatchError, BatchErrorKind, BatchHeader, Batches, Codec, DecompressStatus, Decompressor,
+    Header, Record, records,
 };
-use corelog_engine::identity::{Offset, PartitionIndex};
-use corelog_engine::limits::BATCH_OPENED_BYTES_MAX;
+use corelog_engine::ids::{Offset, PartitionIndex};
+use corelog_engine::limits::BATCH_DECOMPRESSED_BYTES_MAX;
 use corelog_engine::rejection::Rejection;
 use serde::ser::{Serialize, SerializeMap, SerializeSeq, Serializer};
 
 use super::MESSAGE_ID_HEADER;
 use super::body::BASE64;
 
-/// A record as HTTP shows it. Its bytes share the memory of the opened batch.
+/// The HTTP representation of a record. Its byte fields are slices of the decompressed batch.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Message {
     /// The topic.
@@ -31,31 +32,31 @@ pub struct Message {
     pub partition: PartitionIndex,
     /// The record's offset.
     pub offset: Offset,
-    /// The record's time stamp; `None` where the producer gave none.
+    /// The record's timestamp, or `None` if the producer did not set one.
     pub timestamp_ms: Option<u64>,
     /// The key.
     pub key: Option<Bytes>,
-    /// The id from `corelog.message-id`, where it is there and UTF-8.
+    /// The value of the `corelog.message-id` header, if it is present and valid UTF-8.
     pub message_id: Option<String>,
-    /// All other headers, in their order.
+    /// All other headers, in order.
     pub headers: Vec<(Bytes, Option<Bytes>)>,
     /// The payload; `None` is a tombstone.
     pub payload: Option<Bytes>,
 }
 
-/// A batch that cannot be read.
+/// A failure to decode a fetched batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct ReadFault {
-    /// Where the batch begins; the partition cannot be read on from here.
+pub struct BatchReadError {
+    /// The offset at which reading stopped.
     pub base_offset: u64,
-    /// Where the next one begins: a consumer that can do without this one goes on there.
+    /// The base offset of the next batch. A consumer can resume there to skip the unreadable batch.
     pub next_offset: u64,
-    /// What is wrong.
+    /// The cause.
     pub error: BatchError,
 }
 
-impl ReadFault {
-    /// The refusal that fits.
+impl BatchReadError {
+    /// Returns the error to report to the client.
     pub fn rejection(&self) -> Rejection {
         match self.error.kind() {
             BatchErrorKind::MessageTooLarge => Rejection::MessageTooLarge,
@@ -67,17 +68,17 @@ impl ReadFault {
     }
 }
 
-impl fmt::Display for ReadFault {
+impl fmt::Display for BatchReadError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(
             f,
-            "the batch at offset {} cannot be read: {}; the next one begins at {}",
+            "failed to read the batch at offset {}: {}; the next batch starts at offset {}",
             self.base_offset, self.error, self.next_offset
         )
     }
 }
 
-/// Collects messages of several partitions up to a number and a size.
+/// Collects messages from multiple partitions, up to a count limit and a size limit.
 #[derive(Debug)]
 pub struct MessageReader {
     messages: Vec<Message>,
@@ -87,8 +88,8 @@ pub struct MessageReader {
 }
 
 impl MessageReader {
-    /// Takes at most `messages_max` messages, and stops before keys, payloads and headers pass
-    /// `bytes_max`; the first message is taken even if it is larger.
+    /// Creates a reader for at most `messages_max` messages whose keys, payloads and headers total
+    /// at most `bytes_max` bytes. The first message is accepted even if it is larger.
     pub const fn new(messages_max: usize, bytes_max: usize) -> Self {
         Self {
             messages: Vec::new(),
@@ -98,133 +99,139 @@ impl MessageReader {
         }
     }
 
-    /// Whether no further message would be taken.
+    /// Whether either limit has been reached.
     pub const fn is_full(&self) -> bool {
         self.messages.len() >= self.messages_max || self.bytes >= self.bytes_max
     }
 
-    /// Takes no further message. Whether it has any.
+    /// Stops accepting messages. Returns whether any were collected.
     pub fn close(&mut self) -> bool {
         self.messages_max = self.messages.len();
         !self.messages.is_empty()
     }
 
-    /// The messages so far.
+    /// Returns the collected messages.
     pub fn into_messages(self) -> Vec<Message> {
         self.messages
     }
 
-    /// The next batch of `batches` with something to read from `from` on. They must come from the log,
-    /// verified. A last batch that is cut off is left for the next read.
+    /// Returns the next data batch with records at or after `start_offset`. `batches` must be
+    /// verified batches from the log. An incomplete final batch is left for the next read.
     ///
     /// # Errors
-    /// The batch that stops this partition.
-    pub fn next_batch(&self, from: Offset, batches: &mut Batches) -> Result<NextBatch, ReadFault> {
-        let mut from = from;
+    /// [`BatchReadError`] if a batch is invalid, which ends the read of this partition.
+    pub fn next_batch(
+        &self,
+        start_offset: Offset,
+        batches: &mut Batches,
+    ) -> Result<NextBatch, BatchReadError> {
+        let mut start_offset = start_offset;
         while !self.is_full() {
             let (header, bytes) = match batches.next() {
                 None => break,
                 Some(Ok(batch)) => batch,
                 Some(Err(error)) if error.is_incomplete() => break,
-                Some(Err(error)) => return Err(fault_at(from, from, error)),
+                Some(Err(error)) => return Err(read_error_at(start_offset, start_offset, error)),
             };
-            let Some(after) = Offset::from_wire(header.next_offset()) else {
+            let Some(end_offset) = Offset::from_wire(header.next_offset()) else {
                 let error = BatchError::Offsets {
                     base_offset: header.base_offset,
                     last_offset_delta: header.last_offset_delta,
                 };
-                return Err(fault_at(from, from, error));
+                return Err(read_error_at(start_offset, start_offset, error));
             };
-            if after <= from {
+            if end_offset <= start_offset {
                 continue;
             }
             if header.attributes.is_control() {
-                from = after;
+                start_offset = end_offset;
                 continue;
             }
-            let opener = Opener::new(&bytes, BATCH_OPENED_BYTES_MAX)
-                .map_err(|error| fault_at(from, after, error))?;
-            return Ok(NextBatch::Open(Box::new(OpeningBatch {
+            let decompressor = Decompressor::new(&bytes, BATCH_DECOMPRESSED_BYTES_MAX)
+                .map_err(|error| read_error_at(start_offset, end_offset, error))?;
+            return Ok(NextBatch::Pending(Box::new(PendingBatch {
                 header,
-                from,
-                after,
-                opener,
+                start_offset,
+                end_offset,
+                decompressor,
             })));
         }
-        Ok(NextBatch::End(from))
+        Ok(NextBatch::End(start_offset))
     }
 
-    /// Takes the records of an opened batch; the offset to go on from (invariant 1). A batch with a bad
-    /// record gives nothing.
+    /// Collects the records of a decompressed batch and returns the next offset to read (invariant
+    /// 1).
     ///
     /// # Errors
-    /// The batch stops its partition.
-    pub fn take(
+    /// [`BatchReadError`] if a record is invalid. All records of the batch are then discarded, and
+    /// the read of this partition ends.
+    pub fn read_records(
         &mut self,
         topic: &str,
         partition: PartitionIndex,
-        batch: &OpeningBatch,
+        batch: &PendingBatch,
         body: Bytes,
-    ) -> Result<Offset, ReadFault> {
+    ) -> Result<Offset, BatchReadError> {
         let header = &batch.header;
-        let taken_before = (self.messages.len(), self.bytes);
+        let checkpoint = (self.messages.len(), self.bytes);
         for record in records(header, body) {
             let record = record.map_err(|error| {
-                self.messages.truncate(taken_before.0);
-                self.bytes = taken_before.1;
-                batch.fault(error)
+                self.messages.truncate(checkpoint.0);
+                self.bytes = checkpoint.1;
+                batch.read_error(error)
             })?;
             let Some(offset) = Offset::from_wire(record.offset(header)) else {
                 continue;
             };
-            if offset < batch.from {
+            if offset < batch.start_offset {
                 continue;
             }
             let record_bytes = content_bytes(&record);
             let is_first = self.messages.is_empty();
             if self.is_full() || (!is_first && self.bytes + record_bytes > self.bytes_max) {
-                // Full for this answer, however small the next record is.
+                // Mark the reader as full so that it does not accept a later, smaller record.
                 self.bytes = self.bytes.max(self.bytes_max);
                 return Ok(offset);
             }
             self.bytes += record_bytes;
             self.messages
-                .push(message(topic, partition, offset, header, record));
+                .push(record_to_message(topic, partition, offset, header, record));
         }
-        Ok(batch.after)
+        Ok(batch.end_offset)
     }
 }
 
-/// Where the reading of a partition stands.
+/// The result of [`MessageReader::next_batch`].
 #[derive(Debug)]
 pub enum NextBatch {
-    /// This batch is to be opened and taken.
-    Open(Box<OpeningBatch>),
-    /// Nothing more is read; the offset to go on from next time.
+    /// A batch to decompress and read.
+    Pending(Box<PendingBatch>),
+    /// The read has ended. Contains the start offset for the next read.
     End(Offset),
 }
 
-/// A batch on its way from the log to a [`MessageReader`].
+/// A fetched batch that is being decompressed for a [`MessageReader`].
 #[derive(Debug)]
-pub struct OpeningBatch {
+pub struct PendingBatch {
     header: BatchHeader,
-    from: Offset,
-    after: Offset,
-    opener: Opener,
+    start_offset: Offset,
+    end_offset: Offset,
+    decompressor: Decompressor,
 }
 
-impl OpeningBatch {
-    /// Where to go on if nothing of it is taken.
-    pub const fn from(&self) -> Offset {
-        self.from
+impl PendingBatch {
+    /// Returns the offset to resume from if no record of this batch is read.
+    pub const fn start_offset(&self) -> Offset {
+        self.start_offset
     }
 
-    /// Memory of its own that the opened part takes so far, in bytes.
+    /// Returns the memory allocated for decompressed output so far, in bytes.
     pub fn memory_bytes(&self) -> usize {
-        self.opener.output_memory_bytes()
+        self.decompressor.output_memory_bytes()
     }
 
-    /// Memory of its own that the opened body takes: none where it lies in the fetched batch as it is.
+    /// Returns the additional memory used by `body`, in bytes. This is zero for an uncompressed
+    /// batch, whose body is a slice of the fetched data.
     pub fn body_memory_bytes(&self, body: &Bytes) -> usize {
         match self.header.codec() {
             Ok(Codec::None) | Err(_) => 0,
@@ -232,25 +239,28 @@ impl OpeningBatch {
         }
     }
 
-    /// Opens some more of it, about `budget_bytes`; the body once it is whole.
+    /// Decompresses about `budget_bytes` more bytes. Returns the body once it is complete.
     ///
     /// # Errors
-    /// What stops its partition here (invariant 2).
-    pub fn turn(&mut self, budget_bytes: usize) -> Result<Option<Bytes>, ReadFault> {
-        match self.opener.turn(budget_bytes) {
-            Ok(Turn::More) => Ok(None),
-            Ok(Turn::Done(body)) => Ok(Some(body)),
-            Err(error) => Err(self.fault(error)),
+    /// [`BatchReadError`] if the batch is corrupt or too large (invariant 2).
+    pub fn decompress_step(
+        &mut self,
+        budget_bytes: usize,
+    ) -> Result<Option<Bytes>, BatchReadError> {
+        match self.decompressor.advance(budget_bytes) {
+            Ok(DecompressStatus::Pending) => Ok(None),
+            Ok(DecompressStatus::Done(body)) => Ok(Some(body)),
+            Err(error) => Err(self.read_error(error)),
         }
     }
 
-    fn fault(&self, error: BatchError) -> ReadFault {
-        fault_at(self.from, self.after, error)
+    fn read_error(&self, error: BatchError) -> BatchReadError {
+        read_error_at(self.start_offset, self.end_offset, error)
     }
 }
 
-fn fault_at(base: Offset, next: Offset, error: BatchError) -> ReadFault {
-    ReadFault {
+fn read_error_at(base: Offset, next: Offset, error: BatchError) -> BatchReadError {
+    BatchReadError {
         base_offset: base.get(),
         next_offset: next.get(),
         error,
@@ -267,7 +277,7 @@ fn content_bytes(record: &Record) -> usize {
     length(&record.key) + length(&record.value) + headers
 }
 
-fn message(
+fn record_to_message(
     topic: &str,
     partition: PartitionIndex,
     offset: Offset,
@@ -314,7 +324,8 @@ impl Serialize for Message {
     }
 }
 
-/// UTF-8 under the plain name, other bytes as base64 under the other, nothing as null.
+/// Writes valid UTF-8 or null to the field `plain`, and any other bytes, encoded, to the field
+/// `base64`.
 fn serialize_bytes<M: SerializeMap>(
     map: &mut M,
     plain: &'static str,

@@ -1,27 +1,30 @@
-//! The HTTP face, `/v1`: method and path to a typed [`Route`], body bytes to typed requests, typed
-//! answers to body bytes. `docs/http.md` is its reference.
+//! The `/v1` HTTP API: routing, request parsing and response encoding. See `docs/http.md` for the
+//! API reference.
 //!
-//! What a request passes through, in order:
+//! A request is processed in these steps:
 //!
-//! 1. [`route()`] tells what is asked, or 404 from 405.
-//! 2. [`check_head`] refuses a body that is too large, compressed or of another type before it is read.
-//! 3. [`parse_body`] reads JSON into one of the bodies of [`topics`], [`publish`], [`deletion`], [`fetch`],
-//!    [`offsets`], [`group`] or [`producers`]; unknown fields are refused.
-//! 4. The module of that body turns it into what the engine is asked: [`plan_publish`] builds record
-//!    batches, [`fetch::plan_fetch`] chooses partitions and offsets, and so on.
-//! 5. The engine's answers become an [`Answer`]: JSON, or a [`Problem`].
+//! 1. [`route()`] maps the method and path to a [`Route`], or returns 404 or 405.
+//! 2. [`check_head`] rejects an oversized or compressed body, or an unsupported media type, before
+//!    the body is read.
+//! 3. [`parse_body`] deserializes the JSON into a body type of [`topics`], [`publish`],
+//!    [`deletion`], [`fetch`], [`offsets`], [`group`] or [`producers`]. Unknown fields are
+//!    rejected.
+//! 4. That module converts the body to engine requests. For example, [`plan_publish`] builds record
+//!    batches and [`fetch::plan_fetch`] selects partitions and offsets.
+//! 5. The engine's results are encoded as an [`HttpResponse`] that contains JSON or a [`Problem`].
 //!
 //! Invariants:
 //!
-//! 1. Every refusal has one shape, [`Problem`] (RFC 9457), and carries one Kafka code, one status and
-//!    one retry class.
-//! 2. No path, query, body or list is kept that is longer than its limit in [`limits`] or in
-//!    `corelog_engine::limits`.
-//! 3. Bytes that are UTF-8 leave as a JSON string, others as base64 under a name of its own, so what was
-//!    published comes back byte for byte.
-//! 4. Header names that start with [`RESERVED_HEADER_PREFIX`] are the broker's: no publish may bring one.
+//! 1. Every error is a [`Problem`] (RFC 9457) with one Kafka error code, one HTTP status and one
+//!    retry class.
+//! 2. A path, query, body or list that exceeds its limit in [`limits`] or `corelog_engine::limits`
+//!    is never retained.
+//! 3. Valid UTF-8 is returned as a JSON string, and other bytes as base64 in a separate field, so
+//!    published data is returned byte for byte.
+//! 4. Record header names that start with [`RESERVED_HEADER_PREFIX`] are reserved for the broker. A
+//!    publish request must not contain them.
 
-mod answer;
+mod response;
 mod body;
 pub mod cluster;
 pub mod cluster_health;
@@ -33,13 +36,13 @@ mod head;
 pub mod limits;
 mod messages;
 pub mod offsets;
-pub mod one_message;
+pub mod single_message;
 mod openapi;
 mod problem;
 pub mod producers;
 pub mod publish;
 mod query;
-mod publish_answer;
+mod publish_response;
 mod publish_plan;
 pub mod reset;
 mod route;
@@ -48,22 +51,23 @@ pub mod topics;
 #[cfg(test)]
 mod tests;
 
-pub use answer::{Answer, health_answer, metrics_answer, options_answer};
 pub use body::{Field, Text, parse_body};
 pub use head::{
-    Head, body_too_large, body_too_slow, check_head, check_lines, is_payload, no_request,
+    RequestHead, body_timeout, body_too_large, check_head, check_headers, is_raw_payload,
+    malformed_request,
 };
-pub use messages::{Message, MessageReader, NextBatch, OpeningBatch, ReadFault};
-pub use openapi::interface_answer;
-pub use problem::{PROBLEM_CONTENT_TYPE, Problem, Retained};
-pub use publish_answer::publish_answer;
+pub use messages::{BatchReadError, Message, MessageReader, NextBatch, PendingBatch};
+pub use openapi::openapi_response;
+pub use problem::{PROBLEM_CONTENT_TYPE, Problem, RetainedRange};
 pub use publish_plan::{
-    MessageRefusal, PlannedBatch, PlannedMessage, PublishContext, PublishPlan, plan_publish,
+    MessageRejection, PlannedBatch, PlannedMessage, PublishContext, PublishPlan, plan_publish,
 };
+pub use publish_response::publish_response;
 pub use query::{MessageParameters, Page};
+pub use response::{HttpResponse, health_response, metrics_response, options_response};
 pub use route::{PATHS, Route, route};
 
-/// Record headers whose names start so belong to the broker.
+/// Prefix of the record header names that are reserved for the broker.
 pub const RESERVED_HEADER_PREFIX: &str = "corelog.";
 
 /// The record header that carries a message's id.

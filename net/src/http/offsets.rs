@@ -2,17 +2,17 @@
 
 use std::collections::BTreeSet;
 
-use corelog_engine::identity::{Offset, PartitionIndex};
+use corelog_engine::ids::{Offset, PartitionIndex};
 use corelog_engine::limits::OFFSET_METADATA_BYTES_MAX;
 use corelog_engine::rejection::Rejection;
 use corelog_engine::request::MemberFence;
 use serde::{Deserialize, Serialize};
 
-use super::answer::Answer;
 use super::body::bounded;
-use super::fetch::{member_fence, topic_of, wire_offset};
+use super::fetch::{member_fence, resolve_topic, validate_offset};
 use super::limits::PARTITIONS_MAX;
-use super::problem::{PartProblem, Problem, shared_rejection};
+use super::problem::{ItemProblem, Problem, all_rejected};
+use super::response::HttpResponse;
 
 /// The body of a commit.
 #[derive(Debug, Deserialize)]
@@ -35,57 +35,57 @@ struct OffsetEntry {
     metadata: Option<String>,
 }
 
-/// A checked commit.
+/// A validated commit request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CommitRequest {
-    /// The member, if the asker is one. Without one a commit is accepted only while the group has no
-    /// members.
+    /// The caller's identity, if it is a group member. A non-member can commit only while the group
+    /// is empty.
     pub fence: Option<MemberFence>,
-    /// What to store; no partition stands twice.
-    pub offsets: Vec<NamedOffset>,
+    /// The offsets to commit, at most one per partition.
+    pub offsets: Vec<TopicPartitionOffset>,
 }
 
-/// The offset to store for one partition, with the topic by name.
+/// The offset to commit for one partition, identified by topic name.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct NamedOffset {
+pub struct TopicPartitionOffset {
     /// The topic.
     pub topic: String,
     /// The partition.
     pub partition: PartitionIndex,
     /// The next offset to process.
     pub offset: Offset,
-    /// The client's own note.
+    /// Opaque client metadata.
     pub metadata: String,
 }
 
 impl CommitBody {
-    /// Checks what can be checked without the broker's state.
+    /// Performs the validation that does not depend on broker state.
     ///
     /// # Errors
     ///
-    /// 400 for an empty commit, an entry without a topic, a partition that stands twice or half a member;
-    /// 413 for a note above `OFFSET_METADATA_BYTES_MAX`.
-    pub fn check(self) -> Result<CommitRequest, Problem> {
+    /// 400 for an empty commit, an entry without a topic, a duplicate partition or an incomplete
+    /// member identity; 413 for metadata longer than `OFFSET_METADATA_BYTES_MAX`.
+    pub fn validate(self) -> Result<CommitRequest, Problem> {
         let fence = member_fence(self.member_id, self.generation, self.instance_id)?;
-        let named: BTreeSet<String> = self.topic.into_iter().collect();
+        let request_topics: BTreeSet<String> = self.topic.into_iter().collect();
         if self.offsets.is_empty() {
             return Err(Problem::invalid("offsets must not be empty"));
         }
         let mut seen = BTreeSet::new();
         let mut offsets = Vec::with_capacity(self.offsets.len());
         for entry in self.offsets {
-            let topic = topic_of(entry.topic, &named)?;
+            let topic = resolve_topic(entry.topic, &request_topics)?;
             let metadata = entry.metadata.unwrap_or_default();
             if metadata.len() > OFFSET_METADATA_BYTES_MAX {
                 return Err(Rejection::OffsetMetadataTooLarge.into());
             }
             if !seen.insert((topic.clone(), entry.partition)) {
-                return Err(Problem::invalid("a partition stands twice in offsets"));
+                return Err(Problem::invalid("duplicate partition in offsets"));
             }
-            offsets.push(NamedOffset {
+            offsets.push(TopicPartitionOffset {
                 topic,
                 partition: PartitionIndex(entry.partition),
-                offset: wire_offset(entry.offset)?,
+                offset: validate_offset(entry.offset)?,
                 metadata,
             });
         }
@@ -93,31 +93,35 @@ impl CommitBody {
     }
 }
 
-/// Refuses a commit past the log's end: nothing there has ever been read. The end, not the watermark, is
-/// compared, since a new leader may still be behind the watermark that a reader has seen.
+/// Rejects a commit past the log end offset, which no consumer can have reached. The high watermark
+/// is not used as the bound, because on a new leader it may lag behind the value that a consumer
+/// has already seen.
 ///
 /// # Errors
 ///
 /// [`Rejection::CommitPastEnd`].
-pub fn check_within_log(offset: Offset, log_end: Offset) -> Result<(), Rejection> {
-    if offset > log_end {
+pub fn check_within_log(offset: Offset, log_end_offset: Offset) -> Result<(), Rejection> {
+    if offset > log_end_offset {
         Err(Rejection::CommitPastEnd)
     } else {
         Ok(())
     }
 }
 
-/// 200 with one entry per offset, `stored` or `rejected`, and how many `failed`. If none was stored, a
-/// problem with the first refusal and the entries in its member `offsets`.
+/// Returns 200 with a `stored` or `rejected` entry per offset and the `failed` count. If all
+/// offsets failed, returns a problem for the first error, with the entries in `offsets`.
 ///
 /// # Panics
 ///
-/// If `outcomes` is not as long as the request's offsets.
-pub fn commit_answer(request: &CommitRequest, outcomes: &[Result<(), Rejection>]) -> Answer {
+/// If `outcomes` and the request's offsets differ in length.
+pub fn commit_response(
+    request: &CommitRequest,
+    outcomes: &[Result<(), Rejection>],
+) -> HttpResponse {
     assert_eq!(
         request.offsets.len(),
         outcomes.len(),
-        "every offset to commit has one outcome"
+        "expected one outcome per offset"
     );
     #[derive(Serialize)]
     struct Committed<'a> {
@@ -131,7 +135,7 @@ pub fn commit_answer(request: &CommitRequest, outcomes: &[Result<(), Rejection>]
         offset: u64,
         status: &'static str,
         #[serde(skip_serializing_if = "Option::is_none")]
-        error: Option<PartProblem>,
+        error: Option<ItemProblem>,
     }
     let offsets: Vec<OffsetView<'_>> = request
         .offsets
@@ -148,14 +152,14 @@ pub fn commit_answer(request: &CommitRequest, outcomes: &[Result<(), Rejection>]
             },
             error: outcome
                 .err()
-                .map(|rejection| PartProblem::new(rejection, None)),
+                .map(|rejection| ItemProblem::new(rejection, None)),
         })
         .collect();
-    if let Some(refused) = shared_rejection(outcomes.iter().map(|outcome| outcome.err())) {
-        return refused.into_problem("offsets", &offsets).into_answer();
+    if let Some(rejected) = all_rejected(outcomes.iter().map(|outcome| outcome.err())) {
+        return rejected.into_problem("offsets", &offsets).into_response();
     }
     let failed = outcomes.iter().filter(|outcome| outcome.is_err()).count();
-    Answer::json(200, &Committed { offsets, failed })
+    HttpResponse::json(200, &Committed { offsets, failed })
 }
 
 #[cfg(test)]
@@ -165,18 +169,20 @@ mod tests {
     use super::super::parse_body;
     use super::*;
 
-    fn check(body: &str) -> Result<CommitRequest, Problem> {
-        parse_body::<CommitBody>(body.as_bytes())?.check()
+    fn validate(body: &str) -> Result<CommitRequest, Problem> {
+        parse_body::<CommitBody>(body.as_bytes())?.validate()
     }
 
     #[test]
-    fn a_topic_may_stand_once_or_in_each_entry() {
-        let once = check(r#"{"topic":"orders","offsets":[{"partition":0,"offset":7}]}"#).unwrap();
-        let each = check(r#"{"offsets":[{"topic":"orders","partition":0,"offset":7}]}"#).unwrap();
-        assert_eq!(once, each);
-        assert_eq!(once.fence, None);
-        assert_eq!(once.offsets[0].offset, Offset(7));
-        let member = check(
+    fn topic_may_be_set_per_request_or_per_entry() {
+        let top_level =
+            validate(r#"{"topic":"orders","offsets":[{"partition":0,"offset":7}]}"#).unwrap();
+        let per_entry =
+            validate(r#"{"offsets":[{"topic":"orders","partition":0,"offset":7}]}"#).unwrap();
+        assert_eq!(top_level, per_entry);
+        assert_eq!(top_level.fence, None);
+        assert_eq!(top_level.offsets[0].offset, Offset(7));
+        let member = validate(
             r#"{"topic":"orders","offsets":[{"partition":0,"offset":7,"metadata":"x"}],"member_id":"m","generation":3}"#,
         )
         .unwrap();
@@ -185,8 +191,8 @@ mod tests {
     }
 
     #[test]
-    fn contradictions_are_refused() {
-        for refused in [
+    fn invalid_commit_bodies_are_rejected() {
+        for rejected in [
             "{}",
             r#"{"topic":"orders","offsets":[]}"#,
             r#"{"offsets":[{"partition":0,"offset":7}]}"#,
@@ -199,20 +205,20 @@ mod tests {
             r#"{"topic":"o","offsets":[{"partition":0,"offset":7}],"instance_id":"i"}"#,
             r#"{"topic":"o","offsets":[{"partition":0,"offset":7,"epoch":1}]}"#,
         ] {
-            assert_eq!(check(refused).unwrap_err().status(), 400, "{refused}");
+            assert_eq!(validate(rejected).unwrap_err().status(), 400, "{rejected}");
         }
-        let note = "n".repeat(OFFSET_METADATA_BYTES_MAX + 1);
+        let metadata = "n".repeat(OFFSET_METADATA_BYTES_MAX + 1);
         let body = format!(
-            "{{\"topic\":\"o\",\"offsets\":[{{\"partition\":0,\"offset\":7,\"metadata\":\"{note}\"}}]}}"
+            "{{\"topic\":\"o\",\"offsets\":[{{\"partition\":0,\"offset\":7,\"metadata\":\"{metadata}\"}}]}}"
         );
         assert_eq!(
-            check(&body).unwrap_err().kind(),
+            validate(&body).unwrap_err().kind(),
             "offset_metadata_too_large"
         );
     }
 
     #[test]
-    fn the_log_end_may_be_committed_and_nothing_past_it() {
+    fn commit_past_log_end_is_rejected() {
         assert_eq!(check_within_log(Offset(7), Offset(7)), Ok(()));
         assert_eq!(
             check_within_log(Offset(8), Offset(7)),
@@ -221,22 +227,22 @@ mod tests {
     }
 
     #[test]
-    fn refusals_are_per_partition_until_all_are_refused() {
-        let request = check(
+    fn response_is_an_error_only_if_all_partitions_fail() {
+        let request = validate(
             r#"{"topic":"o","offsets":[{"partition":0,"offset":7},{"partition":1,"offset":9}]}"#,
         )
         .unwrap();
-        let past = Err(Rejection::CommitPastEnd);
-        let answer = commit_answer(&request, &[Ok(()), past]);
-        let body: serde_json::Value = serde_json::from_slice(&answer.body).unwrap();
-        assert_eq!(answer.status, 200);
+        let past_end = Err(Rejection::CommitPastEnd);
+        let response = commit_response(&request, &[Ok(()), past_end]);
+        let body: serde_json::Value = serde_json::from_slice(&response.body).unwrap();
+        assert_eq!(response.status, 200);
         assert_eq!(body["failed"], 1);
         assert_eq!(body["offsets"][0]["status"], "stored");
         assert_eq!(body["offsets"][1]["status"], "rejected");
         assert_eq!(body["offsets"][1]["error"]["type"], "commit_past_end");
-        let answer = commit_answer(&request, &[past, past]);
-        let body: serde_json::Value = serde_json::from_slice(&answer.body).unwrap();
-        assert_eq!(answer.status, 409);
+        let response = commit_response(&request, &[past_end, past_end]);
+        let body: serde_json::Value = serde_json::from_slice(&response.body).unwrap();
+        assert_eq!(response.status, 409);
         assert_eq!(body["type"], "commit_past_end");
         assert_eq!(body["offsets"][1]["offset"], 9);
     }

@@ -1,19 +1,18 @@
-//! The one shape of a refusal: problem details (RFC 9457), with members of our own beside the
-//! standard ones.
+//! The error response format: problem details (RFC 9457) with extension members.
 
 use bytes::Bytes;
 use corelog_engine::rejection::{Rejection, Retry};
 use serde::Serialize;
 use serde::ser::{SerializeMap, Serializer};
 
-use super::answer::Answer;
 use super::limits::DETAIL_BYTES_MAX;
+use super::response::HttpResponse;
 
-/// The media type of every refusal.
+/// The media type of every error response.
 pub const PROBLEM_CONTENT_TYPE: &str = "application/problem+json";
 
-/// The `type` of refusals that only HTTP knows.
-pub(super) const HTTP_KINDS: &[&str] = &[
+/// The `type` values of HTTP-specific errors.
+pub(super) const HTTP_ERROR_TYPES: &[&str] = &[
     "expectation_failed",
     "method_not_allowed",
     "no_such_message",
@@ -27,14 +26,14 @@ pub(super) const HTTP_KINDS: &[&str] = &[
     "uri_too_long",
 ];
 
-/// Pause suggested with every refusal that may succeed later, in seconds. A second is the header's
-/// smallest unit, and longer than anything the broker itself waits for.
+/// The `retry-after` value for transient errors, in seconds. One second is the header's resolution
+/// and exceeds the broker's internal retry delays.
 const RETRY_AFTER_S: u32 = 1;
 
-/// Why a request was refused.
+/// An error response.
 ///
-/// Serialized as `type` (the rejection's label, a URI reference relative to nothing), `title`, `status`,
-/// `detail`, `kafka_code`, `retry` and, where given, members that name what the refusal is about.
+/// Serialized as `type` (the rejection's label, a relative URI reference), `title`, `status`,
+/// `detail`, `kafka_code`, `retry` and any error-specific extension members.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Problem {
     kind: &'static str,
@@ -44,24 +43,24 @@ pub struct Problem {
     kafka_code: i16,
     retry: Retry,
     allow: Option<&'static str>,
-    members: Vec<(&'static str, serde_json::Value)>,
+    extensions: Vec<(&'static str, serde_json::Value)>,
 }
 
-/// What one partition still holds: with refusals of offsets outside it.
+/// The readable offset range of a partition, reported with out-of-range errors.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub struct Retained {
+pub struct RetainedRange {
     /// The topic.
     pub topic: String,
     /// The partition.
     pub partition: u32,
-    /// The oldest retained offset.
-    pub log_start: u64,
-    /// The first offset not yet readable.
-    pub watermark: u64,
+    /// The log start offset.
+    pub log_start_offset: u64,
+    /// The high watermark.
+    pub high_watermark: u64,
 }
 
 impl Problem {
-    /// A refusal by the engine, or one that the engine would also give.
+    /// Creates a problem from an engine error.
     pub fn rejected(rejection: Rejection) -> Self {
         Self {
             kind: rejection.label(),
@@ -71,30 +70,33 @@ impl Problem {
             kafka_code: rejection.kafka_code(),
             retry: rejection.retry(),
             allow: None,
-            members: Vec::new(),
+            extensions: Vec::new(),
         }
     }
 
-    /// A request that contradicts itself or this reference: 400, with what is wrong.
+    /// Creates a 400 problem for an invalid request.
     pub fn invalid(detail: impl Into<String>) -> Self {
         Self::rejected(Rejection::InvalidRequest).with_detail(detail)
     }
 
-    /// A refusal that only HTTP knows; its Kafka code stays that of the rejection it started from.
+    /// Converts the problem to an HTTP-specific error. The Kafka error code is unchanged.
     pub(super) fn with_kind(
         mut self,
         kind: &'static str,
         status: u16,
         title: &'static str,
     ) -> Self {
-        debug_assert!(HTTP_KINDS.contains(&kind), "{kind} is not in the list");
+        debug_assert!(
+            HTTP_ERROR_TYPES.contains(&kind),
+            "{kind} is missing from HTTP_ERROR_TYPES"
+        );
         self.kind = kind;
         self.status = status;
         self.title = title;
         self
     }
 
-    /// Says what exactly is wrong; cut at [`DETAIL_BYTES_MAX`].
+    /// Sets the detail message, truncated to [`DETAIL_BYTES_MAX`].
     #[must_use]
     pub fn with_detail(mut self, detail: impl Into<String>) -> Self {
         self.detail = detail.into();
@@ -106,10 +108,10 @@ impl Problem {
         self
     }
 
-    /// Names what is still there, under `retained`.
+    /// Adds the readable offset ranges as the `retained` member.
     #[must_use]
-    pub fn with_retained(self, retained: &[Retained]) -> Self {
-        self.with_member("retained", &retained)
+    pub fn with_retained(self, retained: &[RetainedRange]) -> Self {
+        self.with_extension("retained", &retained)
     }
 
     /// Adds the `allow` header of a 405.
@@ -118,12 +120,12 @@ impl Problem {
         self
     }
 
-    /// Adds a member of our own.
-    pub(super) fn with_member(mut self, name: &'static str, value: &impl Serialize) -> Self {
+    /// Adds an extension member.
+    pub(super) fn with_extension(mut self, name: &'static str, value: &impl Serialize) -> Self {
         let Ok(value) = serde_json::to_value(value) else {
-            unreachable!("a problem's members are always representable as JSON")
+            unreachable!("extension member must be serializable as JSON")
         };
-        self.members.push((name, value));
+        self.extensions.push((name, value));
         self
     }
 
@@ -137,31 +139,32 @@ impl Problem {
         self.kind
     }
 
-    /// What exactly is wrong; may be empty.
+    /// The detail message, which may be empty.
     pub fn detail(&self) -> &str {
         &self.detail
     }
 
-    /// The answer to send.
-    pub fn into_answer(self) -> Answer {
-        let json = Answer::json(self.status, &self);
-        Answer {
+    /// Converts the problem to a response.
+    pub fn into_response(self) -> HttpResponse {
+        let json = HttpResponse::json(self.status, &self);
+        HttpResponse {
             content_type: Some(PROBLEM_CONTENT_TYPE),
-            retry_after_s: self.passes().then_some(RETRY_AFTER_S),
+            retry_after_s: self.is_transient().then_some(RETRY_AFTER_S),
             allow: self.allow,
             ..json
         }
     }
 
-    /// Whether the same request may succeed after a pause. What a client has to look up anew changes the request, but for a
-    /// 503: there it is the broker that looks again.
-    const fn passes(&self) -> bool {
+    /// Whether the same request may succeed after a delay. Errors that require a refresh do not
+    /// qualify, because the client must change the request. The exception is 503, for which the
+    /// broker repeats the lookup itself.
+    const fn is_transient(&self) -> bool {
         matches!(self.retry, Retry::Later) || self.status == 503
     }
 
-    /// The body alone.
+    /// Returns the serialized body.
     pub fn to_bytes(&self) -> Bytes {
-        Answer::json(self.status, self).body
+        HttpResponse::json(self.status, self).body
     }
 }
 
@@ -176,7 +179,7 @@ impl Serialize for Problem {
         }
         map.serialize_entry("kafka_code", &self.kafka_code)?;
         map.serialize_entry("retry", retry_name(self.retry))?;
-        for (name, value) in &self.members {
+        for (name, value) in &self.extensions {
             map.serialize_entry(name, value)?;
         }
         map.end()
@@ -189,7 +192,7 @@ impl From<Rejection> for Problem {
     }
 }
 
-/// The name of a retry class in problems and in refusals of parts.
+/// Returns the JSON value for a retry class.
 const fn retry_name(retry: Retry) -> &'static str {
     match retry {
         Retry::Never => "never",
@@ -198,9 +201,10 @@ const fn retry_name(retry: Retry) -> &'static str {
     }
 }
 
-/// The refusal of one part of a request, within an answer: the same members, without status.
+/// The error for one item (message or partition) of a request. Like [`Problem`], but without a
+/// status.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub(super) struct PartProblem {
+pub(super) struct ItemProblem {
     #[serde(rename = "type")]
     kind: &'static str,
     title: &'static str,
@@ -210,7 +214,7 @@ pub(super) struct PartProblem {
     retry: &'static str,
 }
 
-impl PartProblem {
+impl ItemProblem {
     pub(super) fn new(rejection: Rejection, detail: Option<String>) -> Self {
         Self {
             kind: rejection.label(),
@@ -222,34 +226,35 @@ impl PartProblem {
     }
 }
 
-/// The one rejection shared by all parts, if there are parts and none was accepted.
-pub(super) fn shared_rejection(
-    parts: impl IntoIterator<Item = Option<Rejection>>,
-) -> Option<AllRefused> {
+/// Summarizes the errors if there is at least one item and every item was rejected.
+pub(super) fn all_rejected(
+    items: impl IntoIterator<Item = Option<Rejection>>,
+) -> Option<AllRejected> {
     let mut first = None;
-    let mut mixed = false;
-    for part in parts {
-        let rejection = part?;
-        mixed |= *first.get_or_insert(rejection) != rejection;
+    let mut is_mixed = false;
+    for item in items {
+        let rejection = item?;
+        is_mixed |= *first.get_or_insert(rejection) != rejection;
     }
-    first.map(|first| AllRefused { first, mixed })
+    first.map(|first| AllRejected { first, is_mixed })
 }
 
-/// Every part of a request was refused.
+/// A summary of a request in which every item was rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct AllRefused {
+pub(super) struct AllRejected {
     pub(super) first: Rejection,
-    /// For different reasons.
-    pub(super) mixed: bool,
+    /// Whether the items failed with different errors.
+    pub(super) is_mixed: bool,
 }
 
-impl AllRefused {
-    /// The first reason, with `parts` under `member`.
-    pub(super) fn into_problem(self, member: &'static str, parts: &impl Serialize) -> Problem {
-        let problem = Problem::rejected(self.first).with_member(member, parts);
-        if self.mixed {
+impl AllRejected {
+    /// Creates a problem for the first error, with `items` in the extension `member`.
+    pub(super) fn into_problem(self, member: &'static str, items: &impl Serialize) -> Problem {
+        let problem = Problem::rejected(self.first).with_extension(member, items);
+        if self.is_mixed {
             problem.with_detail(format!(
-                "all parts were refused, for different reasons; `{member}` names them, and this is the first"
+                "all items were rejected for different reasons; this is the first error, and \
+                 `{member}` lists all of them"
             ))
         } else {
             problem
@@ -264,18 +269,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_rejection_is_a_problem_with_its_code_status_label_and_retry() {
+    fn problem_includes_code_status_label_and_retry_class() {
         for &rejection in Rejection::ALL {
-            let answer = Problem::rejected(rejection)
+            let response = Problem::rejected(rejection)
                 .with_detail("why")
-                .into_answer();
-            assert_eq!(answer.status, rejection.http_status());
-            assert_eq!(answer.content_type, Some("application/problem+json"));
+                .into_response();
+            assert_eq!(response.status, rejection.http_status());
+            assert_eq!(response.content_type, Some("application/problem+json"));
             assert_eq!(
-                answer.retry_after_s.is_some(),
+                response.retry_after_s.is_some(),
                 rejection.retry() == Retry::Later || rejection.http_status() == 503
             );
-            let body: serde_json::Value = serde_json::from_slice(&answer.body).unwrap();
+            let body: serde_json::Value = serde_json::from_slice(&response.body).unwrap();
             assert_eq!(body["type"], rejection.label());
             assert_eq!(body["title"], rejection.text());
             assert_eq!(body["status"], rejection.http_status());
@@ -286,33 +291,34 @@ mod tests {
     }
 
     #[test]
-    fn a_long_detail_is_cut_between_characters() {
+    fn long_detail_is_truncated_at_char_boundary() {
         let problem = Problem::invalid("é".repeat(DETAIL_BYTES_MAX));
         assert!(problem.detail().len() <= DETAIL_BYTES_MAX + '…'.len_utf8());
         assert!(problem.detail().ends_with("é…"));
     }
 
     #[test]
-    fn what_is_retained_is_named() {
-        let problem = Problem::rejected(Rejection::OffsetOutOfRange).with_retained(&[Retained {
-            topic: "orders".into(),
-            partition: 3,
-            log_start: 7,
-            watermark: 9,
-        }]);
+    fn problem_includes_retained_ranges() {
+        let problem =
+            Problem::rejected(Rejection::OffsetOutOfRange).with_retained(&[RetainedRange {
+                topic: "orders".into(),
+                partition: 3,
+                log_start_offset: 7,
+                high_watermark: 9,
+            }]);
         let body: serde_json::Value = serde_json::from_slice(&problem.to_bytes()).unwrap();
-        assert_eq!(body["retained"][0]["log_start"], 7);
-        assert_eq!(body["retained"][0]["watermark"], 9);
+        assert_eq!(body["retained"][0]["log_start_offset"], 7);
+        assert_eq!(body["retained"][0]["high_watermark"], 9);
     }
 
     #[test]
-    fn one_accepted_part_means_that_not_all_were_refused() {
+    fn all_rejected_requires_every_item_to_fail() {
         use Rejection::{MessageTooLarge, Overloaded};
-        assert_eq!(shared_rejection([]), None);
-        assert_eq!(shared_rejection([Some(Overloaded), None]), None);
-        let all = shared_rejection([Some(Overloaded), Some(Overloaded)]).unwrap();
-        assert_eq!((all.first, all.mixed), (Overloaded, false));
-        let all = shared_rejection([Some(MessageTooLarge), Some(Overloaded)]).unwrap();
-        assert_eq!((all.first, all.mixed), (MessageTooLarge, true));
+        assert_eq!(all_rejected([]), None);
+        assert_eq!(all_rejected([Some(Overloaded), None]), None);
+        let all = all_rejected([Some(Overloaded), Some(Overloaded)]).unwrap();
+        assert_eq!((all.first, all.is_mixed), (Overloaded, false));
+        let all = all_rejected([Some(MessageTooLarge), Some(Overloaded)]).unwrap();
+        assert_eq!((all.first, all.is_mixed), (MessageTooLarge, true));
     }
 }

@@ -1,13 +1,14 @@
-//! `POST /v1/producers`: an identity for exactly one writer.
+//! `POST /v1/producers`: allocates the id and epoch of one idempotent producer.
 
-use corelog_engine::identity::{Producer, ProducerEpoch, ProducerId};
+use corelog_engine::ids::{Producer, ProducerEpoch, ProducerId};
 
 use serde::{Deserialize, Serialize};
 
-use super::answer::Answer;
 use super::problem::Problem;
+use super::response::HttpResponse;
 
-/// The body: empty object for a new producer, or the identity whose epoch shall rise (KIP-360).
+/// The request body: an empty object for a new producer, or the current id and epoch to bump the
+/// epoch (KIP-360).
 #[derive(Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ProducerBody {
@@ -16,17 +17,17 @@ pub struct ProducerBody {
 }
 
 impl ProducerBody {
-    /// The identity to raise, if one was named.
+    /// Returns the producer whose epoch is to be bumped, if any.
     ///
     /// # Errors
     ///
-    /// 400 if only one of the two fields is there, or one is out of range.
+    /// 400 if only one of the two fields is present, or a value is out of range.
     pub fn producer(&self) -> Result<Option<Producer>, Problem> {
         producer(self.producer_id, self.producer_epoch)
     }
 }
 
-/// Both fields or neither.
+/// Validates that the id and epoch are either both absent or both in range.
 pub(super) fn producer(id: Option<u64>, epoch: Option<u16>) -> Result<Option<Producer>, Problem> {
     match (id, epoch) {
         (None, None) => Ok(None),
@@ -39,22 +40,23 @@ pub(super) fn producer(id: Option<u64>, epoch: Option<u16>) -> Result<Option<Pro
             }))
         }
         (Some(_), Some(_)) => Err(Problem::invalid(
-            "producer_id is at most 2^63 - 1 and producer_epoch at most 2^15 - 1",
+            "producer_id must be at most 2^63 - 1 and producer_epoch at most 2^15 - 1",
         )),
         _ => Err(Problem::invalid(
-            "producer_id and producer_epoch go together; take both from POST /v1/producers",
+            "producer_id and producer_epoch must be specified together; obtain both from POST \
+             /v1/producers",
         )),
     }
 }
 
-/// 200 with `producer_id` and `producer_epoch`.
-pub fn producer_answer(producer: Producer) -> Answer {
+/// Returns 200 with `producer_id` and `producer_epoch`.
+pub fn producer_response(producer: Producer) -> HttpResponse {
     #[derive(Serialize)]
     struct Body {
         producer_id: u64,
         producer_epoch: u16,
     }
-    Answer::json(
+    HttpResponse::json(
         200,
         &Body {
             producer_id: producer.id.get(),
@@ -71,17 +73,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_new_or_a_whole_identity_is_read_and_half_a_one_refused() {
-        let read = |body: &str| parse_body::<ProducerBody>(body.as_bytes())?.producer();
-        assert_eq!(read("{}").unwrap(), None);
+    fn producer_id_and_epoch_must_be_given_together() {
+        let parse = |body: &str| parse_body::<ProducerBody>(body.as_bytes())?.producer();
+        assert_eq!(parse("{}").unwrap(), None);
         assert_eq!(
-            read(r#"{"producer_id":7,"producer_epoch":2}"#).unwrap(),
+            parse(r#"{"producer_id":7,"producer_epoch":2}"#).unwrap(),
             Some(Producer {
                 id: ProducerId(7),
                 epoch: ProducerEpoch(2)
             })
         );
-        for refused in [
+        for rejected in [
             r#"{"producer_id":7}"#,
             r#"{"producer_epoch":7}"#,
             r#"{"producer_id":7,"producer_epoch":32768}"#,
@@ -89,16 +91,19 @@ mod tests {
             r#"{"producer_id":-1,"producer_epoch":0}"#,
             r#"{"epoch":1}"#,
         ] {
-            assert_eq!(read(refused).unwrap_err().status(), 400, "{refused}");
+            assert_eq!(parse(rejected).unwrap_err().status(), 400, "{rejected}");
         }
     }
 
     #[test]
-    fn the_answer_names_both() {
-        let answer = producer_answer(Producer {
+    fn response_contains_producer_id_and_epoch() {
+        let response = producer_response(Producer {
             id: ProducerId(7),
             epoch: ProducerEpoch(0),
         });
-        assert_eq!(&answer.body[..], br#"{"producer_id":7,"producer_epoch":0}"#);
+        assert_eq!(
+            &response.body[..],
+            br#"{"producer_id":7,"producer_epoch":0}"#
+        );
     }
 }

@@ -1,31 +1,34 @@
-//! The body of `POST /v1/topics/{topic}/messages:publish`, and what its answer means.
+//! The request body and response semantics of `POST /v1/topics/{topic}/messages:publish`.
 //!
-//! What is wrong with the request's text refuses the whole request with 400, and nothing is stored: bad
-//! JSON or base64, a payload given twice or not at all, a reserved header name, half a producer
-//! identity, a message of a producer without `partition` and `sequence`. The detail names the message.
+//! A malformed request is rejected with 400, and nothing is stored. This covers invalid JSON or
+//! base64, a missing or duplicate payload, a reserved header name, an incomplete producer identity,
+//! and an idempotent producer's message without `partition` and `sequence`. The error detail
+//! identifies the message.
 //!
-//! What is wrong with one message only refuses that message: a record above `INLINE_BYTES_MAX`, a
-//! partition that is not there, a time stamp too far ahead. The others go on. Under a producer id a
-//! refused message leaves a gap, so all later messages of its partition in the request are refused too,
-//! as `out_of_order_sequence_number`: otherwise a producer that is not yet known could begin past it.
+//! Other errors reject only the affected message: a record larger than `INLINE_BYTES_MAX`, an
+//! unknown partition, or a timestamp too far in the future. With a producer id, a rejected message
+//! leaves a sequence gap, so all later messages for that partition in the request are rejected with
+//! `out_of_order_sequence_number`. Otherwise, a producer that is new to the partition could start
+//! after the gap.
 //!
-//! The answer has one entry per message, in their order: `status` is `stored`, `repeat` (a producer's
-//! message that was stored before), `rejected` (not stored, `error` says why) or `unknown` (may or may not
-//! be stored: no answer in time, or the disk failed). HTTP status 200 if at least one is `stored` or
-//! `repeat`; `failed` counts the others. If none is, the answer is a problem with the status of the
-//! first refusal, and the entries stand in its member `messages`.
+//! The response has one entry per message, in request order. Its `status` is `stored`, `duplicate` (a
+//! duplicate of a stored message), `rejected` (not stored; see `error`) or `unknown` (possibly
+//! stored, after a timeout or disk failure). The HTTP status is 200 if at least one message is
+//! `stored` or `duplicate`, and `failed` counts the others. Otherwise, the response is a problem with
+//! the status of the first error and the entries in `messages`.
 //!
-//! A body that is no JSON is the payload of one message as it is ([`PublishBody::of_payload`]); the query says the rest of it.
+//! A non-JSON body is the raw payload of one message ([`PublishBody::from_raw_payload`]). Query
+//! parameters supply the other fields.
 //!
-//! `message_id` is kept in the record header `corelog.message-id`. A message without one gets 32 hex
-//! digits from the broker. A `repeat` answers only an id that the request gave: what the broker chose the
-//! first time stands in the log.
+//! `message_id` is stored in the record header `corelog.message-id`. If it is omitted, the broker
+//! generates 32 hex digits. The entry for a duplicate includes the id only if the request supplied
+//! it, because a generated id would differ from the one already in the log.
 
 use std::borrow::Cow;
 use std::fmt;
 use std::marker::PhantomData;
 
-use corelog_engine::identity::Producer;
+use corelog_engine::ids::Producer;
 use serde::Deserialize;
 use serde::de::{Deserializer, Error, MapAccess, SeqAccess, Visitor};
 
@@ -34,7 +37,7 @@ use super::limits::{MESSAGE_HEADERS_MAX, PUBLISH_MESSAGES_MAX};
 use super::problem::Problem;
 use super::query::MessageParameters;
 
-/// The body of a publish; text is borrowed from it.
+/// A parsed publish request. Strings are borrowed from the request body.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct PublishBody<'a> {
@@ -45,10 +48,11 @@ pub struct PublishBody<'a> {
 }
 
 impl<'a> PublishBody<'a> {
-    /// One message: `payload` as it is, and what the query says of it.
-    pub fn of_payload(parameters: &'a MessageParameters, payload: &'a [u8]) -> Self {
+    /// Creates a single-message request from a raw payload and the query parameters.
+    pub fn from_raw_payload(parameters: &'a MessageParameters, payload: &'a [u8]) -> Self {
         let text = |text: &'a String| Field::Text(Text(Cow::Borrowed(text)));
-        let given = |field: &'a Option<String>| field.as_ref().map(text).unwrap_or_default();
+        let optional_text =
+            |field: &'a Option<String>| field.as_ref().map(text).unwrap_or_default();
         let headers = parameters
             .headers
             .iter()
@@ -58,8 +62,8 @@ impl<'a> PublishBody<'a> {
                 value_base64: Field::Absent,
             });
         let message = PublishMessage {
-            message_key: given(&parameters.message_key),
-            message_id: given(&parameters.message_id),
+            message_key: optional_text(&parameters.message_key),
+            message_id: optional_text(&parameters.message_id),
             headers: Headers(headers.collect()),
             payload_bytes: Some(payload),
             partition: parameters.partition,
@@ -73,12 +77,12 @@ impl<'a> PublishBody<'a> {
         }
     }
 
-    /// How many messages there are.
+    /// Returns the number of messages.
     pub fn message_count(&self) -> usize {
         self.messages.len()
     }
 
-    /// The producer, if one was named.
+    /// Returns the producer id and epoch, if specified.
     pub(super) fn producer(&self) -> Result<Option<Producer>, Problem> {
         super::producers::producer(self.producer_id, self.producer_epoch)
     }
@@ -100,7 +104,7 @@ pub(super) struct PublishMessage<'a> {
     pub(super) payload: Field<'a>,
     #[serde(borrow, default)]
     pub(super) payload_base64: Field<'a>,
-    /// The body as it is, where it is no JSON.
+    /// The raw payload of a non-JSON request.
     #[serde(skip)]
     pub(super) payload_bytes: Option<&'a [u8]>,
     pub(super) partition: Option<u32>,
@@ -108,12 +112,12 @@ pub(super) struct PublishMessage<'a> {
     pub(super) created_at_ms: Option<u64>,
 }
 
-/// Headers in the order of the text: an object of names to strings, or, where a name repeats or a value
-/// is not UTF-8, a list of objects.
+/// Record headers in request order. Accepts an object that maps names to strings, or a list of
+/// objects, which allows duplicate names and non-UTF-8 values.
 #[derive(Debug, Default)]
 pub(super) struct Headers<'a>(pub(super) Vec<MessageHeader<'a>>);
 
-/// One header, as an element of the list.
+/// One record header in the list form.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct MessageHeader<'a> {
@@ -143,7 +147,7 @@ impl<'de: 'a, 'a> Deserialize<'de> for Headers<'a> {
             fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Self::Value, A::Error> {
                 let mut headers = Vec::new();
                 while let Some((name, value)) = map.next_entry()? {
-                    check_room(&headers)?;
+                    check_header_limit(&headers)?;
                     headers.push(MessageHeader {
                         name,
                         value,
@@ -155,7 +159,7 @@ impl<'de: 'a, 'a> Deserialize<'de> for Headers<'a> {
             fn visit_seq<A: SeqAccess<'de>>(self, mut list: A) -> Result<Self::Value, A::Error> {
                 let mut headers = Vec::new();
                 while let Some(header) = list.next_element()? {
-                    check_room(&headers)?;
+                    check_header_limit(&headers)?;
                     headers.push(header);
                 }
                 Ok(Headers(headers))
@@ -165,7 +169,7 @@ impl<'de: 'a, 'a> Deserialize<'de> for Headers<'a> {
     }
 }
 
-fn check_room<E: Error>(headers: &[MessageHeader<'_>]) -> Result<(), E> {
+fn check_header_limit<E: Error>(headers: &[MessageHeader<'_>]) -> Result<(), E> {
     if headers.len() == MESSAGE_HEADERS_MAX {
         return Err(E::custom(format_args!(
             "more than {MESSAGE_HEADERS_MAX} headers in one message"

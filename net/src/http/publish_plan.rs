@@ -1,13 +1,13 @@
-//! A publish as record batches.
+//! Conversion of a publish request to record batches.
 //!
 //! Invariants:
 //!
-//! 1. Every message of the request either stands in exactly one planned batch or has a refusal.
-//! 2. Messages of one partition keep their order, within and across batches.
-//! 3. Under a producer id the records of a batch have consecutive sequences, and no message is planned
-//!    behind a refused one of its partition.
-//! 4. No planned record is above the inline limit, and no batch above the topic's limit, as the engine
-//!    measures them; so the engine refuses no batch for the size of one message.
+//! 1. Every message is either rejected or included in exactly one batch.
+//! 2. Messages for the same partition keep their order, within and across batches.
+//! 3. With a producer id, the records of a batch have consecutive sequence numbers, and no message
+//!    is included after a rejected message for the same partition.
+//! 4. No record exceeds the inline limit and no batch exceeds the topic's limit, measured as in the
+//!    engine. The engine therefore never rejects a batch because of one oversized message.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -15,84 +15,84 @@ use std::num::NonZeroU32;
 
 use bytes::Bytes;
 use corelog_batch::{BatchBuilder, BatchOptions, BuildError, HeaderRef, partition_for_key};
-use corelog_engine::identity::{PartitionIndex, Producer, Sequence};
+use corelog_engine::ids::{PartitionIndex, Producer, Sequence};
 use corelog_engine::rejection::Rejection;
 
 use corelog_engine::time::Wall;
 
-use super::body::{DecodedField, Field, PairFault, bytes_of};
+use super::body::{BytesFieldError, DecodedField, Field, decode_bytes_field};
 use super::limits::MESSAGE_ID_BYTES_MAX;
 use super::problem::Problem;
 use super::publish::{PublishBody, PublishMessage};
 use super::{MESSAGE_ID_HEADER, RESERVED_HEADER_PREFIX};
 
-/// What planning needs to know beside the body.
+/// The topic configuration and broker state needed to build batches.
 #[derive(Clone, Copy, Debug)]
 pub struct PublishContext {
-    /// Partitions of the topic.
+    /// The topic's partition count.
     pub partitions: NonZeroU32,
-    /// The topic's largest batch, in bytes.
+    /// The topic's maximum batch size, in bytes.
     pub batch_bytes_max: usize,
-    /// Largest record kept inline, in bytes: key, payload, headers and id.
+    /// Maximum size of an inline record (key, payload, headers and id), in bytes.
     pub inline_bytes_max: usize,
-    /// The clock: creation time of messages that name none.
+    /// The current time, used for messages without a timestamp.
     pub now: Wall,
     /// Earliest and latest valid `created_at_ms`, inclusive.
-    pub timestamps_ms: (i64, i64),
-    /// Chooses the partition of all messages of this request that have neither key nor partition, modulo
-    /// the count. A number that rises from request to request spreads them.
-    pub unkeyed: u32,
-    /// Random bits; message `n` without an id gets this plus `n`.
+    pub timestamp_range_ms: (i64, i64),
+    /// Selects the partition, modulo the partition count, for all messages with neither a key nor a
+    /// partition. Incrementing it per request spreads the load.
+    pub unkeyed_partition_seed: u32,
+    /// A random value. The generated id of message `n` is this value plus `n`.
     pub message_id_seed: u128,
 }
 
-/// What to append, and what became of each message so far.
+/// The batches to append and the validation result of each message.
 #[derive(Debug)]
 pub struct PublishPlan {
-    /// To publish one by one, those of one partition in this order.
+    /// The batches to publish. Batches for the same partition must be published in this order.
     pub batches: Vec<PlannedBatch>,
-    /// One per message of the request, in its order.
+    /// One entry per message, in request order.
     pub messages: Vec<PlannedMessage>,
 }
 
 /// One batch of one partition.
 #[derive(Debug)]
 pub struct PlannedBatch {
-    /// Where to.
+    /// The destination partition.
     pub partition: PartitionIndex,
-    /// The record batch, uncompressed, without offset.
+    /// The uncompressed record batch, with no base offset assigned.
     pub bytes: Bytes,
-    /// The message of each record, as an index into the request.
+    /// For each record, the index of its message in the request.
     pub messages: Vec<u32>,
 }
 
 /// One message of the request.
 #[derive(Debug)]
 pub struct PlannedMessage {
-    /// Where it goes.
+    /// The destination partition.
     pub partition: PartitionIndex,
-    /// Its id.
+    /// The supplied or generated message id.
     pub message_id: String,
-    /// Whether the request gave the id.
-    pub message_id_given: bool,
-    /// Why it goes nowhere.
-    pub refusal: Option<MessageRefusal>,
+    /// Whether the request supplied the id.
+    pub has_explicit_id: bool,
+    /// The error, if the message was rejected.
+    pub rejection: Option<MessageRejection>,
 }
 
-/// Why one message is not even tried.
+/// The reason a message was rejected before reaching the engine.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct MessageRefusal {
-    /// The refusal.
+pub struct MessageRejection {
+    /// The error.
     pub rejection: Rejection,
-    /// What exactly.
+    /// An explanation for the client.
     pub detail: String,
 }
 
-/// Builds the batches of a publish.
+/// Builds the record batches for a publish request.
 ///
 /// # Errors
 ///
-/// 400 for a request whose text is wrong; see [`super::publish`].
+/// 400 for a malformed request; see [`super::publish`].
 pub fn plan_publish(
     body: &PublishBody<'_>,
     context: &PublishContext,
@@ -107,21 +107,21 @@ pub fn plan_publish(
         messages: Vec::with_capacity(body.messages.len()),
     };
     for (index, message) in (0_u32..).zip(&body.messages) {
-        let record = read_message(message, producer.is_some(), index, context)
-            .map_err(|fault| Problem::invalid(format!("message {index}: {fault}")))?;
+        let record = decode_message(message, producer.is_some(), index, context)
+            .map_err(|error| Problem::invalid(format!("message {index}: {error}")))?;
         let writer: &mut PartitionWriter = partitions.entry(record.partition).or_default();
-        let refusal = match refuse_record(&record, context) {
-            Some(refusal) => {
+        let rejection = match check_record(&record, context) {
+            Some(rejection) => {
                 writer.has_gap |= producer.is_some();
-                Some(refusal)
+                Some(rejection)
             }
             None => writer.append(&record, index, producer, context, &mut plan.batches),
         };
         plan.messages.push(PlannedMessage {
             partition: PartitionIndex(record.partition),
             message_id: record.message_id.into_owned(),
-            message_id_given: record.message_id_given,
-            refusal,
+            has_explicit_id: record.has_explicit_id,
+            rejection,
         });
     }
     for (partition, writer) in partitions {
@@ -130,7 +130,7 @@ pub fn plan_publish(
     Ok(plan)
 }
 
-/// A message, read and decoded.
+/// A decoded message.
 struct Record<'m> {
     partition: u32,
     sequence: Option<Sequence>,
@@ -139,11 +139,11 @@ struct Record<'m> {
     payload: DecodedField<'m>,
     headers: Vec<(&'m str, DecodedField<'m>)>,
     message_id: Cow<'m, str>,
-    message_id_given: bool,
+    has_explicit_id: bool,
 }
 
 impl Record<'_> {
-    /// What the engine measures: key, value, header names and values.
+    /// Returns the size as measured by the engine: key, value, header names and header values.
     fn content_bytes(&self) -> usize {
         let length = |field: &DecodedField<'_>| field.as_deref().map_or(0, <[u8]>::len);
         let headers: usize = self
@@ -156,55 +156,57 @@ impl Record<'_> {
     }
 }
 
-fn read_message<'m>(
+fn decode_message<'m>(
     message: &'m PublishMessage<'_>,
-    by_producer: bool,
+    is_idempotent: bool,
     index: u32,
     context: &PublishContext,
 ) -> Result<Record<'m>, String> {
-    let key = read_pair(
+    let key = decode_field(
         &message.message_key,
         &message.message_key_base64,
         "message_key",
     )?;
     let payload = match message.payload_bytes {
         Some(payload) => DecodedField::Bytes(Cow::Borrowed(payload)),
-        None => read_pair(&message.payload, &message.payload_base64, "payload")?,
+        None => decode_field(&message.payload, &message.payload_base64, "payload")?,
     };
     if payload == DecodedField::Absent {
-        return Err("payload or payload_base64 is missing; null is a tombstone".into());
+        return Err("payload or payload_base64 is required; use null for a tombstone".into());
     }
     let mut headers = Vec::with_capacity(message.headers.0.len());
     for header in &message.headers.0 {
         let name = header.name.0.as_ref();
         if name.starts_with(RESERVED_HEADER_PREFIX) {
             return Err(format!(
-                "header names that start with `{RESERVED_HEADER_PREFIX}` are the broker's own"
+                "header names that start with `{RESERVED_HEADER_PREFIX}` are reserved for the broker"
             ));
         }
         headers.push((
             name,
-            read_pair(&header.value, &header.value_base64, "value")?,
+            decode_field(&header.value, &header.value_base64, "value")?,
         ));
     }
-    let sequence = match (by_producer, message.sequence) {
+    let sequence = match (is_idempotent, message.sequence) {
         (true, Some(sequence)) if sequence <= i32::MAX as u32 => Some(Sequence(sequence)),
-        (true, Some(_)) => return Err("sequence is 0 to 2^31 - 1".into()),
-        (true, None) => return Err("with a producer_id each message names its sequence".into()),
-        (false, Some(_)) => return Err("sequence means nothing without a producer_id".into()),
+        (true, Some(_)) => return Err("sequence must be between 0 and 2^31 - 1".into()),
+        (true, None) => return Err("sequence is required when producer_id is set".into()),
+        (false, Some(_)) => return Err("sequence requires a producer_id".into()),
         (false, None) => None,
     };
     let partition = match (message.partition, key.as_deref()) {
         (Some(partition), _) => partition,
-        (None, _) if by_producer => {
-            return Err("with a producer_id each message names its partition".into());
+        (None, _) if is_idempotent => {
+            return Err("partition is required when producer_id is set".into());
         }
         (None, Some(key)) => partition_for_key(key, context.partitions),
-        (None, None) => context.unkeyed % context.partitions,
+        (None, None) => context.unkeyed_partition_seed % context.partitions,
     };
-    let (message_id, message_id_given) = match &message.message_id {
+    let (message_id, has_explicit_id) = match &message.message_id {
         Field::Text(id) if id.0.is_empty() || id.0.len() > MESSAGE_ID_BYTES_MAX => {
-            return Err(format!("message_id has 1 to {MESSAGE_ID_BYTES_MAX} bytes"));
+            return Err(format!(
+                "message_id must be 1 to {MESSAGE_ID_BYTES_MAX} bytes long"
+            ));
         }
         Field::Text(id) => (Cow::Borrowed(id.0.as_ref()), true),
         Field::Absent | Field::Null => {
@@ -220,50 +222,53 @@ fn read_message<'m>(
         payload,
         headers,
         message_id,
-        message_id_given,
+        has_explicit_id,
     })
 }
 
-fn read_pair<'f>(
+fn decode_field<'f>(
     plain: &'f Field<'_>,
     base64: &'f Field<'_>,
     name: &str,
 ) -> Result<DecodedField<'f>, String> {
-    bytes_of(plain, base64).map_err(|fault| match fault {
-        PairFault::Both => format!("{name} and {name}_base64 exclude each other"),
-        PairFault::NotBase64 => format!("{name}_base64 is not base64 (RFC 4648, section 4)"),
+    decode_bytes_field(plain, base64).map_err(|error| match error {
+        BytesFieldError::BothPresent => format!("{name} and {name}_base64 are mutually exclusive"),
+        BytesFieldError::InvalidBase64 => {
+            format!("{name}_base64 is not valid base64 (RFC 4648, section 4)")
+        }
     })
 }
 
-/// Why this record alone cannot be stored.
-fn refuse_record(record: &Record<'_>, context: &PublishContext) -> Option<MessageRefusal> {
-    let refusal = |rejection, detail| Some(MessageRefusal { rejection, detail });
+/// Returns a rejection if the record's partition, size or timestamp is invalid.
+fn check_record(record: &Record<'_>, context: &PublishContext) -> Option<MessageRejection> {
+    let rejection = |rejection, detail| Some(MessageRejection { rejection, detail });
     if record.partition >= context.partitions.get() {
-        return refusal(
+        return rejection(
             Rejection::UnknownTopicOrPartition,
             format!(
-                "the topic has partitions 0 to {}",
+                "partition must be between 0 and {}",
                 context.partitions.get() - 1
             ),
         );
     }
     let content_bytes = record.content_bytes();
     if content_bytes > context.inline_bytes_max {
-        return refusal(
+        return rejection(
             Rejection::MessageTooLarge,
             format!(
-                "key, payload, headers and id have {content_bytes} bytes, at most {} are kept inline",
+                "message size of {content_bytes} bytes (key, payload, headers and id) exceeds \
+                 the inline limit of {} bytes",
                 context.inline_bytes_max
             ),
         );
     }
-    let (earliest_ms, latest_ms) = context.timestamps_ms;
+    let (earliest_ms, latest_ms) = context.timestamp_range_ms;
     if !i64::try_from(record.created_at_ms).is_ok_and(|ms| (earliest_ms..=latest_ms).contains(&ms))
     {
-        return refusal(
+        return rejection(
             Rejection::InvalidTimestamp,
             format!(
-                "created_at_ms must now be from {} to {latest_ms}",
+                "created_at_ms is outside the currently accepted range of {} to {latest_ms}",
                 earliest_ms.max(0)
             ),
         );
@@ -271,11 +276,11 @@ fn refuse_record(record: &Record<'_>, context: &PublishContext) -> Option<Messag
     None
 }
 
-/// The batch of one partition that is being built.
+/// Builds the batches for one partition.
 #[derive(Default)]
 struct PartitionWriter {
     open: Option<OpenBatch>,
-    /// A producer's message was refused, so whatever follows would leave a gap.
+    /// Whether a rejected message has left a gap in the producer's sequence numbers.
     has_gap: bool,
 }
 
@@ -293,11 +298,11 @@ impl PartitionWriter {
         producer: Option<Producer>,
         context: &PublishContext,
         batches: &mut Vec<PlannedBatch>,
-    ) -> Option<MessageRefusal> {
+    ) -> Option<MessageRejection> {
         if self.has_gap {
-            return Some(MessageRefusal {
+            return Some(MessageRejection {
                 rejection: Rejection::OutOfOrderSequence,
-                detail: "an earlier message of this partition was refused".into(),
+                detail: "an earlier message for this partition was rejected".into(),
             });
         }
         let mut headers = Vec::with_capacity(record.headers.len() + 1);
@@ -321,11 +326,12 @@ impl PartitionWriter {
             open.add(index);
             return None;
         }
-        // Full, or the sequence makes a jump, or there is no batch yet: begin one.
+        // Start a new batch: none is open, the open one is full, or the sequence is not
+        // consecutive.
         let mut builder = BatchBuilder::new(batch_options(record, producer, context));
         if let Err(error) = append_to(&mut builder) {
             self.has_gap |= producer.is_some();
-            return Some(unfit_record(error));
+            return Some(build_error_to_rejection(error));
         }
         self.finish_open(record.partition, batches);
         let open = self.open.insert(OpenBatch {
@@ -346,9 +352,9 @@ impl PartitionWriter {
             return;
         };
         let built = open.builder.build();
-        // Not empty, and no codec that could fail.
+        // Building fails only for an empty batch or during compression.
         let Ok(bytes) = built else {
-            unreachable!("an open batch holds a record and is not compressed")
+            unreachable!("failed to build a non-empty, uncompressed batch")
         };
         batches.push(PlannedBatch {
             partition: PartitionIndex(partition),
@@ -375,7 +381,7 @@ fn batch_options(
         ..BatchOptions::default()
     };
     match (producer, record.sequence) {
-        // All three were bounded when they were read.
+        // All three values were range-checked during parsing.
         (Some(producer), Some(sequence)) => BatchOptions {
             producer_id: producer.id.get() as i64,
             producer_epoch: producer.epoch.get() as i16,
@@ -386,15 +392,15 @@ fn batch_options(
     }
 }
 
-/// Why a record does not even fit into an empty batch.
-fn unfit_record(error: BuildError) -> MessageRefusal {
+/// Converts the error from appending a record to an empty batch.
+fn build_error_to_rejection(error: BuildError) -> MessageRejection {
     let rejection = match error {
         BuildError::Timestamp { .. } => Rejection::InvalidTimestamp,
         BuildError::Full { .. } | BuildError::Empty | BuildError::Compress { .. } => {
             Rejection::MessageTooLarge
         }
     };
-    MessageRefusal {
+    MessageRejection {
         rejection,
         detail: error.to_string(),
     }

@@ -1,23 +1,23 @@
-//! What a query says.
+//! Query string parsing.
 
 use std::borrow::Cow;
 
 use percent_encoding::percent_decode;
 
-use super::limits::{MESSAGE_HEADERS_MAX, PAGE_DEFAULT, PAGE_MAX};
+use super::limits::{MESSAGE_HEADERS_MAX, PAGE_SIZE_DEFAULT, PAGE_SIZE_MAX};
 use super::problem::Problem;
 
-/// Which part of a listing: `?page_size=N&page_token=NAME`, in the order of names. The token of a page is the last name of
-/// the one before.
+/// Pagination parameters: `?page_size=N&page_token=NAME`. Entries are sorted by name, and the token
+/// is the last name on the previous page.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Page {
-    /// Only names past this one.
+    /// The page starts after this name.
     pub after: Option<String>,
-    /// At most so many, from 1 to [`PAGE_MAX`].
+    /// Maximum number of entries, from 1 to [`PAGE_SIZE_MAX`].
     pub size: usize,
 }
 
-/// What is said of a published message beside its payload, where the body is the payload as it is.
+/// Message fields supplied in the query string when the body is a raw payload.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct MessageParameters {
     pub(super) message_key: Option<String>,
@@ -29,95 +29,105 @@ pub struct MessageParameters {
 }
 
 impl Page {
-    pub(super) fn read(query: &str) -> Result<Self, Problem> {
+    pub(super) fn parse(query: &str) -> Result<Self, Problem> {
         let (mut after, mut size) = (None, None);
         for parameter in parameters(query) {
             let (name, value) = parameter?;
-            let is_new = match name {
+            let is_allowed = match name {
                 "page_token" => after.replace(value).is_none(),
                 "page_size" => {
-                    let wanted = value.parse().ok();
-                    let wanted = wanted
-                        .filter(|size| (1..=PAGE_MAX).contains(size))
-                        .ok_or_else(|| Problem::invalid(format!("page_size is 1 to {PAGE_MAX}")))?;
-                    size.replace(wanted).is_none()
+                    let requested = value.parse().ok();
+                    let requested = requested
+                        .filter(|size| (1..=PAGE_SIZE_MAX).contains(size))
+                        .ok_or_else(|| {
+                            Problem::invalid(format!(
+                                "page_size must be between 1 and {PAGE_SIZE_MAX}"
+                            ))
+                        })?;
+                    size.replace(requested).is_none()
                 }
                 _ => {
                     return Err(Problem::invalid(
-                        "the query parameters of a listing are page_size and page_token",
+                        "unknown query parameter; expected page_size or page_token",
                     ));
                 }
             };
-            if !is_new {
-                return Err(too_often(name));
+            if !is_allowed {
+                return Err(repeated_parameter(name));
             }
         }
         Ok(Self {
             after,
-            size: size.unwrap_or(PAGE_DEFAULT),
+            size: size.unwrap_or(PAGE_SIZE_DEFAULT),
         })
     }
 }
 
 impl MessageParameters {
-    /// Whether nothing is said.
+    /// Whether no parameter is set.
     pub fn is_empty(&self) -> bool {
         *self == Self::default()
     }
 
-    pub(super) fn read(query: &str) -> Result<Self, Problem> {
-        let mut read = Self::default();
-        let number = |name: &str| Problem::invalid(format!("{name} is no number in its range"));
+    pub(super) fn parse(query: &str) -> Result<Self, Problem> {
+        let mut parsed = Self::default();
+        let invalid_number =
+            |name: &str| Problem::invalid(format!("{name} is not an integer or is out of range"));
         for parameter in parameters(query) {
             let (name, value) = parameter?;
-            let is_new = match name {
-                "message_key" => read.message_key.replace(value).is_none(),
-                "message_id" => read.message_id.replace(value).is_none(),
+            let is_allowed = match name {
+                "message_key" => parsed.message_key.replace(value).is_none(),
+                "message_id" => parsed.message_id.replace(value).is_none(),
                 "partition" => {
-                    let partition = value.parse().map_err(|_| number(name))?;
-                    read.partition.replace(partition).is_none()
+                    let partition = value.parse().map_err(|_| invalid_number(name))?;
+                    parsed.partition.replace(partition).is_none()
                 }
                 "created_at_ms" => {
-                    let time = value.parse().map_err(|_| number(name))?;
-                    read.created_at_ms.replace(time).is_none()
+                    let time = value.parse().map_err(|_| invalid_number(name))?;
+                    parsed.created_at_ms.replace(time).is_none()
                 }
                 "header" => {
                     let Some((name, value)) = value.split_once(':') else {
-                        return Err(Problem::invalid("a header is NAME:VALUE"));
+                        return Err(Problem::invalid("header must have the form NAME:VALUE"));
                     };
-                    read.headers.push((name.to_owned(), value.to_owned()));
-                    read.headers.len() <= MESSAGE_HEADERS_MAX
+                    parsed.headers.push((name.to_owned(), value.to_owned()));
+                    parsed.headers.len() <= MESSAGE_HEADERS_MAX
                 }
                 _ => {
                     return Err(Problem::invalid(
-                        "the query parameters of a publish are message_key, message_id, partition, \
-                         created_at_ms and header",
+                        "unknown query parameter; expected message_key, message_id, partition, created_at_ms or header",
                     ));
                 }
             };
-            if !is_new {
-                return Err(too_often(name));
+            if !is_allowed {
+                return Err(repeated_parameter(name));
             }
         }
-        Ok(read)
+        Ok(parsed)
     }
 }
 
-fn too_often(name: &str) -> Problem {
-    Problem::invalid(format!("{name} stands too often"))
+fn repeated_parameter(name: &str) -> Problem {
+    Problem::invalid(format!(
+        "query parameter {name} is specified too many times"
+    ))
 }
 
-/// Names and decoded values.
+/// Iterates over the parameter names and their decoded values.
 fn parameters(query: &str) -> impl Iterator<Item = Result<(&str, String), Problem>> {
     let pairs = query.split('&').filter(|pair| !pair.is_empty());
     pairs.map(|pair| {
         let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
-        Ok((name, decode(&value.replace('+', " "))?.into_owned()))
+        Ok((
+            name,
+            percent_decode_strict(&value.replace('+', " "))?.into_owned(),
+        ))
     })
 }
 
-/// Percent-decoding that refuses what the library would pass through: a `%` without two hex digits.
-pub(super) fn decode(encoded: &str) -> Result<Cow<'_, str>, Problem> {
+/// Percent-decodes a string. Unlike `percent_decode`, rejects a `%` that is not followed by two hex
+/// digits.
+pub(super) fn percent_decode_strict(encoded: &str) -> Result<Cow<'_, str>, Problem> {
     let mut after_percent = encoded.split('%').skip(1);
     let well_formed = after_percent.all(|rest| {
         let digits = rest.as_bytes().first_chunk::<2>();

@@ -1,17 +1,17 @@
-//! `POST /v1/groups/{group}/offsets:reset`: all of the named partitions move, or none does.
+//! `POST /v1/groups/{group}/offsets:reset`: resets either all requested partitions or none.
 
 use std::collections::BTreeSet;
 
-use corelog_engine::identity::{Offset, PartitionIndex};
+use corelog_engine::ids::{Offset, PartitionIndex};
 use corelog_engine::rejection::Rejection;
 use corelog_engine::request::{FoundOffset, OffsetQuery, PartitionDescription};
 use serde::{Deserialize, Serialize};
 
-use super::answer::Answer;
 use super::body::bounded_option;
-use super::fetch::wire_offset;
+use super::fetch::validate_offset;
 use super::limits::PARTITIONS_MAX;
-use super::problem::{Problem, Retained};
+use super::problem::{Problem, RetainedRange};
+use super::response::HttpResponse;
 
 /// The body of a reset.
 #[derive(Debug, Deserialize)]
@@ -25,47 +25,47 @@ pub struct ResetBody {
     dry_run: bool,
 }
 
-/// Where to: `"earliest"`, `"latest"`, `{"offset": N}` or `{"time_ms": N}`.
+/// The position to reset to: `"earliest"`, `"latest"`, `{"offset": N}` or `{"time_ms": N}`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum ResetTarget {
-    /// The oldest retained record.
+    /// The log start offset.
     Earliest,
-    /// The watermark.
+    /// The high watermark.
     Latest,
-    /// This offset.
+    /// An explicit offset.
     Offset(u64),
-    /// The first record with a time stamp at or past this, in milliseconds since 1970; the watermark if
-    /// there is none.
+    /// The first record at or after this timestamp, in milliseconds since the Unix epoch, or the
+    /// high watermark if there is none.
     TimeMs(u64),
 }
 
-/// A checked reset.
+/// A validated reset request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ResetRequest {
     /// The topic.
     pub topic: String,
-    /// Where to.
+    /// The position to reset to.
     pub target: ResetTarget,
-    /// Which partitions; `None`: all.
+    /// The partitions to reset, or `None` for all.
     pub partitions: Option<BTreeSet<PartitionIndex>>,
-    /// Only say what would happen.
+    /// Whether to report the new offsets without committing them.
     pub dry_run: bool,
 }
 
 impl ResetBody {
-    /// Checks what can be checked without the broker's state.
+    /// Performs the validation that does not depend on broker state.
     ///
     /// # Errors
     ///
-    /// 400 for an empty list of partitions or an offset out of range.
-    pub fn check(self) -> Result<ResetRequest, Problem> {
+    /// 400 for an empty partition list or an out-of-range offset.
+    pub fn validate(self) -> Result<ResetRequest, Problem> {
         if let ResetTarget::Offset(offset) = self.to {
-            wire_offset(offset)?;
+            validate_offset(offset)?;
         }
         if self.partitions.as_ref().is_some_and(Vec::is_empty) {
             return Err(Problem::invalid(
-                "leave partitions out to reset all of them",
+                "partitions must not be empty; omit it to reset all partitions",
             ));
         }
         let partitions = self.partitions;
@@ -79,7 +79,8 @@ impl ResetBody {
 }
 
 impl ResetTarget {
-    /// What to look up in each partition, beside its description; `None` where nothing need be.
+    /// Returns the offset lookup to run on each partition, or `None` if the partition description
+    /// is sufficient.
     pub const fn query(self) -> Option<OffsetQuery> {
         match self {
             Self::TimeMs(time_ms) => Some(OffsetQuery::AtOrAfterMs(time_ms)),
@@ -87,38 +88,42 @@ impl ResetTarget {
         }
     }
 
-    /// The offset in one partition, from what it holds and what its look-up found (see [`Self::query`]).
+    /// Resolves the target for one partition from its description and the result of
+    /// [`Self::query`].
     ///
-    /// A time before the oldest retained record of a log that has lost records is refused like an offset
-    /// there: records of that time may have been retained no longer, and starting later in silence would
-    /// pass them over.
+    /// If records have been deleted from the log, a time before the oldest retained record is out
+    /// of range. Matching records may be among those deleted, and starting later would skip them
+    /// silently.
     ///
     /// # Errors
     ///
-    /// [`Rejection::OffsetOutOfRange`]; [`reset_refused`] says what is still there.
+    /// [`Rejection::OffsetOutOfRange`]. Use [`reset_out_of_range`] to report the valid ranges.
     pub fn resolve(
         self,
-        held: &PartitionDescription,
+        description: &PartitionDescription,
         found: Option<&FoundOffset>,
     ) -> Result<Offset, Rejection> {
         match self {
-            Self::Earliest => Ok(held.log_start),
-            Self::Latest => Ok(held.watermark),
+            Self::Earliest => Ok(description.log_start_offset),
+            Self::Latest => Ok(description.high_watermark),
             Self::Offset(offset) => {
                 let offset = Offset(offset);
-                if offset < held.log_start || offset > held.watermark {
+                if offset < description.log_start_offset || offset > description.high_watermark {
                     return Err(Rejection::OffsetOutOfRange);
                 }
                 Ok(offset)
             }
             Self::TimeMs(time_ms) => {
                 let Some(offset) = found.and_then(|found| found.offset) else {
-                    return Ok(held.watermark);
+                    return Ok(description.high_watermark);
                 };
                 let found_ms = found.and_then(|found| found.timestamp_ms);
-                let is_oldest = offset <= held.log_start;
-                let lost_some = held.log_start > Offset::ZERO;
-                if is_oldest && lost_some && found_ms.is_none_or(|found_ms| found_ms > time_ms) {
+                let is_oldest = offset <= description.log_start_offset;
+                let has_deleted_records = description.log_start_offset > Offset::ZERO;
+                if is_oldest
+                    && has_deleted_records
+                    && found_ms.is_none_or(|found_ms| found_ms > time_ms)
+                {
                     return Err(Rejection::OffsetOutOfRange);
                 }
                 Ok(offset)
@@ -127,15 +132,14 @@ impl ResetTarget {
     }
 }
 
-/// 416: nothing was reset, because the target lies outside what these partitions retain.
-pub fn reset_refused(request: &ResetRequest, retained: &[Retained]) -> Problem {
+/// Returns the 416 error for a target outside the retained range. No offsets were reset.
+pub fn reset_out_of_range(request: &ResetRequest, retained: &[RetainedRange]) -> Problem {
     let detail = match request.target {
         ResetTarget::TimeMs(time_ms) => format!(
-            "nothing was reset: records of time {time_ms} may have been there and are retained no longer; \
-             `retained` names what is still there"
+            "no offsets were reset: records at time {time_ms} may already have been deleted; \
+             see `retained` for the available offsets"
         ),
-        _ => "nothing was reset: the offset lies outside what is retained; `retained` names what is still \
-              there"
+        _ => "no offsets were reset: the offset is out of range; see `retained` for the available offsets"
             .to_owned(),
     };
     Problem::rejected(Rejection::OffsetOutOfRange)
@@ -143,26 +147,26 @@ pub fn reset_refused(request: &ResetRequest, retained: &[Retained]) -> Problem {
         .with_retained(retained)
 }
 
-/// What was, or with `dry_run` would be, committed for one partition.
+/// The result of a reset or dry run for one partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 pub struct ResetOffset {
     /// The partition.
     pub partition: u32,
-    /// What the group had committed.
+    /// The previously committed offset.
     pub previous_offset: Option<u64>,
-    /// Where it begins now.
+    /// The new offset.
     pub offset: u64,
 }
 
-/// 200 with the old and new offset of each partition.
-pub fn reset_answer(request: &ResetRequest, offsets: &[ResetOffset]) -> Answer {
+/// Returns 200 with the old and new offset of each partition.
+pub fn reset_response(request: &ResetRequest, offsets: &[ResetOffset]) -> HttpResponse {
     #[derive(Serialize)]
     struct Reset<'a> {
         topic: &'a str,
         dry_run: bool,
         offsets: &'a [ResetOffset],
     }
-    Answer::json(
+    HttpResponse::json(
         200,
         &Reset {
             topic: &request.topic,
@@ -176,21 +180,21 @@ pub fn reset_answer(request: &ResetRequest, offsets: &[ResetOffset]) -> Answer {
 mod tests {
     #![allow(clippy::unwrap_used, clippy::panic)]
 
-    use corelog_engine::identity::LeaderEpoch;
+    use corelog_engine::ids::LeaderEpoch;
 
     use super::super::parse_body;
     use super::*;
 
-    fn check(body: &str) -> Result<ResetRequest, Problem> {
-        parse_body::<ResetBody>(body.as_bytes())?.check()
+    fn validate(body: &str) -> Result<ResetRequest, Problem> {
+        parse_body::<ResetBody>(body.as_bytes())?.validate()
     }
 
-    fn held(log_start: u64, watermark: u64) -> PartitionDescription {
+    fn description(log_start_offset: u64, high_watermark: u64) -> PartitionDescription {
         PartitionDescription {
             leader_epoch: LeaderEpoch(1),
-            log_start: Offset(log_start),
-            watermark: Offset(watermark),
-            log_end: Offset(watermark),
+            log_start_offset: Offset(log_start_offset),
+            high_watermark: Offset(high_watermark),
+            log_end_offset: Offset(high_watermark),
             log_bytes: 0,
         }
     }
@@ -204,7 +208,7 @@ mod tests {
     }
 
     #[test]
-    fn every_target_is_read() {
+    fn all_reset_targets_are_parsed() {
         for (to, target) in [
             (r#""earliest""#, ResetTarget::Earliest),
             (r#""latest""#, ResetTarget::Latest),
@@ -214,11 +218,11 @@ mod tests {
                 ResetTarget::TimeMs(1_700_000_000_000),
             ),
         ] {
-            let request = check(&format!("{{\"topic\":\"orders\",\"to\":{to}}}")).unwrap();
+            let request = validate(&format!("{{\"topic\":\"orders\",\"to\":{to}}}")).unwrap();
             assert_eq!(request.target, target);
             assert_eq!((request.partitions, request.dry_run), (None, false));
         }
-        let request = check(r#"{"topic":"o","to":"latest","partitions":[2,0],"dry_run":true}"#);
+        let request = validate(r#"{"topic":"o","to":"latest","partitions":[2,0],"dry_run":true}"#);
         let request = request.unwrap();
         assert!(request.dry_run);
         let partitions = BTreeSet::from([PartitionIndex(0), PartitionIndex(2)]);
@@ -226,7 +230,7 @@ mod tests {
     }
 
     #[test]
-    fn targets_that_are_none_are_refused() {
+    fn invalid_reset_targets_are_rejected() {
         for to in [
             r#""beginning""#,
             "7",
@@ -238,62 +242,71 @@ mod tests {
             r#"{"offset":"7"}"#,
             r#"{"earliest":1}"#,
         ] {
-            let problem = check(&format!("{{\"topic\":\"orders\",\"to\":{to}}}")).unwrap_err();
+            let problem = validate(&format!("{{\"topic\":\"orders\",\"to\":{to}}}")).unwrap_err();
             assert_eq!(problem.status(), 400, "{to}");
         }
-        let empty = check(r#"{"topic":"o","to":"latest","partitions":[]}"#);
+        let empty = validate(r#"{"topic":"o","to":"latest","partitions":[]}"#);
         assert_eq!(empty.unwrap_err().status(), 400);
     }
 
     #[test]
-    fn offsets_from_log_start_to_watermark_are_taken_and_others_refused() {
-        let resolve = |offset| ResetTarget::Offset(offset).resolve(&held(10, 20), None);
+    fn offset_must_be_between_log_start_and_high_watermark() {
+        let resolve = |offset| ResetTarget::Offset(offset).resolve(&description(10, 20), None);
         assert_eq!(resolve(10), Ok(Offset(10)));
         assert_eq!(resolve(20), Ok(Offset(20)));
         assert_eq!(resolve(9), Err(Rejection::OffsetOutOfRange));
         assert_eq!(resolve(21), Err(Rejection::OffsetOutOfRange));
         assert_eq!(
-            ResetTarget::Earliest.resolve(&held(10, 20), None),
+            ResetTarget::Earliest.resolve(&description(10, 20), None),
             Ok(Offset(10))
         );
         assert_eq!(
-            ResetTarget::Latest.resolve(&held(10, 20), None),
+            ResetTarget::Latest.resolve(&description(10, 20), None),
             Ok(Offset(20))
         );
     }
 
     #[test]
-    fn a_time_before_what_is_retained_is_refused_only_where_records_are_gone() {
-        let at = |time_ms, held, found: FoundOffset| {
-            ResetTarget::TimeMs(time_ms).resolve(&held, Some(&found))
+    fn time_before_log_start_is_rejected_only_if_records_were_deleted() {
+        let resolve_time = |time_ms, description, found: FoundOffset| {
+            ResetTarget::TimeMs(time_ms).resolve(&description, Some(&found))
         };
         assert_eq!(
-            at(500, held(10, 20), found(10, 600)),
+            resolve_time(500, description(10, 20), found(10, 600)),
             Err(Rejection::OffsetOutOfRange)
         );
-        assert_eq!(at(600, held(10, 20), found(10, 600)), Ok(Offset(10)));
-        assert_eq!(at(500, held(0, 20), found(0, 600)), Ok(Offset(0)));
-        assert_eq!(at(650, held(10, 20), found(12, 700)), Ok(Offset(12)));
+        assert_eq!(
+            resolve_time(600, description(10, 20), found(10, 600)),
+            Ok(Offset(10))
+        );
+        assert_eq!(
+            resolve_time(500, description(0, 20), found(0, 600)),
+            Ok(Offset(0))
+        );
+        assert_eq!(
+            resolve_time(650, description(10, 20), found(12, 700)),
+            Ok(Offset(12))
+        );
         let none = FoundOffset {
             offset: None,
             timestamp_ms: None,
             leader_epoch: None,
         };
-        assert_eq!(at(900, held(10, 20), none), Ok(Offset(20)));
+        assert_eq!(resolve_time(900, description(10, 20), none), Ok(Offset(20)));
     }
 
     #[test]
-    fn a_refused_reset_names_what_is_still_there() {
-        let request = check(r#"{"topic":"orders","to":{"offset":7}}"#).unwrap();
-        let retained = Retained {
+    fn out_of_range_error_includes_retained_ranges() {
+        let request = validate(r#"{"topic":"orders","to":{"offset":7}}"#).unwrap();
+        let retained = RetainedRange {
             topic: "orders".into(),
             partition: 0,
-            log_start: 10,
-            watermark: 20,
+            log_start_offset: 10,
+            high_watermark: 20,
         };
-        let problem = reset_refused(&request, &[retained]);
+        let problem = reset_out_of_range(&request, &[retained]);
         assert_eq!(problem.status(), 416);
         let body: serde_json::Value = serde_json::from_slice(&problem.to_bytes()).unwrap();
-        assert_eq!(body["retained"][0]["log_start"], 10);
+        assert_eq!(body["retained"][0]["log_start_offset"], 10);
     }
 }

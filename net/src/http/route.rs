@@ -1,24 +1,24 @@
-//! Method, path and query to what is asked.
+//! Request routing by method, path and query.
 //!
-//! Segments are split at the raw `/` and percent-decoded afterwards, so a group's name may hold a `/` as
-//! `%2F`, and `messages%3Apublish` is the same as `messages:publish`. Names are not judged here: the
-//! engine knows which are allowed.
+//! The path is split at literal `/` characters before percent-decoding, so a group name can contain
+//! `/` as `%2F`, and `messages%3Apublish` is equivalent to `messages:publish`. Topic and group
+//! names are validated by the engine.
 
 use std::borrow::Cow;
 
-use corelog_engine::identity::{Offset, PartitionIndex};
+use corelog_engine::ids::{Offset, PartitionIndex};
 use corelog_engine::rejection::Rejection;
 
-use super::head::{JSON, JSON_PATCHES, MESSAGES, uri_too_long};
+use super::head::{JSON_MEDIA_TYPES, PATCH_MEDIA_TYPES, PUBLISH_MEDIA_TYPES, uri_too_long};
 use super::limits::{BODY_BYTES_MAX, PATH_BYTES_MAX, PUBLISH_BODY_BYTES_MAX, QUERY_BYTES_MAX};
 use super::problem::Problem;
-use super::query::{MessageParameters, Page, decode};
+use super::query::{MessageParameters, Page, percent_decode_strict};
 
-/// Segments of the longest path there is.
+/// Number of segments in the longest route.
 const SEGMENTS_MAX: usize = 7;
 
-/// Every path that is served, by its segments, and the value of `allow` there. What stands in braces is any name. A path
-/// that is not here is 404.
+/// The segments and the `allow` header of every route. A segment in braces matches any value. All
+/// other paths return 404.
 pub const PATHS: &[(&[&str], &str)] = &[
     (&["v1", "topics"], "GET, HEAD, OPTIONS, POST"),
     (
@@ -81,7 +81,7 @@ pub const PATHS: &[(&[&str], &str)] = &[
     (&["metrics"], "GET, HEAD, OPTIONS"),
 ];
 
-/// What is asked, with the names from the path.
+/// An API operation with its path parameters.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Route {
     /// `POST /v1/topics`
@@ -107,7 +107,7 @@ pub enum Route {
     Publish {
         /// The topic.
         topic: String,
-        /// What the query says of a message whose body is its payload.
+        /// Message fields from the query string, for a raw payload.
         parameters: MessageParameters,
     },
     /// `POST /v1/topics/{topic}/messages:delete`
@@ -175,7 +175,7 @@ pub enum Route {
     /// `POST /v1/cluster/changes`
     ChangeCluster,
     /// `GET /v1/openapi.json`
-    DescribeInterface,
+    OpenApi,
     /// `GET /health/live`
     Live,
     /// `GET /health/ready`
@@ -190,7 +190,7 @@ pub enum Route {
 }
 
 impl Route {
-    /// A name for metrics.
+    /// Returns the metric label of the route.
     pub const fn label(&self) -> &'static str {
         match self {
             Self::CreateTopic => "create_topic",
@@ -214,7 +214,7 @@ impl Route {
             Self::DescribeCluster => "describe_cluster",
             Self::ClusterHealth => "cluster_health",
             Self::ChangeCluster => "change_cluster",
-            Self::DescribeInterface => "describe_interface",
+            Self::OpenApi => "describe_interface",
             Self::Live => "live",
             Self::Ready => "ready",
             Self::Metrics => "metrics",
@@ -222,11 +222,11 @@ impl Route {
         }
     }
 
-    /// Media types of the body that this route takes; none where a body has no meaning.
+    /// Returns the accepted body media types. Empty if the route has no body.
     pub const fn media_types(&self) -> &'static [&'static str] {
         match self {
-            Self::Publish { .. } => MESSAGES,
-            Self::ChangeTopic { .. } => JSON_PATCHES,
+            Self::Publish { .. } => PUBLISH_MEDIA_TYPES,
+            Self::ChangeTopic { .. } => PATCH_MEDIA_TYPES,
             Self::CreateTopic
             | Self::DeleteMessages { .. }
             | Self::Fetch { .. }
@@ -236,7 +236,7 @@ impl Route {
             | Self::Heartbeat { .. }
             | Self::LeaveGroup { .. }
             | Self::ChangeCluster
-            | Self::InitProducer => JSON,
+            | Self::InitProducer => JSON_MEDIA_TYPES,
             Self::ListTopics(_)
             | Self::DescribeTopic { .. }
             | Self::DeleteTopic { .. }
@@ -246,7 +246,7 @@ impl Route {
             | Self::DeleteGroup { .. }
             | Self::DescribeCluster
             | Self::ClusterHealth
-            | Self::DescribeInterface
+            | Self::OpenApi
             | Self::Live
             | Self::Ready
             | Self::Metrics
@@ -254,7 +254,7 @@ impl Route {
         }
     }
 
-    /// Largest body this route takes, in bytes; 0 where a body has no meaning.
+    /// Returns the maximum body size in bytes, or 0 if the route has no body.
     pub const fn body_bytes_max(&self) -> usize {
         match self {
             Self::Publish { .. } => PUBLISH_BODY_BYTES_MAX,
@@ -264,13 +264,14 @@ impl Route {
     }
 }
 
-/// Tells what is asked. `HEAD` is taken as `GET`; the connection leaves out the body.
+/// Resolves a request to its route. `HEAD` is routed as `GET`, and the connection omits the
+/// response body.
 ///
 /// # Errors
 ///
-/// 404 for a path that is nothing, 405 with `allow` for a method that the path does not have, 414 for a
-/// path or query above its limit, 400 for bad percent-encoding, a number in the path that is none, or a query parameter
-/// that is not known.
+/// 404 for an unknown path; 405 with `allow` for an unsupported method; 414 if the path or query is
+/// too long; 400 for invalid percent-encoding, an invalid number in the path, or an unknown query
+/// parameter.
 pub fn route(method: &str, path: &str, query: Option<&str>) -> Result<Route, Problem> {
     let query = query.unwrap_or_default();
     if path.len() > PATH_BYTES_MAX || query.len() > QUERY_BYTES_MAX {
@@ -278,20 +279,20 @@ pub fn route(method: &str, path: &str, query: Option<&str>) -> Result<Route, Pro
     }
     let segments = segments(path)?;
     let names: Vec<&str> = segments.iter().map(AsRef::as_ref).collect();
-    let allow = allow(&names).ok_or_else(not_found)?;
-    let found = match (method, names.as_slice()) {
+    let allow = allowed_methods(&names).ok_or_else(not_found)?;
+    let matched = match (method, names.as_slice()) {
         ("OPTIONS", _) => return Ok(Route::Options { allow }),
-        ("GET" | "HEAD", names) => read(names, query)?,
-        (_, ["v1", "topics", topic, names @ ..]) => on_topic(method, topic, names, query)?,
-        (_, ["v1", "groups", group, names @ ..]) => on_group(method, group, names),
+        ("GET" | "HEAD", names) => route_get(names, query)?,
+        (_, ["v1", "topics", topic, names @ ..]) => route_topic(method, topic, names, query)?,
+        (_, ["v1", "groups", group, names @ ..]) => route_group(method, group, names),
         ("POST", ["v1", "topics"]) => Some(Route::CreateTopic),
         ("POST", ["v1", "producers"]) => Some(Route::InitProducer),
         ("POST", ["v1", "cluster", "changes"]) => Some(Route::ChangeCluster),
         _ => None,
     };
-    let found = found.ok_or_else(|| method_not_allowed(allow))?;
-    let takes_query = matches!(
-        found,
+    let matched = matched.ok_or_else(|| method_not_allowed(allow))?;
+    let accepts_query = matches!(
+        matched,
         Route::ListTopics(_)
             | Route::ListGroups(_)
             | Route::Publish { .. }
@@ -299,15 +300,17 @@ pub fn route(method: &str, path: &str, query: Option<&str>) -> Result<Route, Pro
             | Route::Ready
             | Route::Metrics
     );
-    if !query.is_empty() && !takes_query {
-        return Err(Problem::invalid("this request takes no query parameters"));
+    if !query.is_empty() && !accepts_query {
+        return Err(Problem::invalid(
+            "this endpoint does not accept query parameters",
+        ));
     }
-    Ok(found)
+    Ok(matched)
 }
 
-fn read(names: &[&str], query: &str) -> Result<Option<Route>, Problem> {
+fn route_get(names: &[&str], query: &str) -> Result<Option<Route>, Problem> {
     Ok(Some(match *names {
-        ["v1", "topics"] => Route::ListTopics(Page::read(query)?),
+        ["v1", "topics"] => Route::ListTopics(Page::parse(query)?),
         ["v1", "topics", topic] => Route::DescribeTopic {
             topic: topic.into(),
         },
@@ -321,16 +324,16 @@ fn read(names: &[&str], query: &str) -> Result<Option<Route>, Problem> {
             offset,
         ] => Route::ReadMessage {
             topic: topic.into(),
-            partition: PartitionIndex(number(partition)?),
-            offset: super::fetch::wire_offset(number(offset)?)?,
+            partition: PartitionIndex(parse_number(partition)?),
+            offset: super::fetch::validate_offset(parse_number(offset)?)?,
         },
-        ["v1", "groups"] => Route::ListGroups(Page::read(query)?),
+        ["v1", "groups"] => Route::ListGroups(Page::parse(query)?),
         ["v1", "groups", group] => Route::DescribeGroup {
             group: group.into(),
         },
         ["v1", "cluster"] => Route::DescribeCluster,
         ["v1", "cluster", "health"] => Route::ClusterHealth,
-        ["v1", "openapi.json"] => Route::DescribeInterface,
+        ["v1", "openapi.json"] => Route::OpenApi,
         ["health", "live"] => Route::Live,
         ["health", "ready"] => Route::Ready,
         ["metrics"] => Route::Metrics,
@@ -338,7 +341,7 @@ fn read(names: &[&str], query: &str) -> Result<Option<Route>, Problem> {
     }))
 }
 
-fn on_topic(
+fn route_topic(
     method: &str,
     topic: &str,
     names: &[&str],
@@ -350,14 +353,14 @@ fn on_topic(
         ("PATCH", []) => Route::ChangeTopic { topic },
         ("POST", ["messages:publish"]) => Route::Publish {
             topic,
-            parameters: MessageParameters::read(query)?,
+            parameters: MessageParameters::parse(query)?,
         },
         ("POST", ["messages:delete"]) => Route::DeleteMessages { topic },
         _ => return Ok(None),
     }))
 }
 
-fn on_group(method: &str, group: &str, names: &[&str]) -> Option<Route> {
+fn route_group(method: &str, group: &str, names: &[&str]) -> Option<Route> {
     let group = group.to_owned();
     Some(match (method, names) {
         ("DELETE", []) => Route::DeleteGroup { group },
@@ -371,26 +374,30 @@ fn on_group(method: &str, group: &str, names: &[&str]) -> Option<Route> {
     })
 }
 
-/// The methods of a path, if it is served.
-fn allow(names: &[&str]) -> Option<&'static str> {
-    let fits = |(part, name): (&&str, &&str)| part == name || part.starts_with('{');
-    let is_there =
-        |segments: &[&str]| segments.len() == names.len() && segments.iter().zip(names).all(fits);
-    let found = PATHS.iter().find(|(segments, _)| is_there(segments));
-    found.map(|(_, allow)| *allow)
+/// Returns the `allow` header for a path, or `None` if the path is unknown.
+fn allowed_methods(names: &[&str]) -> Option<&'static str> {
+    let segment_matches =
+        |(pattern, name): (&&str, &&str)| pattern == name || pattern.starts_with('{');
+    let path_matches = |segments: &[&str]| {
+        segments.len() == names.len() && segments.iter().zip(names).all(segment_matches)
+    };
+    let matched = PATHS.iter().find(|(segments, _)| path_matches(segments));
+    matched.map(|(_, allow)| *allow)
 }
 
-fn number<T: std::str::FromStr>(segment: &str) -> Result<T, Problem> {
-    let digits = segment.bytes().all(|byte| byte.is_ascii_digit());
-    let number = segment.parse().ok().filter(|_| digits);
-    number.ok_or_else(|| Problem::invalid("partition and offset in a path are numbers"))
+fn parse_number<T: std::str::FromStr>(segment: &str) -> Result<T, Problem> {
+    let is_all_digits = segment.bytes().all(|byte| byte.is_ascii_digit());
+    let number = segment.parse().ok().filter(|_| is_all_digits);
+    number.ok_or_else(|| {
+        Problem::invalid("partition or offset in the path is not an integer or is out of range")
+    })
 }
 
 fn not_found() -> Problem {
     Problem::rejected(Rejection::InvalidRequest).with_kind(
         "no_such_route",
         404,
-        "nothing is at this path; docs/http.md lists what there is",
+        "unknown path; see docs/http.md for the available endpoints",
     )
 }
 
@@ -399,12 +406,13 @@ fn method_not_allowed(allow: &'static str) -> Problem {
         .with_kind(
             "method_not_allowed",
             405,
-            "this path does not have that method; see the allow header",
+            "method not allowed for this path; see the allow header",
         )
         .with_allow(allow)
 }
 
-/// The decoded segments of a path. An empty one, as after a trailing slash, names nothing.
+/// Splits a path into decoded segments. An empty segment, such as after a trailing slash, results
+/// in 404.
 fn segments(path: &str) -> Result<Vec<Cow<'_, str>>, Problem> {
     let relative = path.strip_prefix('/').ok_or_else(not_found)?;
     if relative.split('/').count() > SEGMENTS_MAX {
@@ -412,7 +420,7 @@ fn segments(path: &str) -> Result<Vec<Cow<'_, str>>, Problem> {
     }
     relative
         .split('/')
-        .map(|segment| match decode(segment)? {
+        .map(|segment| match percent_decode_strict(segment)? {
             decoded if decoded.is_empty() => Err(not_found()),
             decoded => Ok(decoded),
         })

@@ -1,48 +1,49 @@
-//! Topics: create, list, describe, change. (Deletion has no body and answers [`Answer::done`].)
+//! Topic operations: create, list, describe and alter. Deletion has no body and returns
+//! [`HttpResponse::no_content`].
 
 use std::collections::BTreeMap;
 use std::fmt;
 use std::marker::PhantomData;
 
-use corelog_engine::identity::{PartitionIndex, TopicId};
+use corelog_engine::ids::{PartitionIndex, TopicId};
 use corelog_engine::metadata::TopicTag;
 use corelog_engine::rejection::Rejection;
 use corelog_engine::request::{Durability, PartitionDescription};
 use serde::de::{Deserializer, Error, MapAccess, Visitor};
 use serde::{Deserialize, Serialize};
 
-use super::answer::Answer;
 use super::limits::TOPIC_SETTINGS_MAX;
-use super::problem::{PartProblem, Problem};
+use super::problem::{ItemProblem, Problem};
+use super::response::HttpResponse;
 
 /// The body of `POST /v1/topics`.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct CreateTopicBody {
-    /// Its name.
+    /// The topic name.
     pub name: String,
-    /// How many partitions; the broker's default where absent.
+    /// The partition count. If absent, the broker's default applies.
     pub partitions: Option<u32>,
     /// Settings by name, as in Kafka's topic configuration.
     #[serde(default, deserialize_with = "settings")]
     pub settings: BTreeMap<String, String>,
 }
 
-/// The body of `PATCH /v1/topics/{topic}`: what is to be different.
+/// The body of `PATCH /v1/topics/{topic}`.
 #[derive(Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ChangeTopicBody {
-    /// Settings by name; null: the broker's default again.
+    /// Settings to change, by name. Null restores the broker's default.
     #[serde(default, deserialize_with = "settings")]
     pub settings: BTreeMap<String, Option<String>>,
-    /// How many partitions there are to be.
+    /// The new partition count.
     pub partitions: Option<u32>,
-    /// Whether to check everything and change nothing.
+    /// Whether to validate the request without applying it.
     #[serde(default)]
     pub validate_only: bool,
 }
 
-/// Settings, each once: where a name stands twice, neither value is surely the meant one.
+/// Deserializes a bounded map of settings. Duplicate names are rejected as ambiguous.
 fn settings<'de, D: Deserializer<'de>, V: Deserialize<'de>>(
     deserializer: D,
 ) -> Result<BTreeMap<String, V>, D::Error> {
@@ -50,7 +51,10 @@ fn settings<'de, D: Deserializer<'de>, V: Deserialize<'de>>(
     impl<'de, V: Deserialize<'de>> Visitor<'de> for SettingsVisitor<V> {
         type Value = BTreeMap<String, V>;
         fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-            write!(f, "at most {TOPIC_SETTINGS_MAX} settings, names to strings")
+            write!(
+                f,
+                "an object of at most {TOPIC_SETTINGS_MAX} settings with string values"
+            )
         }
         fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Self::Value, A::Error> {
             let mut settings = BTreeMap::new();
@@ -61,7 +65,7 @@ fn settings<'de, D: Deserializer<'de>, V: Deserialize<'de>>(
                     )));
                 }
                 if settings.insert(name, value).is_some() {
-                    return Err(A::Error::custom("a setting stands twice"));
+                    return Err(A::Error::custom("duplicate setting name"));
                 }
             }
             Ok(settings)
@@ -70,11 +74,12 @@ fn settings<'de, D: Deserializer<'de>, V: Deserialize<'de>>(
     deserializer.deserialize_map(SettingsVisitor(PhantomData))
 }
 
-/// What a change is meant for, by `if-match`; `None`: whatever the topic is. Of several tags `current` is meant where it
-/// is among them.
+/// Returns the tag required by the `if-match` header, or `None` if the request is unconditional. If
+/// the header lists several tags, `current` is preferred.
 ///
 /// # Errors
-/// [`Rejection::TopicChanged`] where no tag is one of a topic; 400 for what is no list of entity tags.
+/// [`Rejection::TopicChanged`] if no listed tag has the format of a topic tag; 400 if the header is
+/// not a list of entity tags.
 pub fn expected_tag(
     if_match: Option<&[u8]>,
     current: TopicTag,
@@ -86,16 +91,16 @@ pub fn expected_tag(
     for tag in list.split(|&byte| byte == b',').map(<[u8]>::trim_ascii) {
         let opaque = tag.strip_prefix(b"W/").unwrap_or(tag);
         if opaque.len() < 2 || !opaque.starts_with(b"\"") || !opaque.ends_with(b"\"") {
-            let what = "if-match is * or a list of entity tags in double quotes";
-            return Err(Problem::invalid(what));
+            let detail = "if-match must be * or a list of entity tags in double quotes";
+            return Err(Problem::invalid(detail));
         }
         tags.push(tag);
     }
     if tags.contains(&entity_tag(current).as_bytes()) {
         return Ok(Some(current));
     }
-    // This broker may not have heard yet what the asker knows already.
-    let newer = tags.into_iter().find_map(read_entity_tag);
+    // The client may have seen newer metadata than this broker has.
+    let newer = tags.into_iter().find_map(parse_entity_tag);
     newer.map(Some).ok_or(Rejection::TopicChanged.into())
 }
 
@@ -103,54 +108,55 @@ fn entity_tag(tag: TopicTag) -> String {
     format!("\"{:08x}\"", tag.0)
 }
 
-fn read_entity_tag(tag: &[u8]) -> Option<TopicTag> {
+fn parse_entity_tag(tag: &[u8]) -> Option<TopicTag> {
     let digits = str::from_utf8(tag).ok()?.trim_matches('"');
-    let read = TopicTag(u32::from_str_radix(digits, 16).ok()?);
-    (entity_tag(read).as_bytes() == tag).then_some(read)
+    let parsed = TopicTag(u32::from_str_radix(digits, 16).ok()?);
+    (entity_tag(parsed).as_bytes() == tag).then_some(parsed)
 }
 
-/// A topic's contract, as answered by creation and description.
+/// A topic's identity and configuration, as returned by create and describe requests.
 #[derive(Clone, Debug)]
-pub struct TopicContract {
-    /// Its name.
+pub struct TopicInfo {
+    /// The topic name.
     pub name: String,
-    /// Its incarnation.
+    /// The unique id, which changes if the topic is recreated.
     pub id: TopicId,
-    /// How many partitions.
+    /// The partition count.
     pub partitions: u32,
-    /// What an acknowledgement means.
+    /// The durability guaranteed by an acknowledgment.
     pub durability: Durability,
-    /// Its settings, in the order in which they are shown.
+    /// The settings, in display order.
     pub settings: BTreeMap<String, String>,
-    /// Stands for all of this.
+    /// The entity tag of this configuration.
     pub tag: TopicTag,
 }
 
-impl TopicContract {
-    fn answer(&self, status: u16, view: &TopicView<'_>) -> Answer {
-        Answer {
+impl TopicInfo {
+    fn response(&self, status: u16, view: &TopicView<'_>) -> HttpResponse {
+        HttpResponse {
             etag: Some(entity_tag(self.tag)),
-            ..Answer::json(status, view)
+            ..HttpResponse::json(status, view)
         }
     }
 }
 
-/// One partition in a description: what it holds, or why that is not known now.
+/// A partition with its description, or the error from querying it.
 pub type PartitionState = (PartitionIndex, Result<PartitionDescription, Rejection>);
 
-/// One copy of a partition.
+/// The state of one replica.
 #[derive(Clone, Debug, Serialize)]
 pub struct ReplicaState {
-    /// Its broker.
+    /// The broker that hosts the replica.
     pub broker: u32,
-    /// Where that stands.
+    /// The broker's zone.
     pub zone: String,
-    /// The core that owns it.
+    /// The core that owns the replica.
     pub core: u16,
-    /// `leader`, `voter`, `learner` (it is being filled), or `lost`.
+    /// `leader`, `voter`, `learner` (still catching up), or `lost`.
     pub role: &'static str,
-    /// Up to where it durably holds the leader's log; `None` where the leader has not heard.
-    pub agreed_end: Option<u64>,
+    /// The offset up to which the replica durably matches the leader's log, or `None` if it has not
+    /// reported to the leader.
+    pub match_offset: Option<u64>,
     /// Whether the replica is an online voter that keeps up with the leader.
     pub in_sync: bool,
 }
@@ -170,103 +176,103 @@ struct TopicView<'a> {
 struct PartitionView<'a> {
     partition: u32,
     #[serde(flatten, skip_serializing_if = "Option::is_none")]
-    held: Option<HeldView>,
+    log: Option<LogView>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    error: Option<PartProblem>,
+    error: Option<ItemProblem>,
     replicas: &'a [ReplicaState],
 }
 
 #[derive(Serialize)]
-struct HeldView {
+struct LogView {
     leader_epoch: u32,
-    log_start: u64,
-    watermark: u64,
-    log_end: u64,
+    log_start_offset: u64,
+    high_watermark: u64,
+    log_end_offset: u64,
     log_bytes: u64,
 }
 
 impl<'a> TopicView<'a> {
-    fn new(contract: &'a TopicContract) -> Self {
+    fn new(topic_info: &'a TopicInfo) -> Self {
         Self {
-            name: &contract.name,
-            id: contract.id.to_string(),
-            partitions: contract.partitions,
-            durability: contract.durability.name(),
-            settings: &contract.settings,
+            name: &topic_info.name,
+            id: topic_info.id.to_string(),
+            partitions: topic_info.partitions,
+            durability: topic_info.durability.name(),
+            settings: &topic_info.settings,
             partition_states: None,
         }
     }
 }
 
-/// 201 with the contract.
-pub fn topic_created_answer(contract: &TopicContract) -> Answer {
-    contract.answer(201, &TopicView::new(contract))
+/// Returns 201 with the topic's configuration.
+pub fn create_topic_response(topic_info: &TopicInfo) -> HttpResponse {
+    topic_info.response(201, &TopicView::new(topic_info))
 }
 
-/// 200 with what the topic is now, or, after a trial, would be.
-pub fn topic_changed_answer(contract: &TopicContract, validate_only: bool) -> Answer {
-    let answer = contract.answer(200, &TopicView::new(contract));
-    Answer {
-        etag: answer.etag.filter(|_| !validate_only),
-        ..answer
+/// Returns 200 with the resulting configuration, which is not applied if `validate_only` is set.
+pub fn alter_topic_response(topic_info: &TopicInfo, validate_only: bool) -> HttpResponse {
+    let response = topic_info.response(200, &TopicView::new(topic_info));
+    HttpResponse {
+        etag: response.etag.filter(|_| !validate_only),
+        ..response
     }
 }
 
-/// 200 with the contract, what each partition holds, and where its copies are.
-pub fn topic_answer(
-    contract: &TopicContract,
+/// Returns 200 with the topic's configuration and each partition's offsets and replicas.
+pub fn describe_topic_response(
+    topic_info: &TopicInfo,
     partitions: &[PartitionState],
     replicas: &[Vec<ReplicaState>],
-) -> Answer {
+) -> HttpResponse {
     let states = partitions.iter().zip(replicas);
     let states = states.map(|((partition, state), replicas)| PartitionView {
         partition: partition.get(),
-        held: state.ok().map(|held| HeldView {
-            leader_epoch: held.leader_epoch.get(),
-            log_start: held.log_start.get(),
-            watermark: held.watermark.get(),
-            log_end: held.log_end.get(),
-            log_bytes: held.log_bytes,
+        log: state.ok().map(|description| LogView {
+            leader_epoch: description.leader_epoch.get(),
+            log_start_offset: description.log_start_offset.get(),
+            high_watermark: description.high_watermark.get(),
+            log_end_offset: description.log_end_offset.get(),
+            log_bytes: description.log_bytes,
         }),
         error: state
             .err()
-            .map(|rejection| PartProblem::new(rejection, None)),
+            .map(|rejection| ItemProblem::new(rejection, None)),
         replicas,
     });
     let view = TopicView {
         partition_states: Some(states.collect()),
-        ..TopicView::new(contract)
+        ..TopicView::new(topic_info)
     };
-    contract.answer(200, &view)
+    topic_info.response(200, &view)
 }
 
-/// 200 with one page of contracts, in the order of names, and `next_page_token` while there are more.
-pub fn topics_answer(contracts: &[TopicContract], more: bool) -> Answer {
+/// Returns 200 with one page of topics in name order, and `next_page_token` if more follow.
+pub fn list_topics_response(topics: &[TopicInfo], has_more: bool) -> HttpResponse {
     #[derive(Serialize)]
     struct Listing<'a> {
         topics: Vec<TopicView<'a>>,
         next_page_token: Option<&'a str>,
     }
-    let last = contracts.last().filter(|_| more);
+    let last = topics.last().filter(|_| has_more);
     let listing = Listing {
-        topics: contracts.iter().map(TopicView::new).collect(),
-        next_page_token: last.map(|contract| contract.name.as_str()),
+        topics: topics.iter().map(TopicView::new).collect(),
+        next_page_token: last.map(|topic_info| topic_info.name.as_str()),
     };
-    Answer::json(200, &listing)
+    HttpResponse::json(200, &listing)
 }
 
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used, clippy::panic)]
 
-    use corelog_engine::identity::{LeaderEpoch, Offset};
+    use corelog_engine::ids::{LeaderEpoch, Offset};
     use serde_json::Value;
 
     use super::super::parse_body;
     use super::*;
 
-    fn contract() -> TopicContract {
-        TopicContract {
+    fn topic_info() -> TopicInfo {
+        TopicInfo {
             name: "orders".into(),
             id: TopicId([0xab; 16]),
             partitions: 2,
@@ -276,8 +282,8 @@ mod tests {
         }
     }
 
-    fn json(answer: &Answer) -> Value {
-        serde_json::from_slice(&answer.body).unwrap()
+    fn json(response: &HttpResponse) -> Value {
+        serde_json::from_slice(&response.body).unwrap()
     }
 
     #[test]
@@ -292,11 +298,11 @@ mod tests {
     }
 
     #[test]
-    fn creations_that_are_not_understood_are_refused() {
+    fn invalid_create_bodies_are_rejected() {
         let many: Vec<String> = (0..=TOPIC_SETTINGS_MAX)
             .map(|n| format!("\"{n}\":\"\""))
             .collect();
-        for refused in [
+        for rejected in [
             "{}",
             r#"{"name":7}"#,
             r#"{"name":"a","partitions":-1}"#,
@@ -306,16 +312,16 @@ mod tests {
             r#"{"name":"a","settings":{"a":"1","a":"2"}}"#,
             &format!("{{\"name\":\"a\",\"settings\":{{{}}}}}", many.join(",")),
         ] {
-            let problem = parse_body::<CreateTopicBody>(refused.as_bytes()).unwrap_err();
-            assert_eq!(problem.status(), 400, "{refused}");
+            let problem = parse_body::<CreateTopicBody>(rejected.as_bytes()).unwrap_err();
+            assert_eq!(problem.status(), 400, "{rejected}");
         }
     }
 
     #[test]
-    fn creation_answers_the_contract() {
-        let answer = topic_created_answer(&contract());
-        assert_eq!(answer.status, 201);
-        let body = json(&answer);
+    fn create_response_describes_topic() {
+        let response = create_topic_response(&topic_info());
+        assert_eq!(response.status, 201);
+        let body = json(&response);
         assert_eq!(body["id"], "ab".repeat(16));
         assert_eq!(body["partitions"], 2);
         assert_eq!(body["durability"], "one-disk");
@@ -324,54 +330,58 @@ mod tests {
     }
 
     #[test]
-    fn a_description_names_what_each_partition_holds_or_why_not() {
-        let held = PartitionDescription {
+    fn describe_response_has_offsets_or_error_per_partition() {
+        let description = PartitionDescription {
             leader_epoch: LeaderEpoch(3),
-            log_start: Offset(10),
-            watermark: Offset(30),
-            log_end: Offset(31),
+            log_start_offset: Offset(10),
+            high_watermark: Offset(30),
+            log_end_offset: Offset(31),
             log_bytes: 4_000,
         };
         let states = [
-            (PartitionIndex(0), Ok(held)),
+            (PartitionIndex(0), Ok(description)),
             (PartitionIndex(1), Err(Rejection::StorageError)),
         ];
-        let body = json(&topic_answer(
-            &contract(),
+        let body = json(&describe_topic_response(
+            &topic_info(),
             &states,
             &[Vec::new(), Vec::new()],
         ));
-        assert_eq!(body["partition_states"][0]["log_start"], 10);
-        assert_eq!(body["partition_states"][0]["watermark"], 30);
+        assert_eq!(body["partition_states"][0]["log_start_offset"], 10);
+        assert_eq!(body["partition_states"][0]["high_watermark"], 30);
         assert_eq!(
             body["partition_states"][1]["error"]["type"],
             "storage_error"
         );
-        assert!(body["partition_states"][1].get("log_start").is_none());
+        assert!(
+            body["partition_states"][1]
+                .get("log_start_offset")
+                .is_none()
+        );
     }
 
     #[test]
-    fn a_change_names_settings_to_reset_and_everything_is_optional() {
+    fn patch_fields_are_optional_and_null_resets_setting() {
         let body: ChangeTopicBody =
             parse_body(br#"{"settings":{"a":null,"b":"1"},"partitions":3}"#).unwrap();
         assert_eq!(body.settings["a"], None);
         assert_eq!(body.settings["b"].as_deref(), Some("1"));
         assert_eq!((body.partitions, body.validate_only), (Some(3), false));
         assert!(parse_body::<ChangeTopicBody>(b"{}").is_ok());
-        for refused in [
+        for rejected in [
             r#"{"settings":null}"#,
             r#"{"name":"b"}"#,
             r#"{"settings":{"a":1}}"#,
         ] {
-            assert!(parse_body::<ChangeTopicBody>(refused.as_bytes()).is_err());
+            assert!(parse_body::<ChangeTopicBody>(rejected.as_bytes()).is_err());
         }
     }
 
     #[test]
-    fn the_tag_of_an_answer_is_expected_again_and_no_other_is() {
+    fn if_match_accepts_only_valid_topic_etags() {
         let current = TopicTag(0xab);
-        let answer = topic_changed_answer(&contract(), false);
-        let tag = answer.etag.unwrap();
+        let response = alter_topic_response(&topic_info(), false);
+        let tag = response.etag.unwrap();
         let expected = |text: &str| expected_tag(Some(text.as_bytes()), current);
         assert_eq!(expected(&tag).unwrap(), Some(current));
         assert_eq!(expected(&format!("\"1\", {tag}")).unwrap(), Some(current));
@@ -388,14 +398,14 @@ mod tests {
         ] {
             assert_eq!(expected(text).unwrap_err().status(), status, "{text}");
         }
-        assert_eq!(topic_changed_answer(&contract(), true).etag, None);
+        assert_eq!(alter_topic_response(&topic_info(), true).etag, None);
     }
 
     #[test]
-    fn a_listing_says_where_to_go_on() {
-        let body = json(&topics_answer(&[contract()], true));
+    fn listing_returns_next_page_token() {
+        let body = json(&list_topics_response(&[topic_info()], true));
         assert_eq!(body["next_page_token"], "orders");
-        let body = json(&topics_answer(&[contract()], false));
+        let body = json(&list_topics_response(&[topic_info()], false));
         assert_eq!(body["next_page_token"], Value::Null);
         assert_eq!(body["topics"][0]["name"], "orders");
     }

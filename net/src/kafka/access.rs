@@ -1,5 +1,5 @@
-//! Access rules and quotas: DescribeAcls, CreateAcls, DeleteAcls, DescribeClientQuotas. None are kept: everyone may do
-//! everything, as [`corelog_engine::admission::authorize`] says, and nobody has a quota.
+//! DescribeAcls, CreateAcls, DeleteAcls and DescribeClientQuotas. ACLs and quotas are not
+//! implemented, and [`corelog_engine::admission::authorize`] allows every operation.
 
 use corelog_wire::{
     AclCreationResult, CreateAclsRequest, CreateAclsResponse, DeleteAclsFilterResult,
@@ -7,44 +7,45 @@ use corelog_wire::{
     ErrorCode, WireString,
 };
 
-const NO_RULES: &str = "this broker keeps no access rules: everyone may do everything";
+const ACLS_DISABLED: &str = "ACLs are not supported by this broker; all operations are allowed";
 
-/// The answer to DescribeAcls: as a broker of Kafka's without an authorizer.
-pub fn acls() -> DescribeAclsResponse {
+/// Builds the DescribeAcls response that a Kafka broker without an authorizer returns.
+pub fn describe_acls_response() -> DescribeAclsResponse {
     DescribeAclsResponse {
         error_code: ErrorCode::SECURITY_DISABLED,
-        error_message: Some(WireString::from_static(NO_RULES)),
+        error_message: Some(WireString::from_static(ACLS_DISABLED)),
         ..DescribeAclsResponse::default()
     }
 }
 
-/// The answer to CreateAcls: a refusal for each rule, so that nobody believes in one.
-pub fn acls_created(request: &CreateAclsRequest) -> CreateAclsResponse {
-    let refused = |_| AclCreationResult {
+/// Builds a CreateAcls response that rejects every ACL, so that the client does not assume it is
+/// enforced.
+pub fn create_acls_response(request: &CreateAclsRequest) -> CreateAclsResponse {
+    let rejected = |_| AclCreationResult {
         error_code: ErrorCode::SECURITY_DISABLED,
-        error_message: Some(WireString::from_static(NO_RULES)),
+        error_message: Some(WireString::from_static(ACLS_DISABLED)),
     };
     CreateAclsResponse {
-        results: request.creations.iter().map(refused).collect(),
+        results: request.creations.iter().map(rejected).collect(),
         ..CreateAclsResponse::default()
     }
 }
 
-/// The answer to DeleteAcls: a refusal for each filter.
-pub fn acls_deleted(request: &DeleteAclsRequest) -> DeleteAclsResponse {
-    let refused = |_| DeleteAclsFilterResult {
+/// Builds a DeleteAcls response that rejects every filter.
+pub fn delete_acls_response(request: &DeleteAclsRequest) -> DeleteAclsResponse {
+    let rejected = |_| DeleteAclsFilterResult {
         error_code: ErrorCode::SECURITY_DISABLED,
-        error_message: Some(WireString::from_static(NO_RULES)),
+        error_message: Some(WireString::from_static(ACLS_DISABLED)),
         matching_acls: Vec::new(),
     };
     DeleteAclsResponse {
-        filter_results: request.filters.iter().map(refused).collect(),
+        filter_results: request.filters.iter().map(rejected).collect(),
         ..DeleteAclsResponse::default()
     }
 }
 
-/// The answer to DescribeClientQuotas: whoever is asked about has none.
-pub fn quotas() -> DescribeClientQuotasResponse {
+/// Builds an empty DescribeClientQuotas response.
+pub fn describe_quotas_response() -> DescribeClientQuotasResponse {
     DescribeClientQuotasResponse {
         entries: Some(Vec::new()),
         ..DescribeClientQuotasResponse::default()

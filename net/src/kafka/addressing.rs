@@ -1,40 +1,45 @@
-//! How a listener names those who keep partitions: each broker as one node, or each of its cores as one, so that ordinary
-//! clients connect straight to the core that leads.
+//! Maps brokers to Kafka nodes. A listener advertises either one node per broker or one node per
+//! core. The latter lets standard clients connect directly to the core that leads a partition.
 //!
 //! Invariants:
-//! 1. On one listener every node that an answer names is a node of its Metadata.
-//! 2. A broker's first node has the broker's own id, and where a client names replicas by nodes, those of one broker are
-//!    the same broker.
+//! 1. Every node referenced in a response also appears in the Metadata response of the same
+//!    listener.
+//! 2. A broker's first node has the broker's id. In a client's replica assignment, any node of a
+//!    broker refers to that broker.
 
-use corelog_engine::identity::{BrokerId, CoreIndex};
+use corelog_engine::ids::{BrokerId, CoreIndex};
 use corelog_engine::metadata::{Address, Broker, Image, Replica};
 use corelog_wire::WireString;
 
 use super::{EXTERNAL_LISTENER, LISTENER, Node, node_id};
 
-/// The addresses of the first and the last of a broker's nodes; those between have the ports between.
+/// The listener names of a broker's first and last per-core node. The other nodes use the ports in
+/// between.
 pub const NODE_LISTENERS: [&str; 2] = ["kafka-node-first", "kafka-node-last"];
 
-/// From one node of a broker to its next one. Brokers that show nodes have smaller ids.
+/// The difference between consecutive node ids of one broker. A broker with per-core nodes must
+/// have an id below this value.
 pub const NODE_STRIDE: u32 = 1_000;
 
-/// What a connection's listener takes for a node.
+/// The way a listener maps brokers to nodes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Addressing {
-    /// A broker.
+    /// One node per broker.
     #[default]
     Brokers,
     /// A broker at its external address. Brokers without one are omitted.
     External,
-    /// A share of a broker's cores, where it has such nodes; else the broker.
+    /// One node per subset of a broker's cores. A broker without per-core listeners is a single
+    /// node.
     Cores,
 }
 
 impl Addressing {
-    /// The node that serves a core of a broker, if the cluster knows where clients reach it.
+    /// Returns the node that serves a core, or `None` if the broker has no matching advertised
+    /// address.
     pub fn node(self, image: &Image, id: BrokerId, core: CoreIndex) -> Option<Node> {
         let broker = image.broker(id)?;
-        let (index, address, port) = match self.nodes_of(broker) {
+        let (index, address, port) = match self.core_nodes(broker) {
             Some((first, count)) => {
                 let index = core.get() % count;
                 (index, first, first.port.saturating_add(index))
@@ -48,7 +53,7 @@ impl Addressing {
             }
         };
         Some(Node {
-            id: numbered(id, index),
+            id: indexed_node_id(id, index),
             host: WireString::from(address.host.as_str()),
             port: i32::from(port),
             rack: WireString::from(broker.zone.as_str()),
@@ -57,8 +62,8 @@ impl Addressing {
 
     /// The id of the node that serves a core of a broker.
     pub fn node_id(self, image: &Image, id: BrokerId, core: CoreIndex) -> i32 {
-        let nodes = image.broker(id).and_then(|broker| self.nodes_of(broker));
-        numbered(id, nodes.map_or(0, |(_, count)| core.get() % count))
+        let nodes = image.broker(id).and_then(|broker| self.core_nodes(broker));
+        indexed_node_id(id, nodes.map_or(0, |(_, count)| core.get() % count))
     }
 
     /// Whether the broker has the listener that the client connected to.
@@ -67,22 +72,22 @@ impl Addressing {
         self != Self::External || image.broker(id).is_some_and(is_external)
     }
 
-    /// The id of the node that keeps a replica.
-    pub fn keeper(self, image: &Image, replica: &Replica) -> i32 {
+    /// Returns the id of the node that hosts a replica.
+    pub fn replica_node_id(self, image: &Image, replica: &Replica) -> i32 {
         self.node_id(image, replica.broker, replica.core)
     }
 
-    /// All nodes that clients reach: whoever counts as dead is left out.
+    /// Returns the nodes of all unfenced brokers.
     pub fn nodes(self, image: &Image) -> Vec<Node> {
-        let living = image.brokers().filter(|(_, broker)| !broker.fenced);
-        let of_broker = living.flat_map(|(id, broker)| {
-            let count = self.nodes_of(broker).map_or(1, |(_, count)| count);
+        let live = image.brokers().filter(|(_, broker)| !broker.fenced);
+        let nodes = live.flat_map(|(id, broker)| {
+            let count = self.core_nodes(broker).map_or(1, |(_, count)| count);
             (0..count).filter_map(move |index| self.node(image, id, CoreIndex(index)))
         });
-        of_broker.collect()
+        nodes.collect()
     }
 
-    /// The broker that a client means by the id of a node.
+    /// Returns the broker id for a node id sent by a client.
     pub fn broker(self, node: i32) -> i32 {
         match self {
             Self::Brokers | Self::External => node,
@@ -90,8 +95,8 @@ impl Addressing {
         }
     }
 
-    /// Where the nodes of a broker begin, and how many there are.
-    fn nodes_of(self, broker: &Broker) -> Option<(&Address, u16)> {
+    /// Returns the first address and the count of a broker's per-core nodes.
+    fn core_nodes(self, broker: &Broker) -> Option<(&Address, u16)> {
         if self != Self::Cores {
             return None;
         }
@@ -101,6 +106,6 @@ impl Addressing {
     }
 }
 
-fn numbered(broker: BrokerId, index: u16) -> i32 {
+fn indexed_node_id(broker: BrokerId, index: u16) -> i32 {
     node_id(broker).saturating_add(i32::from(index) * NODE_STRIDE as i32)
 }

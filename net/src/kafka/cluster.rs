@@ -1,7 +1,7 @@
-//! What the cluster is: Metadata, DescribeCluster, FindCoordinator.
+//! Cluster discovery: Metadata, DescribeCluster and FindCoordinator.
 
 use corelog_engine::health::ClusterView;
-use corelog_engine::identity::{BrokerId, CoreIndex, PartitionId};
+use corelog_engine::ids::{BrokerId, CoreIndex, PartitionId};
 use corelog_engine::metadata::{Image, Partition, Replica, Topic};
 use corelog_engine::rejection::Rejection;
 use corelog_wire::{
@@ -12,16 +12,16 @@ use corelog_wire::{
 
 use super::{Addressing, Node, error_code};
 
-/// What everyone may do to a topic while no access rules exist, as bits by Kafka's numbering:
-/// read, write, create, delete, alter, describe, describe and alter configurations.
+/// The operations authorized on a topic in the absence of ACLs, as a bit set of Kafka ACL
+/// operations: Read, Write, Create, Delete, Alter, Describe, DescribeConfigs and AlterConfigs.
 pub const TOPIC_OPERATIONS: i32 = 0b1101_1111_1000;
-/// The same for the cluster: create, alter, describe, describe and alter configurations, idempotent
-/// writes.
+/// The operations authorized on the cluster: Create, Alter, Describe, DescribeConfigs, AlterConfigs
+/// and IdempotentWrite.
 pub const CLUSTER_OPERATIONS: i32 = 0b1_1101_1010_0000;
-/// The same for a group: read, delete, describe.
+/// The operations authorized on a group: Read, Delete and Describe.
 pub const GROUP_OPERATIONS: i32 = 0b1_0100_1000;
 
-/// All nodes, for Metadata.
+/// Builds the broker list of a Metadata response.
 pub fn metadata_brokers(image: &Image, addressing: Addressing) -> Vec<MetadataResponseBroker> {
     let broker = |node: Node| MetadataResponseBroker {
         node_id: node.id,
@@ -33,15 +33,15 @@ pub fn metadata_brokers(image: &Image, addressing: Addressing) -> Vec<MetadataRe
     nodes.into_iter().map(broker).collect()
 }
 
-/// A topic, for Metadata.
+/// Builds the Metadata entry for a topic.
 pub fn metadata_topic(
     image: &Image,
     view: &ClusterView,
     addressing: Addressing,
     topic: &Topic,
-    with_operations: bool,
+    include_authorized_operations: bool,
 ) -> MetadataResponseTopic {
-    let mut described = MetadataResponseTopic {
+    let mut response = MetadataResponseTopic {
         name: Some(WireString::from(topic.name.as_str())),
         topic_id: Uuid(*topic.id.bytes()),
         is_internal: topic.internal,
@@ -51,10 +51,10 @@ pub fn metadata_topic(
             .collect(),
         ..MetadataResponseTopic::default()
     };
-    if with_operations {
-        described.topic_authorized_operations = TOPIC_OPERATIONS;
+    if include_authorized_operations {
+        response.topic_authorized_operations = TOPIC_OPERATIONS;
     }
-    described
+    response
 }
 
 fn metadata_partition(
@@ -64,18 +64,23 @@ fn metadata_partition(
     partition: &Partition,
     id: PartitionId,
 ) -> MetadataResponsePartition {
-    let lives = |replica: &&Replica| {
+    let is_live = |replica: &&Replica| {
         let broker = image.broker(replica.broker);
         broker.is_some_and(|broker| !broker.fenced)
     };
-    let replicas = || partition.replicas.iter().filter(|replica| !replica.struck);
+    let replicas = || {
+        partition
+            .replicas
+            .iter()
+            .filter(|replica| !replica.marked_lost)
+    };
     let nodes = |replicas: &mut dyn Iterator<Item = &Replica>| -> Vec<i32> {
         replicas
-            .map(|replica| addressing.keeper(image, replica))
+            .map(|replica| addressing.replica_node_id(image, replica))
             .collect()
     };
     // The view does not affect the leader: a client may reach a leader that this broker cannot.
-    let leader = image.leader_in_office(partition).filter(lives);
+    let leader = image.active_leader(partition).filter(is_live);
     let leader = leader.filter(|leader| addressing.has_listener(image, leader.broker));
     MetadataResponsePartition {
         error_code: match leader {
@@ -83,16 +88,20 @@ fn metadata_partition(
             None => ErrorCode::LEADER_NOT_AVAILABLE,
         },
         partition_index: i32::try_from(id.partition.get()).unwrap_or(i32::MAX),
-        leader_id: leader.map_or(-1, |leader| addressing.keeper(image, leader)),
+        leader_id: leader.map_or(-1, |leader| addressing.replica_node_id(image, leader)),
         leader_epoch: partition.leader_epoch.to_wire(),
         replica_nodes: nodes(&mut replicas()),
-        isr_nodes: nodes(&mut replicas().filter(|one| view.is_in_sync(image, id, partition, one))),
-        offline_replicas: nodes(&mut replicas().filter(|one| !view.is_online(image, one.broker))),
+        isr_nodes: nodes(
+            &mut replicas().filter(|replica| view.is_in_sync(image, id, partition, replica)),
+        ),
+        offline_replicas: nodes(
+            &mut replicas().filter(|replica| !view.is_online(image, replica.broker)),
+        ),
     }
 }
 
-/// A topic that is not described, for Metadata.
-pub fn metadata_refused(
+/// Builds the Metadata error entry for a topic.
+pub fn metadata_topic_error(
     name: Option<WireString>,
     topic_id: Uuid,
     rejection: Rejection,
@@ -105,13 +114,13 @@ pub fn metadata_refused(
     }
 }
 
-/// The nodes and the controller.
+/// Builds a DescribeCluster response with the nodes and the controller.
 pub fn describe_cluster(
     image: &Image,
     addressing: Addressing,
     cluster: &str,
     controller: BrokerId,
-    with_operations: bool,
+    include_authorized_operations: bool,
 ) -> DescribeClusterResponse {
     let broker = |node: Node| DescribeClusterBroker {
         broker_id: node.id,
@@ -120,31 +129,31 @@ pub fn describe_cluster(
         rack: Some(node.rack),
         is_fenced: false,
     };
-    let mut described = DescribeClusterResponse {
+    let mut response = DescribeClusterResponse {
         cluster_id: WireString::from(cluster),
         controller_id: addressing.node_id(image, controller, CoreIndex::ZERO),
         brokers: addressing.nodes(image).into_iter().map(broker).collect(),
         ..DescribeClusterResponse::default()
     };
-    if with_operations {
-        described.cluster_authorized_operations = CLUSTER_OPERATIONS;
+    if include_authorized_operations {
+        response.cluster_authorized_operations = CLUSTER_OPERATIONS;
     }
-    described
+    response
 }
 
-/// What a coordinator is looked for by.
+/// The key type of a FindCoordinator request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CoordinatorKind {
     /// A consumer group.
     Group,
     /// A transactional id.
     Transaction,
-    /// Anything else.
+    /// An unsupported key type.
     Other,
 }
 
 impl CoordinatorKind {
-    /// By its number on the wire.
+    /// Decodes the `key_type` field.
     pub const fn from_code(code: i8) -> Self {
         match code {
             0 => Self::Group,
@@ -154,12 +163,12 @@ impl CoordinatorKind {
     }
 }
 
-/// The broker that coordinates a group.
+/// Returns the node that coordinates a group.
 ///
 /// # Errors
-/// [`Rejection::CoordinatorUnavailable`] before the internal topic exists;
-/// [`Rejection::TransactionalIdAuthorizationFailed`] for transactions, which are not built;
-/// [`Rejection::InvalidRequest`] for any other kind.
+/// [`Rejection::CoordinatorUnavailable`] if the offsets topic does not exist yet or the group's
+/// partition has no leader; [`Rejection::TransactionalIdAuthorizationFailed`] for transactions,
+/// which are not implemented; [`Rejection::InvalidRequest`] for any other key type.
 pub fn find_coordinator(
     image: &Image,
     addressing: Addressing,
@@ -172,7 +181,7 @@ pub fn find_coordinator(
                 .group_coordinator(key)
                 .and_then(|id| image.partition(id));
             partition
-                .and_then(|partition| image.leader_in_office(partition))
+                .and_then(|partition| image.active_leader(partition))
                 .and_then(|leader| addressing.node(image, leader.broker, leader.core))
                 .ok_or(Rejection::CoordinatorUnavailable)
         }
@@ -181,9 +190,9 @@ pub fn find_coordinator(
     }
 }
 
-/// The answer for one key: a list entry from version 4 on.
-pub fn coordinator(key: WireString, found: Result<Node, Rejection>) -> Coordinator {
-    match found {
+/// Builds the FindCoordinator entry for one key, as used in version 4 and later.
+pub fn coordinator_entry(key: WireString, result: Result<Node, Rejection>) -> Coordinator {
+    match result {
         Ok(node) => Coordinator {
             key,
             node_id: node.id,
@@ -202,14 +211,14 @@ pub fn coordinator(key: WireString, found: Result<Node, Rejection>) -> Coordinat
     }
 }
 
-/// The answer up to version 3, which has one key.
-pub fn single_coordinator(found: Coordinator) -> FindCoordinatorResponse {
+/// Builds the single-key FindCoordinator response of versions 0 to 3.
+pub fn single_coordinator_response(result: Coordinator) -> FindCoordinatorResponse {
     FindCoordinatorResponse {
-        error_code: found.error_code,
-        error_message: found.error_message,
-        node_id: found.node_id,
-        host: found.host,
-        port: found.port,
+        error_code: result.error_code,
+        error_message: result.error_message,
+        node_id: result.node_id,
+        host: result.host,
+        port: result.port,
         ..FindCoordinatorResponse::default()
     }
 }

@@ -1,9 +1,11 @@
-//! Settings: DescribeConfigs, AlterConfigs, IncrementalAlterConfigs.
+//! Configuration APIs: DescribeConfigs, AlterConfigs and IncrementalAlterConfigs.
 
 use std::collections::BTreeSet;
 
 use corelog_engine::metadata::decisions::TopicChange;
-use corelog_engine::metadata::{ListEdit, Refusal, SettingDescription, SettingKind, Topic};
+use corelog_engine::metadata::{
+    DetailedRejection, ListEdit, SettingDescription, SettingKind, Topic,
+};
 use corelog_engine::rejection::Rejection;
 use corelog_wire::{
     AlterConfigsResourceResponse, AlterableConfig, DescribeConfigsResource,
@@ -11,40 +13,40 @@ use corelog_wire::{
     IncrementalAlterableConfig, WireString,
 };
 
-use super::{error_code, outcome_text};
+use super::{error_code, error_code_and_message};
 
 /// Resource type of a topic.
 pub const RESOURCE_TOPIC: i8 = 2;
 /// Resource type of a broker.
 pub const RESOURCE_BROKER: i8 = 4;
 
-/// Somebody asked for it on the topic.
+/// Config source of a value set explicitly on the topic.
 pub(super) const SOURCE_TOPIC: i8 = 1;
-/// The broker was started with it.
+/// Config source of a value from the broker's startup configuration.
 const SOURCE_STATIC: i8 = 4;
-/// Nobody asked for it.
+/// Config source of a default value.
 pub(super) const SOURCE_DEFAULT: i8 = 5;
 
-/// What of the settings is wanted beside their values.
+/// The optional fields to include in a DescribeConfigs response.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct ConfigDetail {
-    /// Where else the value would come from.
+pub struct DescribeConfigsOptions {
+    /// Whether to include synonyms, which list the sources of a value.
     pub synonyms: bool,
-    /// What it does.
+    /// Whether to include each setting's documentation.
     pub documentation: bool,
 }
 
-/// The settings of a topic.
+/// Builds the DescribeConfigs result for a topic.
 pub fn topic_configs(
     resource: &DescribeConfigsResource,
     topic: &Topic,
-    detail: ConfigDetail,
+    options: DescribeConfigsOptions,
 ) -> DescribeConfigsResult {
     let settings = topic.settings.describe(topic.partitioner);
-    described(resource, settings, SOURCE_TOPIC, detail)
+    describe_resource(resource, settings, SOURCE_TOPIC, options)
 }
 
-/// One setting of a broker, fixed at its start.
+/// Describes a read-only broker setting that is fixed at startup.
 pub fn broker_setting(
     name: &'static str,
     value: String,
@@ -61,38 +63,38 @@ pub fn broker_setting(
     }
 }
 
-/// The settings of a broker.
+/// Builds the DescribeConfigs result for a broker.
 pub fn broker_configs(
     resource: &DescribeConfigsResource,
     settings: Vec<SettingDescription>,
-    detail: ConfigDetail,
+    options: DescribeConfigsOptions,
 ) -> DescribeConfigsResult {
-    described(resource, settings, SOURCE_STATIC, detail)
+    describe_resource(resource, settings, SOURCE_STATIC, options)
 }
 
-fn described(
+fn describe_resource(
     resource: &DescribeConfigsResource,
     settings: Vec<SettingDescription>,
     source: i8,
-    detail: ConfigDetail,
+    options: DescribeConfigsOptions,
 ) -> DescribeConfigsResult {
-    let is_wanted = |setting: &SettingDescription| match &resource.configuration_keys {
+    let is_requested = |setting: &SettingDescription| match &resource.configuration_keys {
         Some(keys) if !keys.is_empty() => keys.iter().any(|key| *key == setting.name),
         _ => true,
     };
-    let wanted = settings.into_iter().filter(is_wanted);
+    let requested = settings.into_iter().filter(is_requested);
     DescribeConfigsResult {
-        configs: wanted
-            .map(|setting| described_setting(setting, source, detail))
+        configs: requested
+            .map(|setting| describe_setting(setting, source, options))
             .collect(),
-        ..unknown(resource)
+        ..empty_result(resource)
     }
 }
 
-fn described_setting(
+fn describe_setting(
     setting: SettingDescription,
     source: i8,
-    detail: ConfigDetail,
+    options: DescribeConfigsOptions,
 ) -> DescribeConfigsResourceResult {
     let source = if setting.is_default {
         SOURCE_DEFAULT
@@ -111,32 +113,32 @@ fn described_setting(
         value,
         read_only: setting.read_only,
         config_source: source,
-        synonyms: if detail.synonyms {
+        synonyms: if options.synonyms {
             vec![synonym]
         } else {
             Vec::new()
         },
         config_type: setting.kind.code(),
-        documentation: detail
+        documentation: options
             .documentation
             .then(|| WireString::from_static(setting.documentation)),
         ..DescribeConfigsResourceResult::default()
     }
 }
 
-/// The answer for a resource that is not described.
-pub fn not_described(
+/// Builds the DescribeConfigs error result for a resource.
+pub fn describe_error(
     resource: &DescribeConfigsResource,
-    refusal: &Refusal,
+    rejection: &DetailedRejection,
 ) -> DescribeConfigsResult {
     DescribeConfigsResult {
-        error_code: error_code(refusal.rejection),
-        error_message: Some(WireString::from(refusal.detail.as_str())),
-        ..unknown(resource)
+        error_code: error_code(rejection.rejection),
+        error_message: Some(WireString::from(rejection.detail.as_str())),
+        ..empty_result(resource)
     }
 }
 
-fn unknown(resource: &DescribeConfigsResource) -> DescribeConfigsResult {
+fn empty_result(resource: &DescribeConfigsResource) -> DescribeConfigsResult {
     DescribeConfigsResult {
         resource_type: resource.resource_type,
         resource_name: resource.resource_name.detached(),
@@ -144,57 +146,64 @@ fn unknown(resource: &DescribeConfigsResource) -> DescribeConfigsResult {
     }
 }
 
-/// Whether the settings of such a thing can be altered.
+/// Checks that resources of this type can be altered.
 ///
 /// # Errors
-/// [`Rejection::InvalidRequest`] for all but topics.
-pub fn check_alterable(resource_type: i8) -> Result<(), Refusal> {
-    let why = match resource_type {
+/// [`Rejection::InvalidRequest`] for any type other than topic.
+pub fn check_alterable(resource_type: i8) -> Result<(), DetailedRejection> {
+    let detail = match resource_type {
         RESOURCE_TOPIC => return Ok(()),
         RESOURCE_BROKER => {
-            "the settings of a broker are fixed when it starts: change its configuration file and start it again".into()
+            "broker settings cannot be altered at runtime; edit the configuration file and \
+             restart the broker"
+                .into()
         }
-        other => format!("resources of type {other} have no settings here"),
+        other => format!("unsupported config resource type {other}"),
     };
-    Err(Refusal::new(Rejection::InvalidRequest, why))
+    Err(DetailedRejection::new(Rejection::InvalidRequest, detail))
 }
 
-/// What AlterConfigs asks of the engine: these settings, and defaults for all others.
+/// Converts AlterConfigs entries to a topic change that resets all other settings to their
+/// defaults.
 ///
 /// # Errors
-/// [`Rejection::InvalidRequest`] for a name given twice and for a value that is null.
-pub fn replacement(topic: &Topic, configs: &[AlterableConfig]) -> Result<TopicChange, Refusal> {
+/// [`Rejection::InvalidRequest`] for a duplicate name or a null value.
+pub fn alter_configs_change(
+    topic: &Topic,
+    configs: &[AlterableConfig],
+) -> Result<TopicChange, DetailedRejection> {
     let mut seen = BTreeSet::new();
     let settings = configs.iter().map(|config| {
-        check_first(&mut seen, &config.name)?;
-        let value = given(&config.name, config.value.as_ref())?;
+        check_unique(&mut seen, &config.name)?;
+        let value = require_value(&config.name, config.value.as_ref())?;
         Ok((config.name.to_string(), Some(value.to_string())))
     });
     Ok(TopicChange {
         topic: topic.id,
-        settings: settings.collect::<Result<_, Refusal>>()?,
+        settings: settings.collect::<Result<_, DetailedRejection>>()?,
         replaces_settings: true,
         ..TopicChange::default()
     })
 }
 
-/// What IncrementalAlterConfigs asks of the engine: these settings, and all others as they are.
+/// Converts IncrementalAlterConfigs entries to a topic change that preserves all other settings.
 ///
 /// # Errors
-/// As [`replacement`], and for an unknown operation.
-pub fn increments(
+/// [`Rejection::InvalidRequest`] for a duplicate name, a missing value or an unknown operation.
+pub fn incremental_alter_configs_change(
     topic: &Topic,
     configs: &[IncrementalAlterableConfig],
-) -> Result<TopicChange, Refusal> {
+) -> Result<TopicChange, DetailedRejection> {
     let mut seen = BTreeSet::new();
     let mut change = TopicChange {
         topic: topic.id,
         ..TopicChange::default()
     };
     for config in configs {
-        check_first(&mut seen, &config.name)?;
+        check_unique(&mut seen, &config.name)?;
         let name = config.name.to_string();
-        let value = || given(&config.name, config.value.as_ref()).map(|value| value.to_string());
+        let value =
+            || require_value(&config.name, config.value.as_ref()).map(|value| value.to_string());
         match config.config_operation {
             0 => change.settings.push((name, Some(value()?))),
             1 => change.settings.push((name, None)),
@@ -204,41 +213,55 @@ pub fn increments(
                 appends: operation == 2,
             }),
             other => {
-                let what = format!("there is no operation {other} on settings");
-                return Err(Refusal::new(Rejection::InvalidRequest, what));
+                let detail = format!("unknown config operation {other}");
+                return Err(DetailedRejection::new(Rejection::InvalidRequest, detail));
             }
         }
     }
     Ok(change)
 }
 
-fn check_first<'a>(seen: &mut BTreeSet<&'a str>, name: &'a str) -> Result<(), Refusal> {
+fn check_unique<'a>(seen: &mut BTreeSet<&'a str>, name: &'a str) -> Result<(), DetailedRejection> {
     match seen.insert(name) {
         true => Ok(()),
-        false => refuse_setting(Rejection::InvalidRequest, name, "is given twice"),
+        false => setting_error(
+            Rejection::InvalidRequest,
+            name,
+            "is specified more than once",
+        ),
     }
 }
 
-fn given<'a>(name: &str, value: Option<&'a WireString>) -> Result<&'a WireString, Refusal> {
+fn require_value<'a>(
+    name: &str,
+    value: Option<&'a WireString>,
+) -> Result<&'a WireString, DetailedRejection> {
     match value {
         Some(value) => Ok(value),
-        None => refuse_setting(Rejection::InvalidRequest, name, "has no value"),
+        None => setting_error(Rejection::InvalidRequest, name, "requires a value"),
     }
 }
 
-fn refuse_setting<T>(rejection: Rejection, name: &str, what: &str) -> Result<T, Refusal> {
-    // A name comes from outside and may be as long as a frame.
+fn setting_error<T>(
+    rejection: Rejection,
+    name: &str,
+    detail: &str,
+) -> Result<T, DetailedRejection> {
+    // The name is untrusted input and can be as long as a frame.
     let name: String = name.chars().take(100).collect();
-    Err(Refusal::new(rejection, format!("{name} {what}")))
+    Err(DetailedRejection::new(
+        rejection,
+        format!("{name} {detail}"),
+    ))
 }
 
-/// The answer for a thing whose settings were to change.
-pub fn altered<T>(
+/// Builds the AlterConfigs or IncrementalAlterConfigs result for a resource.
+pub fn alter_result<T>(
     resource_type: i8,
     resource_name: &WireString,
-    outcome: &Result<T, Refusal>,
+    outcome: &Result<T, DetailedRejection>,
 ) -> AlterConfigsResourceResponse {
-    let (error_code, error_message) = outcome_text(outcome);
+    let (error_code, error_message) = error_code_and_message(outcome);
     AlterConfigsResourceResponse {
         error_code,
         error_message,

@@ -1,7 +1,7 @@
-//! Fetch: offsets in, batches out.
+//! Fetch requests and responses.
 
 use bytes::Bytes;
-use corelog_engine::identity::{LeaderEpoch, Offset};
+use corelog_engine::ids::{LeaderEpoch, Offset};
 use corelog_engine::limits::{FETCH_BYTES_MAX, FETCH_WAIT_MS_MAX};
 use corelog_engine::rejection::Rejection;
 use corelog_engine::request::{EpochEnd, Fetched};
@@ -12,53 +12,53 @@ use corelog_wire::{
 
 use super::{Node, TopicKey, error_code, node_id};
 
-/// First version that names topics by id.
-pub const TOPIC_IDS_FROM: i16 = 13;
-/// First version whose reader knows zstd (KIP-110).
-const ZSTD_FROM: i16 = 10;
-const ATTRIBUTES_AT: usize = 22;
-const CODEC_BITS: u8 = 0b111;
+/// First version that identifies topics by id.
+pub const TOPIC_IDS_MIN_VERSION: i16 = 13;
+/// First version that supports zstd (KIP-110).
+const ZSTD_MIN_VERSION: i16 = 10;
+const ATTRIBUTES_POSITION: usize = 22;
+const CODEC_MASK: u8 = 0b111;
 const ZSTD: u8 = 4;
 
-/// One partition that is to be read.
+/// One partition of a Fetch request.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct WantedPartition {
-    /// Its topic.
+pub struct RequestedPartition {
+    /// The topic.
     pub topic: TopicKey,
-    /// Its number.
+    /// The partition number.
     pub index: i32,
-    /// From where; `None` if the request said nonsense.
+    /// The fetch offset, or `None` if the requested offset is negative.
     pub offset: Option<Offset>,
-    /// At most this much.
+    /// Maximum number of bytes to return for this partition.
     pub bytes_max: usize,
-    /// The epoch the client believes in.
+    /// The client's current leader epoch, if specified.
     pub leader_epoch: Option<LeaderEpoch>,
-    /// The epoch of the last record that it has, if it wants to hear where its log leaves ours.
+    /// The epoch of the client's last fetched record, if it requests divergence detection.
     pub last_fetched_epoch: Option<LeaderEpoch>,
 }
 
-/// What holds for a fetch as a whole.
+/// The request-level parameters of a Fetch request.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct FetchTerms {
-    /// Wait at most this long, in milliseconds.
+pub struct FetchOptions {
+    /// Maximum time to wait for data, in milliseconds.
     pub wait_ms: u64,
-    /// Answer as soon as this much is there.
+    /// The fetch completes once this many bytes are available.
     pub bytes_min: usize,
-    /// At most this much.
+    /// Maximum number of bytes to return.
     pub bytes_max: usize,
-    /// Whether only committed transactions are read.
+    /// Whether the isolation level is `read_committed`.
     pub is_read_committed: bool,
-    /// Where the reader stands (KIP-392); `None` if it does not say.
+    /// The consumer's rack id (KIP-392), if specified.
     pub reader_zone: Option<String>,
 }
 
-impl FetchTerms {
-    /// The terms of a request, within the limits.
-    pub fn of(request: &FetchRequest) -> Self {
+impl FetchOptions {
+    /// Extracts the parameters from a request and clamps them to the broker's limits.
+    pub fn from_request(request: &FetchRequest) -> Self {
         let bytes_min = usize::try_from(request.min_bytes).unwrap_or(0);
         let wait_ms = u64::try_from(request.max_wait_ms).unwrap_or(0);
         Self {
-            // Whoever is content with nothing does not wait for something.
+            // An empty response satisfies `min_bytes = 0`, so there is no need to wait.
             wait_ms: if bytes_min == 0 {
                 0
             } else {
@@ -74,12 +74,16 @@ impl FetchTerms {
     }
 }
 
-/// All partitions that a request names, in its order.
-pub fn wanted_partitions(request: &FetchRequest, version: i16) -> Vec<WantedPartition> {
-    let mut wanted = Vec::with_capacity(request.topics.iter().map(|t| t.partitions.len()).sum());
+/// Returns the partitions of a request, in request order.
+pub fn requested_partitions(request: &FetchRequest, version: i16) -> Vec<RequestedPartition> {
+    let mut requested = Vec::with_capacity(request.topics.iter().map(|t| t.partitions.len()).sum());
     for topic in &request.topics {
-        let key = TopicKey::new(&topic.topic, topic.topic_id, version >= TOPIC_IDS_FROM);
-        wanted.extend(topic.partitions.iter().map(|partition| WantedPartition {
+        let key = TopicKey::new(
+            &topic.topic,
+            topic.topic_id,
+            version >= TOPIC_IDS_MIN_VERSION,
+        );
+        requested.extend(topic.partitions.iter().map(|partition| RequestedPartition {
             topic: key.clone(),
             index: partition.partition,
             offset: Offset::from_wire(partition.fetch_offset),
@@ -88,29 +92,29 @@ pub fn wanted_partitions(request: &FetchRequest, version: i16) -> Vec<WantedPart
             last_fetched_epoch: LeaderEpoch::from_wire(partition.last_fetched_epoch),
         }));
     }
-    wanted
+    requested
 }
 
-/// The answer for a partition that was read. Without transactions the last stable offset is the
-/// watermark, and none was aborted.
+/// Builds the result for a successfully read partition. Transactions are not supported, so the last
+/// stable offset equals the high watermark and there are no aborted transactions.
 pub fn partition_data(
     index: i32,
     fetched: Fetched,
-    terms: &FetchTerms,
+    options: &FetchOptions,
     version: i16,
 ) -> FetchPartitionData {
-    if version < ZSTD_FROM && fetched.batches.iter().any(has_zstd) {
-        return refused(index, Rejection::UnsupportedCompressionType);
+    if version < ZSTD_MIN_VERSION && fetched.batches.iter().any(has_zstd) {
+        return partition_error(index, Rejection::UnsupportedCompressionType);
     }
-    let watermark = fetched.watermark.to_wire();
+    let high_watermark = fetched.high_watermark.to_wire();
     FetchPartitionData {
         partition_index: index,
-        high_watermark: watermark,
-        last_stable_offset: watermark,
-        log_start_offset: fetched.log_start.to_wire(),
+        high_watermark,
+        last_stable_offset: high_watermark,
+        log_start_offset: fetched.log_start_offset.to_wire(),
         diverging_epoch: fetched.diverging.map(diverging_epoch).unwrap_or_default(),
-        aborted_transactions: terms.is_read_committed.then(Vec::new),
-        preferred_read_replica: fetched.nearer_broker.map_or(-1, node_id),
+        aborted_transactions: options.is_read_committed.then(Vec::new),
+        preferred_read_replica: fetched.preferred_replica.map_or(-1, node_id),
         records: records(fetched.batches),
         ..FetchPartitionData::default()
     }
@@ -127,14 +131,14 @@ fn records(mut batches: Vec<Bytes>) -> Records {
     match batches.len() {
         0 => Records::Empty,
         1 => batches.pop().map_or(Records::Empty, Records::from),
-        _ => Records::Pieces(batches),
+        _ => Records::Chunks(batches),
     }
 }
 
-fn has_zstd(piece: &Bytes) -> bool {
-    let mut rest = &piece[..];
-    while let Some(attributes) = rest.get(ATTRIBUTES_AT) {
-        if attributes & CODEC_BITS == ZSTD {
+fn has_zstd(chunk: &Bytes) -> bool {
+    let mut rest = &chunk[..];
+    while let Some(attributes) = rest.get(ATTRIBUTES_POSITION) {
+        if attributes & CODEC_MASK == ZSTD {
             return true;
         }
         match corelog_batch::peek_batch_bytes(rest) {
@@ -145,9 +149,10 @@ fn has_zstd(piece: &Bytes) -> bool {
     false
 }
 
-/// The answer for a partition that was not read.
-pub fn refused(index: i32, rejection: Rejection) -> FetchPartitionData {
-    // Java's consumer ends over a code that it does not expect here. This one it asks again after.
+/// Builds the error result for a partition.
+pub fn partition_error(index: i32, rejection: Rejection) -> FetchPartitionData {
+    // The Java consumer treats unexpected fetch errors as fatal, but retries
+    // NOT_LEADER_OR_FOLLOWER.
     let rejection = match rejection {
         Rejection::Overloaded => Rejection::NotLeader,
         other => other,
@@ -160,23 +165,23 @@ pub fn refused(index: i32, rejection: Rejection) -> FetchPartitionData {
     }
 }
 
-/// The answer to a request whose session is not to be used.
-pub fn session_refused(error_code: ErrorCode) -> FetchResponse {
+/// Builds the response for a fetch session error.
+pub fn session_error(error_code: ErrorCode) -> FetchResponse {
     FetchResponse {
         error_code,
         ..FetchResponse::default()
     }
 }
 
-/// A whole answer that is put together partition by partition, in the order of the request.
+/// Builds a Fetch response one partition at a time, in request order.
 #[derive(Debug, Default)]
-pub struct FetchAnswer {
+pub struct FetchResponseBuilder {
     response: FetchResponse,
-    last: Option<TopicKey>,
+    last_topic: Option<TopicKey>,
 }
 
-impl FetchAnswer {
-    /// An answer in that session; 0 for none.
+impl FetchResponseBuilder {
+    /// Creates a builder. `session_id` is 0 for a sessionless fetch.
     pub fn new(session_id: i32) -> Self {
         let response = FetchResponse {
             session_id,
@@ -184,12 +189,12 @@ impl FetchAnswer {
         };
         Self {
             response,
-            last: None,
+            last_topic: None,
         }
     }
 
-    /// Adds a partition, with the leader that the asker should turn to if it asked the wrong one
-    /// (KIP-951).
+    /// Adds a partition's result. `leader` is the current leader and its epoch, if the client must
+    /// be redirected (KIP-951).
     pub fn add(
         &mut self,
         topic: &TopicKey,
@@ -203,8 +208,8 @@ impl FetchAnswer {
             };
             add_endpoint(&mut self.response.node_endpoints, node);
         }
-        if self.last.as_ref() != Some(topic) {
-            self.last = Some(topic.clone());
+        if self.last_topic.as_ref() != Some(topic) {
+            self.last_topic = Some(topic.clone());
             self.response.responses.push(FetchableTopicResponse {
                 topic: topic.name(),
                 topic_id: topic.id(),
@@ -216,15 +221,15 @@ impl FetchAnswer {
         }
     }
 
-    /// The message.
+    /// Returns the completed response.
     pub fn finish(self) -> FetchResponse {
         self.response
     }
 }
 
-/// Adds where a node is reached, once.
+/// Adds a node's endpoint unless it is already listed.
 pub(super) fn add_endpoint(endpoints: &mut Vec<NodeEndpoint>, node: Node) {
-    if endpoints.iter().all(|known| known.node_id != node.id) {
+    if endpoints.iter().all(|endpoint| endpoint.node_id != node.id) {
         endpoints.push(NodeEndpoint {
             node_id: node.id,
             host: node.host,

@@ -1,54 +1,54 @@
-//! Incremental fetch sessions (KIP-227): a client names its partitions once, then only what changes,
-//! and hears only of partitions with news.
+//! Incremental fetch sessions (KIP-227). After the initial full fetch, requests and responses
+//! contain only the partitions that changed.
 //!
 //! Invariants:
-//! 1. A session answers the epoch that follows the last one, and no other.
-//! 2. A partition leaves an answer only if the client was told everything that it would say.
+//! 1. A session accepts only the next epoch in sequence.
+//! 2. A partition is omitted from a response only if the client already has all of its information.
 
 use std::collections::BTreeMap;
 
 use corelog_wire::{EpochAndEndOffset, ErrorCode, FetchPartitionData, FetchRequest};
 
 use super::TopicKey;
-use super::fetch::{TOPIC_IDS_FROM, WantedPartition, wanted_partitions};
+use super::fetch::{RequestedPartition, TOPIC_IDS_MIN_VERSION, requested_partitions};
 
 /// Epoch that opens a session.
-const OPENING: i32 = 0;
-/// Epoch of a fetch without session, or of the end of one.
-const SESSIONLESS: i32 = -1;
+const INITIAL_EPOCH: i32 = 0;
+/// Epoch of a sessionless fetch, which also closes any existing session.
+const FINAL_EPOCH: i32 = -1;
 
-/// About what one partition of a session takes in memory, in bytes.
+/// Approximate memory use per session partition, in bytes.
 pub const PARTITION_BYTES: usize = 256;
 
-/// Which session a request is about.
+/// The session operation specified by a Fetch request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum SessionUse {
-    /// None; a session named all the same ends.
+pub enum SessionAction {
+    /// Fetches without a session.
     None {
-        /// The session that ends.
-        ends: Option<i32>,
+        /// The existing session to close, if any.
+        closes: Option<i32>,
     },
-    /// A new one; a session named all the same ends.
+    /// Opens a new session.
     Open {
-        /// The session that ends.
-        ends: Option<i32>,
+        /// The existing session to close, if any.
+        closes: Option<i32>,
     },
-    /// The next fetch of this one.
+    /// Fetches incrementally in an existing session.
     Continue {
-        /// The session.
+        /// The session id.
         id: i32,
-        /// Its epoch.
+        /// The session epoch.
         epoch: i32,
     },
 }
 
-impl SessionUse {
-    /// What a request says. Below version 7 there are no sessions.
-    pub fn of(request: &FetchRequest) -> Self {
-        let ends = (request.session_id != 0).then_some(request.session_id);
+impl SessionAction {
+    /// Decodes the session id and epoch of a request. Requests before version 7 are sessionless.
+    pub fn from_request(request: &FetchRequest) -> Self {
+        let closes = (request.session_id != 0).then_some(request.session_id);
         match request.session_epoch {
-            SESSIONLESS => Self::None { ends },
-            OPENING => Self::Open { ends },
+            FINAL_EPOCH => Self::None { closes },
+            INITIAL_EPOCH => Self::Open { closes },
             epoch => Self::Continue {
                 id: request.session_id,
                 epoch,
@@ -59,47 +59,47 @@ impl SessionUse {
 
 #[derive(Clone, Debug)]
 struct SessionPartition {
-    wanted: WantedPartition,
-    /// Watermark and log start as the client knows them; `None` after an error or before any
-    /// answer.
-    told: Option<(i64, i64)>,
+    requested: RequestedPartition,
+    /// The high watermark and log start offset last sent to the client. `None` before the first
+    /// response and after an error.
+    last_sent: Option<(i64, i64)>,
 }
 
-/// One session of one client.
+/// The state of one client's fetch session.
 #[derive(Clone, Debug)]
 pub struct FetchSession {
     next_epoch: i32,
-    is_by_id: bool,
+    uses_topic_ids: bool,
     partitions: BTreeMap<(TopicKey, i32), SessionPartition>,
 }
 
 impl FetchSession {
-    /// The session that a full fetch opens.
+    /// Creates a session from a full fetch request.
     pub fn open(request: &FetchRequest, version: i16) -> Self {
         let mut session = Self {
             next_epoch: 1,
-            is_by_id: version >= TOPIC_IDS_FROM,
+            uses_topic_ids: version >= TOPIC_IDS_MIN_VERSION,
             partitions: BTreeMap::new(),
         };
-        session.take(request, version);
+        session.update_partitions(request, version);
         session
     }
 
-    /// How many partitions it has.
+    /// Returns the number of partitions in the session.
     pub fn len(&self) -> usize {
         self.partitions.len()
     }
 
-    /// Whether it has none.
+    /// Whether the session has no partitions.
     pub fn is_empty(&self) -> bool {
         self.partitions.is_empty()
     }
 
-    /// Takes the next incremental fetch in.
+    /// Applies the next incremental fetch request.
     ///
     /// # Errors
-    /// `INVALID_FETCH_SESSION_EPOCH`, `FETCH_SESSION_TOPIC_ID_ERROR`: the client opens a new session
-    /// then; nothing has changed here.
+    /// `INVALID_FETCH_SESSION_EPOCH` or `FETCH_SESSION_TOPIC_ID_ERROR`. The session is unchanged,
+    /// and the client must open a new one.
     pub fn advance(
         &mut self,
         epoch: i32,
@@ -109,55 +109,62 @@ impl FetchSession {
         if epoch != self.next_epoch {
             return Err(ErrorCode::INVALID_FETCH_SESSION_EPOCH);
         }
-        if self.is_by_id != (version >= TOPIC_IDS_FROM) {
+        if self.uses_topic_ids != (version >= TOPIC_IDS_MIN_VERSION) {
             return Err(ErrorCode::FETCH_SESSION_TOPIC_ID_ERROR);
         }
         self.next_epoch = epoch.checked_add(1).unwrap_or(1);
         for topic in &request.forgotten_topics_data {
-            let key = TopicKey::new(&topic.topic, topic.topic_id, self.is_by_id);
+            let key = TopicKey::new(&topic.topic, topic.topic_id, self.uses_topic_ids);
             for partition in &topic.partitions {
                 self.partitions.remove(&(key.clone(), *partition));
             }
         }
-        self.take(request, version);
+        self.update_partitions(request, version);
         Ok(())
     }
 
-    fn take(&mut self, request: &FetchRequest, version: i16) {
-        for wanted in wanted_partitions(request, version) {
-            let key = (wanted.topic.clone(), wanted.index);
+    fn update_partitions(&mut self, request: &FetchRequest, version: i16) {
+        for requested in requested_partitions(request, version) {
+            let key = (requested.topic.clone(), requested.index);
             match self.partitions.get_mut(&key) {
-                Some(known) => known.wanted = wanted,
+                Some(existing) => existing.requested = requested,
                 None => {
-                    let told = None;
-                    self.partitions
-                        .insert(key, SessionPartition { wanted, told });
+                    let last_sent = None;
+                    self.partitions.insert(
+                        key,
+                        SessionPartition {
+                            requested,
+                            last_sent,
+                        },
+                    );
                 }
             }
         }
     }
 
-    /// All its partitions, in a fixed order.
-    pub fn wanted(&self) -> Vec<WantedPartition> {
+    /// Returns all partitions of the session in a stable order.
+    pub fn requested(&self) -> Vec<RequestedPartition> {
         self.partitions
             .values()
-            .map(|partition| partition.wanted.clone())
+            .map(|partition| partition.requested.clone())
             .collect()
     }
 
-    /// Whether the client must hear this; if so it is taken to know it from now on.
-    pub fn has_news(&mut self, topic: &TopicKey, data: &FetchPartitionData) -> bool {
+    /// Returns whether the response must include `data`, and records it as sent.
+    pub fn update_and_should_send(&mut self, topic: &TopicKey, data: &FetchPartitionData) -> bool {
         let key = (topic.clone(), data.partition_index);
         let Some(partition) = self.partitions.get_mut(&key) else {
             return true;
         };
-        // A reader that diverges hears it until it has gone back, as one that is refused or sent elsewhere.
-        let is_refused = !data.error_code.is_none()
+        // Errors, divergence and redirects are repeated in every response until the client acts on
+        // them.
+        let needs_client_action = !data.error_code.is_none()
             || data.diverging_epoch != EpochAndEndOffset::default()
             || data.preferred_read_replica >= 0;
-        let tells = (data.high_watermark, data.log_start_offset);
-        let is_news = is_refused || !data.records.is_empty() || partition.told != Some(tells);
-        partition.told = (!is_refused).then_some(tells);
-        is_news
+        let offsets = (data.high_watermark, data.log_start_offset);
+        let should_send =
+            needs_client_action || !data.records.is_empty() || partition.last_sent != Some(offsets);
+        partition.last_sent = (!needs_client_action).then_some(offsets);
+        should_send
     }
 }

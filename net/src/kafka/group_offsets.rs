@@ -1,8 +1,8 @@
-//! Positions of consumer groups: OffsetCommit, OffsetFetch.
+//! Committed offsets of consumer groups: OffsetCommit and OffsetFetch.
 
 use std::collections::BTreeMap;
 
-use corelog_engine::identity::{LeaderEpoch, Offset, PartitionId};
+use corelog_engine::ids::{LeaderEpoch, Offset, PartitionId};
 use corelog_engine::metadata::Image;
 use corelog_engine::rejection::Rejection;
 use corelog_engine::request::{Commit, CommittedOffset, GroupResponse, OffsetToCommit};
@@ -13,31 +13,31 @@ use corelog_wire::{
     OffsetFetchResponseTopics, Uuid, WireString,
 };
 
-use super::groups::{GroupAnswer, fence};
-use super::{TopicKey, error_code, partition_of};
+use super::groups::{GroupResult, member_fence};
+use super::{TopicKey, error_code, resolve_partition};
 
-/// First version of both requests that names topics by id.
-const TOPIC_IDS_FROM: i16 = 10;
-/// First version of OffsetFetch that asks about several groups (KIP-709).
-const GROUP_LIST_FROM: i16 = 8;
+/// First version of both requests that identifies topics by id.
+const TOPIC_IDS_MIN_VERSION: i16 = 10;
+/// First version of OffsetFetch that supports multiple groups (KIP-709).
+const BATCHED_GROUPS_MIN_VERSION: i16 = 8;
 
-/// A partition's number as it was given, and which partition that is.
-type Place = (i32, Result<PartitionId, Rejection>);
+/// A partition number from the request and the result of resolving it.
+type ResolvedPartition = (i32, Result<PartitionId, Rejection>);
 
-/// A commit: what the coordinator is asked, and how its answer finds its places.
+/// A resolved OffsetCommit request, with the state needed to build the response in request order.
 #[derive(Debug)]
 pub struct CommitPlan {
-    /// For the coordinator.
+    /// The request for the group coordinator.
     pub commit: Commit,
-    topics: Vec<(TopicKey, Vec<Place>)>,
+    topics: Vec<(TopicKey, Vec<ResolvedPartition>)>,
 }
 
 impl CommitPlan {
-    /// Reads a request. `authorize` says whether the asker may read a topic of that name.
+    /// Resolves a request. `authorize` checks that the caller may read the named topic.
     ///
     /// # Errors
-    /// [`Rejection::IllegalGeneration`] for a generation that no group has.
-    pub fn read(
+    /// [`Rejection::IllegalGeneration`] if a member specifies a negative generation.
+    pub fn from_request(
         request: &OffsetCommitRequest,
         version: i16,
         image: &Image,
@@ -46,7 +46,7 @@ impl CommitPlan {
     ) -> Result<Self, Rejection> {
         let is_member = request.generation_id_or_member_epoch >= 0 || !request.member_id.is_empty();
         let fence = is_member.then(|| {
-            fence(
+            member_fence(
                 request.generation_id_or_member_epoch,
                 &request.member_id,
                 &request.group_instance_id,
@@ -60,27 +60,31 @@ impl CommitPlan {
             topics: Vec::with_capacity(request.topics.len()),
         };
         for topic in &request.topics {
-            let key = TopicKey::new(&topic.name, topic.topic_id, version >= TOPIC_IDS_FROM);
+            let key = TopicKey::new(
+                &topic.name,
+                topic.topic_id,
+                version >= TOPIC_IDS_MIN_VERSION,
+            );
             let found = key.find(image, tenant);
             let found = found.and_then(|topic| authorize(&topic.name).map(|()| topic));
-            let mut places = Vec::with_capacity(topic.partitions.len());
+            let mut partitions = Vec::with_capacity(topic.partitions.len());
             for partition in &topic.partitions {
-                let place = found
-                    .and_then(|topic| partition_of(topic, partition.partition_index))
+                let resolved = found
+                    .and_then(|topic| resolve_partition(topic, partition.partition_index))
                     .and_then(|id| offset_to_commit(id, partition));
-                let id = place
+                let id = resolved
                     .as_ref()
                     .map(|offset| offset.partition)
                     .map_err(|rejection| *rejection);
-                places.push((partition.partition_index, id));
-                plan.commit.offsets.extend(place.ok());
+                partitions.push((partition.partition_index, id));
+                plan.commit.offsets.extend(resolved.ok());
             }
-            plan.topics.push((key, places));
+            plan.topics.push((key, partitions));
         }
         Ok(plan)
     }
 
-    /// Takes out what the coordinator is asked.
+    /// Moves the coordinator request out of the plan.
     pub fn take_commit(&mut self) -> Commit {
         Commit {
             fence: self.commit.fence.take(),
@@ -88,30 +92,31 @@ impl CommitPlan {
         }
     }
 
-    /// The answer.
-    pub fn response(self, answer: &GroupAnswer) -> OffsetCommitResponse {
-        let outcomes: BTreeMap<PartitionId, Result<(), Rejection>> = match answer {
+    /// Builds the response from the coordinator's result.
+    pub fn response(self, result: &GroupResult) -> OffsetCommitResponse {
+        let outcomes: BTreeMap<PartitionId, Result<(), Rejection>> = match result {
             Ok(GroupResponse::Committed(outcomes)) => outcomes.iter().copied().collect(),
             _ => BTreeMap::new(),
         };
-        let refusal = answer
+        let rejection = result
             .as_ref()
             .err()
             .copied()
             .unwrap_or(Rejection::CoordinatorUnavailable);
-        let outcome = |id: &PartitionId| outcomes.get(id).copied().unwrap_or(Err(refusal));
-        let partition = |(partition_index, place): Place| {
-            let outcome = place.and_then(|id| outcome(&id));
+        let outcome = |id: &PartitionId| outcomes.get(id).copied().unwrap_or(Err(rejection));
+        let partition = |(partition_index, resolved): ResolvedPartition| {
+            let outcome = resolved.and_then(|id| outcome(&id));
             OffsetCommitResponsePartition {
                 partition_index,
                 error_code: super::outcome_code(&outcome),
             }
         };
-        let topic = |(key, places): (TopicKey, Vec<Place>)| OffsetCommitResponseTopic {
-            name: key.name(),
-            topic_id: key.id(),
-            partitions: places.into_iter().map(partition).collect(),
-        };
+        let topic =
+            |(key, partitions): (TopicKey, Vec<ResolvedPartition>)| OffsetCommitResponseTopic {
+                name: key.name(),
+                topic_id: key.id(),
+                partitions: partitions.into_iter().map(partition).collect(),
+            };
         OffsetCommitResponse {
             topics: self.topics.into_iter().map(topic).collect(),
             ..OffsetCommitResponse::default()
@@ -119,8 +124,11 @@ impl CommitPlan {
     }
 }
 
-/// The answer to a request that is refused as a whole.
-pub fn commit_refused(request: &OffsetCommitRequest, rejection: Rejection) -> OffsetCommitResponse {
+/// Builds an OffsetCommit response with the same error for every partition.
+pub fn commit_error_response(
+    request: &OffsetCommitRequest,
+    rejection: Rejection,
+) -> OffsetCommitResponse {
     let partition =
         |partition: &corelog_wire::OffsetCommitRequestPartition| OffsetCommitResponsePartition {
             partition_index: partition.partition_index,
@@ -152,18 +160,18 @@ fn offset_to_commit(
 
 /// One group of an OffsetFetch.
 #[derive(Debug)]
-pub struct OffsetsPlan {
+pub struct OffsetFetchPlan {
     /// The group.
     pub group: WireString,
-    /// What is asked of it, topic by topic; `None` for everything.
+    /// The requested partitions by topic, or `None` for all.
     topics: Option<Vec<(TopicKey, Vec<i32>)>>,
-    is_by_id: bool,
+    uses_topic_ids: bool,
 }
 
-/// The groups of an OffsetFetch: one up to version 7, a list from then on.
-pub fn offsets_plans(request: &OffsetFetchRequest, version: i16) -> Vec<OffsetsPlan> {
-    let is_by_id = version >= TOPIC_IDS_FROM;
-    if version < GROUP_LIST_FROM {
+/// Returns one plan per requested group. Versions up to 7 have exactly one group.
+pub fn offset_fetch_plans(request: &OffsetFetchRequest, version: i16) -> Vec<OffsetFetchPlan> {
+    let uses_topic_ids = version >= TOPIC_IDS_MIN_VERSION;
+    if version < BATCHED_GROUPS_MIN_VERSION {
         let topic = |topic: &corelog_wire::OffsetFetchRequestTopic| {
             (
                 TopicKey::Name(topic.name.detached()),
@@ -171,30 +179,30 @@ pub fn offsets_plans(request: &OffsetFetchRequest, version: i16) -> Vec<OffsetsP
             )
         };
         let topics = request.topics.as_ref();
-        return vec![OffsetsPlan {
+        return vec![OffsetFetchPlan {
             group: request.group_id.detached(),
             topics: topics.map(|topics| topics.iter().map(topic).collect()),
-            is_by_id,
+            uses_topic_ids,
         }];
     }
     let topic = |topic: &corelog_wire::OffsetFetchRequestTopics| {
-        let key = TopicKey::new(&topic.name, topic.topic_id, is_by_id);
+        let key = TopicKey::new(&topic.name, topic.topic_id, uses_topic_ids);
         (key, topic.partition_indexes.clone())
     };
-    let group = |group: &corelog_wire::OffsetFetchRequestGroup| OffsetsPlan {
+    let group = |group: &corelog_wire::OffsetFetchRequestGroup| OffsetFetchPlan {
         group: group.group_id.detached(),
         topics: group
             .topics
             .as_ref()
             .map(|topics| topics.iter().map(topic).collect()),
-        is_by_id,
+        uses_topic_ids,
     };
     request.groups.iter().map(group).collect()
 }
 
-impl OffsetsPlan {
-    /// The partitions to ask the coordinator for; `None` for all. Topics that do not exist are left
-    /// out: nothing is stored for them, which is no error.
+impl OffsetFetchPlan {
+    /// Returns the partitions to query, or `None` for all. Unknown topics have no committed offsets
+    /// and are omitted without an error.
     pub fn partitions(&self, image: &Image, tenant: &str) -> Option<Vec<PartitionId>> {
         let topics = self.topics.as_ref()?;
         let known = topics.iter().filter_map(|(key, indexes)| {
@@ -202,24 +210,24 @@ impl OffsetsPlan {
             Some(
                 indexes
                     .iter()
-                    .filter_map(|index| partition_of(topic, *index).ok()),
+                    .filter_map(|index| resolve_partition(topic, *index).ok()),
             )
         });
         Some(known.flatten().collect())
     }
 
-    /// The answer for this group, in the form of version 8 and later.
+    /// Builds the result for this group in the format of version 8 and later.
     pub fn response(
         self,
         image: &Image,
         tenant: &str,
-        answer: GroupAnswer,
+        result: GroupResult,
     ) -> OffsetFetchResponseGroup {
         let mut response = OffsetFetchResponseGroup {
             group_id: self.group,
             ..OffsetFetchResponseGroup::default()
         };
-        let stored = match answer {
+        let stored = match result {
             Ok(GroupResponse::Offsets(stored)) => stored,
             Ok(_) => {
                 response.error_code = error_code(Rejection::CoordinatorUnavailable);
@@ -231,14 +239,14 @@ impl OffsetsPlan {
             }
         };
         response.topics = match self.topics {
-            Some(topics) => asked_offsets(topics, image, tenant, stored),
-            None => all_offsets(image, tenant, stored, self.is_by_id),
+            Some(topics) => requested_offsets(topics, image, tenant, stored),
+            None => all_offsets(image, tenant, stored, self.uses_topic_ids),
         };
         response
     }
 }
 
-fn asked_offsets(
+fn requested_offsets(
     topics: Vec<(TopicKey, Vec<i32>)>,
     image: &Image,
     tenant: &str,
@@ -251,7 +259,7 @@ fn asked_offsets(
     let topic = |(key, indexes): (TopicKey, Vec<i32>)| {
         let found = key.find(image, tenant);
         let partition = |index: i32| {
-            let id = found.and_then(|topic| partition_of(topic, index)).ok();
+            let id = found.and_then(|topic| resolve_partition(topic, index)).ok();
             let mut partition = offset_partition(index, id.and_then(|id| by_partition.remove(&id)));
             if let (TopicKey::Id(_), Err(rejection)) = (&key, &found) {
                 partition.error_code = error_code(*rejection);
@@ -271,7 +279,7 @@ fn all_offsets(
     image: &Image,
     tenant: &str,
     stored: Vec<CommittedOffset>,
-    is_by_id: bool,
+    uses_topic_ids: bool,
 ) -> Vec<OffsetFetchResponseTopics> {
     let mut topics = BTreeMap::new();
     for offset in stored {
@@ -280,20 +288,20 @@ fn all_offsets(
             .or_insert_with(Vec::new)
             .push(offset);
     }
-    let named = topics.into_iter().filter_map(|(id, stored)| {
-        // A topic that is gone has no name to answer with; its offsets are about to go too.
+    let results = topics.into_iter().filter_map(|(id, stored)| {
+        // Skip deleted topics: their names are unknown, and their offsets will be removed shortly.
         let topic = image.topic(id).filter(|topic| topic.tenant == tenant)?;
         let partition = |offset: CommittedOffset| {
             let index = i32::try_from(offset.partition.partition.0).unwrap_or(i32::MAX);
             offset_partition(index, Some(offset))
         };
         Some(OffsetFetchResponseTopics {
-            name: if is_by_id {
+            name: if uses_topic_ids {
                 WireString::default()
             } else {
                 WireString::from(topic.name.as_str())
             },
-            topic_id: if is_by_id {
+            topic_id: if uses_topic_ids {
                 Uuid(*id.bytes())
             } else {
                 Uuid::ZERO
@@ -301,7 +309,7 @@ fn all_offsets(
             partitions: stored.into_iter().map(partition).collect(),
         })
     });
-    named.collect()
+    results.collect()
 }
 
 fn offset_partition(
@@ -321,13 +329,13 @@ fn offset_partition(
     partition
 }
 
-/// The whole answer, in the form of the version.
-pub fn offsets_response(
+/// Builds the OffsetFetch response in the format of `version`.
+pub fn offset_fetch_response(
     groups: Vec<OffsetFetchResponseGroup>,
-    plans: &[OffsetsShape],
+    plans: &[OffsetFetchTopics],
     version: i16,
 ) -> OffsetFetchResponse {
-    if version >= GROUP_LIST_FROM {
+    if version >= BATCHED_GROUPS_MIN_VERSION {
         return OffsetFetchResponse {
             groups,
             ..OffsetFetchResponse::default()
@@ -337,12 +345,12 @@ pub fn offsets_response(
         return OffsetFetchResponse::default();
     };
     let mut topics: Vec<OffsetFetchResponseTopic> =
-        group.topics.into_iter().map(older_topic).collect();
-    // Version 1 has no place for a refusal of the whole but its partitions.
+        group.topics.into_iter().map(to_legacy_topic).collect();
+    // Version 1 has no top-level error code, so the error is reported for each partition.
     if version < 2 && !group.error_code.is_none() {
         topics = plans
             .iter()
-            .flat_map(|shape| shape.refused(group.error_code))
+            .flat_map(|requested| requested.error_results(group.error_code))
             .collect();
     }
     OffsetFetchResponse {
@@ -352,7 +360,7 @@ pub fn offsets_response(
     }
 }
 
-fn older_topic(topic: OffsetFetchResponseTopics) -> OffsetFetchResponseTopic {
+fn to_legacy_topic(topic: OffsetFetchResponseTopics) -> OffsetFetchResponseTopic {
     let partition = |partition: OffsetFetchResponsePartitions| OffsetFetchResponsePartition {
         partition_index: partition.partition_index,
         committed_offset: partition.committed_offset,
@@ -366,15 +374,15 @@ fn older_topic(topic: OffsetFetchResponseTopics) -> OffsetFetchResponseTopic {
     }
 }
 
-/// What one group was asked for, kept for an answer that refuses it partition by partition.
+/// The partitions requested for one group, retained to report a group-level error per partition.
 #[derive(Clone, Debug)]
-pub struct OffsetsShape(Vec<(WireString, Vec<i32>)>);
+pub struct OffsetFetchTopics(Vec<(WireString, Vec<i32>)>);
 
-impl OffsetsPlan {
-    /// What was asked.
-    pub fn shape(&self) -> OffsetsShape {
+impl OffsetFetchPlan {
+    /// Returns the requested topics and partitions.
+    pub fn requested_topics(&self) -> OffsetFetchTopics {
         let topics = self.topics.iter().flatten();
-        OffsetsShape(
+        OffsetFetchTopics(
             topics
                 .map(|(key, indexes)| (key.name(), indexes.clone()))
                 .collect(),
@@ -382,8 +390,8 @@ impl OffsetsPlan {
     }
 }
 
-impl OffsetsShape {
-    fn refused(&self, error_code: ErrorCode) -> Vec<OffsetFetchResponseTopic> {
+impl OffsetFetchTopics {
+    fn error_results(&self, error_code: ErrorCode) -> Vec<OffsetFetchResponseTopic> {
         let topic = |(name, indexes): &(WireString, Vec<i32>)| OffsetFetchResponseTopic {
             name: name.clone(),
             partitions: indexes

@@ -1,7 +1,7 @@
-//! Membership of consumer groups, and their administration.
+//! Consumer group membership and administration.
 
 use bytes::Bytes;
-use corelog_engine::identity::Generation;
+use corelog_engine::ids::Generation;
 use corelog_engine::rejection::Rejection;
 use corelog_engine::request::{
     GroupDescription, GroupListing, GroupResponse, GroupState, Join, LeavingMember, MemberFence,
@@ -16,49 +16,50 @@ use corelog_wire::{
 use super::cluster::GROUP_OPERATIONS;
 use super::error_code;
 
-/// First version in which a member without id gets one and must come back with it (KIP-394).
-const MEMBER_ID_REQUIRED_FROM: i16 = 4;
-/// First version that takes several members out of a group (KIP-345).
-const LEAVE_LIST_FROM: i16 = 3;
-/// First version that tells a returned static leader not to assign (KIP-814).
-const SKIP_ASSIGNMENT_FROM: i16 = 9;
-/// The one kind of group that is built, by Kafka's name for it.
+/// First JoinGroup version in which a new member must rejoin with its assigned id (KIP-394).
+const MEMBER_ID_REQUIRED_MIN_VERSION: i16 = 4;
+/// First LeaveGroup version that supports multiple members (KIP-345).
+const BATCHED_LEAVE_MIN_VERSION: i16 = 3;
+/// First JoinGroup version that can instruct a rejoining static leader to skip assignment
+/// (KIP-814).
+const SKIP_ASSIGNMENT_MIN_VERSION: i16 = 9;
+/// Kafka's name for the only supported group type.
 const CLASSIC: &str = "classic";
 
-/// The answer of a coordinator.
-pub type GroupAnswer = Result<GroupResponse, Rejection>;
+/// The result of a request to the group coordinator.
+pub type GroupResult = Result<GroupResponse, Rejection>;
 
-/// An answer that belongs to another request: the asker learns that something is wrong here.
-const MISMATCH: Rejection = Rejection::CoordinatorUnavailable;
+/// The error reported if the coordinator's response type does not match the request.
+const UNEXPECTED_RESPONSE: Rejection = Rejection::CoordinatorUnavailable;
 
-/// Who joins, as the connection knows it.
+/// Connection details of a joining client.
 #[derive(Clone, Debug)]
-pub struct Joiner {
-    /// The id that a new member gets.
+pub struct JoiningClient {
+    /// The id to assign if the client is a new member.
     pub new_member_id: String,
-    /// The client's name for itself.
+    /// The client id from the request header.
     pub client_id: String,
-    /// Where it connects from.
+    /// The client's address.
     pub client_host: String,
 }
 
-fn text(wire: &WireString) -> String {
+fn owned_string(wire: &WireString) -> String {
     wire.as_str().to_owned()
 }
 
-fn optional_text(wire: &Option<WireString>) -> Option<String> {
-    wire.as_ref().map(text)
+fn optional_string(wire: &Option<WireString>) -> Option<String> {
+    wire.as_ref().map(owned_string)
 }
 
-fn wire(text: String) -> WireString {
+fn wire_string(text: String) -> WireString {
     WireString::from(text)
 }
 
-/// A member's fence.
+/// Builds the identity used to fence stale members.
 ///
 /// # Errors
-/// [`Rejection::IllegalGeneration`] for a generation below zero, which no group has.
-pub fn fence(
+/// [`Rejection::IllegalGeneration`] for a negative generation.
+pub fn member_fence(
     generation: i32,
     member_id: &WireString,
     instance_id: &Option<WireString>,
@@ -66,75 +67,80 @@ pub fn fence(
     let generation = u32::try_from(generation).map_err(|_| Rejection::IllegalGeneration)?;
     Ok(MemberFence {
         generation: Generation(generation),
-        member_id: text(member_id),
-        instance_id: optional_text(instance_id),
+        member_id: owned_string(member_id),
+        instance_id: optional_string(instance_id),
     })
 }
 
-/// What a JoinGroup asks.
+/// Converts a JoinGroup request to an engine request.
 ///
 /// # Errors
-/// [`Rejection::InvalidSessionTimeout`] for one below zero.
-pub fn join(request: &JoinGroupRequest, version: i16, joiner: Joiner) -> Result<Join, Rejection> {
+/// [`Rejection::InvalidSessionTimeout`] for a negative session timeout.
+pub fn join_request(
+    request: &JoinGroupRequest,
+    version: i16,
+    client: JoiningClient,
+) -> Result<Join, Rejection> {
     let session_timeout_ms =
         u32::try_from(request.session_timeout_ms).map_err(|_| Rejection::InvalidSessionTimeout)?;
     let protocol = |protocol: &corelog_wire::JoinGroupRequestProtocol| {
         (
-            text(&protocol.name),
+            owned_string(&protocol.name),
             Bytes::copy_from_slice(&protocol.metadata),
         )
     };
     Ok(Join {
-        member_id: text(&request.member_id),
-        new_member_id: joiner.new_member_id,
-        instance_id: optional_text(&request.group_instance_id),
-        member_id_required: version >= MEMBER_ID_REQUIRED_FROM,
+        member_id: owned_string(&request.member_id),
+        new_member_id: client.new_member_id,
+        instance_id: optional_string(&request.group_instance_id),
+        member_id_required: version >= MEMBER_ID_REQUIRED_MIN_VERSION,
         session_timeout_ms,
         rebalance_timeout_ms: u32::try_from(request.rebalance_timeout_ms)
             .unwrap_or(session_timeout_ms),
-        protocol_type: text(&request.protocol_type),
+        protocol_type: owned_string(&request.protocol_type),
         protocols: request.protocols.iter().map(protocol).collect(),
-        client_id: joiner.client_id,
-        client_host: joiner.client_host,
+        client_id: client.client_id,
+        client_host: client.client_host,
     })
 }
 
-/// The answer to a JoinGroup by `member_id`. A client that cannot be told to skip the assignment is not
-/// told that it leads, as Kafka does: its assignment would be passed over.
-pub fn joined(member_id: String, version: i16, answer: GroupAnswer) -> JoinGroupResponse {
-    let mut joined = match answer {
+/// Builds the JoinGroup response for `member_id`. If the leader must skip assignment but `version`
+/// cannot express that, the response does not identify it as the leader, as in Kafka. Its
+/// assignment would be ignored.
+pub fn join_response(member_id: String, version: i16, result: GroupResult) -> JoinGroupResponse {
+    let mut joined = match result {
         Ok(GroupResponse::Joined(joined)) => joined,
-        Ok(GroupResponse::MemberIdRequired(given)) => {
-            return not_joined(given, Rejection::MemberIdRequired);
+        Ok(GroupResponse::MemberIdRequired(assigned_id)) => {
+            return join_error(assigned_id, Rejection::MemberIdRequired);
         }
-        Ok(_) => return not_joined(member_id, MISMATCH),
-        Err(rejection) => return not_joined(member_id, rejection),
+        Ok(_) => return join_error(member_id, UNEXPECTED_RESPONSE),
+        Err(rejection) => return join_error(member_id, rejection),
     };
-    if joined.skip_assignment && version < SKIP_ASSIGNMENT_FROM {
+    if joined.skip_assignment && version < SKIP_ASSIGNMENT_MIN_VERSION {
         joined.leader.clear();
         joined.members.clear();
     }
     let member = |member: corelog_engine::request::JoinedMember| JoinGroupResponseMember {
-        member_id: wire(member.member_id),
-        group_instance_id: member.instance_id.map(wire),
+        member_id: wire_string(member.member_id),
+        group_instance_id: member.instance_id.map(wire_string),
         metadata: member.metadata,
     };
     JoinGroupResponse {
         generation_id: generation_id(joined.generation),
-        protocol_type: Some(wire(joined.protocol_type)),
-        protocol_name: Some(wire(joined.protocol)),
-        leader: wire(joined.leader),
+        protocol_type: Some(wire_string(joined.protocol_type)),
+        protocol_name: Some(wire_string(joined.protocol)),
+        leader: wire_string(joined.leader),
         skip_assignment: joined.skip_assignment,
-        member_id: wire(joined.member_id),
+        member_id: wire_string(joined.member_id),
         members: joined.members.into_iter().map(member).collect(),
         ..JoinGroupResponse::default()
     }
 }
 
-fn not_joined(member_id: String, rejection: Rejection) -> JoinGroupResponse {
+fn join_error(member_id: String, rejection: Rejection) -> JoinGroupResponse {
     JoinGroupResponse {
         error_code: error_code(rejection),
-        member_id: wire(member_id),
+        member_id: wire_string(member_id),
         ..JoinGroupResponse::default()
     }
 }
@@ -143,83 +149,87 @@ fn generation_id(generation: Generation) -> i32 {
     i32::try_from(generation.get()).unwrap_or(i32::MAX)
 }
 
-/// What a SyncGroup asks.
+/// Converts a SyncGroup request to an engine request.
 ///
 /// # Errors
-/// As [`fence`].
-pub fn sync(request: &SyncGroupRequest) -> Result<Sync, Rejection> {
-    let assignment = |given: &corelog_wire::SyncGroupRequestAssignment| {
+/// See [`member_fence`].
+pub fn sync_request(request: &SyncGroupRequest) -> Result<Sync, Rejection> {
+    let assignment = |entry: &corelog_wire::SyncGroupRequestAssignment| {
         (
-            text(&given.member_id),
-            Bytes::copy_from_slice(&given.assignment),
+            owned_string(&entry.member_id),
+            Bytes::copy_from_slice(&entry.assignment),
         )
     };
     Ok(Sync {
-        fence: fence(
+        fence: member_fence(
             request.generation_id,
             &request.member_id,
             &request.group_instance_id,
         )?,
-        protocol_type: optional_text(&request.protocol_type),
-        protocol: optional_text(&request.protocol_name),
+        protocol_type: optional_string(&request.protocol_type),
+        protocol: optional_string(&request.protocol_name),
         assignments: request.assignments.iter().map(assignment).collect(),
     })
 }
 
-/// The answer to a SyncGroup.
-pub fn synced(answer: GroupAnswer) -> SyncGroupResponse {
-    match answer {
+/// Builds the SyncGroup response.
+pub fn sync_response(result: GroupResult) -> SyncGroupResponse {
+    match result {
         Ok(GroupResponse::Synced {
             assignment,
             protocol_type,
             protocol,
         }) => SyncGroupResponse {
-            protocol_type: Some(wire(protocol_type)),
-            protocol_name: Some(wire(protocol)),
+            protocol_type: Some(wire_string(protocol_type)),
+            protocol_name: Some(wire_string(protocol)),
             assignment,
             ..SyncGroupResponse::default()
         },
-        Ok(_) => not_synced(MISMATCH),
-        Err(rejection) => not_synced(rejection),
+        Ok(_) => sync_error(UNEXPECTED_RESPONSE),
+        Err(rejection) => sync_error(rejection),
     }
 }
 
-fn not_synced(rejection: Rejection) -> SyncGroupResponse {
+fn sync_error(rejection: Rejection) -> SyncGroupResponse {
     SyncGroupResponse {
         error_code: error_code(rejection),
         ..SyncGroupResponse::default()
     }
 }
 
-/// The members that leave: one up to version 2, a list from then on.
-pub fn leaving(request: &LeaveGroupRequest, version: i16) -> Vec<LeavingMember> {
-    if version < LEAVE_LIST_FROM {
+/// Returns the members of a LeaveGroup request. Versions up to 2 have exactly one.
+pub fn leaving_members(request: &LeaveGroupRequest, version: i16) -> Vec<LeavingMember> {
+    if version < BATCHED_LEAVE_MIN_VERSION {
         return vec![LeavingMember {
-            member_id: text(&request.member_id),
+            member_id: owned_string(&request.member_id),
             instance_id: None,
         }];
     }
     let member = |member: &corelog_wire::MemberIdentity| LeavingMember {
-        member_id: text(&member.member_id),
-        instance_id: optional_text(&member.group_instance_id),
+        member_id: owned_string(&member.member_id),
+        instance_id: optional_string(&member.group_instance_id),
     };
     request.members.iter().map(member).collect()
 }
 
-/// The answer to a LeaveGroup by these members.
-pub fn left(members: Vec<LeavingMember>, version: i16, answer: GroupAnswer) -> LeaveGroupResponse {
-    let outcomes = match answer {
+/// Builds the LeaveGroup response for `members`.
+pub fn leave_response(
+    members: Vec<LeavingMember>,
+    version: i16,
+    result: GroupResult,
+) -> LeaveGroupResponse {
+    let outcomes = match result {
         Ok(GroupResponse::Left(outcomes)) if outcomes.len() == members.len() => outcomes,
-        Ok(_) => return not_left(MISMATCH),
-        Err(rejection) => return not_left(rejection),
+        Ok(_) => return leave_error(UNEXPECTED_RESPONSE),
+        Err(rejection) => return leave_error(rejection),
     };
-    if version < LEAVE_LIST_FROM {
-        let refusal = outcomes.into_iter().find_map(Result::err);
-        return refusal.map_or_else(LeaveGroupResponse::default, not_left);
+    if version < BATCHED_LEAVE_MIN_VERSION {
+        let rejection = outcomes.into_iter().find_map(Result::err);
+        return rejection.map_or_else(LeaveGroupResponse::default, leave_error);
     }
     let member = |(member, outcome): (LeavingMember, Result<(), Rejection>)| MemberResponse {
-        member_id: wire(member.member_id),
-        group_instance_id: member.instance_id.map(wire),
+        member_id: wire_string(member.member_id),
+        group_instance_id: member.instance_id.map(wire_string),
         error_code: super::outcome_code(&outcome),
     };
     LeaveGroupResponse {
@@ -228,43 +238,43 @@ pub fn left(members: Vec<LeavingMember>, version: i16, answer: GroupAnswer) -> L
     }
 }
 
-fn not_left(rejection: Rejection) -> LeaveGroupResponse {
+fn leave_error(rejection: Rejection) -> LeaveGroupResponse {
     LeaveGroupResponse {
         error_code: error_code(rejection),
         ..LeaveGroupResponse::default()
     }
 }
 
-/// The code of an answer that has nothing else to say.
-pub fn bare_code(answer: &GroupAnswer) -> ErrorCode {
-    super::outcome_code(answer)
+/// Returns the error code for a response that has no other fields.
+pub fn result_code(result: &GroupResult) -> ErrorCode {
+    super::outcome_code(result)
 }
 
 /// First version of DescribeGroups that has an error for a group that does not exist (KIP-1043).
-const GROUP_NOT_FOUND_FROM: i16 = 6;
+const GROUP_NOT_FOUND_MIN_VERSION: i16 = 6;
 
-/// A group, described.
-pub fn described(
+/// Builds the DescribeGroups entry for a group.
+pub fn describe_result(
     group: WireString,
     version: i16,
-    answer: GroupAnswer,
-    with_operations: bool,
+    result: GroupResult,
+    include_authorized_operations: bool,
 ) -> DescribedGroup {
-    let description = match answer {
+    let description = match result {
         Ok(GroupResponse::Described(description)) => description,
-        Ok(_) => return not_described(group, MISMATCH),
-        Err(rejection) => return not_described(group, rejection),
+        Ok(_) => return describe_error(group, UNEXPECTED_RESPONSE),
+        Err(rejection) => return describe_error(group, rejection),
     };
-    if version >= GROUP_NOT_FOUND_FROM && description.state == GroupState::Dead {
+    if version >= GROUP_NOT_FOUND_MIN_VERSION && description.state == GroupState::Dead {
         let text = WireString::from_static(Rejection::GroupIdNotFound.text());
         return DescribedGroup {
             error_message: Some(text),
             group_state: WireString::from_static(GroupState::Dead.name()),
-            ..not_described(group, Rejection::GroupIdNotFound)
+            ..describe_error(group, Rejection::GroupIdNotFound)
         };
     }
     let mut described = described_group(group, description);
-    if with_operations {
+    if include_authorized_operations {
         described.authorized_operations = GROUP_OPERATIONS;
     }
     described
@@ -272,24 +282,24 @@ pub fn described(
 
 fn described_group(group_id: WireString, description: GroupDescription) -> DescribedGroup {
     let member = |member: corelog_engine::request::MemberDescription| DescribedGroupMember {
-        member_id: wire(member.member_id),
-        group_instance_id: member.instance_id.map(wire),
-        client_id: wire(member.client_id),
-        client_host: wire(member.client_host),
+        member_id: wire_string(member.member_id),
+        group_instance_id: member.instance_id.map(wire_string),
+        client_id: wire_string(member.client_id),
+        client_host: wire_string(member.client_host),
         member_metadata: member.metadata,
         member_assignment: member.assignment,
     };
     DescribedGroup {
         group_id,
         group_state: WireString::from_static(description.state.name()),
-        protocol_type: wire(description.protocol_type),
-        protocol_data: wire(description.protocol),
+        protocol_type: wire_string(description.protocol_type),
+        protocol_data: wire_string(description.protocol),
         members: description.members.into_iter().map(member).collect(),
         ..DescribedGroup::default()
     }
 }
 
-fn not_described(group_id: WireString, rejection: Rejection) -> DescribedGroup {
+fn describe_error(group_id: WireString, rejection: Rejection) -> DescribedGroup {
     DescribedGroup {
         error_code: error_code(rejection),
         group_id,
@@ -297,22 +307,22 @@ fn not_described(group_id: WireString, rejection: Rejection) -> DescribedGroup {
     }
 }
 
-/// Whether a ListGroups wants this group.
-pub fn is_listed(request: &ListGroupsRequest, group: &GroupListing) -> bool {
-    let any = |filter: &[WireString], name: &str| {
+/// Whether a group matches the state and type filters of a ListGroups request.
+pub fn matches_filters(request: &ListGroupsRequest, group: &GroupListing) -> bool {
+    let matches = |filter: &[WireString], name: &str| {
         filter.is_empty()
             || filter
                 .iter()
-                .any(|wanted| wanted.eq_ignore_ascii_case(name))
+                .any(|requested| requested.eq_ignore_ascii_case(name))
     };
-    any(&request.states_filter, group.state.name()) && any(&request.types_filter, CLASSIC)
+    matches(&request.states_filter, group.state.name()) && matches(&request.types_filter, CLASSIC)
 }
 
-/// A group in a listing.
-pub fn listed(group: GroupListing) -> ListedGroup {
+/// Builds the ListGroups entry for a group.
+pub fn listed_group(group: GroupListing) -> ListedGroup {
     ListedGroup {
-        group_id: wire(group.group),
-        protocol_type: wire(group.protocol_type),
+        group_id: wire_string(group.group),
+        protocol_type: wire_string(group.protocol_type),
         group_state: WireString::from_static(group.state.name()),
         group_type: WireString::from_static(CLASSIC),
     }

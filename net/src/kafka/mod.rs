@@ -1,12 +1,13 @@
-//! The Kafka face: what Kafka's messages ask the engine, and how the engine's answers read as
-//! Kafka's messages. `docs/KAFKA.md` says what clients need of them.
+//! The Kafka API: converts Kafka requests to engine requests, and engine results to Kafka
+//! responses. `docs/kafka.md` describes the behavior that clients depend on.
 //!
-//! Nothing here waits, sends or stores; the shard does. One module for each family of calls.
+//! Each submodule handles one family of APIs. The shard performs all I/O and waiting.
 //!
 //! Invariants:
-//! 1. Text and blobs that leave here for the engine are copies: no engine state keeps a frame alive.
-//!    Record batches alone are slices of their frame.
-//! 2. Answers come in the order of what was asked, whatever order the engine answered in.
+//! 1. Strings and blobs passed to the engine are copied, so engine state never keeps a request
+//!    frame alive. Only record batches are slices of their frame.
+//! 2. Results are returned in request order, regardless of the order in which the engine completes
+//!    them.
 
 pub mod access;
 mod addressing;
@@ -25,31 +26,31 @@ pub mod replicas;
 #[cfg(test)]
 mod tests;
 mod topic_key;
-pub mod topic_parts;
+pub mod describe_partitions;
 pub mod topics;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use corelog_engine::identity::BrokerId;
-use corelog_engine::metadata::Refusal;
+use corelog_engine::ids::BrokerId;
+use corelog_engine::metadata::DetailedRejection;
 use corelog_engine::rejection::Rejection;
 use corelog_wire::{ErrorCode, WireString};
 
 pub use addressing::{Addressing, NODE_LISTENERS, NODE_STRIDE};
-pub use topic_key::{TopicKey, partition_of};
+pub use topic_key::{TopicKey, resolve_partition};
 
-/// The listener that Kafka clients are told of.
+/// The name of the listener advertised to Kafka clients.
 pub const LISTENER: &str = "kafka";
 
 /// The optional second Kafka listener, for clients in another network (KIP-103).
 pub const EXTERNAL_LISTENER: &str = "kafka-external";
 
-/// The code of a refusal.
+/// Returns the Kafka error code for a rejection.
 pub fn error_code(rejection: Rejection) -> ErrorCode {
     ErrorCode(rejection.kafka_code())
 }
 
-/// The code of an outcome.
+/// Returns the Kafka error code for a result, which is `NONE` on success.
 pub fn outcome_code<T>(outcome: &Result<T, Rejection>) -> ErrorCode {
     match outcome {
         Ok(_) => ErrorCode::NONE,
@@ -57,61 +58,63 @@ pub fn outcome_code<T>(outcome: &Result<T, Rejection>) -> ErrorCode {
     }
 }
 
-/// The code of an outcome, and what is to be said beside it.
-pub fn outcome_text<T>(outcome: &Result<T, Refusal>) -> (ErrorCode, Option<WireString>) {
+/// Returns the Kafka error code and error message for a result.
+pub fn error_code_and_message<T>(
+    outcome: &Result<T, DetailedRejection>,
+) -> (ErrorCode, Option<WireString>) {
     match outcome {
         Ok(_) => (ErrorCode::NONE, None),
-        Err(refusal) => (
-            error_code(refusal.rejection),
-            Some(WireString::from(refusal.detail.as_str())),
+        Err(rejection) => (
+            error_code(rejection.rejection),
+            Some(WireString::from(rejection.detail.as_str())),
         ),
     }
 }
 
-/// Everything that a request names, each thing once and in its order: one answer tells all there is to tell of it, however
-/// often it is named.
-pub fn each_once<T, K: Ord>(named: &[T], key: impl Fn(&T) -> K) -> impl Iterator<Item = &T> {
+/// Iterates over the first item for each key, in order, so that a repeated request entry produces
+/// only one response entry.
+pub fn unique_by<T, K: Ord>(items: &[T], key: impl Fn(&T) -> K) -> impl Iterator<Item = &T> {
     let mut seen = BTreeSet::new();
-    named.iter().filter(move |one| seen.insert(key(one)))
+    items.iter().filter(move |item| seen.insert(key(item)))
 }
 
-/// Everything that a request names, each thing once and in its order, with a refusal for what it names more often: there is
-/// no telling which of them is meant.
-pub fn distinct<'a, T, K: Ord>(
-    named: &'a [T],
+/// Returns the first item for each key, in order, paired with an error if the key is repeated and
+/// therefore ambiguous.
+pub fn reject_duplicates<'a, T, K: Ord>(
+    items: &'a [T],
     key: impl Fn(&'a T) -> K,
-) -> Vec<(&'a T, Result<(), Refusal>)> {
+) -> Vec<(&'a T, Result<(), DetailedRejection>)> {
     let mut counts: BTreeMap<K, usize> = BTreeMap::new();
-    for one in named {
-        *counts.entry(key(one)).or_default() += 1;
+    for item in items {
+        *counts.entry(key(item)).or_default() += 1;
     }
-    let first = named.iter().filter_map(|one| {
-        let once = match counts.remove(&key(one))? {
+    let unique = items.iter().filter_map(|item| {
+        let result = match counts.remove(&key(item))? {
             1 => Ok(()),
-            _ => Err(Refusal::new(
+            _ => Err(DetailedRejection::new(
                 Rejection::InvalidRequest,
-                "the request names it more than once",
+                "duplicate entry in the request",
             )),
         };
-        Some((one, once))
+        Some((item, result))
     });
-    first.collect()
+    unique.collect()
 }
 
-/// Whom clients connect to: see [`Addressing`].
+/// A Kafka node advertised to clients. See [`Addressing`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Node {
-    /// Its id.
+    /// The node id.
     pub id: i32,
     /// Host name or address.
     pub host: WireString,
     /// Port.
     pub port: i32,
-    /// Its zone.
+    /// The broker's zone.
     pub rack: WireString,
 }
 
-/// A broker's id on the wire.
+/// Converts a broker id to a Kafka node id.
 pub fn node_id(broker: BrokerId) -> i32 {
     i32::try_from(broker.get()).unwrap_or(i32::MAX)
 }

@@ -1,11 +1,12 @@
-//! Removing positions of a consumer group: OffsetDelete (KIP-496).
+//! OffsetDelete (KIP-496): deletes committed offsets of a consumer group.
 //!
-//! Positions that members go by stay. Which topics they read stands in what they told their group, in a form that the
-//! engine does not know: so the group is described first, and then asked to remove positions if it still is the same.
+//! Offsets of subscribed topics cannot be deleted. Subscriptions are part of the member metadata,
+//! which is opaque to the engine. The group is therefore described first, and the deletion applies
+//! only if the group has not changed since.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use corelog_engine::identity::{Generation, PartitionId, TopicId};
+use corelog_engine::ids::{Generation, PartitionId, TopicId};
 use corelog_engine::metadata::Image;
 use corelog_engine::rejection::Rejection;
 use corelog_engine::request::{GroupAction, GroupDescription, GroupResponse, GroupState};
@@ -14,25 +15,25 @@ use corelog_wire::{
     OffsetDeleteResponseTopic, WireString,
 };
 
-use super::groups::GroupAnswer;
-use super::{TopicKey, error_code, outcome_code, partition_of};
+use super::groups::GroupResult;
+use super::{TopicKey, error_code, outcome_code, resolve_partition};
 use crate::http::consumer_protocol::decode_subscription;
 
-/// What clients that share topics among them call their groups.
-const CONSUMERS: &str = "consumer";
+/// The protocol type of consumer groups.
+const CONSUMER_PROTOCOL_TYPE: &str = "consumer";
 
-/// A partition's number as it was given, and which partition that is.
-type Place = (i32, Result<PartitionId, Rejection>);
+/// A partition number from the request and the result of resolving it.
+type ResolvedPartition = (i32, Result<PartitionId, Rejection>);
 
-/// What is to be removed, and the answer as far as it is known.
+/// The offsets to delete and the per-partition errors found so far.
 #[derive(Debug)]
-pub struct DeletionPlan {
-    topics: Vec<(WireString, Vec<Place>)>,
+pub struct OffsetDeletePlan {
+    topics: Vec<(WireString, Vec<ResolvedPartition>)>,
 }
 
-impl DeletionPlan {
-    /// Reads a request. `authorize` says whether the asker may read a topic of that name.
-    pub fn read(
+impl OffsetDeletePlan {
+    /// Resolves a request. `authorize` checks that the caller may read the named topic.
+    pub fn from_request(
         request: &OffsetDeleteRequest,
         image: &Image,
         tenant: &str,
@@ -41,21 +42,26 @@ impl DeletionPlan {
         let topic = |topic: &corelog_wire::OffsetDeleteRequestTopic| {
             let key = TopicKey::Name(topic.name.detached());
             let found = authorize(&topic.name).and_then(|()| key.find(image, tenant));
-            let place = |partition: &corelog_wire::OffsetDeleteRequestPartition| {
+            let resolve = |partition: &corelog_wire::OffsetDeleteRequestPartition| {
                 let index = partition.partition_index;
-                (index, found.and_then(|topic| partition_of(topic, index)))
+                (
+                    index,
+                    found.and_then(|topic| resolve_partition(topic, index)),
+                )
             };
-            (key.name(), topic.partitions.iter().map(place).collect())
+            (key.name(), topic.partitions.iter().map(resolve).collect())
         };
         Self {
             topics: request.topics.iter().map(topic).collect(),
         }
     }
 
-    /// What the group is asked, now that it has been described. Positions that its members go by are refused.
+    /// Builds the coordinator request from the group's description. Partitions of subscribed topics
+    /// are marked as rejected.
     ///
     /// # Errors
-    /// The refusal of the whole request.
+    /// A request-level error if the group does not exist, is preparing a rebalance, or has members
+    /// whose subscriptions cannot be decoded.
     pub fn action(
         &mut self,
         group: &GroupDescription,
@@ -67,47 +73,48 @@ impl DeletionPlan {
             GroupState::PreparingRebalance => return Err(Rejection::RebalanceInProgress),
             GroupState::Empty => None,
             GroupState::CompletingRebalance | GroupState::Stable => {
-                let read = topics_read(group, image, tenant)?;
-                let places = self.topics.iter_mut().flat_map(|(_, places)| places);
-                for (_, place) in places {
-                    if place.is_ok_and(|id| read.contains(&id.topic)) {
-                        *place = Err(Rejection::GroupSubscribedToTopic);
+                let subscribed = subscribed_topics(group, image, tenant)?;
+                let entries = self.topics.iter_mut().flat_map(|(_, entries)| entries);
+                for (_, resolved) in entries {
+                    if resolved.is_ok_and(|id| subscribed.contains(&id.topic)) {
+                        *resolved = Err(Rejection::GroupSubscribedToTopic);
                     }
                 }
                 Some(group.generation)
             }
         };
-        Ok(self.removal(generation))
+        Ok(self.delete_action(generation))
     }
 
-    fn removal(&self, generation: Option<Generation>) -> GroupAction {
-        let places = self.topics.iter().flat_map(|(_, places)| places);
-        let partitions = places.filter_map(|(_, place)| place.ok()).collect();
+    fn delete_action(&self, generation: Option<Generation>) -> GroupAction {
+        let entries = self.topics.iter().flat_map(|(_, entries)| entries);
+        let partitions = entries.filter_map(|(_, resolved)| resolved.ok()).collect();
         match generation {
             None => GroupAction::DeleteOffsets(partitions),
-            Some(generation) => GroupAction::DeleteUnreadOffsets(generation, partitions),
+            Some(generation) => GroupAction::DeleteUnsubscribedOffsets(generation, partitions),
         }
     }
 
-    /// The answer.
-    pub fn response(self, answer: &GroupAnswer) -> OffsetDeleteResponse {
-        let outcomes: BTreeMap<PartitionId, Result<(), Rejection>> = match answer {
+    /// Builds the response from the coordinator's result.
+    pub fn response(self, result: &GroupResult) -> OffsetDeleteResponse {
+        let outcomes: BTreeMap<PartitionId, Result<(), Rejection>> = match result {
             Ok(GroupResponse::OffsetsDeleted(outcomes)) => outcomes.iter().copied().collect(),
-            Ok(_) => return refused(Rejection::CoordinatorUnavailable),
-            Err(rejection) => return refused(*rejection),
+            Ok(_) => return error_response(Rejection::CoordinatorUnavailable),
+            Err(rejection) => return error_response(*rejection),
         };
-        let partition = |(partition_index, place): Place| {
+        let partition = |(partition_index, resolved): ResolvedPartition| {
             let unknown = Err(Rejection::CoordinatorUnavailable);
-            let outcome = place.and_then(|id| outcomes.get(&id).copied().unwrap_or(unknown));
+            let outcome = resolved.and_then(|id| outcomes.get(&id).copied().unwrap_or(unknown));
             OffsetDeleteResponsePartition {
                 partition_index,
                 error_code: outcome_code(&outcome),
             }
         };
-        let topic = |(name, places): (WireString, Vec<Place>)| OffsetDeleteResponseTopic {
-            name,
-            partitions: places.into_iter().map(partition).collect(),
-        };
+        let topic =
+            |(name, entries): (WireString, Vec<ResolvedPartition>)| OffsetDeleteResponseTopic {
+                name,
+                partitions: entries.into_iter().map(partition).collect(),
+            };
         OffsetDeleteResponse {
             topics: self.topics.into_iter().map(topic).collect(),
             ..OffsetDeleteResponse::default()
@@ -115,8 +122,8 @@ impl DeletionPlan {
     }
 }
 
-/// The answer to a request that is refused as a whole.
-pub fn refused(rejection: Rejection) -> OffsetDeleteResponse {
+/// Builds a response with a request-level error.
+pub fn error_response(rejection: Rejection) -> OffsetDeleteResponse {
     OffsetDeleteResponse {
         error_code: error_code(rejection),
         ..OffsetDeleteResponse::default()
@@ -124,21 +131,21 @@ pub fn refused(rejection: Rejection) -> OffsetDeleteResponse {
 }
 
 /// The topics that a group's members have subscribed to.
-fn topics_read(
+fn subscribed_topics(
     group: &GroupDescription,
     image: &Image,
     tenant: &str,
 ) -> Result<BTreeSet<TopicId>, Rejection> {
-    if group.protocol_type != CONSUMERS {
+    if group.protocol_type != CONSUMER_PROTOCOL_TYPE {
         return Err(Rejection::NonEmptyGroup);
     }
-    let mut read = BTreeSet::new();
+    let mut subscribed = BTreeSet::new();
     for member in &group.members {
         let names = decode_subscription(&member.metadata).map_err(|_| Rejection::NonEmptyGroup)?;
         let topics = names
             .iter()
             .filter_map(|name| image.topic_named(tenant, name));
-        read.extend(topics.map(|topic| topic.id));
+        subscribed.extend(topics.map(|topic| topic.id));
     }
-    Ok(read)
+    Ok(subscribed)
 }

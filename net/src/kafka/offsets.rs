@@ -1,8 +1,6 @@
 //! ListOffsets, OffsetForLeaderEpoch and InitProducerId.
 
-use corelog_engine::identity::{
-    LeaderEpoch, Offset, PartitionId, Producer, ProducerEpoch, ProducerId,
-};
+use corelog_engine::ids::{LeaderEpoch, Offset, PartitionId, Producer, ProducerEpoch, ProducerId};
 use corelog_engine::rejection::Rejection;
 use corelog_engine::request::{EpochEnd, FindEpochEnd, FoundOffset, OffsetQuery};
 use corelog_wire::{
@@ -19,26 +17,26 @@ const EARLIEST_LOCAL: i64 = -4;
 const LATEST_TIERED: i64 = -5;
 const EARLIEST_PENDING_UPLOAD: i64 = -6;
 
-/// What one partition of a ListOffsets request asks.
+/// The offset requested for one partition of a ListOffsets request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum OffsetWish {
-    /// To be looked up.
+pub enum OffsetSpec {
+    /// An offset to look up in the log.
     Query(OffsetQuery),
-    /// The end of the tiered part; nothing is tiered, so there is none.
-    Nothing,
+    /// A tiered storage offset. No data is tiered, so this offset never exists.
+    Tiered,
 }
 
-impl OffsetWish {
-    /// What a time says.
+impl OffsetSpec {
+    /// Decodes the `timestamp` field.
     ///
     /// # Errors
-    /// [`Rejection::UnsupportedVersion`] for a time without meaning, as Kafka.
-    pub fn of(partition: &ListOffsetsPartition) -> Result<Self, Rejection> {
+    /// [`Rejection::UnsupportedVersion`] for an unknown negative timestamp, as in Kafka.
+    pub fn from_request(partition: &ListOffsetsPartition) -> Result<Self, Rejection> {
         Ok(Self::Query(match partition.timestamp {
             LATEST => OffsetQuery::Latest,
             EARLIEST | EARLIEST_LOCAL => OffsetQuery::Earliest,
             MAX_TIMESTAMP => OffsetQuery::MaxTimestamp,
-            LATEST_TIERED | EARLIEST_PENDING_UPLOAD => return Ok(Self::Nothing),
+            LATEST_TIERED | EARLIEST_PENDING_UPLOAD => return Ok(Self::Tiered),
             time_ms => match u64::try_from(time_ms) {
                 Ok(time_ms) => OffsetQuery::AtOrAfterMs(time_ms),
                 Err(_) => return Err(Rejection::UnsupportedVersion),
@@ -47,13 +45,14 @@ impl OffsetWish {
     }
 }
 
-/// The epoch the client believes in, if it said.
-pub fn believed_epoch(partition: &ListOffsetsPartition) -> Option<LeaderEpoch> {
+/// Returns the client's current leader epoch, if specified.
+pub fn current_leader_epoch(partition: &ListOffsetsPartition) -> Option<LeaderEpoch> {
     LeaderEpoch::from_wire(partition.current_leader_epoch)
 }
 
-/// The answer for one partition; `None` where there is no such offset.
-pub fn found(
+/// Builds the ListOffsets result for one partition. `Ok(None)` means that the offset does not
+/// exist.
+pub fn list_offsets_result(
     partition_index: i32,
     outcome: Result<Option<FoundOffset>, Rejection>,
 ) -> ListOffsetsPartitionResponse {
@@ -76,11 +75,11 @@ pub fn found(
     response
 }
 
-/// What one partition of an OffsetForLeaderEpoch asks the engine.
+/// Converts one partition of an OffsetForLeaderEpoch request to an engine request.
 ///
 /// # Errors
-/// [`Rejection::InvalidRequest`] for an epoch below zero, which no record has.
-pub fn epoch_wish(
+/// [`Rejection::InvalidRequest`] for a negative epoch.
+pub fn epoch_end_request(
     id: PartitionId,
     partition: &OffsetForLeaderPartition,
 ) -> Result<FindEpochEnd, Rejection> {
@@ -91,8 +90,9 @@ pub fn epoch_wish(
     })
 }
 
-/// The answer for one partition; -1 and -1 without an error where the end is not known.
-pub fn epoch_end(
+/// Builds the OffsetForLeaderEpoch result for one partition. If the end offset is unknown, the
+/// epoch and offset are -1 and there is no error.
+pub fn epoch_end_result(
     partition: i32,
     outcome: Result<Option<EpochEnd>, Rejection>,
 ) -> LeaderEpochEndOffset {
@@ -111,11 +111,11 @@ pub fn epoch_end(
     response
 }
 
-/// The producer whose epoch is to rise (KIP-360), or `None` for a new one.
+/// Returns the producer whose epoch is to be bumped (KIP-360), or `None` for a new producer.
 ///
 /// # Errors
-/// [`Rejection::TransactionalIdAuthorizationFailed`]: transactions are not built;
-/// [`Rejection::InvalidRequest`]: half an identity.
+/// [`Rejection::TransactionalIdAuthorizationFailed`] for a transactional id, because transactions
+/// are not implemented; [`Rejection::InvalidRequest`] if only one of the id and epoch is set.
 pub fn previous_producer(request: &InitProducerIdRequest) -> Result<Option<Producer>, Rejection> {
     if request.transactional_id.is_some() {
         return Err(Rejection::TransactionalIdAuthorizationFailed);
@@ -133,8 +133,8 @@ pub fn previous_producer(request: &InitProducerIdRequest) -> Result<Option<Produ
     }
 }
 
-/// The answer to InitProducerId.
-pub fn granted(outcome: Result<Producer, Rejection>) -> InitProducerIdResponse {
+/// Builds the InitProducerId response.
+pub fn init_producer_id_response(outcome: Result<Producer, Rejection>) -> InitProducerIdResponse {
     match outcome {
         Ok(producer) => InitProducerIdResponse {
             producer_id: i64::try_from(producer.id.get()).unwrap_or(i64::MAX),

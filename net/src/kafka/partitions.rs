@@ -1,40 +1,45 @@
-//! More partitions, and fewer records: CreatePartitions, DeleteRecords.
+//! CreatePartitions and DeleteRecords.
 
-use corelog_engine::identity::Offset;
+use corelog_engine::ids::Offset;
 use corelog_engine::metadata::decisions::TopicChange;
-use corelog_engine::metadata::{Refusal, Topic};
+use corelog_engine::metadata::{DetailedRejection, Topic};
 use corelog_engine::rejection::Rejection;
 use corelog_wire::{
     CreatePartitionsTopic, CreatePartitionsTopicResult, DeleteRecordsPartitionResult, WireString,
 };
 
-use super::{Addressing, error_code, outcome_text};
+use super::{Addressing, error_code, error_code_and_message};
 
-/// The high watermark, for whoever deletes all there is.
-const ALL_COMMITTED: i64 = -1;
+/// The DeleteRecords offset that selects the high watermark.
+const HIGH_WATERMARK: i64 = -1;
 
-/// What the engine is asked for a topic of a CreatePartitions request. A count below one is refused there, as any that is
-/// not above what the topic has.
-pub fn more_partitions(
+/// Converts one topic of a CreatePartitions request to a topic change. A negative count becomes 0,
+/// which the engine rejects like any count that is not an increase.
+pub fn create_partitions_change(
     topic: &Topic,
-    wanted: &CreatePartitionsTopic,
+    request: &CreatePartitionsTopic,
     addressing: Addressing,
     validate_only: bool,
 ) -> TopicChange {
-    let assignments = wanted.assignments.iter().flatten();
+    let assignments = request.assignments.iter().flatten();
     let brokers = |nodes: &[i32]| nodes.iter().map(|node| addressing.broker(*node)).collect();
     TopicChange {
         topic: topic.id,
-        partitions: Some(u32::try_from(wanted.count).unwrap_or(0)),
-        assignments: assignments.map(|one| brokers(&one.broker_ids)).collect(),
+        partitions: Some(u32::try_from(request.count).unwrap_or(0)),
+        assignments: assignments
+            .map(|assignment| brokers(&assignment.broker_ids))
+            .collect(),
         validate_only,
         ..TopicChange::default()
     }
 }
 
-/// The answer for a topic that was to get more partitions.
-pub fn grown<T>(name: WireString, outcome: &Result<T, Refusal>) -> CreatePartitionsTopicResult {
-    let (error_code, error_message) = outcome_text(outcome);
+/// Builds the CreatePartitions result for a topic.
+pub fn create_partitions_result<T>(
+    name: WireString,
+    outcome: &Result<T, DetailedRejection>,
+) -> CreatePartitionsTopicResult {
+    let (error_code, error_message) = error_code_and_message(outcome);
     CreatePartitionsTopicResult {
         name,
         error_code,
@@ -42,20 +47,20 @@ pub fn grown<T>(name: WireString, outcome: &Result<T, Refusal>) -> CreatePartiti
     }
 }
 
-/// Before which offset records are to go; `None`: all that is committed.
+/// Returns the offset before which records are deleted, or `None` for the high watermark.
 ///
 /// # Errors
-/// [`Rejection::OffsetOutOfRange`] for an offset that no record can have.
-pub fn deletion_end(offset: i64) -> Result<Option<Offset>, Rejection> {
+/// [`Rejection::OffsetOutOfRange`] for an offset below -1.
+pub fn delete_before_offset(offset: i64) -> Result<Option<Offset>, Rejection> {
     match (offset, u64::try_from(offset)) {
-        (ALL_COMMITTED, _) => Ok(None),
+        (HIGH_WATERMARK, _) => Ok(None),
         (_, Ok(offset)) => Ok(Some(Offset(offset))),
         _ => Err(Rejection::OffsetOutOfRange),
     }
 }
 
-/// The answer for a partition whose oldest records were to go: where it starts now.
-pub fn shortened(
+/// Builds the DeleteRecords result for a partition, with its new log start offset.
+pub fn delete_records_result(
     partition_index: i32,
     outcome: Result<Offset, Rejection>,
 ) -> DeleteRecordsPartitionResult {

@@ -1,11 +1,12 @@
-//! Who leads and who keeps partitions: ElectLeaders, AlterPartitionReassignments, ListPartitionReassignments.
+//! Leadership and replica placement: ElectLeaders, AlterPartitionReassignments and
+//! ListPartitionReassignments.
 //!
-//! What these calls ask becomes wishes of an operator, as `/v1/cluster/changes` makes them. A reassignment is answered
-//! once it is recorded; the copying goes on by itself.
+//! Requests are converted to the same admin commands as `/v1/cluster/changes`. The response to a
+//! reassignment is sent once it is recorded in the metadata. Data is copied in the background.
 
-use corelog_engine::controller::{Wish, validate_reassignment};
-use corelog_engine::identity::{BrokerId, PartitionId};
-use corelog_engine::metadata::{Image, Partition, Refusal, Replica};
+use corelog_engine::controller::{AdminCommand, validate_reassignment};
+use corelog_engine::ids::{BrokerId, PartitionId};
+use corelog_engine::metadata::{DetailedRejection, Image, Partition, Replica};
 use corelog_engine::rejection::Rejection;
 use corelog_wire::{
     ErrorCode, OngoingPartitionReassignment, PartitionElectionResult,
@@ -14,28 +15,28 @@ use corelog_wire::{
 
 use super::{error_code, node_id};
 
-/// A code, and what is to be said beside it.
+/// Success, or a Kafka error code with a message.
 pub type Outcome = Result<(), (ErrorCode, String)>;
 
-/// What was refused, as clients hear it.
-pub fn refused(refusal: Refusal) -> (ErrorCode, String) {
-    (error_code(refusal.rejection), refusal.detail)
+/// Converts an engine error to a Kafka error code and message.
+pub fn to_kafka_error(rejection: DetailedRejection) -> (ErrorCode, String) {
+    (error_code(rejection.rejection), rejection.detail)
 }
 
-/// How leaders are to be chosen.
+/// The election type of an ElectLeaders request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ElectionKind {
-    /// The first of a partition's replicas leads it.
+    /// Elects the first replica of the partition.
     Preferred,
-    /// Anyone leads, at the risk of losing records.
+    /// Elects any replica, at the risk of losing records.
     Unclean,
 }
 
 impl ElectionKind {
-    /// By its number on the wire.
+    /// Decodes the `election_type` field.
     ///
     /// # Errors
-    /// [`Rejection::InvalidRequest`].
+    /// [`Rejection::InvalidRequest`] for an unknown type.
     pub const fn from_code(code: i8) -> Result<Self, Rejection> {
         match code {
             0 => Ok(Self::Preferred),
@@ -45,45 +46,51 @@ impl ElectionKind {
     }
 }
 
-/// What an election of that kind asks of the control plane.
+/// Returns the admin command that performs the election.
 ///
 /// # Errors
-/// `ELECTION_NOT_NEEDED` where the partition has the leader already, `PREFERRED_LEADER_NOT_AVAILABLE` if that one's
-/// broker is down, and `ELIGIBLE_LEADERS_NOT_AVAILABLE` for an unclean election: what may be lost has to be said.
-pub fn election(
+/// `ELECTION_NOT_NEEDED` if the partition already has a suitable leader;
+/// `PREFERRED_LEADER_NOT_AVAILABLE` if the preferred leader's broker is down;
+/// `ELIGIBLE_LEADERS_NOT_AVAILABLE` for an unclean election, because an operator must accept the
+/// data loss explicitly.
+pub fn election_command(
     image: &Image,
     id: PartitionId,
     kind: ElectionKind,
-) -> Result<Wish, (ErrorCode, String)> {
-    let partition = image.partition(id).ok_or_else(unknown)?;
-    let lives = |replica: &&Replica| {
+) -> Result<AdminCommand, (ErrorCode, String)> {
+    let partition = image.partition(id).ok_or_else(unknown_partition)?;
+    let is_live = |replica: &&Replica| {
         let broker = image.broker(replica.broker);
         broker.is_some_and(|broker| !broker.fenced)
     };
-    let leader = image.leader_in_office(partition).filter(lives);
-    let not_needed = |what: &str| (ErrorCode::ELECTION_NOT_NEEDED, what.to_owned());
+    let leader = image.active_leader(partition).filter(is_live);
+    let not_needed = |detail: &str| (ErrorCode::ELECTION_NOT_NEEDED, detail.to_owned());
     match kind {
-        ElectionKind::Unclean if leader.is_some() => Err(not_needed("the partition has a leader")),
+        ElectionKind::Unclean if leader.is_some() => {
+            Err(not_needed("the partition already has a leader"))
+        }
         ElectionKind::Unclean => Err((
             ErrorCode::ELIGIBLE_LEADERS_NOT_AVAILABLE,
-            "too few replicas are there to lose nothing; `corelog cluster unsafe-recover` goes on with what is left, \
-             and says what may be lost"
+            "too few replicas are available to elect a leader without data loss; use `corelog \
+             cluster unsafe-recover` to review the possible loss and recover from the surviving \
+             replicas"
                 .to_owned(),
         )),
         ElectionKind::Preferred => {
             let mut replicas = partition.replicas.iter();
-            let preferred = replicas.find(|one| one.votes.established && !one.struck);
-            let preferred = preferred.ok_or_else(unknown)?;
+            let preferred =
+                replicas.find(|replica| replica.votes.established && !replica.marked_lost);
+            let preferred = preferred.ok_or_else(unknown_partition)?;
             if leader.is_some_and(|leader| leader.log_id == preferred.log_id) {
-                return Err(not_needed("the preferred leader leads already"));
+                return Err(not_needed("the preferred replica is already the leader"));
             }
-            if !lives(&preferred) {
+            if !is_live(&preferred) {
                 return Err((
                     ErrorCode::PREFERRED_LEADER_NOT_AVAILABLE,
                     format!("broker {} is down", preferred.broker),
                 ));
             }
-            Ok(Wish::MoveLeader {
+            Ok(AdminCommand::MoveLeader {
                 partition: id,
                 to: preferred.broker,
             })
@@ -91,14 +98,14 @@ pub fn election(
     }
 }
 
-fn unknown() -> (ErrorCode, String) {
+fn unknown_partition() -> (ErrorCode, String) {
     let rejection = Rejection::UnknownTopicOrPartition;
     (error_code(rejection), rejection.text().to_owned())
 }
 
-/// The outcome of an election, for one partition.
-pub fn elected(partition_id: i32, outcome: Outcome) -> PartitionElectionResult {
-    let (error_code, error_message) = told(outcome);
+/// Builds the ElectLeaders result for a partition.
+pub fn election_result(partition_id: i32, outcome: Outcome) -> PartitionElectionResult {
+    let (error_code, error_message) = code_and_message(outcome);
     PartitionElectionResult {
         partition_id,
         error_code,
@@ -106,9 +113,12 @@ pub fn elected(partition_id: i32, outcome: Outcome) -> PartitionElectionResult {
     }
 }
 
-/// The outcome of a reassignment, for one partition.
-pub fn reassigned(partition_index: i32, outcome: Outcome) -> ReassignablePartitionResponse {
-    let (error_code, error_message) = told(outcome);
+/// Builds the AlterPartitionReassignments result for a partition.
+pub fn reassignment_result(
+    partition_index: i32,
+    outcome: Outcome,
+) -> ReassignablePartitionResponse {
+    let (error_code, error_message) = code_and_message(outcome);
     ReassignablePartitionResponse {
         partition_index,
         error_code,
@@ -116,27 +126,28 @@ pub fn reassigned(partition_index: i32, outcome: Outcome) -> ReassignablePartiti
     }
 }
 
-fn told(outcome: Outcome) -> (ErrorCode, Option<WireString>) {
+fn code_and_message(outcome: Outcome) -> (ErrorCode, Option<WireString>) {
     match outcome {
         Ok(()) => (ErrorCode::NONE, None),
         Err((code, message)) => (code, Some(WireString::from(message.as_str()))),
     }
 }
 
-/// The admin command that assigns a partition to `wanted`, or cancels its reassignment if `wanted` is `None`.
+/// Returns the admin command that assigns a partition to `target`, or cancels its reassignment if
+/// `target` is `None`.
 ///
 /// # Errors
 /// Those of [`validate_reassignment`]; `NO_REASSIGNMENT_IN_PROGRESS` if there is nothing to cancel;
-/// `INVALID_REPLICATION_FACTOR` if the number of replicas changes without `may_resize` (KIP-860).
-pub fn reassignment(
+/// `INVALID_REPLICATION_FACTOR` if the number of replicas changes without `allow_resize` (KIP-860).
+pub fn reassignment_command(
     image: &Image,
     id: PartitionId,
-    wanted: Option<&[i32]>,
-    may_resize: bool,
-) -> Result<Wish, (ErrorCode, String)> {
-    let Some(wanted) = wanted else {
-        return match is_reassigning(image.partition(id).ok_or_else(unknown)?) {
-            true => Ok(Wish::CancelMoves { partition: id }),
+    target: Option<&[i32]>,
+    allow_resize: bool,
+) -> Result<AdminCommand, (ErrorCode, String)> {
+    let Some(target) = target else {
+        return match is_reassigning(image.partition(id).ok_or_else(unknown_partition)?) {
+            true => Ok(AdminCommand::CancelMoves { partition: id }),
             false => Err((
                 ErrorCode::NO_REASSIGNMENT_IN_PROGRESS,
                 "the partition has no reassignment in progress".to_owned(),
@@ -152,11 +163,11 @@ pub fn reassignment(
         };
         u32::try_from(node).map(BrokerId).map_err(error)
     };
-    let replicas: Vec<_> = wanted.iter().map(broker).collect::<Result<_, _>>()?;
+    let replicas: Vec<_> = target.iter().map(broker).collect::<Result<_, _>>()?;
     let current = validate_reassignment(image, id, &replicas)
-        .map_err(refused)?
-        .places();
-    if !may_resize && current != replicas.len() {
+        .map_err(to_kafka_error)?
+        .replication_factor();
+    if !allow_resize && current != replicas.len() {
         return Err((
             ErrorCode::INVALID_REPLICATION_FACTOR,
             format!(
@@ -165,7 +176,7 @@ pub fn reassignment(
             ),
         ));
     }
-    Ok(Wish::Reassign {
+    Ok(AdminCommand::Reassign {
         partition: id,
         replicas,
     })
@@ -173,40 +184,45 @@ pub fn reassignment(
 
 fn is_reassigning(partition: &Partition) -> bool {
     let mut replicas = partition.replicas.iter();
-    replicas.any(|one| partition.is_leaving(one) || (!one.votes.any() && !one.struck))
+    replicas.any(|replica| {
+        partition.is_leaving(replica) || (!replica.votes.any() && !replica.marked_lost)
+    })
 }
 
 fn voters(partition: &Partition) -> Vec<BrokerId> {
-    let replicas = partition.replicas.iter().filter(|one| one.votes.any());
-    sorted(replicas.map(|one| one.broker))
+    let replicas = partition
+        .replicas
+        .iter()
+        .filter(|replica| replica.votes.any());
+    sorted_unique(replicas.map(|replica| replica.broker))
 }
 
-fn sorted(brokers: impl Iterator<Item = BrokerId>) -> Vec<BrokerId> {
+fn sorted_unique(brokers: impl Iterator<Item = BrokerId>) -> Vec<BrokerId> {
     let mut brokers: Vec<BrokerId> = brokers.collect();
     brokers.sort_unstable();
     brokers.dedup();
     brokers
 }
 
-fn difference(of: &[BrokerId], without: &[BrokerId]) -> Vec<BrokerId> {
-    let left = of.iter().filter(|broker| !without.contains(broker));
-    left.copied().collect()
+fn difference(brokers: &[BrokerId], excluded: &[BrokerId]) -> Vec<BrokerId> {
+    let remaining = brokers.iter().filter(|broker| !excluded.contains(broker));
+    remaining.copied().collect()
 }
 
-/// A partition that is on its way to other brokers; `None` if it stays where it is.
-pub fn ongoing(
+/// Describes the partition's reassignment, or returns `None` if none is in progress.
+pub fn ongoing_reassignment(
     partition: &Partition,
     partition_index: i32,
 ) -> Option<OngoingPartitionReassignment> {
     if !is_reassigning(partition) {
         return None;
     }
-    let (now, then) = (voters(partition), partition.target_brokers());
+    let (current, target) = (voters(partition), partition.target_brokers());
     let ids = |brokers: Vec<BrokerId>| brokers.into_iter().map(node_id).collect();
     Some(OngoingPartitionReassignment {
         partition_index,
-        adding_replicas: ids(difference(&then, &now)),
-        removing_replicas: ids(difference(&now, &then)),
-        replicas: ids(sorted(now.into_iter().chain(then))),
+        adding_replicas: ids(difference(&target, &current)),
+        removing_replicas: ids(difference(&current, &target)),
+        replicas: ids(sorted_unique(current.into_iter().chain(target))),
     })
 }

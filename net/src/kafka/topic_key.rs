@@ -1,11 +1,12 @@
-//! Topics by name or by id.
+//! Topic lookup by name or id.
 
-use corelog_engine::identity::{PartitionId, PartitionIndex, TopicId};
+use corelog_engine::ids::{PartitionId, PartitionIndex, TopicId};
 use corelog_engine::metadata::{Image, Topic};
 use corelog_engine::rejection::Rejection;
 use corelog_wire::{Uuid, WireString};
 
-/// How a request names a topic. Older versions name it, newer ones give its id (KIP-516).
+/// A topic reference in a request. Older versions use the name, and newer versions use the id
+/// (KIP-516).
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum TopicKey {
     /// By name.
@@ -15,16 +16,17 @@ pub enum TopicKey {
 }
 
 impl TopicKey {
-    /// What a request says: the id in versions that carry one, else a copy of the name.
-    pub fn new(name: &WireString, id: Uuid, is_by_id: bool) -> Self {
-        if is_by_id {
+    /// Creates a key from the id if the request version uses topic ids, otherwise from a copy of
+    /// the name.
+    pub fn new(name: &WireString, id: Uuid, uses_topic_ids: bool) -> Self {
+        if uses_topic_ids {
             Self::Id(TopicId(id.0))
         } else {
             Self::Name(name.detached())
         }
     }
 
-    /// The topic, among those of the tenant.
+    /// Looks up the topic within `tenant`.
     ///
     /// # Errors
     /// [`Rejection::UnknownTopicOrPartition`] or [`Rejection::UnknownTopicId`].
@@ -40,7 +42,8 @@ impl TopicKey {
         }
     }
 
-    /// The name as it was given; empty for a topic by id, as the versions with ids have no name.
+    /// Returns the name, or an empty string for an id key. Versions with topic ids have no name
+    /// field.
     pub fn name(&self) -> WireString {
         match self {
             Self::Name(name) => name.clone(),
@@ -48,7 +51,7 @@ impl TopicKey {
         }
     }
 
-    /// The id as it was given; zero for a topic by name.
+    /// Returns the id, or the zero UUID for a name key.
     pub fn id(&self) -> Uuid {
         match self {
             Self::Name(_) => Uuid::ZERO,
@@ -57,11 +60,11 @@ impl TopicKey {
     }
 }
 
-/// The partition of that number.
+/// Resolves a partition number to its id.
 ///
 /// # Errors
-/// [`Rejection::UnknownTopicOrPartition`] if the topic has none.
-pub fn partition_of(topic: &Topic, index: i32) -> Result<PartitionId, Rejection> {
+/// [`Rejection::UnknownTopicOrPartition`] if the partition does not exist.
+pub fn resolve_partition(topic: &Topic, index: i32) -> Result<PartitionId, Rejection> {
     let index = u32::try_from(index).map_err(|_| Rejection::UnknownTopicOrPartition)?;
     let partition = PartitionIndex(index);
     match topic.partition(partition) {

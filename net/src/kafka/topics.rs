@@ -1,7 +1,7 @@
 //! Administration of topics: CreateTopics, DeleteTopics.
 
 use corelog_engine::metadata::decisions::{TopicPlan, TopicRequest};
-use corelog_engine::metadata::{Refusal, SettingDescription};
+use corelog_engine::metadata::{DetailedRejection, SettingDescription};
 use corelog_wire::{
     CreatableTopic, CreatableTopicConfigs, CreatableTopicResult, DeletableTopicResult, ErrorCode,
     Uuid, WireString,
@@ -10,7 +10,7 @@ use corelog_wire::{
 use super::configs::{SOURCE_DEFAULT, SOURCE_TOPIC};
 use super::error_code;
 
-/// What the engine is asked for a topic of a CreateTopics request.
+/// Converts one topic of a CreateTopics request to an engine request.
 pub fn topic_request(topic: &CreatableTopic, tenant: &str, validate_only: bool) -> TopicRequest {
     let assignment = |assigned: &corelog_wire::CreatableReplicaAssignment| {
         (assigned.partition_index, assigned.broker_ids.clone())
@@ -30,8 +30,12 @@ pub fn topic_request(topic: &CreatableTopic, tenant: &str, validate_only: bool) 
     }
 }
 
-/// The answer for a topic that was made, or would be.
-pub fn created(name: WireString, plan: &TopicPlan, validate_only: bool) -> CreatableTopicResult {
+/// Builds the CreateTopics result for a topic that was created or successfully validated.
+pub fn create_result(
+    name: WireString,
+    plan: &TopicPlan,
+    validate_only: bool,
+) -> CreatableTopicResult {
     let settings = plan.settings.describe(plan.partitioner);
     CreatableTopicResult {
         name,
@@ -61,27 +65,27 @@ fn created_config(setting: SettingDescription) -> CreatableTopicConfigs {
     }
 }
 
-/// The answer for a topic that was not made.
-pub fn not_created(name: WireString, refusal: &Refusal) -> CreatableTopicResult {
+/// Builds the CreateTopics error result for a topic.
+pub fn create_error(name: WireString, rejection: &DetailedRejection) -> CreatableTopicResult {
     CreatableTopicResult {
         name,
-        error_code: error_code(refusal.rejection),
-        error_message: Some(WireString::from(refusal.detail.as_str())),
+        error_code: error_code(rejection.rejection),
+        error_message: Some(WireString::from(rejection.detail.as_str())),
         ..CreatableTopicResult::default()
     }
 }
 
-/// The answer for a topic that was to be deleted.
-pub fn deleted(
+/// Builds the DeleteTopics result for a topic.
+pub fn delete_result(
     name: Option<WireString>,
     topic_id: Uuid,
-    outcome: Result<(), Refusal>,
+    outcome: Result<(), DetailedRejection>,
 ) -> DeletableTopicResult {
     let (error_code, error_message) = match outcome {
         Ok(()) => (ErrorCode::NONE, None),
-        Err(refusal) => (
-            error_code(refusal.rejection),
-            Some(WireString::from(refusal.detail)),
+        Err(rejection) => (
+            error_code(rejection.rejection),
+            Some(WireString::from(rejection.detail)),
         ),
     };
     DeletableTopicResult {

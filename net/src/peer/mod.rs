@@ -1,59 +1,60 @@
-//! What brokers say to each other, as bytes: [`frames`] from replica to replica, [`requests`] to whoever leads a
-//! partition, [`letters`] to and from whoever leads the control plane.
+//! Encoding of inter-broker messages: [`replication`] between replicas, [`forward`] for requests
+//! forwarded to a partition leader, and [`controller`] between brokers and the controller.
 //!
-//! Frames and letters are archives of rkyv, read with every check, and only from peers that have proved who they are. Nothing of what
-//! they carry is believed here: the engine checks batches, epochs and offsets where it takes them.
+//! Replication and controller messages are rkyv archives. They are accepted only from authenticated
+//! peers and decoded with full validation. Their contents remain untrusted: the engine validates
+//! batches, epochs and offsets when it uses them.
 
-pub mod frames;
-pub mod letters;
-pub mod requests;
+pub mod replication;
+pub mod controller;
+pub mod forward;
 #[cfg(test)]
 mod tests;
 
 use std::fmt;
 
-use corelog_engine::identity::{LeaderEpoch, LogId, Offset, PartitionId, PartitionIndex, TopicId};
+use corelog_engine::ids::{LeaderEpoch, LogId, Offset, PartitionId, PartitionIndex, TopicId};
 
-/// Bytes that are no message, or one of another version.
+/// A message is malformed, too large, or from an incompatible version.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Malformed(String);
+pub struct CodecError(String);
 
-impl fmt::Display for Malformed {
+impl fmt::Display for CodecError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "malformed: {}", self.0)
+        write!(f, "malformed peer message: {}", self.0)
     }
 }
 
-impl std::error::Error for Malformed {}
+impl std::error::Error for CodecError {}
 
-impl Malformed {
-    fn new(what: impl fmt::Display) -> Self {
-        Self(what.to_string())
+impl CodecError {
+    fn new(detail: impl fmt::Display) -> Self {
+        Self(detail.to_string())
     }
 }
 
-/// Topic and number of a partition.
-type PartitionParts = ([u8; 16], u32);
+/// A topic id and a partition number.
+type WirePartitionId = ([u8; 16], u32);
 
-fn partition_parts(partition: PartitionId) -> PartitionParts {
+fn partition_to_wire(partition: PartitionId) -> WirePartitionId {
     (partition.topic.0, partition.partition.0)
 }
 
-fn partition((topic, number): PartitionParts) -> PartitionId {
+fn partition_from_wire((topic, index): WirePartitionId) -> PartitionId {
     PartitionId {
         topic: TopicId(topic),
-        partition: PartitionIndex(number),
+        partition: PartitionIndex(index),
     }
 }
 
-fn epoch(number: u32) -> LeaderEpoch {
-    LeaderEpoch(number)
+fn epoch(value: u32) -> LeaderEpoch {
+    LeaderEpoch(value)
 }
 
-fn log(id: [u8; 16]) -> LogId {
+fn log_id_from_wire(id: [u8; 16]) -> LogId {
     LogId(id)
 }
 
-fn offset(number: u64) -> Offset {
-    Offset(number)
+fn offset(value: u64) -> Offset {
+    Offset(value)
 }

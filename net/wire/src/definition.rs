@@ -1,20 +1,20 @@
-//! The notation in which messages are written down, and the code that follows from it.
+//! Macros that generate message types and their codecs from a schema.
 //!
 //! ```text
 //! Name {
-//!     field: Type [versions] null [versions] tag [number] default [value] or refuse;
+//!     field: Type [versions] null [versions] tag [number] default [value] or reject;
 //! }
 //! ```
 //!
-//! - `[versions]`: a range of message versions in which the field is on the wire.
-//! - `null [versions]`: versions in which the field may be null (see [`crate::Value`]).
-//! - `tag [number]`: the field stands in the tagged section, and is left out while it holds its
-//!   default, since some clients cannot skip tags that they do not know. Tags rise in the table.
-//! - `default [value]`: what a field holds when it is not on the wire; else the type's own default.
-//! - `or refuse`: a value other than the default makes encoding fail in versions without the
-//!   field, because dropping it would change what is asked for. Other fields are dropped.
+//! - `[versions]`: the message versions that contain the field.
+//! - `null [versions]`: the versions in which the field is nullable (see [`crate::Value`]).
+//! - `tag [number]`: a tagged field. It is omitted if it has its default value, because some
+//!   clients cannot skip unknown tags. Declare tags in ascending order.
+//! - `default [value]`: the value of an absent field. Defaults to the type's `Default`.
+//! - `or reject`: encoding a non-default value fails in versions without the field, because
+//!   omitting it would change the meaning of the message. Other fields are silently omitted.
 
-/// Defines structures in the notation above.
+/// Defines message structs. See the module documentation for the syntax.
 macro_rules! structures {
     ($(
         $(#[$meta:meta])*
@@ -22,7 +22,7 @@ macro_rules! structures {
             $(#[$field_meta:meta])*
             $field:ident : $ty:ty [$versions:expr]
                 $(null [$null:expr])? $(tag [$tag:literal])? $(default [$default:expr])?
-                $(or $refuse:ident)? ;
+                $(or $reject:ident)? ;
         )* }
     )*) => {$(
         $(#[$meta])*
@@ -48,26 +48,26 @@ macro_rules! structures {
             #[allow(unused_mut, unused_variables)]
             fn read(
                 reader: &mut $crate::primitives::Reader,
-                form: $crate::primitives::Form,
+                encoding: $crate::primitives::Encoding,
                 _: bool,
             ) -> Result<Self, $crate::error::DecodeError> {
                 let mut value = Self::default();
-                let version = form.version;
+                let version = encoding.version;
                 $({
                     const TAG: Option<u32> = $crate::definition::tag!($($tag)?);
                     if TAG.is_none() && ($versions).contains(&version) {
                         let nullable = $crate::definition::nullable!(version $(, $null)?);
-                        value.$field = $crate::primitives::Value::read(reader, form, nullable)?;
+                        value.$field = $crate::primitives::Value::read(reader, encoding, nullable)?;
                     }
                 })*
-                if form.flexible {
+                if encoding.flexible {
                     reader.read_tagged_fields(|tag, reader| {
                         $({
                             const TAG: Option<u32> = $crate::definition::tag!($($tag)?);
                             if TAG == Some(tag) && ($versions).contains(&version) {
                                 let nullable = $crate::definition::nullable!(version $(, $null)?);
                                 value.$field =
-                                    $crate::primitives::Value::read(reader, form, nullable)?;
+                                    $crate::primitives::Value::read(reader, encoding, nullable)?;
                                 return Ok(true);
                             }
                         })*
@@ -81,14 +81,14 @@ macro_rules! structures {
             fn write(
                 &self,
                 writer: &mut $crate::primitives::Writer,
-                form: $crate::primitives::Form,
+                encoding: $crate::primitives::Encoding,
                 _: bool,
             ) {
-                let version = form.version;
+                let version = encoding.version;
                 let mut tagged_fields = 0;
                 $({
                     const TAG: Option<u32> = $crate::definition::tag!($($tag)?);
-                    const REFUSE: bool = $crate::definition::refuse!($($refuse)?);
+                    const REJECT: bool = $crate::definition::reject!($($reject)?);
                     let present = ($versions).contains(&version);
                     let is_default = || -> bool {
                         let default: $ty = $crate::definition::default_value!($($default)?);
@@ -96,20 +96,20 @@ macro_rules! structures {
                     };
                     if TAG.is_none() && present {
                         let nullable = $crate::definition::nullable!(version $(, $null)?);
-                        $crate::primitives::Value::write(&self.$field, writer, form, nullable);
+                        $crate::primitives::Value::write(&self.$field, writer, encoding, nullable);
                     }
-                    if REFUSE && !present && !is_default() {
+                    if REJECT && !present && !is_default() {
                         let field = stringify!($field);
-                        writer.refuse($crate::error::EncodeError::FieldNotInVersion {
+                        writer.reject($crate::error::EncodeError::FieldNotInVersion {
                             field,
                             version,
                         });
                     }
-                    if TAG.is_some() && form.flexible && present && !is_default() {
+                    if TAG.is_some() && encoding.flexible && present && !is_default() {
                         tagged_fields += 1;
                     }
                 })*
-                if !form.flexible {
+                if !encoding.flexible {
                     return;
                 }
                 writer.write_uvarint(tagged_fields);
@@ -124,7 +124,7 @@ macro_rules! structures {
                             let nullable = $crate::definition::nullable!(version $(, $null)?);
                             writer.write_tagged_field(tag, |writer| {
                                 $crate::primitives::Value::write(
-                                    &self.$field, writer, form, nullable,
+                                    &self.$field, writer, encoding, nullable,
                                 );
                             });
                         }
@@ -170,11 +170,11 @@ macro_rules! tag {
     };
 }
 
-macro_rules! refuse {
+macro_rules! reject {
     () => {
         false
     };
-    (refuse) => {
+    (reject) => {
         true
     };
 }
@@ -188,4 +188,4 @@ macro_rules! nullable {
     };
 }
 
-pub(crate) use {default_value, nullable, refuse, structures, tag};
+pub(crate) use {default_value, nullable, reject, structures, tag};

@@ -1,51 +1,51 @@
-//! Why bytes were refused, and why a message could not be written.
+//! Decoding and encoding errors.
 
 use core::fmt;
 
-/// Why bytes from the network were not accepted.
+/// An error from decoding network input.
 ///
-/// None of these is the fault of this process: the answer is to refuse the request, and for most
-/// callers to close the connection, because the position of the next field is unknown.
+/// These errors are caused by the peer. Reject the request and, in most cases, close the
+/// connection, because the position of the next field is unknown.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum DecodeError {
-    /// A field needs more bytes than are left.
+    /// The input ends in the middle of a field.
     Truncated {
-        /// Bytes that the field needs.
+        /// Number of bytes required.
         needed: usize,
-        /// Bytes that are left.
+        /// Number of bytes available.
         remaining: usize,
     },
-    /// A length below zero where null is not allowed, or below -1.
+    /// A length is below -1, the null marker.
     NegativeLength(i64),
-    /// Null where this version of the message has no null.
+    /// A field is null but is not nullable in this version.
     UnexpectedNull,
-    /// An array claims more elements than one array may hold.
+    /// An array exceeds the per-array element limit.
     ArrayTooLong {
-        /// Elements claimed.
+        /// Declared number of elements.
         elements: usize,
         /// The limit, from [`crate::DecodeLimits`].
         elements_max: usize,
     },
-    /// All arrays of a message together claim more elements than a message may hold.
+    /// The arrays of a message exceed the total element limit.
     TooManyElements {
         /// The limit, from [`crate::DecodeLimits`].
         elements_max: usize,
     },
-    /// A tagged-field section claims more fields than allowed.
+    /// A tagged-field section exceeds the field limit.
     TooManyTaggedFields {
-        /// Fields claimed.
+        /// Declared number of fields.
         fields: usize,
         /// The limit, from [`crate::DecodeLimits`].
         fields_max: usize,
     },
-    /// Tags must rise strictly within a section (KIP-482).
+    /// The tags of a section are not strictly ascending (KIP-482).
     TagOutOfOrder(u32),
-    /// A tagged field is longer than what its type reads.
+    /// A tagged field's declared size exceeds the size of its value.
     TaggedFieldSize {
         /// The tag.
         tag: u32,
-        /// Bytes of it that nothing reads.
-        left: usize,
+        /// Number of bytes remaining after the value.
+        unread: usize,
     },
     /// A string is not UTF-8.
     InvalidUtf8,
@@ -53,14 +53,14 @@ pub enum DecodeError {
     VarintOverflow,
     /// Bytes are left after the last field.
     TrailingBytes(usize),
-    /// This version of the message is not built here.
+    /// The message version is not supported.
     UnsupportedVersion {
         /// Numeric API key.
         api_key: i16,
-        /// The version asked for.
+        /// The requested version.
         version: i16,
     },
-    /// No message with this key is built here.
+    /// The API key is unknown or not supported.
     UnknownApiKey(i16),
 }
 
@@ -68,63 +68,75 @@ impl fmt::Display for DecodeError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match *self {
             Self::Truncated { needed, remaining } => {
-                write!(f, "field needs {needed} bytes, {remaining} are left")
+                write!(
+                    f,
+                    "truncated field: expected {needed} bytes, got {remaining}"
+                )
             }
-            Self::NegativeLength(length) => write!(f, "length {length} is not allowed"),
-            Self::UnexpectedNull => write!(f, "null is not allowed here"),
+            Self::NegativeLength(length) => write!(f, "invalid length {length}"),
+            Self::UnexpectedNull => write!(f, "null in a non-nullable field"),
             Self::ArrayTooLong {
                 elements,
                 elements_max,
-            } => write!(f, "array of {elements} elements, limit {elements_max}"),
+            } => write!(
+                f,
+                "array length {elements} exceeds the limit of {elements_max}"
+            ),
             Self::TooManyElements { elements_max } => {
-                write!(f, "message holds more than {elements_max} elements")
+                write!(
+                    f,
+                    "message exceeds the limit of {elements_max} array elements"
+                )
             }
             Self::TooManyTaggedFields { fields, fields_max } => {
-                write!(f, "{fields} tagged fields, limit {fields_max}")
+                write!(
+                    f,
+                    "tagged field count {fields} exceeds the limit of {fields_max}"
+                )
             }
             Self::TagOutOfOrder(tag) => write!(f, "tag {tag} is out of order"),
-            Self::TaggedFieldSize { tag, left } => {
-                write!(f, "tagged field {tag} has {left} bytes too many")
+            Self::TaggedFieldSize { tag, unread } => {
+                write!(f, "tagged field {tag} has {unread} trailing bytes")
             }
             Self::InvalidUtf8 => write!(f, "string is not UTF-8"),
             Self::VarintOverflow => write!(f, "variable-length integer is too large"),
-            Self::TrailingBytes(bytes) => write!(f, "{bytes} bytes after the last field"),
+            Self::TrailingBytes(bytes) => write!(f, "{bytes} trailing bytes after the last field"),
             Self::UnsupportedVersion { api_key, version } => {
-                write!(f, "version {version} of api {api_key} is not supported")
+                write!(f, "version {version} of API key {api_key} is not supported")
             }
-            Self::UnknownApiKey(api_key) => write!(f, "api {api_key} is not known"),
+            Self::UnknownApiKey(api_key) => write!(f, "unknown API key {api_key}"),
         }
     }
 }
 
 impl std::error::Error for DecodeError {}
 
-/// Why a message could not be written. The message, not the peer, is at fault.
+/// An error from encoding a message. It is caused by the local message, not by the peer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum EncodeError {
-    /// This version of the message is not built here.
+    /// The message version is not supported.
     UnsupportedVersion {
         /// Numeric API key.
         api_key: i16,
-        /// The version asked for.
+        /// The requested version.
         version: i16,
     },
-    /// A string is longer than its length field can say.
+    /// A string exceeds 32,767 bytes.
     StringTooLong {
-        /// Bytes of the string.
+        /// Length of the string in bytes.
         bytes: usize,
     },
-    /// A byte field, an array or the whole frame is longer than its length field can say.
+    /// The length of a byte field, array or frame does not fit in an `i32`.
     LengthOverflow {
         /// The length.
         length: usize,
     },
-    /// The field carries a meaning that this version cannot express; dropping it would change the
-    /// request.
+    /// A field is set that this version does not support, and omitting it would change the meaning
+    /// of the message.
     FieldNotInVersion {
         /// Name of the field.
         field: &'static str,
-        /// The version asked for.
+        /// The requested version.
         version: i16,
     },
 }
@@ -133,12 +145,17 @@ impl fmt::Display for EncodeError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match *self {
             Self::UnsupportedVersion { api_key, version } => {
-                write!(f, "version {version} of api {api_key} is not supported")
+                write!(f, "version {version} of API key {api_key} is not supported")
             }
-            Self::StringTooLong { bytes } => write!(f, "string of {bytes} bytes is too long"),
-            Self::LengthOverflow { length } => write!(f, "length {length} is too large"),
+            Self::StringTooLong { bytes } => write!(
+                f,
+                "string of {bytes} bytes exceeds the limit of 32767 bytes"
+            ),
+            Self::LengthOverflow { length } => {
+                write!(f, "length {length} does not fit in a signed 32-bit integer")
+            }
             Self::FieldNotInVersion { field, version } => {
-                write!(f, "version {version} cannot carry {field}")
+                write!(f, "field {field} is not supported in version {version}")
             }
         }
     }

@@ -2,7 +2,7 @@
 
 use core::fmt;
 
-/// A Kafka error code. Codes that are not named here pass through unchanged.
+/// A Kafka error code. Unknown codes are preserved.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct ErrorCode(pub i16);
 
@@ -14,7 +14,7 @@ macro_rules! error_codes {
                 pub const $name: Self = Self($code);
             )*
 
-            /// Kafka's name of the code, or `UNNAMED`.
+            /// The Kafka name of the code, or `UNNAMED` if it is unknown.
             pub const fn name(self) -> &'static str {
                 match self.0 {
                     $($code => stringify!($name),)*
@@ -22,7 +22,7 @@ macro_rules! error_codes {
                 }
             }
 
-            /// Whether clients try again by themselves. Unnamed codes are not retriable.
+            /// Whether clients retry automatically. Unknown codes are not retriable.
             pub const fn is_retriable(self) -> bool {
                 match self.0 {
                     $($code => error_codes!(@retriable $($retriable)?),)*
@@ -205,20 +205,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn codes_run_from_minus_one_without_a_gap() {
+    fn codes_are_contiguous_from_minus_one() {
         let expected: Vec<i16> = (-1..=133).collect();
         assert_eq!(NAMED_CODES, expected);
     }
 
     #[test]
-    fn an_unnamed_code_passes_through_and_is_not_retried() {
+    fn unknown_code_is_preserved_and_not_retriable() {
         let code = ErrorCode(9_999);
         assert_eq!((code.name(), code.code()), ("UNNAMED", 9_999));
         assert!(!code.is_retriable());
     }
 
     #[test]
-    fn moved_leaders_are_retried_and_fencing_is_not() {
+    fn leader_changes_are_retriable_and_producer_fencing_is_not() {
         assert!(ErrorCode::NOT_LEADER_OR_FOLLOWER.is_retriable());
         assert!(ErrorCode::FENCED_LEADER_EPOCH.is_retriable());
         assert!(ErrorCode::UNKNOWN_TOPIC_ID.is_retriable());

@@ -1,4 +1,4 @@
-//! Frames and their headers: a 4-byte length, a header, a body.
+//! Message framing. A frame consists of a 4-byte length prefix, a header and a body.
 
 use core::fmt;
 
@@ -11,14 +11,14 @@ use crate::limits::DecodeLimits;
 use crate::messages::{ApiVersion, ApiVersionsRequest, ApiVersionsResponse};
 use crate::primitives::{EncodedBytes, FRAME_LENGTH_BYTES, Reader, WireString, Writer};
 
-/// Why a frame length was refused. The connection has lost its place and must be closed.
+/// An invalid frame length. The next frame boundary is unknown, so the connection must be closed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum FrameError {
-    /// A length below zero.
+    /// The length is negative.
     NegativeLength(i32),
-    /// A length above the caller's limit.
+    /// The length exceeds the caller's limit.
     TooLong {
-        /// Bytes claimed.
+        /// Declared length in bytes.
         bytes: usize,
         /// The limit.
         bytes_max: usize,
@@ -30,7 +30,10 @@ impl fmt::Display for FrameError {
         match *self {
             Self::NegativeLength(length) => write!(f, "frame length {length} is negative"),
             Self::TooLong { bytes, bytes_max } => {
-                write!(f, "frame of {bytes} bytes, limit {bytes_max}")
+                write!(
+                    f,
+                    "frame size of {bytes} bytes exceeds the limit of {bytes_max} bytes"
+                )
             }
         }
     }
@@ -38,10 +41,10 @@ impl fmt::Display for FrameError {
 
 impl std::error::Error for FrameError {}
 
-/// The length of the frame that follows `prefix`, checked before anything is reserved for it.
+/// Decodes and validates a length prefix. Call this before allocating memory for the frame.
 ///
 /// # Errors
-/// A length that is negative or above `frame_bytes_max`.
+/// Fails if the length is negative or exceeds `frame_bytes_max`.
 pub fn frame_length(
     prefix: [u8; FRAME_LENGTH_BYTES],
     frame_bytes_max: usize,
@@ -57,10 +60,11 @@ pub fn frame_length(
     Ok(bytes)
 }
 
-/// Takes the first whole frame, without its length, off `received`; `None` until it has arrived.
+/// Removes the first frame from `received` and returns it without its length prefix. Returns `None`
+/// if the frame is incomplete.
 ///
 /// # Errors
-/// As [`frame_length`].
+/// See [`frame_length`].
 pub fn take_frame(
     received: &mut BytesMut,
     frame_bytes_max: usize,
@@ -76,39 +80,39 @@ pub fn take_frame(
     Ok(Some(received.split_to(length).freeze()))
 }
 
-/// Who asks for what, in which version.
+/// A Kafka request header.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RequestHeader {
     /// The API.
     pub api: ApiKey,
-    /// Its version; always one that is built.
+    /// The API version. Always a supported version after decoding.
     pub version: i16,
-    /// Comes back in the response.
+    /// Echoed in the response.
     pub correlation_id: i32,
-    /// The client's name for itself.
+    /// The client's `client.id`.
     pub client_id: Option<WireString>,
 }
 
-/// Why a request header was refused.
+/// An error from decoding a request header.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum HeaderError {
-    /// Bytes that are no header.
+    /// The header is malformed.
     Malformed(DecodeError),
-    /// An API that is not built. It has no answer: the connection is closed.
+    /// The API is not supported. The broker closes the connection without a response.
     UnknownApiKey {
         /// Numeric API key.
         api_key: i16,
-        /// From the header.
+        /// The correlation id of the request.
         correlation_id: i32,
     },
-    /// A version that is not built. ApiVersions is answered by
-    /// [`encode_unsupported_api_versions`]; for others the connection is closed.
+    /// The version is not supported. For ApiVersions, the broker responds with
+    /// [`encode_unsupported_api_versions`]. For other APIs, it closes the connection.
     UnsupportedVersion {
         /// The API.
         api: ApiKey,
-        /// The version asked for.
+        /// The requested version.
         version: i16,
-        /// From the header.
+        /// The correlation id of the request.
         correlation_id: i32,
     },
 }
@@ -122,8 +126,8 @@ impl From<DecodeError> for HeaderError {
 impl fmt::Display for HeaderError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Malformed(error) => write!(f, "request header: {error}"),
-            Self::UnknownApiKey { api_key, .. } => write!(f, "api {api_key} is not known"),
+            Self::Malformed(error) => write!(f, "malformed request header: {error}"),
+            Self::UnknownApiKey { api_key, .. } => write!(f, "unknown API key {api_key}"),
             Self::UnsupportedVersion { api, version, .. } => {
                 write!(f, "{} version {version} is not supported", api.name())
             }
@@ -134,8 +138,8 @@ impl fmt::Display for HeaderError {
 impl std::error::Error for HeaderError {}
 
 impl RequestHeader {
-    /// Reads the header and leaves `reader` at the body. What lies behind the fixed fields of an
-    /// unsupported version is not looked at.
+    /// Decodes the header and leaves `reader` at the start of the body. For an unsupported version,
+    /// only the fixed-size fields are read.
     ///
     /// # Errors
     /// See [`HeaderError`].
@@ -147,7 +151,7 @@ impl RequestHeader {
             api_key,
             correlation_id,
         })?;
-        if !api.is_built(version) {
+        if !api.supports_version(version) {
             return Err(HeaderError::UnsupportedVersion {
                 api,
                 version,
@@ -194,10 +198,10 @@ pub fn decode_request_header(
     Ok((header, reader.into_rest()))
 }
 
-/// A whole request frame with its length, ready to be sent.
+/// Encodes a complete request frame, including the length prefix.
 ///
 /// # Errors
-/// A version that is not built, or a request that this version cannot carry.
+/// Fails if the version is unsupported or cannot represent the request.
 pub fn encode_request<R: Request>(
     correlation_id: i32,
     client_id: Option<WireString>,
@@ -216,11 +220,11 @@ pub fn encode_request<R: Request>(
     writer.finish()
 }
 
-/// A whole response frame with its length, ready to be sent. Record batches are chunks of their own
-/// and are not copied.
+/// Encodes a complete response frame, including the length prefix. Record batches become separate
+/// chunks and are not copied.
 ///
 /// # Errors
-/// A version that is not built, or a response that this version cannot carry.
+/// Fails if the version is unsupported or cannot represent the response.
 pub fn encode_response<R: Response>(
     correlation_id: i32,
     version: i16,
@@ -232,10 +236,10 @@ pub fn encode_response<R: Response>(
     writer.finish()
 }
 
-/// As [`encode_response`], for a response of any kind.
+/// Like [`encode_response`], but for an [`AnyResponse`].
 ///
 /// # Errors
-/// As [`encode_response`].
+/// See [`encode_response`].
 pub fn encode_any_response(
     correlation_id: i32,
     version: i16,
@@ -255,19 +259,20 @@ pub fn write_response_header(writer: &mut Writer, correlation_id: i32, api: ApiK
     }
 }
 
-/// The correlation id of a response frame, which says to which request, and so to which version,
-/// it belongs.
+/// Returns the correlation id of a response frame. It identifies the request, which determines the
+/// version to decode.
 ///
 /// # Errors
-/// A frame shorter than its header.
+/// Fails if the frame is shorter than 4 bytes.
 pub fn response_correlation_id(frame: &Bytes) -> Result<i32, DecodeError> {
     Reader::new(frame.clone(), DecodeLimits::RESPONSE).read_i32()
 }
 
-/// Reads a response frame to a request of type `R` sent in `version`.
+/// Decodes the response to a request of type `R` that was sent with `version`. Returns the
+/// correlation id and the body.
 ///
 /// # Errors
-/// As [`Message::decode`].
+/// See [`Message::decode`].
 pub fn decode_response<R: Request>(
     frame: Bytes,
     version: i16,
@@ -283,30 +288,31 @@ pub fn decode_response<R: Request>(
     Ok((correlation_id, response))
 }
 
-/// Reads the answer to an ApiVersions request sent in `version`. A broker that does not serve that
-/// version answers in version 0 with UNSUPPORTED_VERSION and the range that it serves (KIP-511).
+/// Decodes the response to an ApiVersions request that was sent with `version`. A broker that does
+/// not support that version sends a version 0 response with UNSUPPORTED_VERSION and its supported
+/// range (KIP-511).
 ///
 /// # Errors
-/// As [`Message::decode`].
+/// See [`Message::decode`].
 pub fn decode_api_versions_response(
     frame: Bytes,
     version: i16,
     limits: DecodeLimits,
 ) -> Result<(i32, ApiVersionsResponse), DecodeError> {
-    let mut start = Reader::new(frame.clone(), limits);
-    start.read_i32()?;
-    let answered = match ErrorCode(start.read_i16()?) {
+    let mut reader = Reader::new(frame.clone(), limits);
+    reader.read_i32()?;
+    let response_version = match ErrorCode(reader.read_i16()?) {
         ErrorCode::UNSUPPORTED_VERSION => 0,
         _ => version,
     };
-    decode_response::<ApiVersionsRequest>(frame, answered, limits)
+    decode_response::<ApiVersionsRequest>(frame, response_version, limits)
 }
 
-/// The answer to an ApiVersions request of a version that is not built: version 0 with
-/// UNSUPPORTED_VERSION and the range of ApiVersions itself (KIP-511).
+/// Encodes the response to an ApiVersions request with an unsupported version: a version 0 response
+/// with UNSUPPORTED_VERSION and the supported range of ApiVersions (KIP-511).
 ///
 /// # Errors
-/// None in practice; the type is that of all encoding.
+/// Never fails in practice. The return type matches the other encoding functions.
 pub fn encode_unsupported_api_versions(correlation_id: i32) -> Result<EncodedBytes, EncodeError> {
     let response = ApiVersionsResponse {
         error_code: ErrorCode::UNSUPPORTED_VERSION,
@@ -316,8 +322,8 @@ pub fn encode_unsupported_api_versions(correlation_id: i32) -> Result<EncodedByt
 }
 
 impl ApiVersionsResponse {
-    /// An answer that lists the APIs for which `is_served` holds. A broker that has not built what
-    /// stands behind an API leaves it out.
+    /// Creates a response that lists the APIs for which `is_served` returns true, so that a broker
+    /// can omit APIs it does not implement.
     pub fn advertising(is_served: impl Fn(ApiKey) -> bool) -> Self {
         let api_keys = API_VERSIONS
             .iter()

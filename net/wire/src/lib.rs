@@ -1,19 +1,18 @@
-//! The Kafka wire protocol: bounded decoding and encoding, in both directions.
+//! Encoding and bounded decoding of Kafka requests and responses.
 //!
-//! A broker takes frames off a connection ([`frame::take_frame`]), reads their header
+//! A broker extracts a frame ([`frame::take_frame`]), decodes its header
 //! ([`frame::decode_request_header`]) and body ([`AnyRequest::decode`] or [`Message::decode`]), and
-//! answers with [`frame::encode_response`]. A client goes the other way with
-//! [`frame::encode_request`] and [`frame::decode_response`].
+//! responds with [`frame::encode_response`]. A client uses [`frame::encode_request`] and
+//! [`frame::decode_response`].
 //!
 //! Invariants:
-//! 1. Bytes from the network never cause a panic, and never make more memory be reserved than
-//!    [`DecodeLimits`] and the frame's own size allow.
-//! 2. Strings, byte fields and record batches are slices of the frame when decoded, and record
-//!    batches are chunks of their own when encoded: record bytes are never copied.
-//! 3. Tagged fields that hold their default are not written.
+//! 1. Network input never causes a panic. Allocations are bounded by [`DecodeLimits`] and the frame
+//!    size.
+//! 2. Record data is never copied. Decoded strings, byte fields and record batches are slices of
+//!    the frame, and encoded record batches are separate chunks.
+//! 3. Tagged fields with their default value are omitted.
 //!
-//! Source: the protocol guide and message descriptions of Apache Kafka 4; KIP-482 for flexible
-//! versions.
+//! Source: the protocol guide and message schemas of Apache Kafka 4; KIP-482 for flexible versions.
 
 mod api;
 mod definition;
@@ -23,7 +22,7 @@ pub mod frame;
 mod limits;
 pub mod messages;
 pub mod primitives;
-mod produce_walk;
+mod produce_view;
 #[cfg(test)]
 mod tests;
 
@@ -34,5 +33,5 @@ pub use error::{DecodeError, EncodeError};
 pub use error_code::ErrorCode;
 pub use limits::DecodeLimits;
 pub use messages::*;
-pub use primitives::{EncodedBytes, Form, Reader, Records, Uuid, Value, WireString, Writer};
-pub use produce_walk::{ProducePartition, ProducePartitions, ProduceWalk};
+pub use primitives::{EncodedBytes, Encoding, Reader, Records, Uuid, Value, WireString, Writer};
+pub use produce_view::{ProducePartition, ProducePartitions, ProduceView};

@@ -1,4 +1,5 @@
-//! Claims in hostile bytes reserve no memory: every decoder under a counting allocator with a cap.
+//! Runs every decoder under a counting allocator to check that malicious lengths cannot cause large
+//! allocations.
 #![allow(clippy::unwrap_used, clippy::panic)]
 
 use std::alloc::{GlobalAlloc, Layout, System};
@@ -8,48 +9,48 @@ use bytes::Bytes;
 use corelog_wire::frame::decode_request_header;
 use corelog_wire::{
     API_VERSIONS, AnyRequest, AnyResponse, DecodeError, DecodeLimits, Message,
-    PartitionProduceData, ProduceRequest, ProduceWalk, Reader, TopicProduceData,
+    PartitionProduceData, ProduceRequest, ProduceView, Reader, TopicProduceData,
 };
 
-struct Counting;
+struct CountingAllocator;
 
 thread_local! {
     static ALLOCATED_BYTES: Cell<usize> = const { Cell::new(0) };
 }
 
-// SAFETY: every call is passed on unchanged to the system allocator; the counter is thread-local,
-// is initialised without allocating and has no destructor.
+// SAFETY: every call is forwarded unchanged to the system allocator. The counter is thread-local,
+// is initialized without allocating and has no destructor.
 #[allow(unsafe_code)]
-unsafe impl GlobalAlloc for Counting {
+unsafe impl GlobalAlloc for CountingAllocator {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         ALLOCATED_BYTES.set(ALLOCATED_BYTES.get().saturating_add(layout.size()));
-        // SAFETY: the caller keeps the contract of `GlobalAlloc::alloc`.
+        // SAFETY: the caller upholds the contract of `GlobalAlloc::alloc`.
         unsafe { System.alloc(layout) }
     }
 
     unsafe fn dealloc(&self, pointer: *mut u8, layout: Layout) {
-        // SAFETY: the caller keeps the contract of `GlobalAlloc::dealloc`.
+        // SAFETY: the caller upholds the contract of `GlobalAlloc::dealloc`.
         unsafe { System.dealloc(pointer, layout) }
     }
 }
 
 #[global_allocator]
-static ALLOCATOR: Counting = Counting;
+static ALLOCATOR: CountingAllocator = CountingAllocator;
 
-/// Bytes that `action` allocates on this thread, freed or not.
+/// Total bytes that `action` allocates on this thread, including bytes that it frees.
 fn allocated_bytes(action: impl FnOnce()) -> usize {
     let before = ALLOCATED_BYTES.get();
     action();
     ALLOCATED_BYTES.get() - before
 }
 
-/// For a frame of a few hundred bytes: far above what honest frames of that size need, and far
-/// below what one believed length would take.
+/// Allocation limit for a frame of a few hundred bytes. Valid frames need far less, and trusting a
+/// single malicious length would need far more.
 const ALLOCATED_BYTES_MAX: usize = 256 * 1_024;
 
-fn decode_as_everything(bytes: &Bytes) {
+fn decode_as_every_message(bytes: &Bytes) {
     for range in API_VERSIONS {
-        for version in range.built_min..=range.max {
+        for version in range.supported_min..=range.max {
             let allocated = allocated_bytes(|| {
                 for limits in [DecodeLimits::REQUEST, DecodeLimits::RESPONSE] {
                     let _ = AnyRequest::decode(range.api, version, bytes.clone(), limits);
@@ -66,10 +67,10 @@ fn decode_as_everything(bytes: &Bytes) {
 }
 
 #[test]
-fn claimed_lengths_reserve_nothing() {
-    // Lengths as arrays, byte fields and strings spell them in both forms: 2^31-1, -1, -2, the
-    // most negative, and 10^9 as an unsigned and as a zigzag integer.
-    let claims: [&[u8]; 9] = [
+fn declared_lengths_are_not_preallocated() {
+    // Length prefixes of arrays, byte fields and strings, in fixed and compact encodings: 2^31-1,
+    // -1, -2, `i32::MIN`, and 10^9 as an unsigned and a zigzag varint.
+    let lengths: [&[u8]; 9] = [
         &[0x7f, 0xff, 0xff, 0xff],
         &[0xff, 0xff, 0xff, 0xff],
         &[0xff, 0xff, 0xff, 0xfe],
@@ -80,36 +81,36 @@ fn claimed_lengths_reserve_nothing() {
         &[0x7f, 0xff],
         &[0x00, 0x00, 0xff, 0xff],
     ];
-    for claim in claims {
+    for length in lengths {
         for zeros in 0..48 {
             for tail in [0, 3, 300] {
-                let bytes: Bytes = [&vec![0; zeros], claim, &vec![0; tail]].concat().into();
-                decode_as_everything(&bytes);
+                let bytes: Bytes = [&vec![0; zeros], length, &vec![0; tail]].concat().into();
+                decode_as_every_message(&bytes);
             }
         }
-        decode_as_everything(&claim.repeat(40).into());
+        decode_as_every_message(&length.repeat(40).into());
     }
 }
 
 #[test]
-fn the_first_array_of_each_request_may_not_claim_more_than_the_frame_holds() {
+fn array_longer_than_frame_is_rejected_without_allocating() {
     let body = Bytes::from_static(&[0x7f, 0xff, 0xff, 0xff, 0, 0, 0, 0]);
     let api = corelog_wire::ApiKey::Metadata;
     let allocated = allocated_bytes(|| {
-        let refused = AnyRequest::decode(api, 1, body, DecodeLimits::REQUEST).unwrap_err();
-        assert!(matches!(refused, DecodeError::Truncated { .. }));
+        let error = AnyRequest::decode(api, 1, body, DecodeLimits::REQUEST).unwrap_err();
+        assert!(matches!(error, DecodeError::Truncated { .. }));
     });
     assert_eq!(allocated, 0);
 }
 
 #[test]
-fn floods_of_tagged_fields_reserve_nothing() {
+fn excessive_tagged_fields_do_not_allocate() {
     let mut flood = vec![0; 64];
     for tag in 0..100_u8 {
         flood.extend_from_slice(&[tag, 0]);
     }
     for start in 0..64 {
-        decode_as_everything(&Bytes::copy_from_slice(&flood[start..]));
+        decode_as_every_message(&Bytes::copy_from_slice(&flood[start..]));
     }
     for fields in [0x40_u8, 0x41, 0x7f] {
         let bytes = [&[fields][..], &flood[64..]].concat();
@@ -123,7 +124,7 @@ fn floods_of_tagged_fields_reserve_nothing() {
 }
 
 #[test]
-fn walking_a_produce_request_allocates_nothing() {
+fn produce_view_does_not_allocate() {
     let partition = |index| PartitionProduceData {
         index,
         records: Bytes::from_static(&[7; 4_096]).into(),
@@ -137,17 +138,18 @@ fn walking_a_produce_request_allocates_nothing() {
         ..Default::default()
     };
     let body = request.encode(9).unwrap().into_bytes();
-    // The first clone of a buffer makes its reference count; a frame has one by then.
+    // The first clone of a buffer allocates its reference count. A real frame is already shared at
+    // this point.
     let _shared = body.clone();
     let allocated = allocated_bytes(|| {
-        let walk = ProduceWalk::decode(body, 9, DecodeLimits::REQUEST).unwrap();
-        assert_eq!(walk.partitions().count(), 16);
+        let view = ProduceView::decode(body, 9, DecodeLimits::REQUEST).unwrap();
+        assert_eq!(view.partitions().count(), 16);
     });
     assert_eq!(allocated, 0);
 }
 
 #[test]
-fn headers_allocate_nothing() {
+fn header_decoding_does_not_allocate() {
     let frames: [&[u8]; 3] = [
         &[0, 18, 0, 3, 0, 0, 0, 7, 0, 1, b'c', 0, 1, 1, 0],
         &[0, 18, 0, 3, 0, 0, 0, 7, 0x7f, 0xff, b'c'],
@@ -156,7 +158,7 @@ fn headers_allocate_nothing() {
         ],
     ];
     for frame in frames {
-        // The frame is made by a copy that the connection pays for, so it is made outside.
+        // Creating the frame is a cost of the connection, so it is excluded from the measurement.
         let frame = Bytes::from_static(frame);
         let allocated = allocated_bytes(|| {
             let _ = decode_request_header(frame, DecodeLimits::REQUEST);
@@ -166,8 +168,8 @@ fn headers_allocate_nothing() {
 }
 
 #[test]
-fn a_large_frame_of_small_elements_stays_within_the_element_limits() {
-    // One million empty arrays' worth of bytes, whatever they are read as.
+fn large_frame_of_small_elements_stays_within_limits() {
+    // Enough input for one million empty arrays, whichever message it is decoded as.
     for byte in [0x00_u8, 0x01, 0x02, 0x10] {
         let body = Bytes::from(vec![byte; 1 << 20]);
         for range in API_VERSIONS {

@@ -14,12 +14,12 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use corelog_control::{METADATA_FILE_NAME, OfflineStore};
-use corelog_engine::identity::{BrokerId, ClusterId};
+use corelog_engine::ids::{BrokerId, ClusterId};
 use corelog_engine::metadata::identity_file::DataDirectoryIdentity;
 use corelog_engine::metadata::recovery::RecoveryRequest;
 pub use corelog_net::http::cluster::RecoveryRecord;
 
-use super::{DataDirectory, IDENTITY_NAME, lock, read_or_make_identity, write_durably};
+use super::{DataDirectory, IDENTITY_NAME, lock, read_or_create_identity, write_durably};
 use crate::randomness::random_id;
 use crate::uring::clock;
 
@@ -61,7 +61,7 @@ impl Survivor {
         }
         Ok(Self {
             _lock: lock(path)?,
-            identity: read_or_make_identity(path, BrokerId::ZERO, None, clock::wall())?,
+            identity: read_or_create_identity(path, BrokerId::ZERO, None, clock::wall())?,
             store: OfflineStore::open(&store).map_err(io::Error::other)?,
             path: path.to_owned(),
         })
@@ -88,7 +88,7 @@ impl Survivor {
                 survivors: survivors.clone(),
             };
             let recovered = image.recover(request, stored.last_index(), &mut random_id);
-            image = recovered.map_err(|refusal| io::Error::other(refusal.detail))?;
+            image = recovered.map_err(|rejection| io::Error::other(rejection.detail))?;
         }
         let Some(recovery) = image.recoveries().last() else {
             return Err(io::Error::other(format!(
@@ -158,7 +158,7 @@ impl Survivor {
             ..self.identity
         };
         write_durably(&self.path, IDENTITY_NAME, &identity.encode())?;
-        super::missing_is_fine(fs::remove_file(self.path.join(MARKER_NAME)))?;
+        super::ignore_not_found(fs::remove_file(self.path.join(MARKER_NAME)))?;
         File::open(&self.path)?.sync_all()
     }
 }

@@ -1,5 +1,5 @@
-//! Bodies: a request's, read within the core's budget and within time; an answer's, which keeps its
-//! share of the budget until it is sent.
+//! Request and response bodies. A request body is read under memory and time limits. A response
+//! body holds its memory reservation until it is sent.
 
 use std::convert::Infallible;
 use std::pin::Pin;
@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use bytes::{Buf, Bytes, BytesMut};
 use corelog_engine::rejection::Rejection;
-use corelog_net::http::{Problem, body_too_large, body_too_slow};
+use corelog_net::http::{Problem, body_timeout, body_too_large};
 use http_body_util::BodyExt;
 use hyper::body::{Body, Frame, Incoming, SizeHint};
 
@@ -17,163 +17,183 @@ use crate::reservation::{ADMIN_REQUEST_BYTES, Pool, Reservation};
 use crate::shard::Shard;
 use crate::uring::timeout;
 
-/// Some bytes of a body must come at least this often.
-const PAUSE_MAX: Duration = Duration::from_secs(10);
+/// Maximum wait for the next chunk of a body.
+const READ_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// A body may take [`PAUSE_MAX`] and then as long as this rate allows, in bytes for each second.
+/// Minimum transfer rate of a body in bytes per second, after a grace period of [`READ_TIMEOUT`].
 const RATE_BYTES_MIN: u64 = 64 << 10;
 
-/// How long a request waits for room in the core's budget before it is refused.
-const ROOM_WAIT_MAX: Duration = Duration::from_secs(5);
+/// How long a request waits for memory before it is rejected.
+const RESERVE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Room for a body is reserved in steps that double, from this size on.
+/// Size of the first reservation for a body. Each later step doubles the reservation.
 const FIRST_STEP_BYTES: usize = 64 << 10;
 
-/// What reading a body needs to know.
-pub(super) struct BodyRules {
-    /// The length from the head, if it says one.
-    pub(super) stated_bytes: Option<u64>,
-    /// The largest body that is read.
+/// Limits for reading a request body.
+pub(super) struct BodyLimits {
+    /// The `Content-Length` header, if present.
+    pub(super) content_length: Option<u64>,
+    /// Maximum body size.
     pub(super) bytes_max: usize,
-    /// How many times its size it takes in work.
-    pub(super) copies: usize,
+    /// Memory needed to process the body, as a multiple of its size.
+    pub(super) memory_factor: usize,
     /// Whether the first [`ADMIN_REQUEST_BYTES`] are read without reserving memory.
     pub(super) is_admin: bool,
 }
 
-/// A body, and its share of the budget.
-pub(super) struct HeldBody {
-    /// The bytes.
+/// A request body with its memory reservation.
+pub(super) struct ReservedBody {
+    /// The complete body.
     pub(super) bytes: Bytes,
-    /// Given back when the request is done.
-    pub(super) held: Reservation,
+    /// Released when the request completes.
+    pub(super) reservation: Reservation,
 }
 
 /// Waits a limited time for `bytes` of response memory.
 pub(super) async fn reserve(shard: &Rc<Shard>, bytes: usize) -> Result<Reservation, Rejection> {
-    timeout(ROOM_WAIT_MAX, shard.reserve(Pool::Responses, bytes))
+    timeout(RESERVE_TIMEOUT, shard.reserve(Pool::Responses, bytes))
         .await
         .ok_or(Rejection::Overloaded)
 }
 
 /// Rejects a body that can never fit the core's budget.
-fn check_budget(shard: &Shard, bytes: usize, rules: &BodyRules) -> Result<(), Problem> {
-    if shard.exceeds_budget(bytes.saturating_mul(rules.copies)) {
+fn check_budget(shard: &Shard, bytes: usize, limits: &BodyLimits) -> Result<(), Problem> {
+    if shard.exceeds_budget(bytes.saturating_mul(limits.memory_factor)) {
         let budget = shard.settings().resources.memory_bytes;
-        return Err(body_too_large(budget / rules.copies));
+        return Err(body_too_large(budget / limits.memory_factor));
     }
     Ok(())
 }
 
 /// Waits a limited time for the memory that `bytes` of a body need.
-async fn grow(held: &mut Reservation, bytes: usize, rules: &BodyRules) -> Result<(), Rejection> {
-    let exempt = if rules.is_admin {
+async fn grow(
+    reservation: &mut Reservation,
+    bytes: usize,
+    limits: &BodyLimits,
+) -> Result<(), Rejection> {
+    let exempt = if limits.is_admin {
         ADMIN_REQUEST_BYTES
     } else {
         0
     };
-    let bytes = bytes.saturating_sub(exempt).saturating_mul(rules.copies);
-    timeout(ROOM_WAIT_MAX, held.grow_to(bytes))
+    let bytes = bytes
+        .saturating_sub(exempt)
+        .saturating_mul(limits.memory_factor);
+    timeout(RESERVE_TIMEOUT, reservation.grow_to(bytes))
         .await
         .ok_or(Rejection::Overloaded)
 }
 
-/// Reads a body to its end.
+/// Reads the complete body. Fails if it is too large, too slow or incomplete, or if no memory
+/// becomes available.
 pub(super) async fn read_body(
     shard: &Rc<Shard>,
     mut body: Incoming,
-    rules: &BodyRules,
-) -> Result<HeldBody, Problem> {
-    let stated_bytes = match rules.stated_bytes.map(usize::try_from) {
-        Some(Ok(stated)) if stated <= rules.bytes_max => stated,
-        Some(_) => return Err(body_too_large(rules.bytes_max)),
+    limits: &BodyLimits,
+) -> Result<ReservedBody, Problem> {
+    let content_length = match limits.content_length.map(usize::try_from) {
+        Some(Ok(length)) if length <= limits.bytes_max => length,
+        Some(_) => return Err(body_too_large(limits.bytes_max)),
         None => 0,
     };
-    check_budget(shard, stated_bytes, rules)?;
-    let largest = rules.stated_bytes.map_or(rules.bytes_max, |_| stated_bytes);
-    let mut held = Reservation::new(
+    check_budget(shard, content_length, limits)?;
+    let size_bound = limits
+        .content_length
+        .map_or(limits.bytes_max, |_| content_length);
+    let mut reservation = Reservation::new(
         shard,
-        Pool::for_request(largest.saturating_mul(rules.copies)),
+        Pool::for_request(size_bound.saturating_mul(limits.memory_factor)),
     );
-    // What a length claims costs its sender nothing, so room is taken for what has come.
-    let mut room_bytes = stated_bytes.min(FIRST_STEP_BYTES);
-    grow(&mut held, room_bytes, rules).await?;
-    let begun = shard.now().monotonic;
-    let mut whole = BytesMut::new();
-    while let Some(frame) = timeout(PAUSE_MAX, body.frame())
+    // Reserve memory as data arrives, because announcing a length costs the sender nothing.
+    let mut reserved_bytes = content_length.min(FIRST_STEP_BYTES);
+    grow(&mut reservation, reserved_bytes, limits).await?;
+    let started_at = shard.now().monotonic;
+    let mut buffer = BytesMut::new();
+    while let Some(frame) = timeout(READ_TIMEOUT, body.frame())
         .await
-        .ok_or_else(body_too_slow)?
+        .ok_or_else(body_timeout)?
     {
-        let frame =
-            frame.map_err(|error| Problem::invalid(format!("the body broke off: {error}")))?;
-        // Trailers say nothing here.
+        let frame = frame.map_err(|error| {
+            Problem::invalid(format!("failed to read the request body: {error}"))
+        })?;
+        // Trailers are ignored.
         let Ok(data) = frame.into_data() else {
             continue;
         };
-        let needed_bytes = whole.len().saturating_add(data.len());
-        if needed_bytes > rules.bytes_max {
-            return Err(body_too_large(rules.bytes_max));
+        let needed_bytes = buffer.len().saturating_add(data.len());
+        if needed_bytes > limits.bytes_max {
+            return Err(body_too_large(limits.bytes_max));
         }
-        check_budget(shard, needed_bytes, rules)?;
-        if needed_bytes > room_bytes {
+        check_budget(shard, needed_bytes, limits)?;
+        if needed_bytes > reserved_bytes {
             let step = needed_bytes
-                .saturating_sub(room_bytes)
-                .max(room_bytes)
+                .saturating_sub(reserved_bytes)
+                .max(reserved_bytes)
                 .max(FIRST_STEP_BYTES);
-            let left_bytes = stated_bytes.saturating_sub(room_bytes);
-            let step = if left_bytes > 0 {
-                step.min(left_bytes)
+            let remaining_bytes = content_length.saturating_sub(reserved_bytes);
+            let step = if remaining_bytes > 0 {
+                step.min(remaining_bytes)
             } else {
                 step
             };
-            room_bytes = room_bytes.saturating_add(step);
-            grow(&mut held, room_bytes, rules).await?;
+            reserved_bytes = reserved_bytes.saturating_add(step);
+            grow(&mut reservation, reserved_bytes, limits).await?;
         }
-        if whole.is_empty() && data.len() == stated_bytes {
-            held.finish();
-            return Ok(HeldBody { bytes: data, held });
+        if buffer.is_empty() && data.len() == content_length {
+            reservation.finish();
+            return Ok(ReservedBody {
+                bytes: data,
+                reservation,
+            });
         }
-        whole.reserve(room_bytes.saturating_sub(whole.len()).min(rules.bytes_max));
-        whole.extend_from_slice(&data);
-        let spent_ms = shard.now().monotonic.ms_since(begun);
-        let allowed_ms = whole.len() as u64 * 1_000 / RATE_BYTES_MIN;
-        if spent_ms > allowed_ms.saturating_add(PAUSE_MAX.as_millis() as u64) {
-            return Err(body_too_slow());
+        buffer.reserve(
+            reserved_bytes
+                .saturating_sub(buffer.len())
+                .min(limits.bytes_max),
+        );
+        buffer.extend_from_slice(&data);
+        let elapsed_ms = shard.now().monotonic.ms_since(started_at);
+        let allowed_ms = buffer.len() as u64 * 1_000 / RATE_BYTES_MIN;
+        if elapsed_ms > allowed_ms.saturating_add(READ_TIMEOUT.as_millis() as u64) {
+            return Err(body_timeout());
         }
     }
-    held.finish();
-    Ok(HeldBody {
-        bytes: whole.freeze(),
-        held,
+    reservation.finish();
+    Ok(ReservedBody {
+        bytes: buffer.freeze(),
+        reservation,
     })
 }
 
-/// The body of an answer.
-pub(super) struct AnswerBody {
-    bytes: Option<AnswerBytes>,
+/// A response body that is sent as a single frame.
+pub(super) struct ResponseBody {
+    bytes: Option<ResponseBytes>,
 }
 
-/// Bytes to send, with their share of the budget.
-pub(super) struct AnswerBytes {
+/// Response data with its memory reservation.
+pub(super) struct ResponseBytes {
     bytes: Bytes,
-    _held: Option<Reservation>,
+    _reservation: Option<Reservation>,
 }
 
-impl AnswerBody {
-    pub(super) fn new(bytes: Bytes, held: Option<Reservation>) -> Self {
-        let bytes = (!bytes.is_empty()).then_some(AnswerBytes { bytes, _held: held });
+impl ResponseBody {
+    pub(super) fn new(bytes: Bytes, reservation: Option<Reservation>) -> Self {
+        let bytes = (!bytes.is_empty()).then_some(ResponseBytes {
+            bytes,
+            _reservation: reservation,
+        });
         Self { bytes }
     }
 }
 
-impl Body for AnswerBody {
-    type Data = AnswerBytes;
+impl Body for ResponseBody {
+    type Data = ResponseBytes;
     type Error = Infallible;
 
     fn poll_frame(
         mut self: Pin<&mut Self>,
         _context: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<AnswerBytes>, Infallible>>> {
+    ) -> Poll<Option<Result<Frame<ResponseBytes>, Infallible>>> {
         Poll::Ready(self.bytes.take().map(|bytes| Ok(Frame::data(bytes))))
     }
 
@@ -187,7 +207,7 @@ impl Body for AnswerBody {
     }
 }
 
-impl Buf for AnswerBytes {
+impl Buf for ResponseBytes {
     fn remaining(&self) -> usize {
         self.bytes.remaining()
     }

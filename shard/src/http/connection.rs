@@ -1,5 +1,5 @@
-//! One connection: hyper over a stream, with time limits on the head of a request and on silence. When
-//! the broker stops, it ends with its last answer.
+//! Serves one HTTP connection with hyper and enforces the idle and request head timeouts. On broker
+//! shutdown, the connection closes after the current response.
 
 use std::cell::Cell;
 use std::convert::Infallible;
@@ -14,50 +14,50 @@ use hyper::rt::{Read, ReadBufCursor, Write};
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 
-use super::answer::{answer, whole_refusal};
-use super::gathering::GatheringStream;
+use super::dispatch::{expand_parse_error, serve_request};
+use super::write_buffer::BufferedStream;
 use crate::connection_limit::ConnectionSlot;
-use crate::counts::{Count, EndReason};
+use crate::counters::{CloseReason, Counter};
 use crate::shard::Shard;
 use crate::uring::http::HttpStream;
 use crate::uring::{Stream, sleep, timeout};
 
 /// A connection without a request for this long is closed.
-const IDLE_MAX: Duration = Duration::from_secs(600);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(600);
 
-/// The head of a request must be whole this long after its first byte.
-const HEAD_MAX: Duration = Duration::from_secs(10);
+/// Time allowed for the request head, measured from its first byte.
+const HEAD_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// After its last answer a connection still takes in what the client was sending, so that the
-/// client finds the answer and not a reset.
-const LINGER_MAX: Duration = Duration::from_secs(2);
+/// How long input is drained after the last response, so that a client that is still sending
+/// receives the response instead of a TCP reset.
+const LINGER_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Bytes thrown away by one read while lingering.
+/// Size of the buffer used to drain input.
 const LINGER_READ_BYTES: usize = 16 << 10;
 
-/// Bytes of the longest head. A head above it is answered 431, as is one of more than 100 lines:
-/// that bound is hyper's own.
+/// Maximum size of the request head. A larger head gets status 431, as does one that exceeds
+/// hyper's limit of 100 headers.
 const HEAD_BYTES_MAX: usize = 64 << 10;
 
-/// Bytes of one read of a body.
+/// Maximum size of one body read.
 const READ_BYTES_MAX: usize = 64 << 10;
 
-/// What a connection is doing.
+/// The connection state, which determines the timeout.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Phase {
     /// Waiting for the first byte of a request.
     Idle,
-    /// Waiting for the rest of its head.
+    /// Waiting for the rest of the request head.
     Head,
-    /// Body and answer: the handler has its own limits.
+    /// Running the handler, which enforces its own timeouts.
     Handler,
 }
 
-/// Serves one connection to its end.
+/// Serves a connection until it closes.
 pub async fn serve(shard: &Rc<Shard>, stream: Stream, slot: &ConnectionSlot) {
     let phase = Rc::new(Cell::new(Phase::Idle));
     let client = stream.peer_address().ip();
-    let mut output = GatheringStream::new(HttpStream::new(stream.clone()));
+    let mut output = BufferedStream::new(HttpStream::new(stream.clone()));
     let io = TimedStream {
         inner: output.clone(),
         phase: Rc::clone(&phase),
@@ -67,75 +67,77 @@ pub async fn serve(shard: &Rc<Shard>, stream: Stream, slot: &ConnectionSlot) {
         phase.set(Phase::Handler);
         let (shard, phase) = (Rc::clone(shard), Rc::clone(&phase));
         async move {
-            let response = answer(shard, client, slot, request).await;
+            let response = serve_request(shard, client, slot, request).await;
             phase.set(Phase::Idle);
             Ok::<_, Infallible>(response)
         }
     });
-    let mut serving = pin!(
+    let mut connection = pin!(
         http1::Builder::new()
             .max_header_size(HEAD_BYTES_MAX)
             .max_buf_size(READ_BYTES_MAX)
-            // Who has sent all that it has to say still waits for the answer.
+            // A client may shut down its write side and still wait for the response.
             .half_close(true)
             .serve_connection(io, service)
     );
     let mut stopping = pin!(shard.until_stopping());
-    let mut is_told = false;
+    let mut shutdown_started = false;
     let mut was_idle = false;
-    let served = poll_fn(|context| {
-        let must_end = !is_told && stopping.as_mut().poll(context).is_ready();
-        let has_no_request = phase.get() == Phase::Idle;
-        if must_end {
-            is_told = true;
-            // Ends the connection behind the answer in work, or at once where there is none.
-            serving.as_mut().graceful_shutdown();
+    let result = poll_fn(|context| {
+        let should_shut_down = !shutdown_started && stopping.as_mut().poll(context).is_ready();
+        let is_idle = phase.get() == Phase::Idle;
+        if should_shut_down {
+            shutdown_started = true;
+            // Closes the connection after the in-flight response, or immediately if there is none.
+            connection.as_mut().graceful_shutdown();
         }
-        let served = serving.as_mut().poll(context);
-        if let Poll::Ready(Err(error)) = &served
+        let result = connection.as_mut().poll(context);
+        if let Poll::Ready(Err(error)) = &result
             && error.is_parse()
         {
-            output.replace_last(whole_refusal);
+            output.replace_last(expand_parse_error);
         }
-        was_idle |= must_end && has_no_request && served.is_ready();
+        was_idle |= should_shut_down && is_idle && result.is_ready();
         match output.poll_send(context) {
-            // Nobody takes answers any more.
-            Poll::Ready(Err(_)) if served.is_pending() => Poll::Ready(Ok(())),
-            _ => served,
+            // The client can no longer receive responses.
+            Poll::Ready(Err(_)) if result.is_pending() => Poll::Ready(Ok(())),
+            _ => result,
         }
     })
     .await;
-    // The last answer, where its client did not take all of it at once.
+    // Flush the remainder of the last response.
     let _ = poll_fn(|context| output.poll_send(context)).await;
-    if let Err(error) = served {
-        if let Some(reason) = reason(&error, phase.get()) {
-            shard.counts.count(Count::HttpEnded(reason));
+    if let Err(error) = result {
+        if let Some(reason) = close_reason(&error, phase.get()) {
+            shard
+                .counters
+                .increment(Counter::HttpConnectionError(reason));
         }
-        tracing::debug!(%client, %error, "an HTTP connection ended early");
+        tracing::debug!(%client, %error, "HTTP connection closed with an error");
     }
-    // An idle client has no answer to find.
+    // An idle connection has no response that a reset could discard.
     if !was_idle {
         linger(&stream).await;
     }
 }
 
-/// Under which reason the end of a connection is counted, if the client is to blame.
-fn reason(error: &hyper::Error, phase: Phase) -> Option<EndReason> {
+/// The reason to record in metrics, or `None` if the client did not cause the error.
+fn close_reason(error: &hyper::Error, phase: Phase) -> Option<CloseReason> {
     if error.is_parse_too_large() {
-        return Some(EndReason::TooLarge);
+        return Some(CloseReason::TooLarge);
     }
     if error.is_parse() {
-        return Some(EndReason::Header);
+        return Some(CloseReason::Header);
     }
     let cause = std::error::Error::source(error).and_then(|cause| cause.downcast_ref());
-    let is_late = cause.is_some_and(|cause: &io::Error| cause.kind() == io::ErrorKind::TimedOut);
-    (is_late && phase == Phase::Head).then_some(EndReason::SlowSender)
+    let timed_out = cause.is_some_and(|cause: &io::Error| cause.kind() == io::ErrorKind::TimedOut);
+    (timed_out && phase == Phase::Head).then_some(CloseReason::SlowSender)
 }
 
-/// Says that nothing more comes, and throws away what does.
+/// Shuts down the write side and discards further input.
 async fn linger(stream: &Stream) {
-    // It fails where the connection is gone, and then there is nothing to read either.
-    let _ = stream.finish();
+    // Fails only if the connection is already closed, in which case the read returns immediately.
+    let _ = stream.shutdown_write();
     let mut discarded = vec![0; LINGER_READ_BYTES];
     let drain = async {
         while stream
@@ -144,29 +146,29 @@ async fn linger(stream: &Stream) {
             .is_ok_and(|count| count > 0)
         {}
     };
-    let _ = timeout(LINGER_MAX, drain).await;
+    let _ = timeout(LINGER_TIMEOUT, drain).await;
 }
 
-/// When a phase has lasted too long.
+/// The timeout of one phase.
 struct PhaseTimer {
     phase: Phase,
-    end: Pin<Box<dyn Future<Output = ()>>>,
+    expiry: Pin<Box<dyn Future<Output = ()>>>,
 }
 
-/// A stream that fails with `TimedOut` when its client keeps it waiting for a request.
+/// A stream whose reads fail with `TimedOut` when the idle or request head timeout expires.
 struct TimedStream {
-    inner: GatheringStream,
+    inner: BufferedStream,
     phase: Rc<Cell<Phase>>,
     timer: Option<PhaseTimer>,
 }
 
 impl TimedStream {
-    /// Ready once the present phase has lasted too long.
-    fn poll_too_late(&mut self, context: &mut Context<'_>) -> Poll<()> {
+    /// Ready once the current phase has timed out.
+    fn poll_timeout(&mut self, context: &mut Context<'_>) -> Poll<()> {
         let phase = self.phase.get();
         let limit = match phase {
-            Phase::Idle => IDLE_MAX,
-            Phase::Head => HEAD_MAX,
+            Phase::Idle => IDLE_TIMEOUT,
+            Phase::Head => HEAD_TIMEOUT,
             Phase::Handler => {
                 self.timer = None;
                 return Poll::Pending;
@@ -176,10 +178,10 @@ impl TimedStream {
             Some(timer) if timer.phase == phase => timer,
             other => other.insert(PhaseTimer {
                 phase,
-                end: Box::pin(sleep(limit)),
+                expiry: Box::pin(sleep(limit)),
             }),
         };
-        timer.end.as_mut().poll(context)
+        timer.expiry.as_mut().poll(context)
     }
 }
 
@@ -197,7 +199,7 @@ impl Read for TimedStream {
             }
             return read;
         }
-        this.poll_too_late(context)
+        this.poll_timeout(context)
             .map(|()| Err(io::ErrorKind::TimedOut.into()))
     }
 }
@@ -209,7 +211,7 @@ impl Write for TimedStream {
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
         let this = self.get_mut();
-        // While an answer is being taken the connection is not idle.
+        // The connection is not idle while the client is reading a response.
         this.timer = None;
         Pin::new(&mut this.inner).poll_write(context, bytes)
     }

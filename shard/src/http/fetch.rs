@@ -7,95 +7,99 @@ use std::task::Poll;
 use std::time::Duration;
 
 use bytes::Bytes;
-use corelog_engine::admission::{Action, Load};
-use corelog_engine::identity::{Offset, PartitionId, PartitionIndex};
+use corelog_engine::admission::{Action, RequestClass};
+use corelog_engine::ids::{Offset, PartitionId, PartitionIndex};
 use corelog_engine::limits::SESSION_TIMEOUT_MS;
 use corelog_engine::rejection::Rejection;
 use corelog_engine::request::{
-    self as engine, FetchPartition, FetchRefusal, Fetched, FindOffset, GroupAction, GroupResponse,
-    MemberFence, OffsetQuery, OffsetsWanted, Request, Response, ResponseLimit, Sync,
+    self as engine, FetchPartition, FetchRejection, Fetched, FindOffset, GroupAction,
+    GroupResponse, MemberFence, OffsetFetch, OffsetQuery, Request, Response, ResponseLimit, Sync,
 };
 use corelog_engine::time::Monotonic;
-use corelog_net::http::consumer_protocol::{counts_when_assigned, decode_assignment};
+use corelog_net::http::consumer_protocol::{decode_assignment, decode_partition_counts};
 use corelog_net::http::fetch::{
-    FetchBody, FetchRequest, FetchStart, FetchedPartition, PlannedFetch, fetch_answer, plan_fetch,
+    FetchBody, FetchRequest, FetchStart, FetchedPartition, PlannedFetch, fetch_response, plan_fetch,
 };
 use corelog_net::http::limits::{FETCH_BYTES_MAX, PARTITIONS_MAX};
-use corelog_net::http::{Answer, Message, Problem, parse_body};
+use corelog_net::http::{HttpResponse, Message, Problem, parse_body};
 use futures_lite::future::or;
 
 use super::body::reserve;
-use super::exchange::{Exchange, compute, next_number};
-use super::reading::Reading;
+use super::context::{RequestContext, next_request_number, offload_if_large};
+use super::decoder::BatchDecoder;
 use crate::forwarding::Owner;
 use crate::reservation::Reservation;
-use crate::shard::Asked;
-use crate::shard::retrying::{AGAIN_PAUSE, PATIENCE_MS, passes};
+use crate::shard::PendingResponse;
+use crate::shard::retry::{RETRY_DELAY, RETRY_TIMEOUT_MS, is_retriable};
 use crate::uring::sleep;
 
-/// A member that has no partitions waits at most this long: its assignment may come meanwhile.
+/// Maximum wait for a member without partitions, because it may receive an assignment meanwhile.
 const UNASSIGNED_WAIT: Duration = Duration::from_secs(1);
 
-/// How often a waiting fetch renews its lease and checks for new partitions: three times in the shortest lease.
+/// How often a waiting fetch renews its lease and checks for new partitions: a third of the minimum
+/// session timeout.
 const WATCH_INTERVAL: Duration = Duration::from_millis(*SESSION_TIMEOUT_MS.start() as u64 / 3);
 
-/// What was fetched takes this many times its size: as it is, and as JSON. What compressed batches open to
-/// comes on top.
-const COPIES: usize = 2;
+/// Fetched data is in memory twice, as batches and as JSON. Decompressed data is reserved
+/// separately.
+const MEMORY_FACTOR: usize = 2;
 
-type Place = (String, PartitionIndex);
+type TopicPartition = (String, PartitionIndex);
 
 /// The number of partitions of each topic when a fetch was planned, or a group's partitions were assigned.
 type PartitionCounts = BTreeMap<String, u32>;
 
-/// Reads from the group's partitions, waiting for something to read if asked.
-pub(super) async fn fetch(exchange: &mut Exchange, group: &str) -> Result<Answer, Problem> {
-    exchange.authorize(Action::UseGroup(group))?;
-    exchange.admit(Load::Other)?;
-    let body = exchange.read_body(1).await?;
-    let request = parse_body::<FetchBody>(&body)?.check()?;
-    let wait_until = exchange.shard.now().monotonic.plus_ms(request.wait_ms);
+/// Reads from the group's partitions, waiting up to the requested time for records.
+pub(super) async fn fetch(
+    context: &mut RequestContext,
+    group: &str,
+) -> Result<HttpResponse, Problem> {
+    context.authorize(Action::UseGroup(group))?;
+    context.admit(RequestClass::Other)?;
+    let body = context.read_body(1).await?;
+    let request = parse_body::<FetchBody>(&body)?.validate()?;
+    let wait_until = context.shard.now().monotonic.plus_ms(request.wait_ms);
     let (mut readable, mut counts) = match &request.fence {
-        Some(fence) => assigned(exchange, group, fence).await?,
-        None => all_partitions(exchange, &request.topics)?,
+        Some(fence) => assigned_partitions(context, group, fence).await?,
+        None => all_partitions(context, &request.topics)?,
     };
     let topics: BTreeSet<&String> = readable.iter().map(|(topic, _)| topic).collect();
     for topic in topics {
-        exchange.authorize(Action::ReadTopic(topic))?;
+        context.authorize(Action::ReadTopic(topic))?;
     }
-    let committed = committed(exchange, group, &request, &readable).await?;
-    let rotation = next_number() as usize;
+    let committed = committed_offsets(context, group, &request, &readable).await?;
+    let rotation = next_request_number() as usize;
     let mut planned = plan_fetch(&request, &readable, &committed, rotation)?;
     let mut starts = Vec::new();
     let read = loop {
-        starts.extend(resolve_starts(exchange, &planned[starts.len()..]).await);
-        let reading = async {
+        starts.extend(resolve_starts(context, &planned[starts.len()..]).await);
+        let read_future = async {
             if planned.is_empty() {
                 sleep(Duration::from_millis(request.wait_ms).min(UNASSIGNED_WAIT)).await;
             }
-            read_from(exchange, &request, &planned, &starts, wait_until)
+            read_from(context, &request, &planned, &starts, wait_until)
                 .await
                 .map(Some)
         };
-        let watching = async {
-            while !has_new_partitions(exchange, &counts) {
+        let watch_future = async {
+            while !has_new_partitions(context, &counts) {
                 sleep(WATCH_INTERVAL).await;
-                renew_lease(exchange, group, &request).await?;
+                renew_lease(context, group, &request).await?;
             }
             Ok(None)
         };
-        if let Some(read) = or(reading, watching).await? {
+        if let Some(read) = or(read_future, watch_future).await? {
             break read;
         }
         if request.fence.is_some() {
             return Err(Rejection::RebalanceInProgress.into());
         }
         // All records of an added partition are newer than this request, so `from` does not apply.
-        let known = readable;
-        (readable, counts) = all_partitions(exchange, &request.topics)?;
+        let previous = readable;
+        (readable, counts) = all_partitions(context, &request.topics)?;
         planned.extend(
             readable
-                .difference(&known)
+                .difference(&previous)
                 .map(|(topic, partition)| PlannedFetch {
                     topic: topic.clone(),
                     partition: *partition,
@@ -104,74 +108,75 @@ pub(super) async fn fetch(exchange: &mut Exchange, group: &str) -> Result<Answer
         );
     };
     // The partitions may have moved to another member since the last renewal.
-    renew_lease(exchange, group, &request).await?;
-    exchange.answer_held = Some(read.held);
-    let answer = move || fetch_answer(&read.messages, &read.partitions);
-    Ok(compute(read.fetched_bytes, answer).await)
+    renew_lease(context, group, &request).await?;
+    context.response_reservation = Some(read.reservation);
+    let encode = move || fetch_response(&read.messages, &read.partitions);
+    Ok(offload_if_large(read.fetched_bytes, encode).await)
 }
 
 /// Sends a heartbeat if the request is from a group member. Fails if the member must join again.
 async fn renew_lease(
-    exchange: &Exchange,
+    context: &RequestContext,
     group: &str,
     request: &FetchRequest,
 ) -> Result<(), Rejection> {
     if let Some(fence) = &request.fence {
         let heartbeat = GroupAction::Heartbeat(fence.clone());
-        exchange.ask_group(group, heartbeat).await?;
+        context.request_group(group, heartbeat).await?;
     }
     Ok(())
 }
 
-fn has_new_partitions(exchange: &Exchange, counts: &PartitionCounts) -> bool {
+fn has_new_partitions(context: &RequestContext, counts: &PartitionCounts) -> bool {
     counts.iter().any(|(topic, count)| {
-        let facts = exchange.topic(topic);
-        facts.is_ok_and(|facts| facts.partitions > *count)
+        let topic_info = context.topic(topic);
+        topic_info.is_ok_and(|topic_info| topic_info.partitions > *count)
     })
 }
 
-/// What came of the planned parts.
-pub(super) struct Read {
+/// The messages and per-partition results of a fetch.
+pub(super) struct ReadResult {
     pub(super) messages: Vec<Message>,
     pub(super) partitions: Vec<FetchedPartition>,
-    /// How much was read to that end.
+    /// Total size of the fetched batches.
     fetched_bytes: usize,
-    /// The messages' share of the budget.
-    pub(super) held: Reservation,
+    /// Memory reserved for the messages.
+    pub(super) reservation: Reservation,
 }
 
-/// Reads the planned parts from whoever leads them, and waits for something to read if there is nothing.
+/// Reads the planned partitions from their leaders. If there are no records, waits until
+/// `wait_until`.
 pub(super) async fn read_planned(
-    exchange: &Exchange,
+    context: &RequestContext,
     request: &FetchRequest,
     planned: &[PlannedFetch],
     wait_until: Monotonic,
-) -> Result<Read, Problem> {
-    let starts = resolve_starts(exchange, planned).await;
-    read_from(exchange, request, planned, &starts, wait_until).await
+) -> Result<ReadResult, Problem> {
+    let starts = resolve_starts(context, planned).await;
+    read_from(context, request, planned, &starts, wait_until).await
 }
 
 /// As [`read_planned`], with the start offsets already resolved.
 async fn read_from(
-    exchange: &Exchange,
+    context: &RequestContext,
     request: &FetchRequest,
     planned: &[PlannedFetch],
     starts: &[Result<(PartitionId, Offset), Rejection>],
     wait_until: Monotonic,
-) -> Result<Read, Problem> {
-    let patient_until = exchange.shard.now().monotonic.plus_ms(PATIENCE_MS);
+) -> Result<ReadResult, Problem> {
+    let retry_deadline = context.shard.now().monotonic.plus_ms(RETRY_TIMEOUT_MS);
     let mut parts = loop {
-        let parts = read_owners(exchange, request, planned, starts, wait_until).await;
-        let is_early = |part: &Result<Fetched, FetchRefusal>| {
+        let parts = fetch_from_leaders(context, request, planned, starts, wait_until).await;
+        let should_retry = |part: &Result<Fetched, FetchRejection>| {
             part.as_ref()
-                .is_err_and(|refusal| passes(refusal.rejection))
+                .is_err_and(|error| is_retriable(error.rejection))
         };
-        let is_alone = exchange.shard.settings().peers.is_none();
-        let is_over = exchange.shard.now().monotonic >= patient_until;
-        if is_alone || is_over || parts.is_empty() || !parts.iter().all(is_early) {
+        let is_standalone = context.shard.settings().peers.is_none();
+        let timed_out = context.shard.now().monotonic >= retry_deadline;
+        if is_standalone || timed_out || parts.is_empty() || !parts.iter().all(should_retry) {
             break parts;
         }
-        sleep(AGAIN_PAUSE).await;
+        sleep(RETRY_DELAY).await;
     };
     // Every core may return an oversized batch, and together they could exceed the memory budget.
     let mut limit = ResponseLimit::new(FETCH_BYTES_MAX);
@@ -185,111 +190,122 @@ async fn read_from(
         .flat_map(|fetched| &fetched.batches)
         .map(Bytes::len)
         .sum::<usize>();
-    let held = reserve(&exchange.shard, fetched_bytes.saturating_mul(COPIES)).await?;
-    let mut reading = Reading::new(request.reader(), held);
-    let partitions = read_parts(&mut reading, planned, starts, parts).await;
-    let (messages, held) = reading.finish();
-    Ok(Read {
+    let reservation = reserve(&context.shard, fetched_bytes.saturating_mul(MEMORY_FACTOR)).await?;
+    let mut decoder = BatchDecoder::new(request.reader(), reservation);
+    let partitions = decode_partitions(&mut decoder, planned, starts, parts).await;
+    let (messages, reservation) = decoder.finish();
+    Ok(ReadResult {
         messages,
         partitions,
         fetched_bytes,
-        held,
+        reservation,
     })
 }
 
-/// The partitions that the group gave to the member. The empty sync checks its fence and renews its
-/// lease.
-async fn assigned(
-    exchange: &Exchange,
+/// Returns the member's assignment. The empty sync request also validates its generation and renews
+/// its lease.
+async fn assigned_partitions(
+    context: &RequestContext,
     group: &str,
     fence: &MemberFence,
-) -> Result<(BTreeSet<Place>, PartitionCounts), Problem> {
+) -> Result<(BTreeSet<TopicPartition>, PartitionCounts), Problem> {
     let sync = Sync {
         fence: fence.clone(),
         protocol_type: None,
         protocol: None,
         assignments: Vec::new(),
     };
-    let synced = exchange.ask_group(group, GroupAction::Sync(sync)).await?;
+    let synced = context
+        .request_group(group, GroupAction::Sync(sync))
+        .await?;
     let GroupResponse::Synced { assignment, .. } = synced else {
         return Err(Rejection::CoordinatorUnavailable.into());
     };
-    // Topics that have got more partitions since are shared out anew: the leader joins again for that.
-    let counts = counts_when_assigned(&assignment);
-    if has_new_partitions(exchange, &counts) {
+    // Partitions added since the assignment require a rebalance, which starts when the group leader
+    // rejoins.
+    let counts = decode_partition_counts(&assignment);
+    if has_new_partitions(context, &counts) {
         return Err(Rejection::RebalanceInProgress.into());
     }
     let topics =
         decode_assignment(&assignment).map_err(|_| Rejection::InconsistentGroupProtocol)?;
-    let places = topics.into_iter().flat_map(|(topic, partitions)| {
-        let place = move |partition| (topic.clone(), PartitionIndex(partition));
-        partitions.into_iter().map(place)
+    let topic_partitions = topics.into_iter().flat_map(|(topic, partitions)| {
+        let topic_partition = move |partition| (topic.clone(), PartitionIndex(partition));
+        partitions.into_iter().map(topic_partition)
     });
-    Ok((places.collect(), counts))
+    Ok((topic_partitions.collect(), counts))
 }
 
 /// All partitions of the topics.
 fn all_partitions(
-    exchange: &Exchange,
+    context: &RequestContext,
     topics: &BTreeSet<String>,
-) -> Result<(BTreeSet<Place>, PartitionCounts), Problem> {
-    let mut places = BTreeSet::new();
+) -> Result<(BTreeSet<TopicPartition>, PartitionCounts), Problem> {
+    let mut topic_partitions = BTreeSet::new();
     let mut counts = PartitionCounts::new();
     for name in topics {
-        let partitions = exchange.topic(name).map_err(|rejection| {
-            Problem::rejected(rejection).with_detail(format!("there is no topic {name}"))
+        let partitions = context.topic(name).map_err(|rejection| {
+            Problem::rejected(rejection).with_detail(format!("topic {name} does not exist"))
         })?;
-        if places.len() + partitions.partitions as usize > PARTITIONS_MAX {
+        if topic_partitions.len() + partitions.partitions as usize > PARTITIONS_MAX {
             return Err(
                 Problem::rejected(Rejection::RecordListTooLarge).with_detail(format!(
-                    "a fetch reads at most {PARTITIONS_MAX} partitions; name fewer topics"
+                    "a fetch can read at most {PARTITIONS_MAX} partitions; request fewer topics"
                 )),
             );
         }
-        let place = |partition| (name.clone(), PartitionIndex(partition));
-        places.extend((0..partitions.partitions).map(place));
+        let topic_partition = |partition| (name.clone(), PartitionIndex(partition));
+        topic_partitions.extend((0..partitions.partitions).map(topic_partition));
         counts.insert(name.clone(), partitions.partitions);
     }
-    Ok((places, counts))
+    Ok((topic_partitions, counts))
 }
 
-/// What the group has committed for those partitions to read that have no position.
-async fn committed(
-    exchange: &Exchange,
+/// Returns the committed offsets of the readable partitions for which the request gives no
+/// position.
+async fn committed_offsets(
+    context: &RequestContext,
     group: &str,
     request: &FetchRequest,
-    readable: &BTreeSet<Place>,
-) -> Result<BTreeMap<Place, Offset>, Problem> {
-    let wanted: BTreeMap<PartitionId, &Place> = readable
+    readable: &BTreeSet<TopicPartition>,
+) -> Result<BTreeMap<TopicPartition, Offset>, Problem> {
+    let requested: BTreeMap<PartitionId, &TopicPartition> = readable
         .iter()
-        .filter(|place| !request.positions.contains_key(*place))
-        .filter_map(|place| Some((exchange.partition(&place.0, place.1).ok()?, place)))
+        .filter(|topic_partition| !request.positions.contains_key(*topic_partition))
+        .filter_map(|topic_partition| {
+            Some((
+                context
+                    .partition(&topic_partition.0, topic_partition.1)
+                    .ok()?,
+                topic_partition,
+            ))
+        })
         .collect();
-    if wanted.is_empty() {
+    if requested.is_empty() {
         return Ok(BTreeMap::new());
     }
-    let offsets = GroupAction::Committed(OffsetsWanted {
+    let offsets = GroupAction::FetchOffsets(OffsetFetch {
         fence: request.fence.clone(),
-        partitions: Some(wanted.keys().copied().collect()),
+        partitions: Some(requested.keys().copied().collect()),
     });
-    let GroupResponse::Offsets(offsets) = exchange.ask_group(group, offsets).await? else {
+    let GroupResponse::Offsets(offsets) = context.request_group(group, offsets).await? else {
         return Err(Rejection::CoordinatorUnavailable.into());
     };
-    let named = offsets.into_iter().filter_map(|stored| {
-        let place = wanted.get(&stored.partition)?;
-        Some(((*place).clone(), stored.offset))
+    let by_name = offsets.into_iter().filter_map(|stored| {
+        let topic_partition = requested.get(&stored.partition)?;
+        Some(((*topic_partition).clone(), stored.offset))
     });
-    Ok(named.collect())
+    Ok(by_name.collect())
 }
 
-/// The partition and offset to read each planned part from, or why there is none.
+/// Resolves the partition id and start offset of each planned fetch.
 async fn resolve_starts(
-    exchange: &Exchange,
+    context: &RequestContext,
     planned: &[PlannedFetch],
 ) -> Vec<Result<(PartitionId, Offset), Rejection>> {
     let partitions: Vec<Result<PartitionId, Rejection>> = planned
         .iter()
-        .map(|part| exchange.partition(&part.topic, part.partition))
+        .map(|part| context.partition(&part.topic, part.partition))
         .collect();
     let mut queries = BTreeMap::new();
     for (part, partition) in planned.iter().zip(&partitions) {
@@ -302,21 +318,21 @@ async fn resolve_starts(
             queries.insert(*partition, query);
         }
     }
-    let asked: Vec<PartitionId> = queries.keys().copied().collect();
-    let answers = exchange.ask_each(&asked, |partition| {
+    let queried: Vec<PartitionId> = queries.keys().copied().collect();
+    let responses = context.request_each(&queried, |partition| {
         Request::FindOffset(FindOffset {
             partition,
-            by: queries
+            query: queries
                 .get(&partition)
                 .copied()
                 .unwrap_or(OffsetQuery::Earliest),
             leader_epoch: None,
         })
     });
-    let found: BTreeMap<PartitionId, Result<Offset, Rejection>> = asked
+    let found: BTreeMap<PartitionId, Result<Offset, Rejection>> = queried
         .iter()
         .copied()
-        .zip(answers.await.into_iter().map(found_offset))
+        .zip(responses.await.into_iter().map(found_offset))
         .collect();
     let start = |(part, partition): (&PlannedFetch, Result<PartitionId, Rejection>)| {
         let partition = partition?;
@@ -332,31 +348,31 @@ async fn resolve_starts(
     planned.iter().zip(partitions).map(start).collect()
 }
 
-/// The offset of an answer to a look-up that always has one.
-fn found_offset(answer: engine::Answer) -> Result<Offset, Rejection> {
-    match answer? {
+/// Extracts the offset from the response to an earliest or latest offset query.
+fn found_offset(response: engine::RequestResult) -> Result<Offset, Rejection> {
+    match response? {
         Response::OffsetFound(found) => found.offset.ok_or(Rejection::OffsetNotAvailable),
         _ => Err(Rejection::NotLeader),
     }
 }
 
-/// Reads from every core that leads some of the parts, all at once; what each part came to.
-async fn read_owners(
-    exchange: &Exchange,
+/// Fetches from all leader cores concurrently. Returns one result per planned partition.
+async fn fetch_from_leaders(
+    context: &RequestContext,
     request: &FetchRequest,
     planned: &[PlannedFetch],
     starts: &[Result<(PartitionId, Offset), Rejection>],
     wait_until: Monotonic,
-) -> Vec<Result<Fetched, FetchRefusal>> {
-    let shard = &exchange.shard;
-    let mut parts: Vec<Result<Fetched, FetchRefusal>> = Vec::with_capacity(planned.len());
+) -> Vec<Result<Fetched, FetchRejection>> {
+    let shard = &context.shard;
+    let mut parts: Vec<Result<Fetched, FetchRejection>> = Vec::with_capacity(planned.len());
     let mut owners: BTreeMap<Owner, Vec<(usize, FetchPartition)>> = BTreeMap::new();
     for (index, start) in starts.iter().enumerate() {
-        let owned = start.and_then(|(partition, offset)| {
+        let routed = start.and_then(|(partition, offset)| {
             let owner = shard.leader_of(partition).ok_or(Rejection::NotLeader)?;
             Ok((owner, partition, offset))
         });
-        if let Ok((owner, partition, offset)) = owned {
+        if let Ok((owner, partition, offset)) = routed {
             let part = FetchPartition {
                 partition,
                 offset,
@@ -366,40 +382,43 @@ async fn read_owners(
             };
             owners.entry(owner).or_default().push((index, part));
         }
-        parts.push(Err(refusal(owned.err().unwrap_or(Rejection::NotLeader))));
+        parts.push(Err(fetch_error(
+            routed.err().unwrap_or(Rejection::NotLeader),
+        )));
     }
-    // A part that cannot be read at all is told now, not after a wait for the others.
+    // If a partition has already failed, report the error without waiting for records in the
+    // others.
     let wait_until = if owners.values().map(Vec::len).sum::<usize>() < planned.len() {
         shard.now().monotonic
     } else {
         wait_until
     };
-    let ask = |(&owner, parts): (&Owner, &Vec<(usize, FetchPartition)>)| {
+    let send = |(&owner, parts): (&Owner, &Vec<(usize, FetchPartition)>)| {
         let fetch = engine::Fetch {
             partitions: parts.iter().map(|(_, part)| *part).collect(),
             bytes_min: 1,
             bytes_max: request.bytes_max,
             wait_until,
-            reader_zone: None,
+            client_zone: None,
         };
-        shard.ask_owner(owner, Request::Fetch(fetch))
+        shard.send_to_owner(owner, Request::Fetch(fetch))
     };
-    let asked: Vec<Asked> = owners.iter().map(ask).collect();
-    for (answer, asked) in first_hurries_others(asked)
+    let pending: Vec<PendingResponse> = owners.iter().map(send).collect();
+    for (response, pending) in collect_responses(pending)
         .await
         .into_iter()
         .zip(owners.values())
     {
-        match answer {
+        match response {
             Ok(Response::Fetched(fetched)) => {
-                for ((index, _), part) in asked.iter().zip(fetched) {
+                for ((index, _), part) in pending.iter().zip(fetched) {
                     parts[*index] = part.result;
                 }
             }
             Ok(_) => {}
             Err(rejection) => {
-                for (index, _) in asked {
-                    parts[*index] = Err(refusal(rejection));
+                for (index, _) in pending {
+                    parts[*index] = Err(fetch_error(rejection));
                 }
             }
         }
@@ -407,49 +426,49 @@ async fn read_owners(
     parts
 }
 
-const fn refusal(rejection: Rejection) -> FetchRefusal {
-    FetchRefusal {
+const fn fetch_error(rejection: Rejection) -> FetchRejection {
+    FetchRejection {
         rejection,
-        log_start: None,
-        watermark: None,
+        log_start_offset: None,
+        high_watermark: None,
     }
 }
 
-/// Waits for all answers. The first one ends the waits of the others.
-async fn first_hurries_others(mut asked: Vec<Asked>) -> Vec<engine::Answer> {
-    let mut answers: Vec<Option<engine::Answer>> = asked.iter().map(|_| None).collect();
-    let mut hurried = false;
+/// Waits for all responses. The first response makes the remaining fetches complete early.
+async fn collect_responses(mut pending: Vec<PendingResponse>) -> Vec<engine::RequestResult> {
+    let mut responses: Vec<Option<engine::RequestResult>> = pending.iter().map(|_| None).collect();
+    let mut waits_canceled = false;
     poll_fn(|context| {
-        for (asked, answer) in asked.iter_mut().zip(&mut answers) {
-            if answer.is_none()
-                && let Poll::Ready(given) = Pin::new(asked).poll(context)
+        for (pending, response) in pending.iter_mut().zip(&mut responses) {
+            if response.is_none()
+                && let Poll::Ready(result) = Pin::new(pending).poll(context)
             {
-                *answer = Some(given);
+                *response = Some(result);
             }
         }
-        if !hurried && answers.iter().any(Option::is_some) {
-            hurried = true;
-            let waiting = asked.iter().zip(&answers);
-            for (asked, _) in waiting.filter(|(_, answer)| answer.is_none()) {
-                asked.hurry();
+        if !waits_canceled && responses.iter().any(Option::is_some) {
+            waits_canceled = true;
+            let waiting = pending.iter().zip(&responses);
+            for (pending, _) in waiting.filter(|(_, response)| response.is_none()) {
+                pending.complete_early();
             }
         }
-        if answers.iter().all(Option::is_some) {
+        if responses.iter().all(Option::is_some) {
             Poll::Ready(())
         } else {
             Poll::Pending
         }
     })
     .await;
-    answers.into_iter().flatten().collect()
+    responses.into_iter().flatten().collect()
 }
 
-/// What each part comes to in the answer.
-async fn read_parts(
-    reading: &mut Reading,
+/// Decodes the fetched batches and builds each partition's entry in the response.
+async fn decode_partitions(
+    decoder: &mut BatchDecoder,
     planned: &[PlannedFetch],
     starts: &[Result<(PartitionId, Offset), Rejection>],
-    parts: Vec<Result<Fetched, FetchRefusal>>,
+    parts: Vec<Result<Fetched, FetchRejection>>,
 ) -> Vec<FetchedPartition> {
     let mut partitions = Vec::with_capacity(planned.len());
     for ((part, start), read) in planned.iter().zip(starts).zip(parts) {
@@ -458,23 +477,23 @@ async fn read_parts(
             topic: part.topic.clone(),
             partition: part.partition,
             next_offset: start,
-            log_start: None,
-            watermark: None,
-            refusal: None,
+            log_start_offset: None,
+            high_watermark: None,
+            rejection: None,
         };
         match read {
             Ok(read) => {
-                fetched.log_start = Some(read.log_start);
-                fetched.watermark = Some(read.watermark);
-                let mut next = start.unwrap_or(read.log_start);
-                let taken = reading.read(&part.topic, part.partition, &mut next, read.batches);
-                fetched.refusal = taken.await.err();
+                fetched.log_start_offset = Some(read.log_start_offset);
+                fetched.high_watermark = Some(read.high_watermark);
+                let mut next = start.unwrap_or(read.log_start_offset);
+                let decoded = decoder.read(&part.topic, part.partition, &mut next, read.batches);
+                fetched.rejection = decoded.await.err();
                 fetched.next_offset = Some(next);
             }
-            Err(refusal) => {
-                fetched.log_start = refusal.log_start;
-                fetched.watermark = refusal.watermark;
-                fetched.refusal = Some((refusal.rejection, None));
+            Err(error) => {
+                fetched.log_start_offset = error.log_start_offset;
+                fetched.high_watermark = error.high_watermark;
+                fetched.rejection = Some((error.rejection, None));
             }
         }
         partitions.push(fetched);

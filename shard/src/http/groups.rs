@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use corelog_engine::admission::{Action, Load};
-use corelog_engine::identity::PartitionId;
+use corelog_engine::admission::{Action, RequestClass};
+use corelog_engine::ids::PartitionId;
 use corelog_engine::rejection::Rejection;
 use corelog_engine::request::{
     GroupAction, GroupListing, GroupRequest, GroupResponse, GroupState, Join, Joined,
@@ -11,58 +11,65 @@ use corelog_engine::request::{
 };
 use corelog_net::http::consumer_protocol::{Assignment, decode_assignment};
 use corelog_net::http::group::{
-    HeartbeatBody, JoinBody, JoiningClient, LeaveBody, assign_as_leader, group_answer,
-    groups_answer, join_answer,
+    HeartbeatBody, JoinBody, JoiningClient, LeaveBody, assign_as_leader, describe_group_response,
+    join_response, list_groups_response,
 };
-use corelog_net::http::{Answer, Page, Problem, parse_body};
+use corelog_net::http::{HttpResponse, Page, Problem, parse_body};
 use hyper::header::USER_AGENT;
 
-use super::exchange::Exchange;
-use super::lag::lags_of;
+use super::context::RequestContext;
+use super::lag::partition_lags;
 use crate::randomness::random_id;
 
-/// The longest `user-agent` that is kept for descriptions of members, in characters.
+/// Maximum number of `User-Agent` characters stored as a member's client id.
 const CLIENT_ID_LENGTH_MAX: usize = 200;
 
-/// Becomes a member, or stays one in the next generation; answers with its partitions.
-pub(super) async fn join(exchange: &mut Exchange, group: &str) -> Result<Answer, Problem> {
-    exchange.authorize(Action::UseGroup(group))?;
-    exchange.admit(Load::Other)?;
-    let body = exchange.read_body(1).await?;
+/// Joins or rejoins the group and responds with the member's assignment.
+pub(super) async fn join(
+    context: &mut RequestContext,
+    group: &str,
+) -> Result<HttpResponse, Problem> {
+    context.authorize(Action::UseGroup(group))?;
+    context.admit(RequestClass::Other)?;
+    let body = context.read_body(1).await?;
     let client = JoiningClient {
         new_member_id: format!("http-{:032x}", u128::from_be_bytes(random_id())),
-        client_id: client_id(exchange),
-        client_host: exchange.client.to_string(),
+        client_id: client_id(context),
+        client_host: context.client.to_string(),
     };
-    let mut join = parse_body::<JoinBody>(&body)?.check(client)?;
+    let mut join = parse_body::<JoinBody>(&body)?.validate(client)?;
     let lease_ms = join.session_timeout_ms;
     let rebalance_ms = u64::from(join.rebalance_timeout_ms);
-    let give_up = exchange.shard.now().monotonic.plus_ms(rebalance_ms);
+    let deadline = context.shard.now().monotonic.plus_ms(rebalance_ms);
     loop {
-        let joined = join_once(exchange, group, &join).await?;
-        match sync(exchange, group, &joined).await {
-            Ok(assignment) => return Ok(join_answer(&joined, &assignment, lease_ms)),
-            // The group moved on between the two steps. The client does not know its id yet, so it
-            // joins again here, as long as it would wait for the others anyway.
-            Err(Rejection::RebalanceInProgress) if exchange.shard.now().monotonic < give_up => {
+        let joined = join_once(context, group, &join).await?;
+        match sync(context, group, &joined).await {
+            Ok(assignment) => return Ok(join_response(&joined, &assignment, lease_ms)),
+            // Another rebalance started between join and sync. The client does not know its member
+            // id yet, so rejoin on its behalf until the rebalance timeout.
+            Err(Rejection::RebalanceInProgress) if context.shard.now().monotonic < deadline => {
                 join.member_id = joined.member_id;
             }
             Err(rejection) => {
-                give_back(exchange, group, &join, joined).await;
+                abort_join(context, group, &join, joined).await;
                 return Err(rejection.into());
             }
         }
     }
 }
 
-/// With what it asks, as it says itself.
-fn client_id(exchange: &Exchange) -> String {
-    let agent = String::from_utf8_lossy(exchange.header(USER_AGENT).unwrap_or_default());
+/// Derives the client id from the `User-Agent` header.
+fn client_id(context: &RequestContext) -> String {
+    let agent = String::from_utf8_lossy(context.header(USER_AGENT).unwrap_or_default());
     agent.chars().take(CLIENT_ID_LENGTH_MAX).collect()
 }
 
-async fn join_once(exchange: &Exchange, group: &str, join: &Join) -> Result<Joined, Rejection> {
-    let joined = exchange.ask_group(group, GroupAction::Join(join.clone()));
+async fn join_once(
+    context: &RequestContext,
+    group: &str,
+    join: &Join,
+) -> Result<Joined, Rejection> {
+    let joined = context.request_group(group, GroupAction::Join(join.clone()));
     match joined.await? {
         GroupResponse::Joined(joined) => Ok(joined),
         GroupResponse::MemberIdRequired(_) => Err(Rejection::MemberIdRequired),
@@ -70,9 +77,19 @@ async fn join_once(exchange: &Exchange, group: &str, join: &Join) -> Result<Join
     }
 }
 
-/// Gives, if this member leads, and takes the assignment.
-async fn sync(exchange: &Exchange, group: &str, joined: &Joined) -> Result<Assignment, Rejection> {
-    let partitions = |topic: &str| exchange.topic(topic).ok().map(|facts| facts.partitions);
+/// Returns the member's assignment. If the member is the group leader, first computes and submits
+/// all assignments.
+async fn sync(
+    context: &RequestContext,
+    group: &str,
+    joined: &Joined,
+) -> Result<Assignment, Rejection> {
+    let partitions = |topic: &str| {
+        context
+            .topic(topic)
+            .ok()
+            .map(|topic_info| topic_info.partitions)
+    };
     let sync = Sync {
         fence: MemberFence {
             generation: joined.generation,
@@ -83,66 +100,74 @@ async fn sync(exchange: &Exchange, group: &str, joined: &Joined) -> Result<Assig
         protocol: Some(joined.protocol.clone()),
         assignments: assign_as_leader(joined, partitions)?,
     };
-    let synced = exchange.ask_group(group, GroupAction::Sync(sync)).await?;
+    let synced = context
+        .request_group(group, GroupAction::Sync(sync))
+        .await?;
     let GroupResponse::Synced { assignment, .. } = synced else {
         return Err(Rejection::CoordinatorUnavailable);
     };
     decode_assignment(&assignment).map_err(|_| Rejection::InconsistentGroupProtocol)
 }
 
-/// A new member whose join failed halfway would hold its partitions for a whole lease, and its
-/// client does not know its id.
-async fn give_back(exchange: &Exchange, group: &str, join: &Join, joined: Joined) {
+/// Removes a new member whose sync failed. The client does not know the member id, so the member
+/// would otherwise hold its partitions until the lease expires.
+async fn abort_join(context: &RequestContext, group: &str, join: &Join, joined: Joined) {
     if join.member_id.is_empty() && join.instance_id.is_none() {
         let member = LeavingMember {
             member_id: joined.member_id,
             instance_id: None,
         };
-        let _ = exchange
-            .ask_group(group, GroupAction::Leave(vec![member]))
+        let _ = context
+            .request_group(group, GroupAction::Leave(vec![member]))
             .await;
     }
 }
 
-/// Renews a lease.
-pub(super) async fn heartbeat(exchange: &mut Exchange, group: &str) -> Result<Answer, Problem> {
-    exchange.authorize(Action::UseGroup(group))?;
-    exchange.admit(Load::Other)?;
-    let body = exchange.read_body(1).await?;
+/// Renews the member's lease.
+pub(super) async fn heartbeat(
+    context: &mut RequestContext,
+    group: &str,
+) -> Result<HttpResponse, Problem> {
+    context.authorize(Action::UseGroup(group))?;
+    context.admit(RequestClass::Other)?;
+    let body = context.read_body(1).await?;
     let fence = parse_body::<HeartbeatBody>(&body)?.fence()?;
-    exchange
-        .ask_group(group, GroupAction::Heartbeat(fence))
+    context
+        .request_group(group, GroupAction::Heartbeat(fence))
         .await?;
-    Ok(Answer::done())
+    Ok(HttpResponse::no_content())
 }
 
-/// Gives a lease up.
-pub(super) async fn leave(exchange: &mut Exchange, group: &str) -> Result<Answer, Problem> {
-    exchange.authorize(Action::UseGroup(group))?;
-    exchange.admit(Load::Other)?;
-    let body = exchange.read_body(1).await?;
+/// Removes the member from the group.
+pub(super) async fn leave(
+    context: &mut RequestContext,
+    group: &str,
+) -> Result<HttpResponse, Problem> {
+    context.authorize(Action::UseGroup(group))?;
+    context.admit(RequestClass::Other)?;
+    let body = context.read_body(1).await?;
     let member = parse_body::<LeaveBody>(&body)?.member()?;
-    let left = exchange.ask_group(group, GroupAction::Leave(vec![member]));
+    let left = context.request_group(group, GroupAction::Leave(vec![member]));
     if let GroupResponse::Left(left) = left.await? {
         for outcome in left {
             outcome?;
         }
     }
-    Ok(Answer::done())
+    Ok(HttpResponse::no_content())
 }
 
-/// One page of all groups.
-pub(super) async fn list(exchange: &Exchange, page: &Page) -> Result<Answer, Problem> {
-    exchange.authorize(Action::UseCluster)?;
-    exchange.admit(Load::Other)?;
-    let coordinators: Vec<PartitionId> = exchange.shard.image(|image| {
+/// Lists one page of groups in name order.
+pub(super) async fn list(context: &RequestContext, page: &Page) -> Result<HttpResponse, Problem> {
+    context.authorize(Action::UseCluster)?;
+    context.admit(RequestClass::Other)?;
+    let coordinators: Vec<PartitionId> = context.shard.image(|image| {
         let partitions = image
             .offsets_topic()
             .into_iter()
             .flat_map(|topic| topic.iter());
         partitions.map(|(partition, _)| partition).collect()
     });
-    let answers = exchange.ask_each(&coordinators, |coordinator| {
+    let responses = context.request_each(&coordinators, |coordinator| {
         Request::Group(GroupRequest {
             coordinator,
             group: String::new(),
@@ -150,45 +175,48 @@ pub(super) async fn list(exchange: &Exchange, page: &Page) -> Result<Answer, Pro
         })
     });
     let mut groups: BTreeMap<String, GroupListing> = BTreeMap::new();
-    for answer in answers.await {
-        let Response::Group(GroupResponse::Listed(listed)) = answer? else {
+    for response in responses.await {
+        let Response::Group(GroupResponse::Listed(listed)) = response? else {
             return Err(Rejection::CoordinatorUnavailable.into());
         };
         let is_after =
             |group: &GroupListing| page.after.as_ref().is_none_or(|name| group.group > *name);
         for group in listed.into_iter().filter(is_after) {
             groups.insert(group.group.clone(), group);
-            // One more than the page, to know whether there is more.
+            // Keep one extra entry to detect whether another page follows.
             if groups.len() > page.size + 1 {
                 groups.pop_last();
             }
         }
     }
-    let more = groups.len() > page.size;
+    let has_more = groups.len() > page.size;
     let listed: Vec<GroupListing> = groups.into_values().take(page.size).collect();
-    Ok(groups_answer(&listed, more))
+    Ok(list_groups_response(&listed, has_more))
 }
 
-/// State, members, and how far the group is behind.
-pub(super) async fn describe(exchange: &Exchange, group: &str) -> Result<Answer, Problem> {
-    exchange.authorize(Action::UseGroup(group))?;
-    exchange.admit(Load::Other)?;
-    let described = exchange.ask_group(group, GroupAction::Describe).await?;
+/// Describes the group's state, members and lag.
+pub(super) async fn describe(
+    context: &RequestContext,
+    group: &str,
+) -> Result<HttpResponse, Problem> {
+    context.authorize(Action::UseGroup(group))?;
+    context.admit(RequestClass::Other)?;
+    let described = context.request_group(group, GroupAction::Describe).await?;
     let GroupResponse::Described(description) = described else {
         return Err(Rejection::CoordinatorUnavailable.into());
     };
     if description.state == GroupState::Dead {
         return Err(Rejection::GroupIdNotFound.into());
     }
-    let lags = lags_of(exchange, group, &description).await?;
-    let now_ms = exchange.shard.now().wall.0;
-    Ok(group_answer(group, &description, &lags, now_ms))
+    let lags = partition_lags(context, group, &description).await?;
+    let now_ms = context.shard.now().wall.0;
+    Ok(describe_group_response(group, &description, &lags, now_ms))
 }
 
 /// Removes an empty group and its offsets.
-pub(super) async fn delete(exchange: &Exchange, group: &str) -> Result<Answer, Problem> {
-    exchange.authorize(Action::UseGroup(group))?;
-    exchange.admit(Load::Other)?;
-    exchange.ask_group(group, GroupAction::Delete).await?;
-    Ok(Answer::done())
+pub(super) async fn delete(context: &RequestContext, group: &str) -> Result<HttpResponse, Problem> {
+    context.authorize(Action::UseGroup(group))?;
+    context.admit(RequestClass::Other)?;
+    context.request_group(group, GroupAction::Delete).await?;
+    Ok(HttpResponse::no_content())
 }

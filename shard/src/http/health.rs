@@ -4,64 +4,64 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use corelog_engine::disk::DiskLevel;
-use corelog_engine::identity::CoreIndex;
+use corelog_engine::ids::CoreIndex;
 use corelog_net::http::cluster_health::quorum_problem;
-use corelog_net::http::{Answer, health_answer};
+use corelog_net::http::{HttpResponse, health_response};
 
 use crate::mesh::{CoreReport, ToCore};
 use crate::shard::Shard;
 use crate::uring::channel::reply;
 use crate::uring::timeout;
 
-/// A core that does not say how it stands within this time is not ready.
-const REPORT_WAIT: Duration = Duration::from_secs(2);
+/// A core that does not report its status within this time counts as not ready.
+const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Whoever can answer lives.
-pub(super) fn live() -> Answer {
-    health_answer(Ok(()))
+/// Always 200: responding at all shows that the process is live.
+pub(super) fn live() -> HttpResponse {
+    health_response(Ok(()))
 }
 
 /// 200 while the broker has a controller, all logs are open and the disk is not full.
-pub(super) async fn ready(shard: &Rc<Shard>) -> Answer {
-    let reports = reports(shard).await;
+pub(super) async fn ready(shard: &Rc<Shard>) -> HttpResponse {
+    let reports = collect_reports(shard).await;
     let reports: Vec<CoreReport> = reports.into_iter().map(|(_, report)| report).collect();
     let cores = usize::from(shard.settings().cores);
     let problem = quorum_problem(&shard.cluster_view());
-    match problem.or_else(|| why_not(&reports, cores, shard.is_stopping())) {
-        None => health_answer(Ok(())),
-        Some(reason) => health_answer(Err(&reason)),
+    match problem.or_else(|| not_ready_reason(&reports, cores, shard.is_stopping())) {
+        None => health_response(Ok(())),
+        Some(reason) => health_response(Err(&reason)),
     }
 }
 
-/// How those cores stand that say so in time.
-pub(super) async fn reports(shard: &Rc<Shard>) -> Vec<(CoreIndex, CoreReport)> {
-    let mut asked = Vec::new();
+/// Collects the status of every core that responds within [`REPORT_TIMEOUT`].
+pub(super) async fn collect_reports(shard: &Rc<Shard>) -> Vec<(CoreIndex, CoreReport)> {
+    let mut pending = Vec::new();
     for (index, inbox) in (0_u16..).zip(shard.core_senders()) {
-        let (answer, wait) = reply();
-        if index != shard.core().get() && inbox.try_send(ToCore::Report(answer)).is_ok() {
-            asked.push((CoreIndex(index), wait));
+        let (sender, receiver) = reply();
+        if index != shard.core().get() && inbox.try_send(ToCore::Report(sender)).is_ok() {
+            pending.push((CoreIndex(index), receiver));
         }
     }
     let mut reports = vec![(shard.core(), shard.report())];
-    let all = async {
-        for (index, wait) in asked {
-            if let Ok(report) = wait.await {
+    let receive_all = async {
+        for (index, receiver) in pending {
+            if let Ok(report) = receiver.await {
                 reports.push((index, report));
             }
         }
     };
-    // What has come by then is told all the same.
-    let _ = timeout(REPORT_WAIT, all).await;
+    // On timeout, return the reports received so far.
+    let _ = timeout(REPORT_TIMEOUT, receive_all).await;
     reports.sort_by_key(|(index, _)| *index);
     reports
 }
 
-fn why_not(reports: &[CoreReport], cores: usize, is_stopping: bool) -> Option<String> {
+fn not_ready_reason(reports: &[CoreReport], cores: usize, is_stopping: bool) -> Option<String> {
     if is_stopping {
         return Some(String::from("the broker is stopping"));
     }
     if reports.len() < cores {
-        return Some(format!("{} of {cores} cores have answered", reports.len()));
+        return Some(format!("{} of {cores} cores responded", reports.len()));
     }
     if !reports.iter().all(|report| report.is_ready) {
         let sum = |count: fn(&CoreReport) -> usize| reports.iter().map(count).sum::<usize>();
@@ -77,7 +77,7 @@ fn why_not(reports: &[CoreReport], cores: usize, is_stopping: bool) -> Option<St
         .any(|report| report.disk_level == DiskLevel::Full)
     {
         return Some(String::from(
-            "the disk is full: reads are served, publishes are not",
+            "the disk is full: publishes are rejected, reads are still served",
         ));
     }
     None
@@ -92,7 +92,7 @@ mod tests {
     fn report(is_ready: bool, opened: (usize, usize)) -> CoreReport {
         CoreReport {
             io_backend: crate::IoBackend::IoUring,
-            counted: Default::default(),
+            shard_counters: Default::default(),
             is_ready,
             opened,
             counters: Default::default(),
@@ -110,26 +110,41 @@ mod tests {
     }
 
     #[test]
-    fn one_core_that_is_not_ready_is_enough_and_progress_is_told() {
+    fn unready_core_fails_readiness_and_reports_progress() {
         let reports = [report(true, (3, 3)), report(false, (1, 4))];
-        assert_eq!(why_not(&reports, 2, false).unwrap(), "4 of 7 logs are open");
+        assert_eq!(
+            not_ready_reason(&reports, 2, false).unwrap(),
+            "4 of 7 logs are open"
+        );
         let reports = [report(true, (3, 3)), report(false, (4, 4))];
-        assert!(why_not(&reports, 2, false).unwrap().contains("loading"));
+        assert!(
+            not_ready_reason(&reports, 2, false)
+                .unwrap()
+                .contains("loading")
+        );
         let reports = [report(true, (3, 3)), report(true, (4, 4))];
-        assert_eq!(why_not(&reports, 2, false), None);
+        assert_eq!(not_ready_reason(&reports, 2, false), None);
     }
 
     #[test]
-    fn silent_cores_a_full_disk_and_the_end_are_not_ready() {
+    fn unresponsive_core_full_disk_or_shutdown_fails_readiness() {
         let mut reports = [report(true, (3, 3))];
         assert_eq!(
-            why_not(&reports, 2, false).unwrap(),
-            "1 of 2 cores have answered"
+            not_ready_reason(&reports, 2, false).unwrap(),
+            "1 of 2 cores responded"
         );
-        assert!(why_not(&reports, 1, true).unwrap().contains("stopping"));
+        assert!(
+            not_ready_reason(&reports, 1, true)
+                .unwrap()
+                .contains("stopping")
+        );
         reports[0].disk_level = DiskLevel::Low;
-        assert_eq!(why_not(&reports, 1, false), None);
+        assert_eq!(not_ready_reason(&reports, 1, false), None);
         reports[0].disk_level = DiskLevel::Full;
-        assert!(why_not(&reports, 1, false).unwrap().contains("full"));
+        assert!(
+            not_ready_reason(&reports, 1, false)
+                .unwrap()
+                .contains("full")
+        );
     }
 }

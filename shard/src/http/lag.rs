@@ -1,69 +1,70 @@
-//! How far a group is behind on each of its partitions.
+//! Computes a consumer group's lag per partition.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use corelog_engine::identity::{Offset, PartitionId, PartitionIndex, TopicId};
+use corelog_engine::ids::{Offset, PartitionId, PartitionIndex, TopicId};
 use corelog_engine::rejection::Rejection;
 use corelog_engine::request::{
-    Answer, CommittedOffset, Fetch, FetchPartition, GroupAction, GroupDescription, GroupResponse,
-    OffsetsWanted, PartitionDescription, Request, Response,
+    CommittedOffset, Fetch, FetchPartition, GroupAction, GroupDescription, GroupResponse,
+    OffsetFetch, PartitionDescription, Request, RequestResult, Response,
 };
 use corelog_net::http::consumer_protocol::decode_assignment;
-use corelog_net::http::group::{HeldRange, PartitionLag};
+use corelog_net::http::group::{LogStats, PartitionLag};
 use corelog_net::http::{MessageReader, Problem};
 
 use super::body::reserve;
-use super::exchange::Exchange;
-use super::reading::Reading;
+use super::context::RequestContext;
+use super::decoder::BatchDecoder;
 use crate::shard::Shard;
 
-/// Partitions whose oldest unread record is looked at in one description: each costs a read. The
-/// age of further ones is answered as not known.
-const AGES_MAX: usize = 1_000;
+/// Maximum partitions per request whose oldest unread record is looked up, because each lookup
+/// costs a read. The age of the others is reported as unknown.
+const AGE_LOOKUPS_MAX: usize = 1_000;
 
-/// All partitions of topics that the group has committed to, and those that are assigned, by topic and number.
-pub(super) async fn lags_of(
-    exchange: &Exchange,
+/// Returns the lag of every assigned partition and of all partitions of topics with committed
+/// offsets, sorted by topic and index.
+pub(super) async fn partition_lags(
+    context: &RequestContext,
     group: &str,
     description: &GroupDescription,
 ) -> Result<Vec<PartitionLag>, Problem> {
-    let wanted = GroupAction::Committed(OffsetsWanted {
+    let action = GroupAction::FetchOffsets(OffsetFetch {
         fence: None,
         partitions: None,
     });
-    let GroupResponse::Offsets(stored) = exchange.ask_group(group, wanted).await? else {
+    let GroupResponse::Offsets(stored) = context.request_group(group, action).await? else {
         return Err(Rejection::CoordinatorUnavailable.into());
     };
-    let mut behind = positions(&exchange.shard, stored);
+    let mut offsets = positions(&context.shard, stored);
     for assignment in description.members.iter().map(|member| &member.assignment) {
         for (topic, partitions) in decode_assignment(assignment).unwrap_or_default() {
             let partitions = partitions.into_iter().map(PartitionIndex);
-            let known = partitions.filter_map(|index| exchange.partition(&topic, index).ok());
+            let known = partitions.filter_map(|index| context.partition(&topic, index).ok());
             for partition in known {
-                behind.entry(partition).or_default();
+                offsets.entry(partition).or_default();
             }
         }
     }
-    let partitions: Vec<PartitionId> = behind.keys().copied().collect();
-    let held = exchange.describe_each(&partitions).await;
-    let mut ages = ages(exchange, &behind, &partitions, &held).await;
+    let partitions: Vec<PartitionId> = offsets.keys().copied().collect();
+    let log_state = context.describe_partitions(&partitions).await;
+    let mut timestamps = oldest_unread_timestamps(context, &offsets, &partitions, &log_state).await;
     let mut lags = Vec::with_capacity(partitions.len());
-    for ((partition, committed), held) in behind.into_iter().zip(held) {
-        let topic = exchange
+    for ((partition, committed), log_state) in offsets.into_iter().zip(log_state) {
+        let topic = context
             .shard
             .image(|image| image.topic(partition.topic).map(|topic| topic.name.clone()));
-        // A topic that is gone takes its offsets along.
+        // Ignore the offsets of deleted topics.
         let Some(topic) = topic else { continue };
         lags.push(PartitionLag {
             topic,
             partition: partition.partition.get(),
             committed,
-            held: held.map(|held| HeldRange {
-                log_start: held.log_start,
-                watermark: held.watermark,
-                log_bytes: held.log_bytes,
-                oldest_unread_ms: ages.remove(&partition),
+            stats: log_state.map(|log_state| LogStats {
+                log_start_offset: log_state.log_start_offset,
+                high_watermark: log_state.high_watermark,
+                log_bytes: log_state.log_bytes,
+                oldest_unread_ms: timestamps.remove(&partition),
             }),
         });
     }
@@ -71,42 +72,47 @@ pub(super) async fn lags_of(
     Ok(lags)
 }
 
-/// Where a group stands in every partition of the topics that it has committed to. Where it has committed nothing yet it is
-/// behind with everything.
+/// Returns the committed offset for every partition of the topics that the group has committed to.
+/// `None` means that the partition has no commit, so all its records count as lag.
 pub(super) fn positions(
     shard: &Shard,
     committed: Vec<CommittedOffset>,
 ) -> BTreeMap<PartitionId, Option<Offset>> {
-    let topics: BTreeSet<TopicId> = committed.iter().map(|one| one.partition.topic).collect();
+    let topics: BTreeSet<TopicId> = committed
+        .iter()
+        .map(|entry| entry.partition.topic)
+        .collect();
     let mut positions: BTreeMap<_, _> = shard.image(|image| {
         let topics = topics.iter().filter_map(|topic| image.topic(*topic));
         let partitions = topics.flat_map(|topic| topic.iter());
         partitions.map(|(partition, _)| (partition, None)).collect()
     });
     let committed = committed.into_iter();
-    positions.extend(committed.map(|one| (one.partition, Some(one.offset))));
+    positions.extend(committed.map(|entry| (entry.partition, Some(entry.offset))));
     positions
 }
 
-/// The time stamp of the oldest unread record of each partition that has one.
-async fn ages(
-    exchange: &Exchange,
-    behind: &BTreeMap<PartitionId, Option<Offset>>,
+/// Returns the timestamp of the oldest unread record of each partition that has one.
+async fn oldest_unread_timestamps(
+    context: &RequestContext,
+    offsets: &BTreeMap<PartitionId, Option<Offset>>,
     partitions: &[PartitionId],
-    held: &[Result<PartitionDescription, Rejection>],
+    log_state: &[Result<PartitionDescription, Rejection>],
 ) -> BTreeMap<PartitionId, u64> {
     let mut unread = BTreeMap::new();
-    for (partition, held) in partitions.iter().zip(held) {
-        let Ok(held) = held else { continue };
-        let committed = behind.get(partition).copied().flatten();
-        let next = committed.unwrap_or(held.log_start).max(held.log_start);
-        if next < held.watermark && unread.len() < AGES_MAX {
+    for (partition, log_state) in partitions.iter().zip(log_state) {
+        let Ok(log_state) = log_state else { continue };
+        let committed = offsets.get(partition).copied().flatten();
+        let next = committed
+            .unwrap_or(log_state.log_start_offset)
+            .max(log_state.log_start_offset);
+        if next < log_state.high_watermark && unread.len() < AGE_LOOKUPS_MAX {
             unread.insert(*partition, next);
         }
     }
     let lagging: Vec<PartitionId> = unread.keys().copied().collect();
-    let now = exchange.shard.now().monotonic;
-    let answers = exchange.ask_each(&lagging, |partition| {
+    let now = context.shard.now().monotonic;
+    let responses = context.request_each(&lagging, |partition| {
         Request::Fetch(Fetch {
             partitions: vec![FetchPartition {
                 partition,
@@ -118,31 +124,36 @@ async fn ages(
             bytes_min: 1,
             bytes_max: 1,
             wait_until: now,
-            reader_zone: None,
+            client_zone: None,
         })
     });
-    let mut ages = BTreeMap::new();
-    for ((partition, next), answer) in unread.iter().zip(answers.await) {
-        if let Some(timestamp_ms) = oldest_ms(exchange, *next, answer).await {
-            ages.insert(*partition, timestamp_ms);
+    let mut timestamps = BTreeMap::new();
+    for ((partition, next), response) in unread.iter().zip(responses.await) {
+        if let Some(timestamp_ms) = first_timestamp_ms(context, *next, response).await {
+            timestamps.insert(*partition, timestamp_ms);
         }
     }
-    ages
+    timestamps
 }
 
-async fn oldest_ms(exchange: &Exchange, next: Offset, answer: Answer) -> Option<u64> {
-    let Ok(Response::Fetched(parts)) = answer else {
+async fn first_timestamp_ms(
+    context: &RequestContext,
+    next: Offset,
+    response: RequestResult,
+) -> Option<u64> {
+    let Ok(Response::Fetched(parts)) = response else {
         return None;
     };
     let fetched = parts.into_iter().next()?.result.ok()?;
     let fetched_bytes = fetched.batches.iter().map(Bytes::len).sum();
-    let held = reserve(&exchange.shard, fetched_bytes).await.ok()?;
-    let mut reading = Reading::new(MessageReader::new(1, usize::MAX), held);
+    let reservation = reserve(&context.shard, fetched_bytes).await.ok()?;
+    let mut decoder = BatchDecoder::new(MessageReader::new(1, usize::MAX), reservation);
     let mut next = next;
-    // Without an age where the batch cannot be read: its lag in records and bytes is told all the same.
-    let _ = reading
+    // An unreadable batch only leaves the age unknown. The lag in records and bytes is still
+    // reported.
+    let _ = decoder
         .read("", PartitionIndex::ZERO, &mut next, fetched.batches)
         .await;
-    let (messages, _) = reading.finish();
+    let (messages, _) = decoder.finish();
     messages.first()?.timestamp_ms
 }

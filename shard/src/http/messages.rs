@@ -1,63 +1,66 @@
-//! `/v1/topics/{topic}/messages:delete`, and one message by its place.
+//! `/v1/topics/{topic}/messages:delete`, and reading a single message by partition and offset.
 
-use corelog_engine::admission::{Action, Load};
-use corelog_engine::identity::{Offset, PartitionId, PartitionIndex};
+use corelog_engine::admission::{Action, RequestClass};
+use corelog_engine::ids::{Offset, PartitionId, PartitionIndex};
 use corelog_engine::rejection::Rejection;
 use corelog_engine::request::{Request, Response};
-use corelog_net::http::deletion::{DeleteMessagesBody, messages_deleted_answer};
+use corelog_net::http::deletion::{DeleteMessagesBody, delete_messages_response};
 use corelog_net::http::fetch::{FetchRequest, FetchStart, PlannedFetch};
-use corelog_net::http::one_message::{MessageForm, message_answer};
-use corelog_net::http::{Answer, Problem, parse_body};
+use corelog_net::http::single_message::{MessageFormat, message_response};
+use corelog_net::http::{HttpResponse, Problem, parse_body};
 use hyper::header::ACCEPT;
 
-use super::exchange::Exchange;
+use super::context::RequestContext;
 use super::fetch::read_planned;
 
-/// Deletes the oldest messages of partitions.
-pub(super) async fn delete(exchange: &mut Exchange, topic: &str) -> Result<Answer, Problem> {
-    exchange.authorize(Action::AlterTopic(topic))?;
-    exchange.admit(Load::Other)?;
-    let body = exchange.read_body(1).await?;
-    let wanted = parse_body::<DeleteMessagesBody>(&body)?.check()?;
-    let partitions = wanted
+/// Deletes the messages below the given offset in each partition.
+pub(super) async fn delete(
+    context: &mut RequestContext,
+    topic: &str,
+) -> Result<HttpResponse, Problem> {
+    context.authorize(Action::AlterTopic(topic))?;
+    context.admit(RequestClass::Other)?;
+    let body = context.read_body(1).await?;
+    let requested = parse_body::<DeleteMessagesBody>(&body)?.validate()?;
+    let partitions = requested
         .keys()
-        .map(|partition| exchange.partition(topic, *partition));
+        .map(|partition| context.partition(topic, *partition));
     let partitions: Vec<Result<PartitionId, Rejection>> = partitions.collect();
     let known: Vec<PartitionId> = partitions.iter().flatten().copied().collect();
     let delete = |partition: PartitionId| {
-        let first_kept = wanted.get(&partition.partition).copied();
-        Request::DeleteRecords(partition, Some(first_kept.unwrap_or(Offset::ZERO)))
+        let new_log_start = requested.get(&partition.partition).copied();
+        Request::DeleteRecords(partition, Some(new_log_start.unwrap_or(Offset::ZERO)))
     };
-    let mut answers = exchange.ask_each(&known, delete).await.into_iter();
-    let outcomes = wanted.keys().zip(partitions).map(|(number, partition)| {
-        let deleted = partition.and_then(|_| match answers.next() {
-            Some(Ok(Response::RecordsDeleted(log_start))) => Ok(log_start),
+    let mut responses = context.request_each(&known, delete).await.into_iter();
+    let outcomes = requested.keys().zip(partitions).map(|(index, partition)| {
+        let deleted = partition.and_then(|_| match responses.next() {
+            Some(Ok(Response::RecordsDeleted(log_start_offset))) => Ok(log_start_offset),
             Some(Err(rejection)) => Err(rejection),
             _ => Err(Rejection::NotLeader),
         });
-        (*number, deleted)
+        (*index, deleted)
     });
     let outcomes: Vec<(PartitionIndex, Result<Offset, Rejection>)> = outcomes.collect();
-    Ok(messages_deleted_answer(&outcomes))
+    Ok(delete_messages_response(&outcomes))
 }
 
-/// One message, as JSON or its payload as it is.
+/// Returns one message as JSON or as its raw payload, depending on the `Accept` header.
 pub(super) async fn read(
-    exchange: &mut Exchange,
+    context: &mut RequestContext,
     topic: &str,
     partition: PartitionIndex,
     offset: Offset,
-) -> Result<Answer, Problem> {
-    exchange.authorize(Action::ReadTopic(topic))?;
-    exchange.admit(Load::Other)?;
-    let form = MessageForm::accepted(exchange.header(ACCEPT))?;
+) -> Result<HttpResponse, Problem> {
+    context.authorize(Action::ReadTopic(topic))?;
+    context.admit(RequestClass::Other)?;
+    let format = MessageFormat::negotiate(context.header(ACCEPT))?;
     let planned = [PlannedFetch {
         topic: topic.to_owned(),
         partition,
         start: FetchStart::At(offset),
     }];
-    let now = exchange.shard.now().monotonic;
-    let read = read_planned(exchange, &FetchRequest::of_one_message(), &planned, now).await?;
-    exchange.answer_held = Some(read.held);
-    message_answer(offset, form, &read.messages, &read.partitions)
+    let now = context.shard.now().monotonic;
+    let read = read_planned(context, &FetchRequest::single_message(), &planned, now).await?;
+    context.response_reservation = Some(read.reservation);
+    message_response(offset, format, &read.messages, &read.partitions)
 }

@@ -1,10 +1,9 @@
-//! `/metrics`: how every core stands, in the OpenMetrics text format. `docs/metrics.md` says what each
-//! metric means.
+//! `/metrics` in the OpenMetrics text format. `docs/metrics.md` describes each metric.
 //!
 //! Invariants:
 //! 1. Names begin with `corelog_` and end with their unit; counters end with `_total`.
-//! 2. The number of lines is bounded: partitions are told one by one only while there are few of
-//!    them, else in sums for each topic; topics, and lags of groups, only up to a thousand.
+//! 2. Cardinality is bounded. Per-partition series are exported only below 1,000 partitions, and
+//!    otherwise only the per-topic totals. Topics and group lags are limited to 1,000 each.
 
 mod exposition;
 mod faults;
@@ -18,10 +17,10 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 use corelog_engine::disk::DiskLevel;
-use corelog_engine::identity::CoreIndex;
+use corelog_engine::ids::CoreIndex;
 use corelog_engine::rejection::Rejection;
-use corelog_net::http::cluster::PartitionSums;
-use corelog_net::http::{Answer, Problem, metrics_answer};
+use corelog_net::http::cluster::PartitionCounts;
+use corelog_net::http::{HttpResponse, Problem, metrics_response};
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::DescriptorEncoder;
 use prometheus_client::registry::Registry;
@@ -29,20 +28,20 @@ use prometheus_client::registry::Registry;
 use self::exposition::{Exposition, Labels};
 use self::group_lags::group_lags;
 use self::health::HealthMetrics;
-use self::logs::{Logs, logs_of};
-use super::exchange::compute;
+use self::logs::{LogMetrics, collect_log_metrics};
+use super::context::offload_if_large;
 use crate::mesh::CoreReport;
 use crate::shard::Shard;
 use crate::uring::core::blocking;
 
-/// What `/metrics` tells at one moment.
+/// The values of one scrape.
 #[derive(Debug)]
 struct Snapshot {
     cores: Vec<(CoreIndex, CoreReport)>,
     cores_expected: u16,
-    logs: Logs,
+    logs: LogMetrics,
     group_lags: Vec<(Labels, u64)>,
-    partition_sums: PartitionSums,
+    partition_sums: PartitionCounts,
     health: HealthMetrics,
     resident_bytes: Option<u64>,
     control_faults: std::sync::Arc<corelog_control::FaultCounters>,
@@ -52,10 +51,10 @@ struct Snapshot {
     recoveries: u64,
 }
 
-/// How every core stands.
-pub(super) async fn metrics(shard: &Rc<Shard>) -> Result<Answer, Problem> {
-    let cores = super::health::reports(shard).await;
-    let logs = shard.image(|image| logs_of(image, &cores));
+/// Collects and encodes the metrics of all cores.
+pub(super) async fn metrics(shard: &Rc<Shard>) -> Result<HttpResponse, Problem> {
+    let cores = super::health::collect_reports(shard).await;
+    let logs = shard.image(|image| collect_log_metrics(image, &cores));
     let group_lags = group_lags(shard, &cores).await;
     let health = HealthMetrics::collect(shard).await;
     let settings = shard.settings();
@@ -63,7 +62,7 @@ pub(super) async fn metrics(shard: &Rc<Shard>) -> Result<Answer, Problem> {
         cores_expected: settings.cores,
         logs,
         group_lags,
-        partition_sums: shard.image(|image| PartitionSums::of(image, &health.view)),
+        partition_sums: shard.image(|image| PartitionCounts::compute(image, &health.view)),
         health,
         resident_bytes: blocking(resident_bytes).await,
         control_faults: settings.control_faults.clone(),
@@ -73,17 +72,17 @@ pub(super) async fn metrics(shard: &Rc<Shard>) -> Result<Answer, Problem> {
         recoveries: shard.image(|image| image.recoveries().len() as u64),
         cores,
     };
-    // A line of it takes some hundred bytes.
+    // Each entry produces a few hundred bytes of output.
     let Snapshot {
         logs, group_lags, ..
     } = &snapshot;
     let bytes = (logs.partitions.len() + logs.topics.len() + group_lags.len()) * 500;
-    let text = compute(bytes, move || expose(snapshot)).await;
+    let text = offload_if_large(bytes, move || encode_snapshot(snapshot)).await;
     let text = text.map_err(|_| Rejection::Overloaded)?;
-    Ok(metrics_answer(Bytes::from(text)))
+    Ok(metrics_response(Bytes::from(text)))
 }
 
-fn expose(snapshot: Snapshot) -> Result<String, fmt::Error> {
+fn encode_snapshot(snapshot: Snapshot) -> Result<String, fmt::Error> {
     let mut registry = Registry::default();
     registry.register_collector(Box::new(snapshot));
     let mut text = String::new();
@@ -91,7 +90,7 @@ fn expose(snapshot: Snapshot) -> Result<String, fmt::Error> {
     Ok(text)
 }
 
-/// What the process has in memory, as the kernel counts it.
+/// The resident set size of the process.
 fn resident_bytes() -> Option<u64> {
     let status = std::fs::read_to_string("/proc/self/status").ok()?;
     let line = status
@@ -111,7 +110,7 @@ impl Collector for Snapshot {
         self.groups(&mut out)?;
         self.faults(&mut out)?;
         self.control_faults(&mut out)?;
-        self.faces(&mut out)?;
+        self.protocols(&mut out)?;
         self.resources(&mut out)?;
         self.cluster(&mut out)?;
         self.health.encode(&mut out)?;
@@ -120,7 +119,7 @@ impl Collector for Snapshot {
 }
 
 impl Snapshot {
-    /// One value of each core.
+    /// Returns one sample per core, labeled with the core index.
     fn by_core<'s>(
         &'s self,
         value: impl Fn(&CoreReport) -> u64 + 's,
@@ -138,7 +137,7 @@ impl Snapshot {
         ];
         out.gauges(
             "corelog_build_info",
-            "Which build runs, and as whom; always 1",
+            "Build version and broker identity; always 1",
             [(build, 1)],
         )?;
         let backends = self.cores.iter().map(|(index, core)| {
@@ -158,7 +157,7 @@ impl Snapshot {
         let resident = self.resident_bytes.map(|bytes| (Vec::new(), bytes));
         out.gauges(
             "corelog_process_resident_bytes",
-            "Memory of the process",
+            "Resident memory of the process",
             resident,
         )?;
         out.gauges(
@@ -168,12 +167,12 @@ impl Snapshot {
         )?;
         out.gauges(
             "corelog_core_ready",
-            "Whether the core serves all that it owns",
+            "1 if the core is ready to serve all of its partitions",
             self.by_core(|core| u64::from(core.is_ready)),
         )?;
         out.gauges(
             "corelog_logs_opened",
-            "Logs of the core that are open",
+            "Open logs on the core",
             self.by_core(|core| core.opened.0 as u64),
         )?;
         out.gauges(
@@ -185,18 +184,18 @@ impl Snapshot {
 
     fn resources(&self, out: &mut Exposition<'_>) -> fmt::Result {
         out.gauges(
-            "corelog_budget_used_bytes",
-            "Memory taken by requests in work and the tail cache",
+            "corelog_memory_budget_used_bytes",
+            "Memory used by in-flight requests and the tail cache",
             self.by_core(|core| core.budget_bytes.0 as u64),
         )?;
         out.gauges(
-            "corelog_budget_limit_bytes",
-            "Memory that requests in work and the tail cache may take",
+            "corelog_memory_budget_limit_bytes",
+            "Memory limit for in-flight requests and the tail cache",
             self.by_core(|core| core.budget_bytes.1 as u64),
         )?;
         out.gauges(
             "corelog_tail_cache_bytes",
-            "Recent batches kept in memory",
+            "Size of the recent batches cached in memory",
             self.by_core(|core| core.tail_cache_bytes as u64),
         )?;
         out.gauges(
@@ -210,29 +209,32 @@ impl Snapshot {
             self.by_core(|core| core.connections_max as u64),
         )?;
         let connections = self.cores.iter().flat_map(|(index, core)| {
-            let of = |face: &str, count: usize| {
-                let labels = vec![("core", index.to_string()), ("face", String::from(face))];
+            let sample = |protocol: &str, count: usize| {
+                let labels = vec![
+                    ("core", index.to_string()),
+                    ("protocol", String::from(protocol)),
+                ];
                 (labels, count as u64)
             };
             [
-                of("kafka", core.connections.0),
-                of("http", core.connections.1),
+                sample("kafka", core.connections.0),
+                sample("http", core.connections.1),
             ]
         });
         out.gauges("corelog_connections", "Open connections", connections)?;
         let operations = self.cores.iter().flat_map(|(index, core)| {
-            let of = |state: &str, count: usize| {
+            let sample = |state: &str, count: usize| {
                 let labels = vec![("core", index.to_string()), ("state", String::from(state))];
                 (labels, count as u64)
             };
             [
-                of("in_flight", core.disk_operations.0),
-                of("waiting", core.disk_operations.1),
+                sample("in_flight", core.disk_operations.0),
+                sample("waiting", core.disk_operations.1),
             ]
         });
         out.gauges(
             "corelog_disk_operations",
-            "Reads, writes and other work on the disk",
+            "Disk operations that are in flight or queued",
             operations,
         )?;
         let level = self.cores.iter().map(|(_, core)| core.disk_level).max();
@@ -241,13 +243,13 @@ impl Snapshot {
             ("low", DiskLevel::Low),
             ("full", DiskLevel::Full),
         ];
-        let levels = levels.map(|(name, one)| {
+        let levels = levels.map(|(name, candidate)| {
             let labels = vec![("level", String::from(name))];
-            (labels, u64::from(level == Some(one)))
+            (labels, u64::from(level == Some(candidate)))
         });
         out.gauges(
             "corelog_disk_level",
-            "1 for the level that the disk is at",
+            "1 for the current disk space level, 0 for the others",
             levels,
         )
     }

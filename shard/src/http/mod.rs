@@ -1,25 +1,27 @@
-//! The HTTP face: connections in, what `corelog_net::http` makes of their requests asked of the
-//! owning cores, answers out. `docs/http.md` is its reference, `docs/metrics.md` that of `/metrics`.
+//! The HTTP API server. Parses requests with `corelog_net::http`, routes them to the owning cores
+//! and sends the responses. See `docs/http.md` for the API and `docs/metrics.md` for `/metrics`.
 //!
-//! The life of a request: hyper reads the head (`connection` limits how long that may take) →
-//! `answer` routes it and checks the head → the handler of its route, in the file of its family,
-//! reads top to bottom: authorize → admit → body → what it asks of which core → answer.
+//! Request flow:
+//! 1. hyper reads the request head, under a timeout set in `connection`.
+//! 2. `dispatch` selects the route and validates the headers.
+//! 3. The handler authorizes and admits the request, reads the body, calls the owning cores and
+//!    builds the response.
 //!
 //! Invariants:
-//! 1. No byte of a body is kept before room for it is reserved in the core's budget; what was
-//!    reserved is given back when the request, or the answer that was read out of it, is done.
-//! 2. A client that is slow to send a head or a body, or to take an answer, is cut off after a time
-//!    that does not depend on what it does.
+//! 1. Body bytes are buffered only after memory for them is reserved in the core's budget. A
+//!    reservation is released when its request completes or its response is sent.
+//! 2. A client that sends a request or reads a response too slowly is disconnected within a time
+//!    limit that it cannot extend.
 //! 3. Every request passes one `authorize` for each topic or group that it names, and one `admit`.
-//! 4. Nothing that a client sends can make this code panic.
+//! 4. No client input can cause a panic.
 
-mod answer;
+mod dispatch;
 mod body;
 mod cluster;
 mod connection;
-mod exchange;
+mod context;
 mod fetch;
-mod gathering;
+mod write_buffer;
 mod groups;
 mod health;
 mod lag;
@@ -28,7 +30,7 @@ mod metrics;
 mod offsets;
 mod producers;
 mod publish;
-mod reading;
+mod decoder;
 mod topics;
 
 pub use connection::serve;

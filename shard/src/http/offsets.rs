@@ -2,162 +2,179 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use corelog_engine::admission::{Action, Load};
-use corelog_engine::identity::{Offset, PartitionId, PartitionIndex};
+use corelog_engine::admission::{Action, RequestClass};
+use corelog_engine::ids::{Offset, PartitionId, PartitionIndex};
 use corelog_engine::rejection::Rejection;
 use corelog_engine::request::{
-    Commit, FindOffset, FoundOffset, GroupAction, GroupResponse, OffsetToCommit, OffsetsWanted,
+    Commit, FindOffset, FoundOffset, GroupAction, GroupResponse, OffsetFetch, OffsetToCommit,
     PartitionDescription, Request, Response,
 };
-use corelog_net::http::offsets::{CommitBody, check_within_log, commit_answer};
-use corelog_net::http::reset::{ResetBody, ResetOffset, ResetRequest, reset_answer, reset_refused};
-use corelog_net::http::{Answer, Problem, Retained, parse_body};
+use corelog_net::http::offsets::{CommitBody, check_within_log, commit_response};
+use corelog_net::http::reset::{
+    ResetBody, ResetOffset, ResetRequest, reset_out_of_range, reset_response,
+};
+use corelog_net::http::{HttpResponse, Problem, RetainedRange, parse_body};
 
-use super::exchange::Exchange;
-use crate::counts::{Count, PastEnd};
+use super::context::RequestContext;
+use crate::counters::{Counter, PastEndOutcome};
 
-/// Stores what the group has processed.
-pub(super) async fn commit(exchange: &mut Exchange, group: &str) -> Result<Answer, Problem> {
-    exchange.authorize(Action::UseGroup(group))?;
-    exchange.admit(Load::Other)?;
-    let body = exchange.read_body(1).await?;
-    let request = parse_body::<CommitBody>(&body)?.check()?;
-    let topics: BTreeSet<&String> = request.offsets.iter().map(|named| &named.topic).collect();
+/// Commits the group's offsets.
+pub(super) async fn commit(
+    context: &mut RequestContext,
+    group: &str,
+) -> Result<HttpResponse, Problem> {
+    context.authorize(Action::UseGroup(group))?;
+    context.admit(RequestClass::Other)?;
+    let body = context.read_body(1).await?;
+    let request = parse_body::<CommitBody>(&body)?.validate()?;
+    let topics: BTreeSet<&String> = request.offsets.iter().map(|entry| &entry.topic).collect();
     for topic in topics {
-        exchange.authorize(Action::ReadTopic(topic))?;
+        context.authorize(Action::ReadTopic(topic))?;
     }
     let mut outcomes = Vec::with_capacity(request.offsets.len());
     let mut known = Vec::new();
-    for named in &request.offsets {
-        let partition = exchange.partition(&named.topic, named.partition);
+    for entry in &request.offsets {
+        let partition = context.partition(&entry.topic, entry.partition);
         known.extend(partition.ok());
         outcomes.push(partition.map(drop));
     }
-    let held = exchange.describe_each(&known).await;
-    let mut places = BTreeMap::new();
+    let log_state = context.describe_partitions(&known).await;
+    let mut request_indexes = BTreeMap::new();
     let mut to_store = Vec::with_capacity(known.len());
-    let named = request.offsets.iter().zip(&mut outcomes).enumerate();
-    let named = named.filter(|(_, (_, outcome))| outcome.is_ok());
-    for ((index, (named, outcome)), (partition, held)) in named.zip(known.into_iter().zip(held)) {
-        *outcome = held.and_then(|held| check_within_log(named.offset, held.log_end));
+    let entry = request.offsets.iter().zip(&mut outcomes).enumerate();
+    let entry = entry.filter(|(_, (_, outcome))| outcome.is_ok());
+    for ((index, (entry, outcome)), (partition, log_state)) in
+        entry.zip(known.into_iter().zip(log_state))
+    {
+        *outcome = log_state
+            .and_then(|log_state| check_within_log(entry.offset, log_state.log_end_offset));
         if *outcome == Err(Rejection::CommitPastEnd) {
-            let refused = Count::CommitPastEnd(PastEnd::Refused);
-            exchange.shard.counts.count(refused);
+            let counter = Counter::CommitPastEnd(PastEndOutcome::Rejected);
+            context.shard.counters.increment(counter);
         }
         if outcome.is_ok() {
-            places.insert(partition, index);
+            request_indexes.insert(partition, index);
             to_store.push(OffsetToCommit {
                 partition,
-                offset: named.offset,
+                offset: entry.offset,
                 leader_epoch: None,
-                metadata: named.metadata.clone(),
+                metadata: entry.metadata.clone(),
             });
         }
     }
     if to_store.is_empty() {
-        return Ok(commit_answer(&request, &outcomes));
+        return Ok(commit_response(&request, &outcomes));
     }
     let commit = GroupAction::Commit(Commit {
         fence: request.fence.clone(),
         offsets: to_store,
     });
-    let GroupResponse::Committed(stored) = exchange.ask_group(group, commit).await? else {
+    let GroupResponse::Committed(stored) = context.request_group(group, commit).await? else {
         return Err(Rejection::CoordinatorUnavailable.into());
     };
     for (partition, result) in stored {
-        if let Some(outcome) = places
+        if let Some(outcome) = request_indexes
             .get(&partition)
             .and_then(|index| outcomes.get_mut(*index))
         {
             *outcome = result;
         }
     }
-    Ok(commit_answer(&request, &outcomes))
+    Ok(commit_response(&request, &outcomes))
 }
 
-/// Moves the group to an offset or a time, in all of the named partitions or in none.
-pub(super) async fn reset(exchange: &mut Exchange, group: &str) -> Result<Answer, Problem> {
-    exchange.authorize(Action::UseGroup(group))?;
-    exchange.admit(Load::Other)?;
-    let body = exchange.read_body(1).await?;
-    let request = parse_body::<ResetBody>(&body)?.check()?;
-    exchange.authorize(Action::ReadTopic(&request.topic))?;
-    let partitions = partitions_of(exchange, &request)?;
-    let described = exchange.ask_group(group, GroupAction::Describe).await?;
+/// Resets the group's offsets to an offset or a timestamp, atomically across the requested
+/// partitions.
+pub(super) async fn reset(
+    context: &mut RequestContext,
+    group: &str,
+) -> Result<HttpResponse, Problem> {
+    context.authorize(Action::UseGroup(group))?;
+    context.admit(RequestClass::Other)?;
+    let body = context.read_body(1).await?;
+    let request = parse_body::<ResetBody>(&body)?.validate()?;
+    context.authorize(Action::ReadTopic(&request.topic))?;
+    let partitions = partitions_to_reset(context, &request)?;
+    let described = context.request_group(group, GroupAction::Describe).await?;
     let has_members =
         matches!(&described, GroupResponse::Described(group) if !group.members.is_empty());
     if has_members {
         return Err(Rejection::NonEmptyGroup.into());
     }
-    let held = exchange.describe_each(&partitions).await;
-    let held: Vec<PartitionDescription> = held.into_iter().collect::<Result<_, Rejection>>()?;
-    let found = find_each(exchange, &request, &partitions).await?;
+    let log_state = context.describe_partitions(&partitions).await;
+    let log_state: Vec<PartitionDescription> =
+        log_state.into_iter().collect::<Result<_, Rejection>>()?;
+    let found = find_offsets(context, &request, &partitions).await?;
     let mut targets = Vec::with_capacity(partitions.len());
     let mut retained = Vec::new();
-    for ((partition, held), found) in partitions.iter().zip(&held).zip(&found) {
-        match request.target.resolve(held, found.as_ref()) {
+    for ((partition, log_state), found) in partitions.iter().zip(&log_state).zip(&found) {
+        match request.target.resolve(log_state, found.as_ref()) {
             Ok(offset) => targets.push((*partition, offset)),
-            Err(_) => retained.push(Retained {
+            Err(_) => retained.push(RetainedRange {
                 topic: request.topic.clone(),
                 partition: partition.partition.get(),
-                log_start: held.log_start.get(),
-                watermark: held.watermark.get(),
+                log_start_offset: log_state.log_start_offset.get(),
+                high_watermark: log_state.high_watermark.get(),
             }),
         }
     }
     if !retained.is_empty() {
-        return Err(reset_refused(&request, &retained));
+        return Err(reset_out_of_range(&request, &retained));
     }
-    let previous = previous_offsets(exchange, group, &partitions).await?;
+    let previous = previous_offsets(context, group, &partitions).await?;
     if !request.dry_run {
-        store(exchange, group, &targets).await?;
+        commit_targets(context, group, &targets).await?;
     }
-    let offset_of = |(partition, offset): &(PartitionId, Offset)| ResetOffset {
+    let to_reset_offset = |(partition, offset): &(PartitionId, Offset)| ResetOffset {
         partition: partition.partition.get(),
         previous_offset: previous.get(partition).map(|offset| offset.get()),
         offset: offset.get(),
     };
-    let offsets: Vec<ResetOffset> = targets.iter().map(offset_of).collect();
-    Ok(reset_answer(&request, &offsets))
+    let offsets: Vec<ResetOffset> = targets.iter().map(to_reset_offset).collect();
+    Ok(reset_response(&request, &offsets))
 }
 
-fn partitions_of(exchange: &Exchange, request: &ResetRequest) -> Result<Vec<PartitionId>, Problem> {
-    let topic = exchange.topic(&request.topic)?;
+fn partitions_to_reset(
+    context: &RequestContext,
+    request: &ResetRequest,
+) -> Result<Vec<PartitionId>, Problem> {
+    let topic = context.topic(&request.topic)?;
     let id = |partition| PartitionId {
         topic: topic.id,
         partition,
     };
-    let Some(named) = &request.partitions else {
+    let Some(selected) = &request.partitions else {
         return Ok((0..topic.partitions).map(PartitionIndex).map(id).collect());
     };
-    if named
+    if selected
         .iter()
         .any(|partition| partition.get() >= topic.partitions)
     {
         return Err(Rejection::UnknownTopicOrPartition.into());
     }
-    Ok(named.iter().copied().map(id).collect())
+    Ok(selected.iter().copied().map(id).collect())
 }
 
-/// What each partition has at the wanted time; nothing where no time is wanted.
-async fn find_each(
-    exchange: &Exchange,
+/// Looks up each partition's offset for the target timestamp. All entries are `None` if the target
+/// is not a timestamp.
+async fn find_offsets(
+    context: &RequestContext,
     request: &ResetRequest,
     partitions: &[PartitionId],
 ) -> Result<Vec<Option<FoundOffset>>, Problem> {
-    let Some(by) = request.target.query() else {
+    let Some(query) = request.target.query() else {
         return Ok(vec![None; partitions.len()]);
     };
-    let answers = exchange.ask_each(partitions, |partition| {
+    let responses = context.request_each(partitions, |partition| {
         Request::FindOffset(FindOffset {
             partition,
-            by,
+            query,
             leader_epoch: None,
         })
     });
     let mut found = Vec::with_capacity(partitions.len());
-    for answer in answers.await {
-        match answer? {
+    for response in responses.await {
+        match response? {
             Response::OffsetFound(offset) => found.push(Some(offset)),
             _ => return Err(Rejection::NotLeader.into()),
         }
@@ -166,15 +183,15 @@ async fn find_each(
 }
 
 async fn previous_offsets(
-    exchange: &Exchange,
+    context: &RequestContext,
     group: &str,
     partitions: &[PartitionId],
 ) -> Result<BTreeMap<PartitionId, Offset>, Problem> {
-    let wanted = GroupAction::Committed(OffsetsWanted {
+    let action = GroupAction::FetchOffsets(OffsetFetch {
         fence: None,
         partitions: Some(partitions.to_vec()),
     });
-    let GroupResponse::Offsets(offsets) = exchange.ask_group(group, wanted).await? else {
+    let GroupResponse::Offsets(offsets) = context.request_group(group, action).await? else {
         return Err(Rejection::CoordinatorUnavailable.into());
     };
     let offsets = offsets.into_iter();
@@ -183,9 +200,9 @@ async fn previous_offsets(
         .collect())
 }
 
-/// One commit is one append: all of it is stored or nothing.
-async fn store(
-    exchange: &Exchange,
+/// Commits the offsets atomically: one commit is one append.
+async fn commit_targets(
+    context: &RequestContext,
     group: &str,
     targets: &[(PartitionId, Offset)],
 ) -> Result<(), Problem> {
@@ -199,7 +216,7 @@ async fn store(
         fence: None,
         offsets: targets.iter().map(to_store).collect(),
     });
-    let stored = exchange.ask_group(group, commit).await;
+    let stored = context.request_group(group, commit).await;
     match stored {
         Ok(GroupResponse::Committed(stored)) => {
             for (_, result) in stored {
@@ -207,7 +224,7 @@ async fn store(
             }
             Ok(())
         }
-        // Somebody joined since the group was looked at.
+        // A member joined after the check that the group is empty.
         Err(Rejection::UnknownMember) => Err(Rejection::NonEmptyGroup.into()),
         Err(rejection) => Err(rejection.into()),
         Ok(_) => Err(Rejection::CoordinatorUnavailable.into()),

@@ -1,18 +1,18 @@
 //! `POST /v1/producers`.
 
-use corelog_engine::admission::{Action, Load};
-use corelog_net::http::producers::{ProducerBody, producer_answer};
-use corelog_net::http::{Answer, Problem, parse_body};
+use corelog_engine::admission::{Action, RequestClass};
+use corelog_net::http::producers::{ProducerBody, producer_response};
+use corelog_net::http::{HttpResponse, Problem, parse_body};
 
-use super::exchange::Exchange;
-use super::topics::refused;
+use super::context::RequestContext;
+use super::topics::rejection_problem;
 
-/// A new identity, or the next epoch of the named one.
-pub(super) async fn init(exchange: &mut Exchange) -> Result<Answer, Problem> {
-    exchange.authorize(Action::UseCluster)?;
-    exchange.admit(Load::Other)?;
-    let body = exchange.read_body(1).await?;
+/// Allocates a producer id, or bumps the epoch of the given producer.
+pub(super) async fn init(context: &mut RequestContext) -> Result<HttpResponse, Problem> {
+    context.authorize(Action::UseCluster)?;
+    context.admit(RequestClass::Other)?;
+    let body = context.read_body(1).await?;
     let previous = parse_body::<ProducerBody>(&body)?.producer()?;
-    let granted = exchange.shard.grant_producer(previous).await;
-    Ok(producer_answer(granted.map_err(refused)?))
+    let granted = context.shard.init_producer(previous).await;
+    Ok(producer_response(granted.map_err(rejection_problem)?))
 }

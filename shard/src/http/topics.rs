@@ -2,95 +2,105 @@
 
 use std::collections::BTreeMap;
 
-use corelog_engine::admission::{Action, Load};
+use corelog_engine::admission::{Action, RequestClass};
 use corelog_engine::health::ClusterView;
-use corelog_engine::identity::{LogId, Offset, PartitionId, PartitionIndex, TopicId};
+use corelog_engine::ids::{LogId, Offset, PartitionId, PartitionIndex, TopicId};
 use corelog_engine::metadata::decisions::{TopicChange, TopicPlan, TopicRequest};
 use corelog_engine::metadata::settings::SettingDescription;
-use corelog_engine::metadata::{Image, Refusal, Replica, Topic, TopicTag, Votes};
+use corelog_engine::metadata::{DetailedRejection, Image, Replica, Topic, TopicTag, Votes};
 use corelog_engine::rejection::Rejection;
 use corelog_engine::request::{Request, Response};
 use corelog_net::http::topics::{
-    ChangeTopicBody, CreateTopicBody, PartitionState, ReplicaState, TopicContract, expected_tag,
-    topic_answer, topic_changed_answer, topic_created_answer, topics_answer,
+    ChangeTopicBody, CreateTopicBody, PartitionState, ReplicaState, TopicInfo,
+    alter_topic_response, create_topic_response, describe_topic_response, expected_tag,
+    list_topics_response,
 };
-use corelog_net::http::{Answer, Page, Problem, parse_body};
+use corelog_net::http::{HttpResponse, Page, Problem, parse_body};
 use futures_lite::future::zip;
 use hyper::header::IF_MATCH;
 
-use super::exchange::Exchange;
+use super::context::RequestContext;
 
-/// A refusal by the control plane, with its reason.
-pub(super) fn refused(refusal: Refusal) -> Problem {
-    Problem::rejected(refusal.rejection).with_detail(refusal.detail)
+/// Converts a controller error to a problem response that includes its details.
+pub(super) fn rejection_problem(rejection: DetailedRejection) -> Problem {
+    Problem::rejected(rejection.rejection).with_detail(rejection.detail)
 }
 
 /// `POST /v1/topics`.
-pub(super) async fn create(exchange: &mut Exchange) -> Result<Answer, Problem> {
-    exchange.admit(Load::Creation)?;
-    let body = exchange.read_body(1).await?;
-    let wanted: CreateTopicBody = parse_body(&body)?;
-    exchange.authorize(Action::AlterTopic(&wanted.name))?;
-    let partitions = match wanted.partitions.map(i32::try_from) {
+pub(super) async fn create(context: &mut RequestContext) -> Result<HttpResponse, Problem> {
+    context.admit(RequestClass::Creation)?;
+    let body = context.read_body(1).await?;
+    let requested: CreateTopicBody = parse_body(&body)?;
+    context.authorize(Action::AlterTopic(&requested.name))?;
+    let partitions = match requested.partitions.map(i32::try_from) {
         None => -1,
         Some(Ok(partitions)) => partitions,
         Some(Err(_)) => return Err(Rejection::InvalidPartitions.into()),
     };
-    let configs = wanted.settings.into_iter();
+    let configs = requested.settings.into_iter();
     let request = TopicRequest {
-        tenant: exchange.principal.tenant.clone(),
-        name: wanted.name.clone(),
+        tenant: context.principal.tenant.clone(),
+        name: requested.name.clone(),
         partitions,
         replication_factor: -1,
         assignments: Vec::new(),
         configs: configs.map(|(key, value)| (key, Some(value))).collect(),
         validate_only: false,
     };
-    let plan = exchange.shard.create_topic(request).await;
-    let plan = plan.map_err(refused)?;
-    Ok(topic_created_answer(&planned(&wanted.name, &plan)))
+    let plan = context.shard.create_topic(request).await;
+    let plan = plan.map_err(rejection_problem)?;
+    Ok(create_topic_response(&contract_from_plan(
+        &requested.name,
+        &plan,
+    )))
 }
 
 /// `PATCH /v1/topics/{topic}`.
-pub(super) async fn change(exchange: &mut Exchange, topic: &str) -> Result<Answer, Problem> {
-    exchange.authorize(Action::AlterTopic(topic))?;
-    exchange.admit(Load::Other)?;
-    let body = exchange.read_body(1).await?;
-    let wanted: ChangeTopicBody = parse_body(&body)?;
-    let (id, tag) = known(exchange, topic)?;
+pub(super) async fn change(
+    context: &mut RequestContext,
+    topic: &str,
+) -> Result<HttpResponse, Problem> {
+    context.authorize(Action::AlterTopic(topic))?;
+    context.admit(RequestClass::Other)?;
+    let body = context.read_body(1).await?;
+    let requested: ChangeTopicBody = parse_body(&body)?;
+    let (id, tag) = topic_id_and_tag(context, topic)?;
     let change = TopicChange {
         topic: id,
-        settings: wanted.settings.into_iter().collect(),
-        partitions: wanted.partitions,
-        expected: expected_tag(exchange.header(IF_MATCH), tag)?,
-        validate_only: wanted.validate_only,
+        settings: requested.settings.into_iter().collect(),
+        partitions: requested.partitions,
+        expected: expected_tag(context.header(IF_MATCH), tag)?,
+        validate_only: requested.validate_only,
         ..TopicChange::default()
     };
-    let plan = exchange.shard.change_topic(change).await;
-    let contract = planned(topic, &plan.map_err(refused)?);
-    Ok(topic_changed_answer(&contract, wanted.validate_only))
+    let plan = context.shard.alter_topic(change).await;
+    let contract = contract_from_plan(topic, &plan.map_err(rejection_problem)?);
+    Ok(alter_topic_response(&contract, requested.validate_only))
 }
 
-/// `GET /v1/topics`. The broker's own topics are not listed.
-pub(super) fn list(exchange: &Exchange, page: &Page) -> Result<Answer, Problem> {
-    exchange.authorize(Action::UseCluster)?;
-    exchange.admit(Load::Other)?;
-    let mut contracts: Vec<TopicContract> = exchange.image(|image, tenant| {
+/// `GET /v1/topics`. Internal topics are not listed.
+pub(super) fn list(context: &RequestContext, page: &Page) -> Result<HttpResponse, Problem> {
+    context.authorize(Action::UseCluster)?;
+    context.admit(RequestClass::Other)?;
+    let mut contracts: Vec<TopicInfo> = context.image(|image, tenant| {
         let is_after = |topic: &&Topic| page.after.as_ref().is_none_or(|name| topic.name > *name);
         let listed = image.topics_of(tenant).filter(|topic| !topic.internal);
         let on_page = listed.filter(is_after).take(page.size + 1);
         on_page.map(contract).collect()
     });
-    let more = contracts.len() > page.size;
+    let has_more = contracts.len() > page.size;
     contracts.truncate(page.size);
-    Ok(topics_answer(&contracts, more))
+    Ok(list_topics_response(&contracts, has_more))
 }
 
 /// `GET /v1/topics/{topic}`.
-pub(super) async fn describe(exchange: &Exchange, topic: &str) -> Result<Answer, Problem> {
-    exchange.authorize(Action::ReadTopic(topic))?;
-    exchange.admit(Load::Other)?;
-    let contract = exchange
+pub(super) async fn describe(
+    context: &RequestContext,
+    topic: &str,
+) -> Result<HttpResponse, Problem> {
+    context.authorize(Action::ReadTopic(topic))?;
+    context.admit(RequestClass::Other)?;
+    let contract = context
         .image(|image, tenant| image.topic_named(tenant, topic).map(contract))
         .ok_or(Rejection::UnknownTopicOrPartition)?;
     let partitions: Vec<PartitionId> = (0..contract.partitions)
@@ -99,55 +109,60 @@ pub(super) async fn describe(exchange: &Exchange, topic: &str) -> Result<Answer,
             partition: PartitionIndex(partition),
         })
         .collect();
-    // Both at once: leaders that are gone are waited for.
-    let described = exchange.describe_each(&partitions);
-    let ends = exchange.ask_each(&partitions, Request::DescribeReplicas);
-    let (described, answers) = zip(described, ends).await;
+    // Run both concurrently, because each waits for unavailable leaders.
+    let described = context.describe_partitions(&partitions);
+    let match_offsets = context.request_each(&partitions, Request::DescribeReplicas);
+    let (described, responses) = zip(described, match_offsets).await;
     let states: Vec<PartitionState> = partitions
         .iter()
         .map(|id| id.partition)
         .zip(described)
         .collect();
-    let view = exchange.shard.cluster_view();
+    let view = context.shard.cluster_view();
     let replicas: Vec<Vec<ReplicaState>> = partitions
         .iter()
-        .zip(answers)
-        .map(|(id, answer)| {
-            let ends = match answer {
-                Ok(Response::Replicas(ends)) => ends,
+        .zip(responses)
+        .map(|(id, response)| {
+            let match_offsets = match response {
+                Ok(Response::Replicas(match_offsets)) => match_offsets,
                 _ => Vec::new(),
             };
-            exchange.image(|image, _| replica_states(image, &view, *id, &ends))
+            context.image(|image, _| replica_states(image, &view, *id, &match_offsets))
         })
         .collect();
-    Ok(topic_answer(&contract, &states, &replicas))
+    Ok(describe_topic_response(&contract, &states, &replicas))
 }
 
-/// Where the copies of a partition are, and how far, by what its leader knows.
+/// Returns the placement, role and progress of a partition's replicas, using the match offsets
+/// reported by its leader.
 fn replica_states(
     image: &Image,
     view: &ClusterView,
     id: PartitionId,
-    ends: &[(LogId, Option<Offset>)],
+    match_offsets: &[(LogId, Option<Offset>)],
 ) -> Vec<ReplicaState> {
     let Some(partition) = image.partition(id) else {
         return Vec::new();
     };
-    let leader = image.leader_in_office(partition).map(|one| one.log_id);
+    let leader = image.active_leader(partition).map(|replica| replica.log_id);
     let state = |replica: &Replica| {
-        let end = ends.iter().find(|(log_id, _)| *log_id == replica.log_id);
+        let match_offset = match_offsets
+            .iter()
+            .find(|(log_id, _)| *log_id == replica.log_id);
         let broker = image.broker(replica.broker);
         ReplicaState {
             broker: replica.broker.get(),
             zone: broker.map(|broker| broker.zone.clone()).unwrap_or_default(),
             core: replica.core.get(),
             role: match replica {
-                replica if replica.struck => "lost",
+                replica if replica.marked_lost => "lost",
                 replica if leader == Some(replica.log_id) => "leader",
                 replica if replica.votes == Votes::default() => "learner",
                 _ => "voter",
             },
-            agreed_end: end.and_then(|(_, end)| *end).map(Offset::get),
+            match_offset: match_offset
+                .and_then(|(_, match_offset)| *match_offset)
+                .map(Offset::get),
             in_sync: view.is_in_sync(image, id, partition, replica),
         }
     };
@@ -155,51 +170,54 @@ fn replica_states(
 }
 
 /// `DELETE /v1/topics/{topic}`.
-pub(super) async fn delete(exchange: &Exchange, topic: &str) -> Result<Answer, Problem> {
-    exchange.authorize(Action::AlterTopic(topic))?;
-    exchange.admit(Load::Other)?;
-    let (id, tag) = known(exchange, topic)?;
-    let expected = expected_tag(exchange.header(IF_MATCH), tag)?;
-    let deleted = exchange.shard.delete_topic(id, expected).await;
-    deleted.map_err(refused)?;
-    Ok(Answer::done())
+pub(super) async fn delete(context: &RequestContext, topic: &str) -> Result<HttpResponse, Problem> {
+    context.authorize(Action::AlterTopic(topic))?;
+    context.admit(RequestClass::Other)?;
+    let (id, tag) = topic_id_and_tag(context, topic)?;
+    let expected = expected_tag(context.header(IF_MATCH), tag)?;
+    let deleted = context.shard.delete_topic(id, expected).await;
+    deleted.map_err(rejection_problem)?;
+    Ok(HttpResponse::no_content())
 }
 
-/// The topic, and what stands for its present state.
-fn known(exchange: &Exchange, topic: &str) -> Result<(TopicId, TopicTag), Rejection> {
-    let known = exchange.image(|image, tenant| {
-        let known = image.topic_named(tenant, topic);
-        known.map(|known| (known.id, known.tag()))
+/// Returns the topic's id and its current entity tag.
+fn topic_id_and_tag(
+    context: &RequestContext,
+    topic: &str,
+) -> Result<(TopicId, TopicTag), Rejection> {
+    let found = context.image(|image, tenant| {
+        let found = image.topic_named(tenant, topic);
+        found.map(|found| (found.id, found.tag()))
     });
-    known.ok_or(Rejection::UnknownTopicOrPartition)
+    found.ok_or(Rejection::UnknownTopicOrPartition)
 }
 
-fn planned(name: &str, plan: &TopicPlan) -> TopicContract {
-    TopicContract {
+fn contract_from_plan(name: &str, plan: &TopicPlan) -> TopicInfo {
+    TopicInfo {
         name: name.to_owned(),
         id: plan.topic,
         partitions: plan.partitions,
         durability: plan.settings.durability,
-        settings: explicit(plan.settings.describe(plan.partitioner)),
+        settings: explicit_settings(plan.settings.describe(plan.partitioner)),
         tag: plan.tag(),
     }
 }
 
-fn contract(topic: &Topic) -> TopicContract {
-    TopicContract {
+fn contract(topic: &Topic) -> TopicInfo {
+    TopicInfo {
         name: topic.name.clone(),
         id: topic.id,
         partitions: topic.partition_count(),
         durability: topic.settings.durability,
-        settings: explicit(topic.settings.describe(topic.partitioner)),
+        settings: explicit_settings(topic.settings.describe(topic.partitioner)),
         tag: topic.tag(),
     }
 }
 
-/// The settings that somebody asked for.
-fn explicit(settings: Vec<SettingDescription>) -> BTreeMap<String, String> {
-    let asked_for = settings.into_iter().filter(|setting| !setting.is_default);
-    asked_for
+/// Returns the settings that were set explicitly.
+fn explicit_settings(settings: Vec<SettingDescription>) -> BTreeMap<String, String> {
+    let overrides = settings.into_iter().filter(|setting| !setting.is_default);
+    overrides
         .map(|setting| (setting.name.to_owned(), setting.value))
         .collect()
 }

@@ -1,11 +1,11 @@
-//! ApiVersions: what this broker serves.
+//! The ApiVersions handler.
 
 use corelog_wire::{ApiVersionsRequest, ApiVersionsResponse};
 
 use super::call::{Call, Pending};
-use super::dispatch::is_served;
+use super::dispatch::is_supported;
 
-/// Lists what is served. What clients say of themselves is not kept.
+/// Lists the supported APIs and versions. The client's software name and version are ignored.
 pub(super) fn api_versions(call: Call, _request: ApiVersionsRequest) -> Pending {
-    call.ready(&ApiVersionsResponse::advertising(is_served))
+    call.ready(&ApiVersionsResponse::advertising(is_supported))
 }

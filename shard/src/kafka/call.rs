@@ -1,4 +1,4 @@
-//! One request as its handler sees it, and what a handler gives back.
+//! The request context and the result types of Kafka handlers.
 
 use std::fmt;
 use std::future::Future;
@@ -6,122 +6,123 @@ use std::net::SocketAddr;
 use std::pin::Pin;
 use std::rc::Rc;
 
-use corelog_engine::admission::{Action, Load, Principal, authorize};
-use corelog_engine::identity::{CoreIndex, PartitionId};
+use corelog_engine::admission::{Action, Principal, RequestClass, authorize};
+use corelog_engine::ids::{CoreIndex, PartitionId};
 use corelog_engine::rejection::Rejection;
-use corelog_engine::request::{Answer, Request, Response};
+use corelog_engine::request::{Request, RequestResult, Response};
 use corelog_net::kafka::Addressing;
 use corelog_wire::frame::{FrameError, HeaderError, encode_response};
 use corelog_wire::{ApiKey, DecodeError, EncodedBytes};
 
-use crate::counts::EndReason;
+use crate::counters::CloseReason;
 use crate::reservation::Reservation;
-use crate::shard::{Asked, Shard};
+use crate::shard::{PendingResponse, Shard};
 
-/// A request: who asks, in which version, and the core that serves it.
+/// The context of one Kafka request.
 #[derive(Clone)]
 pub(super) struct Call {
-    /// The core that reads the connection.
+    /// The core that serves the connection.
     pub shard: Rc<Shard>,
-    /// On whose behalf.
+    /// The identity of the caller.
     pub principal: Rc<Principal>,
-    /// Where from.
+    /// The client's address.
     pub peer: SocketAddr,
-    /// Which of the broker's nodes is asked, where the client's listener shows several: that one serves what its own cores
-    /// own, and nothing else.
+    /// The virtual node that the client connected to, if the listener advertises several per
+    /// broker. A virtual node serves only the partitions owned by its cores.
     pub node: Option<u16>,
     /// Whether the client connected to the external listener.
     pub is_external: bool,
-    /// Version of the request.
+    /// The API version of the request.
     pub version: i16,
-    /// Comes back with the answer.
+    /// Echoed in the response header.
     pub correlation_id: i32,
     /// The request exceeded the memory budget, and its records were discarded.
     pub is_oversized: bool,
 }
 
-/// What becomes of a request.
-pub(super) enum Answered {
-    /// This is sent. Bytes of it that are held by reference may be reserved.
-    Frame(EncodedBytes, Option<Reservation>),
-    /// Nothing is sent.
-    Nothing,
-    /// The connection ends.
-    End(End),
+/// The action that the writer task takes for a completed request.
+pub(super) enum ResponseAction {
+    /// Send this frame. The reservation, if any, covers the buffers that the frame references.
+    Send(EncodedBytes, Option<Reservation>),
+    /// Send no response (`acks=0`).
+    NoResponse,
+    /// Close the connection.
+    Close(Disconnect),
 }
 
-/// An answer that is there or still to come. What came before it on its connection goes first.
+/// A handler's immediate or deferred result. Responses are sent in request order.
 pub(super) enum Pending {
-    /// There.
-    Ready(Answered),
-    /// Still to come.
-    Later(Pin<Box<dyn Future<Output = Answered>>>),
+    /// The result is available.
+    Ready(ResponseAction),
+    /// The result is produced by a future, which is first polled after all earlier responses are
+    /// sent.
+    Deferred(Pin<Box<dyn Future<Output = ResponseAction>>>),
 }
 
 impl Pending {
-    /// An answer still to come.
-    pub fn later(answer: impl Future<Output = Answered> + 'static) -> Self {
-        Self::Later(Box::pin(answer))
+    /// Wraps a future that produces the result.
+    pub fn deferred(response: impl Future<Output = ResponseAction> + 'static) -> Self {
+        Self::Deferred(Box::pin(response))
     }
 }
 
-/// Why a connection ended.
+/// The reason a connection was closed.
 #[derive(Debug)]
-pub(super) enum End {
-    /// The client closed it.
-    Closed,
-    /// It was silent for too long.
+pub(super) enum Disconnect {
+    /// The client closed the connection.
+    ClientClosed,
+    /// The idle timeout expired.
     Idle,
-    /// A frame, once begun, did not come in time.
+    /// A partially received frame timed out.
     SlowSender,
-    /// The stream failed, or its reader was too slow.
-    Stream(std::io::Error),
-    /// A length that no frame may have.
+    /// Socket I/O failed, or the client read too slowly.
+    Io(std::io::Error),
+    /// The frame length is invalid.
     Frame(FrameError),
-    /// A header that cannot be read or that nothing serves.
+    /// The request header is malformed, or its API key or version is unsupported.
     Header(HeaderError),
-    /// A body that is not what its header says.
+    /// The request body is malformed.
     Body(DecodeError),
-    /// An API that is not served.
-    NotServed(ApiKey),
-    /// A frame larger than all memory that the core may use.
+    /// The API is known but not supported.
+    UnsupportedApi(ApiKey),
+    /// A frame of this many bytes exceeds the core's memory budget.
     TooLarge(usize),
     /// A data request arrived on a connection above the connection limit.
     ConnectionLimit,
-    /// A publish without acknowledgement was refused: Kafka's only way to tell.
-    RefusedWithoutAnswer(Rejection),
-    /// An answer could not be written down.
-    Unwritable(corelog_wire::EncodeError),
-    /// The broker stops.
+    /// A Produce request with `acks=0` was rejected. Closing the connection is the protocol's only
+    /// way to signal this.
+    Acks0Rejected(Rejection),
+    /// A response could not be encoded.
+    Encode(corelog_wire::EncodeError),
+    /// The broker is shutting down.
     Stopping,
 }
 
-impl End {
+impl Disconnect {
     /// The API key of the request, if the broker does not support that API or its version.
     pub fn unsupported_api_key(&self) -> Option<i16> {
         match self {
             Self::Header(HeaderError::UnknownApiKey { api_key, .. }) => Some(*api_key),
-            Self::Header(HeaderError::UnsupportedVersion { api, .. }) | Self::NotServed(api) => {
-                Some(api.code())
-            }
+            Self::Header(HeaderError::UnsupportedVersion { api, .. })
+            | Self::UnsupportedApi(api) => Some(api.code()),
             _ => None,
         }
     }
 
-    /// Under which reason it is counted, if the client is to blame.
-    pub fn reason(&self) -> Option<EndReason> {
+    /// The reason to record in metrics, or `None` if it is not a client error.
+    pub fn metric_reason(&self) -> Option<CloseReason> {
         Some(match self {
-            Self::Frame(_) | Self::TooLarge(_) => EndReason::TooLarge,
-            Self::Header(HeaderError::Malformed(_)) => EndReason::Header,
-            Self::Header(_) | Self::NotServed(_) => EndReason::Unsupported,
-            Self::Body(_) => EndReason::Body,
-            Self::SlowSender => EndReason::SlowSender,
-            Self::RefusedWithoutAnswer(_) => EndReason::RefusedWithoutAnswer,
+            Self::Frame(_) | Self::TooLarge(_) => CloseReason::TooLarge,
+            Self::Header(HeaderError::Malformed(_)) => CloseReason::Header,
+            Self::Header(_) | Self::UnsupportedApi(_) => CloseReason::Unsupported,
+            Self::Body(_) => CloseReason::Body,
+            Self::SlowSender => CloseReason::SlowSender,
+            Self::Acks0Rejected(_) => CloseReason::Acks0Rejected,
             Self::ConnectionLimit
-            | Self::Closed
+            | Self::ClientClosed
             | Self::Idle
-            | Self::Stream(_)
-            | Self::Unwritable(_)
+            | Self::Io(_)
+            | Self::Encode(_)
             | Self::Stopping => {
                 return None;
             }
@@ -129,73 +130,72 @@ impl End {
     }
 }
 
-impl From<std::io::Error> for End {
+impl From<std::io::Error> for Disconnect {
     fn from(error: std::io::Error) -> Self {
         match error.kind() {
-            std::io::ErrorKind::UnexpectedEof => Self::Closed,
-            _ => Self::Stream(error),
+            std::io::ErrorKind::UnexpectedEof => Self::ClientClosed,
+            _ => Self::Io(error),
         }
     }
 }
 
-impl From<DecodeError> for End {
+impl From<DecodeError> for Disconnect {
     fn from(error: DecodeError) -> Self {
         Self::Body(error)
     }
 }
 
-impl fmt::Display for End {
+impl fmt::Display for Disconnect {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Closed => f.write_str("the client closed it"),
+            Self::ClientClosed => f.write_str("closed by the client"),
             Self::ConnectionLimit => f.write_str("connection limit reached"),
-            Self::Idle => f.write_str("it was idle for too long"),
-            Self::SlowSender => f.write_str("a frame did not arrive in time"),
-            Self::Stream(error) => write!(f, "the stream failed: {error}"),
-            Self::Frame(error) => write!(f, "malformed: {error}"),
-            Self::Header(error) => write!(f, "malformed or not supported: {error}"),
-            Self::Body(error) => write!(f, "malformed: {error}"),
-            Self::NotServed(api) => write!(f, "{} is not supported", api.name()),
+            Self::Idle => f.write_str("idle timeout expired"),
+            Self::SlowSender => f.write_str("timed out reading a request frame"),
+            Self::Io(error) => write!(f, "I/O error: {error}"),
+            Self::Frame(error) => write!(f, "malformed frame: {error}"),
+            Self::Header(error) => write!(f, "malformed or unsupported request header: {error}"),
+            Self::Body(error) => write!(f, "malformed request body: {error}"),
+            Self::UnsupportedApi(api) => write!(f, "{} is not supported", api.name()),
             Self::TooLarge(bytes) => {
-                write!(f, "a frame of {bytes} bytes is more than a core may hold")
+                write!(f, "frame of {bytes} bytes exceeds the core's memory budget")
             }
-            Self::RefusedWithoutAnswer(rejection) => write!(
-                f,
-                "a publish without acknowledgement was refused: {rejection}"
-            ),
-            Self::Unwritable(error) => write!(f, "an answer could not be written down: {error}"),
-            Self::Stopping => f.write_str("the broker stops"),
+            Self::Acks0Rejected(rejection) => {
+                write!(f, "produce request with acks=0 rejected: {rejection}")
+            }
+            Self::Encode(error) => write!(f, "failed to encode response: {error}"),
+            Self::Stopping => f.write_str("the broker is shutting down"),
         }
     }
 }
 
 impl Call {
-    /// The answer, written in the version of the request.
-    pub fn answer<R: corelog_wire::Response>(&self, response: &R) -> Answered {
-        self.answer_holding(response, None)
+    /// Encodes `response` in the API version of the request.
+    pub fn respond<R: corelog_wire::Response>(&self, response: &R) -> ResponseAction {
+        self.respond_with_reservation(response, None)
     }
 
-    /// The same, holding a reservation until it is sent.
-    pub fn answer_holding<R: corelog_wire::Response>(
+    /// Like [`Self::respond`], but holds `reservation` until the response is sent.
+    pub fn respond_with_reservation<R: corelog_wire::Response>(
         &self,
         response: &R,
-        held: Option<Reservation>,
-    ) -> Answered {
+        reservation: Option<Reservation>,
+    ) -> ResponseAction {
         match encode_response(self.correlation_id, self.version, response) {
-            Ok(encoded) => Answered::Frame(encoded, held),
+            Ok(encoded) => ResponseAction::Send(encoded, reservation),
             Err(error) => {
-                tracing::warn!(%error, version = self.version, "an answer could not be written down");
-                Answered::End(End::Unwritable(error))
+                tracing::warn!(%error, version = self.version, "failed to encode response");
+                ResponseAction::Close(Disconnect::Encode(error))
             }
         }
     }
 
-    /// An answer that is there already.
+    /// Encodes `response` as an immediate result.
     pub fn ready<R: corelog_wire::Response>(&self, response: &R) -> Pending {
-        Pending::Ready(self.answer(response))
+        Pending::Ready(self.respond(response))
     }
 
-    /// What the client takes for a node.
+    /// How brokers and cores map to Kafka nodes on this connection.
     pub fn addressing(&self) -> Addressing {
         match self.node {
             None if self.is_external => Addressing::External,
@@ -204,47 +204,48 @@ impl Call {
         }
     }
 
-    /// Whether the node that is asked serves this core.
+    /// Whether `core` belongs to the node that the client connected to.
     pub fn serves(&self, core: CoreIndex) -> bool {
         let nodes = self.shard.settings().virtual_nodes.max(1);
         self.node.is_none_or(|node| core.get() % nodes == node)
     }
 
-    /// Asks the core of this broker that owns `partition`, if the client may ask it of this node.
-    pub fn ask(&self, partition: PartitionId, request: Request) -> Asked {
+    /// Submits `request` to the local core that owns `partition`. The result is `NotLeader` if that
+    /// core belongs to another virtual node.
+    pub fn submit(&self, partition: PartitionId, request: Request) -> PendingResponse {
         match self.shard.owner_of(partition) {
-            Some(core) if !self.serves(core) => Asked::refused(Rejection::NotLeader),
-            _ => self.shard.ask(partition, request),
+            Some(core) if !self.serves(core) => PendingResponse::rejected(Rejection::NotLeader),
+            _ => self.shard.send_request(partition, request),
         }
     }
 
-    /// The tenant of whoever asks.
+    /// The caller's tenant.
     pub fn tenant(&self) -> &str {
         &self.principal.tenant
     }
 
-    /// Whether whoever asks may do this.
+    /// Checks that the principal may perform `action`.
     ///
     /// # Errors
-    /// The refusal.
+    /// If the action is not permitted.
     pub fn authorize(&self, action: Action<'_>) -> Result<(), Rejection> {
         authorize(&self.principal, action)
     }
 
-    /// Whether there is room for this now.
+    /// Applies admission control to `load`.
     ///
     /// # Errors
-    /// The refusal.
-    pub fn admit(&self, load: Load) -> Result<(), Rejection> {
+    /// If the broker cannot accept this kind of load now.
+    pub fn admit(&self, load: RequestClass) -> Result<(), Rejection> {
         self.shard.admit(load)
     }
 }
 
-/// An answer of the kind that was asked for. One of another kind would be a fault of the engine;
-/// the asker finds the owner anew.
-pub(super) fn expect<T>(
-    answer: Answer,
-    read: impl FnOnce(Response) -> Option<T>,
+/// Extracts the expected response variant. Any other variant is an engine bug and maps to
+/// `NotLeader`, so that the client refreshes its metadata and retries.
+pub(super) fn expect_response<T>(
+    result: RequestResult,
+    extract: impl FnOnce(Response) -> Option<T>,
 ) -> Result<T, Rejection> {
-    answer.and_then(|response| read(response).ok_or(Rejection::NotLeader))
+    result.and_then(|response| extract(response).ok_or(Rejection::NotLeader))
 }

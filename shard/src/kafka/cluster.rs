@@ -1,11 +1,11 @@
-//! What the cluster is: Metadata, DescribeTopicPartitions, DescribeCluster, FindCoordinator.
+//! Cluster discovery: Metadata, DescribeTopicPartitions, DescribeCluster, FindCoordinator.
 
-use corelog_engine::admission::{Action, Load};
+use corelog_engine::admission::{Action, RequestClass};
 use corelog_engine::metadata::decisions::TopicRequest;
 use corelog_engine::metadata::topic_name::check_topic_name;
 use corelog_engine::rejection::Rejection;
 use corelog_net::kafka::cluster::{self, CLUSTER_OPERATIONS, CoordinatorKind};
-use corelog_net::kafka::{TopicKey, each_once, node_id, topic_parts};
+use corelog_net::kafka::{TopicKey, describe_partitions, node_id, unique_by};
 use corelog_wire::{
     DescribeClusterRequest, DescribeTopicPartitionsRequest, ErrorCode, FindCoordinatorRequest,
     FindCoordinatorResponse, MetadataRequest, MetadataRequestTopic, MetadataResponse,
@@ -17,11 +17,11 @@ use super::call::{Call, Pending};
 /// First version of FindCoordinator with a list of keys (KIP-699).
 pub(super) const KEY_LIST_FROM: i16 = 4;
 
-/// Metadata: brokers, topics, leaders. Topics that do not exist are made if request and broker
-/// allow it; the answer then describes them.
+/// Metadata: returns brokers, topics and leaders. If both the request and the broker allow
+/// auto-creation, missing topics are created first and included in the response.
 pub(super) fn metadata(call: Call, request: MetadataRequest) -> Pending {
     let with_operations = request.include_topic_authorized_operations;
-    if request.asks_for_all_topics(call.version) {
+    if request.requests_all_topics(call.version) {
         let topics = call.shard.image(|image| {
             let readable = image
                 .topics_of(call.tenant())
@@ -40,45 +40,45 @@ pub(super) fn metadata(call: Call, request: MetadataRequest) -> Pending {
         });
         return call.ready(&metadata_response(&call, &request, topics));
     }
-    let named = request.topics.as_deref().unwrap_or_default();
-    let wanted: Vec<MetadataRequestTopic> =
-        each_once(named, |one| (one.name.clone(), one.topic_id))
+    let listed_topics = request.topics.as_deref().unwrap_or_default();
+    let requested: Vec<MetadataRequestTopic> =
+        unique_by(listed_topics, |entry| (entry.name.clone(), entry.topic_id))
             .cloned()
             .collect();
-    let is_creating = request.allow_auto_topic_creation && call.shard.settings().auto_create_topics;
-    let missing: Vec<WireString> = if is_creating {
-        missing_topics(&call, &wanted)
+    let auto_create = request.allow_auto_topic_creation && call.shard.settings().auto_create_topics;
+    let missing: Vec<WireString> = if auto_create {
+        missing_topics(&call, &requested)
     } else {
         Vec::new()
     };
     if missing.is_empty() {
-        let topics = wanted
+        let topics = requested
             .iter()
             .map(|topic| describe(&call, topic, with_operations))
             .collect();
         return call.ready(&metadata_response(&call, &request, topics));
     }
-    Pending::later(async move {
-        let mut refusals = Vec::new();
+    Pending::deferred(async move {
+        let mut rejections = Vec::new();
         for name in missing {
             match create(&call, &name).await {
                 Ok(()) | Err(Rejection::TopicAlreadyExists) => {}
-                Err(rejection) => refusals.push((name, rejection)),
+                Err(rejection) => rejections.push((name, rejection)),
             }
         }
-        let topic = |wanted: &MetadataRequestTopic| {
-            let refusal = refusals
+        let topic = |requested: &MetadataRequestTopic| {
+            let rejection = rejections
                 .iter()
-                .find(|(name, _)| wanted.name.as_ref() == Some(name));
-            match refusal {
+                .find(|(name, _)| requested.name.as_ref() == Some(name));
+            match rejection {
                 Some((name, rejection)) => {
-                    cluster::metadata_refused(Some(name.clone()), Uuid::ZERO, *rejection)
+                    cluster::metadata_topic_error(Some(name.clone()), Uuid::ZERO, *rejection)
                 }
-                None => describe(&call, wanted, with_operations),
+                None => describe(&call, requested, with_operations),
             }
         };
-        let topics = wanted.iter().map(topic).collect();
-        call.answer(&metadata_response(&call, &request, topics))
+        let topics = requested.iter().map(topic).collect();
+        call.respond(&metadata_response(&call, &request, topics))
     })
 }
 
@@ -93,7 +93,7 @@ fn metadata_response(
             .shard
             .image(|image| cluster::metadata_brokers(image, call.addressing())),
         cluster_id: Some(WireString::from(settings.cluster.as_str())),
-        controller_id: node_id(settings.control_leader()),
+        controller_id: node_id(settings.controller_id()),
         topics,
         ..MetadataResponse::default()
     };
@@ -103,7 +103,7 @@ fn metadata_response(
     response
 }
 
-pub(super) fn key_of(topic: &MetadataRequestTopic) -> TopicKey {
+pub(super) fn topic_key(topic: &MetadataRequestTopic) -> TopicKey {
     match &topic.name {
         Some(name) => TopicKey::Name(name.clone()),
         None => TopicKey::new(&WireString::default(), topic.topic_id, true),
@@ -112,14 +112,14 @@ pub(super) fn key_of(topic: &MetadataRequestTopic) -> TopicKey {
 
 fn describe(
     call: &Call,
-    wanted: &MetadataRequestTopic,
+    requested: &MetadataRequestTopic,
     with_operations: bool,
 ) -> MetadataResponseTopic {
     let described = call.shard.image(|image| {
-        if let Some(name) = &wanted.name {
-            check_topic_name(name).map_err(|refusal| refusal.rejection)?;
+        if let Some(name) = &requested.name {
+            check_topic_name(name).map_err(|rejection| rejection.rejection)?;
         }
-        let topic = key_of(wanted).find(image, call.tenant())?;
+        let topic = topic_key(requested).find(image, call.tenant())?;
         call.authorize(Action::ReadTopic(&topic.name))?;
         Ok(cluster::metadata_topic(
             image,
@@ -130,13 +130,13 @@ fn describe(
         ))
     });
     described.unwrap_or_else(|rejection| {
-        cluster::metadata_refused(wanted.name.clone(), wanted.topic_id, rejection)
+        cluster::metadata_topic_error(requested.name.clone(), requested.topic_id, rejection)
     })
 }
 
-fn missing_topics(call: &Call, wanted: &[MetadataRequestTopic]) -> Vec<WireString> {
+fn missing_topics(call: &Call, requested: &[MetadataRequestTopic]) -> Vec<WireString> {
     call.shard.image(|image| {
-        let names = wanted.iter().filter_map(|topic| topic.name.clone());
+        let names = requested.iter().filter_map(|topic| topic.name.clone());
         let missing = names.filter(|name| {
             image.topic_named(call.tenant(), name).is_none() && check_topic_name(name).is_ok()
         });
@@ -146,7 +146,7 @@ fn missing_topics(call: &Call, wanted: &[MetadataRequestTopic]) -> Vec<WireStrin
 
 async fn create(call: &Call, name: &str) -> Result<(), Rejection> {
     call.authorize(Action::AlterTopic(name))?;
-    call.admit(Load::Creation)?;
+    call.admit(RequestClass::Creation)?;
     let request = TopicRequest {
         tenant: call.tenant().to_owned(),
         name: name.to_owned(),
@@ -155,17 +155,17 @@ async fn create(call: &Call, name: &str) -> Result<(), Rejection> {
         ..TopicRequest::default()
     };
     let created = call.shard.create_topic(request).await;
-    created.map(drop).map_err(|refusal| refusal.rejection)
+    created.map(drop).map_err(|rejection| rejection.rejection)
 }
 
-/// DescribeCluster: the brokers alone.
+/// DescribeCluster: returns the brokers without topic metadata.
 pub(super) fn describe_cluster(call: Call, request: DescribeClusterRequest) -> Pending {
-    /// What clients call an endpoint of brokers, as opposed to controllers.
-    const BROKERS: i8 = 1;
+    /// The endpoint type of brokers, as opposed to controllers (KIP-919).
+    const ENDPOINT_TYPE_BROKER: i8 = 1;
     let settings = call.shard.settings();
     let with_operations = request.include_cluster_authorized_operations;
     let mut response = call.shard.image(|image| {
-        let controller = settings.control_leader();
+        let controller = settings.controller_id();
         cluster::describe_cluster(
             image,
             call.addressing(),
@@ -174,21 +174,23 @@ pub(super) fn describe_cluster(call: Call, request: DescribeClusterRequest) -> P
             with_operations,
         )
     });
-    if request.endpoint_type != BROKERS {
+    if request.endpoint_type != ENDPOINT_TYPE_BROKER {
         response.error_code = ErrorCode::MISMATCHED_ENDPOINT_TYPE;
-        response.error_message = Some(WireString::from_static("this listener is for brokers"));
+        response.error_message = Some(WireString::from_static(
+            "this listener supports only the broker endpoint type",
+        ));
     }
     call.ready(&response)
 }
 
-/// DescribeTopicPartitions: topics by name, so many partitions at a time.
+/// DescribeTopicPartitions (KIP-966): describes topics by name, paginated by partition.
 pub(super) fn describe_topic_partitions(
     call: Call,
     request: DescribeTopicPartitionsRequest,
 ) -> Pending {
     let readable = |name: &str| call.authorize(Action::ReadTopic(name));
     let described = call.shard.image(|image| {
-        topic_parts::describe(
+        describe_partitions::describe(
             image,
             &call.shard.cluster_view(),
             call.addressing(),
@@ -200,7 +202,7 @@ pub(super) fn describe_topic_partitions(
     call.ready(&described)
 }
 
-/// FindCoordinator: the broker that keeps a group.
+/// FindCoordinator: returns the broker that coordinates each group.
 pub(super) fn find_coordinator(call: Call, request: FindCoordinatorRequest) -> Pending {
     let kind = CoordinatorKind::from_code(request.key_type);
     let find = |key: &WireString| {
@@ -210,7 +212,7 @@ pub(super) fn find_coordinator(call: Call, request: FindCoordinatorRequest) -> P
                 .image(|image| cluster::find_coordinator(image, call.addressing(), kind, key)),
             Err(rejection) => Err(rejection),
         };
-        cluster::coordinator(key.clone(), found)
+        cluster::coordinator_entry(key.clone(), found)
     };
     let response = if call.version >= KEY_LIST_FROM {
         FindCoordinatorResponse {
@@ -218,7 +220,7 @@ pub(super) fn find_coordinator(call: Call, request: FindCoordinatorRequest) -> P
             ..FindCoordinatorResponse::default()
         }
     } else {
-        cluster::single_coordinator(find(&request.key))
+        cluster::single_coordinator_response(find(&request.key))
     };
     call.ready(&response)
 }

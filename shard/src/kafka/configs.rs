@@ -1,16 +1,19 @@
-//! Settings: DescribeConfigs, AlterConfigs, IncrementalAlterConfigs, ListConfigResources.
+//! Configuration: DescribeConfigs, AlterConfigs, IncrementalAlterConfigs, ListConfigResources.
 
 use corelog_engine::admission::{Action, INTERNAL_PREFIX};
 use corelog_engine::limits::INLINE_BYTES_MAX;
 use corelog_engine::metadata::decisions::{self, BrokerSettings, TopicChange};
-use corelog_engine::metadata::{Refusal, SettingDescription, SettingKind, Topic};
+use corelog_engine::metadata::{DetailedRejection, SettingDescription, SettingKind, Topic};
 use corelog_engine::rejection::Rejection;
 use corelog_net::endpoint::Endpoint;
 use corelog_net::kafka::configs::{
-    ConfigDetail, RESOURCE_BROKER, RESOURCE_TOPIC, altered, broker_configs, broker_setting,
-    check_alterable, increments, not_described, replacement, topic_configs,
+    DescribeConfigsOptions, RESOURCE_BROKER, RESOURCE_TOPIC, alter_configs_change, alter_result,
+    broker_configs, broker_setting, check_alterable, describe_error,
+    incremental_alter_configs_change, topic_configs,
 };
-use corelog_net::kafka::{EXTERNAL_LISTENER, LISTENER, TopicKey, distinct, each_once, error_code};
+use corelog_net::kafka::{
+    EXTERNAL_LISTENER, LISTENER, TopicKey, error_code, reject_duplicates, unique_by,
+};
 use corelog_wire::{
     AlterConfigsRequest, AlterConfigsResource, AlterConfigsResourceResponse, AlterConfigsResponse,
     DescribeConfigsRequest, DescribeConfigsResource, DescribeConfigsResponse,
@@ -21,16 +24,16 @@ use corelog_wire::{
 
 use super::call::{Call, Pending};
 
-/// The settings of topics and of this broker.
+/// DescribeConfigs: returns the settings of topics and of this broker.
 pub(super) fn describe(call: Call, request: DescribeConfigsRequest) -> Pending {
-    let detail = ConfigDetail {
+    let detail = DescribeConfigsOptions {
         synonyms: request.include_synonyms,
         documentation: request.include_documentation,
     };
-    let resources = each_once(&request.resources, |one| {
-        (one.resource_type, one.resource_name.clone())
+    let resources = unique_by(&request.resources, |resource| {
+        (resource.resource_type, resource.resource_name.clone())
     });
-    let results = resources.map(|resource| describe_one(&call, resource, detail));
+    let results = resources.map(|resource| describe_resource(&call, resource, detail));
     let response = DescribeConfigsResponse {
         results: results.collect(),
         ..DescribeConfigsResponse::default()
@@ -38,27 +41,29 @@ pub(super) fn describe(call: Call, request: DescribeConfigsRequest) -> Pending {
     call.ready(&response)
 }
 
-fn describe_one(
+fn describe_resource(
     call: &Call,
     resource: &DescribeConfigsResource,
-    detail: ConfigDetail,
+    detail: DescribeConfigsOptions,
 ) -> DescribeConfigsResult {
     let described = match resource.resource_type {
         RESOURCE_TOPIC => describe_topic(call, resource, detail),
         RESOURCE_BROKER => describe_broker(call, resource, detail),
-        other => Err(Refusal::new(
+        other => Err(DetailedRejection::new(
             Rejection::InvalidRequest,
-            format!("resources of type {other} have no settings here"),
+            format!(
+                "resource type {other} is not supported; only topics and brokers have settings"
+            ),
         )),
     };
-    described.unwrap_or_else(|refusal| not_described(resource, &refusal))
+    described.unwrap_or_else(|rejection| describe_error(resource, &rejection))
 }
 
 fn describe_topic(
     call: &Call,
     resource: &DescribeConfigsResource,
-    detail: ConfigDetail,
-) -> Result<DescribeConfigsResult, Refusal> {
+    detail: DescribeConfigsOptions,
+) -> Result<DescribeConfigsResult, DetailedRejection> {
     call.authorize(Action::ReadTopic(&resource.resource_name))?;
     call.shard.image(|image| {
         let topic = TopicKey::Name(resource.resource_name.clone()).find(image, call.tenant())?;
@@ -69,29 +74,32 @@ fn describe_topic(
 fn describe_broker(
     call: &Call,
     resource: &DescribeConfigsResource,
-    detail: ConfigDetail,
-) -> Result<DescribeConfigsResult, Refusal> {
+    detail: DescribeConfigsOptions,
+) -> Result<DescribeConfigsResult, DetailedRejection> {
     call.authorize(Action::UseCluster)?;
-    let own = call.shard.settings().broker.get().to_string();
-    let named = resource.resource_name.parse();
-    let named = named.map(|node| call.addressing().broker(node).to_string());
-    if named.is_ok_and(|named| named == own) {
+    let local_id = call.shard.settings().broker.get().to_string();
+    let requested_id = resource.resource_name.parse();
+    let requested_id = requested_id.map(|node| call.addressing().broker(node).to_string());
+    if requested_id.is_ok_and(|requested_id| requested_id == local_id) {
         return Ok(broker_configs(resource, broker_settings(call), detail));
     }
     if resource.resource_name.is_empty() {
-        // The default of all brokers: nothing can be set for all of them at once.
+        // An empty name selects the cluster-wide broker defaults, which cannot be set.
         return Ok(broker_configs(resource, Vec::new(), detail));
     }
-    Err(Refusal::new(
+    Err(DetailedRejection::new(
         Rejection::InvalidRequest,
-        format!("broker {own} describes its own settings only; ask the other broker"),
+        format!(
+            "broker {local_id} can only describe its own settings; send the request to the target broker"
+        ),
     ))
 }
 
-/// By name. Those that Kafka's brokers have, too, have its names.
+/// Returns the broker's settings sorted by name. Settings that also exist in Kafka use Kafka's
+/// names.
 fn broker_settings(call: &Call) -> Vec<SettingDescription> {
     let settings = call.shard.settings();
-    let text = SettingKind::String;
+    let string_kind = SettingKind::String;
     let mut described = decisions::describe_broker(&BrokerSettings {
         broker: settings.broker,
         zone: settings.zone.clone(),
@@ -114,16 +122,21 @@ fn broker_settings(call: &Call) -> Vec<SettingDescription> {
         broker_setting(
             "advertised.listeners",
             kafka,
-            text,
-            "What Kafka clients are told.",
+            string_kind,
+            "Addresses advertised to Kafka clients.",
         ),
         broker_setting(
             "corelog.cores",
             settings.cores.to_string(),
             SettingKind::Int,
-            "Cores of the broker.",
+            "Number of cores that the broker uses.",
         ),
-        broker_setting("corelog.http", http, text, "Where HTTP clients connect."),
+        broker_setting(
+            "corelog.http",
+            http,
+            string_kind,
+            "Address advertised to HTTP clients.",
+        ),
         broker_setting(
             "corelog.inline_bytes_max",
             INLINE_BYTES_MAX.to_string(),
@@ -133,14 +146,14 @@ fn broker_settings(call: &Call) -> Vec<SettingDescription> {
         broker_setting(
             "corelog.internal_prefix",
             INTERNAL_PREFIX.to_owned(),
-            text,
-            "Topics whose names begin so belong to the broker.",
+            string_kind,
+            "Name prefix reserved for internal topics.",
         ),
         broker_setting(
             "log.dirs",
             settings.data_dir.to_string_lossy().into_owned(),
-            text,
-            "The folder that logs lie in.",
+            string_kind,
+            "The directory that stores the logs.",
         ),
     ]);
     described.sort_unstable_by_key(|setting| setting.name);
@@ -148,13 +161,23 @@ fn broker_settings(call: &Call) -> Vec<SettingDescription> {
 }
 
 /// AlterConfigs: see [`alter_each`].
-pub(super) fn replace(call: Call, request: AlterConfigsRequest) -> Pending {
-    Pending::later(async move {
-        let named = |one: &AlterConfigsResource| (one.resource_type, one.resource_name.clone());
-        let change = |topic: &Topic, one: &AlterConfigsResource| replacement(topic, &one.configs);
+pub(super) fn alter_configs(call: Call, request: AlterConfigsRequest) -> Pending {
+    Pending::deferred(async move {
+        let resource_key = |resource: &AlterConfigsResource| {
+            (resource.resource_type, resource.resource_name.clone())
+        };
+        let change = |topic: &Topic, resource: &AlterConfigsResource| {
+            alter_configs_change(topic, &resource.configs)
+        };
         let validate_only = request.validate_only;
-        let responses = alter_each(&call, &request.resources, named, change, validate_only);
-        call.answer(&AlterConfigsResponse {
+        let responses = alter_each(
+            &call,
+            &request.resources,
+            resource_key,
+            change,
+            validate_only,
+        );
+        call.respond(&AlterConfigsResponse {
             responses: responses.await,
             ..AlterConfigsResponse::default()
         })
@@ -162,46 +185,59 @@ pub(super) fn replace(call: Call, request: AlterConfigsRequest) -> Pending {
 }
 
 /// IncrementalAlterConfigs: see [`alter_each`].
-pub(super) fn change(call: Call, request: IncrementalAlterConfigsRequest) -> Pending {
+pub(super) fn incremental_alter_configs(
+    call: Call,
+    request: IncrementalAlterConfigsRequest,
+) -> Pending {
     type Resource = IncrementalAlterConfigsResource;
-    Pending::later(async move {
-        let named = |one: &Resource| (one.resource_type, one.resource_name.clone());
-        let change = |topic: &Topic, one: &Resource| increments(topic, &one.configs);
+    Pending::deferred(async move {
+        let resource_key =
+            |resource: &Resource| (resource.resource_type, resource.resource_name.clone());
+        let change = |topic: &Topic, resource: &Resource| {
+            incremental_alter_configs_change(topic, &resource.configs)
+        };
         let validate_only = request.validate_only;
-        let responses = alter_each(&call, &request.resources, named, change, validate_only);
-        call.answer(&IncrementalAlterConfigsResponse {
+        let responses = alter_each(
+            &call,
+            &request.resources,
+            resource_key,
+            change,
+            validate_only,
+        );
+        call.respond(&IncrementalAlterConfigsResponse {
             responses: responses.await,
             ..IncrementalAlterConfigsResponse::default()
         })
     })
 }
 
-/// One topic after the other, each as a whole or not at all. `named` tells the type and name of a resource, `change` what
-/// it asks of its topic.
+/// Alters the topics sequentially, each atomically. `resource_key` returns a resource's type and
+/// name, and `change` builds the change to its topic.
 async fn alter_each<R>(
     call: &Call,
     resources: &[R],
-    named: impl Fn(&R) -> (i8, WireString),
-    change: impl Fn(&Topic, &R) -> Result<TopicChange, Refusal>,
+    resource_key: impl Fn(&R) -> (i8, WireString),
+    change: impl Fn(&Topic, &R) -> Result<TopicChange, DetailedRejection>,
     validate_only: bool,
 ) -> Vec<AlterConfigsResourceResponse> {
     let mut responses = Vec::new();
-    for (resource, once) in distinct(resources, &named) {
-        let (kind, name) = named(resource);
-        let wanted = once.and_then(|()| find(call, kind, &name, |topic| change(topic, resource)));
-        let outcome = alter(call, wanted, validate_only).await;
-        responses.push(altered(kind, &name, &outcome));
+    for (resource, uniqueness) in reject_duplicates(resources, &resource_key) {
+        let (kind, name) = resource_key(resource);
+        let requested = uniqueness
+            .and_then(|()| plan_change(call, kind, &name, |topic| change(topic, resource)));
+        let outcome = alter(call, requested, validate_only).await;
+        responses.push(alter_result(kind, &name, &outcome));
     }
     responses
 }
 
-/// What is to change of the topic, if whoever asks may change it.
-fn find(
+/// Authorizes the caller and builds the change to the named topic.
+fn plan_change(
     call: &Call,
     resource_type: i8,
     name: &WireString,
-    change: impl FnOnce(&Topic) -> Result<TopicChange, Refusal>,
-) -> Result<TopicChange, Refusal> {
+    change: impl FnOnce(&Topic) -> Result<TopicChange, DetailedRejection>,
+) -> Result<TopicChange, DetailedRejection> {
     check_alterable(resource_type)?;
     call.authorize(Action::AlterTopic(name))?;
     call.shard
@@ -210,14 +246,14 @@ fn find(
 
 async fn alter(
     call: &Call,
-    change: Result<TopicChange, Refusal>,
+    change: Result<TopicChange, DetailedRejection>,
     validate_only: bool,
-) -> Result<(), Refusal> {
+) -> Result<(), DetailedRejection> {
     let change = TopicChange {
         validate_only,
         ..change?
     };
-    call.shard.change_topic(change).await.map(drop)
+    call.shard.alter_topic(change).await.map(drop)
 }
 
 /// ListConfigResources (KIP-1142): the tenant's topics and the live brokers.

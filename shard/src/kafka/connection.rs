@@ -1,4 +1,4 @@
-//! One connection: a task that reads and begins requests, and one that sends their answers.
+//! One Kafka connection: a reader task starts requests, and a writer task sends their responses.
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -6,99 +6,111 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use corelog_engine::admission::Principal;
-use corelog_engine::limits::REFUSED_BATCHES_PER_CONNECTION_MAX;
-use corelog_engine::producer::RefusedBatches;
+use corelog_engine::limits::REJECTED_BATCHES_PER_CONNECTION_MAX;
+use corelog_engine::producer::RejectedBatches;
 use corelog_net::kafka::TopicKey;
 use corelog_wire::frame::{HeaderError, decode_request_header, encode_unsupported_api_versions};
 use corelog_wire::{ApiKey, DecodeLimits};
 
-use super::answer_queue::{AnswerQueue, Unanswered};
-use super::call::{Answered, Call, End, Pending};
+use super::call::{Call, Disconnect, Pending, ResponseAction};
 use super::dispatch;
 use super::fetch_sessions::FetchSessions;
 use super::frame_reader::FrameReader;
 use super::oversized::read_without_records;
+use super::response_queue::{InFlightRequest, ResponseQueue};
 use crate::connection_limit::ConnectionSlot;
-use crate::counts::Count;
+use crate::counters::Counter;
 use crate::reservation::{ADMIN_REQUEST_BYTES, Pool, Reservation};
-use crate::shard::{AnswerDue, Shard};
+use crate::shard::{InFlightGuard, Shard};
 use crate::uring::{Stream, spawn_local, timeout};
 
-/// How long a client that has closed its side may still get answers.
-const LAST_ANSWERS_PATIENCE: Duration = Duration::from_secs(1);
+/// How long pending responses are still sent after a half-close or the start of shutdown.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// What the handlers of one connection share.
+/// State shared by the handlers of one connection.
 pub(super) struct Connection {
-    /// The core that reads it.
+    /// The core that serves the connection.
     pub shard: Rc<Shard>,
-    /// On whose behalf it asks.
+    /// The identity of the client.
     pub principal: Rc<Principal>,
-    /// Its fetch sessions: a client keeps to one connection for a session's life, or starts over.
+    /// The connection's fetch sessions. A client that reconnects must open a new session.
     pub sessions: Rc<FetchSessions>,
-    /// Turns with each fetch, so that another partition comes first.
-    pub fetch_turn: Cell<usize>,
-    /// Batches that were refused before the core that owns their partition heard of them.
-    pub refused: RefCell<RefusedBatches<(TopicKey, i32)>>,
+    /// Incremented on each fetch to rotate the partition that is read first.
+    pub fetch_rotation: Cell<usize>,
+    /// Batches rejected before they reached the core that owns their partition.
+    pub rejected_batches: RefCell<RejectedBatches<(TopicKey, i32)>>,
     /// See [`Call::node`].
     node: Option<u16>,
     is_external: bool,
     stream: Stream,
 }
 
-/// Serves a connection and says why it ended.
+/// Serves a connection and returns the reason it closed.
 pub(super) async fn serve(
     shard: &Rc<Shard>,
     stream: Stream,
     node: Option<u16>,
     slot: &ConnectionSlot,
-) -> End {
+) -> Disconnect {
     let connection = Connection {
         shard: Rc::clone(shard),
         principal: Rc::new(Principal::anonymous()),
         sessions: Rc::new(FetchSessions::new(Rc::clone(shard))),
-        fetch_turn: Cell::new(0),
-        refused: RefCell::new(RefusedBatches::new(REFUSED_BATCHES_PER_CONNECTION_MAX)),
+        fetch_rotation: Cell::new(0),
+        rejected_batches: RefCell::new(RejectedBatches::new(REJECTED_BATCHES_PER_CONNECTION_MAX)),
         node,
-        is_external: shard
-            .settings()
-            .external_port
-            .is_some_and(|port| stream.local_address().is_ok_and(|it| it.port() == port)),
+        is_external: shard.settings().external_port.is_some_and(|port| {
+            stream
+                .local_address()
+                .is_ok_and(|address| address.port() == port)
+        }),
         stream: stream.clone(),
     };
-    let queue = AnswerQueue::new(shard.settings().request_bytes_per_connection);
-    let written: Rc<Cell<Option<End>>> = Rc::default();
-    let writer = spawn_local(write(stream, queue.clone(), Rc::clone(&written)));
-    let read = read(&connection, &queue, slot).await;
-    if matches!(read, End::Closed | End::Stopping) {
-        // The client may only have said that it asks no more, or the broker that it takes no more.
-        timeout(LAST_ANSWERS_PATIENCE, queue.drained()).await;
+    let queue = ResponseQueue::new(shard.settings().request_bytes_per_connection);
+    let writer_close_reason: Rc<Cell<Option<Disconnect>>> = Rc::default();
+    let writer = spawn_local(write_loop(
+        stream,
+        queue.clone(),
+        Rc::clone(&writer_close_reason),
+    ));
+    let reader_close_reason = read_loop(&connection, &queue, slot).await;
+    if matches!(
+        reader_close_reason,
+        Disconnect::ClientClosed | Disconnect::Stopping
+    ) {
+        // After a half-close or during shutdown, the client may still be waiting for responses.
+        timeout(DRAIN_TIMEOUT, queue.drained()).await;
     }
-    // Nobody is left to hear the answers; waiting fetches and joins end with them.
+    // The remaining responses cannot be delivered. Dropping them cancels waiting fetches and joins.
     writer.cancel().await;
-    written.take().unwrap_or(read)
+    writer_close_reason.take().unwrap_or(reader_close_reason)
 }
 
-async fn read(connection: &Connection, queue: &AnswerQueue, slot: &ConnectionSlot) -> End {
+async fn read_loop(
+    connection: &Connection,
+    queue: &ResponseQueue,
+    slot: &ConnectionSlot,
+) -> Disconnect {
     let mut reader = FrameReader::new(connection.stream.clone());
     loop {
-        if let Err(end) = read_one(connection, queue, &mut reader, slot).await {
-            return end;
+        if let Err(reason) = read_request(connection, queue, &mut reader, slot).await {
+            return reason;
         }
     }
 }
 
-async fn read_one(
+async fn read_request(
     connection: &Connection,
-    queue: &AnswerQueue,
+    queue: &ResponseQueue,
     reader: &mut FrameReader,
     slot: &ConnectionSlot,
-) -> Result<(), End> {
+) -> Result<(), Disconnect> {
     let bytes = reader.next_length(queue).await?;
     if connection.shard.is_stopping() {
-        return Err(End::Stopping);
+        return Err(Disconnect::Stopping);
     }
-    if !queue.room(bytes).await {
-        return Err(End::Closed);
+    if !queue.wait_for_capacity(bytes).await {
+        return Err(Disconnect::ClientClosed);
     }
     let shard = &connection.shard;
     let api = reader.peek_api(bytes).await?;
@@ -108,9 +120,9 @@ async fn read_one(
     );
     if !slot.admit(is_admin) {
         shard.reject_connection();
-        return Err(End::ConnectionLimit);
+        return Err(Disconnect::ConnectionLimit);
     }
-    let mut reserved = if is_admin && bytes <= ADMIN_REQUEST_BYTES {
+    let mut reservation = if is_admin && bytes <= ADMIN_REQUEST_BYTES {
         let unqueued = async {
             queue.drained().await;
             Reservation::new(shard, Pool::Unqueued)
@@ -121,28 +133,28 @@ async fn read_one(
     };
     let is_oversized = shard.exceeds_budget(bytes);
     let frame = match (is_oversized, api) {
-        (false, _) => reader.frame(bytes, &mut reserved).await?,
+        (false, _) => reader.read_frame(bytes, &mut reservation).await?,
         (true, Some(ApiKey::Produce)) => read_without_records(reader, bytes).await?,
-        (true, _) => return Err(End::TooLarge(bytes)),
+        (true, _) => return Err(Disconnect::TooLarge(bytes)),
     };
-    let (pending, is_fetch) = begin(connection, frame, is_oversized).await?;
-    queue.push(Unanswered {
+    let (pending, is_fetch) = start_request(connection, frame, is_oversized).await?;
+    queue.push(InFlightRequest {
         pending,
-        reserved,
+        reservation,
         bytes,
         is_fetch,
-        due: AnswerDue::count(shard),
+        in_flight_guard: InFlightGuard::new(shard),
     });
     Ok(())
 }
 
-/// Decodes a request and begins it: when this returns, its parts have their places in the order of
-/// the cores that own them. Tells whether it is a fetch.
-async fn begin(
+/// Decodes and starts a request. On return, its parts are queued in order on the owning cores. Also
+/// returns whether the request is a Fetch.
+async fn start_request(
     connection: &Connection,
     frame: Bytes,
     is_oversized: bool,
-) -> Result<(Pending, bool), End> {
+) -> Result<(Pending, bool), Disconnect> {
     let (header, body) = match decode_request_header(frame, DecodeLimits::REQUEST) {
         Ok(decoded) => decoded,
         Err(HeaderError::UnsupportedVersion {
@@ -150,11 +162,11 @@ async fn begin(
             correlation_id,
             ..
         }) => {
-            let answer =
-                encode_unsupported_api_versions(correlation_id).map_err(End::Unwritable)?;
-            return Ok((Pending::Ready(Answered::Frame(answer, None)), false));
+            let response =
+                encode_unsupported_api_versions(correlation_id).map_err(Disconnect::Encode)?;
+            return Ok((Pending::Ready(ResponseAction::Send(response, None)), false));
         }
-        Err(error) => return Err(End::Header(error)),
+        Err(error) => return Err(Disconnect::Header(error)),
     };
     let call = Call {
         shard: Rc::clone(&connection.shard),
@@ -168,38 +180,46 @@ async fn begin(
     };
     let is_fetch = header.api == ApiKey::Fetch;
     let name = header.api.name();
-    connection.shard.counts.count(Count::KafkaRequest(name));
-    let begun = dispatch::begin(connection, call, header.api, header.client_id, body);
-    Ok((begun.await?, is_fetch))
+    connection
+        .shard
+        .counters
+        .increment(Counter::KafkaRequest(name));
+    let dispatched = dispatch::handle_request(connection, call, header.api, header.client_id, body);
+    Ok((dispatched.await?, is_fetch))
 }
 
-/// Sends the answers in order. However it ends, the reading task learns it from the stream.
-async fn write(stream: Stream, queue: AnswerQueue, ended: Rc<Cell<Option<End>>>) {
+/// Sends the responses in request order. On failure, aborts the stream, which also stops the reader
+/// task.
+async fn write_loop(
+    stream: Stream,
+    queue: ResponseQueue,
+    close_reason: Rc<Cell<Option<Disconnect>>>,
+) {
     loop {
-        let Unanswered {
+        let InFlightRequest {
             pending,
-            reserved,
+            reservation,
             bytes,
-            due,
+            in_flight_guard,
             ..
         } = queue.next().await;
-        let answered = match pending {
-            Pending::Ready(answered) => answered,
-            Pending::Later(answer) => answer.await,
+        let action = match pending {
+            Pending::Ready(action) => action,
+            Pending::Deferred(response) => response.await,
         };
-        let sent = match answered {
-            Answered::Frame(encoded, held) => {
+        let sent = match action {
+            ResponseAction::Send(encoded, response_reservation) => {
                 let sent = stream.write_all_parts(&mut encoded.into_chunks()).await;
-                drop(held);
-                sent.map_err(End::from)
+                drop(response_reservation);
+                sent.map_err(Disconnect::from)
             }
-            Answered::Nothing => Ok(()),
-            Answered::End(end) => Err(end),
+            ResponseAction::NoResponse => Ok(()),
+            ResponseAction::Close(reason) => Err(reason),
         };
-        drop((reserved, due));
-        queue.answered(bytes);
-        if let Err(end) = sent {
-            ended.set(Some(end));
+        drop((reservation, in_flight_guard));
+        queue.complete(bytes);
+        if let Err(reason) = sent {
+            close_reason.set(Some(reason));
             queue.close();
             return stream.abort();
         }

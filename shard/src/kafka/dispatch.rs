@@ -1,4 +1,4 @@
-//! Which handler serves which call.
+//! Maps each API key to its handler.
 
 use bytes::Bytes;
 use corelog_net::kafka::access;
@@ -7,7 +7,7 @@ use corelog_wire::{
     Message, MetadataRequest, Reader, WireString,
 };
 
-use super::call::{Call, End, Pending};
+use super::call::{Call, Disconnect, Pending};
 use super::connection::Connection;
 use super::failover::after_failover;
 use super::{
@@ -15,26 +15,26 @@ use super::{
     produce, quorum, replicas, topics,
 };
 
-/// What is served, and so advertised.
-pub(super) const fn is_served(api: ApiKey) -> bool {
+/// Whether the API is supported and therefore advertised in ApiVersions.
+pub(super) const fn is_supported(api: ApiKey) -> bool {
     !matches!(api, ApiKey::SaslHandshake | ApiKey::SaslAuthenticate)
 }
 
-/// Begins a request.
+/// Decodes the request body and calls the API's handler.
 ///
 /// # Errors
-/// Why the connection ends: a malformed body, or a call that is not served.
-pub(super) async fn begin(
+/// The reason to close the connection if the body is malformed or the API is unsupported.
+pub(super) async fn handle_request(
     connection: &Connection,
     call: Call,
     api: ApiKey,
     client_id: Option<WireString>,
     body: Bytes,
-) -> Result<Pending, End> {
+) -> Result<Pending, Disconnect> {
     let version = call.version;
     Ok(match api {
         ApiKey::Produce => {
-            // Nothing but the records may hold on to the frame.
+            // Only the records may keep a reference to the frame's buffer.
             drop(client_id);
             return produce::produce(connection, call, body).await;
         }
@@ -57,10 +57,14 @@ pub(super) async fn begin(
         ApiKey::CreateTopics => topics::create(call, decode(body, version)?),
         ApiKey::DeleteTopics => topics::delete(call, decode(body, version)?),
         ApiKey::InitProducerId => offsets::init_producer_id(call, decode(body, version)?),
-        ApiKey::OffsetForLeaderEpoch => offsets::epoch_ends(call, decode(body, version)?),
+        ApiKey::OffsetForLeaderEpoch => {
+            offsets::offset_for_leader_epoch(call, decode(body, version)?)
+        }
         ApiKey::DescribeConfigs => configs::describe(call, decode(body, version)?),
-        ApiKey::AlterConfigs => configs::replace(call, decode(body, version)?),
-        ApiKey::IncrementalAlterConfigs => configs::change(call, decode(body, version)?),
+        ApiKey::AlterConfigs => configs::alter_configs(call, decode(body, version)?),
+        ApiKey::IncrementalAlterConfigs => {
+            configs::incremental_alter_configs(call, decode(body, version)?)
+        }
         ApiKey::CreatePartitions => partitions::create(call, decode(body, version)?),
         ApiKey::DeleteRecords => partitions::delete_records(call, decode(body, version)?),
         ApiKey::ElectLeaders => replicas::elect_leaders(call, decode(body, version)?),
@@ -74,27 +78,27 @@ pub(super) async fn begin(
         ApiKey::ListConfigResources => configs::list_resources(call, decode(body, version)?),
         ApiKey::AlterReplicaLogDirs => logs::alter_directories(call, decode(body, version)?),
         ApiKey::DescribeLogDirs => logs::describe(call, decode(body, version)?),
-        ApiKey::DescribeProducers => logs::producers(call, decode(body, version)?),
+        ApiKey::DescribeProducers => logs::describe_producers(call, decode(body, version)?),
         ApiKey::OffsetDelete => group_offsets::delete(call, decode(body, version)?),
         ApiKey::DescribeAcls => {
             let _: DescribeAclsRequest = decode(body, version)?;
-            call.ready(&access::acls())
+            call.ready(&access::describe_acls_response())
         }
-        ApiKey::CreateAcls => call.ready(&access::acls_created(&decode(body, version)?)),
-        ApiKey::DeleteAcls => call.ready(&access::acls_deleted(&decode(body, version)?)),
+        ApiKey::CreateAcls => call.ready(&access::create_acls_response(&decode(body, version)?)),
+        ApiKey::DeleteAcls => call.ready(&access::delete_acls_response(&decode(body, version)?)),
         ApiKey::DescribeClientQuotas => {
             let _: DescribeClientQuotasRequest = decode(body, version)?;
-            call.ready(&access::quotas())
+            call.ready(&access::describe_quotas_response())
         }
         ApiKey::SaslHandshake | ApiKey::SaslAuthenticate => {
-            return Err(End::NotServed(api));
+            return Err(Disconnect::UnsupportedApi(api));
         }
     })
 }
 
-/// Bytes behind the last field are passed over, as Kafka does: librdkafka's question for all topics
-/// leaves three.
-fn decode<M: Message>(body: Bytes, version: i16) -> Result<M, End> {
+/// Decodes a request body. Trailing bytes are ignored, as in Kafka: librdkafka's Metadata request
+/// for all topics has three.
+fn decode<M: Message>(body: Bytes, version: i16) -> Result<M, Disconnect> {
     let mut reader = Reader::new(body, DecodeLimits::REQUEST);
-    M::read_body(&mut reader, version).map_err(End::Body)
+    M::read_body(&mut reader, version).map_err(Disconnect::Body)
 }

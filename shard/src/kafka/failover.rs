@@ -5,13 +5,13 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use corelog_engine::admission::Action;
-use corelog_engine::identity::PartitionId;
+use corelog_engine::ids::PartitionId;
 use corelog_engine::metadata::{Image, Topic};
 use corelog_wire::{FindCoordinatorRequest, MetadataRequest};
 
 use super::call::{Call, Pending};
-use super::cluster::{self, KEY_LIST_FROM, key_of};
-use crate::counts::Count;
+use super::cluster::{self, KEY_LIST_FROM, topic_key};
+use crate::counters::Counter;
 use crate::uring::sleep;
 
 /// How often a delayed request checks the metadata image.
@@ -33,7 +33,7 @@ pub(super) fn after_failover(call: Call, request: impl LeaderLookup) -> Pending 
         return request.respond(call);
     };
     // Runs at the head of the connection's queue, so a connection holds one list of partitions at a time.
-    Pending::later(async move {
+    Pending::deferred(async move {
         let shard = &call.shard;
         let mut pending = shard.image(|image| request.partitions(&call, image));
         let is_pending = |id: &PartitionId| {
@@ -43,7 +43,7 @@ pub(super) fn after_failover(call: Call, request: impl LeaderLookup) -> Pending 
         };
         pending.retain(is_pending);
         if !pending.is_empty() {
-            shard.counts.count(Count::FailoverWait);
+            shard.counters.increment(Counter::FailoverWait);
         }
         for id in &pending {
             while is_pending(id) && !shard.is_stopping() {
@@ -52,19 +52,19 @@ pub(super) fn after_failover(call: Call, request: impl LeaderLookup) -> Pending 
         }
         match request.respond(call) {
             Pending::Ready(response) => response,
-            Pending::Later(response) => response.await,
+            Pending::Deferred(response) => response.await,
         }
     })
 }
 
 impl LeaderLookup for MetadataRequest {
     fn partitions(&self, call: &Call, image: &Image) -> Vec<PartitionId> {
-        let mut topics: Vec<&Topic> = if self.asks_for_all_topics(call.version) {
+        let mut topics: Vec<&Topic> = if self.requests_all_topics(call.version) {
             image.topics_of(call.tenant()).collect()
         } else {
-            let named = self.topics.iter().flatten();
-            named
-                .filter_map(|topic| key_of(topic).find(image, call.tenant()).ok())
+            let requested = self.topics.iter().flatten();
+            requested
+                .filter_map(|topic| topic_key(topic).find(image, call.tenant()).ok())
                 .collect()
         };
         let mut seen = BTreeSet::new();

@@ -1,7 +1,7 @@
-//! Fetch: one question to each core that owns some of the partitions, one answer from all.
+//! Fetch: sends one request to each core that owns a requested partition and merges the responses.
 //!
-//! Each core waits by itself. The first that answers ends the waits of the others, so that the
-//! client has what there is as soon as anything is there.
+//! Each core waits for data independently. The first response makes the other cores complete early,
+//! so the client receives data as soon as any is available.
 
 use std::collections::BTreeMap;
 use std::future::{Future, poll_fn};
@@ -10,107 +10,118 @@ use std::rc::Rc;
 use std::task::Poll;
 
 use corelog_engine::admission::Action;
-use corelog_engine::identity::{CoreIndex, PartitionId};
+use corelog_engine::ids::{CoreIndex, PartitionId};
 use corelog_engine::rejection::Rejection;
 use corelog_engine::request::{
-    Answer, Fetch, FetchPartition, FetchedPartition, Request, Response, ResponseLimit,
+    Fetch, FetchPartition, FetchedPartition, Request, RequestResult, Response, ResponseLimit,
 };
 use corelog_engine::time::Monotonic;
 use corelog_net::kafka::fetch::{
-    FetchAnswer, FetchTerms, WantedPartition, partition_data, refused, session_refused,
-    wanted_partitions,
+    FetchOptions, FetchResponseBuilder, RequestedPartition, partition_data, partition_error,
+    requested_partitions, session_error,
 };
-use corelog_net::kafka::fetch_session::SessionUse;
-use corelog_net::kafka::{TopicKey, partition_of};
+use corelog_net::kafka::fetch_session::SessionAction;
+use corelog_net::kafka::{TopicKey, resolve_partition};
 use corelog_wire::{ErrorCode, FetchPartitionData, FetchRequest};
 
-use super::call::{Answered, Call, Pending, expect};
+use super::call::{Call, Pending, ResponseAction, expect_response};
 use super::connection::Connection;
 use super::fetch_sessions::FetchSessions;
-use super::produce::leader;
+use super::produce::current_leader;
 use crate::reservation::{Pool, Reservation};
-use crate::shard::Asked;
+use crate::shard::PendingResponse;
 
-/// First version that says where the leader is that the asker should turn to (KIP-951).
+/// First version whose error responses include the current leader's endpoint (KIP-951).
 const LEADER_TAGS_FROM: i16 = 16;
 
-/// How a fetch stands to sessions.
+/// The fetch session of a request (KIP-227).
 #[derive(Clone, Copy)]
-struct InSession {
-    /// 0 for none.
+struct SessionContext {
+    /// The session id, or 0 for none.
     id: i32,
-    /// Whether partitions without news are left out.
+    /// Whether unchanged partitions are omitted from the response.
     is_incremental: bool,
 }
 
-/// One wanted partition, as far as it is known at once.
-struct Slot {
-    wanted: WantedPartition,
-    /// If there is one that the asker may read.
+/// A requested partition, resolved against the metadata image.
+struct ResolvedPartition {
+    requested: RequestedPartition,
+    /// The partition id, if the partition exists and the caller may read it.
     partition: Option<PartitionId>,
-    /// Why it is not read from.
-    refusal: Option<Rejection>,
+    /// The error that prevents the read, if any.
+    rejection: Option<Rejection>,
 }
 
-/// What one core is asked: its question, and where the parts of its answer belong.
-struct Part {
-    asked: Asked,
-    slots: Vec<usize>,
+/// A fetch submitted to one core, with the indexes of its partitions in the request.
+struct CoreFetch {
+    pending: PendingResponse,
+    indexes: Vec<usize>,
 }
 
-/// Reads from every partition wanted, waiting for data if there is none.
+/// Reads from the requested partitions, waiting for data if there is none.
 pub(super) async fn fetch(connection: &Connection, call: Call, request: FetchRequest) -> Pending {
     // A fetch waits for response memory before it reads, because afterwards the memory is already in use.
     drop(call.shard.reserve(Pool::Responses, 1).await);
-    let mut terms = FetchTerms::of(&request);
+    let mut options = FetchOptions::from_request(&request);
     // One slow consumer must not fill the response pool.
-    let share = call.shard.settings().resources.memory_bytes / 16;
-    terms.bytes_max = terms.bytes_max.min(share);
-    terms.bytes_min = terms.bytes_min.min(share / 2);
-    let (wanted, session) = match plan(&connection.sessions, &request, call.version) {
+    let response_bytes_max = call.shard.settings().resources.memory_bytes / 16;
+    options.bytes_max = options.bytes_max.min(response_bytes_max);
+    options.bytes_min = options.bytes_min.min(response_bytes_max / 2);
+    let (requested, session) = match resolve_session(&connection.sessions, &request, call.version) {
         Ok(planned) => planned,
-        Err(code) => return call.ready(&session_refused(code)),
+        Err(code) => return call.ready(&session_error(code)),
     };
-    let slots = resolve(&call, wanted);
-    let turn = connection.fetch_turn.get();
-    connection.fetch_turn.set(turn.wrapping_add(1));
-    let parts = ask(&call, &slots, &terms, turn);
+    let entries = resolve_partitions(&call, requested);
+    let rotation = connection.fetch_rotation.get();
+    connection.fetch_rotation.set(rotation.wrapping_add(1));
+    let core_fetches = submit_fetches(&call, &entries, &options, rotation);
     let sessions = Rc::clone(&connection.sessions);
-    Pending::later(finish(call, sessions, session, terms, slots, parts))
+    Pending::deferred(build_response(
+        call,
+        sessions,
+        session,
+        options,
+        entries,
+        core_fetches,
+    ))
 }
 
-fn plan(
+fn resolve_session(
     sessions: &FetchSessions,
     request: &FetchRequest,
     version: i16,
-) -> Result<(Vec<WantedPartition>, InSession), ErrorCode> {
-    match SessionUse::of(request) {
-        SessionUse::None { ends } => {
-            ends.into_iter().for_each(|id| sessions.end(id));
+) -> Result<(Vec<RequestedPartition>, SessionContext), ErrorCode> {
+    match SessionAction::from_request(request) {
+        SessionAction::None {
+            closes: closed_session,
+        } => {
+            closed_session.into_iter().for_each(|id| sessions.close(id));
             Ok((
-                wanted_partitions(request, version),
-                InSession {
+                requested_partitions(request, version),
+                SessionContext {
                     id: 0,
                     is_incremental: false,
                 },
             ))
         }
-        SessionUse::Open { ends } => {
-            ends.into_iter().for_each(|id| sessions.end(id));
+        SessionAction::Open {
+            closes: closed_session,
+        } => {
+            closed_session.into_iter().for_each(|id| sessions.close(id));
             let id = sessions.open(request, version);
             Ok((
-                wanted_partitions(request, version),
-                InSession {
+                requested_partitions(request, version),
+                SessionContext {
                     id,
                     is_incremental: false,
                 },
             ))
         }
-        SessionUse::Continue { id, epoch } => {
-            let wanted = sessions.advance(id, epoch, request, version)?;
+        SessionAction::Continue { id, epoch } => {
+            let requested = sessions.advance(id, epoch, request, version)?;
             Ok((
-                wanted,
-                InSession {
+                requested,
+                SessionContext {
                     id,
                     is_incremental: true,
                 },
@@ -119,122 +130,137 @@ fn plan(
     }
 }
 
-fn resolve(call: &Call, wanted: Vec<WantedPartition>) -> Vec<Slot> {
+fn resolve_partitions(call: &Call, requested: Vec<RequestedPartition>) -> Vec<ResolvedPartition> {
     call.shard.image(|image| {
-        let find = |wanted: &WantedPartition| {
-            let topic = wanted.topic.find(image, call.tenant())?;
+        let find = |requested: &RequestedPartition| {
+            let topic = requested.topic.find(image, call.tenant())?;
             call.authorize(Action::ReadTopic(&topic.name))?;
-            partition_of(topic, wanted.index)
+            resolve_partition(topic, requested.index)
         };
-        let check = |wanted: &WantedPartition, partition: PartitionId| {
-            let own = image.replica(partition, call.shard.settings().broker);
-            if own.is_some_and(|own| !call.serves(own.core)) {
+        let check = |requested: &RequestedPartition, partition: PartitionId| {
+            let replica = image.replica(partition, call.shard.settings().broker);
+            if replica.is_some_and(|replica| !call.serves(replica.core)) {
                 return Err(Rejection::NotLeader);
             }
-            wanted.offset.ok_or(Rejection::OffsetOutOfRange).map(drop)
+            requested
+                .offset
+                .ok_or(Rejection::OffsetOutOfRange)
+                .map(drop)
         };
-        let slot = |wanted: WantedPartition| {
-            let found = find(&wanted);
-            let checked = found.and_then(|partition| check(&wanted, partition));
-            Slot {
-                wanted,
+        let entry = |requested: RequestedPartition| {
+            let found = find(&requested);
+            let checked = found.and_then(|partition| check(&requested, partition));
+            ResolvedPartition {
+                requested,
                 partition: found.ok(),
-                refusal: checked.err(),
+                rejection: checked.err(),
             }
         };
-        wanted.into_iter().map(slot).collect()
+        requested.into_iter().map(entry).collect()
     })
 }
 
-/// Asks each owning core for its partitions. The walk over them starts at another one each time, so
-/// that a large partition does not keep the others from their turn.
-fn ask(call: &Call, slots: &[Slot], terms: &FetchTerms, turn: usize) -> Vec<Part> {
+/// Submits a fetch to each owning core. The first partition rotates between requests, so that a
+/// large partition cannot starve the others.
+fn submit_fetches(
+    call: &Call,
+    entries: &[ResolvedPartition],
+    options: &FetchOptions,
+    rotation: usize,
+) -> Vec<CoreFetch> {
     let mut by_core: BTreeMap<CoreIndex, (Vec<FetchPartition>, Vec<usize>)> = BTreeMap::new();
-    let mut is_refused = false;
-    let first = turn % slots.len().max(1);
-    for index in (first..slots.len()).chain(0..first) {
-        let slot = &slots[index];
+    let mut has_error = false;
+    let first = rotation % entries.len().max(1);
+    for index in (first..entries.len()).chain(0..first) {
+        let entry = &entries[index];
         let (Some(partition), Some(offset), None) =
-            (slot.partition, slot.wanted.offset, slot.refusal)
+            (entry.partition, entry.requested.offset, entry.rejection)
         else {
-            is_refused = true;
+            has_error = true;
             continue;
         };
-        // A partition that this core knows but nobody owns is still asked for: the answer says why.
+        // A known partition without a local owner goes to this core, whose response gives the
+        // specific error.
         let core = call.shard.owner_of(partition).unwrap_or(call.shard.core());
-        let (partitions, places) = by_core.entry(core).or_default();
-        places.push(index);
+        let (partitions, indexes) = by_core.entry(core).or_default();
+        indexes.push(index);
         partitions.push(FetchPartition {
             partition,
             offset,
-            bytes_max: slot.wanted.bytes_max,
-            leader_epoch: slot.wanted.leader_epoch,
-            last_fetched_epoch: slot.wanted.last_fetched_epoch,
+            bytes_max: entry.requested.bytes_max,
+            leader_epoch: entry.requested.leader_epoch,
+            last_fetched_epoch: entry.requested.last_fetched_epoch,
         });
     }
     let cores = by_core.len().max(1);
     let now = call.shard.now().monotonic;
-    let wait_until = if is_refused {
+    let wait_until = if has_error {
         now
     } else {
-        now.plus_ms(terms.wait_ms)
+        now.plus_ms(options.wait_ms)
     };
-    let part = |(core, (partitions, places))| Part {
-        asked: call.shard.ask_core(
+    let core_fetch = |(core, (partitions, indexes))| CoreFetch {
+        pending: call.shard.send_to_core(
             core,
-            Request::Fetch(question(partitions, terms, cores, wait_until)),
+            Request::Fetch(core_request(partitions, options, cores, wait_until)),
         ),
-        slots: places,
+        indexes,
     };
-    let mut parts: Vec<Part> = by_core.into_iter().map(part).collect();
+    let mut core_fetches: Vec<CoreFetch> = by_core.into_iter().map(core_fetch).collect();
     // Only the first partition may exceed the response limit, so the order of the cores rotates too.
-    parts.sort_by_key(|part| part.slots.first().map(|index| index.wrapping_sub(first)));
-    parts
+    core_fetches.sort_by_key(|core_fetch| {
+        core_fetch
+            .indexes
+            .first()
+            .map(|index| index.wrapping_sub(first))
+    });
+    core_fetches
 }
 
-/// Each of several cores gets its share: what is asked for as a whole can only be held in parts.
-fn question(
+/// Builds one core's request. Cores apply byte limits independently, so each gets an equal share.
+fn core_request(
     partitions: Vec<FetchPartition>,
-    terms: &FetchTerms,
+    options: &FetchOptions,
     cores: usize,
     wait_until: Monotonic,
 ) -> Fetch {
     Fetch {
         partitions,
-        bytes_min: terms.bytes_min.div_ceil(cores),
-        bytes_max: terms.bytes_max.div_ceil(cores),
+        bytes_min: options.bytes_min.div_ceil(cores),
+        bytes_max: options.bytes_max.div_ceil(cores),
         wait_until,
-        reader_zone: terms.reader_zone.clone(),
+        client_zone: options.reader_zone.clone(),
     }
 }
 
-/// The answers of all cores, in order; the first to come hurries the others.
-async fn gather(asked: &mut [Asked]) -> Vec<Answer> {
-    let mut answers: Vec<Option<Answer>> = asked.iter().map(|_| None).collect();
-    let mut has_hurried = false;
+/// Returns the responses of all cores in order. The first response makes the remaining fetches
+/// complete early.
+async fn collect_responses(pending: &mut [PendingResponse]) -> Vec<RequestResult> {
+    let mut responses: Vec<Option<RequestResult>> = pending.iter().map(|_| None).collect();
+    let mut waits_canceled = false;
     poll_fn(move |context| {
-        let mut is_whole = true;
-        let mut is_news = false;
-        for (asked, answer) in asked.iter_mut().zip(&mut answers) {
-            if answer.is_some() {
+        let mut is_complete = true;
+        let mut has_new_response = false;
+        for (pending, response) in pending.iter_mut().zip(&mut responses) {
+            if response.is_some() {
                 continue;
             }
-            match Pin::new(asked).poll(context) {
-                Poll::Ready(came) => (*answer, is_news) = (Some(came), true),
-                Poll::Pending => is_whole = false,
+            match Pin::new(pending).poll(context) {
+                Poll::Ready(result) => (*response, has_new_response) = (Some(result), true),
+                Poll::Pending => is_complete = false,
             }
         }
-        if is_whole {
-            return Poll::Ready(answers.iter_mut().filter_map(Option::take).collect());
+        if is_complete {
+            return Poll::Ready(responses.iter_mut().filter_map(Option::take).collect());
         }
-        if is_news && !has_hurried {
-            has_hurried = true;
-            let waiting = asked
+        if has_new_response && !waits_canceled {
+            waits_canceled = true;
+            let waiting = pending
                 .iter()
-                .zip(&answers)
-                .filter(|(_, answer)| answer.is_none());
-            waiting.for_each(|(asked, _)| asked.hurry());
-            // A hurried core may have answered already.
+                .zip(&responses)
+                .filter(|(_, response)| response.is_none());
+            waiting.for_each(|(pending, _)| pending.complete_early());
+            // Early completion may already have produced a response, so poll again.
             context.waker().wake_by_ref();
         }
         Poll::Pending
@@ -242,105 +268,118 @@ async fn gather(asked: &mut [Asked]) -> Vec<Answer> {
     .await
 }
 
-async fn finish(
+async fn build_response(
     call: Call,
     sessions: Rc<FetchSessions>,
-    session: InSession,
-    terms: FetchTerms,
-    slots: Vec<Slot>,
-    parts: Vec<Part>,
-) -> Answered {
-    let (mut asked, places): (Vec<Asked>, Vec<Vec<usize>>) = parts
+    session: SessionContext,
+    options: FetchOptions,
+    entries: Vec<ResolvedPartition>,
+    core_fetches: Vec<CoreFetch>,
+) -> ResponseAction {
+    let (mut pending, indexes): (Vec<PendingResponse>, Vec<Vec<usize>>) = core_fetches
         .into_iter()
-        .map(|part| (part.asked, part.slots))
+        .map(|part| (part.pending, part.indexes))
         .unzip();
-    let answers = if asked.is_empty() {
+    let responses = if pending.is_empty() {
         Vec::new()
     } else {
-        gather(&mut asked).await
+        collect_responses(&mut pending).await
     };
-    let mut read: Vec<Option<FetchPartitionData>> = slots.iter().map(|_| None).collect();
+    let mut results: Vec<Option<FetchPartitionData>> = entries.iter().map(|_| None).collect();
     let mut record_bytes = 0;
-    let mut limit = ResponseLimit::new(terms.bytes_max);
-    for (answer, places) in answers.into_iter().zip(places) {
-        let fetched = expect(answer, |response| match response {
-            Response::Fetched(fetched) if fetched.len() == places.len() => Some(fetched),
+    let mut limit = ResponseLimit::new(options.bytes_max);
+    for (response, indexes) in responses.into_iter().zip(indexes) {
+        let fetched = expect_response(response, |response| match response {
+            Response::Fetched(fetched) if fetched.len() == indexes.len() => Some(fetched),
             _ => None,
         });
         match fetched {
             Ok(fetched) => {
-                for (mut part, place) in fetched.into_iter().zip(places) {
+                for (mut part, index) in fetched.into_iter().zip(indexes) {
                     if let Ok(fetched) = &mut part.result {
                         limit.apply(fetched);
                     }
-                    let nearer = nearer_node(&call, &part);
-                    let mut data = data_of(part, slots[place].wanted.index, &terms, call.version);
-                    data.preferred_read_replica = nearer.unwrap_or(data.preferred_read_replica);
+                    let preferred = preferred_read_replica(&call, &part);
+                    let mut data = to_partition_data(
+                        part,
+                        entries[index].requested.index,
+                        &options,
+                        call.version,
+                    );
+                    data.preferred_read_replica = preferred.unwrap_or(data.preferred_read_replica);
                     record_bytes += data.records.bytes_len();
-                    read[place] = Some(data);
+                    results[index] = Some(data);
                 }
             }
             Err(rejection) => {
-                for place in places {
-                    read[place] = Some(refused(slots[place].wanted.index, rejection));
+                for index in indexes {
+                    results[index] =
+                        Some(partition_error(entries[index].requested.index, rejection));
                 }
             }
         }
     }
-    // The batches are held until they are sent, however slow the reader.
-    let held = Reservation::charged(&call.shard, Pool::Responses, record_bytes);
-    let mut answer = FetchAnswer::new(session.id);
-    for (slot, data) in slots.into_iter().zip(read) {
-        let rejection = slot.refusal.unwrap_or(Rejection::NotLeader);
-        let data = data.unwrap_or_else(|| refused(slot.wanted.index, rejection));
-        if is_told(&sessions, session, &slot.wanted.topic, &data) {
-            let leader = leader_of(&call, &slot, data.error_code);
-            answer.add(&slot.wanted.topic, data, leader);
+    // The batches stay in memory until they are sent, however slowly the client reads.
+    let reservation = Reservation::charged(&call.shard, Pool::Responses, record_bytes);
+    let mut response = FetchResponseBuilder::new(session.id);
+    for (entry, data) in entries.into_iter().zip(results) {
+        let rejection = entry.rejection.unwrap_or(Rejection::NotLeader);
+        let data = data.unwrap_or_else(|| partition_error(entry.requested.index, rejection));
+        if should_include(&sessions, session, &entry.requested.topic, &data) {
+            let leader = leader_hint(&call, &entry, data.error_code);
+            response.add(&entry.requested.topic, data, leader);
         }
     }
-    call.answer_holding(&answer.finish(), Some(held))
+    call.respond_with_reservation(&response.finish(), Some(reservation))
 }
 
-/// The node that keeps a partition in the reader's zone, if the reader is sent there.
-fn nearer_node(call: &Call, part: &FetchedPartition) -> Option<i32> {
-    let broker = part.result.as_ref().ok()?.nearer_broker?;
+/// The node id of the replica in the consumer's zone, if the consumer is redirected to it
+/// (KIP-392).
+fn preferred_read_replica(call: &Call, part: &FetchedPartition) -> Option<i32> {
+    let broker = part.result.as_ref().ok()?.preferred_replica?;
     call.shard.image(|image| {
-        let keeper = image.replica(part.partition, broker)?;
-        Some(call.addressing().keeper(image, keeper))
+        let replica = image.replica(part.partition, broker)?;
+        Some(call.addressing().replica_node_id(image, replica))
     })
 }
 
-fn data_of(
+fn to_partition_data(
     part: FetchedPartition,
     index: i32,
-    terms: &FetchTerms,
+    options: &FetchOptions,
     version: i16,
 ) -> FetchPartitionData {
     match part.result {
-        Ok(fetched) => partition_data(index, fetched, terms, version),
-        Err(refusal) => refused(index, refusal.rejection),
+        Ok(fetched) => partition_data(index, fetched, options, version),
+        Err(rejection) => partition_error(index, rejection.rejection),
     }
 }
 
-fn is_told(
+fn should_include(
     sessions: &FetchSessions,
-    session: InSession,
+    session: SessionContext,
     topic: &TopicKey,
     data: &FetchPartitionData,
 ) -> bool {
-    let has_news = sessions
-        .with(session.id, |known| known.has_news(topic, data))
+    let has_changed = sessions
+        .with_session(session.id, |state| {
+            state.update_and_should_send(topic, data)
+        })
         .unwrap_or(true);
-    has_news || !session.is_incremental
+    has_changed || !session.is_incremental
 }
 
-fn leader_of(call: &Call, slot: &Slot, code: ErrorCode) -> Option<(corelog_net::kafka::Node, i32)> {
-    let is_misled = matches!(
+fn leader_hint(
+    call: &Call,
+    entry: &ResolvedPartition,
+    code: ErrorCode,
+) -> Option<(corelog_net::kafka::Node, i32)> {
+    let needs_leader_hint = matches!(
         code,
         ErrorCode::NOT_LEADER_OR_FOLLOWER | ErrorCode::FENCED_LEADER_EPOCH
     );
-    let partition = slot
+    let partition = entry
         .partition
-        .filter(|_| is_misled && call.version >= LEADER_TAGS_FROM)?;
-    leader(call, partition)
+        .filter(|_| needs_leader_hint && call.version >= LEADER_TAGS_FROM)?;
+    current_leader(call, partition)
 }

@@ -1,14 +1,14 @@
-//! The incremental fetch sessions of one connection.
+//! The incremental fetch sessions of one connection (KIP-227).
 //!
-//! A session lives on the connection that opened it and ends with it: a client that comes back on
-//! another connection hears that the session is unknown and opens a new one. So no two cores need to
-//! agree on ids. What sessions keep is taken from the core's budget; where there is no room, a
-//! client gets no session and names its partitions each time.
+//! A session is scoped to the connection that opened it, so cores do not need to coordinate session
+//! ids. A client that reconnects gets `FETCH_SESSION_ID_NOT_FOUND` and opens a new session. Session
+//! state counts against the core's memory budget. If no memory is available, the client gets no
+//! session and sends full fetch requests.
 
 use std::cell::RefCell;
 use std::rc::Rc;
 
-use corelog_net::kafka::fetch::WantedPartition;
+use corelog_net::kafka::fetch::RequestedPartition;
 use corelog_net::kafka::fetch_session::{FetchSession, PARTITION_BYTES};
 use corelog_wire::{ErrorCode, FetchRequest};
 
@@ -16,29 +16,30 @@ use crate::randomness::random_id;
 use crate::reservation::{Pool, Reservation};
 use crate::shard::Shard;
 
-struct Kept {
+struct SessionEntry {
     id: i32,
     session: FetchSession,
-    reserved: Vec<Reservation>,
+    reservations: Vec<Reservation>,
     reserved_partitions: usize,
 }
 
 /// The sessions of one connection.
 pub(super) struct FetchSessions {
     shard: Rc<Shard>,
-    kept: RefCell<Vec<Kept>>,
+    entries: RefCell<Vec<SessionEntry>>,
 }
 
 impl FetchSessions {
-    /// None yet.
+    /// Creates an empty set of sessions.
     pub fn new(shard: Rc<Shard>) -> Self {
         Self {
             shard,
-            kept: RefCell::default(),
+            entries: RefCell::default(),
         }
     }
 
-    /// Opens a session with what a full fetch names. 0: there is no room for one.
+    /// Opens a session for the partitions of a full fetch. Returns its id, or 0 if sessions are
+    /// disabled or no memory is available.
     pub fn open(&self, request: &FetchRequest, version: i16) -> i32 {
         let sessions_max = self.shard.settings().fetch_sessions_max;
         if sessions_max == 0 {
@@ -46,91 +47,97 @@ impl FetchSessions {
         }
         let session = FetchSession::open(request, version);
         let partitions = session.len().max(1);
-        let Some(reserved) = self.reserve(partitions) else {
+        let Some(reservation) = self.reserve(partitions) else {
             return 0;
         };
-        let mut kept = self.kept.borrow_mut();
-        if kept.len() == sessions_max {
-            kept.remove(0);
+        let mut entries = self.entries.borrow_mut();
+        if entries.len() == sessions_max {
+            entries.remove(0);
         }
         let id = loop {
             let id = new_id();
-            if kept.iter().all(|known| known.id != id) {
+            if entries.iter().all(|entry| entry.id != id) {
                 break id;
             }
         };
-        kept.push(Kept {
+        entries.push(SessionEntry {
             id,
             session,
-            reserved: vec![reserved],
+            reservations: vec![reservation],
             reserved_partitions: partitions,
         });
         id
     }
 
-    /// Takes the next incremental fetch of a session in; all that it now reads.
+    /// Applies an incremental fetch request to a session and returns all of the session's
+    /// partitions.
     ///
     /// # Errors
-    /// The code that makes the client open a new session.
+    /// An error code that makes the client open a new session.
     pub fn advance(
         &self,
         id: i32,
         epoch: i32,
         request: &FetchRequest,
         version: i16,
-    ) -> Result<Vec<WantedPartition>, ErrorCode> {
+    ) -> Result<Vec<RequestedPartition>, ErrorCode> {
         let missing = {
-            let mut kept = self.kept.borrow_mut();
-            let known = kept
+            let mut entries = self.entries.borrow_mut();
+            let entry = entries
                 .iter_mut()
-                .find(|known| known.id == id)
+                .find(|entry| entry.id == id)
                 .ok_or(ErrorCode::FETCH_SESSION_ID_NOT_FOUND)?;
-            known.session.advance(epoch, request, version)?;
-            known
+            entry.session.advance(epoch, request, version)?;
+            entry
                 .session
                 .len()
-                .saturating_sub(known.reserved_partitions)
+                .saturating_sub(entry.reserved_partitions)
         };
-        let more = if missing > 0 {
+        let additional = if missing > 0 {
             self.reserve(missing)
         } else {
             None
         };
-        if missing > 0 && more.is_none() {
-            self.end(id);
+        if missing > 0 && additional.is_none() {
+            self.close(id);
             return Err(ErrorCode::FETCH_SESSION_ID_NOT_FOUND);
         }
-        let mut kept = self.kept.borrow_mut();
-        let known = kept
+        let mut entries = self.entries.borrow_mut();
+        let entry = entries
             .iter_mut()
-            .find(|known| known.id == id)
+            .find(|entry| entry.id == id)
             .ok_or(ErrorCode::FETCH_SESSION_ID_NOT_FOUND)?;
-        known.reserved_partitions += missing;
-        known.reserved.extend(more);
-        Ok(known.session.wanted())
+        entry.reserved_partitions += missing;
+        entry.reservations.extend(additional);
+        Ok(entry.session.requested())
     }
 
-    /// Ends a session.
-    pub fn end(&self, id: i32) {
-        self.kept.borrow_mut().retain(|known| known.id != id);
+    /// Closes a session.
+    pub fn close(&self, id: i32) {
+        self.entries.borrow_mut().retain(|entry| entry.id != id);
     }
 
-    /// Lets `read` look at a session; `None` if it has ended.
-    pub fn with<T>(&self, id: i32, read: impl FnOnce(&mut FetchSession) -> T) -> Option<T> {
-        let mut kept = self.kept.borrow_mut();
-        kept.iter_mut()
-            .find(|known| known.id == id)
-            .map(|known| read(&mut known.session))
+    /// Calls `access` with the session. Returns `None` if it does not exist.
+    pub fn with_session<T>(
+        &self,
+        id: i32,
+        access: impl FnOnce(&mut FetchSession) -> T,
+    ) -> Option<T> {
+        let mut entries = self.entries.borrow_mut();
+        entries
+            .iter_mut()
+            .find(|entry| entry.id == id)
+            .map(|entry| access(&mut entry.session))
     }
 
-    /// Room for so many partitions, if it is there now.
+    /// Tries to reserve memory for `partitions` entries without waiting.
     fn reserve(&self, partitions: usize) -> Option<Reservation> {
         let bytes = partitions.saturating_mul(PARTITION_BYTES);
         Reservation::try_new(&self.shard, Pool::FetchSessions, bytes)
     }
 }
 
-/// Above zero, which means no session.
+/// Returns a random positive id. Zero means no session.
 fn new_id() -> i32 {
     let [a, b, c, d, ..] = random_id();
     (i32::from_be_bytes([a, b, c, d]) & i32::MAX).max(1)

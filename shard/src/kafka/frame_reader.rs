@@ -1,4 +1,4 @@
-//! Frames off a stream: each in memory of its own and of its exact size.
+//! Reads request frames from a stream, each into its own exactly sized buffer.
 
 use std::time::Duration;
 
@@ -7,23 +7,25 @@ use corelog_engine::limits::FRAME_BYTES_MAX;
 use corelog_wire::ApiKey;
 use corelog_wire::frame::frame_length;
 
-use super::answer_queue::AnswerQueue;
-use super::call::End;
+use super::call::Disconnect;
+use super::response_queue::ResponseQueue;
 use crate::reservation::Reservation;
 use crate::uring::{Stream, timeout};
 
-/// A connection without requests, unanswered or new, lives this long (Kafka:
+/// A connection with no new or in-flight requests is closed after this time (Kafka:
 /// `connections.max.idle.ms`).
-const IDLE_MAX: Duration = Duration::from_secs(600);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(600);
 
-/// A frame, once begun, must come within this time, or so much of it in each such time.
-const FRAME_PATIENCE: Duration = Duration::from_secs(30);
+/// A partially received frame must complete, or advance by [`PROGRESS_BYTES_MIN`], within this
+/// time.
+const FRAME_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Whoever sends less than this in [`FRAME_PATIENCE`] holds memory for too long: 256 KiB a second.
-const PATIENCE_BYTES: usize = 30 * (256 << 10);
+/// Minimum progress per [`FRAME_TIMEOUT`], equal to 256 KiB/s. A slower sender would hold memory
+/// for too long.
+const PROGRESS_BYTES_MIN: usize = 30 * (256 << 10);
 
-/// Bytes taken off the stream at a time where the frame's length is not known yet: small requests
-/// come with one call, and little of a large one is copied.
+/// Read size while the frame length is unknown. A small request needs only one read, and little of
+/// a large request is copied.
 const RECEIVE_BYTES: usize = 4 << 10;
 
 const PREFIX_BYTES: usize = 4;
@@ -32,37 +34,37 @@ const PREFIX_BYTES: usize = 4;
 /// the sender nothing.
 const RESERVE_FACTOR: usize = 8;
 
-/// A frame larger than this gets the rest of its memory when so much of it has come.
-const FIRST_PART_BYTES: usize = 1 << 20;
+/// The rest of a larger frame's buffer is allocated only after this many bytes have arrived.
+const INITIAL_ALLOCATION_BYTES: usize = 1 << 20;
 
-/// Reads frames.
+/// Reads length-prefixed frames.
 pub(super) struct FrameReader {
     stream: Stream,
-    received: Box<[u8; RECEIVE_BYTES]>,
+    buffer: Box<[u8; RECEIVE_BYTES]>,
     start: usize,
     end: usize,
 }
 
 impl FrameReader {
-    /// A reader of the stream, which nobody else may read.
+    /// Creates a reader, which must be the only reader of `stream`.
     pub fn new(stream: Stream) -> Self {
         Self {
             stream,
-            received: Box::new([0; RECEIVE_BYTES]),
+            buffer: Box::new([0; RECEIVE_BYTES]),
             start: 0,
             end: 0,
         }
     }
 
-    /// The length of the next frame, once it has come.
+    /// Waits for the next frame and returns its length in bytes.
     ///
     /// # Errors
-    /// The end of the connection: closed, idle, broken, or a length that no frame may have.
-    pub async fn next_length(&mut self, queue: &AnswerQueue) -> Result<usize, End> {
+    /// If the connection is closed, idle or broken, or the length is invalid.
+    pub async fn next_length(&mut self, queue: &ResponseQueue) -> Result<usize, Disconnect> {
         while self.end == self.start {
-            let Some(read) = timeout(IDLE_MAX, self.receive()).await else {
+            let Some(read) = timeout(IDLE_TIMEOUT, self.receive()).await else {
                 if queue.is_idle() {
-                    return Err(End::Idle);
+                    return Err(Disconnect::Idle);
                 }
                 continue;
             };
@@ -70,16 +72,16 @@ impl FrameReader {
         }
         self.fill(PREFIX_BYTES).await?;
         let mut prefix = [0; PREFIX_BYTES];
-        prefix.copy_from_slice(&self.received[self.start..self.start + PREFIX_BYTES]);
+        prefix.copy_from_slice(&self.buffer[self.start..self.start + PREFIX_BYTES]);
         self.start += PREFIX_BYTES;
-        frame_length(prefix, FRAME_BYTES_MAX).map_err(End::Frame)
+        frame_length(prefix, FRAME_BYTES_MAX).map_err(Disconnect::Frame)
     }
 
     /// The API of the frame whose `length` was just read, if it is a known one.
     ///
     /// # Errors
     /// If the connection is closed, broken or too slow.
-    pub async fn peek_api(&mut self, length: usize) -> Result<Option<ApiKey>, End> {
+    pub async fn peek_api(&mut self, length: usize) -> Result<Option<ApiKey>, Disconnect> {
         let key = self.fill(length.min(2)).await?.first_chunk();
         Ok(key.and_then(|key| ApiKey::from_code(i16::from_be_bytes(*key))))
     }
@@ -88,32 +90,32 @@ impl FrameReader {
     ///
     /// # Errors
     /// If the connection is closed, broken or too slow.
-    pub async fn chunk(&mut self, count: usize) -> Result<&[u8], End> {
+    pub async fn chunk(&mut self, count: usize) -> Result<&[u8], Disconnect> {
         self.fill(1).await?;
         let start = self.start;
         self.start = self.end.min(start + count);
-        Ok(&self.received[start..self.start])
+        Ok(&self.buffer[start..self.start])
     }
 
     /// Waits for the next `count` bytes without consuming them.
-    async fn fill(&mut self, count: usize) -> Result<&[u8], End> {
+    async fn fill(&mut self, count: usize) -> Result<&[u8], Disconnect> {
         while self.end - self.start < count {
-            timeout(FRAME_PATIENCE, self.receive())
+            timeout(FRAME_TIMEOUT, self.receive())
                 .await
-                .ok_or(End::SlowSender)??;
+                .ok_or(Disconnect::SlowSender)??;
         }
-        Ok(&self.received[self.start..self.start + count])
+        Ok(&self.buffer[self.start..self.start + count])
     }
 
-    async fn receive(&mut self) -> Result<(), End> {
+    async fn receive(&mut self) -> Result<(), Disconnect> {
         if self.start == self.end {
             (self.start, self.end) = (0, 0);
         } else if self.end == RECEIVE_BYTES {
-            self.received.copy_within(self.start..self.end, 0);
+            self.buffer.copy_within(self.start..self.end, 0);
             (self.start, self.end) = (0, self.end - self.start);
         }
-        match self.stream.read(&mut self.received[self.end..]).await? {
-            0 => Err(End::Closed),
+        match self.stream.read(&mut self.buffer[self.end..]).await? {
+            0 => Err(Disconnect::ClientClosed),
             count => {
                 self.end += count;
                 Ok(())
@@ -121,43 +123,48 @@ impl FrameReader {
         }
     }
 
-    /// The frame whose length was read, alone in its memory. `reserved` grows with what has come.
+    /// Reads the frame whose `length` was just read into its own buffer, growing `reservation` as
+    /// data arrives.
     ///
     /// # Errors
-    /// The end of the connection: closed, broken, or too slow.
-    pub async fn frame(&mut self, length: usize, reserved: &mut Reservation) -> Result<Bytes, End> {
-        let early = (self.end - self.start).min(length);
-        reserved.grow_to(read_target(early, length)).await;
-        let mut frame = BytesMut::with_capacity(length.min(FIRST_PART_BYTES));
-        frame.extend_from_slice(&self.received[self.start..self.start + early]);
-        self.start += early;
+    /// If the connection is closed, broken or too slow.
+    pub async fn read_frame(
+        &mut self,
+        length: usize,
+        reservation: &mut Reservation,
+    ) -> Result<Bytes, Disconnect> {
+        let buffered = (self.end - self.start).min(length);
+        reservation.grow_to(read_target(buffered, length)).await;
+        let mut frame = BytesMut::with_capacity(length.min(INITIAL_ALLOCATION_BYTES));
+        frame.extend_from_slice(&self.buffer[self.start..self.start + buffered]);
+        self.start += buffered;
         while frame.len() < length {
-            let due = length.min(frame.len() + PATIENCE_BYTES);
-            let part = self.read_to(&mut frame, due, length, reserved);
-            timeout(FRAME_PATIENCE, part)
+            let min_length = length.min(frame.len() + PROGRESS_BYTES_MIN);
+            let read = self.read_at_least(&mut frame, min_length, length, reservation);
+            timeout(FRAME_TIMEOUT, read)
                 .await
-                .ok_or(End::SlowSender)??;
+                .ok_or(Disconnect::SlowSender)??;
         }
-        reserved.finish();
+        reservation.finish();
         Ok(frame.freeze())
     }
 
-    /// Reads until `due` bytes of a frame of `length` have come, or more.
-    async fn read_to(
+    /// Reads until `frame` holds at least `min_length` of its `length` bytes.
+    async fn read_at_least(
         &mut self,
         frame: &mut BytesMut,
-        due: usize,
+        min_length: usize,
         length: usize,
-        reserved: &mut Reservation,
-    ) -> Result<(), End> {
-        while frame.len() < due {
+        reservation: &mut Reservation,
+    ) -> Result<(), Disconnect> {
+        while frame.len() < min_length {
             if frame.len() == frame.capacity() {
                 frame.reserve(length - frame.len());
             }
             let target = read_target(frame.len(), length);
-            reserved.grow_to(target).await;
+            reservation.grow_to(target).await;
             if self.stream.read_up_to(frame, target - frame.len()).await? == 0 {
-                return Err(End::Closed);
+                return Err(Disconnect::ClientClosed);
             }
         }
         Ok(())
@@ -166,6 +173,6 @@ impl FrameReader {
 
 /// How much of a frame of `length` to reserve and read once `received` bytes have arrived.
 fn read_target(received: usize, length: usize) -> usize {
-    let ahead = (received * RESERVE_FACTOR).clamp(RECEIVE_BYTES, FIRST_PART_BYTES);
+    let ahead = (received * RESERVE_FACTOR).clamp(RECEIVE_BYTES, INITIAL_ALLOCATION_BYTES);
     length.min(received + ahead)
 }

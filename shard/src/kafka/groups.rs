@@ -1,27 +1,31 @@
-//! Consumer groups: membership and administration. The broker's own partition of the offsets topic
-//! that keeps a group is asked through whichever core owns it.
+//! Consumer group membership and administration. Each request goes to the local core that owns the
+//! group's offsets topic partition.
 
 use corelog_engine::admission::Action;
-use corelog_engine::identity::PartitionId;
+use corelog_engine::ids::PartitionId;
 use corelog_engine::rejection::Rejection;
 use corelog_engine::request::{GroupAction, GroupRequest, GroupResponse, Request, Response};
-use corelog_net::kafka::each_once;
-use corelog_net::kafka::groups::{self, GroupAnswer, Joiner, bare_code};
+use corelog_net::kafka::groups::{self, GroupResult, JoiningClient, result_code};
+use corelog_net::kafka::unique_by;
 use corelog_wire::{
     DeletableGroupResult, DeleteGroupsRequest, DeleteGroupsResponse, DescribeGroupsRequest,
     DescribeGroupsResponse, HeartbeatRequest, HeartbeatResponse, JoinGroupRequest,
     LeaveGroupRequest, ListGroupsRequest, ListGroupsResponse, SyncGroupRequest, WireString,
 };
 
-use super::call::{Call, Pending, expect};
+use super::call::{Call, Pending, expect_response};
 use crate::randomness::random_id;
-use crate::shard::Asked;
+use crate::shard::PendingResponse;
 
-/// Asks the coordinator of a group.
+/// Submits a request to the group's coordinator.
 ///
 /// # Errors
-/// The refusal, if there is nobody to ask or the asker may not.
-pub(super) fn ask(call: &Call, group: &str, action: GroupAction) -> Result<Asked, Rejection> {
+/// If the caller is not authorized, the group id is empty, or no coordinator is available.
+pub(super) fn submit_to_group(
+    call: &Call,
+    group: &str,
+    action: GroupAction,
+) -> Result<PendingResponse, Rejection> {
     call.authorize(Action::UseGroup(group))?;
     if group.is_empty() {
         return Err(Rejection::InvalidGroupId);
@@ -30,62 +34,63 @@ pub(super) fn ask(call: &Call, group: &str, action: GroupAction) -> Result<Asked
         .shard
         .image(|image| image.group_coordinator(group))
         .ok_or(Rejection::CoordinatorUnavailable)?;
-    Ok(ask_coordinator(call, coordinator, group, action))
+    Ok(submit_to_coordinator(call, coordinator, group, action))
 }
 
-fn ask_coordinator(
+fn submit_to_coordinator(
     call: &Call,
     coordinator: PartitionId,
     group: &str,
     action: GroupAction,
-) -> Asked {
+) -> PendingResponse {
     let request = GroupRequest {
         coordinator,
         group: group.to_owned(),
         action,
     };
-    call.ask(coordinator, Request::Group(request))
+    call.submit(coordinator, Request::Group(request))
 }
 
-/// The coordinator's answer. A core that does not know the partition is no place to find a group.
-pub(super) async fn answer(asked: Result<Asked, Rejection>) -> GroupAnswer {
-    let answer = expect(asked?.await, |response| match response {
+/// Awaits the coordinator's response and maps partition errors to coordinator errors.
+pub(super) async fn group_response(pending: Result<PendingResponse, Rejection>) -> GroupResult {
+    let result = expect_response(pending?.await, |response| match response {
         Response::Group(response) => Some(response),
         _ => None,
     });
-    answer.map_err(|rejection| match rejection {
+    result.map_err(|rejection| match rejection {
         Rejection::NotLeader | Rejection::UnknownTopicOrPartition => Rejection::NotCoordinator,
-        // 89 makes consumers give up; this one they try again in every call of a group.
+        // Consumers treat THROTTLING_QUOTA_EXCEEDED (89) as fatal, but retry this error in every
+        // group API.
         Rejection::Overloaded => Rejection::CoordinatorUnavailable,
         other => other,
     })
 }
 
-/// JoinGroup: answered when the group's members have joined.
+/// JoinGroup: responds once the group's members have joined.
 pub(super) fn join(
     call: Call,
     client_id: Option<WireString>,
     request: JoinGroupRequest,
 ) -> Pending {
     let client_id = client_id.map(|id| id.to_string()).unwrap_or_default();
-    let joiner = Joiner {
+    let joiner = JoiningClient {
         new_member_id: new_member_id(&client_id),
         client_id,
         client_host: format!("/{}", call.peer.ip()),
     };
-    let asked = groups::join(&request, call.version, joiner)
-        .and_then(|join| ask(&call, &request.group_id, GroupAction::Join(join)));
+    let pending = groups::join_request(&request, call.version, joiner)
+        .and_then(|join| submit_to_group(&call, &request.group_id, GroupAction::Join(join)));
     let member_id = request.member_id.to_string();
-    Pending::later(async move {
-        let joined = groups::joined(member_id, call.version, answer(asked).await);
-        call.answer(&joined)
+    Pending::deferred(async move {
+        let joined = groups::join_response(member_id, call.version, group_response(pending).await);
+        call.respond(&joined)
     })
 }
 
-/// A member's id, as clients expect them: their own name and something nobody else has.
+/// Generates a member id in Kafka's format: the client id followed by a random UUID.
 fn new_member_id(client_id: &str) -> String {
     let id = u128::from_be_bytes(random_id());
-    // A client's name may be as long as a frame; its beginning tells whose member it is.
+    // A client id can be very long, and a prefix is enough to identify the client.
     let client: String = client_id.chars().take(100).collect();
     format!(
         "{client}-{:08x}-{:04x}-{:04x}-{:04x}-{:012x}",
@@ -97,25 +102,27 @@ fn new_member_id(client_id: &str) -> String {
     )
 }
 
-/// SyncGroup: answered when the leader has assigned.
+/// SyncGroup: responds once the group leader has sent the assignments.
 pub(super) fn sync(call: Call, request: SyncGroupRequest) -> Pending {
-    let asked = groups::sync(&request)
-        .and_then(|sync| ask(&call, &request.group_id, GroupAction::Sync(sync)));
-    Pending::later(async move { call.answer(&groups::synced(answer(asked).await)) })
+    let pending = groups::sync_request(&request)
+        .and_then(|sync| submit_to_group(&call, &request.group_id, GroupAction::Sync(sync)));
+    Pending::deferred(
+        async move { call.respond(&groups::sync_response(group_response(pending).await)) },
+    )
 }
 
 /// Heartbeat.
 pub(super) fn heartbeat(call: Call, request: HeartbeatRequest) -> Pending {
-    let fence = groups::fence(
+    let fence = groups::member_fence(
         request.generation_id,
         &request.member_id,
         &request.group_instance_id,
     );
-    let asked =
-        fence.and_then(|fence| ask(&call, &request.group_id, GroupAction::Heartbeat(fence)));
-    Pending::later(async move {
-        let error_code = bare_code(&answer(asked).await);
-        call.answer(&HeartbeatResponse {
+    let pending = fence
+        .and_then(|fence| submit_to_group(&call, &request.group_id, GroupAction::Heartbeat(fence)));
+    Pending::deferred(async move {
+        let error_code = result_code(&group_response(pending).await);
+        call.respond(&HeartbeatResponse {
             error_code,
             ..HeartbeatResponse::default()
         })
@@ -124,38 +131,48 @@ pub(super) fn heartbeat(call: Call, request: HeartbeatRequest) -> Pending {
 
 /// LeaveGroup.
 pub(super) fn leave(call: Call, request: LeaveGroupRequest) -> Pending {
-    let members = groups::leaving(&request, call.version);
-    let asked = ask(
+    let members = groups::leaving_members(&request, call.version);
+    let pending = submit_to_group(
         &call,
         &request.group_id,
         GroupAction::Leave(members.clone()),
     );
-    Pending::later(
-        async move { call.answer(&groups::left(members, call.version, answer(asked).await)) },
-    )
+    Pending::deferred(async move {
+        call.respond(&groups::leave_response(
+            members,
+            call.version,
+            group_response(pending).await,
+        ))
+    })
 }
 
 /// DescribeGroups.
 pub(super) fn describe(call: Call, request: DescribeGroupsRequest) -> Pending {
-    let asked: Vec<_> = each_once(&request.groups, Clone::clone)
-        .map(|group| (group.detached(), ask(&call, group, GroupAction::Describe)))
+    let pending: Vec<_> = unique_by(&request.groups, Clone::clone)
+        .map(|group| {
+            (
+                group.detached(),
+                submit_to_group(&call, group, GroupAction::Describe),
+            )
+        })
         .collect();
-    Pending::later(async move {
+    Pending::deferred(async move {
         let mut response = DescribeGroupsResponse::default();
-        for (group, asked) in asked {
-            let described = groups::described(
+        for (group, pending) in pending {
+            let described = groups::describe_result(
                 group,
                 call.version,
-                answer(asked).await,
+                group_response(pending).await,
                 request.include_authorized_operations,
             );
             response.groups.push(described);
         }
-        call.answer(&response)
+        call.respond(&response)
     })
 }
 
-/// ListGroups: every coordinator of this broker is asked, or of the node that the client asks.
+/// ListGroups: queries every coordinator on this broker, or on the virtual node that the client
+/// connected to.
 pub(super) fn list(call: Call, request: ListGroupsRequest) -> Pending {
     let broker = call.shard.settings().broker;
     let coordinators: Vec<PartitionId> = call.shard.image(|image| {
@@ -163,52 +180,57 @@ pub(super) fn list(call: Call, request: ListGroupsRequest) -> Pending {
             .offsets_topic()
             .into_iter()
             .flat_map(|topic| topic.iter());
-        let is_asked = |id: &PartitionId| {
-            let own = image.replica(*id, broker);
-            own.is_some_and(|own| call.serves(own.core))
+        let is_served = |id: &PartitionId| {
+            let replica = image.replica(*id, broker);
+            replica.is_some_and(|replica| call.serves(replica.core))
         };
         partitions
-            .filter(|(id, partition)| partition.leader == broker && is_asked(id))
+            .filter(|(id, partition)| partition.leader == broker && is_served(id))
             .map(|(id, _)| id)
             .collect()
     });
-    let asked: Vec<Asked> = coordinators
+    let pending: Vec<PendingResponse> = coordinators
         .into_iter()
-        .map(|coordinator| ask_coordinator(&call, coordinator, "", GroupAction::List))
+        .map(|coordinator| submit_to_coordinator(&call, coordinator, "", GroupAction::List))
         .collect();
-    Pending::later(async move {
+    Pending::deferred(async move {
         let mut response = ListGroupsResponse::default();
-        for asked in asked {
-            match answer(Ok(asked)).await {
+        for pending in pending {
+            match group_response(Ok(pending)).await {
                 Ok(GroupResponse::Listed(groups)) => {
                     let visible = groups.into_iter().filter(|group| {
-                        groups::is_listed(&request, group)
+                        groups::matches_filters(&request, group)
                             && call.authorize(Action::UseGroup(&group.group)).is_ok()
                     });
-                    response.groups.extend(visible.map(groups::listed));
+                    response.groups.extend(visible.map(groups::listed_group));
                 }
-                other => response.error_code = bare_code(&other),
+                other => response.error_code = result_code(&other),
             }
         }
-        call.answer(&response)
+        call.respond(&response)
     })
 }
 
 /// DeleteGroups.
 pub(super) fn delete(call: Call, request: DeleteGroupsRequest) -> Pending {
     let names = request.groups_names.iter();
-    let asked: Vec<_> = names
-        .map(|group| (group.detached(), ask(&call, group, GroupAction::Delete)))
+    let pending: Vec<_> = names
+        .map(|group| {
+            (
+                group.detached(),
+                submit_to_group(&call, group, GroupAction::Delete),
+            )
+        })
         .collect();
-    Pending::later(async move {
+    Pending::deferred(async move {
         let mut response = DeleteGroupsResponse::default();
-        for (group_id, asked) in asked {
-            let error_code = bare_code(&answer(asked).await);
+        for (group_id, pending) in pending {
+            let error_code = result_code(&group_response(pending).await);
             response.results.push(DeletableGroupResult {
                 group_id,
                 error_code,
             });
         }
-        call.answer(&response)
+        call.respond(&response)
     })
 }

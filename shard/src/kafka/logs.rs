@@ -1,14 +1,14 @@
-//! What the logs of this broker hold: DescribeLogDirs, AlterReplicaLogDirs, DescribeProducers.
+//! Local log administration: DescribeLogDirs, AlterReplicaLogDirs, DescribeProducers.
 
 use std::path::Path;
 
 use corelog_engine::admission::Action;
-use corelog_engine::identity::PartitionId;
-use corelog_engine::metadata::Refusal;
+use corelog_engine::ids::PartitionId;
+use corelog_engine::metadata::DetailedRejection;
 use corelog_engine::rejection::Rejection;
 use corelog_engine::request::{ActiveProducer, Request, Response};
-use corelog_net::kafka::logs::{log_folder, producers as described_producers};
-use corelog_net::kafka::{TopicKey, error_code, partition_of};
+use corelog_net::kafka::logs::{describe_log_dir, describe_producers as described_producers};
+use corelog_net::kafka::{TopicKey, error_code, resolve_partition};
 use corelog_wire::{
     AlterReplicaLogDirPartitionResult, AlterReplicaLogDirTopicResult, AlterReplicaLogDirsRequest,
     AlterReplicaLogDirsResponse, DescribeLogDirsRequest, DescribeLogDirsResponse,
@@ -16,13 +16,14 @@ use corelog_wire::{
     WireString,
 };
 
-use super::call::{Call, Pending, expect};
+use super::call::{Call, Pending, expect_response};
 use crate::uring::directory;
 
-/// Most producers in one answer.
+/// Maximum number of producers in one response.
 const PRODUCERS_MAX: usize = 100_000;
 
-/// DescribeLogDirs: the data directory, with what the node that is asked keeps of it.
+/// DescribeLogDirs: returns the data directory and the replicas of the node that the client
+/// connected to.
 pub(super) fn describe(call: Call, request: DescribeLogDirsRequest) -> Pending {
     if let Err(rejection) = call.authorize(Action::UseCluster) {
         return call.ready(&DescribeLogDirsResponse {
@@ -30,33 +31,33 @@ pub(super) fn describe(call: Call, request: DescribeLogDirsRequest) -> Pending {
             ..DescribeLogDirsResponse::default()
         });
     }
-    Pending::later(async move {
+    Pending::deferred(async move {
         let settings = call.shard.settings();
         let reports = call.shard.report_all().await;
-        let mut folder = call.shard.image(|image| {
-            let is_asked = |id| {
-                let own = image.replica(id, settings.broker);
-                own.is_some_and(|own| call.serves(own.core))
+        let mut log_dir = call.shard.image(|image| {
+            let is_served = |id| {
+                let replica = image.replica(id, settings.broker);
+                replica.is_some_and(|replica| call.serves(replica.core))
             };
             let logs = reports.into_iter().flat_map(|report| report.partitions);
-            log_folder(
+            describe_log_dir(
                 &settings.data_dir.to_string_lossy(),
                 image,
                 call.tenant(),
                 request.topics.as_deref(),
-                logs.filter(|(id, _)| is_asked(*id)),
+                logs.filter(|(id, _)| is_served(*id)),
             )
         });
         match directory::space(&settings.data_dir).await {
             Ok(space) => {
-                let wire = |bytes: u64| i64::try_from(bytes).unwrap_or(i64::MAX);
-                folder.total_bytes = wire(space.total_bytes);
-                folder.usable_bytes = wire(space.available_bytes);
+                let to_i64 = |bytes: u64| i64::try_from(bytes).unwrap_or(i64::MAX);
+                log_dir.total_bytes = to_i64(space.total_bytes);
+                log_dir.usable_bytes = to_i64(space.available_bytes);
             }
-            Err(_) => folder.error_code = error_code(Rejection::StorageError),
+            Err(_) => log_dir.error_code = error_code(Rejection::StorageError),
         }
-        call.answer(&DescribeLogDirsResponse {
-            results: vec![folder],
+        call.respond(&DescribeLogDirsResponse {
+            results: vec![log_dir],
             ..DescribeLogDirsResponse::default()
         })
     })
@@ -92,25 +93,25 @@ pub(super) fn alter_directories(call: Call, request: AlterReplicaLogDirsRequest)
     call.ready(&response)
 }
 
-/// DescribeProducers: one partition after the other, so that what is gathered stays bounded.
-pub(super) fn producers(call: Call, request: DescribeProducersRequest) -> Pending {
-    Pending::later(async move {
+/// DescribeProducers (KIP-664). Queries the partitions sequentially to bound memory use.
+pub(super) fn describe_producers(call: Call, request: DescribeProducersRequest) -> Pending {
+    Pending::deferred(async move {
         let mut response = DescribeProducersResponse::default();
-        let mut room = PRODUCERS_MAX;
+        let mut remaining = PRODUCERS_MAX;
         for topic in request.topics {
             let mut partitions = Vec::with_capacity(topic.partition_indexes.len());
             for index in topic.partition_indexes {
-                let found = match find(&call, &topic.name, index).await {
-                    Ok(found) if found.len() > room => Err(Refusal::new(
+                let found = match active_producers(&call, &topic.name, index).await {
+                    Ok(found) if found.len() > remaining => Err(DetailedRejection::new(
                         Rejection::InvalidRequest,
                         format!(
-                            "an answer names {PRODUCERS_MAX} producers at most: ask for fewer partitions at a time"
+                            "response exceeds the limit of {PRODUCERS_MAX} producers; request fewer partitions"
                         ),
                     )),
                     Ok(found) => Ok(found),
                     Err(rejection) => Err(rejection.into()),
                 };
-                room -= found.as_ref().map_or(0, Vec::len);
+                remaining -= found.as_ref().map_or(0, Vec::len);
                 partitions.push(described_producers(index, found));
             }
             response.topics.push(DescribeProducersResponseTopic {
@@ -118,19 +119,19 @@ pub(super) fn producers(call: Call, request: DescribeProducersRequest) -> Pendin
                 partitions,
             });
         }
-        call.answer(&response)
+        call.respond(&response)
     })
 }
 
-async fn find(
+async fn active_producers(
     call: &Call,
     name: &WireString,
     index: i32,
 ) -> Result<Vec<ActiveProducer>, Rejection> {
     call.authorize(Action::ReadTopic(name))?;
     let id = partition_id(call, name, index)?;
-    let answer = call.ask(id, Request::DescribeProducers(id)).await;
-    expect(answer, |response| match response {
+    let result = call.submit(id, Request::DescribeProducers(id)).await;
+    expect_response(result, |response| match response {
         Response::Producers(producers) => Some(producers),
         _ => None,
     })
@@ -139,6 +140,6 @@ async fn find(
 fn partition_id(call: &Call, name: &WireString, index: i32) -> Result<PartitionId, Rejection> {
     call.shard.image(|image| {
         let topic = TopicKey::Name(name.clone()).find(image, call.tenant())?;
-        partition_of(topic, index)
+        resolve_partition(topic, index)
     })
 }

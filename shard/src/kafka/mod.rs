@@ -1,15 +1,18 @@
-//! The Kafka face of a core: frames in, frames out, in order.
+//! The Kafka protocol server of a core.
 //!
-//! A request's life: [`connection`] reads its frame, whose bytes were taken from the core's budget
-//! first; [`dispatch`] decodes it and begins it, which authorizes it and hands its parts to the
-//! cores that own them; what is still to come joins the connection's [`answer_queue`]. There a
-//! second task awaits the answers in the order of the requests and sends them. So a client may have
-//! many requests in flight, and each partition sees them in the order in which they were sent.
+//! Request flow:
+//! 1. [`connection`] reserves memory from the core's budget and reads the frame.
+//! 2. [`dispatch`] decodes the request and calls its handler, which authorizes it and submits its
+//!    parts to the owning cores.
+//! 3. The pending response joins the connection's [`response_queue`].
+//! 4. A writer task awaits the responses in request order and sends them.
 //!
-//! One module for each family of calls; what their messages mean to the engine is said in
-//! `corelog_net::kafka`.
+//! A client can therefore pipeline requests, and each partition receives them in the order sent.
+//!
+//! Each group of APIs has its own module. `corelog_net::kafka` converts between Kafka messages and
+//! engine requests.
 
-mod answer_queue;
+mod response_queue;
 mod api_versions;
 mod call;
 mod cluster;
@@ -34,22 +37,24 @@ mod topics;
 use std::rc::Rc;
 
 use crate::connection_limit::ConnectionSlot;
-use crate::counts::Count;
+use crate::counters::Counter;
 use crate::shard::Shard;
 use crate::uring::Stream;
 
-/// Serves one connection to its end. `node` is which of the broker's nodes the client connected to, where its listener
-/// shows several.
+/// Serves a connection until it closes. `node` is the virtual node that the client connected to, if
+/// the listener advertises several per broker.
 pub async fn serve(shard: &Rc<Shard>, stream: Stream, node: Option<u16>, slot: &ConnectionSlot) {
     let peer = stream.peer_address();
-    let end = connection::serve(shard, stream, node, slot).await;
-    if let Some(reason) = end.reason() {
-        shard.counts.count(Count::KafkaEnded(reason));
+    let close_reason = connection::serve(shard, stream, node, slot).await;
+    if let Some(reason) = close_reason.metric_reason() {
+        shard
+            .counters
+            .increment(Counter::KafkaConnectionError(reason));
     }
-    if let Some(api_key) = end.unsupported_api_key() {
+    if let Some(api_key) = close_reason.unsupported_api_key() {
         let label = u8::try_from(api_key).ok().filter(|key| *key < 128);
-        shard.counts.count(Count::KafkaUnsupported(label));
-        tracing::warn!(%peer, api_key, reason = %end, "unsupported Kafka request; closing the connection (see docs/KAFKA.md)");
+        shard.counters.increment(Counter::KafkaUnsupported(label));
+        tracing::warn!(%peer, api_key, reason = %close_reason, "unsupported Kafka request; closing the connection (see docs/kafka.md)");
     }
-    tracing::debug!(%peer, %end, "a Kafka connection ended");
+    tracing::debug!(%peer, %close_reason, "Kafka connection closed");
 }

@@ -4,9 +4,10 @@ use corelog_engine::admission::Action;
 use corelog_engine::rejection::Rejection;
 use corelog_engine::request::{FindOffset, Request, Response};
 use corelog_net::kafka::offsets::{
-    OffsetWish, believed_epoch, epoch_end, epoch_wish, found, granted, previous_producer,
+    OffsetSpec, current_leader_epoch, epoch_end_request, epoch_end_result,
+    init_producer_id_response, list_offsets_result, previous_producer,
 };
-use corelog_net::kafka::{TopicKey, partition_of};
+use corelog_net::kafka::{TopicKey, resolve_partition};
 use corelog_wire::{
     ErrorCode, InitProducerIdRequest, LeaderEpochEndOffset, ListOffsetsPartition,
     ListOffsetsPartitionResponse, ListOffsetsRequest, ListOffsetsResponse,
@@ -14,49 +15,52 @@ use corelog_wire::{
     OffsetForLeaderPartition, OffsetForLeaderTopicResult, WireString,
 };
 
-use super::call::{Call, Pending, expect};
-use crate::shard::Asked;
+use super::call::{Call, Pending, expect_response};
+use crate::shard::PendingResponse;
 
-/// First version of ListOffsets whose clients know OFFSET_NOT_AVAILABLE (KIP-207).
+/// First ListOffsets version that supports OFFSET_NOT_AVAILABLE (KIP-207).
 const NOT_AVAILABLE_FROM: i16 = 5;
 
 enum Lookup {
-    Known(ListOffsetsPartitionResponse),
-    Asked(i32, Asked),
+    Ready(ListOffsetsPartitionResponse),
+    Pending(i32, PendingResponse),
 }
 
-/// ListOffsets: every partition's owner is asked at once.
+/// ListOffsets: queries the owning cores of all partitions concurrently.
 pub(super) fn list_offsets(call: Call, request: ListOffsetsRequest) -> Pending {
     let mut topics: Vec<(WireString, Vec<Lookup>)> = Vec::with_capacity(request.topics.len());
     for topic in request.topics {
         let lookups = topic.partitions.iter().map(|partition| {
-            let asked = ask(&call, &topic.name, partition);
-            asked.unwrap_or_else(|rejection| {
-                Lookup::Known(found(partition.partition_index, Err(rejection)))
+            let pending = start_lookup(&call, &topic.name, partition);
+            pending.unwrap_or_else(|rejection| {
+                Lookup::Ready(list_offsets_result(
+                    partition.partition_index,
+                    Err(rejection),
+                ))
             })
         });
         let lookups = lookups.collect();
         topics.push((topic.name.detached(), lookups));
     }
-    Pending::later(async move {
+    Pending::deferred(async move {
         let mut response = ListOffsetsResponse::default();
         for (name, lookups) in topics {
             let mut partitions = Vec::with_capacity(lookups.len());
             for lookup in lookups {
                 partitions.push(match lookup {
-                    Lookup::Known(response) => response,
-                    Lookup::Asked(index, asked) => {
-                        let answer = expect(asked.await, |response| match response {
+                    Lookup::Ready(response) => response,
+                    Lookup::Pending(index, pending) => {
+                        let result = expect_response(pending.await, |response| match response {
                             Response::OffsetFound(found) => Some(found),
                             _ => None,
                         });
-                        let mut told = found(index, answer.map(Some));
-                        if told.error_code == ErrorCode::OFFSET_NOT_AVAILABLE
+                        let mut partition_response = list_offsets_result(index, result.map(Some));
+                        if partition_response.error_code == ErrorCode::OFFSET_NOT_AVAILABLE
                             && call.version < NOT_AVAILABLE_FROM
                         {
-                            told.error_code = ErrorCode::LEADER_NOT_AVAILABLE;
+                            partition_response.error_code = ErrorCode::LEADER_NOT_AVAILABLE;
                         }
-                        told
+                        partition_response
                     }
                 });
             }
@@ -64,11 +68,11 @@ pub(super) fn list_offsets(call: Call, request: ListOffsetsRequest) -> Pending {
                 .topics
                 .push(ListOffsetsTopicResponse { name, partitions });
         }
-        call.answer(&response)
+        call.respond(&response)
     })
 }
 
-fn ask(
+fn start_lookup(
     call: &Call,
     name: &WireString,
     partition: &ListOffsetsPartition,
@@ -76,54 +80,56 @@ fn ask(
     call.authorize(Action::ReadTopic(name))?;
     let id = call.shard.image(|image| {
         let topic = TopicKey::Name(name.clone()).find(image, call.tenant())?;
-        partition_of(topic, partition.partition_index)
+        resolve_partition(topic, partition.partition_index)
     })?;
-    Ok(match OffsetWish::of(partition)? {
-        OffsetWish::Nothing => Lookup::Known(found(partition.partition_index, Ok(None))),
-        OffsetWish::Query(by) => {
-            let find = FindOffset {
+    Ok(match OffsetSpec::from_request(partition)? {
+        OffsetSpec::Tiered => {
+            Lookup::Ready(list_offsets_result(partition.partition_index, Ok(None)))
+        }
+        OffsetSpec::Query(query) => {
+            let query = FindOffset {
                 partition: id,
-                by,
-                leader_epoch: believed_epoch(partition),
+                query,
+                leader_epoch: current_leader_epoch(partition),
             };
-            Lookup::Asked(
+            Lookup::Pending(
                 partition.partition_index,
-                call.ask(id, Request::FindOffset(find)),
+                call.submit(id, Request::FindOffset(query)),
             )
         }
     })
 }
 
 enum EpochLookup {
-    Known(LeaderEpochEndOffset),
-    Asked(i32, Asked),
+    Ready(LeaderEpochEndOffset),
+    Pending(i32, PendingResponse),
 }
 
-/// OffsetForLeaderEpoch: every partition's owner is asked at once.
-pub(super) fn epoch_ends(call: Call, request: OffsetForLeaderEpochRequest) -> Pending {
+/// OffsetForLeaderEpoch: queries the owning cores of all partitions concurrently.
+pub(super) fn offset_for_leader_epoch(call: Call, request: OffsetForLeaderEpochRequest) -> Pending {
     let mut topics: Vec<(WireString, Vec<EpochLookup>)> = Vec::with_capacity(request.topics.len());
     for topic in request.topics {
         let lookups = topic.partitions.iter().map(|partition| {
-            ask_epoch(&call, &topic.topic, partition).unwrap_or_else(|rejection| {
-                EpochLookup::Known(epoch_end(partition.partition, Err(rejection)))
+            start_epoch_lookup(&call, &topic.topic, partition).unwrap_or_else(|rejection| {
+                EpochLookup::Ready(epoch_end_result(partition.partition, Err(rejection)))
             })
         });
         let lookups = lookups.collect();
         topics.push((topic.topic.detached(), lookups));
     }
-    Pending::later(async move {
+    Pending::deferred(async move {
         let mut response = OffsetForLeaderEpochResponse::default();
         for (topic, lookups) in topics {
             let mut partitions = Vec::with_capacity(lookups.len());
             for lookup in lookups {
                 partitions.push(match lookup {
-                    EpochLookup::Known(response) => response,
-                    EpochLookup::Asked(index, asked) => {
-                        let answer = expect(asked.await, |response| match response {
+                    EpochLookup::Ready(response) => response,
+                    EpochLookup::Pending(index, pending) => {
+                        let result = expect_response(pending.await, |response| match response {
                             Response::EpochEnd(end) => Some(end),
                             _ => None,
                         });
-                        epoch_end(index, answer)
+                        epoch_end_result(index, result)
                     }
                 });
             }
@@ -131,11 +137,11 @@ pub(super) fn epoch_ends(call: Call, request: OffsetForLeaderEpochRequest) -> Pe
                 .topics
                 .push(OffsetForLeaderTopicResult { topic, partitions });
         }
-        call.answer(&response)
+        call.respond(&response)
     })
 }
 
-fn ask_epoch(
+fn start_epoch_lookup(
     call: &Call,
     name: &WireString,
     partition: &OffsetForLeaderPartition,
@@ -143,29 +149,29 @@ fn ask_epoch(
     call.authorize(Action::ReadTopic(name))?;
     let id = call.shard.image(|image| {
         let topic = TopicKey::Name(name.clone()).find(image, call.tenant())?;
-        partition_of(topic, partition.partition)
+        resolve_partition(topic, partition.partition)
     })?;
-    let find = epoch_wish(id, partition)?;
-    Ok(EpochLookup::Asked(
+    let query = epoch_end_request(id, partition)?;
+    Ok(EpochLookup::Pending(
         partition.partition,
-        call.ask(id, Request::FindEpochEnd(find)),
+        call.submit(id, Request::FindEpochEnd(query)),
     ))
 }
 
-/// InitProducerId: an identity for an idempotent producer, or the next epoch of one.
+/// InitProducerId: allocates an id for an idempotent producer, or bumps its epoch.
 pub(super) fn init_producer_id(call: Call, request: InitProducerIdRequest) -> Pending {
-    Pending::later(async move {
+    Pending::deferred(async move {
         let previous = call
             .authorize(Action::UseCluster)
             .and_then(|()| previous_producer(&request));
         let outcome = match previous {
             Ok(previous) => call
                 .shard
-                .grant_producer(previous)
+                .init_producer(previous)
                 .await
-                .map_err(|refusal| refusal.rejection),
+                .map_err(|rejection| rejection.rejection),
             Err(rejection) => Err(rejection),
         };
-        call.answer(&granted(outcome))
+        call.respond(&init_producer_id_response(outcome))
     })
 }

@@ -5,7 +5,7 @@
 
 use bytes::Bytes;
 
-use super::call::End;
+use super::call::Disconnect;
 use super::frame_reader::FrameReader;
 use crate::reservation::ADMIN_REQUEST_BYTES;
 
@@ -22,7 +22,7 @@ const TOPIC_IDS_FROM: i64 = 13;
 pub(super) async fn read_without_records(
     reader: &mut FrameReader,
     length: usize,
-) -> Result<Bytes, End> {
+) -> Result<Bytes, Disconnect> {
     let mut filter = Filter {
         reader,
         length,
@@ -65,10 +65,10 @@ struct Filter<'a> {
 }
 
 impl Filter<'_> {
-    async fn consume(&mut self, count: usize, keep: bool) -> Result<(), End> {
+    async fn consume(&mut self, count: usize, keep: bool) -> Result<(), Disconnect> {
         let end = self.consumed.saturating_add(count);
         if end > self.length || (keep && self.output.len() + count > ADMIN_REQUEST_BYTES) {
-            return Err(End::TooLarge(self.length));
+            return Err(Disconnect::TooLarge(self.length));
         }
         while self.consumed < end {
             let chunk = self.reader.chunk(end - self.consumed).await?;
@@ -80,12 +80,12 @@ impl Filter<'_> {
         Ok(())
     }
 
-    async fn copy(&mut self, count: usize) -> Result<(), End> {
+    async fn copy(&mut self, count: usize) -> Result<(), Disconnect> {
         self.consume(count, true).await
     }
 
     /// A signed big-endian integer of `width` bytes.
-    async fn integer(&mut self, width: usize) -> Result<i64, End> {
+    async fn integer(&mut self, width: usize) -> Result<i64, Disconnect> {
         self.copy(width).await?;
         let bytes = &self.output[self.output.len() - width..];
         let sign = -i64::from(bytes[0] >> 7);
@@ -94,7 +94,7 @@ impl Filter<'_> {
             .fold(sign, |value, byte| value << 8 | i64::from(*byte)))
     }
 
-    async fn varint(&mut self) -> Result<usize, End> {
+    async fn varint(&mut self) -> Result<usize, Disconnect> {
         let mut value = 0;
         for shift in (0..32).step_by(7) {
             let byte = self.integer(1).await?;
@@ -103,11 +103,11 @@ impl Filter<'_> {
                 return Ok(value);
             }
         }
-        Err(End::TooLarge(self.length))
+        Err(Disconnect::TooLarge(self.length))
     }
 
     /// A length prefix, `width` bytes wide unless compact. Null counts as zero.
-    async fn length(&mut self, width: usize) -> Result<usize, End> {
+    async fn length(&mut self, width: usize) -> Result<usize, Disconnect> {
         Ok(if self.is_flexible {
             self.varint().await?.saturating_sub(1)
         } else {
@@ -115,12 +115,12 @@ impl Filter<'_> {
         })
     }
 
-    async fn string(&mut self) -> Result<(), End> {
+    async fn string(&mut self) -> Result<(), Disconnect> {
         let length = self.length(2).await?;
         self.copy(length).await
     }
 
-    async fn tagged_fields(&mut self) -> Result<(), End> {
+    async fn tagged_fields(&mut self) -> Result<(), Disconnect> {
         if self.is_flexible {
             for _ in 0..self.varint().await? {
                 self.varint().await?;
@@ -131,7 +131,7 @@ impl Filter<'_> {
         Ok(())
     }
 
-    async fn discard_records(&mut self) -> Result<(), End> {
+    async fn discard_records(&mut self) -> Result<(), Disconnect> {
         let start = self.output.len();
         let length = self.length(4).await?;
         self.output.truncate(start);

@@ -1,93 +1,110 @@
-//! More partitions, and fewer records: CreatePartitions, DeleteRecords.
+//! Partition administration: CreatePartitions, DeleteRecords.
 
-use corelog_engine::admission::{Action, Load};
-use corelog_engine::metadata::Refusal;
+use corelog_engine::admission::{Action, RequestClass};
+use corelog_engine::metadata::DetailedRejection;
 use corelog_engine::rejection::Rejection;
 use corelog_engine::request::{Request, Response};
-use corelog_net::kafka::partitions::{deletion_end, grown, more_partitions, shortened};
-use corelog_net::kafka::{TopicKey, distinct, partition_of};
+use corelog_net::kafka::partitions::{
+    create_partitions_change, create_partitions_result, delete_before_offset, delete_records_result,
+};
+use corelog_net::kafka::{TopicKey, reject_duplicates, resolve_partition};
 use corelog_wire::{
     CreatePartitionsRequest, CreatePartitionsResponse, CreatePartitionsTopic,
     DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsResponse, DeleteRecordsTopicResult,
     WireString,
 };
 
-use super::call::{Call, Pending, expect};
-use crate::shard::Asked;
+use super::call::{Call, Pending, expect_response};
+use crate::shard::PendingResponse;
 
-/// A partition's number, and what its owner is asked.
-type AskedPartition = (i32, Result<Asked, Rejection>);
+/// A partition index and its submitted deletion.
+type PendingDeletion = (i32, Result<PendingResponse, Rejection>);
 
-/// CreatePartitions: one topic after the other, each for itself.
+/// CreatePartitions: processes the topics sequentially and independently.
 pub(super) fn create(call: Call, request: CreatePartitionsRequest) -> Pending {
-    Pending::later(async move {
+    Pending::deferred(async move {
         let mut response = CreatePartitionsResponse::default();
-        for (topic, once) in distinct(&request.topics, |topic| &topic.name) {
-            let outcome = match once {
-                Ok(()) => create_some(&call, topic, request.validate_only).await,
-                Err(refusal) => Err(refusal),
+        for (topic, uniqueness) in reject_duplicates(&request.topics, |topic| &topic.name) {
+            let outcome = match uniqueness {
+                Ok(()) => add_partitions(&call, topic, request.validate_only).await,
+                Err(rejection) => Err(rejection),
             };
-            response.results.push(grown(topic.name.clone(), &outcome));
+            response
+                .results
+                .push(create_partitions_result(topic.name.clone(), &outcome));
         }
-        call.answer(&response)
+        call.respond(&response)
     })
 }
 
-async fn create_some(
+async fn add_partitions(
     call: &Call,
-    wanted: &CreatePartitionsTopic,
+    requested: &CreatePartitionsTopic,
     validate_only: bool,
-) -> Result<(), Refusal> {
-    call.authorize(Action::AlterTopic(&wanted.name))?;
-    call.admit(Load::Creation)?;
+) -> Result<(), DetailedRejection> {
+    call.authorize(Action::AlterTopic(&requested.name))?;
+    call.admit(RequestClass::Creation)?;
     let change = call.shard.image(|image| {
-        let topic = TopicKey::Name(wanted.name.clone()).find(image, call.tenant())?;
+        let topic = TopicKey::Name(requested.name.clone()).find(image, call.tenant())?;
         let addressing = call.addressing();
-        Ok::<_, Rejection>(more_partitions(topic, wanted, addressing, validate_only))
+        Ok::<_, Rejection>(create_partitions_change(
+            topic,
+            requested,
+            addressing,
+            validate_only,
+        ))
     })?;
-    call.shard.change_topic(change).await.map(drop)
+    call.shard.alter_topic(change).await.map(drop)
 }
 
-/// DeleteRecords: every partition's owner is asked at once, and answers once the deletion is durable.
+/// DeleteRecords: submits to all owning cores concurrently and responds once the deletions are
+/// durable.
 pub(super) fn delete_records(call: Call, request: DeleteRecordsRequest) -> Pending {
-    let asked = request.topics.iter().map(|topic| {
+    let pending = request.topics.iter().map(|topic| {
         let partitions = topic.partitions.iter();
-        let partitions = partitions.map(|one| (one.partition_index, ask(&call, &topic.name, one)));
+        let partitions = partitions.map(|partition| {
+            (
+                partition.partition_index,
+                submit_deletion(&call, &topic.name, partition),
+            )
+        });
         (topic.name.detached(), partitions.collect())
     });
-    let asked: Vec<(WireString, Vec<AskedPartition>)> = asked.collect();
-    Pending::later(async move {
+    let pending: Vec<(WireString, Vec<PendingDeletion>)> = pending.collect();
+    Pending::deferred(async move {
         let mut response = DeleteRecordsResponse::default();
-        for (name, asked) in asked {
-            let mut partitions = Vec::with_capacity(asked.len());
-            for (index, asked) in asked {
-                let outcome = match asked {
-                    Ok(asked) => expect(asked.await, |response| match response {
+        for (name, pending) in pending {
+            let mut partitions = Vec::with_capacity(pending.len());
+            for (index, pending) in pending {
+                let outcome = match pending {
+                    Ok(pending) => expect_response(pending.await, |response| match response {
                         Response::RecordsDeleted(start) => Some(start),
                         _ => None,
                     }),
                     Err(rejection) => Err(rejection),
                 };
-                partitions.push(shortened(index, outcome));
+                partitions.push(delete_records_result(index, outcome));
             }
             response
                 .topics
                 .push(DeleteRecordsTopicResult { name, partitions });
         }
-        call.answer(&response)
+        call.respond(&response)
     })
 }
 
-fn ask(
+fn submit_deletion(
     call: &Call,
     name: &WireString,
     partition: &DeleteRecordsPartition,
-) -> Result<Asked, Rejection> {
+) -> Result<PendingResponse, Rejection> {
     call.authorize(Action::AlterTopic(name))?;
     let id = call.shard.image(|image| {
         let topic = TopicKey::Name(name.clone()).find(image, call.tenant())?;
-        partition_of(topic, partition.partition_index)
+        resolve_partition(topic, partition.partition_index)
     })?;
-    let before = deletion_end(partition.offset)?;
-    Ok(call.shard.ask(id, Request::DeleteRecords(id, before)))
+    let before = delete_before_offset(partition.offset)?;
+    Ok(call
+        .shard
+        .send_request(id, Request::DeleteRecords(id, before)))
 }

@@ -1,28 +1,30 @@
-//! Produce: each partition's batch is checked on this core, then handed to the core that owns it.
+//! Produce: validates each partition's batch on the receiving core, then submits it to the owning
+//! core.
 
 use std::rc::Rc;
 
 use bytes::Bytes;
 use corelog_batch::BatchHeader;
-use corelog_engine::admission::{Action, Load};
-use corelog_engine::identity::PartitionId;
-use corelog_engine::metadata::Office;
+use corelog_engine::admission::{Action, RequestClass};
+use corelog_engine::batch_validation::{PublishRejection, PublishRules};
+use corelog_engine::ids::PartitionId;
+use corelog_engine::metadata::Leadership;
 use corelog_engine::producer::BatchStart;
-use corelog_engine::publish::{PublishRefusal, PublishRules};
 use corelog_engine::rejection::Rejection;
 use corelog_engine::request::{Publish, Request, Response};
 use corelog_engine::time::Monotonic;
 use corelog_net::kafka::produce::{
-    AnsweredPartition, PlannedPartition, ProducePlan, check_records, published, refused, response,
+    PartitionResult, PlannedPartition, ProducePlan, check_records, partition_error,
+    partition_success, response,
 };
-use corelog_net::kafka::{Node, TopicKey, partition_of};
+use corelog_net::kafka::{Node, TopicKey, resolve_partition};
 
-use super::call::{Answered, Call, End, Pending, expect};
+use super::call::{Call, Disconnect, Pending, ResponseAction, expect_response};
 use super::connection::Connection;
 use crate::reservation::Reservation;
-use crate::shard::Asked;
+use crate::shard::PendingResponse;
 
-/// First version that says who leads where the asker is wrong (KIP-951).
+/// First version whose error responses include the current leader (KIP-951).
 const LEADER_TAGS_FROM: i16 = 10;
 
 /// State shared by the partitions of one request.
@@ -33,58 +35,63 @@ struct RequestContext {
     reservations: Vec<Reservation>,
 }
 
-struct Begun {
+struct PendingPartition {
     topic: usize,
     index: i32,
     partition: Option<PartitionId>,
-    outcome: Result<Asked, PublishRefusal>,
+    outcome: Result<PendingResponse, PublishRejection>,
 }
 
-/// Publishes to every partition named, each for itself. Whatever `acks` says, an answer means that
-/// the topic's durability is reached.
+/// Publishes to each partition independently. A successful response means that the topic's
+/// durability level was reached, regardless of `acks`.
 ///
 /// # Errors
-/// A body that is no such request.
+/// If the request body is malformed.
 pub(super) async fn produce(
     connection: &Connection,
     call: Call,
     body: Bytes,
-) -> Result<Pending, End> {
-    let plan = ProducePlan::read(body, call.version)?;
+) -> Result<Pending, Disconnect> {
+    let plan = ProducePlan::decode(body, call.version)?;
     let allowed = admit(&call, &plan);
     let now = call.shard.now().monotonic;
     let mut context = RequestContext {
-        deadline: now.plus_ms(plan.wait_ms),
+        deadline: now.plus_ms(plan.timeout_ms),
         acks: plan.acks,
         reservations: Vec::new(),
     };
     let ProducePlan {
         topics, partitions, ..
     } = plan;
-    let mut begun = Vec::with_capacity(partitions.len());
+    let mut submitted = Vec::with_capacity(partitions.len());
     for planned in partitions {
         let (topic, index) = (planned.topic, planned.index);
         let Some(key) = topics.get(topic) else {
             continue;
         };
-        let order = Order::of(connection, key, &planned, now);
+        let order = OrderTracker::new(connection, key, &planned, now);
         let (partition, outcome) = match allowed {
-            Ok(()) => begin(&call, key, planned, &mut context, order.follows_refused()).await,
+            Ok(()) => {
+                submit_batch(&call, key, planned, &mut context, order.follows_rejected()).await
+            }
             Err(rejection) => (None, Err(rejection.into())),
         };
-        order.note(&outcome);
-        begun.push(Begun {
+        order.record_outcome(&outcome);
+        submitted.push(PendingPartition {
             topic,
             index,
             partition,
             outcome,
         });
     }
-    Ok(Pending::later(finish(call, context, topics, begun)))
+    Ok(Pending::deferred(build_response(
+        call, context, topics, submitted,
+    )))
 }
 
-/// A batch's place behind those of its producer that this connection has refused before their core heard of them.
-struct Order<'a> {
+/// Tracks whether a batch follows a batch of the same producer that this connection rejected before
+/// it reached the owning core.
+struct OrderTracker<'a> {
     connection: &'a Connection,
     topic: &'a TopicKey,
     index: i32,
@@ -92,47 +99,47 @@ struct Order<'a> {
     now: Monotonic,
 }
 
-impl<'a> Order<'a> {
-    fn of(
+impl<'a> OrderTracker<'a> {
+    fn new(
         connection: &'a Connection,
         topic: &'a TopicKey,
         planned: &PlannedPartition,
         now: Monotonic,
     ) -> Self {
-        // Nobody has looked at these bytes yet. What they say here holds back nobody but their sender.
+        // The batch is not validated yet, but a forged header can only affect this connection.
         let header = BatchHeader::parse(&planned.records).ok();
         Self {
             connection,
             topic,
             index: planned.index,
-            start: header.as_ref().and_then(BatchStart::of),
+            start: header.as_ref().and_then(BatchStart::from_header),
             now,
         }
     }
 
-    fn follows_refused(&self) -> bool {
-        let refused = self.connection.refused.borrow();
-        !refused.is_empty()
+    fn follows_rejected(&self) -> bool {
+        let rejected = self.connection.rejected_batches.borrow();
+        !rejected.is_empty()
             && self
                 .start
-                .is_some_and(|start| refused.has_earlier(self.partition(), start, self.now))
+                .is_some_and(|start| rejected.has_earlier(self.partition(), start, self.now))
     }
 
-    fn note(&self, outcome: &Result<Asked, PublishRefusal>) {
+    fn record_outcome(&self, outcome: &Result<PendingResponse, PublishRejection>) {
         let Some(start) = self.start else {
             return;
         };
-        let mut refused = self.connection.refused.borrow_mut();
-        let refusal = match outcome {
-            Ok(asked) => asked.refusal(),
-            Err(refusal) => Some(refusal.rejection),
+        let mut rejected = self.connection.rejected_batches.borrow_mut();
+        let rejection = match outcome {
+            Ok(pending) => pending.rejection(),
+            Err(rejection) => Some(rejection.rejection),
         };
-        if let Some(refusal) = refusal {
-            if refusal.may_pass() {
-                refused.remember(self.partition(), start, self.now);
+        if let Some(rejection) = rejection {
+            if rejection.is_retriable() {
+                rejected.record(self.partition(), start, self.now);
             }
-        } else if !refused.is_empty() && !refused.has_earlier(self.partition(), start, self.now) {
-            refused.forget(self.partition(), start.producer.id);
+        } else if !rejected.is_empty() && !rejected.has_earlier(self.partition(), start, self.now) {
+            rejected.remove(self.partition(), start.producer.id);
         }
     }
 
@@ -141,7 +148,7 @@ impl<'a> Order<'a> {
     }
 }
 
-/// What holds for the request as a whole.
+/// Performs the checks that apply to the whole request.
 fn admit(call: &Call, plan: &ProducePlan) -> Result<(), Rejection> {
     if !(-1..=1).contains(&plan.acks) {
         return Err(Rejection::InvalidRequiredAcks);
@@ -152,17 +159,20 @@ fn admit(call: &Call, plan: &ProducePlan) -> Result<(), Rejection> {
     if call.is_oversized {
         return Err(Rejection::RecordListTooLarge);
     }
-    call.admit(Load::Publish)
+    call.admit(RequestClass::Publish)
 }
 
-async fn begin(
+async fn submit_batch(
     call: &Call,
     key: &TopicKey,
     planned: PlannedPartition,
     context: &mut RequestContext,
-    follows_refused: bool,
-) -> (Option<PartitionId>, Result<Asked, PublishRefusal>) {
-    let (partition, rules) = match find(call, key, planned.index) {
+    follows_rejected: bool,
+) -> (
+    Option<PartitionId>,
+    Result<PendingResponse, PublishRejection>,
+) {
+    let (partition, rules) = match resolve_target(call, key, planned.index) {
         Ok(found) => found,
         Err(rejection) => return (None, Err(rejection.into())),
     };
@@ -170,9 +180,9 @@ async fn begin(
     if let Err(rejection) = check_records(&records, call.version) {
         return (Some(partition), Err(rejection.into()));
     }
-    let asked = match call
+    let pending = match call
         .shard
-        .inspect(records, rules, &mut context.reservations)
+        .prepare_batches(records, rules, &mut context.reservations)
         .await
     {
         Ok(batches) => {
@@ -182,83 +192,91 @@ async fn begin(
                 leader_epoch: None,
                 deadline: context.deadline,
                 ignores_min_insync: context.acks != -1,
-                follows_refused,
+                follows_rejected,
             };
-            Ok(call.ask(partition, Request::Publish(publish)))
+            Ok(call.submit(partition, Request::Publish(publish)))
         }
-        Err(refusal) => Err(refusal),
+        Err(rejection) => Err(rejection),
     };
-    (Some(partition), asked)
+    (Some(partition), pending)
 }
 
-fn find(call: &Call, key: &TopicKey, index: i32) -> Result<(PartitionId, PublishRules), Rejection> {
+fn resolve_target(
+    call: &Call,
+    key: &TopicKey,
+    index: i32,
+) -> Result<(PartitionId, PublishRules), Rejection> {
     let wall = call.shard.now().wall;
     call.shard.image(|image| {
         let topic = key.find(image, call.tenant())?;
         call.authorize(Action::WriteTopic(&topic.name))?;
-        let partition = partition_of(topic, index)?;
+        let partition = resolve_partition(topic, index)?;
         let rules = PublishRules::for_topic(&topic.settings, wall);
         Ok((partition, rules))
     })
 }
 
-async fn finish(
+async fn build_response(
     call: Call,
     context: RequestContext,
     topics: Vec<TopicKey>,
-    begun: Vec<Begun>,
-) -> Answered {
-    let mut answered = Vec::with_capacity(begun.len());
-    let mut refusal = None;
-    for Begun {
+    submitted: Vec<PendingPartition>,
+) -> ResponseAction {
+    let mut partition_responses = Vec::with_capacity(submitted.len());
+    let mut error = None;
+    for PendingPartition {
         topic,
         index,
         partition,
         outcome,
-    } in begun
+    } in submitted
     {
         let outcome = match outcome {
-            Ok(asked) => expect(asked.await, |response| match response {
+            Ok(pending) => expect_response(pending.await, |response| match response {
                 Response::Published(published) => Some(published),
                 _ => None,
             })
-            .map_err(PublishRefusal::from),
-            Err(refusal) => Err(refusal),
+            .map_err(PublishRejection::from),
+            Err(error) => Err(error),
         };
-        let rejection = outcome.as_ref().err().map(|refused| refused.rejection);
-        refusal = refusal.or(rejection);
-        let is_misled = rejection == Some(Rejection::NotLeader) && call.version >= LEADER_TAGS_FROM;
+        let rejection = outcome.as_ref().err().map(|failure| failure.rejection);
+        error = error.or(rejection);
+        let needs_leader_hint =
+            rejection == Some(Rejection::NotLeader) && call.version >= LEADER_TAGS_FROM;
         let leader = partition
-            .filter(|_| is_misled)
-            .and_then(|partition| leader(&call, partition));
+            .filter(|_| needs_leader_hint)
+            .and_then(|partition| current_leader(&call, partition));
         let response = match &outcome {
-            Ok(kept) => published(index, kept),
-            Err(refusal) => refused(index, refusal),
+            Ok(stored) => partition_success(index, stored),
+            Err(error) => partition_error(index, error),
         };
-        answered.push(AnsweredPartition {
+        partition_responses.push(PartitionResult {
             topic,
             response,
             leader,
         });
     }
-    match (context.acks, refusal) {
-        (0, None) => Answered::Nothing,
-        (0, Some(rejection)) => Answered::End(End::RefusedWithoutAnswer(rejection)),
-        _ => call.answer(&response(&topics, answered)),
+    match (context.acks, error) {
+        (0, None) => ResponseAction::NoResponse,
+        (0, Some(rejection)) => ResponseAction::Close(Disconnect::Acks0Rejected(rejection)),
+        _ => call.respond(&response(&topics, partition_responses)),
     }
 }
 
-/// Who leads a partition, and in which epoch.
-pub(super) fn leader(call: &Call, partition: PartitionId) -> Option<(Node, i32)> {
+/// Returns the partition's leader node and leader epoch.
+pub(super) fn current_leader(call: &Call, partition: PartitionId) -> Option<(Node, i32)> {
     let shard = Rc::clone(&call.shard);
     shard.image(|image| {
-        let known = image.partition(partition)?;
-        let keeper = image.replica(partition, known.leader)?;
-        let node = call.addressing().node(image, keeper.broker, keeper.core)?;
-        // While nobody is in office the newest epoch belongs to whoever comes next: clients would not believe it of him.
-        let epoch = match known.office {
-            Office::Vacant => known.established_epoch,
-            Office::Held { .. } => known.leader_epoch,
+        let metadata = image.partition(partition)?;
+        let replica = image.replica(partition, metadata.leader)?;
+        let node = call
+            .addressing()
+            .node(image, replica.broker, replica.core)?;
+        // During an election, the latest epoch belongs to the next leader. If it were reported with
+        // the old leader, clients would ignore the new leader's update.
+        let epoch = match metadata.leadership {
+            Leadership::Vacant => metadata.established_epoch,
+            Leadership::Held { .. } => metadata.leader_epoch,
         };
         Some((node, epoch.to_wire()))
     })

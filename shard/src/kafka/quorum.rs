@@ -2,8 +2,8 @@
 
 use corelog_control::{QuorumDescription, QuorumMember};
 use corelog_engine::admission::Action;
-use corelog_engine::identity::BrokerId;
-use corelog_engine::metadata::{Image, Refusal};
+use corelog_engine::ids::BrokerId;
+use corelog_engine::metadata::{DetailedRejection, Image};
 use corelog_engine::rejection::Rejection;
 use corelog_net::kafka::error_code;
 use corelog_wire::{
@@ -17,9 +17,9 @@ const METADATA_TOPIC: &str = "__cluster_metadata";
 
 /// Describes the quorum. As in Kafka, any request for something other than the one metadata partition fails.
 pub(super) fn describe(call: Call, request: DescribeQuorumRequest) -> Pending {
-    Pending::later(async move {
+    Pending::deferred(async move {
         let response = respond(&call, request).await;
-        call.answer(&response.unwrap_or_else(|error| DescribeQuorumResponse {
+        call.respond(&response.unwrap_or_else(|error| DescribeQuorumResponse {
             error_code: error_code(error.rejection),
             error_message: Some(error.detail.as_str().into()),
             ..DescribeQuorumResponse::default()
@@ -30,12 +30,12 @@ pub(super) fn describe(call: Call, request: DescribeQuorumRequest) -> Pending {
 async fn respond(
     call: &Call,
     request: DescribeQuorumRequest,
-) -> Result<DescribeQuorumResponse, Refusal> {
+) -> Result<DescribeQuorumResponse, DetailedRejection> {
     call.authorize(Action::UseCluster)?;
     let mut response = DescribeQuorumResponse::default();
     for topic in request.topics {
-        let partitions = topic.partitions.iter().map(|one| QuorumPartition {
-            partition_index: one.partition_index,
+        let partitions = topic.partitions.iter().map(|entry| QuorumPartition {
+            partition_index: entry.partition_index,
             error_code: error_code(Rejection::UnknownTopicOrPartition),
             ..QuorumPartition::default()
         });
@@ -60,23 +60,23 @@ async fn respond(
 }
 
 fn metadata_partition(quorum: &QuorumDescription) -> QuorumPartition {
-    let int = |value: u64| i32::try_from(value).unwrap_or(i32::MAX);
+    let to_i32 = |value: u64| i32::try_from(value).unwrap_or(i32::MAX);
     let replica = |member: &QuorumMember| QuorumReplica {
-        replica_id: int(member.broker),
-        log_end_offset: member.log_end.map_or(-1, u64::cast_signed),
+        replica_id: to_i32(member.broker),
+        log_end_offset: member.log_end_offset.map_or(-1, u64::cast_signed),
         ..QuorumReplica::default()
     };
     let replicas = |is_voter| {
         quorum
             .members
             .iter()
-            .filter(|one| one.is_voter == is_voter)
+            .filter(|member| member.is_voter == is_voter)
             .map(replica)
             .collect()
     };
     QuorumPartition {
-        leader_id: int(quorum.leader),
-        leader_epoch: int(quorum.term),
+        leader_id: to_i32(quorum.leader),
+        leader_epoch: to_i32(quorum.term),
         high_watermark: quorum.high_watermark.cast_signed(),
         current_voters: replicas(true),
         observers: replicas(false),

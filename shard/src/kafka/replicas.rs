@@ -1,14 +1,16 @@
-//! Who leads and who keeps partitions: ElectLeaders, AlterPartitionReassignments, ListPartitionReassignments.
+//! Leadership and replica placement: ElectLeaders, AlterPartitionReassignments,
+//! ListPartitionReassignments.
 
-use corelog_engine::admission::{Action, Load};
-use corelog_engine::controller::Wish;
-use corelog_engine::identity::PartitionId;
-use corelog_engine::metadata::{Image, Refusal, Topic};
+use corelog_engine::admission::{Action, RequestClass};
+use corelog_engine::controller::AdminCommand;
+use corelog_engine::ids::PartitionId;
+use corelog_engine::metadata::{DetailedRejection, Image, Topic};
 use corelog_engine::rejection::Rejection;
 use corelog_net::kafka::replicas::{
-    ElectionKind, Outcome, elected, election, ongoing, reassigned, reassignment, refused,
+    ElectionKind, Outcome, election_command, election_result, ongoing_reassignment,
+    reassignment_command, reassignment_result, to_kafka_error,
 };
-use corelog_net::kafka::{error_code, partition_of};
+use corelog_net::kafka::{error_code, resolve_partition};
 use corelog_wire::{
     AlterPartitionReassignmentsRequest, AlterPartitionReassignmentsResponse, ElectLeadersRequest,
     ElectLeadersResponse, ErrorCode, ListPartitionReassignmentsRequest,
@@ -19,58 +21,67 @@ use corelog_wire::{
 use super::call::{Call, Pending};
 use crate::uring::spawn_local;
 
-/// Most wishes that are under way at once for one request.
-const WISHES_AT_ONCE_MAX: usize = 64;
+/// Maximum in-flight admin commands per request.
+const IN_FLIGHT_COMMANDS_MAX: usize = 64;
 
-/// One partition of a request, and what it asks of the control plane or why it does not.
-type Wished = (i32, Result<Wish, (ErrorCode, String)>);
+/// A partition index with its admin command or validation error.
+type PartitionCommand = (i32, Result<AdminCommand, (ErrorCode, String)>);
 
 impl Call {
-    fn may_change_cluster(&self) -> Result<(), Rejection> {
+    fn check_cluster_access(&self) -> Result<(), Rejection> {
         self.authorize(Action::UseCluster)?;
-        self.admit(Load::Other)
+        self.admit(RequestClass::Other)
     }
 
-    fn find(&self, image: &Image, topic: &str, index: i32) -> Result<PartitionId, Refusal> {
+    fn find_partition(
+        &self,
+        image: &Image,
+        topic: &str,
+        index: i32,
+    ) -> Result<PartitionId, DetailedRejection> {
         let unknown = Rejection::UnknownTopicOrPartition;
         let topic = image.topic_named(self.tenant(), topic).ok_or(unknown);
-        let found = topic.and_then(|topic| partition_of(topic, index));
-        found.map_err(|rejection| Refusal::new(rejection, rejection.text()))
+        let found = topic.and_then(|topic| resolve_partition(topic, index));
+        found.map_err(|rejection| DetailedRejection::new(rejection, rejection.text()))
     }
 
-    /// Has all of them done, some at a time.
-    async fn bring_about(&self, wished: Vec<Wished>) -> Vec<(i32, Outcome)> {
-        let mut outcomes = Vec::with_capacity(wished.len());
-        let mut wished = wished.into_iter();
+    /// Executes the commands, at most [`IN_FLIGHT_COMMANDS_MAX`] at a time.
+    async fn execute_commands(&self, planned: Vec<PartitionCommand>) -> Vec<(i32, Outcome)> {
+        let mut outcomes = Vec::with_capacity(planned.len());
+        let mut planned = planned.into_iter();
         loop {
-            let some = wished.by_ref().take(WISHES_AT_ONCE_MAX);
-            let under_way = some.map(|(index, command)| {
+            let chunk = planned.by_ref().take(IN_FLIGHT_COMMANDS_MAX);
+            let in_flight = chunk.map(|(index, command)| {
                 let shard = std::rc::Rc::clone(&self.shard);
                 let task = spawn_local(async move {
                     let command = command?;
                     // A standalone broker has no controller, and its only valid assignment is the current one.
-                    if shard.settings().peers.is_none() && matches!(command, Wish::Reassign { .. })
+                    if shard.settings().peers.is_none()
+                        && matches!(command, AdminCommand::Reassign { .. })
                     {
                         return Ok(());
                     }
-                    shard.change_cluster(command).await.map_err(refused)
+                    shard
+                        .run_admin_command(command)
+                        .await
+                        .map_err(to_kafka_error)
                 });
                 (index, task)
             });
-            let under_way: Vec<_> = under_way.collect();
-            if under_way.is_empty() {
+            let in_flight: Vec<_> = in_flight.collect();
+            if in_flight.is_empty() {
                 return outcomes;
             }
-            for (index, task) in under_way {
+            for (index, task) in in_flight {
                 outcomes.push((index, task.await));
             }
         }
     }
 }
 
-/// ElectLeaders: the preferred leaders, where others lead.
+/// ElectLeaders: moves leadership to the preferred replicas.
 pub(super) fn elect_leaders(call: Call, request: ElectLeadersRequest) -> Pending {
-    let allowed = call.may_change_cluster();
+    let allowed = call.check_cluster_access();
     let kind = allowed.and_then(|()| ElectionKind::from_code(request.election_type));
     let kind = match kind {
         Ok(kind) => kind,
@@ -81,39 +92,41 @@ pub(super) fn elect_leaders(call: Call, request: ElectLeadersRequest) -> Pending
             });
         }
     };
-    let wished: Vec<(WireString, Vec<Wished>)> = call.shard.image(|image| {
-        let wish = |topic: &str, index: i32| -> Wished {
-            let found = call.find(image, topic, index).map_err(refused);
-            let wish = found.and_then(|id| election(image, id, kind));
-            (index, wish)
+    let planned: Vec<(WireString, Vec<PartitionCommand>)> = call.shard.image(|image| {
+        let command = |topic: &str, index: i32| -> PartitionCommand {
+            let found = call
+                .find_partition(image, topic, index)
+                .map_err(to_kafka_error);
+            let command = found.and_then(|id| election_command(image, id, kind));
+            (index, command)
         };
         match &request.topic_partitions {
             Some(topics) => {
-                let wishes = topics.iter().map(|topic| {
+                let commands = topics.iter().map(|topic| {
                     let indexes = topic.partitions.iter();
-                    let wishes = indexes.map(|&index| wish(&topic.topic, index));
-                    (topic.topic.clone(), wishes.collect())
+                    let commands = indexes.map(|&index| command(&topic.topic, index));
+                    (topic.topic.clone(), commands.collect())
                 });
-                wishes.collect()
+                commands.collect()
             }
-            // Whoever asks for all hears of those alone that get another leader.
-            None => every_topic(&call, image, |topic| {
-                let wishes = indexes(topic).map(|index| wish(&topic.name, index));
-                let is_needed = |(_, wish): &Wished| match wish {
+            // A request for all partitions omits those that need no election from the response.
+            None => collect_by_topic(&call, image, |topic| {
+                let commands = indexes(topic).map(|index| command(&topic.name, index));
+                let is_needed = |(_, command): &PartitionCommand| match command {
                     Ok(_) => true,
                     Err((code, _)) => *code != ErrorCode::ELECTION_NOT_NEEDED,
                 };
-                wishes.filter(is_needed).collect()
+                commands.filter(is_needed).collect()
             }),
         }
     });
-    Pending::later(async move {
+    Pending::deferred(async move {
         let mut response = ElectLeadersResponse::default();
-        for (topic, wished) in wished {
-            let outcomes = call.bring_about(wished).await;
+        for (topic, planned) in planned {
+            let outcomes = call.execute_commands(planned).await;
             let results = outcomes
                 .into_iter()
-                .map(|(index, outcome)| elected(index, outcome));
+                .map(|(index, outcome)| election_result(index, outcome));
             response
                 .replica_election_results
                 .push(ReplicaElectionResult {
@@ -121,7 +134,7 @@ pub(super) fn elect_leaders(call: Call, request: ElectLeadersRequest) -> Pending
                     partition_result: results.collect(),
                 });
         }
-        call.answer(&response)
+        call.respond(&response)
     })
 }
 
@@ -129,20 +142,21 @@ fn indexes(topic: &Topic) -> impl Iterator<Item = i32> {
     (0..).take(topic.partitions.len())
 }
 
-/// Something of every topic that the caller knows; topics without any are left out.
-fn every_topic<T>(
+/// Applies `select` to each topic of the caller's tenant and omits topics with an empty result.
+fn collect_by_topic<T>(
     call: &Call,
     image: &Image,
-    of: impl Fn(&Topic) -> Vec<T>,
+    select: impl Fn(&Topic) -> Vec<T>,
 ) -> Vec<(WireString, Vec<T>)> {
     let topics = image.topics_of(call.tenant());
-    let named = topics.map(|topic| (WireString::from(topic.name.as_str()), of(topic)));
-    named.filter(|(_, some)| !some.is_empty()).collect()
+    let by_topic = topics.map(|topic| (WireString::from(topic.name.as_str()), select(topic)));
+    by_topic.filter(|(_, items)| !items.is_empty()).collect()
 }
 
-/// AlterPartitionReassignments: answered once what is to come is recorded.
+/// AlterPartitionReassignments (KIP-455): responds once the target assignment is committed to the
+/// metadata.
 pub(super) fn reassign(call: Call, request: AlterPartitionReassignmentsRequest) -> Pending {
-    if let Err(rejection) = call.may_change_cluster() {
+    if let Err(rejection) = call.check_cluster_access() {
         return call.ready(&AlterPartitionReassignmentsResponse {
             error_code: error_code(rejection),
             error_message: Some(WireString::from_static(rejection.text())),
@@ -150,44 +164,52 @@ pub(super) fn reassign(call: Call, request: AlterPartitionReassignmentsRequest) 
         });
     }
     let may_resize = request.allow_replication_factor_change;
-    let wished: Vec<(WireString, Vec<Wished>)> = call.shard.image(|image| {
+    let planned: Vec<(WireString, Vec<PartitionCommand>)> = call.shard.image(|image| {
         let topics = request.topics.iter().map(|topic| {
-            let wishes = topic.partitions.iter().map(|partition| {
+            let commands = topic.partitions.iter().map(|partition| {
                 let index = partition.partition_index;
-                let found = call.find(image, &topic.name, index).map_err(refused);
+                let found = call
+                    .find_partition(image, &topic.name, index)
+                    .map_err(to_kafka_error);
                 let addressing = call.addressing();
-                let wanted = partition.replicas.iter().flatten();
-                let wanted: Vec<i32> = wanted.map(|node| addressing.broker(*node)).collect();
-                let wanted = partition.replicas.as_ref().map(|_| wanted.as_slice());
-                let wishes = found.and_then(|id| reassignment(image, id, wanted, may_resize));
-                (index, wishes)
+                let target_replicas = partition.replicas.iter().flatten();
+                let target_replicas: Vec<i32> = target_replicas
+                    .map(|node| addressing.broker(*node))
+                    .collect();
+                let target_replicas = partition
+                    .replicas
+                    .as_ref()
+                    .map(|_| target_replicas.as_slice());
+                let commands = found
+                    .and_then(|id| reassignment_command(image, id, target_replicas, may_resize));
+                (index, commands)
             });
-            (topic.name.clone(), wishes.collect())
+            (topic.name.clone(), commands.collect())
         });
         topics.collect()
     });
-    Pending::later(async move {
+    Pending::deferred(async move {
         let mut response = AlterPartitionReassignmentsResponse {
             allow_replication_factor_change: may_resize,
             ..AlterPartitionReassignmentsResponse::default()
         };
-        for (name, wished) in wished {
-            let outcomes = call.bring_about(wished).await;
+        for (name, planned) in planned {
+            let outcomes = call.execute_commands(planned).await;
             let partitions = outcomes
                 .into_iter()
-                .map(|(index, outcome)| reassigned(index, outcome));
+                .map(|(index, outcome)| reassignment_result(index, outcome));
             response.responses.push(ReassignableTopicResponse {
                 name,
                 partitions: partitions.collect(),
             });
         }
-        call.answer(&response)
+        call.respond(&response)
     })
 }
 
 /// ListPartitionReassignments.
 pub(super) fn list(call: Call, request: ListPartitionReassignmentsRequest) -> Pending {
-    if let Err(rejection) = call.may_change_cluster() {
+    if let Err(rejection) = call.check_cluster_access() {
         return call.ready(&ListPartitionReassignmentsResponse {
             error_code: error_code(rejection),
             error_message: Some(WireString::from_static(rejection.text())),
@@ -195,19 +217,22 @@ pub(super) fn list(call: Call, request: ListPartitionReassignmentsRequest) -> Pe
         });
     }
     let topics = call.shard.image(|image| {
-        let of_topic = |topic: &Topic| -> Vec<_> {
+        let topic_reassignments = |topic: &Topic| -> Vec<_> {
             let partitions = topic.partitions.iter().zip(0..);
-            let moving = partitions.filter_map(|(partition, index)| ongoing(partition, index));
-            let is_asked = |index: i32| match &request.topics {
+            let reassignments =
+                partitions.filter_map(|(partition, index)| ongoing_reassignment(partition, index));
+            let is_requested = |index: i32| match &request.topics {
                 None => true,
                 Some(topics) => {
-                    let mut asked = topics.iter().filter(|one| *one.name == *topic.name);
-                    asked.any(|one| one.partition_indexes.contains(&index))
+                    let mut requested = topics.iter().filter(|entry| *entry.name == *topic.name);
+                    requested.any(|entry| entry.partition_indexes.contains(&index))
                 }
             };
-            moving.filter(|one| is_asked(one.partition_index)).collect()
+            reassignments
+                .filter(|entry| is_requested(entry.partition_index))
+                .collect()
         };
-        every_topic(&call, image, of_topic)
+        collect_by_topic(&call, image, topic_reassignments)
     });
     let topics = topics
         .into_iter()

@@ -1,8 +1,8 @@
-//! Administration of topics: CreateTopics, DeleteTopics.
+//! Topic administration: CreateTopics, DeleteTopics.
 
-use corelog_engine::admission::{Action, Load};
-use corelog_net::kafka::topics::{created, deleted, not_created, topic_request};
-use corelog_net::kafka::{TopicKey, distinct};
+use corelog_engine::admission::{Action, RequestClass};
+use corelog_net::kafka::topics::{create_error, create_result, delete_result, topic_request};
+use corelog_net::kafka::{TopicKey, reject_duplicates};
 use corelog_wire::{
     CreatableTopic, CreatableTopicResult, CreateTopicsRequest, CreateTopicsResponse,
     DeletableTopicResult, DeleteTopicsRequest, DeleteTopicsResponse, Uuid, WireString,
@@ -13,17 +13,17 @@ use super::call::{Call, Pending};
 /// First version of DeleteTopics that may name topics by id.
 const DELETE_BY_ID_FROM: i16 = 6;
 
-/// CreateTopics: one after the other, each for itself.
+/// CreateTopics: processes the topics sequentially and independently.
 pub(super) fn create(call: Call, request: CreateTopicsRequest) -> Pending {
-    Pending::later(async move {
+    Pending::deferred(async move {
         let mut response = CreateTopicsResponse::default();
-        for (topic, once) in distinct(&request.topics, |topic| &topic.name) {
-            response.topics.push(match once {
+        for (topic, uniqueness) in reject_duplicates(&request.topics, |topic| &topic.name) {
+            response.topics.push(match uniqueness {
                 Ok(()) => create_one(&call, topic, request.validate_only).await,
-                Err(refusal) => not_created(topic.name.clone(), &refusal),
+                Err(rejection) => create_error(topic.name.clone(), &rejection),
             });
         }
-        call.answer(&response)
+        call.respond(&response)
     })
 }
 
@@ -34,7 +34,7 @@ async fn create_one(
 ) -> CreatableTopicResult {
     let allowed = call
         .authorize(Action::AlterTopic(&topic.name))
-        .and_then(|()| call.admit(Load::Creation));
+        .and_then(|()| call.admit(RequestClass::Creation));
     let outcome = match allowed {
         Ok(()) => {
             let mut request = topic_request(topic, call.tenant(), validate_only);
@@ -47,14 +47,14 @@ async fn create_one(
         Err(rejection) => Err(rejection.into()),
     };
     match outcome {
-        Ok(plan) => created(topic.name.clone(), &plan, validate_only),
-        Err(refusal) => not_created(topic.name.clone(), &refusal),
+        Ok(plan) => create_result(topic.name.clone(), &plan, validate_only),
+        Err(rejection) => create_error(topic.name.clone(), &rejection),
     }
 }
 
 /// DeleteTopics: by name, or by id.
 pub(super) fn delete(call: Call, request: DeleteTopicsRequest) -> Pending {
-    Pending::later(async move {
+    Pending::deferred(async move {
         let mut response = DeleteTopicsResponse::default();
         for name in &request.topic_names {
             response
@@ -66,7 +66,7 @@ pub(super) fn delete(call: Call, request: DeleteTopicsRequest) -> Pending {
                 .responses
                 .push(delete_one(&call, topic.name.clone(), topic.topic_id).await);
         }
-        call.answer(&response)
+        call.respond(&response)
     })
 }
 
@@ -89,14 +89,14 @@ async fn delete_one(call: &Call, name: Option<WireString>, id: Uuid) -> Deletabl
         (Ok(()), Err(rejection)) => Err((*rejection).into()),
     };
     let with_ids = call.version >= DELETE_BY_ID_FROM;
-    let known = found.ok();
-    let told_name = name.or_else(|| {
-        known
+    let existing = found.ok();
+    let response_name = name.or_else(|| {
+        existing
             .as_ref()
             .map(|(_, name)| WireString::from(name.as_str()))
     });
-    let told_id = known
+    let response_id = existing
         .filter(|_| with_ids)
         .map_or(id, |(topic, _)| Uuid(*topic.bytes()));
-    deleted(told_name, told_id, outcome)
+    delete_result(response_name, response_id, outcome)
 }

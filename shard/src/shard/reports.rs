@@ -1,18 +1,20 @@
-//! What an operator hears of logs.
+//! Log messages for the engine's reports.
 
 use corelog_engine::effect::Report;
 
-/// Tells it.
-pub(super) fn tell(report: &Report) {
+/// Logs a report at the level that matches its severity.
+pub(super) fn log_report(report: &Report) {
     match report {
-        Report::LogStopped(partition, what) => {
-            tracing::error!(%partition, what, "a partition's log is stopped: after a disk error it is opened again by itself; what is damaged is made good from another replica where there is one, else it needs an operator (docs/operations.md)");
+        Report::LogStopped(partition, reason) => {
+            tracing::error!(%partition, reason, "partition log stopped: it reopens automatically after a disk error; corruption is \
+             repaired from another replica if one exists, and otherwise needs an operator \
+             (docs/operations.md)");
         }
-        Report::BatchMended(partition, offset) => {
-            tracing::warn!(%partition, %offset, "a batch had rotted on the disk, and was put back from another replica");
+        Report::BatchRepaired(partition, offset) => {
+            tracing::warn!(%partition, %offset, "repaired a corrupt batch from another replica");
         }
-        Report::ProducersRebuilt(partition, what) => {
-            tracing::warn!(%partition, what, "a producer snapshot was lost; the producer table was made from the log");
+        Report::ProducersRebuilt(partition, reason) => {
+            tracing::warn!(%partition, reason, "producer snapshot lost; rebuilt the producer state from the log");
         }
         Report::Rebalance(event) => {
             let (group, generation, members) =
@@ -27,9 +29,9 @@ pub(super) fn tell(report: &Report) {
         Report::Recovered {
             partition,
             scanned_bytes,
-            cut_bytes,
-        } if *cut_bytes > 0 => {
-            tracing::info!(%partition, scanned_bytes, cut_bytes, "recovered; an unacknowledged tail was cut");
+            truncated_bytes,
+        } if *truncated_bytes > 0 => {
+            tracing::info!(%partition, scanned_bytes, truncated_bytes, "recovered; truncated an unacknowledged tail");
         }
         Report::Recovered {
             partition,

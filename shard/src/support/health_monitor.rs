@@ -7,14 +7,14 @@ use corelog_control::Control;
 use corelog_engine::health::{
     BrokerHealth, CONTACT_TIMEOUT_MS, ClusterView, HealthTracker, Observation,
 };
-use corelog_engine::identity::BrokerId;
+use corelog_engine::ids::BrokerId;
 use corelog_engine::metadata::BROKERS_MAX;
 use corelog_net::http::cluster_health::quorum_problem;
-use corelog_net::peer::letters::{Answer, Letter};
+use corelog_net::peer::controller::{ControllerMessage, ControllerResponse};
 use tokio::sync::{mpsc, watch};
 use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
 
-use super::controlling::say;
+use super::controller::send_to_broker;
 use crate::mesh::{CoreSenders, ToCore};
 use crate::uring::channel::reply;
 use crate::uring::clock;
@@ -83,7 +83,9 @@ impl HealthMonitor {
     }
 
     async fn poll_peer(self, control: Control, peer: BrokerId) {
-        if let Some(Answer::Health(health)) = say(control, peer, Letter::Health).await {
+        if let Some(ControllerResponse::Health(health)) =
+            send_to_broker(control, peer, ControllerMessage::Health).await
+        {
             self.observe(peer, Observation::Health(health)).await;
         }
     }

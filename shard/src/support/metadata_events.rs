@@ -1,14 +1,14 @@
 //! Logs changes to brokers, topics, leaders and replicas as this broker applies them.
 
-use corelog_control::Following;
-use corelog_engine::identity::{PartitionId, TopicId};
+use corelog_control::Subscription;
+use corelog_engine::ids::{PartitionId, TopicId};
 use corelog_engine::metadata::{Applied, Image, MetadataRecord, Partition};
 
 /// Runs until the control plane stops. Records that were rejected or changed nothing are not logged.
-pub(super) async fn log_events(mut following: Following) {
-    while let Some(entry) = following.records.recv().await {
-        if let Ok(applied) = following.image.apply(&entry.record) {
-            log_event(&following.image, &entry.record, applied);
+pub(super) async fn log_events(mut subscription: Subscription) {
+    while let Some(entry) = subscription.records.recv().await {
+        if let Ok(applied) = subscription.image.apply(&entry.record) {
+            log_event(&subscription.image, &entry.record, applied);
         }
     }
 }
@@ -34,14 +34,17 @@ fn log_event(image: &Image, record: &MetadataRecord, applied: Applied) {
             tracing::info!(id = %topic.id, "topic {} deleted", topic.name);
         }
         Applied::Leaders(ids) => {
-            for (name, partition) in ids.into_iter().filter_map(|id| named(image, id)) {
+            for (name, partition) in ids.into_iter().filter_map(|id| named_partition(image, id)) {
                 let (leader, epoch) = (partition.leader, partition.leader_epoch);
                 tracing::info!(%epoch, "broker {leader} elected leader of {name}");
             }
         }
         Applied::Replicas(id) => {
-            if let Some((name, partition)) = named(image, id) {
-                let replicas = partition.replicas.iter().filter(|replica| !replica.struck);
+            if let Some((name, partition)) = named_partition(image, id) {
+                let replicas = partition
+                    .replicas
+                    .iter()
+                    .filter(|replica| !replica.marked_lost);
                 let brokers: Vec<u32> = replicas.map(|replica| replica.broker.get()).collect();
                 tracing::info!(?brokers, "replicas of {name} changed");
             }
@@ -62,7 +65,7 @@ fn log_topic(image: &Image, id: TopicId, change: &str) {
 }
 
 /// A partition with its name in Kafka's notation, such as `orders-0`.
-fn named(image: &Image, id: PartitionId) -> Option<(String, &Partition)> {
+fn named_partition(image: &Image, id: PartitionId) -> Option<(String, &Partition)> {
     let topic = image.topic(id.topic)?;
     Some((
         format!("{}-{}", topic.name, id.partition),

@@ -9,9 +9,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use corelog_control::Control;
-use corelog_engine::identity::BrokerId;
+use corelog_engine::ids::BrokerId;
 use corelog_net::http::cluster_health::ClusterHealth;
-use corelog_net::http::{Answer, Route, health_answer, metrics_answer, route};
+use corelog_net::http::{HttpResponse, Route, health_response, metrics_response, route};
 use hyper::StatusCode;
 use socket2::Socket;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
@@ -118,12 +118,12 @@ async fn serve(mut stream: TcpStream, broker: BrokerId) -> io::Result<()> {
         .map(drop)
 }
 
-fn respond(method: &str, path: &str, broker: BrokerId) -> Answer {
+fn respond(method: &str, path: &str, broker: BrokerId) -> HttpResponse {
     match route(method, path, None) {
-        Ok(Route::Live) => health_answer(Ok(())),
-        Ok(Route::Metrics) => metrics_answer(Bytes::from_static(METRICS.as_bytes())),
+        Ok(Route::Live) => health_response(Ok(())),
+        Ok(Route::Metrics) => metrics_response(Bytes::from_static(METRICS.as_bytes())),
         Ok(Route::ClusterHealth) => ClusterHealth::unavailable(broker, REASON).response(),
-        _ => health_answer(Err(REASON)),
+        _ => health_response(Err(REASON)),
     }
 }
 

@@ -1,19 +1,22 @@
-//! Huge pages under the memory that devices read and write.
+//! Backs disk I/O memory with huge pages.
 //!
-//! A megabyte on ordinary pages is up to 256 places in memory, each of which the kernel pins and the device is
-//! told of one by one. On huge pages it is one. docs/performance.md has what that gives.
+//! On 4 KiB pages, a 1 MiB buffer consists of up to 256 physical segments that the kernel pins and
+//! passes to the device separately. On a huge page it is one segment. See docs/performance.md for
+//! measurements.
 
 use std::alloc::{GlobalAlloc, Layout};
 
-/// Blocks from this size on are taken for a core's I/O memory, if they are aligned as direct I/O wants it.
+/// Allocations of at least this size are treated as I/O memory if they are aligned for direct I/O.
 const BLOCK_BYTES_MIN: usize = 8 << 20;
 
-/// The size of a huge page, in bytes, where base pages have 4 KiB.
+/// The size of a huge page in bytes, on systems with 4 KiB base pages.
 const HUGE_PAGE_BYTES: usize = 2 << 20;
 
-/// The process's allocator, with huge pages under the large blocks that cores register for I/O.
+/// A global allocator wrapper that uses huge pages for the large regions that cores register for
+/// I/O.
 ///
-/// Only those: they are made once and kept, while huge pages under what comes and goes are cleared anew each time.
+/// These regions are allocated once. Short-lived allocations are excluded because the kernel would
+/// have to zero a whole huge page for each.
 #[derive(Debug)]
 pub struct IoAllocator<A>(pub A);
 
@@ -22,7 +25,7 @@ impl<A> IoAllocator<A> {
         layout.size() >= BLOCK_BYTES_MIN && layout.align() >= super::buffer::BLOCK_BYTES
     }
 
-    /// The same block on whole huge pages.
+    /// Raises the alignment of I/O memory to the huge page size.
     fn layout(layout: Layout) -> Layout {
         if Self::is_io_memory(layout) {
             layout.align_to(HUGE_PAGE_BYTES).unwrap_or(layout)
@@ -32,23 +35,23 @@ impl<A> IoAllocator<A> {
     }
 }
 
-// SAFETY: every call goes to the inner allocator, with the same layout for a block when it is taken and when it is
-// given back: `layout` depends on nothing but its argument.
+// SAFETY: every call is forwarded to the inner allocator. `Self::layout` is a pure function, so a
+// block is deallocated with the layout that it was allocated with.
 #[allow(unsafe_code)]
 unsafe impl<A: GlobalAlloc> GlobalAlloc for IoAllocator<A> {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
-        // SAFETY: the caller's promises hold for the stricter layout as well.
+        // SAFETY: the caller's guarantees also hold for the more strictly aligned layout.
         let block = unsafe { self.0.alloc(Self::layout(layout)) };
         if Self::is_io_memory(layout) && !block.is_null() {
-            // SAFETY: the block is this allocation's own. The advice changes no content, and it is no harm if the
-            // kernel does not take it.
+            // SAFETY: the range is the block just allocated. The advice does not change its
+            // contents, and a failure is harmless.
             unsafe { libc::madvise(block.cast(), layout.size(), libc::MADV_HUGEPAGE) };
         }
         block
     }
 
     unsafe fn dealloc(&self, block: *mut u8, layout: Layout) {
-        // SAFETY: the block was taken with this very layout.
+        // SAFETY: the block was allocated with this layout.
         unsafe { self.0.dealloc(block, Self::layout(layout)) }
     }
 
@@ -60,11 +63,12 @@ unsafe impl<A: GlobalAlloc> GlobalAlloc for IoAllocator<A> {
     unsafe fn realloc(&self, block: *mut u8, layout: Layout, size: usize) -> *mut u8 {
         let new = Layout::from_size_align(size, layout.align()).unwrap_or(layout);
         if Self::layout(layout).align() == Self::layout(new).align() {
-            // SAFETY: the block was taken with this very layout, and will be given back with the same alignment.
+            // SAFETY: the block was allocated with this layout, and will be deallocated with the
+            // same alignment.
             return unsafe { self.0.realloc(block, Self::layout(layout), size) };
         }
-        // SAFETY: a new block of the asked size, filled from the old one as far as both reach, which is then given
-        // back as it was taken.
+        // SAFETY: the two blocks are distinct, the copy is limited to the smaller size, and the old
+        // block is deallocated with its original layout.
         unsafe {
             let moved = self.alloc(new);
             if !moved.is_null() {
@@ -83,11 +87,11 @@ mod tests {
 
     #[test]
     #[allow(unsafe_code)]
-    fn io_memory_stands_on_whole_huge_pages_and_keeps_its_content_when_it_moves() {
+    fn io_memory_is_huge_page_aligned_and_realloc_preserves_contents() {
         let allocator = IoAllocator(System);
         let small = Layout::from_size_align(BLOCK_BYTES_MIN / 2, 4096).expect("a valid layout");
         let large = Layout::from_size_align(BLOCK_BYTES_MIN, 4096).expect("a valid layout");
-        // SAFETY: blocks are used within their size and given back with the layout that they have by then.
+        // SAFETY: all accesses are in bounds, and each call passes the block's current layout.
         unsafe {
             let block = allocator.alloc(small);
             block.write_bytes(7, small.size());

@@ -1,4 +1,4 @@
-//! Buffers for direct disk I/O: aligned, and only bytes that were written to can be seen through them.
+//! Aligned buffers for direct I/O that expose only initialized bytes.
 
 use std::fmt;
 use std::ops::Range;
@@ -11,12 +11,12 @@ use crate::uring::memory::IoMemory;
 /// The unit of direct I/O: positions, lengths and addresses are multiples of it.
 pub const BLOCK_BYTES: usize = 4096;
 
-/// The largest buffer, in bytes.
+/// Maximum buffer size in bytes.
 pub const BUFFER_BYTES_MAX: usize = 64 << 20;
 
-/// An owned, aligned buffer to be filled and written.
+/// An owned buffer that is aligned for direct I/O.
 ///
-/// Invariant: its first `length` bytes are initialised, and lie within its memory.
+/// Invariant: `length` does not exceed the capacity, and the first `length` bytes are initialized.
 pub struct DirectBuffer {
     memory: IoMemory,
     length: usize,
@@ -30,10 +30,10 @@ impl DirectBuffer {
     pub fn with_capacity(capacity: usize) -> Self {
         assert!(
             (1..=BUFFER_BYTES_MAX).contains(&capacity),
-            "a direct buffer of {capacity} bytes"
+            "invalid direct buffer capacity: {capacity} bytes"
         );
         Self {
-            memory: IoMemory::take(capacity),
+            memory: IoMemory::allocate(capacity),
             length: 0,
         }
     }
@@ -48,10 +48,10 @@ impl DirectBuffer {
         buffer
     }
 
-    /// A buffer that holds the parts one behind the other, then zeros up to a whole block.
+    /// Concatenates `parts` and pads the result with zeros to a block boundary.
     ///
     /// # Panics
-    /// As [`DirectBuffer::with_capacity`].
+    /// See [`DirectBuffer::with_capacity`].
     pub fn from_parts<P: AsRef<[u8]>>(parts: &[P]) -> Self {
         let length = parts.iter().map(|part| part.as_ref().len()).sum();
         let mut buffer = Self::with_capacity(length);
@@ -62,58 +62,63 @@ impl DirectBuffer {
         buffer
     }
 
-    /// What a device has read.
+    /// Wraps memory that a read has filled.
     ///
     /// # Safety
-    /// The first `length` bytes of the memory are initialised.
+    /// The first `length` bytes of `memory` must be initialized.
     #[allow(unsafe_code)]
-    pub(super) unsafe fn from_device(memory: IoMemory, length: usize) -> Self {
-        assert!(length <= memory.capacity(), "{length} bytes read into less");
+    pub(super) unsafe fn from_initialized(memory: IoMemory, length: usize) -> Self {
+        assert!(
+            length <= memory.capacity(),
+            "read of {length} bytes exceeds the buffer capacity"
+        );
         Self { memory, length }
     }
 
-    /// Bytes written so far.
+    /// The number of initialized bytes.
     pub fn len(&self) -> usize {
         self.length
     }
 
-    /// Whether nothing was written yet.
+    /// Whether the length is zero.
     pub fn is_empty(&self) -> bool {
         self.length == 0
     }
 
-    /// Bytes that fit.
+    /// The capacity in bytes.
     pub fn capacity(&self) -> usize {
         self.memory.capacity()
     }
 
-    /// The bytes written so far.
+    /// The initialized bytes.
     #[allow(unsafe_code)]
     pub fn as_slice(&self) -> &[u8] {
-        // SAFETY: the invariant, and nobody else reaches the memory while `self` is borrowed.
+        // SAFETY: the first `length` bytes are initialized, and cannot be modified while `self` is
+        // borrowed.
         unsafe { std::slice::from_raw_parts(self.memory.start().as_ptr(), self.length) }
     }
 
-    /// The bytes written so far, to be changed.
+    /// The initialized bytes, as a mutable slice.
     #[allow(unsafe_code)]
     pub fn as_mut_slice(&mut self) -> &mut [u8] {
         // SAFETY: as in `as_slice`, and `self` is borrowed exclusively.
         unsafe { std::slice::from_raw_parts_mut(self.memory.start().as_ptr(), self.length) }
     }
 
-    /// Appends bytes.
+    /// Appends `bytes`.
     ///
     /// # Panics
-    /// If they do not fit.
+    /// If the new length exceeds the capacity.
     #[allow(unsafe_code)]
     pub fn extend_from_slice(&mut self, bytes: &[u8]) {
         let end = self.length + bytes.len();
         assert!(
             end <= self.capacity(),
-            "{end} bytes into a buffer of {}",
+            "length {end} exceeds the buffer capacity {}",
             self.capacity()
         );
-        // SAFETY: the bytes fit behind what is written, and cannot overlap memory that is borrowed exclusively.
+        // SAFETY: the destination is within the capacity, and `bytes` cannot overlap exclusively
+        // borrowed memory.
         unsafe {
             let target = self.memory.start().as_ptr().add(self.length);
             std::ptr::copy_nonoverlapping(bytes.as_ptr(), target, bytes.len());
@@ -121,19 +126,19 @@ impl DirectBuffer {
         self.length = end;
     }
 
-    /// Appends zeros up to `length` bytes.
+    /// Appends zeros until the buffer has `length` bytes.
     ///
     /// # Panics
-    /// If `length` is less than what is written, or does not fit.
+    /// If `length` is below the current length or above the capacity.
     #[allow(unsafe_code)]
     pub fn fill_to(&mut self, length: usize) {
         assert!(
             (self.length..=self.capacity()).contains(&length),
-            "zeros from {} to {length} of {} bytes",
+            "cannot zero-fill from {} to {length} with capacity {}",
             self.length,
             self.capacity()
         );
-        // SAFETY: they fit behind what is written.
+        // SAFETY: the range is within the capacity, as asserted above.
         unsafe {
             let target = self.memory.start().as_ptr().add(self.length);
             target.write_bytes(0, length - self.length);
@@ -141,13 +146,13 @@ impl DirectBuffer {
         self.length = length;
     }
 
-    /// Appends zeros up to a whole block.
+    /// Appends zeros up to the next block boundary.
     pub fn pad_to_block(&mut self) {
         self.fill_to(self.length.next_multiple_of(BLOCK_BYTES));
     }
 
-    /// Some of the bytes, for any thread. The memory goes back to its core when the last of them is dropped, wherever
-    /// that is.
+    /// Converts `range` to [`Bytes`] without copying. The memory returns to its core when the last
+    /// reference is dropped, on any thread.
     pub(super) fn into_bytes(self, range: Range<usize>) -> Bytes {
         if range.is_empty() {
             return Bytes::new();
@@ -155,7 +160,7 @@ impl DirectBuffer {
         Bytes::from_owner(self).slice(range)
     }
 
-    /// The memory, for the device.
+    /// The underlying memory.
     pub(super) fn memory(&self) -> &IoMemory {
         &self.memory
     }
@@ -178,21 +183,21 @@ impl fmt::Debug for DirectBuffer {
     }
 }
 
-/// What is written, to be written as often as wanted: whole blocks that no longer change.
+/// An immutable buffer of whole blocks that can be shared by several writes.
 #[derive(Clone, Debug)]
 pub struct FilledBuffer {
     buffer: Arc<DirectBuffer>,
 }
 
 impl From<DirectBuffer> for FilledBuffer {
-    /// The bytes written.
+    /// Freezes the buffer.
     ///
     /// # Panics
-    /// If they are not whole blocks.
+    /// If its length is zero or not a multiple of [`BLOCK_BYTES`].
     fn from(buffer: DirectBuffer) -> Self {
         assert!(
             buffer.length > 0 && buffer.length.is_multiple_of(BLOCK_BYTES),
-            "a write of {} bytes",
+            "write length {} is not a positive multiple of the block size",
             buffer.length
         );
         Self {
@@ -202,7 +207,6 @@ impl From<DirectBuffer> for FilledBuffer {
 }
 
 impl FilledBuffer {
-    /// What is written.
     pub(super) fn buffer(&self) -> &DirectBuffer {
         &self.buffer
     }

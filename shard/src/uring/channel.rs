@@ -1,8 +1,8 @@
-//! Messages between cores, and between cores and the support thread. The one place that names the
-//! channel library.
+//! Channels between cores, and between cores and the support thread. This is the only module that
+//! depends on the channel library.
 //!
-//! A channel is bounded and goes one way; any number of senders, one receiver. The same kind
-//! serves core to core and core to support thread: both ends work on any thread and any runtime.
+//! A channel is bounded and has any number of senders and one receiver. Both ends work on any
+//! thread and any runtime.
 
 use std::cell::{Cell, RefCell};
 use std::fmt;
@@ -11,20 +11,20 @@ use std::pin::Pin;
 use std::rc::Rc;
 use std::task::{Context, Poll, Waker};
 
-use crate::uring::core::{next_turn, on_core};
+use crate::uring::core::{on_core, yield_now};
 
-/// Messages that a receiver takes without waiting before it gives the reactor a turn.
-const MESSAGES_PER_TURN: u32 = 256;
+/// The number of messages that a receiver returns without waiting before it yields to the reactor.
+const MESSAGES_PER_YIELD: u32 = 256;
 
-/// The largest capacity of a channel.
+/// Maximum capacity of a channel.
 pub const CAPACITY_MAX: usize = 1 << 20;
 
-/// Why a message was not taken. It comes back to the sender.
+/// A failed send. Contains the unsent message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SendError<T> {
-    /// The channel holds as many messages as it may.
+    /// The channel is full.
     Full(T),
-    /// The receiver is gone.
+    /// The receiver was dropped.
     Closed(T),
 }
 
@@ -32,40 +32,40 @@ impl<T> fmt::Display for SendError<T> {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         formatter.write_str(match self {
             Self::Full(_) => "the channel is full",
-            Self::Closed(_) => "the receiver is gone",
+            Self::Closed(_) => "the receiver was dropped",
         })
     }
 }
 
 impl<T: fmt::Debug> std::error::Error for SendError<T> {}
 
-/// The other side is gone: no message will come, or nobody takes one.
+/// The other end of the channel was dropped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Closed;
 
 impl fmt::Display for Closed {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter.write_str("the other side of the channel is gone")
+        formatter.write_str("channel closed")
     }
 }
 
 impl std::error::Error for Closed {}
 
-/// A channel for `capacity` messages.
+/// Creates a channel that holds up to `capacity` messages.
 ///
 /// # Panics
 /// If `capacity` is zero or above [`CAPACITY_MAX`].
 pub fn bounded<T>(capacity: usize) -> (Sender<T>, Receiver<T>) {
     assert!(
         (1..=CAPACITY_MAX).contains(&capacity),
-        "a channel of {capacity} messages"
+        "invalid channel capacity: {capacity}"
     );
     let (sender, receiver) = flume::bounded(capacity);
     (
         Sender { sender },
         Receiver {
             receiver,
-            taken: Cell::new(0),
+            received: Cell::new(0),
         },
     )
 }
@@ -95,10 +95,10 @@ impl<T> fmt::Debug for Sender<T> {
 }
 
 impl<T> Sender<T> {
-    /// Sends without waiting.
+    /// Sends a message without waiting.
     ///
     /// # Errors
-    /// With the message, if the channel is full or the receiver gone.
+    /// Returns the message if the channel is full or closed.
     pub fn try_send(&self, message: T) -> Result<(), SendError<T>> {
         self.sender.try_send(message).map_err(|error| match error {
             flume::TrySendError::Full(message) => SendError::Full(message),
@@ -106,11 +106,11 @@ impl<T> Sender<T> {
         })
     }
 
-    /// Sends, waiting for room. A waiting message counts against no bound, so whoever lets many
-    /// tasks wait here bounds them elsewhere.
+    /// Sends a message, waiting for capacity. Waiting messages do not count toward the capacity, so
+    /// the caller must bound the number of sending tasks.
     ///
     /// # Errors
-    /// With the message, if the receiver is gone.
+    /// Returns the message if the channel is closed.
     pub async fn send(&self, message: T) -> Result<(), SendError<T>> {
         self.sender
             .send_async(message)
@@ -118,17 +118,17 @@ impl<T> Sender<T> {
             .map_err(|error| SendError::Closed(error.0))
     }
 
-    /// Messages in the channel.
+    /// The number of queued messages.
     pub fn len(&self) -> usize {
         self.sender.len()
     }
 
-    /// Whether no message is in the channel.
+    /// Whether the channel is empty.
     pub fn is_empty(&self) -> bool {
         self.sender.is_empty()
     }
 
-    /// Whether the receiver is gone.
+    /// Whether the receiver was dropped.
     pub fn is_closed(&self) -> bool {
         self.sender.is_disconnected()
     }
@@ -137,8 +137,8 @@ impl<T> Sender<T> {
 /// The receiving side.
 pub struct Receiver<T> {
     receiver: flume::Receiver<T>,
-    /// Messages taken since it last waited.
-    taken: Cell<u32>,
+    /// Messages received since the last wait or yield.
+    received: Cell<u32>,
 }
 
 impl<T> fmt::Debug for Receiver<T> {
@@ -153,30 +153,29 @@ impl<T> fmt::Debug for Receiver<T> {
 }
 
 impl<T> Receiver<T> {
-    /// The next message, waiting for it; [`Closed`] once all senders are gone and the channel is
-    /// empty. Dropping the future loses no message.
+    /// Waits for the next message. This method is cancellation safe.
     ///
-    /// On a core, a receiver that never has to wait gives the reactor a turn now and then.
+    /// On a core, it yields periodically even if messages are always available.
     ///
     /// # Errors
-    /// [`Closed`].
+    /// [`Closed`] if the channel is empty and all senders were dropped.
     pub async fn recv(&self) -> Result<T, Closed> {
-        if self.taken.get() >= MESSAGES_PER_TURN && on_core() {
-            self.taken.set(0);
-            next_turn().await;
+        if self.received.get() >= MESSAGES_PER_YIELD && on_core() {
+            self.received.set(0);
+            yield_now().await;
         }
         if let Some(message) = self.try_recv()? {
-            self.taken.set(self.taken.get() + 1);
+            self.received.set(self.received.get() + 1);
             return Ok(message);
         }
-        self.taken.set(0);
+        self.received.set(0);
         self.receiver.recv_async().await.map_err(|_| Closed)
     }
 
-    /// The next message if one is there.
+    /// Returns the next message, or `None` if the channel is empty.
     ///
     /// # Errors
-    /// [`Closed`].
+    /// [`Closed`] if the channel is empty and all senders were dropped.
     pub fn try_recv(&self) -> Result<Option<T>, Closed> {
         match self.receiver.try_recv() {
             Ok(message) => Ok(Some(message)),
@@ -185,57 +184,57 @@ impl<T> Receiver<T> {
         }
     }
 
-    /// The next message, blocking the thread. Not on a core.
+    /// Blocks the thread until a message arrives.
     ///
     /// # Errors
-    /// [`Closed`].
+    /// [`Closed`] if the channel is empty and all senders were dropped.
     ///
     /// # Panics
     /// If this thread is a core.
     pub fn recv_blocking(&self) -> Result<T, Closed> {
-        assert!(!on_core(), "a core does not block");
+        assert!(!on_core(), "blocking receive on a core thread");
         self.receiver.recv().map_err(|_| Closed)
     }
 
-    /// Messages in the channel.
+    /// The number of queued messages.
     pub fn len(&self) -> usize {
         self.receiver.len()
     }
 
-    /// Whether no message is in the channel.
+    /// Whether the channel is empty.
     pub fn is_empty(&self) -> bool {
         self.receiver.is_empty()
     }
 }
 
-/// One answer, from any thread to any thread.
+/// Creates a oneshot channel that works across threads.
 pub fn reply<T>() -> (Reply<T>, ReplyReceiver<T>) {
     let (sender, receiver) = tokio::sync::oneshot::channel();
     (Reply { sender }, ReplyReceiver { receiver })
 }
 
-/// The side that answers. Dropping it unanswered tells the asker [`Closed`].
+/// The sender of a oneshot channel. If it is dropped without sending, the receiver gets [`Closed`].
 #[derive(Debug)]
 pub struct Reply<T> {
     sender: tokio::sync::oneshot::Sender<T>,
 }
 
 impl<T> Reply<T> {
-    /// Answers.
+    /// Sends the value.
     ///
     /// # Errors
-    /// With the answer, if the asker no longer waits.
-    pub fn send(self, answer: T) -> Result<(), T> {
-        self.sender.send(answer)
+    /// Returns the value if the receiver was dropped.
+    pub fn send(self, value: T) -> Result<(), T> {
+        self.sender.send(value)
     }
 
-    /// Whether the asker no longer waits.
+    /// Whether the receiver was dropped.
     pub fn is_closed(&self) -> bool {
         self.sender.is_closed()
     }
 }
 
-/// The side that asked: a future of the answer.
+/// A future that resolves to the value sent through a [`Reply`].
 #[derive(Debug)]
 pub struct ReplyReceiver<T> {
     receiver: tokio::sync::oneshot::Receiver<T>,
@@ -247,11 +246,11 @@ impl<T> Future for ReplyReceiver<T> {
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
         Pin::new(&mut self.receiver)
             .poll(context)
-            .map(|answer| answer.map_err(|_| Closed))
+            .map(|value| value.map_err(|_| Closed))
     }
 }
 
-/// One answer between tasks of the same core: no atomics, no lock.
+/// Creates a oneshot channel for tasks on the same core. It uses no atomics or locks.
 pub fn local_reply<T>() -> (LocalReply<T>, LocalReplyReceiver<T>) {
     let slot = Rc::new(RefCell::new(Slot {
         state: SlotState::Waiting,
@@ -272,12 +271,12 @@ struct Slot<T> {
 
 enum SlotState<T> {
     Waiting,
-    Answered(T),
-    /// The answer was taken, or will never come.
+    Ready(T),
+    /// The value was received, or the sender was dropped without sending.
     Closed,
 }
 
-/// The side that answers, on the same core.
+/// The sender of a core-local oneshot channel.
 pub struct LocalReply<T> {
     slot: Rc<RefCell<Slot<T>>>,
 }
@@ -289,19 +288,19 @@ impl<T> fmt::Debug for LocalReply<T> {
 }
 
 impl<T> LocalReply<T> {
-    /// Answers.
+    /// Sends the value.
     ///
     /// # Errors
-    /// With the answer, if the asker no longer waits.
-    pub fn send(self, answer: T) -> Result<(), T> {
+    /// Returns the value if the receiver was dropped.
+    pub fn send(self, value: T) -> Result<(), T> {
         if self.is_closed() {
-            return Err(answer);
+            return Err(value);
         }
-        self.slot.borrow_mut().state = SlotState::Answered(answer);
+        self.slot.borrow_mut().state = SlotState::Ready(value);
         Ok(())
     }
 
-    /// Whether the asker no longer waits.
+    /// Whether the receiver was dropped.
     pub fn is_closed(&self) -> bool {
         Rc::strong_count(&self.slot) == 1
     }
@@ -321,7 +320,7 @@ impl<T> Drop for LocalReply<T> {
     }
 }
 
-/// The side that asked, on the same core: a future of the answer.
+/// A future that resolves to the value sent through a [`LocalReply`].
 pub struct LocalReplyReceiver<T> {
     slot: Rc<RefCell<Slot<T>>>,
 }
@@ -342,7 +341,7 @@ impl<T> Future for LocalReplyReceiver<T> {
             return Poll::Pending;
         }
         match std::mem::replace(&mut slot.state, SlotState::Closed) {
-            SlotState::Answered(answer) => Poll::Ready(Ok(answer)),
+            SlotState::Ready(value) => Poll::Ready(Ok(value)),
             SlotState::Waiting | SlotState::Closed => Poll::Ready(Err(Closed)),
         }
     }

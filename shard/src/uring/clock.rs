@@ -1,4 +1,4 @@
-//! The one place of this crate that asks for the time.
+//! Clocks. The rest of this crate reads the time only through this module.
 
 use std::sync::OnceLock;
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
@@ -8,13 +8,13 @@ use corelog_engine::time::{Monotonic, Now, Wall};
 /// The moment that [`monotonic`] counts from: the first reading in this process.
 static ORIGIN: OnceLock<Instant> = OnceLock::new();
 
-/// Microseconds on a clock that never steps, the same one for all threads of the process.
+/// Monotonic time in microseconds, comparable across all threads of the process.
 pub fn monotonic() -> Monotonic {
     let origin = *ORIGIN.get_or_init(Instant::now);
     Monotonic(u64::try_from(origin.elapsed().as_micros()).unwrap_or(u64::MAX))
 }
 
-/// Milliseconds since 1970 on the wall's clock; zero if it stands before that.
+/// Wall-clock time in milliseconds since the Unix epoch, or zero if the clock is set before it.
 pub fn wall() -> Wall {
     let since_epoch = SystemTime::now()
         .duration_since(UNIX_EPOCH)
@@ -30,12 +30,12 @@ pub fn now() -> Now {
     }
 }
 
-/// CPU time that this thread has taken, in nanoseconds.
+/// CPU time consumed by this thread, in nanoseconds.
 pub fn thread_cpu_ns() -> u64 {
     cpu_ns(libc::CLOCK_THREAD_CPUTIME_ID)
 }
 
-/// CPU time that all threads of this process have taken, also those that the kernel runs for it, in nanoseconds.
+/// CPU time consumed by this process, including its kernel worker threads, in nanoseconds.
 pub fn process_cpu_ns() -> u64 {
     cpu_ns(libc::CLOCK_PROCESS_CPUTIME_ID)
 }
@@ -46,7 +46,8 @@ fn cpu_ns(clock: libc::clockid_t) -> u64 {
         tv_sec: 0,
         tv_nsec: 0,
     };
-    // SAFETY: the pointer is to a live `timespec`, which the call fills. It cannot fail for these clocks; zeros would stay.
+    // SAFETY: the pointer refers to a valid `timespec`. The call cannot fail for these clocks, and
+    // a failure would leave it zeroed.
     unsafe { libc::clock_gettime(clock, &raw mut time) };
     time.tv_sec as u64 * 1_000_000_000 + time.tv_nsec as u64
 }

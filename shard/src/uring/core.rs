@@ -1,4 +1,4 @@
-//! A pinned thread with its reactor, and what a task on it may ask for.
+//! Starts core threads, and provides task spawning and timers on them.
 
 use std::future::Future;
 use std::io;
@@ -14,30 +14,31 @@ use futures_lite::future::{block_on, poll_once};
 use crate::uring::backend::IoBackend;
 use crate::uring::channel::ReplyReceiver;
 use crate::uring::reactor::Reactor;
-use crate::uring::tasks::{self, Class};
+use crate::uring::tasks::{self, Priority};
 use crate::uring::timers::Sleep;
-use crate::uring::{calls, ring};
+use crate::uring::{blocking_pool, ring};
 
-pub use crate::uring::calls::blocking;
-pub use crate::uring::tasks::next_turn;
+pub use crate::uring::blocking_pool::blocking;
+pub use crate::uring::tasks::yield_now;
 
-/// How often an answer of a core is looked for by a thread that is none.
-const ANSWER_LOOK: Duration = Duration::from_micros(200);
+/// The polling interval of [`CoreHandle::wait_for_reply`].
+const REPLY_POLL_INTERVAL: Duration = Duration::from_micros(200);
 
 /// Makes a type neither `Send` nor `Sync`. Required for every handle into a thread-local table.
 pub(super) type ThreadBound = PhantomData<*const ()>;
 
-/// How one core is run.
+/// Options for [`run_core`].
 #[derive(Clone, Debug)]
 pub struct CoreOptions {
     /// The CPU to pin the thread to; `None` leaves it to the scheduler.
     pub cpu: Option<usize>,
-    /// How long to look for work before sleeping, in microseconds. 50 cuts a round trip between
-    /// cores tenfold; must be 0 where reactors outnumber CPUs (see `placement`).
-    pub spin_us: u64,
+    /// How long to busy-poll before sleeping, in microseconds. A value of 50 makes a round trip
+    /// between cores ten times faster. Must be 0 if there are more reactors than CPUs (see
+    /// `affinity`).
+    pub busy_poll_us: u64,
     /// Registered memory for disk I/O, in bytes. It counts against the locked-memory limit.
     pub io_memory_bytes: usize,
-    /// What the ring takes in one call into the kernel; more than that takes another one.
+    /// The size of the submission queue. A larger burst of operations takes several system calls.
     pub ring_depth: u32,
     /// The kernel interface for I/O.
     pub io_backend: IoBackend,
@@ -49,7 +50,7 @@ impl Default for CoreOptions {
     fn default() -> Self {
         Self {
             cpu: None,
-            spin_us: 0,
+            busy_poll_us: 0,
             io_memory_bytes: 16 << 20,
             ring_depth: 256,
             io_backend: IoBackend::Auto,
@@ -65,91 +66,92 @@ pub struct CoreHandle<T> {
 }
 
 impl<T> CoreHandle<T> {
-    /// Waits for the core's end.
+    /// Waits for the core to exit and returns its output.
     ///
     /// # Errors
-    /// If the core's thread panicked.
+    /// If the core thread panicked.
     pub fn join(self) -> io::Result<T> {
-        let ended = self.thread.join().ok().flatten();
-        ended.ok_or_else(|| io::Error::other("a core's thread panicked"))
+        let output = self.thread.join().ok().flatten();
+        output.ok_or_else(|| io::Error::other("core thread panicked"))
     }
 
-    /// What the core answers, blocking this thread; `None` if it has ended without a word.
-    pub fn answer<A>(&self, mut wait: ReplyReceiver<A>) -> Option<A> {
+    /// Blocks until the core replies. Returns `None` if it drops the sender or exits first.
+    pub fn wait_for_reply<A>(&self, mut receiver: ReplyReceiver<A>) -> Option<A> {
         loop {
-            let answer = block_on(poll_once(&mut wait));
-            if let Some(answer) = answer {
-                return answer.ok();
+            let response = block_on(poll_once(&mut receiver));
+            if let Some(response) = response {
+                return response.ok();
             }
             if self.is_finished() {
                 return None;
             }
-            thread::sleep(ANSWER_LOOK);
+            thread::sleep(REPLY_POLL_INTERVAL);
         }
     }
 
-    /// Whether the core has ended.
+    /// Whether the core has exited.
     pub fn is_finished(&self) -> bool {
         self.thread.is_finished()
     }
 }
 
-/// Starts a core: a thread with a reactor that runs the future made by `main` to its end.
+/// Starts a core: a thread with a reactor that runs the future returned by `main` to completion.
 ///
-/// Tasks that still wait then are dropped, with all they hold; disk operations that were submitted are waited for.
+/// The core then drops its remaining tasks and waits for submitted disk operations.
 ///
 /// # Errors
-/// If the thread or its reactor cannot be made: io_uring is required and unavailable, or there is no such CPU.
+/// If the thread or the reactor cannot be created, for example because io_uring is required but
+/// unavailable, or the CPU does not exist.
 pub fn run_core<G, F, T>(options: CoreOptions, main: G) -> io::Result<CoreHandle<T>>
 where
     G: FnOnce() -> F + Send + 'static,
     F: Future<Output = T> + 'static,
     T: Send + 'static,
 {
-    let (started, start) = std::sync::mpsc::sync_channel::<io::Result<()>>(1);
+    let (started_tx, started_rx) = std::sync::mpsc::sync_channel::<io::Result<()>>(1);
     let builder = thread::Builder::new().name(options.name.clone());
     let thread = builder.spawn(move || {
         let reactor = match Reactor::start(&options) {
             Ok(reactor) => reactor,
             Err(error) => {
-                let _ = started.send(Err(error));
+                let _ = started_tx.send(Err(error));
                 return None;
             }
         };
-        let _ = started.send(Ok(()));
+        let _ = started_tx.send(Ok(()));
         Some(reactor.run(main()))
     })?;
-    match start.recv() {
+    match started_rx.recv() {
         Ok(Ok(())) => Ok(CoreHandle { thread }),
         Ok(Err(error)) => Err(error),
-        Err(_) => Err(io::Error::other("a core's thread ended before it started")),
+        Err(_) => Err(io::Error::other("core thread exited during startup")),
     }
 }
 
-/// Whether this thread is a core's, between its first and its last turn.
+/// Whether this thread is running a reactor.
 pub(super) fn on_core() -> bool {
-    tasks::are_open()
+    tasks::is_initialized()
 }
 
-/// Disk operations, and calls that block, which were begun on this core and have not ended.
+/// The number of disk operations and blocking jobs in flight on this core.
 pub fn in_flight() -> usize {
-    ring::disk_operations() + calls::in_flight()
+    ring::disk_operations() + blocking_pool::in_flight()
 }
 
-/// A future running on this core. Dropping it cancels the future; [`Task::detach`] lets it run on.
+/// A handle to a task on this core. Dropping it cancels the task; see [`Task::detach`].
 #[derive(Debug)]
-#[must_use = "a task dropped is a task cancelled; detach it to let it run"]
+#[must_use = "dropping a task cancels it; call `detach` to keep it running"]
 pub struct Task<T> {
-    task: FallibleTask<T, Class>,
+    task: FallibleTask<T, Priority>,
 }
 
 impl<T: 'static> Task<T> {
-    /// Lets the task run to its end without anyone waiting for it.
+    /// Lets the task run to completion without a handle.
     pub fn detach(self) {
         self.task.detach();
     }
 
-    /// Cancels the task and waits until it no longer runs; its output if it had ended already.
+    /// Cancels the task and waits for it to stop. Returns its output if it had already completed.
     pub async fn cancel(self) -> Option<T> {
         self.task.cancel().await
     }
@@ -161,43 +163,43 @@ impl<T> Future for Task<T> {
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<T> {
         match ready!(Pin::new(&mut self.task).poll(context)) {
             Some(output) => Poll::Ready(output),
-            // The core ends, and whoever waits here is dropped as well.
+            // The core is shutting down and will also drop the awaiting task.
             None => Poll::Pending,
         }
     }
 }
 
-/// Starts a future on this core, as foreground work.
+/// Spawns a foreground task on this core.
 ///
 /// # Panics
 /// If this thread is not a core.
 pub fn spawn_local<T: 'static>(future: impl Future<Output = T> + 'static) -> Task<T> {
-    let task = tasks::start(Class::Foreground, future);
+    let task = tasks::spawn(Priority::Foreground, future);
     Task { task }
 }
 
-/// Starts a future on this core, as background work, which gets a tenth of the CPU while foreground work is ready to run.
-/// Such work runs in short turns: [`next_turn`] between pieces.
+/// Spawns a background task on this core. Background tasks get a tenth of the CPU time while
+/// foreground tasks are ready, and must call [`yield_now`] between short units of work.
 ///
 /// # Panics
 /// If this thread is not a core.
 pub fn spawn_background<T: 'static>(future: impl Future<Output = T> + 'static) -> Task<T> {
-    let task = tasks::start(Class::Background, future);
+    let task = tasks::spawn(Priority::Background, future);
     Task { task }
 }
 
-/// Waits for this long.
+/// Waits until `duration` has elapsed.
 pub async fn sleep(duration: Duration) {
     Sleep::new(duration).await;
 }
 
-/// The future's output, or `None` if it did not come within `duration`; the future is dropped then.
+/// Returns the output of `future`, or drops it and returns `None` after `duration`.
 ///
 /// I/O that completed before the deadline takes precedence, even if the core was stalled past it.
 pub async fn timeout<T>(duration: Duration, future: impl Future<Output = T>) -> Option<T> {
-    let late = async {
+    let timed_out = async {
         sleep(duration).await;
         None
     };
-    futures_lite::future::or(async { Some(future.await) }, late).await
+    futures_lite::future::or(async { Some(future.await) }, timed_out).await
 }

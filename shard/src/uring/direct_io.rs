@@ -1,4 +1,4 @@
-//! Tries whether files of a folder can be written past the page cache, as the broker writes its logs.
+//! Probes whether a directory supports direct I/O, which the broker uses for its logs.
 
 use std::fs::{File, OpenOptions};
 use std::io;
@@ -8,10 +8,11 @@ use std::path::Path;
 
 use corelog_tuning::probe::DirectIo;
 
-/// Opens a file there that nothing names, or one that is removed at once where the file system has no such files.
-pub fn try_direct_io(folder: &Path) -> DirectIo {
-    let file = match open_unnamed(folder) {
-        Err(error) if has_no_unnamed_files(&error) => open_named(folder),
+/// Opens a temporary file in `directory` with `O_DIRECT`. Uses `O_TMPFILE` if the file system
+/// supports it, and otherwise a file that is removed immediately.
+pub fn probe_direct_io(directory: &Path) -> DirectIo {
+    let file = match open_unnamed(directory) {
+        Err(error) if is_tmpfile_unsupported(&error) => open_named(directory),
         opened => opened,
     };
     match file {
@@ -28,14 +29,14 @@ pub fn try_direct_io(folder: &Path) -> DirectIo {
     }
 }
 
-fn has_no_unnamed_files(error: &io::Error) -> bool {
+fn is_tmpfile_unsupported(error: &io::Error) -> bool {
     matches!(
         error.raw_os_error(),
         Some(libc::EOPNOTSUPP | libc::EISDIR | libc::ENOENT)
     )
 }
 
-fn direct(flags: i32) -> OpenOptions {
+fn direct_options(flags: i32) -> OpenOptions {
     let mut options = OpenOptions::new();
     options
         .read(true)
@@ -45,19 +46,19 @@ fn direct(flags: i32) -> OpenOptions {
     options
 }
 
-fn open_unnamed(folder: &Path) -> io::Result<File> {
-    direct(libc::O_TMPFILE).open(folder)
+fn open_unnamed(directory: &Path) -> io::Result<File> {
+    direct_options(libc::O_TMPFILE).open(directory)
 }
 
-fn open_named(folder: &Path) -> io::Result<File> {
-    let path = folder.join(format!(".direct-io-try-{}", std::process::id()));
-    let file = direct(0).create_new(true).open(&path);
-    // A refusal of direct I/O may come after the file was made.
+fn open_named(directory: &Path) -> io::Result<File> {
+    let path = directory.join(format!(".direct-io-try-{}", std::process::id()));
+    let file = direct_options(0).create_new(true).open(&path);
+    // `open` may create the file before it rejects `O_DIRECT`.
     let _ = std::fs::remove_file(&path);
     file
 }
 
-/// What the kernel says of the file's alignment; it does so from 6.1 on.
+/// Queries the direct I/O alignment with `statx`, which reports it since Linux 6.1.
 #[allow(unsafe_code)]
 fn alignment(file: &File) -> DirectIo {
     let unknown = DirectIo::Works {
@@ -65,8 +66,8 @@ fn alignment(file: &File) -> DirectIo {
         memory_align_bytes: None,
     };
     let mut stat = std::mem::MaybeUninit::<libc::statx>::zeroed();
-    // SAFETY: the path is a zero-terminated string, the descriptor is open, the pointer is to memory for one `statx`,
-    // and zeros are a valid one.
+    // SAFETY: the path is NUL-terminated, the descriptor is open, and the pointer refers to one
+    // `statx`, for which all zeros is a valid value.
     let (result, stat) = unsafe {
         let result = libc::statx(
             file.as_raw_fd(),
@@ -82,7 +83,7 @@ fn alignment(file: &File) -> DirectIo {
     }
     if stat.stx_dio_offset_align == 0 {
         return DirectIo::Refused {
-            says: String::from("the kernel says that its files have none"),
+            says: String::from("statx reports no direct I/O support"),
         };
     }
     DirectIo::Works {

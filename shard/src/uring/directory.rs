@@ -1,6 +1,6 @@
-//! Folders and small files, with the rules that make them survive a loss of power.
+//! Crash-safe operations on directories and small files.
 //!
-//! All of it runs on the core's threads for blocking calls.
+//! The async functions run on the core's blocking pool.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read, Write};
@@ -10,110 +10,112 @@ use std::path::{Path, PathBuf};
 
 use crate::uring::core::blocking;
 
-/// The ending of a file that is being written aside. Leftovers of a crash may be removed.
-pub const ASIDE_ENDING: &str = ".aside";
+/// The suffix of temporary files. Any that remain after a crash may be removed.
+pub const TEMP_SUFFIX: &str = ".aside";
 
-/// What a folder holds.
+/// A directory entry.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Entry {
-    /// Its name within the folder. Names that are not UTF-8 are none of ours and are left out.
+    /// The file name. Entries whose names are not UTF-8 are skipped, because corelog never creates
+    /// them.
     pub name: String,
-    /// Whether it is a folder itself.
-    pub is_folder: bool,
-    /// Its length in bytes, if it is a file.
+    /// Whether the entry is a directory.
+    pub is_directory: bool,
+    /// The size in bytes of a regular file, and otherwise zero.
     pub length_bytes: u64,
 }
 
-/// Room on a file system.
+/// The size and free space of a file system.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Space {
-    /// Bytes in all.
+    /// The total size in bytes.
     pub total_bytes: u64,
-    /// Bytes that this process may still use.
+    /// The free bytes available to this process.
     pub available_bytes: u64,
 }
 
-/// Makes the names in a folder durable.
+/// Syncs a directory, which makes its entries durable.
 ///
 /// # Errors
-/// Whatever the file system says.
-pub async fn sync(folder: &Path) -> io::Result<()> {
-    let folder = folder.to_path_buf();
-    blocking(move || sync_now(&folder)).await
+/// Any I/O error.
+pub async fn sync(directory: &Path) -> io::Result<()> {
+    let directory = directory.to_path_buf();
+    blocking(move || sync_blocking(&directory)).await
 }
 
-/// Makes it durable that something was removed from a folder, which may be gone itself.
+/// Makes removals from a directory durable, even if the directory itself no longer exists.
 ///
 /// # Errors
-/// Whatever the file system says.
-pub async fn sync_removal(folder: &Path) -> io::Result<()> {
-    let folder = folder.to_path_buf();
-    blocking(move || sync_removal_now(&folder)).await
+/// Any I/O error.
+pub async fn sync_removal(directory: &Path) -> io::Result<()> {
+    let directory = directory.to_path_buf();
+    blocking(move || sync_removal_blocking(&directory)).await
 }
 
-/// Makes a folder in one that is there; it may be there itself. Not durable before [`sync`] of the one above.
+/// Creates a directory unless it exists. It is not durable until [`sync`] is called on its parent.
 ///
 /// # Errors
-/// Whatever the file system says.
-pub async fn create(folder: &Path) -> io::Result<()> {
-    let folder = folder.to_path_buf();
-    blocking(move || create_now(&folder)).await
+/// `NotFound` if the parent does not exist, or any other I/O error.
+pub async fn create(directory: &Path) -> io::Result<()> {
+    let directory = directory.to_path_buf();
+    blocking(move || create_blocking(&directory)).await
 }
 
-/// Makes a folder and every missing parent of it, durably.
+/// Durably creates a directory and its missing ancestors.
 ///
 /// # Errors
-/// Whatever the file system says.
-pub async fn create_all(folder: &Path) -> io::Result<()> {
-    let folder = folder.to_path_buf();
-    blocking(move || create_all_now(&folder)).await
+/// Any I/O error.
+pub async fn create_all(directory: &Path) -> io::Result<()> {
+    let directory = directory.to_path_buf();
+    blocking(move || create_all_blocking(&directory)).await
 }
 
-/// The entries of a folder, sorted by name.
+/// Lists a directory, sorted by name.
 ///
 /// # Errors
-/// `NotFound` if there is no such folder; whatever the file system says.
-pub async fn list(folder: &Path) -> io::Result<Vec<Entry>> {
-    let folder = folder.to_path_buf();
-    blocking(move || list_now(&folder)).await
+/// `NotFound` if the directory does not exist, or any other I/O error.
+pub async fn list(directory: &Path) -> io::Result<Vec<Entry>> {
+    let directory = directory.to_path_buf();
+    blocking(move || list_blocking(&directory)).await
 }
 
-/// Removes a file; a missing one is no error. Not durable before [`sync`] of its folder.
+/// Removes a file if it exists. The removal is not durable until [`sync`] is called on its
+/// directory.
 ///
 /// # Errors
-/// Whatever the file system says.
+/// Any I/O error except `NotFound`.
 pub async fn remove(path: &Path) -> io::Result<()> {
     let path = path.to_path_buf();
-    blocking(move || missing_is_fine(fs::remove_file(path))).await
+    blocking(move || ignore_not_found(fs::remove_file(path))).await
 }
 
-/// Removes a folder with all it holds, durably; a missing one is no error.
+/// Durably removes a directory and its contents, if it exists.
 ///
 /// # Errors
-/// Whatever the file system says.
-pub async fn remove_all(folder: &Path) -> io::Result<()> {
-    let folder = folder.to_path_buf();
+/// Any I/O error.
+pub async fn remove_all(directory: &Path) -> io::Result<()> {
+    let directory = directory.to_path_buf();
     blocking(move || {
-        missing_is_fine(fs::remove_dir_all(&folder))?;
-        sync_removal_now(parent_of(&folder))
+        ignore_not_found(fs::remove_dir_all(&directory))?;
+        sync_removal_blocking(parent_of(&directory))
     })
     .await
 }
 
-/// Gives a file another name, durably. Its content must be durable already.
+/// Durably renames a file. Its contents must already be synced.
 ///
 /// # Errors
-/// Whatever the file system says.
+/// Any I/O error.
 pub async fn rename(from: &Path, to: &Path) -> io::Result<()> {
     let (from, to) = (from.to_path_buf(), to.to_path_buf());
-    blocking(move || rename_now(&from, &to)).await
+    blocking(move || rename_blocking(&from, &to)).await
 }
 
-/// Reads a small file whole.
+/// Reads an entire small file.
 ///
 /// # Errors
-/// `NotFound` if there is none; `FileTooLarge` if it holds more than `bytes_max`; whatever the file
-/// system says.
+/// `NotFound` if the file does not exist, `FileTooLarge` if it exceeds `bytes_max`, or any other
+/// I/O error.
 pub async fn read_small(path: &Path, bytes_max: usize) -> io::Result<Vec<u8>> {
     let path = path.to_path_buf();
     blocking(move || {
@@ -121,7 +123,7 @@ pub async fn read_small(path: &Path, bytes_max: usize) -> io::Result<Vec<u8>> {
         let too_large = || {
             io::Error::new(
                 io::ErrorKind::FileTooLarge,
-                format!("{} holds more than {bytes_max} bytes", path.display()),
+                format!("{} exceeds the limit of {bytes_max} bytes", path.display()),
             )
         };
         let length = usize::try_from(file.metadata()?.len()).map_err(|_| too_large())?;
@@ -129,7 +131,7 @@ pub async fn read_small(path: &Path, bytes_max: usize) -> io::Result<Vec<u8>> {
             return Err(too_large());
         }
         let mut content = Vec::with_capacity(length);
-        // It may grow while it is read; the bound holds all the same.
+        // Enforce the limit even if the file grows during the read.
         file.take(bytes_max as u64 + 1).read_to_end(&mut content)?;
         if content.len() > bytes_max {
             Err(too_large())
@@ -140,11 +142,11 @@ pub async fn read_small(path: &Path, bytes_max: usize) -> io::Result<Vec<u8>> {
     .await
 }
 
-/// Writes a small file whole: aside, synced, renamed over the old one, folder synced. After a crash
-/// either the old or the new content is there.
+/// Atomically replaces a small file: writes and syncs a temporary file, renames it, and syncs the
+/// directory. After a crash the file has either its old or its new contents.
 ///
 /// # Errors
-/// Whatever the file system says; the old content is then still there.
+/// Any I/O error. The old contents remain unless only the final directory sync failed.
 pub async fn replace_small(
     path: &Path,
     content: impl AsRef<[u8]> + Send + 'static,
@@ -152,20 +154,20 @@ pub async fn replace_small(
     let path = path.to_path_buf();
     blocking(move || {
         let mut name = path.as_os_str().to_os_string();
-        name.push(ASIDE_ENDING);
-        let aside = PathBuf::from(name);
-        let replaced =
-            write_aside(&aside, content.as_ref()).and_then(|()| rename_now(&aside, &path));
+        name.push(TEMP_SUFFIX);
+        let temp_path = PathBuf::from(name);
+        let replaced = write_and_sync(&temp_path, content.as_ref())
+            .and_then(|()| rename_blocking(&temp_path, &path));
         if replaced.is_err() {
-            // It would take room that may be scarce.
-            let _ = fs::remove_file(&aside);
+            // The disk may be nearly full.
+            let _ = fs::remove_file(&temp_path);
         }
         replaced
     })
     .await
 }
 
-fn write_aside(path: &Path, content: &[u8]) -> io::Result<()> {
+fn write_and_sync(path: &Path, content: &[u8]) -> io::Result<()> {
     let mut file = OpenOptions::new()
         .write(true)
         .create(true)
@@ -176,13 +178,13 @@ fn write_aside(path: &Path, content: &[u8]) -> io::Result<()> {
     file.sync_all()
 }
 
-/// Room on the file system that holds `path`.
+/// Returns the size and free space of the file system that contains `path`.
 ///
 /// # Errors
-/// Whatever the file system says.
+/// Any error from `statvfs`.
 pub async fn space(path: &Path) -> io::Result<Space> {
     let path = path.to_path_buf();
-    blocking(move || space_now(&path)).await
+    blocking(move || space_blocking(&path)).await
 }
 
 fn parent_of(path: &Path) -> &Path {
@@ -191,42 +193,43 @@ fn parent_of(path: &Path) -> &Path {
         .unwrap_or(Path::new("."))
 }
 
-fn sync_now(folder: &Path) -> io::Result<()> {
-    File::open(folder)?.sync_all()
+fn sync_blocking(directory: &Path) -> io::Result<()> {
+    File::open(directory)?.sync_all()
 }
 
-/// Of a folder that is missing it is the name that must stay so: the nearest one above it holds that.
-fn sync_removal_now(folder: &Path) -> io::Result<()> {
-    match sync_now(folder) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => match folder.parent() {
-            Some(above) if above != Path::new("") => sync_removal_now(above),
+/// If the directory is missing, syncs its nearest existing ancestor so that it cannot reappear
+/// after a crash.
+fn sync_removal_blocking(directory: &Path) -> io::Result<()> {
+    match sync_blocking(directory) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => match directory.parent() {
+            Some(parent) if parent != Path::new("") => sync_removal_blocking(parent),
             _ => Err(error),
         },
         other => other,
     }
 }
 
-fn create_all_now(folder: &Path) -> io::Result<()> {
-    if folder.is_dir() {
+fn create_all_blocking(directory: &Path) -> io::Result<()> {
+    if directory.is_dir() {
         return Ok(());
     }
-    let parent = parent_of(folder);
-    create_all_now(parent)?;
-    create_now(folder)?;
-    sync_now(parent)
+    let parent = parent_of(directory);
+    create_all_blocking(parent)?;
+    create_blocking(directory)?;
+    sync_blocking(parent)
 }
 
-fn create_now(folder: &Path) -> io::Result<()> {
-    match fs::create_dir(folder) {
-        // Another thread may have made it at the same time; its name may not be durable yet.
-        Err(error) if error.kind() == io::ErrorKind::AlreadyExists && folder.is_dir() => Ok(()),
+fn create_blocking(directory: &Path) -> io::Result<()> {
+    match fs::create_dir(directory) {
+        // Another thread may have created it concurrently, so its entry may not be durable yet.
+        Err(error) if error.kind() == io::ErrorKind::AlreadyExists && directory.is_dir() => Ok(()),
         other => other,
     }
 }
 
-fn list_now(folder: &Path) -> io::Result<Vec<Entry>> {
+fn list_blocking(directory: &Path) -> io::Result<Vec<Entry>> {
     let mut entries = Vec::new();
-    for entry in fs::read_dir(folder)? {
+    for entry in fs::read_dir(directory)? {
         let entry = entry?;
         let Ok(name) = entry.file_name().into_string() else {
             continue;
@@ -243,7 +246,7 @@ fn list_now(folder: &Path) -> io::Result<Vec<Entry>> {
         };
         entries.push(Entry {
             name,
-            is_folder: metadata.is_dir(),
+            is_directory: metadata.is_dir(),
             length_bytes,
         });
     }
@@ -251,43 +254,39 @@ fn list_now(folder: &Path) -> io::Result<Vec<Entry>> {
     Ok(entries)
 }
 
-fn missing_is_fine(result: io::Result<()>) -> io::Result<()> {
+fn ignore_not_found(result: io::Result<()>) -> io::Result<()> {
     match result {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
         other => other,
     }
 }
 
-fn rename_now(from: &Path, to: &Path) -> io::Result<()> {
+fn rename_blocking(from: &Path, to: &Path) -> io::Result<()> {
     fs::rename(from, to)?;
-    sync_now(parent_of(to))?;
+    sync_blocking(parent_of(to))?;
     if parent_of(from) != parent_of(to) {
-        sync_now(parent_of(from))?;
+        sync_blocking(parent_of(from))?;
     }
     Ok(())
 }
 
-/// As [`space`], blocking: for threads that are not cores.
+/// The blocking version of [`space`], for threads that are not cores.
 ///
 /// # Errors
-/// Whatever the file system says.
-/// As [`space`], blocking: for a program that has no core yet.
-///
-/// # Errors
-/// Whatever the file system says.
+/// Any error from `statvfs`.
 #[allow(unsafe_code)]
-pub fn space_now(path: &Path) -> io::Result<Space> {
+pub fn space_blocking(path: &Path) -> io::Result<Space> {
     let path = std::ffi::CString::new(path.as_os_str().as_bytes())?;
     let mut stat = std::mem::MaybeUninit::<libc::statvfs>::uninit();
-    // SAFETY: the path is a live, zero-terminated string, and the pointer is to memory for one
-    // `statvfs`, which is looked at only if the call filled it.
+    // SAFETY: the path is a valid NUL-terminated string. The pointer refers to one `statvfs`, which
+    // is read only after the call has initialized it.
     let stat = unsafe {
         if libc::statvfs(path.as_ptr(), stat.as_mut_ptr()) != 0 {
             return Err(io::Error::last_os_error());
         }
         stat.assume_init()
     };
-    // Their width differs between platforms.
+    // The field widths differ between platforms.
     #[allow(clippy::useless_conversion)]
     let (unit, total, available) = (
         u64::from(stat.f_frsize),
@@ -306,14 +305,14 @@ mod tests {
 
     use super::*;
 
-    /// A disk that comes back empty lacks the folders above a log, too.
+    /// On a wiped disk, the ancestors of a log directory are missing too.
     #[test]
-    fn what_is_removed_from_a_missing_folder_stays_removed() {
+    fn sync_removal_falls_back_to_the_nearest_existing_ancestor() {
         let root = std::env::temp_dir().join(format!("corelog-directory-{}", std::process::id()));
         fs::create_dir_all(&root).unwrap();
-        sync_removal_now(&root.join("topics/one/0")).unwrap();
+        sync_removal_blocking(&root.join("topics/one/0")).unwrap();
         fs::write(root.join("file"), b"in the way").unwrap();
-        assert!(sync_removal_now(&root.join("file/0")).is_err());
+        assert!(sync_removal_blocking(&root.join("file/0")).is_err());
         fs::remove_dir_all(&root).unwrap();
     }
 }

@@ -1,4 +1,4 @@
-//! Files read and written past the page cache.
+//! Files opened for direct I/O, which bypasses the page cache.
 
 use std::ffi::OsStr;
 use std::fs::{File, OpenOptions};
@@ -14,40 +14,40 @@ use rustix::fs::{FallocateFlags, fallocate};
 use rustix::io::{Errno, ReadWriteFlags, pread, pwrite, pwritev2, retry_on_intr};
 
 use crate::uring::backend::IoBackend;
+use crate::uring::blocking_pool::disk_io;
 use crate::uring::buffer::{BLOCK_BYTES, BUFFER_BYTES_MAX, DirectBuffer, FilledBuffer};
-use crate::uring::calls::disk_io;
 use crate::uring::core::{blocking, sleep};
 use crate::uring::memory::IoMemory;
-use crate::uring::ring::{Held, Operation, active_backend};
+use crate::uring::ring::{Operation, Resources, active_backend};
 
-/// Attempts at a read that came back short of what the file holds, before it is an error.
+/// Maximum attempts at a read that returns too few bytes before the end of the file.
 const SHORT_READ_ATTEMPTS: usize = 3;
 
-/// How often an operation for which the kernel has no thread is begun again.
-const REFUSALS_MAX: usize = 100;
+/// Maximum retries of an operation for which io_uring could not start a worker thread.
+const CANCELED_RETRIES_MAX: usize = 100;
 
-/// Time between those trials.
-const REFUSAL_REST: Duration = Duration::from_millis(10);
+/// Delay between those retries.
+const CANCELED_BACKOFF: Duration = Duration::from_millis(10);
 
-/// How a durable write becomes durable.
+/// The mechanism that makes a write durable.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum WriteOrder {
-    /// Each durable write is synced by itself: one request to the device instead of two
-    /// (docs/performance.md has the figures).
+pub enum SyncMode {
+    /// Writes with `RWF_DSYNC`, which takes one request instead of two. See docs/performance.md for
+    /// measurements.
     #[default]
     SyncedWrites,
-    /// Plain writes, each durable one followed by a `fdatasync`. Here to be measured.
+    /// A plain write followed by `fdatasync`. Exists for comparison in benchmarks.
     WriteThenSync,
 }
 
-/// An open file for direct I/O. Cheap to clone; the clones share the descriptor.
+/// A file opened for direct I/O. Clones are cheap and share the descriptor.
 ///
-/// What is begun on it runs to its end, also when the future that asked for it is dropped.
+/// A started operation runs to completion even if its future is dropped.
 #[derive(Clone)]
 pub struct DirectFile {
     file: Arc<File>,
     path: Rc<Path>,
-    order: WriteOrder,
+    sync_mode: SyncMode,
 }
 
 impl std::fmt::Debug for DirectFile {
@@ -57,44 +57,44 @@ impl std::fmt::Debug for DirectFile {
 }
 
 impl DirectFile {
-    /// Makes a new file. Neither it nor its name is durable before [`DirectFile::fdatasync`] and
-    /// [`crate::uring::directory::sync`] of its folder.
+    /// Creates a file. It is not durable until both [`DirectFile::fdatasync`] and
+    /// [`crate::uring::directory::sync`] on its directory have completed.
     ///
     /// # Errors
-    /// `AlreadyExists` if there is one of this name; whatever the file system says.
+    /// `AlreadyExists` if the file exists, or any other I/O error.
     pub async fn create(
-        folder: &Path,
+        directory: &Path,
         name: impl AsRef<OsStr>,
-        order: WriteOrder,
+        sync_mode: SyncMode,
     ) -> io::Result<Self> {
-        Self::open_as(folder.join(name.as_ref()), order, true).await
+        Self::open_inner(directory.join(name.as_ref()), sync_mode, true).await
     }
 
-    /// Opens a file that exists.
+    /// Opens an existing file.
     ///
     /// # Errors
-    /// `NotFound` if there is none; whatever the file system says.
-    pub async fn open(path: &Path, order: WriteOrder) -> io::Result<Self> {
-        Self::open_as(path.to_path_buf(), order, false).await
+    /// `NotFound` if the file does not exist, or any other I/O error.
+    pub async fn open(path: &Path, sync_mode: SyncMode) -> io::Result<Self> {
+        Self::open_inner(path.to_path_buf(), sync_mode, false).await
     }
 
-    async fn open_as(path: PathBuf, order: WriteOrder, is_new: bool) -> io::Result<Self> {
-        let opened = path.clone();
-        let file = blocking(move || open_now(&opened, is_new)).await?;
+    async fn open_inner(path: PathBuf, sync_mode: SyncMode, is_new: bool) -> io::Result<Self> {
+        let owned_path = path.clone();
+        let file = blocking(move || open_blocking(&owned_path, is_new)).await?;
         Ok(Self {
             file: Arc::new(file),
             path: path.into(),
-            order,
+            sync_mode,
         })
     }
 
-    /// The path by which it was opened.
+    /// The path that the file was opened with.
     pub fn path(&self) -> &Path {
         &self.path
     }
 
-    /// Has a call that blocks made on the file, by another thread.
-    async fn call<T: Send + 'static>(
+    /// Runs `call` with the file on the blocking pool.
+    async fn run_blocking<T: Send + 'static>(
         &self,
         call: impl FnOnce(&File) -> io::Result<T> + Send + 'static,
     ) -> io::Result<T> {
@@ -105,17 +105,20 @@ impl DirectFile {
     /// The file's length in bytes.
     ///
     /// # Errors
-    /// Whatever the file system says.
+    /// Any I/O error.
     pub async fn length_bytes(&self) -> io::Result<u64> {
-        self.call(|file| Ok(file.metadata()?.len())).await
+        self.run_blocking(|file| Ok(file.metadata()?.len())).await
     }
 
-    /// Reads `length` bytes at any position; fewer only where the file ends.
+    /// Reads `length` bytes at `position`, neither of which has to be aligned. Returns fewer bytes
+    /// only at the end of the file.
     ///
-    /// The bytes may go to any thread. Their memory comes back when the last of them is dropped.
+    /// The result may be sent to any thread. Its memory is released when the last reference is
+    /// dropped.
     ///
     /// # Errors
-    /// `InvalidInput` for a length above [`BUFFER_BYTES_MAX`] less a block; whatever the device says.
+    /// `InvalidInput` if `length` exceeds [`BUFFER_BYTES_MAX`] minus one block, or any other I/O
+    /// error.
     pub async fn read_at(&self, position: u64, length: usize) -> io::Result<Bytes> {
         if length == 0 {
             return Ok(Bytes::new());
@@ -123,7 +126,7 @@ impl DirectFile {
         if length > BUFFER_BYTES_MAX - BLOCK_BYTES {
             return Err(io::Error::new(
                 io::ErrorKind::InvalidInput,
-                format!("a read of {length} bytes at once"),
+                format!("read of {length} bytes exceeds the maximum buffer size"),
             ));
         }
         let block = BLOCK_BYTES as u64;
@@ -139,68 +142,70 @@ impl DirectFile {
         Err(io::Error::new(
             io::ErrorKind::UnexpectedEof,
             format!(
-                "{}: a read at {position} stays short of {length} bytes",
+                "{}: short read at position {position}: expected {length} bytes",
                 self.path.display()
             ),
         ))
     }
 
-    /// Reads so many bytes, rounded up to whole blocks, at a whole block. May come back short.
+    /// Reads `length` bytes, rounded up to whole blocks, at a block-aligned position. May return
+    /// fewer.
     #[allow(unsafe_code)]
     async fn read_blocks(&self, start: u64, length: usize) -> io::Result<DirectBuffer> {
         let (read, memory) = if active_backend() == IoBackend::Epoll {
-            let (file, mut memory) = (Arc::clone(&self.file), IoMemory::take(length));
+            let (file, mut memory) = (Arc::clone(&self.file), IoMemory::allocate(length));
             disk_io(move || {
                 let read = retry_on_intr(|| Ok(pread(&file, memory.as_uninit(), start)?.0.len()));
                 (read.map_err(io::Error::from), memory)
             })
             .await
         } else {
-            let begin = || Operation::read(&self.file, IoMemory::take(length), start);
-            let (read, Held::Read(_, memory)) = unless_refused(begin).await else {
-                unreachable!("a read gives its memory back")
+            let submit = || Operation::read(&self.file, IoMemory::allocate(length), start);
+            let (read, Resources::Read(_, memory)) = retry_if_canceled(submit).await else {
+                unreachable!("a read operation returns its buffer")
             };
             (read, memory)
         };
-        // SAFETY: the kernel has written so many bytes there.
-        Ok(unsafe { DirectBuffer::from_device(memory, read?) })
+        // SAFETY: the kernel has initialized the number of bytes that the read returned.
+        Ok(unsafe { DirectBuffer::from_initialized(memory, read?) })
     }
 
-    /// Writes whole blocks at a whole block, and returns once they are on stable storage.
+    /// Writes whole blocks at a block-aligned position, and returns once they are on stable
+    /// storage.
     ///
     /// # Errors
-    /// `WriteZero` if the device took fewer bytes; whatever it says else. What stands in the file is
-    /// unknown after an error.
+    /// `WriteZero` on a short write, or any other I/O error. The file's contents are unknown after
+    /// an error.
     ///
     /// # Panics
-    /// If the position is not a multiple of [`BLOCK_BYTES`].
+    /// If `position` is not a multiple of [`BLOCK_BYTES`].
     pub async fn write_at_durable(
         &self,
         buffer: impl Into<FilledBuffer>,
         position: u64,
     ) -> io::Result<()> {
-        match self.order {
-            WriteOrder::SyncedWrites => self.write_whole(buffer.into(), position, true).await,
-            WriteOrder::WriteThenSync => {
-                self.write_whole(buffer.into(), position, false).await?;
+        match self.sync_mode {
+            SyncMode::SyncedWrites => self.write_exact(buffer.into(), position, true).await,
+            SyncMode::WriteThenSync => {
+                self.write_exact(buffer.into(), position, false).await?;
                 self.fdatasync().await
             }
         }
     }
 
-    /// Writes whole blocks at a whole block, not durably: for zeros ahead of the log's end, and for
-    /// what a later [`DirectFile::fdatasync`] covers.
+    /// Writes whole blocks at a block-aligned position without syncing. Used to preallocate zeros
+    /// beyond the log end, and for data that a later [`DirectFile::fdatasync`] covers.
     ///
     /// # Errors
-    /// As [`DirectFile::write_at_durable`].
+    /// See [`DirectFile::write_at_durable`].
     ///
     /// # Panics
-    /// As [`DirectFile::write_at_durable`].
+    /// See [`DirectFile::write_at_durable`].
     pub async fn write_at(&self, buffer: impl Into<FilledBuffer>, position: u64) -> io::Result<()> {
-        self.write_whole(buffer.into(), position, false).await
+        self.write_exact(buffer.into(), position, false).await
     }
 
-    async fn write_whole(
+    async fn write_exact(
         &self,
         content: FilledBuffer,
         position: u64,
@@ -208,7 +213,7 @@ impl DirectFile {
     ) -> io::Result<()> {
         assert!(
             position.is_multiple_of(BLOCK_BYTES as u64),
-            "a write at position {position}"
+            "unaligned write at position {position}"
         );
         let expected = content.buffer().len();
         let written = if active_backend() == IoBackend::Epoll {
@@ -218,47 +223,48 @@ impl DirectFile {
             })
             .await
         } else {
-            let begin = || Operation::write(&self.file, content.clone(), position, is_durable);
-            unless_refused(begin).await.0
+            let submit = || Operation::write(&self.file, content.clone(), position, is_durable);
+            retry_if_canceled(submit).await.0
         };
         match written? {
             written if written == expected => Ok(()),
             written => Err(io::Error::new(
                 io::ErrorKind::WriteZero,
-                format!("{written} of {expected} bytes were written at {position}"),
+                format!("short write at position {position}: {written} of {expected} bytes"),
             )),
         }
     }
 
-    /// Makes what was written, and the length, durable.
+    /// Makes the file's data and length durable.
     ///
     /// # Errors
-    /// Whatever the device says. A later success proves nothing about what this one failed to sync.
+    /// Any I/O error. A later successful sync does not imply that the data of a failed one is
+    /// durable.
     pub async fn fdatasync(&self) -> io::Result<()> {
         if active_backend() == IoBackend::Epoll {
             let file = Arc::clone(&self.file);
             return disk_io(move || file.sync_data()).await;
         }
-        let begin = || Operation::sync(&self.file);
-        unless_refused(begin).await.0.map(drop)
+        let submit = || Operation::sync(&self.file);
+        retry_if_canceled(submit).await.0.map(drop)
     }
 
-    /// Reserves blocks up to `length` bytes and makes the file that long. They read as zeros, and
-    /// the first durable write to each also writes the file system's journal.
+    /// Allocates blocks and extends the file to `length` bytes. New blocks read as zeros, and the
+    /// first durable write to each also writes the file system's journal.
     ///
     /// # Errors
-    /// `StorageFull` if there is no room; whatever the file system says.
+    /// `StorageFull` if the disk is full, or any other I/O error.
     pub async fn allocate(&self, length: u64) -> io::Result<()> {
-        self.call(move |file| Ok(fallocate(file, FallocateFlags::empty(), 0, length)?))
+        self.run_blocking(move |file| Ok(fallocate(file, FallocateFlags::empty(), 0, length)?))
             .await
     }
 
-    /// Makes the file `length` bytes long. Not durable before [`DirectFile::fdatasync`].
+    /// Sets the file's length in bytes. The change is not durable until [`DirectFile::fdatasync`].
     ///
     /// # Errors
-    /// Whatever the file system says.
+    /// Any I/O error.
     pub async fn truncate(&self, length: u64) -> io::Result<()> {
-        self.call(move |file| file.set_len(length)).await
+        self.run_blocking(move |file| file.set_len(length)).await
     }
 }
 
@@ -279,28 +285,30 @@ fn write_blocking(file: &File, bytes: &[u8], position: u64, is_durable: bool) ->
     Ok(written)
 }
 
-/// Begins an operation again while the kernel has no thread for it: it says that it was canceled, and has not begun it.
-async fn unless_refused(begin: impl Fn() -> Operation) -> (io::Result<usize>, Held) {
-    for _ in 0..REFUSALS_MAX {
-        let answer = begin().await;
-        let is_refused = |error: &io::Error| error.raw_os_error() == Some(libc::ECANCELED);
-        if !answer.0.as_ref().is_err_and(is_refused) {
-            return answer;
+/// Resubmits an operation that fails with `ECANCELED`. io_uring returns that error, without
+/// starting the operation, when it cannot create a worker thread.
+async fn retry_if_canceled(submit: impl Fn() -> Operation) -> (io::Result<usize>, Resources) {
+    for _ in 0..CANCELED_RETRIES_MAX {
+        let completion = submit().await;
+        let is_canceled = |error: &io::Error| error.raw_os_error() == Some(libc::ECANCELED);
+        if !completion.0.as_ref().is_err_and(is_canceled) {
+            return completion;
         }
-        sleep(REFUSAL_REST).await;
+        sleep(CANCELED_BACKOFF).await;
     }
-    begin().await
+    submit().await
 }
 
-/// Opens a file past the page cache, or through it where the file system knows no other way.
-fn open_now(path: &Path, is_new: bool) -> io::Result<File> {
+/// Opens a file with `O_DIRECT`, falling back to buffered I/O if the file system does not support
+/// it.
+fn open_blocking(path: &Path, is_new: bool) -> io::Result<File> {
     let open = |flags: i32, is_new: bool| {
         let mut options = OpenOptions::new();
         options.read(true).write(true).create_new(is_new);
         options.mode(0o640).custom_flags(flags).open(path)
     };
     match open(libc::O_DIRECT, is_new) {
-        // The refusal may come after the file was made.
+        // `open` may create the file before it rejects `O_DIRECT`.
         Err(error) if error.raw_os_error() == Some(libc::EINVAL) => match open(0, is_new) {
             Err(error) if is_new && error.kind() == io::ErrorKind::AlreadyExists => open(0, false),
             other => other,

@@ -1,4 +1,4 @@
-//! Streams in the shape that hyper wants, for HTTP/1 on a core.
+//! Adapters for running hyper's HTTP/1 implementation on a core.
 
 use std::io::{self, IoSlice};
 use std::pin::Pin;
@@ -9,14 +9,14 @@ use hyper::rt::{Read, ReadBufCursor, Write};
 use crate::uring::core::spawn_local;
 use crate::uring::stream::Stream;
 
-/// A stream for hyper.
+/// Implements hyper's I/O traits for a [`Stream`].
 #[derive(Clone, Debug)]
 pub struct HttpStream {
     stream: Stream,
 }
 
 impl HttpStream {
-    /// Wraps a stream. A clone kept of it can still abort the connection.
+    /// Wraps a stream. Other clones of the stream can still abort the connection.
     pub fn new(stream: Stream) -> Self {
         Self { stream }
     }
@@ -28,11 +28,11 @@ impl Read for HttpStream {
         context: &mut Context<'_>,
         mut cursor: ReadBufCursor<'_>,
     ) -> Poll<io::Result<()>> {
-        let room = cursor.initialize_unfilled();
-        let count = ready!(self.stream.poll_read(context, room))?;
+        let unfilled = cursor.initialize_unfilled();
+        let count = ready!(self.stream.poll_read(context, unfilled))?;
         assert!(
             count <= cursor.remaining(),
-            "{count} bytes read into {}",
+            "read of {count} bytes exceeds the buffer size {}",
             cursor.remaining()
         );
         advance(&mut cursor, count);
@@ -42,7 +42,8 @@ impl Read for HttpStream {
 
 #[allow(unsafe_code)]
 fn advance(cursor: &mut ReadBufCursor<'_>, count: usize) {
-    // SAFETY: `initialize_unfilled` initialised all of the room, and `count` is within it.
+    // SAFETY: `initialize_unfilled` initialized the whole unfilled region, and `count` is within
+    // it.
     unsafe { cursor.advance(count) }
 }
 
@@ -60,8 +61,8 @@ impl Write for HttpStream {
     }
 
     fn poll_shutdown(self: Pin<&mut Self>, _context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Poll::Ready(match self.stream.finish() {
-            // The peer was quicker.
+        Poll::Ready(match self.stream.shutdown_write() {
+            // The peer has already closed the connection.
             Err(error) if error.kind() == io::ErrorKind::NotConnected => Ok(()),
             other => other,
         })

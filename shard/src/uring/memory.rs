@@ -1,9 +1,9 @@
-//! Memory that devices read and write: whole blocks out of one region that a core registers with its ring, or of the heap
-//! once that is used up.
+//! Block-aligned memory for disk I/O. It is allocated from a region that each core registers with
+//! its ring, or from the heap when the region is exhausted.
 //!
 //! Invariants:
-//! 1. A block of the region belongs to one [`IoMemory`] at a time, or is free.
-//! 2. A region goes back to the allocator after the last of its blocks, on whatever thread that is dropped.
+//! 1. Each block of a region is either free or owned by exactly one [`IoMemory`].
+//! 2. A region is deallocated only after its last block is dropped, which may happen on any thread.
 
 use std::alloc::{self, Layout};
 use std::cell::RefCell;
@@ -21,13 +21,13 @@ thread_local! {
     static POOL: RefCell<Option<Pool>> = const { RefCell::new(None) };
 }
 
-/// Memory from the allocator, aligned to blocks.
+/// A block-aligned heap allocation.
 struct Allocation {
     start: NonNull<u8>,
     layout: Layout,
 }
 
-// SAFETY: the allocation is owned, and nothing here reads or writes what is in it.
+// SAFETY: this type owns the allocation and never accesses its contents.
 #[allow(unsafe_code)]
 unsafe impl Send for Allocation {}
 // SAFETY: as for `Send`.
@@ -38,9 +38,9 @@ impl Allocation {
     #[allow(unsafe_code)]
     fn new(blocks: u32) -> Self {
         let layout = Layout::from_size_align(blocks as usize * BLOCK_BYTES, BLOCK_BYTES)
-            .unwrap_or_else(|_| unreachable!("{blocks} blocks fit into memory"));
-        assert!(blocks > 0, "an empty allocation");
-        // SAFETY: the layout is not empty.
+            .unwrap_or_else(|_| unreachable!("allocation of {blocks} blocks overflows"));
+        assert!(blocks > 0, "zero-sized allocation");
+        // SAFETY: the layout has a nonzero size.
         let start = unsafe { alloc::alloc(layout) };
         let Some(start) = NonNull::new(start) else {
             alloc::handle_alloc_error(layout)
@@ -52,79 +52,79 @@ impl Allocation {
 impl Drop for Allocation {
     #[allow(unsafe_code)]
     fn drop(&mut self) {
-        // SAFETY: it was allocated with this layout and is given back once.
+        // SAFETY: the memory was allocated with this layout and is deallocated once.
         unsafe { alloc::dealloc(self.start.as_ptr(), self.layout) }
     }
 }
 
-/// The memory of one core, and what other threads gave back of it.
+/// The I/O memory of one core, and the extents that other threads have freed.
 struct Region {
     memory: Allocation,
-    /// Each run is here once at most (invariant 1), so there are never more than the region has blocks.
-    returned: SegQueue<Run>,
+    /// Bounded by the number of blocks, because each extent is queued at most once (invariant 1).
+    returned: SegQueue<Extent>,
 }
 
-/// Blocks of a region, one behind the other.
+/// A contiguous range of blocks in a region.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Run {
+struct Extent {
     first: u32,
     blocks: u32,
 }
 
-/// A region as its own core has it.
+/// A region and its free list, which only the owning core accesses.
 struct Pool {
     region: Arc<Region>,
-    free: FreeRuns,
+    free: FreeList,
 }
 
-/// Makes the region of this core; where it starts, and how long it is.
+/// Allocates the region of this core, and returns its address and its size in bytes.
 ///
 /// # Panics
-/// If the core has one.
+/// If the core already has a region.
 pub(super) fn open(bytes: usize) -> (*mut u8, usize) {
     let blocks = u32::try_from(bytes.div_ceil(BLOCK_BYTES).max(1)).unwrap_or(u32::MAX);
     let region = Region {
         memory: Allocation::new(blocks),
         returned: SegQueue::new(),
     };
-    let place = (region.memory.start.as_ptr(), region.memory.layout.size());
+    let bounds = (region.memory.start.as_ptr(), region.memory.layout.size());
     let pool = Pool {
         region: Arc::new(region),
-        free: FreeRuns::new(blocks),
+        free: FreeList::new(blocks),
     };
-    let before = POOL.replace(Some(pool));
-    assert!(before.is_none(), "a core has one region");
-    place
+    let previous = POOL.replace(Some(pool));
+    assert!(previous.is_none(), "I/O memory pool already initialized");
+    bounds
 }
 
-/// Takes the region from this core. What others still have of it stays theirs.
+/// Drops this core's pool. Outstanding allocations remain valid.
 pub(super) fn close() {
     drop(POOL.take());
 }
 
 impl Pool {
-    fn take(&mut self, blocks: u32) -> Option<IoMemory> {
-        while let Some(run) = self.region.returned.pop() {
-            self.free.give_back(run);
+    fn allocate(&mut self, blocks: u32) -> Option<IoMemory> {
+        while let Some(extent) = self.region.returned.pop() {
+            self.free.release(extent);
         }
-        let run = self.free.take(blocks)?;
+        let extent = self.free.allocate(blocks)?;
         Some(IoMemory {
-            start: self.region.start_of(run),
+            start: self.region.start_of(extent),
             blocks,
-            source: Source::Region(Arc::clone(&self.region), run),
+            source: Source::Region(Arc::clone(&self.region), extent),
         })
     }
 }
 
 impl Region {
     #[allow(unsafe_code)]
-    fn start_of(&self, run: Run) -> NonNull<u8> {
-        // SAFETY: runs lie within the region.
-        unsafe { self.memory.start.add(run.first as usize * BLOCK_BYTES) }
+    fn start_of(&self, extent: Extent) -> NonNull<u8> {
+        // SAFETY: every extent is within the region.
+        unsafe { self.memory.start.add(extent.first as usize * BLOCK_BYTES) }
     }
 }
 
-/// Whole blocks of memory that nobody else has. What is in them is unknown until somebody writes there.
+/// Exclusively owned, initially uninitialized blocks of memory.
 pub(super) struct IoMemory {
     start: NonNull<u8>,
     blocks: u32,
@@ -132,11 +132,11 @@ pub(super) struct IoMemory {
 }
 
 enum Source {
-    Region(Arc<Region>, Run),
+    Region(Arc<Region>, Extent),
     Heap(#[expect(dead_code, reason = "kept for its drop")] Allocation),
 }
 
-// SAFETY: the blocks are owned, and reached through `&mut` or `&` of their owner only.
+// SAFETY: the blocks are exclusively owned, and accessed only through references to their owner.
 #[allow(unsafe_code)]
 unsafe impl Send for IoMemory {}
 // SAFETY: as for `Send`.
@@ -144,11 +144,11 @@ unsafe impl Send for IoMemory {}
 unsafe impl Sync for IoMemory {}
 
 impl IoMemory {
-    /// Memory for so many bytes: registered if this core has any left.
-    pub(super) fn take(bytes: usize) -> Self {
+    /// Allocates at least `bytes` bytes, from this core's registered region if it has space.
+    pub(super) fn allocate(bytes: usize) -> Self {
         let blocks = u32::try_from(bytes.div_ceil(BLOCK_BYTES))
-            .unwrap_or_else(|_| unreachable!("buffers are bounded"));
-        let pooled = POOL.with_borrow_mut(|pool| pool.as_mut()?.take(blocks));
+            .unwrap_or_else(|_| unreachable!("buffer sizes are bounded"));
+        let pooled = POOL.with_borrow_mut(|pool| pool.as_mut()?.allocate(blocks));
         pooled.unwrap_or_else(|| {
             let allocation = Allocation::new(blocks);
             Self {
@@ -159,7 +159,7 @@ impl IoMemory {
         })
     }
 
-    /// Where it starts.
+    /// The address of the first byte.
     pub(super) fn start(&self) -> NonNull<u8> {
         self.start
     }
@@ -171,75 +171,79 @@ impl IoMemory {
         unsafe { std::slice::from_raw_parts_mut(self.start.as_ptr().cast(), self.capacity()) }
     }
 
-    /// Its length in bytes.
+    /// The size in bytes.
     pub(super) fn capacity(&self) -> usize {
         self.blocks as usize * BLOCK_BYTES
     }
 
     #[cfg(test)]
-    fn is_of_region(&self) -> bool {
+    fn is_pooled(&self) -> bool {
         matches!(self.source, Source::Region(..))
     }
 }
 
 impl Drop for IoMemory {
     fn drop(&mut self) {
-        let Source::Region(region, run) = &self.source else {
+        let Source::Region(region, extent) = &self.source else {
             return;
         };
-        // A thread that ends has no pool left, and a core that has ended neither.
-        let is_home = POOL.try_with(|pool| {
+        // The pool no longer exists during thread exit or after the core has shut down.
+        let released_locally = POOL.try_with(|pool| {
             let Ok(mut pool) = pool.try_borrow_mut() else {
                 return false;
             };
-            let own = pool.as_mut().filter(|own| Arc::ptr_eq(&own.region, region));
-            own.map(|own| own.free.give_back(*run)).is_some()
+            let local_pool = pool
+                .as_mut()
+                .filter(|local_pool| Arc::ptr_eq(&local_pool.region, region));
+            local_pool
+                .map(|local_pool| local_pool.free.release(*extent))
+                .is_some()
         });
-        if !is_home.unwrap_or(false) {
-            region.returned.push(*run);
+        if !released_locally.unwrap_or(false) {
+            region.returned.push(*extent);
         }
     }
 }
 
-/// The free blocks of a region: the length of each run by its first block. No two of them touch.
-struct FreeRuns {
-    runs: BTreeMap<u32, u32>,
+/// Maps the first block of each free extent to its length. Adjacent extents are always merged.
+struct FreeList {
+    extents: BTreeMap<u32, u32>,
 }
 
-impl FreeRuns {
+impl FreeList {
     fn new(blocks: u32) -> Self {
         Self {
-            runs: BTreeMap::from([(0, blocks)]),
+            extents: BTreeMap::from([(0, blocks)]),
         }
     }
 
-    /// The first blocks that are long enough: large runs stay whole at the far end.
-    fn take(&mut self, blocks: u32) -> Option<Run> {
-        let mut runs = self.runs.iter();
-        let (&first, &length) = runs.find(|(_, length)| **length >= blocks)?;
-        self.runs.remove(&first);
+    /// Allocates first-fit, which preserves large extents at the end of the region.
+    fn allocate(&mut self, blocks: u32) -> Option<Extent> {
+        let mut extents = self.extents.iter();
+        let (&first, &length) = extents.find(|(_, length)| **length >= blocks)?;
+        self.extents.remove(&first);
         if length > blocks {
-            self.runs.insert(first + blocks, length - blocks);
+            self.extents.insert(first + blocks, length - blocks);
         }
-        Some(Run { first, blocks })
+        Some(Extent { first, blocks })
     }
 
-    fn give_back(&mut self, run: Run) {
-        let (mut first, mut end) = (run.first, run.first + run.blocks);
-        let before = self.runs.range(..end).next_back();
-        if let Some((&start, &length)) = before {
+    fn release(&mut self, extent: Extent) {
+        let (mut first, mut end) = (extent.first, extent.first + extent.blocks);
+        let previous = self.extents.range(..end).next_back();
+        if let Some((&start, &length)) = previous {
             assert!(
                 start + length <= first,
-                "invariant 1: {run:?} was free already"
+                "invariant 1: double free of {extent:?}"
             );
             if start + length == first {
                 first = start;
             }
         }
-        if let Some(length) = self.runs.remove(&end) {
+        if let Some(length) = self.extents.remove(&end) {
             end += length;
         }
-        self.runs.insert(first, end - first);
+        self.extents.insert(first, end - first);
     }
 }
 
@@ -248,18 +252,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn blocks_that_come_back_are_joined_in_whatever_order() {
-        let mut free = FreeRuns::new(10);
-        let mut taken: Vec<Run> = (1..=4).map(|blocks| free.take(blocks).unwrap()).collect();
-        assert_eq!(free.take(1), None);
-        taken.swap(0, 2);
-        for run in taken {
-            free.give_back(run);
+    fn released_extents_coalesce_in_any_order() {
+        let mut free = FreeList::new(10);
+        let mut allocated: Vec<Extent> = (1..=4)
+            .map(|blocks| free.allocate(blocks).unwrap())
+            .collect();
+        assert_eq!(free.allocate(1), None);
+        allocated.swap(0, 2);
+        for extent in allocated {
+            free.release(extent);
         }
-        assert_eq!(free.take(11), None);
+        assert_eq!(free.allocate(11), None);
         assert_eq!(
-            free.take(10),
-            Some(Run {
+            free.allocate(10),
+            Some(Extent {
                 first: 0,
                 blocks: 10
             })
@@ -268,23 +274,23 @@ mod tests {
 
     #[test]
     #[should_panic(expected = "invariant 1")]
-    fn a_block_is_not_given_back_twice() {
-        let mut free = FreeRuns::new(10);
-        let run = free.take(2).unwrap();
-        free.give_back(run);
-        free.give_back(run);
+    fn double_free_panics() {
+        let mut free = FreeList::new(10);
+        let extent = free.allocate(2).unwrap();
+        free.release(extent);
+        free.release(extent);
     }
 
     #[test]
-    fn memory_is_taken_from_the_region_then_the_heap_and_comes_back_from_other_threads() {
+    fn pool_falls_back_to_the_heap_and_accepts_frees_from_other_threads() {
         open(8 * BLOCK_BYTES);
-        let (one, other) = (IoMemory::take(6 * BLOCK_BYTES), IoMemory::take(1));
-        assert!(one.is_of_region() && other.is_of_region());
-        assert!(!IoMemory::take(2 * BLOCK_BYTES).is_of_region());
-        std::thread::spawn(move || drop(one)).join().unwrap();
-        assert!(IoMemory::take(5 * BLOCK_BYTES).is_of_region());
+        let (large, small) = (IoMemory::allocate(6 * BLOCK_BYTES), IoMemory::allocate(1));
+        assert!(large.is_pooled() && small.is_pooled());
+        assert!(!IoMemory::allocate(2 * BLOCK_BYTES).is_pooled());
+        std::thread::spawn(move || drop(large)).join().unwrap();
+        assert!(IoMemory::allocate(5 * BLOCK_BYTES).is_pooled());
         close();
-        // Its region has no core any more, and lives on.
-        assert!(other.is_of_region());
+        // The region outlives its pool.
+        assert!(small.is_pooled());
     }
 }

@@ -1,24 +1,24 @@
-//! The I/O edge: the only place that talks to io_uring, or to epoll where io_uring is unavailable ([`IoBackend`]).
+//! The per-core async runtime. This is the only module that uses io_uring, or epoll where io_uring
+//! is unavailable ([`IoBackend`]).
 //!
-//! Everything a core does to the world outside goes through here: threads pinned to CPUs, tasks,
-//! timers and clocks ([`core`], [`clock`], [`placement`]), direct disk I/O ([`mod@file`],
-//! [`directory`], [`buffer`]), messages between cores and to the support thread ([`channel`]) and
-//! TCP ([`tcp`], [`stream`], [`http`]).
+//! It provides pinned threads, tasks, timers and clocks ([`core`], [`clock`], [`affinity`]), direct
+//! disk I/O ([`mod@file`], [`directory`], [`buffer`]), channels between cores and to the support
+//! thread ([`channel`]), and TCP ([`tcp`], [`stream`], [`http`]).
 //!
-//! A core has one ring and makes one call into the kernel for each turn ([`mod@reactor`]), which hands over all that came
-//! up, brings all answers, and sleeps if there is nothing to do.
+//! Each core has one ring. One system call per loop iteration ([`mod@reactor`]) submits the queued
+//! operations, collects completions, and sleeps if no task is ready.
 //!
 //! Invariants:
-//! 1. A disk operation that was once begun runs to its end with its buffer and its file alive,
-//!    also when the task that asked for it is dropped ([`ring`]).
-//! 2. A core thread ends only after the last such operation ended ([`mod@reactor`]).
-//! 3. No task keeps the others waiting for ever: streams and receivers that never have to wait give the
-//!    reactor a turn after a bounded amount of work ([`core::next_turn`]).
+//! 1. A started disk operation runs to completion with its buffer and file alive, even if its task
+//!    is dropped ([`ring`]).
+//! 2. A core thread exits only after all its disk operations have completed ([`mod@reactor`]).
+//! 3. Tasks are not starved: streams and receivers that are always ready yield after a bounded
+//!    amount of work ([`core::yield_now`]).
 
 pub mod allocator;
 mod backend;
 pub mod buffer;
-mod calls;
+mod blocking_pool;
 pub mod channel;
 pub mod clock;
 pub mod core;
@@ -29,12 +29,12 @@ pub mod file;
 pub mod http;
 mod interrupts;
 mod memory;
-pub mod names;
-pub mod placement;
+pub mod dns;
+pub mod affinity;
 pub mod process_limits;
 mod reactor;
 mod ring;
-mod ring_support;
+mod probe;
 pub mod stream;
 mod tasks;
 pub mod tcp;
@@ -42,18 +42,18 @@ pub mod tcp;
 mod tests;
 mod timers;
 
+pub use affinity::{CorePlacement, MachineShare, check_locked_memory, place_cores};
 pub use allocator::IoAllocator;
 pub use backend::IoBackend;
 pub use buffer::{BLOCK_BYTES, DirectBuffer, FilledBuffer};
 pub use core::{
-    CoreHandle, CoreOptions, Task, blocking, next_turn, run_core, sleep, spawn_background,
-    spawn_local, timeout,
+    CoreHandle, CoreOptions, Task, blocking, run_core, sleep, spawn_background, spawn_local,
+    timeout, yield_now,
 };
-pub use direct_io::try_direct_io;
-pub use file::{DirectFile, WriteOrder};
-pub use interrupts::nearest_folder;
-pub use placement::{CorePlacement, MachineShare, check_locked_memory, place_cores};
+pub use direct_io::probe_direct_io;
+pub use file::{DirectFile, SyncMode};
+pub use interrupts::nearest_existing_directory;
+pub use probe::{check_io_uring, probe_io_uring};
 pub use ring::active_backend;
-pub use ring_support::{ask_for_ring, check_rings};
 pub use stream::Stream;
 pub use tcp::{Accepted, BoundAddress, Connector, Listener, SocketOptions};

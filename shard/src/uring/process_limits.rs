@@ -1,12 +1,12 @@
-//! What the kernel grants this process.
+//! Resource limits of the process.
 
-use corelog_tuning::probe::readings::cgroup_limits;
+use corelog_tuning::probe::readings::cgroup_limit_paths;
 use corelog_tuning::probe::{Memory, Readings};
 
-/// Something that the kernel limits for each process.
+/// A resource limited by `setrlimit`.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Resource {
-    /// Bytes that may not be swapped out.
+    /// Memory locked into RAM.
     LockedMemory,
     /// Open files and connections.
     Descriptors,
@@ -17,7 +17,7 @@ pub(super) enum Resource {
 }
 
 impl Resource {
-    fn number(self) -> libc::__rlimit_resource_t {
+    fn as_raw(self) -> libc::__rlimit_resource_t {
         match self {
             Self::LockedMemory => libc::RLIMIT_MEMLOCK,
             Self::Descriptors => libc::RLIMIT_NOFILE,
@@ -27,15 +27,15 @@ impl Resource {
     }
 }
 
-/// The soft and the hard limit; zeros if the kernel does not tell.
+/// Returns the soft and hard limits, or zeros if `getrlimit` fails.
 #[allow(unsafe_code)]
-pub(super) fn limit_of(resource: Resource) -> (u64, u64) {
+pub(super) fn get_limit(resource: Resource) -> (u64, u64) {
     let mut limit = libc::rlimit {
         rlim_cur: 0,
         rlim_max: 0,
     };
     // SAFETY: the pointer is to a live `rlimit`, which the call fills.
-    let result = unsafe { libc::getrlimit(resource.number(), &raw mut limit) };
+    let result = unsafe { libc::getrlimit(resource.as_raw(), &raw mut limit) };
     if result == 0 {
         (limit.rlim_cur, limit.rlim_max)
     } else {
@@ -43,7 +43,7 @@ pub(super) fn limit_of(resource: Resource) -> (u64, u64) {
     }
 }
 
-/// Raises the soft limit; `false` if the kernel refuses.
+/// Raises the soft limit and returns whether that succeeded.
 #[allow(unsafe_code)]
 pub(super) fn raise_limit(resource: Resource, soft: u64, hard: u64) -> bool {
     let limit = libc::rlimit {
@@ -51,12 +51,12 @@ pub(super) fn raise_limit(resource: Resource, soft: u64, hard: u64) -> bool {
         rlim_max: hard,
     };
     // SAFETY: the pointer is to a live `rlimit`, which the call only reads.
-    unsafe { libc::setrlimit(resource.number(), &raw const limit) == 0 }
+    unsafe { libc::setrlimit(resource.as_raw(), &raw const limit) == 0 }
 }
 
 /// Raises the soft limit of open files to the hard limit, and returns the limit in effect.
 pub fn raise_descriptor_limit() -> u64 {
-    let (soft, hard) = limit_of(Resource::Descriptors);
+    let (soft, hard) = get_limit(Resource::Descriptors);
     if soft < hard && raise_limit(Resource::Descriptors, hard, hard) {
         hard
     } else {
@@ -70,7 +70,7 @@ pub fn memory_limit() -> u64 {
     const CGROUP: &str = "/proc/self/cgroup";
     let read = |path: &str| std::fs::read_to_string(path).unwrap_or_default();
     let mut readings = Readings::default();
-    let paths = cgroup_limits(&read(CGROUP));
+    let paths = cgroup_limit_paths(&read(CGROUP));
     for path in paths
         .iter()
         .map(String::as_str)
@@ -78,8 +78,8 @@ pub fn memory_limit() -> u64 {
     {
         readings.add_text(path, read(path));
     }
-    let memory = Memory::of(&readings);
-    let rlimits = [Resource::AddressSpace, Resource::Data].map(|resource| limit_of(resource).0);
+    let memory = Memory::from_readings(&readings);
+    let rlimits = [Resource::AddressSpace, Resource::Data].map(|resource| get_limit(resource).0);
     let limits = rlimits
         .into_iter()
         .chain(memory.limit_bytes)

@@ -1,5 +1,5 @@
-//! What a core's thread does from its beginning to its end: run what is ready, hand over what came of it to the kernel in
-//! one call, which also brings the answers, and sleep when there is nothing to do.
+//! The event loop of a core. Each iteration runs the ready tasks, submits their I/O and collects
+//! completions in one system call, and sleeps if there is no work.
 
 use std::cell::Cell;
 use std::future::Future;
@@ -13,61 +13,61 @@ use rustix::event::{EventfdFlags, eventfd};
 use rustix::thread::{CpuSet, sched_getaffinity, sched_setaffinity};
 
 use crate::uring::core::{CoreOptions, ThreadBound};
-use crate::uring::tasks::{Class, Home};
-use crate::uring::{calls, clock, memory, ring, tasks, timers};
+use crate::uring::tasks::{Priority, RemoteHandle};
+use crate::uring::{blocking_pool, clock, memory, ring, tasks, timers};
 
-/// The longest sleep. Nothing depends on it.
+/// An arbitrary upper bound on one sleep. Correctness does not depend on it.
 const SLEEP_MAX: Duration = Duration::from_secs(60);
 
 /// The reactor of this thread.
 pub(super) struct Reactor {
-    home: Arc<Home>,
+    remote: Arc<RemoteHandle>,
     spin: Duration,
     _thread: ThreadBound,
 }
 
 impl Reactor {
-    /// Makes this thread a core.
+    /// Initializes the runtime on the current thread.
     ///
     /// # Errors
-    /// If io_uring is required and unavailable, or there is no such CPU.
+    /// If io_uring is required but unavailable, or the CPU does not exist.
     #[allow(unsafe_code)]
     pub(super) fn start(options: &CoreOptions) -> io::Result<Self> {
-        let anywhere = sched_getaffinity(None)?;
+        let allowed_cpus = sched_getaffinity(None)?;
         if let Some(cpu) = options.cpu {
             pin(cpu)?;
         }
-        // The event is read by the ring, which then waits for it as for a socket.
+        // The ring reads this eventfd, and polls it for readiness like a socket.
         let event = Arc::new(eventfd(0, EventfdFlags::CLOEXEC)?);
         let reactor = Self {
-            home: tasks::open(Arc::clone(&event)),
-            spin: Duration::from_micros(options.spin_us),
+            remote: tasks::open(Arc::clone(&event)),
+            spin: Duration::from_micros(options.busy_poll_us),
             _thread: PhantomData,
         };
         let memory = memory::open(options.io_memory_bytes);
-        // SAFETY: the reactor's end closes the ring before the memory.
+        // SAFETY: `Reactor::drop` closes the ring before it releases the memory.
         unsafe { ring::open(options, event, memory) }?;
-        calls::open(&options.name, anywhere);
+        blocking_pool::open(&options.name, allowed_cpus);
         Ok(reactor)
     }
 
-    /// Runs the future, and all tasks that come of it, until it ends.
+    /// Runs `main` and the tasks it spawns until `main` completes.
     pub(super) fn run<T: 'static>(self, main: impl Future<Output = T> + 'static) -> T {
         let output = Rc::new(Cell::new(None));
-        let told = Rc::clone(&output);
-        let main = async move { told.set(Some(main.await)) };
-        tasks::start(Class::Foreground, main).detach();
+        let output_slot = Rc::clone(&output);
+        let main = async move { output_slot.set(Some(main.await)) };
+        tasks::spawn(Priority::Foreground, main).detach();
         loop {
-            tasks::run_some();
+            tasks::run_ready();
             if let Some(output) = output.take() {
                 return output;
             }
-            if !tasks::are_ready(&self.home) {
+            if !tasks::has_ready_tasks(&self.remote) {
                 self.wait();
-            } else if ring::is_due() {
-                ring::hand_over(None);
+            } else if ring::needs_submit() {
+                ring::submit(None);
             }
-            ring::take_answers();
+            ring::dispatch_completions();
             if let Some(now_us) = timers::expired() {
                 // Everything that arrived before `now_us` is queued ahead of the timeouts.
                 ring::drain();
@@ -77,31 +77,31 @@ impl Reactor {
         }
     }
 
-    /// Waits until there is something to do.
+    /// Waits for a completion, a remote wakeup or the next timer.
     fn wait(&self) {
-        if self.finds_work() {
+        if self.poll_for_work() {
             return;
         }
-        ring::await_event();
-        if self.home.fall_asleep() {
-            ring::hand_over(Some(until_next_timer()));
-            self.home.wake_up();
+        ring::arm_wakeup();
+        if self.remote.prepare_to_sleep() {
+            ring::submit(Some(until_next_timer()));
+            self.remote.mark_awake();
         }
     }
 
-    /// Looks for something to do: once, or as long as a core is to spin.
-    fn finds_work(&self) -> bool {
+    /// Returns whether work is available, busy-polling for the configured duration.
+    fn poll_for_work(&self) -> bool {
         let spin = (!self.spin.is_zero()).then(|| self.spin.min(until_next_timer()));
-        let end_us = spin.map(|spin| clock::monotonic().0 + spin.as_micros() as u64);
+        let deadline_us = spin.map(|spin| clock::monotonic().0 + spin.as_micros() as u64);
         loop {
-            if self.home.is_called() || ring::has_answers() {
+            if self.remote.has_wakeups() || ring::has_completions() {
                 return true;
             }
-            if end_us.is_none_or(|end_us| clock::monotonic().0 >= end_us) {
+            if deadline_us.is_none_or(|deadline_us| clock::monotonic().0 >= deadline_us) {
                 return false;
             }
-            if ring::is_due() {
-                ring::hand_over(None);
+            if ring::needs_submit() {
+                ring::submit(None);
             } else {
                 std::hint::spin_loop();
             }
@@ -114,22 +114,22 @@ fn until_next_timer() -> Duration {
 }
 
 impl Drop for Reactor {
-    /// Drops all tasks, and waits for what was handed to the kernel and to other threads.
+    /// Drops all tasks, then waits for in-flight I/O and blocking jobs.
     fn drop(&mut self) {
-        tasks::close(&self.home);
+        tasks::close(&self.remote);
         ring::close();
-        calls::close();
+        blocking_pool::close();
         memory::close();
     }
 }
 
-/// Lets this thread run on one CPU only.
+/// Pins the current thread to `cpu`.
 fn pin(cpu: usize) -> io::Result<()> {
     if cpu >= CpuSet::MAX_CPU {
-        return Err(io::Error::other(format!("there is no CPU {cpu}")));
+        return Err(io::Error::other(format!("CPU {cpu} does not exist")));
     }
-    let mut only = CpuSet::new();
-    only.set(cpu);
-    let pinned = sched_setaffinity(None, &only);
-    pinned.map_err(|error| io::Error::other(format!("CPU {cpu}: {error}")))
+    let mut cpus = CpuSet::new();
+    cpus.set(cpu);
+    let pinned = sched_setaffinity(None, &cpus);
+    pinned.map_err(|error| io::Error::other(format!("failed to pin thread to CPU {cpu}: {error}")))
 }

@@ -1,16 +1,16 @@
-//! The io_uring of a core: what was handed to the kernel and has not come back.
+//! The io_uring instance of a core and its table of in-flight operations.
 //!
-//! A core has one ring, and one call into the kernel hands over all that came up in a turn, waits, and brings the
-//! answers.
+//! One system call submits all operations queued during a reactor iteration, waits, and collects
+//! completions.
 //!
-//! A core without io_uring keeps the same slots for socket waits and completes them through [`Epoll`]. Its file I/O runs on
-//! a thread pool and does not pass through this module.
+//! A core without io_uring uses the same slots for socket waits and completes them through
+//! [`Epoll`]. Its file I/O runs on a thread pool and does not pass through this module.
 //!
 //! Invariants:
-//! 1. All that an operation reads, writes or waits for is held in its slot until the kernel has answered, also when
-//!    nobody waits for the answer any more. Disk operations run to their end then; waits for a socket are taken back.
-//! 2. An answer names an occupied slot.
-//! 3. The ring is closed after the last answer.
+//! 1. A slot owns the buffer and descriptor of its operation until completion, even if the future
+//!    is dropped. Abandoned disk operations run to completion; abandoned socket waits are canceled.
+//! 2. Every completion of an operation refers to an occupied slot.
+//! 3. The ring is closed only after the last completion.
 
 use std::cell::RefCell;
 use std::collections::VecDeque;
@@ -38,47 +38,48 @@ use crate::uring::core::{CoreOptions, ThreadBound};
 use crate::uring::epoll::Epoll;
 use crate::uring::memory::IoMemory;
 
-/// Answers that fit for each entry that fits: every connection may have something to tell at the same moment.
-const ANSWERS_PER_ENTRY: u32 = 16;
+/// Size of the completion queue relative to the submission queue. All connections may become ready
+/// at once.
+const CQ_SIZE_FACTOR: u32 = 16;
 
-/// The name of answers that nobody waits for.
-const NOBODY: u64 = u64::MAX;
+/// The token of operations whose completions are ignored.
+const IGNORED_TOKEN: u64 = u64::MAX;
 
-/// The name of the answer that another thread brings about.
-const WAKE: u64 = u64::MAX - 1;
+/// The token of the read on the wakeup eventfd.
+const WAKE_TOKEN: u64 = u64::MAX - 1;
 
 /// The token of the io_uring poll on the epoll descriptor.
-const EPOLL: u64 = u64::MAX - 2;
+const EPOLL_TOKEN: u64 = u64::MAX - 2;
 
 thread_local! {
     static RING: RefCell<Option<Ring>> = const { RefCell::new(None) };
 }
 
-/// What an operation needs until the kernel has answered.
-#[expect(dead_code, reason = "most of it is only held")]
-pub(super) enum Held {
-    /// A file, and the memory that is read into.
+/// The resources that must stay alive until an operation completes.
+#[expect(dead_code, reason = "most fields exist only to keep a resource alive")]
+pub(super) enum Resources {
+    /// The file and the destination buffer of a read.
     Read(Arc<File>, IoMemory),
-    /// A file, and the memory that is written.
+    /// The file and the source buffer of a write.
     Write(Arc<File>, FilledBuffer),
-    /// A file whose data is made durable.
+    /// The file being synced.
     Sync(Arc<File>),
-    /// A socket that is waited for, and the requested events.
+    /// The polled socket and the requested events.
     Wait(Rc<Socket>, libc::c_short),
 }
 
 enum State {
-    /// The kernel has it; whom to wake.
-    Under(Option<Waker>),
-    /// The kernel's answer, for whoever asked.
-    Answered(i32),
-    /// The kernel has it, and nobody waits.
-    Forgotten,
+    /// Not yet completed. Contains the waker of the awaiting task.
+    InFlight(Option<Waker>),
+    /// Completed with this result, which the future has not yet taken.
+    Completed(i32),
+    /// Not yet completed, and the future was dropped.
+    Abandoned,
 }
 
 struct Slot {
     state: State,
-    held: Held,
+    resources: Resources,
 }
 
 struct Ring {
@@ -86,27 +87,29 @@ struct Ring {
     uring: Option<IoUring>,
     /// Serves all socket waits on the epoll backend, and writers to half-closed sockets on io_uring.
     epoll: Epoll,
-    is_epoll_awaited: bool,
+    is_epoll_armed: bool,
     slots: Slab<Slot>,
-    /// What found the submission queue full. One entry for each slot, and one more for each that is taken back.
+    /// Entries that did not fit in the submission queue: at most one operation and one cancellation
+    /// per slot.
     backlog: VecDeque<Entry>,
-    /// Operations on files that the kernel has.
+    /// The number of file operations in flight.
     disk_operations: usize,
-    /// Addresses of the memory that the kernel knows.
+    /// The address range of the registered buffer.
     registered: Range<usize>,
-    /// What other threads write to, to end a sleep of this core.
+    /// The eventfd through which other threads wake this core.
     event: Arc<OwnedFd>,
     event_count: Box<u64>,
-    is_event_awaited: bool,
+    is_wakeup_armed: bool,
 }
 
-/// Makes the ring of this core and registers its memory. If the kernel refuses that, disk I/O costs somewhat more.
+/// Creates the ring of this core and registers `memory` as a fixed buffer. If registration fails,
+/// disk I/O is somewhat slower.
 ///
 /// # Errors
-/// If io_uring is required and unavailable, or no descriptor is free.
+/// If io_uring is required but unavailable, or no file descriptor is available.
 ///
 /// # Safety
-/// The memory stays where it is until [`close`].
+/// `memory` must remain valid until [`close`].
 #[allow(unsafe_code)]
 pub(super) unsafe fn open(
     options: &CoreOptions,
@@ -115,50 +118,51 @@ pub(super) unsafe fn open(
 ) -> io::Result<()> {
     let uring = options
         .io_backend
-        .try_ring(|| make(options.ring_depth.max(8)))?;
+        .try_ring(|| build_ring(options.ring_depth.max(8)))?;
     let region = libc::iovec {
         iov_base: memory.0.cast(),
         iov_len: memory.1,
     };
-    // SAFETY: the caller's promise.
+    // SAFETY: the caller keeps the memory valid until the ring is closed.
     let registered = uring
         .as_ref()
         .map(|uring| unsafe { uring.submitter().register_buffers(&[region]) });
-    let begin = memory.0 as usize;
+    let base = memory.0 as usize;
     let registered = match registered {
-        None => begin..begin,
-        Some(Ok(())) => begin..begin + memory.1,
+        None => base..base,
+        Some(Ok(())) => base..base + memory.1,
         Some(Err(error)) => {
-            tracing::warn!(%error, "the kernel does not register the memory for disk I/O, which costs some speed");
-            begin..begin
+            tracing::warn!(%error, "failed to register I/O buffers with io_uring; disk I/O will be slower");
+            base..base
         }
     };
     let ring = Ring {
         uring,
         epoll: Epoll::new()?,
-        is_epoll_awaited: false,
+        is_epoll_armed: false,
         slots: Slab::new(),
         backlog: VecDeque::new(),
         disk_operations: 0,
         registered,
         event,
         event_count: Box::new(0),
-        is_event_awaited: false,
+        is_wakeup_armed: false,
     };
-    let before = RING.replace(Some(ring));
-    assert!(before.is_none(), "a core has one ring");
+    let previous = RING.replace(Some(ring));
+    assert!(previous.is_none(), "ring already initialized");
     Ok(())
 }
 
-/// The best ring that the kernel has: one that does all its work when this thread asks for it (6.1), one that does not
-/// interrupt this thread (5.19), or any.
-pub(super) fn make(entries: u32) -> io::Result<IoUring> {
+/// Creates a ring in the most efficient mode available: `DEFER_TASKRUN` (Linux 6.1), which runs
+/// completion work only on request, `COOP_TASKRUN` (5.19), which does not interrupt the thread, or
+/// the default.
+pub(super) fn build_ring(entries: u32) -> io::Result<IoUring> {
     let builder = || {
         let mut builder = IoUring::builder();
         builder
             .dontfork()
             .setup_clamp()
-            .setup_cqsize(entries.saturating_mul(ANSWERS_PER_ENTRY));
+            .setup_cqsize(entries.saturating_mul(CQ_SIZE_FACTOR));
         builder
     };
     let deferred = builder()
@@ -182,15 +186,15 @@ pub(super) fn make(entries: u32) -> io::Result<IoUring> {
     }
 }
 
-/// Waits for the kernel's last answers and closes the ring of this core, if it has one.
+/// Waits for all outstanding completions and closes this core's ring, if it has one.
 pub(super) fn close() {
     let is_open = RING.with_borrow(Option::is_some);
     if is_open {
-        // Nobody else ends the wait for it any more.
-        with(|ring| wake(&ring.event));
-        while with(|ring| !ring.slots.is_empty() || ring.is_event_awaited) {
-            hand_over(Some(Duration::from_millis(10)));
-            take_answers();
+        // Complete the pending eventfd read, since no other thread will.
+        with_ring(|ring| wake(&ring.event));
+        while with_ring(|ring| !ring.slots.is_empty() || ring.is_wakeup_armed) {
+            submit(Some(Duration::from_millis(10)));
+            dispatch_completions();
         }
     }
     drop(RING.take());
@@ -198,10 +202,10 @@ pub(super) fn close() {
 
 /// # Panics
 /// If this thread is not a core.
-fn with<T>(call: impl FnOnce(&mut Ring) -> T) -> T {
+fn with_ring<T>(call: impl FnOnce(&mut Ring) -> T) -> T {
     RING.with_borrow_mut(|ring| match ring {
         Some(ring) => call(ring),
-        None => unreachable!("I/O is for cores"),
+        None => unreachable!("I/O attempted outside a core thread"),
     })
 }
 
@@ -210,25 +214,25 @@ fn with<T>(call: impl FnOnce(&mut Ring) -> T) -> T {
 /// # Panics
 /// If this thread is not a core.
 pub fn active_backend() -> IoBackend {
-    with(|ring| match ring.uring {
+    with_ring(|ring| match ring.uring {
         Some(_) => IoBackend::IoUring,
         None => IoBackend::Epoll,
     })
 }
 
-/// Operations on files that the kernel has.
+/// The number of file operations in flight.
 pub(super) fn disk_operations() -> usize {
     RING.with_borrow(|ring| ring.as_ref().map_or(0, |ring| ring.disk_operations))
 }
 
-/// Whether there is something to hand over, or the kernel has work to do for an answer.
-pub(super) fn is_due() -> bool {
-    with(Ring::is_due)
+/// Whether a system call is needed to submit entries or to collect completions.
+pub(super) fn needs_submit() -> bool {
+    with_ring(Ring::needs_submit)
 }
 
-/// Whether answers are there to be taken.
-pub(super) fn has_answers() -> bool {
-    with(|ring| {
+/// Whether completions are ready to be dispatched.
+pub(super) fn has_completions() -> bool {
+    with_ring(|ring| {
         ring.epoll.has_completions()
             || ring
                 .uring
@@ -237,24 +241,24 @@ pub(super) fn has_answers() -> bool {
     })
 }
 
-/// Has the next [`hand_over`] that waits end when another thread writes to the core's event.
-pub(super) fn await_event() {
-    with(Ring::await_event);
+/// Makes the next blocking [`submit`] return when another thread signals the core's eventfd.
+pub(super) fn arm_wakeup() {
+    with_ring(Ring::arm_wakeup);
 }
 
-/// Hands over what came up. Waits so long for an answer, if at all.
-pub(super) fn hand_over(patience: Option<Duration>) {
-    with(|ring| ring.hand_over(patience));
+/// Submits the queued entries. With `max_wait`, also waits up to that long for a completion.
+pub(super) fn submit(max_wait: Option<Duration>) {
+    with_ring(|ring| ring.submit(max_wait));
 }
 
-/// Takes in what the kernel has answered, and wakes whoever waits for it.
-pub(super) fn take_answers() {
-    // Whoever is woken, and whatever is dropped, may call this module.
-    while let Some(answer) = with(Ring::next_answer) {
-        match answer {
-            Answer::Wake(waker) => waker.wake(),
-            Answer::Free(held) => drop(held),
-            Answer::Nothing => {}
+/// Consumes the available completions and wakes their tasks.
+pub(super) fn dispatch_completions() {
+    // Wakers and destructors may reenter this module, so they run while the ring is not borrowed.
+    while let Some(action) = with_ring(Ring::next_completion) {
+        match action {
+            CompletionAction::Wake(waker) => waker.wake(),
+            CompletionAction::Free(resources) => drop(resources),
+            CompletionAction::Nothing => {}
         }
     }
 }
@@ -264,44 +268,45 @@ pub(super) fn take_answers() {
 /// This terminates because operations are one-shot and no task runs to start new ones.
 pub(super) fn drain() {
     loop {
-        hand_over(None);
-        if !has_answers() {
+        submit(None);
+        if !has_completions() {
             return;
         }
-        take_answers();
+        dispatch_completions();
     }
 }
 
-/// What is to be done about an answer.
-enum Answer {
+/// The action to take for a completion once the ring is no longer borrowed.
+enum CompletionAction {
     Wake(Waker),
-    Free(Held),
+    Free(Resources),
     Nothing,
 }
 
 impl Ring {
-    fn is_due(&mut self) -> bool {
+    fn needs_submit(&mut self) -> bool {
         let Some(uring) = &mut self.uring else {
             return self.epoll.active_descriptor().is_some();
         };
         let queue = uring.submission();
-        let is_asked = !queue.is_empty() || queue.taskrun() || queue.cq_overflow();
+        let has_work = !queue.is_empty() || queue.taskrun() || queue.cq_overflow();
         drop(queue);
-        is_asked || !self.backlog.is_empty()
+        has_work || !self.backlog.is_empty()
     }
 
-    /// Puts an operation into a slot and its entry, which may point to what the slot holds, into the queue.
-    fn begin(&mut self, held: Held, entry: Entry) -> usize {
-        let slot = self.insert(held);
+    /// Stores `resources` in a new slot and queues `entry`, which may point into them. Returns the
+    /// slot's key.
+    fn enqueue(&mut self, resources: Resources, entry: Entry) -> usize {
+        let slot = self.insert(resources);
         self.push(entry.user_data(slot as u64));
         slot
     }
 
-    fn insert(&mut self, held: Held) -> usize {
-        self.disk_operations += usize::from(held.is_of_disk());
+    fn insert(&mut self, resources: Resources) -> usize {
+        self.disk_operations += usize::from(resources.is_disk_io());
         self.slots.insert(Slot {
-            state: State::Under(None),
-            held,
+            state: State::InFlight(None),
+            resources,
         })
     }
 
@@ -311,7 +316,7 @@ impl Ring {
             unreachable!("io_uring submission on the epoll backend")
         };
         let is_next = self.backlog.is_empty();
-        // SAFETY: invariant 1 keeps alive what the entry points to.
+        // SAFETY: by invariant 1, the resources that the entry refers to outlive the operation.
         if !is_next || unsafe { uring.submission().push(&entry) }.is_err() {
             self.backlog.push_back(entry);
         }
@@ -329,31 +334,31 @@ impl Ring {
         }
     }
 
-    fn await_event(&mut self) {
-        if self.uring.is_some() && !self.is_event_awaited {
+    fn arm_wakeup(&mut self) {
+        if self.uring.is_some() && !self.is_wakeup_armed {
             let count = std::ptr::from_mut(&mut *self.event_count);
             let length = size_of::<u64>() as u32;
             let read = opcode::Read::new(Fd(self.event.as_raw_fd()), count.cast(), length);
-            self.push(read.build().user_data(WAKE));
-            self.is_event_awaited = true;
+            self.push(read.build().user_data(WAKE_TOKEN));
+            self.is_wakeup_armed = true;
         }
     }
 
     /// Makes io_uring report events of the sockets that were moved to epoll.
-    fn await_epoll(&mut self) {
+    fn arm_epoll(&mut self) {
         if let Some(descriptor) = self.epoll.active_descriptor()
-            && !self.is_epoll_awaited
+            && !self.is_epoll_armed
         {
             let poll = opcode::PollAdd::new(Fd(descriptor), libc::POLLIN as u32);
-            self.push(poll.build().user_data(EPOLL));
-            self.is_epoll_awaited = true;
+            self.push(poll.build().user_data(EPOLL_TOKEN));
+            self.is_epoll_armed = true;
         }
     }
 
     #[allow(unsafe_code)]
-    fn hand_over(&mut self, patience: Option<Duration>) {
+    fn submit(&mut self, max_wait: Option<Duration>) {
         let Some(uring) = &mut self.uring else {
-            if let Some(timeout) = patience {
+            if let Some(timeout) = max_wait {
                 self.epoll.sleep(&self.event, timeout);
             }
             return self.epoll.collect();
@@ -363,9 +368,9 @@ impl Ring {
             let is_last = self.backlog.is_empty();
             let queued = uring.submission().len() as u32;
             let submitter = uring.submitter();
-            let result = match patience {
-                Some(patience) if is_last => {
-                    let time = Timespec::from(patience);
+            let result = match max_wait {
+                Some(max_wait) if is_last => {
+                    let time = Timespec::from(max_wait);
                     submitter.submit_with_args(1, &SubmitArgs::new().timespec(&time))
                 }
                 // Unlike `submit`, this always requests completions, which `drain` relies on.
@@ -378,12 +383,13 @@ impl Ring {
                 Ok(_) if !is_last => {}
                 Ok(_) => return,
                 Err(error) => {
-                    // Time is up, a signal came, or there are answers to be taken before more can be asked.
+                    // The wait timed out, a signal arrived, or completions must be consumed before
+                    // more entries are accepted.
                     let code = error.raw_os_error();
                     let expected = [libc::ETIME, libc::EINTR, libc::EBUSY, libc::EAGAIN];
                     assert!(
                         code.is_some_and(|code| expected.contains(&code)),
-                        "the kernel refuses the ring of a core: {error}"
+                        "io_uring_enter failed: {error}"
                     );
                     return;
                 }
@@ -391,46 +397,49 @@ impl Ring {
         }
     }
 
-    fn next_answer(&mut self) -> Option<Answer> {
-        let (name, result) = self.epoll.next_completion().or_else(|| {
+    fn next_completion(&mut self) -> Option<CompletionAction> {
+        let (token, result) = self.epoll.next_completion().or_else(|| {
             let completion = self.uring.as_mut()?.completion().next()?;
             Some((completion.user_data(), completion.result()))
         })?;
-        if name == WAKE {
-            self.is_event_awaited = false;
-        } else if name == EPOLL {
-            self.is_epoll_awaited = false;
+        if token == WAKE_TOKEN {
+            self.is_wakeup_armed = false;
+        } else if token == EPOLL_TOKEN {
+            self.is_epoll_armed = false;
             self.epoll.collect();
-            self.await_epoll();
+            self.arm_epoll();
         }
-        if name >= EPOLL {
-            return Some(Answer::Nothing);
+        if token >= EPOLL_TOKEN {
+            return Some(CompletionAction::Nothing);
         }
-        let key = name as usize;
+        let key = token as usize;
         let Some(slot) = self.slots.get_mut(key) else {
-            unreachable!("invariant 2: an answer for slot {name}")
+            unreachable!("invariant 2: completion for vacant slot {token}")
         };
         // io_uring adds POLLRDHUP to every poll, so it cannot wait for a half-closed socket to become writable. epoll can.
-        if let (Held::Wait(socket, libc::POLLOUT), State::Under(_)) = (&slot.held, &slot.state)
+        if let (Resources::Wait(socket, libc::POLLOUT), State::InFlight(_)) =
+            (&slot.resources, &slot.state)
             && result == i32::from(libc::POLLRDHUP)
         {
-            self.epoll.register(name, socket, libc::POLLOUT);
-            self.await_epoll();
-            return Some(Answer::Nothing);
+            self.epoll.register(token, socket, libc::POLLOUT);
+            self.arm_epoll();
+            return Some(CompletionAction::Nothing);
         }
-        self.disk_operations -= usize::from(slot.held.is_of_disk());
-        match std::mem::replace(&mut slot.state, State::Answered(result)) {
-            State::Under(Some(waker)) => Some(Answer::Wake(waker)),
-            State::Under(None) => Some(Answer::Nothing),
-            State::Forgotten => Some(Answer::Free(self.slots.remove(key).held)),
-            State::Answered(_) => unreachable!("invariant 2: a second answer for slot {name}"),
+        self.disk_operations -= usize::from(slot.resources.is_disk_io());
+        match std::mem::replace(&mut slot.state, State::Completed(result)) {
+            State::InFlight(Some(waker)) => Some(CompletionAction::Wake(waker)),
+            State::InFlight(None) => Some(CompletionAction::Nothing),
+            State::Abandoned => Some(CompletionAction::Free(self.slots.remove(key).resources)),
+            State::Completed(_) => {
+                unreachable!("invariant 2: duplicate completion for slot {token}")
+            }
         }
     }
 
-    /// Takes an answer out, or notes whom to wake.
-    fn poll(&mut self, key: usize, context: &mut Context<'_>) -> Poll<(i32, Held)> {
+    /// Takes the result of a completed operation, or registers the waker.
+    fn poll(&mut self, key: usize, context: &mut Context<'_>) -> Poll<(i32, Resources)> {
         let state = &mut self.slots[key].state;
-        if let State::Under(waker) = state {
+        if let State::InFlight(waker) = state {
             match waker {
                 Some(waker) => waker.clone_from(context.waker()),
                 None => *waker = Some(context.waker().clone()),
@@ -439,30 +448,31 @@ impl Ring {
         }
         let slot = self.slots.remove(key);
         match slot.state {
-            State::Answered(result) => Poll::Ready((result, slot.held)),
-            State::Under(_) | State::Forgotten => {
-                unreachable!("invariant 2: slot {key} is waited for")
+            State::Completed(result) => Poll::Ready((result, slot.resources)),
+            State::InFlight(_) | State::Abandoned => {
+                unreachable!("invariant 2: abandoned slot {key} was polled")
             }
         }
     }
 
-    /// Nobody waits for it any more. What is to be dropped once the ring is free again.
-    fn forget(&mut self, key: usize) -> (Option<Waker>, Option<Slot>) {
+    /// Abandons an operation whose future was dropped. The caller must drop the returned values
+    /// after it has released the ring.
+    fn abandon(&mut self, key: usize) -> (Option<Waker>, Option<Slot>) {
         let slot = &mut self.slots[key];
-        if let State::Answered(_) = slot.state {
+        if let State::Completed(_) = slot.state {
             return (None, Some(self.slots.remove(key)));
         }
-        let State::Under(waker) = std::mem::replace(&mut slot.state, State::Forgotten) else {
-            unreachable!("invariant 2: slot {key} is forgotten once")
+        let State::InFlight(waker) = std::mem::replace(&mut slot.state, State::Abandoned) else {
+            unreachable!("invariant 2: slot {key} was abandoned twice")
         };
-        if let Held::Wait(socket, _) = &slot.held {
+        if let Resources::Wait(socket, _) = &slot.resources {
             self.epoll.cancel(key as u64, socket);
             if self.uring.is_some() {
                 // `PollRemove` misses a poll that has a wake-up pending, which would then keep the socket open.
                 self.push(
                     opcode::AsyncCancel::new(key as u64)
                         .build()
-                        .user_data(NOBODY),
+                        .user_data(IGNORED_TOKEN),
                 );
             }
         }
@@ -470,40 +480,40 @@ impl Ring {
     }
 }
 
-impl Held {
-    fn is_of_disk(&self) -> bool {
+impl Resources {
+    fn is_disk_io(&self) -> bool {
         !matches!(self, Self::Wait(..))
     }
 }
 
-/// Ends the sleep of the core that this event belongs to.
+/// Wakes the core that owns this eventfd.
 pub(super) fn wake(event: &OwnedFd) {
-    // It fails only when the count is full, and then the event has been told of.
+    // The write fails only if the counter is saturated, in which case a wakeup is already pending.
     let _ = rustix::io::write(event, &1_u64.to_ne_bytes());
 }
 
-/// Something that was handed to the kernel: a future of its answer and of all that it needed.
+/// A future that resolves to the result and the resources of an I/O operation.
 ///
-/// Dropping it does not undo it (invariant 1).
-#[must_use = "the answer may be an error"]
+/// Dropping it does not cancel a disk operation (invariant 1).
+#[must_use = "the operation may fail"]
 pub(super) struct Operation {
     slot: Option<usize>,
     _thread: ThreadBound,
 }
 
 impl Operation {
-    fn begin(make: impl FnOnce(&mut Ring) -> usize) -> Self {
+    fn new(enqueue: impl FnOnce(&mut Ring) -> usize) -> Self {
         Self {
-            slot: Some(with(make)),
+            slot: Some(with_ring(enqueue)),
             _thread: PhantomData,
         }
     }
 
-    /// Reads into the whole of the memory.
+    /// Reads up to the capacity of `memory`.
     pub(super) fn read(file: &Arc<File>, memory: IoMemory, position: u64) -> Self {
         let descriptor = Fd(file.as_raw_fd());
         let (start, length) = (memory.start().as_ptr(), memory.capacity() as u32);
-        Self::begin(|ring| {
+        Self::new(|ring| {
             let entry = if ring.registered.contains(&(start as usize)) {
                 let read = opcode::ReadFixed::new(descriptor, start, length, 0);
                 read.offset(position).build()
@@ -511,11 +521,11 @@ impl Operation {
                 let read = opcode::Read::new(descriptor, start, length);
                 read.offset(position).build()
             };
-            ring.begin(Held::Read(Arc::clone(file), memory), entry)
+            ring.enqueue(Resources::Read(Arc::clone(file), memory), entry)
         })
     }
 
-    /// Writes the whole of the buffer, durably if asked.
+    /// Writes the buffer, with `RWF_DSYNC` if `is_durable` is set.
     pub(super) fn write(
         file: &Arc<File>,
         content: FilledBuffer,
@@ -526,7 +536,7 @@ impl Operation {
         let flags = if is_durable { libc::RWF_DSYNC } else { 0 };
         let (memory, length) = (content.buffer().memory(), content.buffer().len() as u32);
         let start = memory.start().as_ptr().cast_const();
-        Self::begin(|ring| {
+        Self::new(|ring| {
             let entry = if ring.registered.contains(&(start as usize)) {
                 let write = opcode::WriteFixed::new(descriptor, start, length, 0);
                 write.offset(position).rw_flags(flags).build()
@@ -534,25 +544,25 @@ impl Operation {
                 let write = opcode::Write::new(descriptor, start, length);
                 write.offset(position).rw_flags(flags).build()
             };
-            ring.begin(Held::Write(Arc::clone(file), content), entry)
+            ring.enqueue(Resources::Write(Arc::clone(file), content), entry)
         })
     }
 
-    /// Makes a file's data durable, and its length.
+    /// Syncs the file's data and length, like `fdatasync`.
     pub(super) fn sync(file: &Arc<File>) -> Self {
         let sync = opcode::Fsync::new(Fd(file.as_raw_fd())).flags(FsyncFlags::DATASYNC);
-        Self::begin(|ring| ring.begin(Held::Sync(Arc::clone(file)), sync.build()))
+        Self::new(|ring| ring.enqueue(Resources::Sync(Arc::clone(file)), sync.build()))
     }
 
     /// Waits until a socket is ready: `POLLIN` or `POLLOUT`.
     pub(super) fn wait(socket: &Rc<Socket>, events: libc::c_short) -> Self {
-        let held = Held::Wait(Rc::clone(socket), events);
-        Self::begin(|ring| {
+        let resources = Resources::Wait(Rc::clone(socket), events);
+        Self::new(|ring| {
             if ring.uring.is_some() {
                 let wait = opcode::PollAdd::new(Fd(socket.as_raw_fd()), events as u32);
-                return ring.begin(held, wait.build());
+                return ring.enqueue(resources, wait.build());
             }
-            let slot = ring.insert(held);
+            let slot = ring.insert(resources);
             ring.epoll.register(slot as u64, socket, events);
             slot
         })
@@ -560,24 +570,24 @@ impl Operation {
 }
 
 impl Future for Operation {
-    type Output = (io::Result<usize>, Held);
+    type Output = (io::Result<usize>, Resources);
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
         let Some(slot) = self.slot else {
             return Poll::Pending;
         };
-        let (result, held) = std::task::ready!(with(|ring| ring.poll(slot, context)));
+        let (result, resources) = std::task::ready!(with_ring(|ring| ring.poll(slot, context)));
         self.slot = None;
         let result = usize::try_from(result).map_err(|_| io::Error::from_raw_os_error(-result));
-        Poll::Ready((result, held))
+        Poll::Ready((result, resources))
     }
 }
 
 impl Drop for Operation {
     fn drop(&mut self) {
         if let Some(slot) = self.slot.take() {
-            // Dropped here, when the ring is free again.
-            let _unused = with(|ring| ring.forget(slot));
+            // Dropped after the borrow of the ring has ended.
+            let _unused = with_ring(|ring| ring.abandon(slot));
         }
     }
 }

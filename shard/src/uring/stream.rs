@@ -1,8 +1,8 @@
-//! A connection of one core.
+//! A TCP connection owned by one core.
 //!
-//! Receiving makes one system call per arrival and no copy but the kernel's: bytes go straight
-//! into the caller's memory, initialised or not, and a socket that was found empty is waited for rather
-//! than asked again.
+//! Receiving takes one system call per arrival, and the kernel copies directly into the caller's
+//! buffer, which may be uninitialized. After draining the socket, the stream waits for readiness
+//! before it reads again.
 
 use std::cell::RefCell;
 use std::future::{Future, poll_fn};
@@ -22,30 +22,31 @@ use crate::uring::ring::Operation;
 use crate::uring::tcp::{SocketOptions, local_address, peer_address};
 use crate::uring::timers::Sleep;
 
-/// Bytes that one direction of a stream moves without waiting before it gives the reactor a turn, and that one
-/// call may send: whoever publishes waits for several turns beside those who are sent megabytes.
-const BYTES_PER_TURN: usize = 512 << 10;
+/// Bytes that one direction transfers without waiting before it yields, and the limit of one send
+/// of parts. A produce request needs several reactor iterations, which large fetch responses would
+/// otherwise prolong.
+const BYTES_PER_YIELD: usize = 512 << 10;
 
-/// System calls that one direction of a stream makes without waiting before the same.
-const CALLS_PER_TURN: u32 = 64;
+/// System calls that one direction makes without waiting before it yields.
+const CALLS_PER_YIELD: u32 = 64;
 
-/// Parts sent by one call.
+/// Maximum number of buffers in one vectored send.
 const PARTS_PER_CALL: usize = 64;
 
-/// One direction's allowance until the reactor's next turn.
-struct Pace {
+/// The work that one direction may do before it yields to the reactor.
+struct Budget {
     bytes_left: usize,
     calls_left: u32,
-    /// Whether it has asked for that turn.
-    is_aside: bool,
+    /// Whether the task has yielded since the budget ran out.
+    has_yielded: bool,
 }
 
-impl Pace {
+impl Budget {
     const fn new() -> Self {
         Self {
-            bytes_left: BYTES_PER_TURN,
-            calls_left: CALLS_PER_TURN,
-            is_aside: false,
+            bytes_left: BYTES_PER_YIELD,
+            calls_left: CALLS_PER_YIELD,
+            has_yielded: false,
         }
     }
 
@@ -58,11 +59,11 @@ impl Pace {
         self.calls_left = self.calls_left.saturating_sub(1);
     }
 
-    /// Pending once the allowance is used up, until the reactor had a turn.
-    fn poll_allowed(&mut self, context: &mut Context<'_>) -> Poll<()> {
+    /// Yields once if the budget is exhausted, then refills it.
+    fn poll_proceed(&mut self, context: &mut Context<'_>) -> Poll<()> {
         if self.bytes_left == 0 || self.calls_left == 0 {
-            if !self.is_aside {
-                self.is_aside = true;
+            if !self.has_yielded {
+                self.has_yielded = true;
                 context.waker().wake_by_ref();
                 return Poll::Pending;
             }
@@ -73,24 +74,25 @@ impl Pace {
 }
 
 struct Connection {
-    /// Taken back when the connection is dropped, as they come before the socket.
+    /// Declared before `socket`, so that the waits are canceled first on drop.
     readable: Option<Operation>,
     writable: Option<Operation>,
     socket: Rc<Socket>,
-    read_pace: Pace,
-    write_pace: Pace,
-    /// The last read took all there was, so the next one waits instead of asking.
+    read_budget: Budget,
+    write_budget: Budget,
+    /// Whether the last read emptied the socket, so that the next one should wait for readiness
+    /// first.
     is_drained: bool,
-    /// How long a send may make no progress.
+    /// Timeout for a send that makes no progress.
     write_timeout: Option<Duration>,
-    /// Runs while a send makes none.
-    stalled: Option<Sleep>,
-    /// It has run out, and the next send is the last trial.
-    is_overdue: bool,
+    /// Runs while a send makes no progress.
+    stall_timer: Option<Sleep>,
+    /// Whether `stall_timer` has expired, which makes the next send the final attempt.
+    has_timed_out: bool,
 }
 
-/// A connection of this core. Cheap to clone: one task may read while another writes, but two tasks
-/// must not read at once, nor two write.
+/// A TCP connection on this core. Clones are cheap and share the connection. At most one task may
+/// read and one task may write at a time.
 #[derive(Clone)]
 pub struct Stream {
     connection: Rc<RefCell<Connection>>,
@@ -104,7 +106,7 @@ impl std::fmt::Debug for Stream {
 }
 
 impl Stream {
-    /// A socket that does not block and is connected.
+    /// Wraps a connected, non-blocking socket.
     pub(super) fn new(socket: Rc<Socket>, options: &SocketOptions) -> io::Result<Self> {
         options.apply(&SockRef::from(&*socket))?;
         let peer = peer_address(&socket)?;
@@ -112,12 +114,12 @@ impl Stream {
             readable: None,
             writable: None,
             socket,
-            read_pace: Pace::new(),
-            write_pace: Pace::new(),
+            read_budget: Budget::new(),
+            write_budget: Budget::new(),
             is_drained: true,
             write_timeout: options.write_timeout.filter(|timeout| !timeout.is_zero()),
-            stalled: None,
-            is_overdue: false,
+            stall_timer: None,
+            has_timed_out: false,
         };
         Ok(Self {
             connection: Rc::new(RefCell::new(connection)),
@@ -130,18 +132,19 @@ impl Stream {
         self.peer
     }
 
-    /// The address at this side.
+    /// The local address.
     ///
     /// # Errors
-    /// Whatever the system says.
+    /// Any error from `getsockname`.
     pub fn local_address(&self) -> io::Result<SocketAddr> {
         local_address(&self.connection.borrow().socket)
     }
 
-    /// Reads what is there into `buffer`, waiting for some; 0 at the stream's end.
+    /// Waits for data and reads it into `buffer`. Returns the number of bytes read, or 0 at end of
+    /// stream.
     ///
     /// # Errors
-    /// Whatever the connection says.
+    /// Any socket error.
     pub async fn read(&self, buffer: &mut [u8]) -> io::Result<usize> {
         poll_fn(|context| self.poll_read(context, buffer)).await
     }
@@ -149,78 +152,82 @@ impl Stream {
     /// Fills `buffer`.
     ///
     /// # Errors
-    /// `UnexpectedEof` if the stream ends before; whatever the connection says.
+    /// `UnexpectedEof` if the stream ends first, or any socket error.
     pub async fn read_exact(&self, buffer: &mut [u8]) -> io::Result<()> {
         let mut filled = 0;
         while filled < buffer.len() {
             let count = self.read(&mut buffer[filled..]).await?;
             if count == 0 {
-                return Err(ended_early(filled, buffer.len()));
+                return Err(unexpected_eof(filled, buffer.len()));
             }
             filled += count;
         }
         Ok(())
     }
 
-    /// Appends what is there to `buffer`, up to its capacity, waiting for some; 0 at the stream's
-    /// end. Nothing is reserved here: bounds are the caller's.
+    /// Waits for data and appends it to `buffer` without growing its capacity. Returns the number
+    /// of bytes read, or 0 at end of stream.
     ///
     /// # Errors
-    /// Whatever the connection says.
+    /// Any socket error.
     ///
     /// # Panics
-    /// If `buffer` has no room.
+    /// If `buffer` has no spare capacity.
     pub async fn read_into(&self, buffer: &mut BytesMut) -> io::Result<usize> {
-        let room = buffer.capacity() - buffer.len();
-        self.read_up_to(buffer, room).await
+        let available = buffer.capacity() - buffer.len();
+        self.read_up_to(buffer, available).await
     }
 
-    /// Appends exactly `count` bytes to `buffer`, reserving room for them: the caller checks `count`
-    /// against its bounds first.
+    /// Reserves and appends exactly `count` bytes. The caller must first check `count` against its
+    /// limits.
     ///
     /// # Errors
-    /// `UnexpectedEof` if the stream ends before; whatever the connection says.
+    /// `UnexpectedEof` if the stream ends first, or any socket error.
     pub async fn read_exact_into(&self, buffer: &mut BytesMut, count: usize) -> io::Result<()> {
         buffer.reserve(count);
-        let mut missing = count;
-        while missing > 0 {
-            let got = self.read_up_to(buffer, missing).await?;
-            if got == 0 {
-                return Err(ended_early(count - missing, count));
+        let mut remaining = count;
+        while remaining > 0 {
+            let received = self.read_up_to(buffer, remaining).await?;
+            if received == 0 {
+                return Err(unexpected_eof(count - remaining, count));
             }
-            missing -= got;
+            remaining -= received;
         }
         Ok(())
     }
 
-    /// Appends what is there to `buffer`, at most `count` bytes, waiting for some; 0 at the stream's end.
+    /// Waits for data and appends at most `count` bytes to `buffer`. Returns the number of bytes
+    /// read, or 0 at end of stream.
     ///
     /// # Errors
-    /// Whatever the connection says.
+    /// Any socket error.
     ///
     /// # Panics
-    /// If `buffer` has no room, or `count` is zero.
+    /// If `buffer` has no spare capacity, or `count` is zero.
     #[allow(unsafe_code)]
     pub async fn read_up_to(&self, buffer: &mut BytesMut, count: usize) -> io::Result<usize> {
-        let room = buffer.spare_capacity_mut();
-        let room = room.len().min(count);
-        assert!(room > 0, "a read into a full buffer");
-        let got = poll_fn(|context| {
-            self.poll_read_uninit(context, &mut buffer.spare_capacity_mut()[..room])
+        let available = buffer.spare_capacity_mut();
+        let available = available.len().min(count);
+        assert!(available > 0, "read into a full buffer");
+        let received = poll_fn(|context| {
+            self.poll_read_uninit(context, &mut buffer.spare_capacity_mut()[..available])
         })
         .await?;
-        assert!(got <= room, "{got} bytes read into {room}");
-        // SAFETY: `poll_read_uninit` initialised the first `got` bytes behind the buffer's length,
-        // and `got` is not more than the room there.
-        unsafe { buffer.set_len(buffer.len() + got) };
-        Ok(got)
+        assert!(
+            received <= available,
+            "read of {received} bytes exceeds the buffer size {available}"
+        );
+        // SAFETY: `poll_read_uninit` initialized the first `received` bytes of the spare capacity,
+        // and `received` does not exceed it.
+        unsafe { buffer.set_len(buffer.len() + received) };
+        Ok(received)
     }
 
     /// Writes all of `bytes`.
     ///
     /// # Errors
-    /// `TimedOut` if the peer took nothing for the write timeout; whatever the connection says. How
-    /// much was sent is unknown then, so the connection is of no further use.
+    /// `TimedOut` if no progress was made for the write timeout, or any socket error. After an
+    /// error the amount sent is unknown, so the connection must be discarded.
     pub async fn write_all(&self, mut bytes: &[u8]) -> io::Result<()> {
         while !bytes.is_empty() {
             let sent = poll_fn(|context| self.poll_write(context, bytes)).await?;
@@ -229,10 +236,10 @@ impl Stream {
         Ok(())
     }
 
-    /// Writes all parts, one behind the other, with as few calls as possible.
+    /// Writes all parts in order, using vectored sends.
     ///
     /// # Errors
-    /// As [`Stream::write_all`].
+    /// See [`Stream::write_all`].
     pub async fn write_all_parts(&self, parts: &mut [Bytes]) -> io::Result<()> {
         let mut parts = parts;
         loop {
@@ -253,21 +260,21 @@ impl Stream {
         }
     }
 
-    /// Tells the peer that nothing more comes. Reading goes on.
+    /// Shuts down the write half of the connection. The stream can still be read.
     ///
     /// # Errors
-    /// Whatever the connection says.
-    pub fn finish(&self) -> io::Result<()> {
+    /// Any socket error.
+    pub fn shutdown_write(&self) -> io::Result<()> {
         self.connection.borrow().socket.shutdown(Shutdown::Write)
     }
 
-    /// Ends the connection at once: what was not sent is dropped, the peer sees a reset, and tasks
-    /// that wait on this stream are woken.
+    /// Resets the connection immediately, discarding unsent data and waking the tasks that wait on
+    /// it.
     pub fn abort(&self) {
         self.connection.borrow().reset();
     }
 
-    /// As [`Stream::read`], for code that polls.
+    /// The polling version of [`Stream::read`].
     #[allow(unsafe_code)]
     pub(super) fn poll_read(
         &self,
@@ -277,19 +284,21 @@ impl Stream {
         if buffer.is_empty() {
             return Poll::Ready(Ok(0));
         }
-        // SAFETY: `MaybeUninit<u8>` has the layout of `u8`, and only initialised bytes are written there.
+        // SAFETY: `MaybeUninit<u8>` has the layout of `u8`, and only initialized bytes are written
+        // to the buffer.
         let buffer = unsafe { &mut *(std::ptr::from_mut(buffer) as *mut [MaybeUninit<u8>]) };
         self.poll_read_uninit(context, buffer)
     }
 
-    /// Reads into memory that need not be initialised; so many of its first bytes are, afterwards.
+    /// Reads into possibly uninitialized memory, and returns the length of the prefix that it
+    /// initialized.
     fn poll_read_uninit(
         &self,
         context: &mut Context<'_>,
         buffer: &mut [MaybeUninit<u8>],
     ) -> Poll<io::Result<usize>> {
         let mut connection = self.connection.borrow_mut();
-        ready!(connection.read_pace.poll_allowed(context));
+        ready!(connection.read_budget.poll_proceed(context));
         loop {
             ready!(connection.poll_readable(context))?;
             match connection.receive(buffer) {
@@ -302,7 +311,7 @@ impl Stream {
         }
     }
 
-    /// As [`Stream::write_all`], some of the bytes, for code that polls.
+    /// Sends a prefix of `bytes` and returns its length. Fails like [`Stream::write_all`].
     pub(super) fn poll_write(
         &self,
         context: &mut Context<'_>,
@@ -311,26 +320,28 @@ impl Stream {
         self.poll_write_slices(context, &[IoSlice::new(bytes)])
     }
 
-    /// Sends some of the parts.
+    /// Sends a prefix of `parts` and returns its length in bytes.
     fn poll_write_parts(
         &self,
         context: &mut Context<'_>,
         parts: &[Bytes],
     ) -> Poll<io::Result<usize>> {
-        let mut room = BYTES_PER_TURN;
+        let mut available = BYTES_PER_YIELD;
         let slices: Vec<IoSlice<'_>> = parts
             .iter()
             .take(PARTS_PER_CALL)
             .map_while(|part| {
-                let fitting = part.get(..part.len().min(room)).filter(|_| room > 0)?;
-                room -= fitting.len();
-                Some(IoSlice::new(fitting))
+                let prefix = part
+                    .get(..part.len().min(available))
+                    .filter(|_| available > 0)?;
+                available -= prefix.len();
+                Some(IoSlice::new(prefix))
             })
             .collect();
         self.poll_write_slices(context, &slices)
     }
 
-    /// Sends some of the slices, which must not all be empty.
+    /// Sends a prefix of `slices`, which must not all be empty, and returns its length in bytes.
     pub(super) fn poll_write_slices(
         &self,
         context: &mut Context<'_>,
@@ -338,15 +349,15 @@ impl Stream {
     ) -> Poll<io::Result<usize>> {
         let slices = slices.get(..PARTS_PER_CALL).unwrap_or(slices);
         let mut connection = self.connection.borrow_mut();
-        ready!(connection.write_pace.poll_allowed(context));
+        ready!(connection.write_budget.poll_proceed(context));
         loop {
-            // One that was begun goes on until the socket takes something.
+            // Finish a pending wait for writability before sending again.
             if connection.writable.is_some() {
                 ready!(connection.poll_writable(context))?;
             }
             match connection.send(slices) {
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
-                    if connection.is_overdue {
+                    if connection.has_timed_out {
                         // Frees the send buffer and wakes the reader, which would otherwise keep the connection open.
                         connection.reset();
                         return Poll::Ready(Err(io::ErrorKind::TimedOut.into()));
@@ -378,28 +389,28 @@ impl Connection {
         }
     }
 
-    /// Takes what has arrived, without waiting.
+    /// Receives the available data without blocking.
     fn receive(&mut self, buffer: &mut [MaybeUninit<u8>]) -> io::Result<usize> {
         let count = self.socket.recv(buffer)?;
         self.is_drained = count < buffer.len();
-        self.read_pace.spend(count);
+        self.read_budget.spend(count);
         Ok(count)
     }
 
-    /// Gives what fits, without waiting.
+    /// Sends as much as the socket buffer accepts without blocking.
     fn send(&mut self, slices: &[IoSlice<'_>]) -> io::Result<usize> {
         let flags = libc::MSG_NOSIGNAL;
         let count = match slices {
-            [one] => self.socket.send_with_flags(one, flags)?,
+            [slice] => self.socket.send_with_flags(slice, flags)?,
             several => self.socket.send_vectored_with_flags(several, flags)?,
         };
-        self.write_pace.spend(count);
-        self.stalled = None;
-        self.is_overdue = false;
+        self.write_budget.spend(count);
+        self.stall_timer = None;
+        self.has_timed_out = false;
         Ok(count)
     }
 
-    /// Ready once there may be something to receive.
+    /// Ready once the socket may be readable.
     fn poll_readable(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         if !self.is_drained {
             return Poll::Ready(Ok(()));
@@ -409,7 +420,7 @@ impl Connection {
             .readable
             .get_or_insert_with(|| Operation::wait(socket, libc::POLLIN));
         let Poll::Ready((result, _)) = Pin::new(readable).poll(context) else {
-            self.read_pace.refill();
+            self.read_budget.refill();
             return Poll::Pending;
         };
         self.readable = None;
@@ -417,8 +428,9 @@ impl Connection {
         Poll::Ready(result.map(drop))
     }
 
-    /// Ready once the socket may take something, or has not told of any for too long: it tells only once a third of its
-    /// buffer is free, and a slow reader takes longer to free that.
+    /// Ready once the socket may be writable, or the write timeout has expired. A send may succeed
+    /// even then: the kernel reports writability only when a third of the buffer is free, which can
+    /// take a slow reader longer than the timeout.
     fn poll_writable(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         let socket = &self.socket;
         let writable = self
@@ -428,21 +440,21 @@ impl Connection {
             self.writable = None;
             return Poll::Ready(result.map(drop));
         }
-        self.write_pace.refill();
+        self.write_budget.refill();
         if let Some(timeout) = self.write_timeout {
-            let stalled = self.stalled.get_or_insert_with(|| Sleep::new(timeout));
-            ready!(Pin::new(stalled).poll(context));
+            let stall_timer = self.stall_timer.get_or_insert_with(|| Sleep::new(timeout));
+            ready!(Pin::new(stall_timer).poll(context));
             self.writable = None;
-            self.is_overdue = true;
+            self.has_timed_out = true;
             return Poll::Ready(Ok(()));
         }
         Poll::Pending
     }
 }
 
-fn ended_early(got: usize, expected: usize) -> io::Error {
+fn unexpected_eof(received: usize, expected: usize) -> io::Error {
     io::Error::new(
         io::ErrorKind::UnexpectedEof,
-        format!("the stream ended after {got} of {expected} bytes"),
+        format!("the stream ended after {received} of {expected} bytes"),
     )
 }

@@ -1,11 +1,11 @@
-//! The tasks of a core: which are to run, which wait, and how other threads wake them.
+//! The task scheduler of a core: run queues and wakeups from other threads.
 //!
 //! Invariants:
-//! 1. A task runs, and is dropped, on the core that started it.
-//! 2. A task that is woken runs after the reactor has looked for answers and for wake-ups from elsewhere: one turn runs
-//!    only what was ready when it began ([`next_turn`]).
-//! 3. A core that sleeps is woken by whoever makes one of its tasks ready: it says that it sleeps before it looks for the
-//!    last time, and they look whether it does after the task is in the queue.
+//! 1. A task runs and is dropped on the core that spawned it.
+//! 2. A reactor iteration runs only the tasks that were ready at its start, so the reactor checks
+//!    for completions and remote wakeups before a newly woken task runs ([`yield_now`]).
+//! 3. No wakeup is lost: a core sets `is_asleep` before its final check of the remote queue, and a
+//!    waker reads the flag after it has queued the task.
 
 use std::cell::RefCell;
 use std::collections::VecDeque;
@@ -25,54 +25,60 @@ use slab::Slab;
 use crate::uring::core::ThreadBound;
 use crate::uring::{clock, ring};
 
-/// Tasks of the foreground that run before the reactor looks for answers.
-const TASKS_PER_TURN: usize = 64;
+/// Maximum number of foreground tasks that run before the reactor checks for completions.
+const TASKS_PER_ITERATION: usize = 64;
 
-/// While both have something to do, the background rests so many times as long as it ran.
-const BACKGROUND_REST: u64 = 9;
+/// While foreground tasks are ready, background work pauses for this multiple of its last run time.
+const BACKGROUND_PAUSE_FACTOR: u64 = 9;
 
-/// Who goes first.
+/// The scheduling priority of a task.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Class {
+pub(super) enum Priority {
     Foreground,
     Background,
 }
 
 /// A task that is ready to run.
-type Ready = Runnable<Class>;
+type ReadyTask = Runnable<Priority>;
 
-struct Tasks {
-    home: Arc<Home>,
-    foreground: VecDeque<Ready>,
-    background: VecDeque<Ready>,
-    /// When the background may run beside the foreground, in microseconds of the monotonic clock.
+struct Scheduler {
+    remote: Arc<RemoteHandle>,
+    foreground: VecDeque<ReadyTask>,
+    background: VecDeque<ReadyTask>,
+    /// The monotonic time, in microseconds, from which a background task may run although
+    /// foreground tasks are ready.
     background_due_us: u64,
-    /// How to wake each task that has not ended.
-    living: Slab<Option<Waker>>,
+    /// The waker of each unfinished task, used to drop the tasks at shutdown.
+    live_tasks: Slab<Option<Waker>>,
 }
 
 thread_local! {
-    static TASKS: RefCell<Option<Tasks>> = const { RefCell::new(None) };
+    static SCHEDULER: RefCell<Option<Scheduler>> = const { RefCell::new(None) };
 }
 
-/// What other threads know of a core.
-pub(super) struct Home {
-    /// Tasks that they have woken. Each is there once at most, so tasks bound it.
-    woken: SegQueue<Ready>,
+/// The part of a scheduler that other threads use to wake its tasks.
+pub(super) struct RemoteHandle {
+    /// Tasks woken by other threads. Bounded by the number of tasks, because each is queued at most
+    /// once.
+    woken: SegQueue<ReadyTask>,
     is_asleep: AtomicBool,
     event: Arc<OwnedFd>,
 }
 
-impl Home {
-    fn schedule(self: &Arc<Self>, ready: Ready) {
+impl RemoteHandle {
+    fn schedule(self: &Arc<Self>, ready: ReadyTask) {
         let mut ready = Some(ready);
-        // A thread that ends has no tasks left; one that is just changing them takes this one in its next turn.
-        let _ = TASKS.try_with(|tasks| {
-            let Ok(mut tasks) = tasks.try_borrow_mut() else {
+        // If the scheduler is destroyed or currently borrowed, the task goes through the remote
+        // queue.
+        let _ = SCHEDULER.try_with(|scheduler| {
+            let Ok(mut scheduler) = scheduler.try_borrow_mut() else {
                 return;
             };
-            if let Some(tasks) = tasks.as_mut().filter(|own| Arc::ptr_eq(&own.home, self)) {
-                tasks.put(ready.take());
+            if let Some(scheduler) = scheduler
+                .as_mut()
+                .filter(|local| Arc::ptr_eq(&local.remote, self))
+            {
+                scheduler.enqueue(ready.take());
             }
         });
         if let Some(ready) = ready {
@@ -85,154 +91,166 @@ impl Home {
     }
 
     /// Whether other threads have woken a task.
-    pub(super) fn is_called(&self) -> bool {
+    pub(super) fn has_wakeups(&self) -> bool {
         !self.woken.is_empty()
     }
 
-    /// Says that this core sleeps from now on, unless there is something to do.
-    pub(super) fn fall_asleep(&self) -> bool {
+    /// Marks this core as asleep and returns `true`, unless a remote wakeup is pending.
+    pub(super) fn prepare_to_sleep(&self) -> bool {
         self.is_asleep.store(true, Ordering::SeqCst);
         fence(Ordering::SeqCst);
-        if self.is_called() {
-            self.wake_up();
+        if self.has_wakeups() {
+            self.mark_awake();
             return false;
         }
         true
     }
 
-    /// Says that this core no longer sleeps.
-    pub(super) fn wake_up(&self) {
+    pub(super) fn mark_awake(&self) {
         self.is_asleep.store(false, Ordering::SeqCst);
     }
 }
 
-impl Tasks {
+impl Scheduler {
     fn queue_remote_wakeups(&mut self) {
-        while let Some(ready) = self.home.woken.pop() {
-            self.put(Some(ready));
+        while let Some(ready) = self.remote.woken.pop() {
+            self.enqueue(Some(ready));
         }
     }
 
-    fn put(&mut self, ready: Option<Ready>) {
+    fn enqueue(&mut self, ready: Option<ReadyTask>) {
         let Some(ready) = ready else { return };
         match ready.metadata() {
-            Class::Foreground => self.foreground.push_back(ready),
-            Class::Background => self.background.push_back(ready),
+            Priority::Foreground => self.foreground.push_back(ready),
+            Priority::Background => self.background.push_back(ready),
         }
     }
 }
 
-/// Makes this thread one that has tasks.
+/// Initializes the scheduler of this thread.
 ///
 /// # Panics
-/// If it is one.
-pub(super) fn open(event: Arc<OwnedFd>) -> Arc<Home> {
-    let home = Arc::new(Home {
+/// If it is already initialized.
+pub(super) fn open(event: Arc<OwnedFd>) -> Arc<RemoteHandle> {
+    let remote = Arc::new(RemoteHandle {
         woken: SegQueue::new(),
         is_asleep: AtomicBool::new(false),
         event,
     });
-    let before = TASKS.replace(Some(Tasks {
-        home: Arc::clone(&home),
+    let previous = SCHEDULER.replace(Some(Scheduler {
+        remote: Arc::clone(&remote),
         foreground: VecDeque::new(),
         background: VecDeque::new(),
         background_due_us: 0,
-        living: Slab::new(),
+        live_tasks: Slab::new(),
     }));
-    assert!(before.is_none(), "a thread is one core");
-    home
+    assert!(previous.is_none(), "scheduler already initialized");
+    remote
 }
 
-/// Drops every task of this core, with all it holds.
-pub(super) fn close(home: &Home) {
+/// Drops all tasks of this core.
+pub(super) fn close(remote: &RemoteHandle) {
     loop {
-        let living = TASKS.with_borrow_mut(|tasks| {
-            let tasks = tasks.as_mut()?;
-            if tasks.living.is_empty() {
+        let live_tasks = SCHEDULER.with_borrow_mut(|scheduler| {
+            let scheduler = scheduler.as_mut()?;
+            if scheduler.live_tasks.is_empty() {
                 return None;
             }
-            let wakers = tasks
-                .living
+            let wakers = scheduler
+                .live_tasks
                 .iter_mut()
                 .filter_map(|(_, waker)| waker.take());
             Some(wakers.collect::<Vec<Waker>>())
         });
-        let Some(wakers) = living else { break };
-        // Whoever is woken is ready, and a ready task that is dropped drops its future.
+        let Some(wakers) = live_tasks else { break };
+        // Waking a task queues it, and dropping a queued task drops its future.
         wakers.into_iter().for_each(Waker::wake);
         let next = || {
-            TASKS.with_borrow_mut(|tasks| {
-                let tasks = tasks.as_mut()?;
-                let own = tasks.foreground.pop_front();
-                own.or_else(|| tasks.background.pop_front())
-                    .or_else(|| home.woken.pop())
+            SCHEDULER.with_borrow_mut(|scheduler| {
+                let scheduler = scheduler.as_mut()?;
+                let task = scheduler.foreground.pop_front();
+                task.or_else(|| scheduler.background.pop_front())
+                    .or_else(|| remote.woken.pop())
             })
         };
         while let Some(ready) = next() {
             drop(ready);
         }
-        // Another thread may be about to hand over one that it has woken.
+        // Another thread may have woken a task without having queued it yet.
         std::thread::yield_now();
     }
-    drop(TASKS.take());
+    drop(SCHEDULER.take());
 }
 
-/// Whether this thread is a core's.
-pub(super) fn are_open() -> bool {
-    TASKS
-        .try_with(|tasks| tasks.try_borrow().is_ok_and(|tasks| tasks.is_some()))
+/// Whether this thread has a scheduler.
+pub(super) fn is_initialized() -> bool {
+    SCHEDULER
+        .try_with(|scheduler| {
+            scheduler
+                .try_borrow()
+                .is_ok_and(|scheduler| scheduler.is_some())
+        })
         .unwrap_or(false)
 }
 
 /// Whether any task is ready to run.
-pub(super) fn are_ready(home: &Home) -> bool {
-    home.is_called()
-        || TASKS.with_borrow(|tasks| {
-            let queues = tasks.as_ref().map(|own| (&own.foreground, &own.background));
-            queues.is_some_and(|(one, other)| !one.is_empty() || !other.is_empty())
+pub(super) fn has_ready_tasks(remote: &RemoteHandle) -> bool {
+    remote.has_wakeups()
+        || SCHEDULER.with_borrow(|scheduler| {
+            let queues = scheduler
+                .as_ref()
+                .map(|scheduler| (&scheduler.foreground, &scheduler.background));
+            queues.is_some_and(|(foreground, background)| {
+                !foreground.is_empty() || !background.is_empty()
+            })
         })
 }
 
-/// Starts a task on this core.
+/// Spawns a task on this core.
 ///
 /// # Panics
 /// If this thread is not a core.
-pub(super) fn start<T: 'static>(
-    class: Class,
+pub(super) fn spawn<T: 'static>(
+    priority: Priority,
     future: impl Future<Output = T> + 'static,
-) -> FallibleTask<T, Class> {
-    let (home, place) = TASKS.with_borrow_mut(|tasks| match tasks {
-        Some(tasks) => (
-            Arc::clone(&tasks.home),
-            Place(tasks.living.insert(None), PhantomData),
+) -> FallibleTask<T, Priority> {
+    let (remote, registration) = SCHEDULER.with_borrow_mut(|scheduler| match scheduler {
+        Some(scheduler) => (
+            Arc::clone(&scheduler.remote),
+            Registration(scheduler.live_tasks.insert(None), PhantomData),
         ),
-        None => unreachable!("tasks are started on a core's own thread"),
+        None => unreachable!("task spawned outside a core thread"),
     });
-    let key = place.0;
-    let living = Living { future, place };
-    let schedule = move |ready| home.schedule(ready);
+    let key = registration.0;
+    let tracked = TrackedFuture {
+        future,
+        registration,
+    };
+    let schedule = move |ready| remote.schedule(ready);
     let (ready, task) = Builder::new()
-        .metadata(class)
-        .spawn_local(|_| living, schedule);
+        .metadata(priority)
+        .spawn_local(|_| tracked, schedule);
     let waker = ready.waker();
-    TASKS.with_borrow_mut(|tasks| {
-        let place = tasks.as_mut().and_then(|own| own.living.get_mut(key));
-        place.map(|place| place.insert(waker));
+    SCHEDULER.with_borrow_mut(|scheduler| {
+        let registration = scheduler
+            .as_mut()
+            .and_then(|scheduler| scheduler.live_tasks.get_mut(key));
+        registration.map(|registration| registration.insert(waker));
     });
     ready.schedule();
     task.fallible()
 }
 
 pin_project! {
-    /// A task's future, as long as it lives. An `async` block around it would take twice its size.
-    struct Living<F> {
+    /// A task's future with its registration. An `async` block would double the future's size.
+    struct TrackedFuture<F> {
         #[pin]
         future: F,
-        place: Place,
+        registration: Registration,
     }
 }
 
-impl<F: Future> Future for Living<F> {
+impl<F: Future> Future for TrackedFuture<F> {
     type Output = F::Output;
 
     fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<F::Output> {
@@ -240,61 +258,66 @@ impl<F: Future> Future for Living<F> {
     }
 }
 
-/// A living task's place; it is left when the task's future is dropped.
-struct Place(usize, ThreadBound);
+/// A task's key in `live_tasks`. Removes the entry when the task's future is dropped.
+struct Registration(usize, ThreadBound);
 
-impl Drop for Place {
+impl Drop for Registration {
     fn drop(&mut self) {
         let key = self.0;
-        let waker = TASKS.try_with(|tasks| {
-            let mut tasks = tasks.borrow_mut();
-            tasks.as_mut().map(|own| own.living.try_remove(key))
+        let waker = SCHEDULER.try_with(|scheduler| {
+            let mut scheduler = scheduler.borrow_mut();
+            scheduler
+                .as_mut()
+                .map(|scheduler| scheduler.live_tasks.try_remove(key))
         });
-        // The task's last waker may be this one.
+        // This may be the task's last waker, so it is dropped outside the borrow.
         drop(waker);
     }
 }
 
 /// Moves the tasks that other threads have woken to the run queues.
 pub(super) fn queue_remote_wakeups() {
-    TASKS.with_borrow_mut(|tasks| tasks.as_mut().map(Tasks::queue_remote_wakeups));
+    SCHEDULER.with_borrow_mut(|scheduler| scheduler.as_mut().map(Scheduler::queue_remote_wakeups));
 }
 
-/// Runs what is ready: of the foreground up to [`TASKS_PER_TURN`], and one of the background, if it is due.
-pub(super) fn run_some() {
-    let (mut left, is_background_due) = TASKS.with_borrow_mut(|tasks| {
-        let Some(tasks) = tasks else {
+/// Runs up to [`TASKS_PER_ITERATION`] foreground tasks, and one background task if it is due.
+pub(super) fn run_ready() {
+    let (mut remaining, is_background_due) = SCHEDULER.with_borrow_mut(|scheduler| {
+        let Some(scheduler) = scheduler else {
             return (0, false);
         };
-        tasks.queue_remote_wakeups();
-        let is_due = !tasks.background.is_empty()
-            && (tasks.foreground.is_empty() || clock::monotonic().0 >= tasks.background_due_us);
-        (tasks.foreground.len().min(TASKS_PER_TURN), is_due)
+        scheduler.queue_remote_wakeups();
+        let is_due = !scheduler.background.is_empty()
+            && (scheduler.foreground.is_empty()
+                || clock::monotonic().0 >= scheduler.background_due_us);
+        (scheduler.foreground.len().min(TASKS_PER_ITERATION), is_due)
     });
-    let next = || TASKS.with_borrow_mut(|tasks| tasks.as_mut()?.foreground.pop_front());
-    while left > 0 {
+    let next = || SCHEDULER.with_borrow_mut(|scheduler| scheduler.as_mut()?.foreground.pop_front());
+    while remaining > 0 {
         let Some(ready) = next() else { break };
         ready.run();
-        left -= 1;
+        remaining -= 1;
     }
     if is_background_due {
-        let begun_us = clock::monotonic().0;
-        let ready = TASKS.with_borrow_mut(|tasks| tasks.as_mut()?.background.pop_front());
-        ready.map(Ready::run);
+        let start_us = clock::monotonic().0;
+        let ready =
+            SCHEDULER.with_borrow_mut(|scheduler| scheduler.as_mut()?.background.pop_front());
+        ready.map(ReadyTask::run);
         let end_us = clock::monotonic().0;
-        TASKS.with_borrow_mut(|tasks| {
-            if let Some(tasks) = tasks {
-                tasks.background_due_us = end_us + (end_us - begun_us) * BACKGROUND_REST;
+        SCHEDULER.with_borrow_mut(|scheduler| {
+            if let Some(scheduler) = scheduler {
+                scheduler.background_due_us =
+                    end_us + (end_us - start_us) * BACKGROUND_PAUSE_FACTOR;
             }
         });
     }
 }
 
-/// Puts the task aside until the reactor has looked for answers and for wake-ups from other threads.
-pub async fn next_turn() {
-    let mut was_aside = false;
+/// Yields until the reactor has checked for completions and for wakeups from other threads.
+pub async fn yield_now() {
+    let mut has_yielded = false;
     poll_fn(|context| {
-        if std::mem::replace(&mut was_aside, true) {
+        if std::mem::replace(&mut has_yielded, true) {
             return Poll::Ready(());
         }
         context.waker().wake_by_ref();

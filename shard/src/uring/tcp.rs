@@ -1,10 +1,10 @@
-//! TCP on a core: how connections come about. [`crate::uring::stream`] is what they do then.
+//! TCP listeners and connectors. See [`crate::uring::stream`] for established connections.
 //!
-//! One listener accepts for all cores of a broker and hands the connections round in turn: the
-//! kernel's own spreading (SO_REUSEPORT) hashes addresses, and with the few, long, busy connections
-//! of a message queue it leaves cores idle. Where each core has a port of its own, each core binds
-//! its own listener and keeps what it accepts. [`Accepted`] may go to any core; a
-//! [`Stream`] stays.
+//! One listener accepts for all cores of a broker and distributes connections round-robin.
+//! `SO_REUSEPORT` distributes by address hash, which leaves cores idle with the few long-lived,
+//! busy connections of a message queue. With one port per core, each core binds its own listener
+//! and keeps its connections. An [`Accepted`] connection can be sent to any core; a [`Stream`]
+//! cannot.
 
 use std::io;
 use std::net::SocketAddr;
@@ -18,16 +18,16 @@ use crate::uring::core::{on_core, timeout};
 use crate::uring::ring::Operation;
 use crate::uring::stream::Stream;
 
-/// How long an address that is in use is tried again, in milliseconds.
-const ADDRESS_PATIENCE_MS: u64 = 5_000;
+/// How long to retry binding an address that is in use, in milliseconds.
+const BIND_TIMEOUT_MS: u64 = 5_000;
 
-/// Time between those trials.
-const ADDRESS_REST: Duration = Duration::from_millis(50);
+/// Delay between bind attempts.
+const BIND_RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
-/// How sockets are set up.
+/// TCP socket options.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SocketOptions {
-    /// Connections that may wait to be accepted.
+    /// The length of the accept queue.
     pub backlog: u32,
     /// The kernel's receive buffer in bytes; `None` lets the kernel size it.
     pub receive_buffer_bytes: Option<usize>,
@@ -35,12 +35,13 @@ pub struct SocketOptions {
     pub send_buffer_bytes: Option<usize>,
     /// How long a send may make no progress at all before it fails with `TimedOut`.
     pub write_timeout: Option<Duration>,
-    /// After how long a silence the kernel asks whether the peer is still there.
+    /// Idle time before the first keepalive probe.
     pub keepalive: Option<Duration>,
-    /// A connection on which nothing was confirmed for this long has ended; `None` leaves it to the kernel, which tries
-    /// for a quarter of an hour, at ever longer intervals.
-    pub silence: Option<Duration>,
-    /// Lets several listeners bind the same address, spread by the kernel.
+    /// `TCP_USER_TIMEOUT`: how long sent data may stay unacknowledged before the connection fails.
+    /// With `None`, the kernel retransmits with exponential backoff for about 15 minutes.
+    pub user_timeout: Option<Duration>,
+    /// `SO_REUSEPORT`: lets several listeners bind the same address, with the kernel distributing
+    /// connections.
     pub reuse_port: bool,
 }
 
@@ -52,18 +53,19 @@ impl Default for SocketOptions {
             send_buffer_bytes: None,
             write_timeout: Some(Duration::from_secs(30)),
             keepalive: Some(Duration::from_secs(60)),
-            silence: None,
+            user_timeout: None,
             reuse_port: false,
         }
     }
 }
 
 impl SocketOptions {
-    /// For connections between brokers: a cut link is noticed soon, and one that is whole again is used soon.
-    pub fn between_brokers() -> Self {
+    /// Options for connections between brokers, which must detect and recover from network
+    /// partitions quickly.
+    pub fn inter_broker() -> Self {
         Self {
             keepalive: Some(Duration::from_secs(1)),
-            silence: Some(Duration::from_secs(3)),
+            user_timeout: Some(Duration::from_secs(3)),
             ..Self::default()
         }
     }
@@ -76,21 +78,21 @@ impl SocketOptions {
         if let Some(bytes) = self.send_buffer_bytes {
             socket.set_send_buffer_size(bytes)?;
         }
-        if let Some(silence) = self.keepalive {
+        if let Some(idle_time) = self.keepalive {
             socket.set_tcp_keepalive(
                 &TcpKeepalive::new()
-                    .with_time(silence)
-                    .with_interval((silence / 4).max(Duration::from_secs(1))),
+                    .with_time(idle_time)
+                    .with_interval((idle_time / 4).max(Duration::from_secs(1))),
             )?;
         }
-        if self.silence.is_some() {
-            socket.set_tcp_user_timeout(self.silence)?;
+        if self.user_timeout.is_some() {
+            socket.set_tcp_user_timeout(self.user_timeout)?;
         }
         Ok(())
     }
 }
 
-/// An address that nobody else can have, though nobody listens there yet: connections are refused until
+/// A socket that is bound but not yet listening. Connection attempts fail until
 /// [`BoundAddress::listen`].
 pub struct BoundAddress {
     socket: Socket,
@@ -105,11 +107,11 @@ impl std::fmt::Debug for BoundAddress {
 }
 
 impl BoundAddress {
-    /// Takes an address; port 0 takes a free one.
+    /// Binds `address`. Port 0 selects a free port.
     ///
     /// # Errors
-    /// `AddrInUse`, or whatever the system says.
-    pub fn take(address: SocketAddr, options: SocketOptions) -> io::Result<Self> {
+    /// `AddrInUse`, or any other socket error.
+    pub fn bind(address: SocketAddr, options: SocketOptions) -> io::Result<Self> {
         let socket = Socket::new(
             Domain::for_address(address),
             Type::STREAM,
@@ -119,7 +121,7 @@ impl BoundAddress {
         if options.reuse_port {
             socket.set_reuse_port(true)?;
         }
-        // Connections inherit this, and the window's scale is fixed before they are accepted.
+        // Accepted sockets inherit the options, and the window scale is negotiated before `accept`.
         options.apply(&SockRef::from(&socket))?;
         socket.bind(&address.into())?;
         let address = local_address(&socket)?;
@@ -130,30 +132,31 @@ impl BoundAddress {
         })
     }
 
-    /// As [`Self::take`]. An address that is in use is tried again for a while, on this thread: the kernel closes the listener
-    /// of a broker that was killed only when it has put away that process's rings, after the process is gone.
+    /// Like [`Self::bind`], but blocks the thread and retries for five seconds while the address is
+    /// in use. The kernel closes the listener of a killed broker only when it tears down its rings,
+    /// which happens after the process has exited.
     ///
     /// # Errors
-    /// As [`Self::take`].
-    pub fn take_patiently(address: SocketAddr, options: &SocketOptions) -> io::Result<Self> {
-        let begun = clock::monotonic();
-        let mut is_told = false;
+    /// See [`Self::bind`].
+    pub fn bind_with_retry(address: SocketAddr, options: &SocketOptions) -> io::Result<Self> {
+        let started_at = clock::monotonic();
+        let mut has_logged = false;
         loop {
-            let taken = Self::take(address, options.clone());
+            let result = Self::bind(address, options.clone());
             let is_in_use =
-                (taken.as_ref()).is_err_and(|error| error.kind() == io::ErrorKind::AddrInUse);
-            if !is_in_use || clock::monotonic() >= begun.plus_ms(ADDRESS_PATIENCE_MS) {
-                return taken;
+                (result.as_ref()).is_err_and(|error| error.kind() == io::ErrorKind::AddrInUse);
+            if !is_in_use || clock::monotonic() >= started_at.plus_ms(BIND_TIMEOUT_MS) {
+                return result;
             }
-            if !is_told {
+            if !has_logged {
                 tracing::warn!(%address, "address in use; retrying bind");
-                is_told = true;
+                has_logged = true;
             }
-            std::thread::sleep(ADDRESS_REST);
+            std::thread::sleep(BIND_RETRY_INTERVAL);
         }
     }
 
-    /// The address, with the port that was found in place of 0.
+    /// The bound address, including the port that was selected for port 0.
     pub fn address(&self) -> SocketAddr {
         self.address
     }
@@ -163,15 +166,15 @@ impl BoundAddress {
         self.socket.try_clone()
     }
 
-    /// Listens there, on this core.
+    /// Starts listening on this core.
     ///
     /// # Errors
-    /// Whatever the system says.
+    /// Any socket error.
     ///
     /// # Panics
     /// If this thread is not a core.
     pub fn listen(self) -> io::Result<Listener> {
-        assert!(on_core(), "a listener belongs to a core");
+        assert!(on_core(), "listener created outside a core thread");
         let backlog = i32::try_from(self.options.backlog).unwrap_or(i32::MAX);
         self.socket.listen(backlog)?;
         self.socket.set_nonblocking(true)?;
@@ -197,40 +200,42 @@ impl std::fmt::Debug for Listener {
 }
 
 impl Listener {
-    /// Takes an address and listens there at once; port 0 takes a free one.
+    /// Binds `address` and starts listening. Port 0 selects a free port.
     ///
     /// # Errors
-    /// `AddrInUse`, or whatever the system says.
+    /// `AddrInUse`, or any other socket error.
     ///
     /// # Panics
     /// If this thread is not a core.
     pub fn bind(address: SocketAddr, options: SocketOptions) -> io::Result<Self> {
-        BoundAddress::take(address, options)?.listen()
+        BoundAddress::bind(address, options)?.listen()
     }
 
-    /// The address listened at.
+    /// The bound address.
     pub fn local_address(&self) -> SocketAddr {
         self.local
     }
 
-    /// The next connection. One that was gone before it was accepted is passed over.
+    /// Accepts the next connection, skipping any that the peer has already reset.
     ///
     /// # Errors
-    /// Whatever the system says, for example that no descriptor is free: wait a little, then go on.
+    /// Any socket error, such as running out of file descriptors. The caller should retry after a
+    /// delay.
     pub async fn accept(&self) -> io::Result<Accepted> {
         loop {
-            // Each connection waits for the reactor's turn, so that a flood of them leaves room for other work.
+            // Accept one connection per reactor iteration, so that a flood cannot starve other
+            // tasks.
             Operation::wait(&self.socket, libc::POLLIN).await.0?;
             let socket = match self.socket.accept() {
                 Ok((socket, _)) => socket,
-                Err(error) if passes(&error) => continue,
+                Err(error) if is_transient(&error) => continue,
                 Err(error) => return Err(error),
             };
             let accepted = Accepted {
                 socket,
                 options: self.options.clone(),
             };
-            // The peer may have reset the connection already; the stream would find out.
+            // The peer may already have reset the connection.
             if accepted.peer_address().is_ok() {
                 return Ok(accepted);
             }
@@ -238,7 +243,7 @@ impl Listener {
     }
 }
 
-fn passes(error: &io::Error) -> bool {
+fn is_transient(error: &io::Error) -> bool {
     matches!(
         error.kind(),
         io::ErrorKind::ConnectionAborted | io::ErrorKind::Interrupted | io::ErrorKind::WouldBlock
@@ -247,18 +252,18 @@ fn passes(error: &io::Error) -> bool {
 
 pub(super) fn local_address(socket: &Socket) -> io::Result<SocketAddr> {
     let address = socket.local_addr()?.as_socket();
-    address.ok_or_else(|| io::Error::other("a TCP socket without an address"))
+    address.ok_or_else(|| io::Error::other("socket has no local IP address"))
 }
 
-/// The address of whoever is at the other end.
+/// The peer's address in canonical form.
 pub(super) fn peer_address(socket: &Socket) -> io::Result<SocketAddr> {
     let address = socket.peer_addr()?.as_socket();
     // A dual-stack listener reports IPv4 clients as `::ffff:a.b.c.d`.
     let address = address.map(|it| SocketAddr::new(it.ip().to_canonical(), it.port()));
-    address.ok_or_else(|| io::Error::other("a TCP peer without an address"))
+    address.ok_or_else(|| io::Error::other("socket has no peer IP address"))
 }
 
-/// A connection that was accepted and may go to any core.
+/// An accepted connection that can be sent to any core.
 pub struct Accepted {
     socket: Socket,
     options: SocketOptions,
@@ -274,20 +279,20 @@ impl Accepted {
     /// The peer's address.
     ///
     /// # Errors
-    /// If the peer is gone.
+    /// If the peer has disconnected.
     pub fn peer_address(&self) -> io::Result<SocketAddr> {
         peer_address(&self.socket)
     }
 
-    /// Makes it this core's.
+    /// Converts the connection into a stream on this core.
     ///
     /// # Errors
-    /// Whatever the system says; the connection is closed then.
+    /// Any socket error, which also closes the connection.
     ///
     /// # Panics
     /// If this thread is not a core.
     pub fn into_stream(self) -> io::Result<Stream> {
-        assert!(on_core(), "a stream belongs to a core");
+        assert!(on_core(), "stream created outside a core thread");
         self.socket.set_nonblocking(true)?;
         Stream::new(Rc::new(self.socket), &self.options)
     }
@@ -296,23 +301,27 @@ impl Accepted {
 /// Opens connections from this core.
 #[derive(Clone, Debug, Default)]
 pub struct Connector {
-    /// How the sockets are set up.
+    /// The options for new sockets.
     pub options: SocketOptions,
 }
 
 impl Connector {
-    /// Connects within `patience`.
+    /// Connects to `address`.
     ///
     /// # Errors
-    /// `TimedOut`, `ConnectionRefused`, or whatever the system says.
-    pub async fn connect(&self, address: SocketAddr, patience: Duration) -> io::Result<Stream> {
+    /// `TimedOut` after `connect_timeout`, `ConnectionRefused`, or any other socket error.
+    pub async fn connect(
+        &self,
+        address: SocketAddr,
+        connect_timeout: Duration,
+    ) -> io::Result<Stream> {
         let domain = Domain::for_address(address);
         let socket = Rc::new(Socket::new(domain, Type::STREAM, Some(Protocol::TCP))?);
         socket.set_nonblocking(true)?;
         match socket.connect(&address.into()) {
             Err(error) if error.raw_os_error() == Some(libc::EINPROGRESS) => {
                 let connected = Operation::wait(&socket, libc::POLLOUT);
-                let connected = timeout(patience, connected).await;
+                let connected = timeout(connect_timeout, connected).await;
                 connected.ok_or(io::ErrorKind::TimedOut)?.0?;
                 socket.take_error()?.map_or(Ok(()), Err)?;
             }

@@ -1,7 +1,8 @@
-//! What waits for a time on this core.
+//! The timers of a core.
 //!
-//! Invariant: a timer completes only through [`fire`], which the reactor calls after it has delivered pending I/O. Comparing
-//! deadlines with the clock instead would time out reads whose data arrived while the core was stalled.
+//! Invariant: a timer completes only through [`fire`], which the reactor calls after it has
+//! delivered pending I/O. Comparing deadlines with the clock instead would time out reads whose
+//! data arrived while the core was stalled.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -16,14 +17,14 @@ use crate::uring::core::ThreadBound;
 
 thread_local! {
     static TIMERS: RefCell<Timers> =
-        const { RefCell::new(Timers { waiting: BTreeMap::new(), next: 0, fired_us: 0 }) };
+        const { RefCell::new(Timers { waiting: BTreeMap::new(), last_id: 0, fired_us: 0 }) };
 }
 
 #[derive(Default)]
 struct Timers {
-    /// By when they are due, in microseconds of the monotonic clock, then by their order.
+    /// Keyed by deadline, in monotonic microseconds, and then by registration order.
     waiting: BTreeMap<(u64, u64), Waker>,
-    next: u64,
+    last_id: u64,
     /// Timers due at or before this time have fired.
     fired_us: u64,
 }
@@ -31,16 +32,16 @@ struct Timers {
 /// How long until the first timer is due; `None` if there is none.
 pub(super) fn until_next() -> Option<Duration> {
     let first = TIMERS.with_borrow(|timers| timers.waiting.keys().next().copied());
-    let (due_us, _) = first?;
+    let (deadline_us, _) = first?;
     Some(Duration::from_micros(
-        due_us.saturating_sub(clock::monotonic().0),
+        deadline_us.saturating_sub(clock::monotonic().0),
     ))
 }
 
 /// The current time in microseconds, if a timer has expired.
 pub(super) fn expired() -> Option<u64> {
-    let (due_us, _) = TIMERS.with_borrow(|timers| timers.waiting.keys().next().copied())?;
-    Some(clock::monotonic().0).filter(|now_us| due_us <= *now_us)
+    let (deadline_us, _) = TIMERS.with_borrow(|timers| timers.waiting.keys().next().copied())?;
+    Some(clock::monotonic().0).filter(|now_us| deadline_us <= *now_us)
 }
 
 /// Completes the timers that are due at `now_us`.
@@ -57,11 +58,11 @@ pub(super) fn fire(now_us: u64) {
     }
 }
 
-/// A future of a time.
+/// A future that completes at a deadline.
 #[derive(Debug)]
 pub(super) struct Sleep {
-    due_us: u64,
-    place: Option<u64>,
+    deadline_us: u64,
+    id: Option<u64>,
     _thread: ThreadBound,
 }
 
@@ -69,16 +70,16 @@ impl Sleep {
     pub(super) fn new(duration: Duration) -> Self {
         let micros = u64::try_from(duration.as_micros()).unwrap_or(u64::MAX);
         Self {
-            due_us: clock::monotonic().0.saturating_add(micros),
-            place: None,
+            deadline_us: clock::monotonic().0.saturating_add(micros),
+            id: None,
             _thread: PhantomData,
         }
     }
 
-    fn forget(&mut self) {
-        if let Some(place) = self.place.take() {
-            let key = (self.due_us, place);
-            // A thread that ends has no timers left.
+    fn deregister(&mut self) {
+        if let Some(id) = self.id.take() {
+            let key = (self.deadline_us, id);
+            // The timer table may already be destroyed during thread exit.
             let waker = TIMERS.try_with(|timers| timers.borrow_mut().waiting.remove(&key));
             drop(waker);
         }
@@ -89,22 +90,22 @@ impl Future for Sleep {
     type Output = ();
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<()> {
-        if TIMERS.with_borrow(|timers| timers.fired_us) >= self.due_us {
-            self.forget();
+        if TIMERS.with_borrow(|timers| timers.fired_us) >= self.deadline_us {
+            self.deregister();
             return Poll::Ready(());
         }
-        let due_us = self.due_us;
+        let deadline_us = self.deadline_us;
         let replaced = TIMERS.with_borrow_mut(|timers| {
-            let place = *self.place.get_or_insert_with(|| {
-                timers.next += 1;
-                timers.next
+            let id = *self.id.get_or_insert_with(|| {
+                timers.last_id += 1;
+                timers.last_id
             });
-            let known = timers.waiting.get(&(due_us, place));
-            if known.is_some_and(|known| known.will_wake(context.waker())) {
+            let registered = timers.waiting.get(&(deadline_us, id));
+            if registered.is_some_and(|registered| registered.will_wake(context.waker())) {
                 return None;
             }
             let waker = context.waker().clone();
-            timers.waiting.insert((due_us, place), waker)
+            timers.waiting.insert((deadline_us, id), waker)
         });
         drop(replaced);
         Poll::Pending
@@ -113,6 +114,6 @@ impl Future for Sleep {
 
 impl Drop for Sleep {
     fn drop(&mut self) {
-        self.forget();
+        self.deregister();
     }
 }

@@ -1,4 +1,4 @@
-//! Scenarios that are built in, and those that a file says.
+//! Loads built-in scenarios and scenario files.
 
 use std::fs;
 use std::path::Path;
@@ -16,7 +16,7 @@ macro_rules! built_in {
     };
 }
 
-/// Names and files.
+/// The name and TOML text of each built-in scenario.
 const BUILT_IN: &[(&str, &str)] = built_in![
     "steady",
     "triple-peak",
@@ -35,7 +35,7 @@ struct Row {
     about: String,
 }
 
-/// Prints what is built in.
+/// Lists the built-in scenarios.
 pub fn list(output: &Output) -> Result<(), Failure> {
     let rows = BUILT_IN.iter().map(|(name, file)| {
         let scenario = parse(file).map_err(Failure::new)?;
@@ -45,29 +45,29 @@ pub fn list(output: &Output) -> Result<(), Failure> {
     let rows: Vec<Row> = rows.collect::<Result<_, _>>()?;
     output.list(&rows, |rows| {
         let rows = rows.iter().map(|row| [cell(row.name), cell(&row.about)]);
-        Table::new(["NAME", "WHAT IT SHOWS"], rows)
+        Table::new(["NAME", "DESCRIPTION"], rows)
     })
 }
 
-/// The name and the text of a scenario: one that is built in, or a file.
-pub fn find(asked: &str) -> Result<(String, String), Failure> {
-    if let Some((name, file)) = BUILT_IN.iter().find(|(name, _)| *name == asked) {
+/// Returns the name and text of a built-in scenario or a scenario file.
+pub fn find(name_or_path: &str) -> Result<(String, String), Failure> {
+    if let Some((name, file)) = BUILT_IN.iter().find(|(name, _)| *name == name_or_path) {
         return Ok(((*name).to_owned(), (*file).to_owned()));
     }
-    let path = Path::new(asked);
+    let path = Path::new(name_or_path);
     let file = fs::read_to_string(path).map_err(|error| {
         Failure::usage(format!(
-            "{asked}: {error}; `corelog bench run --list` shows what is built in"
+            "{name_or_path}: {error}; `corelog bench run --list` lists the built-in scenarios"
         ))
     })?;
     let name = path.file_stem().unwrap_or_default().to_string_lossy();
     Ok((name.into_owned(), file))
 }
 
-/// Reads a scenario and checks that it can be run.
+/// Parses and validates a scenario.
 pub fn parse(file: &str) -> Result<Scenario, String> {
     let scenario: Scenario = toml::from_str(file).map_err(|error| error.to_string())?;
-    scenario.check()?;
+    scenario.validate()?;
     Ok(scenario)
 }
 
@@ -78,7 +78,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_built_in_can_be_run_and_is_written_back_as_it_was() {
+    fn built_in_scenarios_are_valid_and_round_trip() {
         for (name, file) in BUILT_IN {
             let scenario = parse(file).unwrap_or_else(|error| panic!("{name}: {error}"));
             let written = toml::to_string(&scenario).unwrap();

@@ -1,4 +1,4 @@
-//! What all producers and readers of a scenario share. They run on one thread.
+//! State shared by the producers and consumers of a scenario, which all run on one thread.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -9,37 +9,38 @@ use std::time::{Duration, Instant};
 use corelog_client::core::{ConsumedRecords, PublishError, Receipt};
 use corelog_tuning::Latencies;
 use corelog_tuning::scenario::{
-    Delivery, LatencySummary, ReadingResult, RecordForm, Retention, Scenario, Schedule, Seen,
+    DeliveryResult, DeliveryTracker, LatencySummary, ReadOutcome, RecordGenerator, Retention,
+    Scenario, Schedule,
 };
 use tokio::sync::Notify;
 
-/// Kinds of trouble that are told apart in a phase; what comes after them counts as others.
+/// Maximum distinct error messages per phase. Further errors are counted under `others`.
 const ERRORS_MAX: usize = 20;
 
-/// See [`Load`].
+/// A shared handle to the [`Load`].
 pub type SharedLoad = Rc<RefCell<Load>>;
 
-/// The load: what is due, what was published and what was read.
+/// Tracks the scheduled, published and consumed records of a scenario.
 #[derive(Debug)]
 pub struct Load {
-    pub form: RecordForm,
-    pub delivery: Delivery,
+    pub record_format: RecordGenerator,
+    pub delivery: DeliveryTracker,
     pub retention: Option<Retention>,
     gaps: Vec<Gap>,
-    pub phases: Vec<PhaseFigures>,
-    /// Wakes producers when a phase begins: they may have had nothing to do before.
-    pub phase_begins: Rc<Notify>,
-    begun: Instant,
+    pub phases: Vec<PhaseStats>,
+    /// Wakes idle producers when a phase starts.
+    pub phase_started: Rc<Notify>,
+    started_at: Instant,
     schedules: Vec<Schedule>,
-    allowances: Vec<Option<Allowance>>,
-    /// Records that have their outcome.
-    settled: u64,
-    /// Readers that have got records.
-    pub readers_at_work: u32,
-    /// Producers send what is due and end.
-    pub is_published: bool,
-    /// Readers end.
-    pub is_read: bool,
+    rate_limits: Vec<Option<RateLimit>>,
+    /// Records that have been acknowledged or have failed.
+    completed: u64,
+    /// Consumers that have received records.
+    pub active_consumers: u32,
+    /// When set, producers send the records that are due and exit.
+    pub stop_producers: bool,
+    /// When set, consumers exit.
+    pub stop_consumers: bool,
 }
 
 /// Offsets that a group skipped, and when it did.
@@ -51,185 +52,194 @@ struct Gap {
     at_s: f64,
 }
 
-/// How much a group may read.
+/// The consumption rate limit of a group.
 #[derive(Clone, Copy, Debug)]
-struct Allowance {
+struct RateLimit {
     since: Instant,
     records_before: u64,
     records_per_s: f64,
 }
 
-/// What is counted in a phase.
+/// The statistics of one phase.
 #[derive(Debug)]
-pub struct PhaseFigures {
+pub struct PhaseStats {
     pub acknowledged: u64,
-    pub acknowledged_after: Latencies,
-    pub groups: Vec<GroupFigures>,
+    pub ack_latency: Latencies,
+    pub groups: Vec<GroupStats>,
     pub errors: BTreeMap<String, u64>,
 }
 
-/// What a group did in a phase.
+/// The statistics of one group in one phase.
 #[derive(Clone, Debug, Default)]
-pub struct GroupFigures {
+pub struct GroupStats {
     pub records: u64,
-    pub read_after: Latencies,
+    pub end_to_end_latency: Latencies,
     pub backlog_max: u64,
 }
 
-impl PhaseFigures {
+impl PhaseStats {
     fn new(groups: usize) -> Self {
         Self {
             acknowledged: 0,
-            acknowledged_after: Latencies::new(),
-            groups: vec![GroupFigures::default(); groups],
+            ack_latency: Latencies::new(),
+            groups: vec![GroupStats::default(); groups],
             errors: BTreeMap::new(),
         }
     }
 
-    fn error(&mut self, what: String, records: u64) {
-        let is_full = self.errors.len() >= ERRORS_MAX && !self.errors.contains_key(&what);
-        let what = if is_full { "others".to_owned() } else { what };
-        *self.errors.entry(what).or_default() += records;
+    fn record_error(&mut self, message: String, records: u64) {
+        let is_full = self.errors.len() >= ERRORS_MAX && !self.errors.contains_key(&message);
+        let message = if is_full {
+            "others".to_owned()
+        } else {
+            message
+        };
+        *self.errors.entry(message).or_default() += records;
     }
 }
 
 impl Load {
-    /// Nothing is due yet.
+    /// Creates the state with no records scheduled.
     pub fn new(scenario: &Scenario) -> Self {
         let load = &scenario.load;
         let (producers, groups) = (load.producers, scenario.groups.len());
         let record_bytes = usize::try_from(load.record_bytes).unwrap_or(usize::MAX);
         Self {
-            form: RecordForm::new(record_bytes, load.keys, load.hot_key_share),
-            delivery: Delivery::new(
+            record_format: RecordGenerator::new(record_bytes, load.keys, load.hot_key_share),
+            delivery: DeliveryTracker::new(
                 producers as usize,
                 scenario.topic.partitions as usize,
                 groups,
             ),
-            retention: Retention::of(&scenario.topic),
+            retention: Retention::for_topic(&scenario.topic),
             gaps: Vec::new(),
             phases: Vec::new(),
-            phase_begins: Rc::default(),
-            begun: Instant::now(),
+            phase_started: Rc::default(),
+            started_at: Instant::now(),
             schedules: (0..producers)
                 .map(|index| Schedule::new(index, producers))
                 .collect(),
-            allowances: vec![None; groups],
-            settled: 0,
-            readers_at_work: 0,
-            is_published: false,
-            is_read: false,
+            rate_limits: vec![None; groups],
+            completed: 0,
+            active_consumers: 0,
+            stop_producers: false,
+            stop_consumers: false,
         }
     }
 
-    /// From now on `producers` of all share this rate; `None`: as fast as there is room. A new phase of the figures begins.
+    /// Starts a phase in which the first `producers` producers share `records_per_s`. `None` means
+    /// unlimited.
     pub fn begin_phase(&mut self, records_per_s: Option<f64>, producers: u32) {
-        let (phase, at_s) = (self.phases.len(), self.begun.elapsed().as_secs_f64());
-        self.phases.push(PhaseFigures::new(self.allowances.len()));
+        let (phase, at_s) = (self.phases.len(), self.started_at.elapsed().as_secs_f64());
+        self.phases.push(PhaseStats::new(self.rate_limits.len()));
         for (index, schedule) in self.schedules.iter_mut().enumerate() {
-            let own = match index < producers as usize {
+            let producer_rate = match index < producers as usize {
                 true => records_per_s.map(|rate| rate / f64::from(producers)),
                 false => Some(0.0),
             };
-            schedule.begin(phase, at_s, own, self.delivery.taken(index));
+            schedule.set_rate(phase, at_s, producer_rate, self.delivery.sent(index));
         }
-        self.phase_begins.notify_waiters();
+        self.phase_started.notify_waiters();
     }
 
-    /// From now on a group reads so many records per second at most; `None`: as they come.
-    pub fn allow(&mut self, group: usize, records_per_s: Option<f64>) {
-        let allowance = records_per_s.map(|records_per_s| Allowance {
+    /// Limits a group to `records_per_s` from now on. `None` means unlimited.
+    pub fn set_rate_limit(&mut self, group: usize, records_per_s: Option<f64>) {
+        let limit = records_per_s.map(|records_per_s| RateLimit {
             since: Instant::now(),
             records_before: self.delivery.records_read(group),
             records_per_s,
         });
-        if let Some(own) = self.allowances.get_mut(group) {
-            *own = allowance;
+        if let Some(slot) = self.rate_limits.get_mut(group) {
+            *slot = limit;
         }
     }
 
-    /// How long a group has to wait until it may read on.
-    pub fn must_wait(&self, group: usize, now: Instant) -> Option<Duration> {
-        let allowance = self.allowances.get(group).copied().flatten()?;
-        let read = self.delivery.records_read(group) - allowance.records_before;
-        let at = later(allowance.since, read as f64 / allowance.records_per_s);
+    /// How long a group must pause to stay within its rate limit.
+    pub fn throttle_delay(&self, group: usize, now: Instant) -> Option<Duration> {
+        let limit = self.rate_limits.get(group).copied().flatten()?;
+        let read = self.delivery.records_read(group) - limit.records_before;
+        let at = add_seconds(limit.since, read as f64 / limit.records_per_s);
         (at > now).then(|| at - now)
     }
 
-    /// Writes the next record of a producer that is due by `now`.
-    pub fn next_due(&self, producer: usize, now: Instant, value: &mut Vec<u8>) -> Option<u64> {
-        let sequence = self.delivery.taken(producer);
-        if sequence
-            >= self
-                .schedules
-                .get(producer)?
-                .due_by(self.since_begun_s(now))
-        {
+    /// If a producer's next record is due by `now`, writes it to `value` and returns its sequence
+    /// number.
+    pub fn next_due_record(
+        &self,
+        producer: usize,
+        now: Instant,
+        value: &mut Vec<u8>,
+    ) -> Option<u64> {
+        let sequence = self.delivery.sent(producer);
+        if sequence >= self.schedules.get(producer)?.due_by(self.elapsed_s(now)) {
             return None;
         }
-        self.form.write(producer as u32, sequence, value);
+        self.record_format.write(producer as u32, sequence, value);
         Some(sequence)
     }
 
-    /// When the next record of a producer is due.
-    pub fn due_next(&self, producer: usize) -> Option<Instant> {
-        let next = self.delivery.taken(producer);
-        let due = self.schedules.get(producer)?.due(next)?;
-        Some(later(self.begun, due.at_s))
+    /// The time at which a producer's next record is due.
+    pub fn next_due_time(&self, producer: usize) -> Option<Instant> {
+        let next = self.delivery.sent(producer);
+        let due = self.schedules.get(producer)?.send_time(next)?;
+        Some(add_seconds(self.started_at, due.at_s))
     }
 
-    /// Records that producers have taken and that have no outcome yet.
-    pub fn open_records(&self) -> u64 {
+    /// The number of enqueued records that have no outcome yet.
+    pub fn pending_records(&self) -> u64 {
         let producers = 0..self.schedules.len();
-        let taken: u64 = producers.map(|index| self.delivery.taken(index)).sum();
-        taken.saturating_sub(self.settled)
+        let enqueued: u64 = producers.map(|index| self.delivery.sent(index)).sum();
+        enqueued.saturating_sub(self.completed)
     }
 
-    /// What came of a record.
-    pub fn settle(
+    /// Records the acknowledgment or failure of a record.
+    pub fn record_outcome(
         &mut self,
         producer: usize,
         sequence: u64,
         outcome: Result<Receipt, PublishError>,
         now: Instant,
     ) {
-        self.settled += 1;
+        self.completed += 1;
         let receipt = match outcome {
             Ok(receipt) => receipt,
-            Err(error) => return self.error(error.to_string(), 1),
+            Err(error) => return self.record_error(error.to_string(), 1),
         };
-        let now_s = self.since_begun_s(now);
+        let now_s = self.elapsed_s(now);
         if let (Some(retention), Some(offset)) = (&mut self.retention, receipt.offset) {
             let due = self
                 .schedules
                 .get(producer)
-                .and_then(|one| one.due(sequence));
+                .and_then(|schedule| schedule.send_time(sequence));
             let scheduled_s = due.map_or(0.0, |due| due.at_s);
             retention.acknowledge(receipt.partition as usize, offset, scheduled_s, now_s);
         }
         self.delivery.acknowledge(producer, sequence);
         self.record_latency(producer, sequence, now, |phase| {
-            Some(&mut phase.acknowledged_after)
+            Some(&mut phase.ack_latency)
         });
         if let Some(phase) = self.phases.last_mut() {
             phase.acknowledged += 1;
         }
     }
 
-    /// A group has read these.
-    pub fn read(&mut self, group: usize, batch: &ConsumedRecords, now: Instant) {
+    /// Verifies and counts a batch that a group consumed.
+    pub fn record_consumed(&mut self, group: usize, batch: &ConsumedRecords, now: Instant) {
         let partition = usize::try_from(batch.partition).unwrap_or(usize::MAX);
-        let mut new = 0;
+        let mut new_records = 0;
         for record in &batch.records {
             let value = record.value.as_deref().unwrap_or_default();
-            let known = self.form.read(value).filter(|(producer, sequence)| {
-                let key = self.form.key(*producer, *sequence);
-                key.as_ref().map(<[u8; 8]>::as_slice) == record.key.as_deref()
-            });
-            let place = (partition, record.offset(&batch.header));
-            let offsets = self.delivery.position(group, partition).unwrap_or(0)..place.1;
+            let record_id = self
+                .record_format
+                .read(value)
+                .filter(|(producer, sequence)| {
+                    let key = self.record_format.key(*producer, *sequence);
+                    key.as_ref().map(<[u8; 8]>::as_slice) == record.key.as_deref()
+                });
+            let position = (partition, record.offset(&batch.header));
+            let offsets = self.delivery.position(group, partition).unwrap_or(0)..position.1;
             if !offsets.is_empty() {
-                let at_s = self.since_begun_s(now);
+                let at_s = self.elapsed_s(now);
                 self.gaps.push(Gap {
                     group,
                     partition,
@@ -237,23 +247,29 @@ impl Load {
                     at_s,
                 });
             }
-            let seen = self.delivery.read(group, place, known);
-            if let (Seen::New | Seen::OutOfOrder, Some((producer, sequence))) = (seen, known) {
-                new += 1;
+            let seen = self.delivery.record_read(group, position, record_id);
+            if let (ReadOutcome::New | ReadOutcome::OutOfOrder, Some((producer, sequence))) =
+                (seen, record_id)
+            {
+                new_records += 1;
                 self.record_latency(producer as usize, sequence, now, |phase| {
-                    phase.groups.get_mut(group).map(|own| &mut own.read_after)
+                    phase
+                        .groups
+                        .get_mut(group)
+                        .map(|stats| &mut stats.end_to_end_latency)
                 });
             }
         }
         let phase = self.phases.last_mut();
-        if let Some(own) = phase.and_then(|phase| phase.groups.get_mut(group)) {
-            own.records += new;
+        if let Some(stats) = phase.and_then(|phase| phase.groups.get_mut(group)) {
+            stats.records += new_records;
         }
     }
 
-    /// The result of a group, with the records that expired before it read them counted apart from missing ones.
-    pub fn reading(&self, group: usize) -> ReadingResult {
-        let mut result = self.delivery.judge(group);
+    /// The result of a group. Records that expired before it read them are counted separately from
+    /// missing ones.
+    pub fn group_result(&self, group: usize) -> DeliveryResult {
+        let mut result = self.delivery.summarize(group);
         if let Some(retention) = &self.retention {
             let gaps = self.gaps.iter().filter(|gap| gap.group == group);
             let skipped =
@@ -268,60 +284,60 @@ impl Load {
         result
     }
 
-    /// Takes note of trouble in this phase.
-    pub fn error(&mut self, what: String, records: u64) {
+    /// Counts an error in the current phase.
+    pub fn record_error(&mut self, message: String, records: u64) {
         if let Some(phase) = self.phases.last_mut() {
-            phase.error(what, records);
+            phase.record_error(message, records);
         }
     }
 
-    /// Takes note of how far each group is behind; the answer is the most.
-    pub fn look_at_backlogs(&mut self) -> u64 {
+    /// Samples the lag of every group and returns the largest, in records.
+    pub fn sample_backlogs(&mut self) -> u64 {
         let Some(phase) = self.phases.last_mut() else {
             return 0;
         };
-        let mut most = 0;
-        for (group, own) in phase.groups.iter_mut().enumerate() {
+        let mut backlog_max = 0;
+        for (group, stats) in phase.groups.iter_mut().enumerate() {
             let backlog = self.delivery.backlog(group);
-            own.backlog_max = own.backlog_max.max(backlog);
-            most = most.max(backlog);
+            stats.backlog_max = stats.backlog_max.max(backlog);
+            backlog_max = backlog_max.max(backlog);
         }
-        most
+        backlog_max
     }
 
-    /// How records of this phase were acknowledged so far.
-    pub fn latest(&self) -> LatencySummary {
+    /// The acknowledgment latency of the current phase so far.
+    pub fn current_ack_latency(&self) -> LatencySummary {
         let phase = self.phases.last();
         phase.map_or_else(LatencySummary::default, |phase| {
-            LatencySummary::of(&phase.acknowledged_after)
+            LatencySummary::from_latencies(&phase.ack_latency)
         })
     }
 
     /// Seconds from the start of the run until `now`.
-    pub fn since_begun_s(&self, now: Instant) -> f64 {
-        now.saturating_duration_since(self.begun).as_secs_f64()
+    pub fn elapsed_s(&self, now: Instant) -> f64 {
+        now.saturating_duration_since(self.started_at).as_secs_f64()
     }
 
-    /// Counts the time since a record was due, in the phase by which it was.
+    /// Records the time since a record was due, in the phase that scheduled it.
     fn record_latency(
         &mut self,
         producer: usize,
         sequence: u64,
         now: Instant,
-        to: impl FnOnce(&mut PhaseFigures) -> Option<&mut Latencies>,
+        select_histogram: impl FnOnce(&mut PhaseStats) -> Option<&mut Latencies>,
     ) {
-        let now_s = self.since_begun_s(now);
+        let now_s = self.elapsed_s(now);
         let schedule = self.schedules.get(producer);
-        let Some(due) = schedule.and_then(|schedule| schedule.due(sequence)) else {
+        let Some(due) = schedule.and_then(|schedule| schedule.send_time(sequence)) else {
             return;
         };
-        if let Some(latencies) = self.phases.get_mut(due.phase).and_then(to) {
+        if let Some(latencies) = self.phases.get_mut(due.phase).and_then(select_histogram) {
             latencies.record(((now_s - due.at_s) * 1e6).max(0.0) as u64);
         }
     }
 }
 
-/// So many seconds later, or a year if that is sooner: nobody waits for what comes behind it.
-fn later(since: Instant, seconds: f64) -> Instant {
+/// Adds `seconds`, capped at one year, which is longer than any run.
+fn add_seconds(since: Instant, seconds: f64) -> Instant {
     since + Duration::from_secs_f64(seconds.clamp(0.0, 365.0 * 86_400.0))
 }

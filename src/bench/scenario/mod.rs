@@ -1,14 +1,15 @@
-//! `bench run`: a load on a whole system, as a file says it.
+//! `bench run`: runs a scenario file against a whole cluster.
 //!
-//! The life of a run: brokers start → the topic is made, producers and readers connect → the [`Conductor`] leads them
-//! through the phases → what each group has read is judged → everything that was started is gone.
+//! A run starts the brokers, creates the topic, and connects the producers and consumers. The
+//! [`Runner`] then executes the phases. Finally, the records that each group consumed are verified
+//! and all resources are removed.
 
-mod conductor;
+mod runner;
 mod library;
 mod load;
-mod process_use;
-mod publishing;
-mod reading;
+mod process_usage;
+mod producer;
+mod consumer;
 mod slow_disk;
 mod text;
 
@@ -26,77 +27,77 @@ use corelog_tuning::scenario::{GroupResult, Retention, SCENARIO_FORMAT, Scenario
 use rustix::process::{Resource, getrlimit, setrlimit};
 use tokio::task::LocalSet;
 
-use self::conductor::Conductor;
 use self::load::{Load, SharedLoad};
-use super::brokers::{BrokerArguments, MeasuredBrokers};
+use self::runner::Runner;
+use super::brokers::{BenchCluster, BrokerArguments};
 use super::publish::durability;
 use crate::command::Bootstrap;
 use crate::failure::Failure;
-use crate::machine::{this_machine, utc_now};
+use crate::machine::{current_machine, utc_now};
 use crate::output::{Output, Unit};
 use crate::signals::StopRequest;
 
 /// Arguments of `bench run`.
 #[derive(Args, Debug)]
 pub struct RunArguments {
-    /// A file that says the scenario, or the name of one that is built in.
+    /// A scenario file, or the name of a built-in scenario.
     #[arg(required_unless_present = "list")]
     scenario: Option<String>,
-    /// List the scenarios that are built in.
+    /// List the built-in scenarios.
     #[arg(long, conflicts_with = "scenario")]
     list: bool,
-    /// Print the scenario's file instead of running it, to change it and run that.
+    /// Print the scenario file instead of running it, for use as a template.
     #[arg(long)]
     print: bool,
-    /// Multiply every time of the scenario: 0.1 for a tenth, retention included.
-    #[arg(long, default_value_t = 1.0, value_name = "TIMES", value_parser = parse_above_0)]
-    scale_time: f64,
-    /// The steady rate in records per second, instead of the one that the file says or that is measured.
-    #[arg(long, value_name = "RECORDS_PER_S", value_parser = parse_above_0)]
+    /// Multiply all durations in the scenario, including retention, by this factor, such as 0.1.
+    #[arg(long, default_value_t = 1.0, value_name = "FACTOR", value_parser = parse_positive)]
+    time_scale: f64,
+    /// The steady rate in records per second. Overrides the configured or measured rate.
+    #[arg(long, value_name = "RECORDS_PER_S", value_parser = parse_positive)]
     steady_rate: Option<f64>,
-    /// Keep the result in this file as well, as JSON.
+    /// Also write the result to this file as JSON.
     #[arg(long, value_name = "FILE")]
     save: Option<PathBuf>,
-    /// Put the load on brokers that run already, also others that speak Kafka's protocol: HOST:PORT, or several separated
-    /// by commas. The scenario may do nothing to brokers then.
+    /// Use running Kafka-compatible brokers, given as a comma-separated list of HOST:PORT. The
+    /// scenario must not inject broker failures.
     #[arg(long, value_name = "BROKERS", conflicts_with_all = ["data_dir", "cores", "settings", "broker_cpus"])]
     bootstrap: Option<String>,
-    /// Their processes on this machine, with commas between them, to report what they use.
+    /// Comma-separated process IDs of local brokers, for reporting their CPU and memory usage.
     #[arg(long, value_delimiter = ',', requires = "bootstrap")]
     broker_pid: Vec<u32>,
     #[command(flatten)]
     brokers: BrokerArguments,
 }
 
-fn parse_above_0(text: &str) -> Result<f64, String> {
+fn parse_positive(text: &str) -> Result<f64, String> {
     match parse_count(text) {
         Ok(number) if number > 0.0 => Ok(number),
-        _ => Err("give a number above 0, such as 0.5 or 20k".to_owned()),
+        _ => Err("expected a number above 0, such as 0.5 or 20k".to_owned()),
     }
 }
 
-/// Runs a scenario and prints what it found.
+/// Runs a scenario and prints the result.
 pub async fn run(arguments: &RunArguments, output: &Output) -> Result<(), Failure> {
-    let Some(asked) = arguments.scenario.as_ref().filter(|_| !arguments.list) else {
+    let Some(name_or_path) = arguments.scenario.as_ref().filter(|_| !arguments.list) else {
         return library::list(output);
     };
-    let (name, file) = library::find(asked)?;
-    let scenario =
-        library::parse(&file).map_err(|error| Failure::usage(format!("{asked}: {error}")))?;
+    let (name, file) = library::find(name_or_path)?;
+    let scenario = library::parse(&file)
+        .map_err(|error| Failure::usage(format!("{name_or_path}: {error}")))?;
     if arguments.print {
         return output.result(&scenario, |_| file.trim_end().to_owned());
     }
     if arguments.bootstrap.is_some() && !scenario.events.is_empty() {
         return Err(Failure::usage(format!(
-            "{name} kills or slows brokers, which it does only to those that it starts: run it without --bootstrap"
+            "{name} kills or slows brokers, so it must start its own: run it without --bootstrap"
         )));
     }
-    let scaled = scenario.scaled(arguments.scale_time);
+    let scaled = scenario.scaled(arguments.time_scale);
     scaled
-        .check()
-        .map_err(|error| Failure::usage(format!("--scale-time: {error}")))?;
+        .validate()
+        .map_err(|error| Failure::usage(format!("--time-scale: {error}")))?;
     if let Some(path) = &arguments.save {
-        // Whoever cannot write there should know before the hours that a scenario may take.
+        // Fail early if the file is not writable, because a scenario may run for hours.
         let opened = fs::File::options().create(true).append(true).open(path);
         opened.map_err(|error| Failure::io(path.display(), &error))?;
     }
@@ -104,11 +105,11 @@ pub async fn run(arguments: &RunArguments, output: &Output) -> Result<(), Failur
     output.result(&result, text::result_text)?;
     if let Some(path) = &arguments.save {
         let text = serde_json::to_string_pretty(&result)
-            .map_err(|error| Failure::new(format!("result cannot be written: {error}")))?;
+            .map_err(|error| Failure::new(format!("failed to serialize the result: {error}")))?;
         fs::write(path, text + "\n").map_err(|error| Failure::io(path.display(), &error))?;
     }
     match result.faults.first() {
-        Some(fault) => Err(Failure::new(fault.clone())),
+        Some(violation) => Err(Failure::new(violation.clone())),
         None => Ok(()),
     }
 }
@@ -120,39 +121,39 @@ async fn measure(
     output: &Output,
 ) -> Result<ScenarioResult, Failure> {
     let stop = StopRequest::listen()?;
-    let made_at = utc_now();
-    raise_connections();
+    let created_at = utc_now();
+    raise_descriptor_limit();
     let bar = output.progress(Some(scenario.seconds().ceil() as u64), Unit::Steps);
     let brokers = match arguments.bootstrap {
         Some(_) => None,
         None => {
-            bar.set_message("brokers start");
-            let started = MeasuredBrokers::start(scenario.brokers, &arguments.brokers, &stop);
+            bar.set_message("starting brokers");
+            let started = BenchCluster::start(scenario.brokers, &arguments.brokers, &stop);
             Some(started.await?)
         }
     };
     let bootstrap = match (&brokers, &arguments.bootstrap) {
         (Some(brokers), _) => brokers.bootstrap(),
-        (None, given) => given.clone().unwrap_or_default(),
+        (None, addresses) => addresses.clone().unwrap_or_default(),
     };
     let bootstrap = Bootstrap { bootstrap };
     let mut client = bootstrap.connect().await?;
-    let topic = format!("scenario-{}", made_at.replace(':', "-"));
+    let topic = format!("scenario-{}", created_at.replace(':', "-"));
     client.create_topic(&new_topic(&topic, scenario)).await?;
     client.topic(&topic).await?;
     let durability = durability(&mut client, &topic).await;
     let load = Rc::new(RefCell::new(Load::new(scenario)));
     let local = LocalSet::new();
     let mut producers = Vec::new();
-    let settings = publishing::producer_settings(scenario);
+    let settings = producer::producer_settings(scenario);
     for index in 0..scenario.load.producers as usize {
         let client = Client::connect(&bootstrap.bootstrap, ClientSettings::default()).await?;
         let load = Rc::clone(&load);
-        let publishing = publishing::publish(client, settings, index, topic.clone(), load);
-        producers.push(local.spawn_local(publishing));
+        let task = producer::publish(client, settings, index, topic.clone(), load);
+        producers.push(local.spawn_local(task));
     }
-    let readers = start_readers(scenario, &bootstrap.bootstrap, &topic, &load, &local);
-    let mut conductor = Conductor {
+    let consumers = start_consumers(scenario, &bootstrap.bootstrap, &topic, &load, &local);
+    let mut runner = Runner {
         scenario,
         load: Rc::clone(&load),
         client,
@@ -163,38 +164,38 @@ async fn measure(
         producers,
         stop: stop.clone(),
         bar,
-        used: Default::default(),
+        broker_usage: Default::default(),
         slow_disks: BTreeMap::new(),
         events: Vec::new(),
     };
     let steady = arguments.steady_rate.or(scenario.load.records_per_s);
-    let found = local
+    let outcome = local
         .run_until(async {
-            let found = conductor.run(steady).await?;
-            for reader in readers {
-                // However a reader ends, what it has read is known.
-                let _ = reader.await;
+            let outcome = runner.run(steady).await?;
+            for consumer in consumers {
+                // A consumer's progress is already recorded, even if its task failed.
+                let _ = consumer.await;
             }
-            Ok::<_, Failure>(found)
+            Ok::<_, Failure>(outcome)
         })
         .await;
-    let client = &mut conductor.client;
-    if found.is_err() {
+    let client = &mut runner.client;
+    if outcome.is_err() {
         let _ = client.delete_topic(&topic).await;
     }
-    let (steady_records_per_s, phases) = found?;
-    conductor.bar.finish_and_clear();
+    let (steady_records_per_s, phases) = outcome?;
+    runner.bar.finish_and_clear();
     let offsets = client.partition_offsets(&topic).await.unwrap_or_default();
-    // Brokers that were there before are left as they were.
+    // Leave no data behind on external brokers.
     let _ = client.delete_topic(&topic).await;
     let load = load.borrow();
     let groups = scenario.groups.iter().enumerate();
     let mut result = ScenarioResult {
         format: SCENARIO_FORMAT,
         name: name.to_owned(),
-        made_at,
+        made_at: created_at,
         corelog_version: env!("CARGO_PKG_VERSION").to_owned(),
-        machine: this_machine(),
+        machine: current_machine(),
         bootstrap: arguments.bootstrap.clone(),
         broker_settings: arguments.brokers.settings.iter().cloned().collect(),
         durability,
@@ -205,22 +206,25 @@ async fn measure(
         groups: groups
             .map(|(index, group)| GroupResult {
                 name: group.name.clone(),
-                reading: load.reading(index),
+                reading: load.group_result(index),
             })
             .collect(),
         acknowledged: load.delivery.acknowledged(),
-        removed_by_retention: offsets.iter().map(|one| one.earliest.max(0) as u64).sum(),
+        removed_by_retention: offsets
+            .iter()
+            .map(|partition| partition.earliest.max(0) as u64)
+            .sum(),
         retention_overdue: if stop.is_requested() {
             0
         } else {
-            conductor.retention_overdue
+            runner.retention_overdue
         },
         deleted_early: load.retention.as_ref().map_or(0, Retention::deleted_early),
-        events: std::mem::take(&mut conductor.events),
+        events: std::mem::take(&mut runner.events),
         is_cut_short: stop.is_requested(),
         faults: Vec::new(),
     };
-    result.faults = result.find_faults();
+    result.faults = result.find_violations();
     Ok(result)
 }
 
@@ -232,7 +236,7 @@ fn new_topic(name: &str, scenario: &Scenario) -> NewTopic {
     }
 }
 
-fn start_readers(
+fn start_consumers(
     scenario: &Scenario,
     bootstrap: &str,
     topic: &str,
@@ -240,14 +244,14 @@ fn start_readers(
     local: &LocalSet,
 ) -> Vec<tokio::task::JoinHandle<()>> {
     let groups = scenario.groups.iter().enumerate();
-    let readers = groups.flat_map(|(index, group)| {
+    let consumers = groups.flat_map(|(index, group)| {
         let name = format!("{topic}-{}", group.name);
         (0..group.readers).map(move |_| (index, name.clone()))
     });
-    readers
+    consumers
         .map(|(index, name)| {
             let load = Rc::clone(load);
-            local.spawn_local(reading::read(
+            local.spawn_local(consumer::consume(
                 bootstrap.to_owned(),
                 index,
                 name,
@@ -258,10 +262,10 @@ fn start_readers(
         .collect()
 }
 
-/// Lets this process have as many connections as the kernel grants it: each producer has one for every broker.
-fn raise_connections() {
+/// Raises the open file limit to the hard limit, because each producer connects to every broker.
+fn raise_descriptor_limit() {
     let mut limit = getrlimit(Resource::Nofile);
     limit.current = limit.maximum;
-    // Most scenarios need few.
+    // Most scenarios also run within the default limit.
     let _ = setrlimit(Resource::Nofile, limit);
 }

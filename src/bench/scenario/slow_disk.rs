@@ -1,8 +1,7 @@
-//! A disk that is slow for one broker.
+//! Simulates a slow disk for one broker.
 //!
-//! As root the kernel limits that broker's writes, through a control group of its own (`blkio` or version 2), and nobody
-//! else is touched. Others may not do that: then a writer beside the broker keeps its disk busy, which slows every broker
-//! on the same disk.
+//! As root, a dedicated cgroup (v1 `blkio` or v2) throttles only that broker's writes. Without that
+//! privilege, a competing writer keeps the disk busy, which slows every broker on the same disk.
 
 use std::fs::{self, File};
 use std::io::{Seek, SeekFrom, Write};
@@ -14,59 +13,61 @@ use std::thread::JoinHandle;
 use crate::bench::brokers::device_of;
 use crate::failure::Failure;
 
-/// Writes a second that are left to the broker: what a disk with a turning platter does.
+/// The write IOPS limit, typical of a spinning disk.
 const WRITES_PER_S: u32 = 100;
-/// What the writer beside it writes at once, and over and over.
+/// Size of each write of the competing writer, in bytes.
 const BLOCK_BYTES: usize = 1 << 20;
 const FILE_BYTES: u64 = 64 << 20;
 
 /// The disk is slow until this is dropped.
 #[derive(Debug)]
-#[allow(dead_code, reason = "what is held is dropped, not read")]
+#[allow(
+    dead_code,
+    reason = "the fields are only held for their Drop implementations"
+)]
 pub enum SlowDisk {
-    Limited(LimitedGroup),
+    Throttled(ThrottledCgroup),
     Busy(BusyWriter),
 }
 
 impl SlowDisk {
-    /// Slows the disk that holds `folder` for this process.
+    /// Slows the disk that holds `directory` for process `pid`.
     ///
     /// # Errors
-    /// If neither way is open.
-    pub fn begin(pid: u32, folder: &Path) -> Result<Self, Failure> {
-        if let Some(group) = LimitedGroup::new(pid, folder) {
-            return Ok(Self::Limited(group));
+    /// If neither the cgroup nor the competing writer can be created.
+    pub fn start(pid: u32, directory: &Path) -> Result<Self, Failure> {
+        if let Some(group) = ThrottledCgroup::new(pid, directory) {
+            return Ok(Self::Throttled(group));
         }
-        BusyWriter::new(folder).map(Self::Busy)
+        BusyWriter::new(directory).map(Self::Busy)
     }
 
-    /// How it is made slow.
-    pub fn explain(&self) -> String {
+    /// Describes the method in use.
+    pub fn describe(&self) -> String {
         match self {
-            Self::Limited(_) => {
-                format!("the kernel lets {WRITES_PER_S} of its writes a second pass")
+            Self::Throttled(_) => {
+                format!("throttled to {WRITES_PER_S} writes per second")
             }
             Self::Busy(_) => {
-                "a writer beside it keeps the disk busy, also for other brokers there; as root the \
-                              kernel would limit this one alone"
+                "a competing writer slows all brokers on this disk; run as root to throttle only this broker"
                     .to_owned()
             }
         }
     }
 }
 
-/// A control group whose writes the kernel limits.
+/// A cgroup with a write IOPS limit.
 #[derive(Debug)]
-pub struct LimitedGroup {
-    folder: PathBuf,
+pub struct ThrottledCgroup {
+    directory: PathBuf,
     pid: u32,
-    /// The group from which the process was taken.
-    home: PathBuf,
+    /// The cgroup that the process returns to on drop.
+    original_cgroup: PathBuf,
 }
 
-impl LimitedGroup {
-    fn new(pid: u32, folder: &Path) -> Option<Self> {
-        let device = disk_of(folder)?;
+impl ThrottledCgroup {
+    fn new(pid: u32, directory: &Path) -> Option<Self> {
+        let device = disk_of(directory)?;
         let groups = fs::read_to_string(format!("/proc/{pid}/cgroup")).ok()?;
         let root = Path::new("/sys/fs/cgroup");
         let versions = [
@@ -78,65 +79,75 @@ impl LimitedGroup {
             ),
             (root.to_owned(), "0::", "io.max", "wiops="),
         ];
-        versions.into_iter().find_map(|(top, name, file, key)| {
-            let own = groups.lines().find_map(|line| line.split_once(name))?.1;
-            // Version 2 hands a controller down only where it is told to.
-            let _ = fs::write(top.join("cgroup.subtree_control"), "+io");
-            let folder = top.join(format!("corelog-slow-disk-{pid}"));
-            fs::create_dir(&folder).ok()?;
-            let home = top.join(own.trim_start_matches('/'));
-            let group = Self { folder, pid, home };
-            let limit = format!("{device} {key}{WRITES_PER_S}");
-            fs::write(group.folder.join(file), limit).ok()?;
-            fs::write(group.folder.join("cgroup.procs"), pid.to_string()).ok()?;
-            Some(group)
-        })
+        versions
+            .into_iter()
+            .find_map(|(hierarchy, name, file, key)| {
+                let current = groups.lines().find_map(|line| line.split_once(name))?.1;
+                // In cgroup v2, the parent must enable the controller for its children.
+                let _ = fs::write(hierarchy.join("cgroup.subtree_control"), "+io");
+                let directory = hierarchy.join(format!("corelog-slow-disk-{pid}"));
+                fs::create_dir(&directory).ok()?;
+                let original_cgroup = hierarchy.join(current.trim_start_matches('/'));
+                let group = Self {
+                    directory,
+                    pid,
+                    original_cgroup,
+                };
+                let limit = format!("{device} {key}{WRITES_PER_S}");
+                fs::write(group.directory.join(file), limit).ok()?;
+                fs::write(group.directory.join("cgroup.procs"), pid.to_string()).ok()?;
+                Some(group)
+            })
     }
 }
 
-impl Drop for LimitedGroup {
+impl Drop for ThrottledCgroup {
     fn drop(&mut self) {
-        // The group can go only without the process, which may have ended.
-        let _ = fs::write(self.home.join("cgroup.procs"), self.pid.to_string());
-        let _ = fs::remove_dir(&self.folder);
+        // Only an empty cgroup can be removed. Moving the process fails if it has exited.
+        let _ = fs::write(
+            self.original_cgroup.join("cgroup.procs"),
+            self.pid.to_string(),
+        );
+        let _ = fs::remove_dir(&self.directory);
     }
 }
 
-/// The whole disk that holds a folder, as the kernel names it: its device's numbers. Partitions have no limits.
-fn disk_of(folder: &Path) -> Option<String> {
-    let own = fs::canonicalize(format!("/sys/dev/block/{}", device_of(folder)?)).ok()?;
-    let disk = match own.join("partition").exists() {
-        true => own.parent()?,
-        false => &own,
+/// Returns the device numbers of the whole disk that holds a directory, because disk partitions
+/// cannot be throttled.
+fn disk_of(directory: &Path) -> Option<String> {
+    let device = fs::canonicalize(format!("/sys/dev/block/{}", device_of(directory)?)).ok()?;
+    let disk = match device.join("partition").exists() {
+        true => device.parent()?,
+        false => &device,
     };
     let numbers = fs::read_to_string(disk.join("dev")).ok()?;
     Some(numbers.trim().to_owned())
 }
 
-/// A thread that writes durably without a pause.
+/// A thread that continuously writes and syncs a file.
 #[derive(Debug)]
 pub struct BusyWriter {
-    is_over: Arc<AtomicBool>,
+    should_stop: Arc<AtomicBool>,
     thread: Option<JoinHandle<()>>,
     file: PathBuf,
 }
 
 impl BusyWriter {
-    fn new(folder: &Path) -> Result<Self, Failure> {
-        let path = folder.join("busy-writer");
+    fn new(directory: &Path) -> Result<Self, Failure> {
+        let path = directory.join("busy-writer");
         let file = File::options()
             .create(true)
             .write(true)
             .truncate(true)
             .open(&path)
             .map_err(|error| Failure::io(path.display(), &error))?;
-        let is_over = Arc::new(AtomicBool::new(false));
+        let should_stop = Arc::new(AtomicBool::new(false));
         let thread = std::thread::spawn({
-            let is_over = Arc::clone(&is_over);
-            move || keep_busy(file, &is_over)
+            let should_stop = Arc::clone(&should_stop);
+            move || keep_busy(file, &should_stop)
         });
         Ok(Self {
-            is_over,
+            should_stop,
             thread: Some(thread),
             file: path,
         })
@@ -145,26 +156,26 @@ impl BusyWriter {
 
 impl Drop for BusyWriter {
     fn drop(&mut self) {
-        self.is_over.store(true, Ordering::Release);
-        // It ends after the block that it writes.
+        self.should_stop.store(true, Ordering::Release);
+        // The thread exits after its current write.
         let _ = self.thread.take().map(JoinHandle::join);
         let _ = fs::remove_file(&self.file);
     }
 }
 
-fn keep_busy(mut file: File, is_over: &AtomicBool) {
+fn keep_busy(mut file: File, should_stop: &AtomicBool) {
     let block = vec![0x5a; BLOCK_BYTES];
     let mut written = 0;
-    while !is_over.load(Ordering::Acquire) {
+    while !should_stop.load(Ordering::Acquire) {
         if written >= FILE_BYTES {
             written = 0;
         }
-        let place = file.seek(SeekFrom::Start(written));
-        let stored = place
+        let position = file.seek(SeekFrom::Start(written));
+        let result = position
             .and_then(|_| file.write_all(&block))
             .and_then(|()| file.sync_data());
-        // A full disk is busy enough.
-        if stored.is_err() {
+        // Stop on errors such as a full disk, which already impair the broker.
+        if result.is_err() {
             return;
         }
         written += BLOCK_BYTES as u64;

@@ -1,54 +1,54 @@
-//! The result of a scenario, for people.
+//! The text format of scenario results.
 
 use corelog_tuning::scenario::{LatencySummary, PhaseResult, ScenarioResult};
 
-use crate::table::{Cell, Table, cell, cell_if};
+use crate::table::{Cell, Table, cell, optional_cell};
 
-/// What a scenario found.
+/// Formats the result of a scenario.
 pub fn result_text(result: &ScenarioResult) -> String {
     let mut text = format!("{}: {}\n", result.name, result.scenario.about);
     text += &match &result.bootstrap {
         Some(bootstrap) => format!("on the brokers at {bootstrap}"),
         None => match result.scenario.brokers {
-            1 => "on one broker of this machine".to_owned(),
-            several => format!("on {several} brokers of this machine"),
+            1 => "on one local broker".to_owned(),
+            count => format!("on {count} local brokers"),
         },
     };
     text += &format!(
-        "; {}; steady is {:.0} records/s ({})\n\n{}\n\n{}\n",
+        "; {}; steady rate {:.0} records/s ({})\n\n{}\n\n{}\n",
         result.durability,
         result.steady_records_per_s,
         match result.is_steady_measured {
-            true => "a quarter of the highest rate, measured before",
-            false => "as told",
+            true => "25% of the measured maximum rate",
+            false => "configured",
         },
-        phases(&result.phases),
-        readings(&result.phases),
+        phases_table(&result.phases),
+        groups_table(&result.phases),
     );
-    for (at_s, what) in &result.events {
-        text += &format!("\nafter {at_s:.1} s  {what}");
+    for (at_s, message) in &result.events {
+        text += &format!("\nafter {at_s:.1} s  {message}");
     }
     for phase in &result.phases {
-        for (what, records) in &phase.errors {
+        for (message, records) in &phase.errors {
             text += &match records {
-                0 => format!("\n{}: {what}", phase.name),
-                _ => format!("\n{}: {records} records {what}", phase.name),
+                0 => format!("\n{}: {message}", phase.name),
+                _ => format!("\n{}: {records} records: {message}", phase.name),
             };
         }
         if phase.generator_cpu > 0.9 {
             text += &format!(
-                "\n{}: the load took {:.0}% of a processor, and was itself the limit",
+                "\n{}: the load generator used {:.0}% of a CPU and was the bottleneck",
                 phase.name,
                 phase.generator_cpu * 100.0
             );
         }
     }
-    text + "\n" + &verdict(result)
+    text + "\n" + &verification_summary(result)
 }
 
-fn phases(phases: &[PhaseResult]) -> Table {
+fn phases_table(phases: &[PhaseResult]) -> Table {
     let rows = phases.iter().map(|phase| {
-        let [p50, p99, p999, max] = latencies(&phase.acknowledged_after);
+        let [p50, p99, p999, max] = latency_cells(&phase.acknowledged_after);
         [
             cell(&phase.name),
             cell(format!("{:.0}", phase.seconds)),
@@ -59,15 +59,15 @@ fn phases(phases: &[PhaseResult]) -> Table {
             p99,
             p999,
             max,
-            cell_if(phase.broker_cpu_s_per_gb.map(|cpu_s| format!("{cpu_s:.1}"))),
-            cell_if(phase.broker_memory_mb.map(|mb| format!("{mb:.0}"))),
+            optional_cell(phase.broker_cpu_s_per_gb.map(|cpu_s| format!("{cpu_s:.1}"))),
+            optional_cell(phase.broker_memory_mb.map(|mb| format!("{mb:.0}"))),
         ]
     });
     Table::new(
         [
             "PHASE",
             "SECONDS",
-            "DUE/S",
+            "TARGET/S",
             "ACKED/S",
             "MB/S",
             "ACK MS P50",
@@ -81,20 +81,20 @@ fn phases(phases: &[PhaseResult]) -> Table {
     )
 }
 
-fn readings(phases: &[PhaseResult]) -> Table {
+fn groups_table(phases: &[PhaseResult]) -> Table {
     let rows = phases.iter().flat_map(|phase| {
-        phase.groups.iter().map(|(group, reading)| {
-            let [p50, p99, p999, max] = latencies(&reading.read_after);
+        phase.groups.iter().map(|(group, stats)| {
+            let [p50, p99, p999, max] = latency_cells(&stats.read_after);
             [
                 cell(&phase.name),
                 cell(group),
-                cell(format!("{:.0}", reading.records_per_s)),
+                cell(format!("{:.0}", stats.records_per_s)),
                 p50,
                 p99,
                 p999,
                 max,
-                cell(reading.backlog_max),
-                cell(reading.backlog_at_end),
+                cell(stats.backlog_max),
+                cell(stats.backlog_at_end),
             ]
         })
     });
@@ -107,14 +107,14 @@ fn readings(phases: &[PhaseResult]) -> Table {
             "P99",
             "P99.9",
             "MAX",
-            "BEHIND AT MOST",
-            "AT THE END",
+            "MAX LAG",
+            "FINAL LAG",
         ],
         rows,
     )
 }
 
-fn latencies(latency: &LatencySummary) -> [Cell; 4] {
+fn latency_cells(latency: &LatencySummary) -> [Cell; 4] {
     let columns = [
         latency.p50_us,
         latency.p99_us,
@@ -124,36 +124,36 @@ fn latencies(latency: &LatencySummary) -> [Cell; 4] {
     columns.map(|us| cell(format!("{:.1}", us as f64 / 1e3)))
 }
 
-fn verdict(result: &ScenarioResult) -> String {
+fn verification_summary(result: &ScenarioResult) -> String {
     let mut text = format!("\n{} records were acknowledged", result.acknowledged);
     if result.removed_by_retention > 0 {
         text += &format!(
-            ", {} of them are past their retention and gone",
+            ", of which retention deleted {}",
             result.removed_by_retention
         );
     }
     for group in &result.groups {
-        let reading = &group.reading;
-        text += &format!("\ngroup {} read {}", group.name, reading.records);
-        if reading.read_again > 0 {
-            text += &format!(", and {} once more", reading.read_again);
+        let stats = &group.reading;
+        text += &format!("\ngroup {} read {}", group.name, stats.records);
+        if stats.read_again > 0 {
+            text += &format!(", plus {} redelivered", stats.read_again);
         }
-        if reading.expired > 0 {
-            text += &format!("; {} expired before it read them", reading.expired);
+        if stats.expired > 0 {
+            text += &format!("; {} expired before it read them", stats.expired);
         }
-        if reading.unread > 0 {
-            text += &format!("; {} did not come", reading.unread);
+        if stats.unread > 0 {
+            text += &format!("; {} missing", stats.unread);
         }
     }
     text += match (result.faults.is_empty(), result.is_cut_short) {
-        (true, true) => "\nended before its time; what was read is in order and unchanged",
+        (true, true) => "\ninterrupted; all consumed records were in order and unchanged",
         (true, false) => {
             "\nevery acknowledged record that had not expired was read, in order and unchanged"
         }
-        (false, _) => "\nTHE DATA IS NOT WHOLE:",
+        (false, _) => "\nDATA VERIFICATION FAILED:",
     };
-    for fault in &result.faults {
-        text += &format!("\n  {fault}");
+    for violation in &result.faults {
+        text += &format!("\n  {violation}");
     }
     text
 }

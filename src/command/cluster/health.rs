@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::Reach;
+use super::ConnectionArguments;
 use crate::failure::Failure;
 use crate::output::Output;
 
@@ -19,10 +19,10 @@ struct Health {
 }
 
 /// Prints the health of the cluster, and fails unless it is healthy.
-pub(super) fn check(reach: &Reach, output: &Output) -> Result<(), Failure> {
+pub(super) fn check(connection: &ConnectionArguments, output: &Output) -> Result<(), Failure> {
     // The controller has the most recent metadata, and an isolated broker the least.
-    let health = reach
-        .find()?
+    let health = connection
+        .discover()?
         .get_best("/v1/cluster/health", |health: &Health| {
             match health.controller_id {
                 Some(controller) if controller == health.broker_id => 0,

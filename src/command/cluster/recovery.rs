@@ -39,17 +39,17 @@ fn parse_cluster_id(text: &str) -> Result<u128, &'static str> {
 }
 
 pub(super) fn run(arguments: &RecoverArguments, output: &Output) -> Result<(), Failure> {
-    let failed = |error| {
+    let io_error = |error| {
         Failure::io(
             format!("cannot recover {}", arguments.data_dir.display()),
             &error,
         )
     };
-    let survivor = Survivor::open(&arguments.data_dir).map_err(failed)?;
+    let survivor = Survivor::open(&arguments.data_dir).map_err(io_error)?;
     if let Some(cluster) = arguments.rejoin {
-        survivor.rejoin(cluster.to_be_bytes()).map_err(failed)?;
+        survivor.rejoin(cluster.to_be_bytes()).map_err(io_error)?;
         return output.result(&json!({ "cluster": format!("{cluster:032x}") }), |_| {
-            format!("moved to cluster {cluster:032x}; start the broker with `join` set to the recovered broker")
+            format!("moved to cluster {cluster:032x}; start the broker with `seed_brokers` set to the recovered broker")
         });
     }
     let account = env::var("SUDO_USER").or_else(|_| env::var("USER"));
@@ -59,7 +59,7 @@ pub(super) fn run(arguments: &RecoverArguments, output: &Output) -> Result<(), F
         reason: arguments.reason.clone(),
         is_dry_run: !arguments.accept_data_loss,
     };
-    let record = survivor.recover(options).map_err(failed)?;
+    let record = survivor.recover(options).map_err(io_error)?;
     if !arguments.accept_data_loss {
         output.result(&record, |record| {
             format!("recovery plan\n{}", effects(record))
@@ -70,7 +70,7 @@ pub(super) fn run(arguments: &RecoverArguments, output: &Output) -> Result<(), F
     }
     output.result(&record, describe)?;
     output.note(
-        "start this broker, then start the replacements with empty data directories and `join` set",
+        "start this broker, then start the replacements with empty data directories and `seed_brokers` set",
     );
     Ok(())
 }

@@ -1,117 +1,125 @@
-//! `tune check`: whether a calibration predicts what this machine does.
+//! `tune check`: validates a calibration's predictions on this machine.
 
 use std::path::PathBuf;
 
 use clap::Args;
-use corelog_tuning::check::{Check, Checked, Found, OFF_MAX, REPETITIONS, judge};
-use corelog_tuning::search::carried;
+use corelog_tuning::search::best_run;
+use corelog_tuning::validation::{
+    MeasuredRates, RELATIVE_ERROR_MAX, REPETITIONS, ValidationCase, ValidationResult, evaluate,
+};
 
-use super::calibrate::PlaceArguments;
+use super::calibrate::PlacementArguments;
 use super::calibrate::measurement::Measurement;
 use crate::calibration_file;
 use crate::failure::Failure;
 use crate::output::{Output, Unit};
 use crate::signals::{StopRequest, runtime};
-use crate::table::{Table, Tone, cell};
+use crate::table::{Severity, Table, cell};
 
-/// Runs of one search, in the mean.
-const RUNS_OF_SEARCH: u32 = 4;
+/// Average number of runs per search.
+const RUNS_PER_SEARCH: u32 = 4;
 
 /// Arguments of `tune check`.
 #[derive(Args, Debug)]
 pub struct CheckArguments {
-    /// What `corelog tune calibrate` has written.
+    /// File written by `corelog tune calibrate`.
     #[arg(long, default_value = "calibration.toml")]
     file: PathBuf,
     #[command(flatten)]
-    place: PlaceArguments,
+    placement: PlacementArguments,
 }
 
-/// Predicts, measures, and prints both.
+/// Measures the check workloads and prints predicted and measured rates.
 pub fn run(arguments: &CheckArguments, output: &Output) -> Result<(), Failure> {
     let (calibration, _) = calibration_file::read(&arguments.file)?;
-    let checks = calibration.checks();
+    let checks = calibration.validation_cases();
     let checks = checks.map_err(|error| Failure::new(error.to_string()))?;
     let count = u16::try_from(calibration.brokers.count).unwrap_or(u16::MAX);
-    let brokers = arguments.place.brokers(count, &calibration.serve.values());
+    let brokers = arguments
+        .placement
+        .brokers(count, &calibration.serve.values());
     if brokers.cores != calibration.brokers.cores as usize {
         return Err(Failure::usage(format!(
-            "brokers with {} cores each were calibrated: nothing is claimed of others; give --cores {}",
+            "the calibration is valid only for brokers with {} cores; use --cores {}",
             calibration.brokers.cores, calibration.brokers.cores
         )));
     }
-    // Of each its own, and of the one beside it.
+    // Each check searches its own workload and the nearest calibrated workload.
     let searches = REPETITIONS * checks.len() as u32 * 2;
-    let bar = output.progress(Some(u64::from(searches * RUNS_OF_SEARCH)), Unit::Steps);
+    let bar = output.progress(Some(u64::from(searches * RUNS_PER_SEARCH)), Unit::Steps);
     let target_us = calibration.target_ack_p99_us;
-    let found = runtime()?.block_on(async {
+    let samples = runtime()?.block_on(async {
         let stop = StopRequest::listen()?;
         let mut measurement = Measurement::start(count, &brokers, &stop, &bar).await?;
-        let mut found = vec![Found::default(); checks.len()];
-        // In turns, so that a change of the machine meets all of them alike.
+        let mut samples = vec![MeasuredRates::default(); checks.len()];
+        // Interleave the checks so that drift in machine performance affects them equally.
         for repetition in 1..=REPETITIONS {
-            for (check, found) in checks.iter().zip(&mut found) {
-                let Check {
+            for (check, samples) in checks.iter().zip(&mut samples) {
+                let ValidationCase {
                     workload,
                     predicted,
                 } = check;
                 let expected = predicted.records_per_s.median;
                 let nearest_expected = predicted.nearest_records_per_s;
-                let searched = [
-                    (workload, expected, &mut found.measured),
-                    (&predicted.nearest, nearest_expected, &mut found.nearest),
+                let targets = [
+                    (workload, expected, &mut samples.measured),
+                    (&predicted.nearest, nearest_expected, &mut samples.nearest),
                 ];
-                for (workload, expected, rates) in searched {
+                for (workload, expected, rates) in targets {
                     bar.set_message(workload.to_string());
                     let start = rates.last().copied().unwrap_or(expected);
                     let search = measurement.search(workload, Some(start), repetition, target_us);
                     let Some(runs) = search.await? else {
-                        return Err(Failure::new("ended before everything was measured"));
+                        return Err(Failure::new(
+                            "interrupted before all workloads were measured",
+                        ));
                     };
-                    let best = carried(&runs, target_us);
+                    let best = best_run(&runs, target_us);
                     rates.push(best.map_or(0.0, |run| run.scheduled_records_per_s));
                 }
             }
         }
-        Ok::<_, Failure>(found)
+        Ok::<_, Failure>(samples)
     });
     bar.finish_and_clear();
-    let checked = judge(checks.into_iter().zip(found?).collect());
-    output.list(&checked, table)?;
-    let failed = checked.iter().filter(|one| !one.holds()).count();
+    let results = evaluate(checks.into_iter().zip(samples?).collect());
+    output.list(&results, table)?;
+    let failed = results.iter().filter(|result| !result.passed()).count();
     if failed > 0 {
         return Err(Failure::new(format!(
-            "{failed} of {} predictions do not hold: the median of {REPETITIONS} searches is to lie in the interval and \
-             within {:.0}% of the prediction, both at the machine's pace of now. Is it as quiet as it was? Otherwise calibrate --anew",
-            checked.len(),
-            OFF_MAX * 100.0
+            "{failed} of {} predictions failed: the median of {REPETITIONS} searches must be \
+             inside the interval and within {:.0}% of the prediction, both scaled to the \
+             machine's current speed. Check for background load, or run `corelog tune calibrate \
+             --anew`",
+            results.len(),
+            RELATIVE_ERROR_MAX * 100.0
         )));
     }
     Ok(())
 }
 
-fn table(checked: &[Checked]) -> Table {
-    let rows = checked.iter().map(|one| {
-        let workload = &one.workload;
-        let judged = |holds: bool| match holds {
-            true => cell("yes").toned(Tone::Good),
-            false => cell("no").toned(Tone::Bad),
+fn table(results: &[ValidationResult]) -> Table {
+    let rows = results.iter().map(|result| {
+        let workload = &result.workload;
+        let verdict = |passed: bool| match passed {
+            true => cell("yes").with_severity(Severity::Good),
+            false => cell("no").with_severity(Severity::Bad),
         };
         [
             cell(workload.record_bytes),
             cell(workload.batch_bytes),
             cell(workload.producers),
             cell(workload.partitions),
-            cell(format!("{:.0}", one.predicted.median)),
+            cell(format!("{:.0}", result.predicted.median)),
             cell(format!(
                 "{:.0}..{:.0}",
-                one.predicted.low, one.predicted.high
+                result.predicted.low, result.predicted.high
             )),
-            cell(format!("{:.2}", one.pace)),
-            cell(format!("{:.0}", one.median)),
-            judged(one.is_in_interval),
-            cell(format!("{:+.0}%", one.off * 100.0)),
-            judged(one.is_close),
+            cell(format!("{:.2}", result.pace)),
+            cell(format!("{:.0}", result.median)),
+            verdict(result.is_in_interval),
+            cell(format!("{:+.0}%", result.off * 100.0)),
+            verdict(result.is_close),
         ]
     });
     Table::new(
@@ -122,11 +130,11 @@ fn table(checked: &[Checked]) -> Table {
             "PARTITIONS",
             "PREDICTED",
             "INTERVAL",
-            "PACE",
+            "SPEED",
             "MEASURED",
-            "INSIDE",
-            "OFF",
-            "CLOSE",
+            "IN INTERVAL",
+            "DEVIATION",
+            "IN TOLERANCE",
         ],
         rows,
     )

@@ -1,19 +1,19 @@
-//! `tune core`.
+//! `tune core`: measures the CPU cost per record.
 
 use std::path::PathBuf;
 
 use clap::Args;
-use corelog_tuning::core_cost::{CoreFigure, CorePlan, CoreReport, Stage, StageCost};
+use corelog_tuning::core_cost::{CoreMeasurement, CorePlan, CoreReport, Stage, StageCost};
 
-use super::stopping::{nothing_measured, until_stopped_in};
+use super::cancellation::{no_results_error, run_cancelable_in};
 use crate::failure::Failure;
 use crate::output::Output;
-use crate::table::{Cell, Table, cell, cell_if};
+use crate::table::{Cell, Table, cell, optional_cell};
 
 /// Arguments of `tune core`.
 #[derive(Args, Debug)]
 pub struct CoreArguments {
-    /// A folder on the disk that is appended to. A log of up to 256 MiB is made there and removed again.
+    /// Directory on the disk to append to. A temporary log of up to 256 MiB is created in it.
     #[arg(long, default_value = "corelog-data")]
     data_dir: PathBuf,
     /// How long to measure, in seconds.
@@ -21,47 +21,53 @@ pub struct CoreArguments {
     seconds: u64,
 }
 
-/// Measures, and prints the figures.
+/// Runs the measurement and prints the results.
 pub fn run(arguments: &CoreArguments, output: &Output) -> Result<(), Failure> {
     let plan = CorePlan::standard(arguments.seconds);
-    let figures = until_stopped_in(&arguments.data_dir, output, move |folder, progress| {
-        corelog_shard::tune_core(&folder, plan, progress)
-    })?;
-    if figures.is_empty() {
-        return Err(nothing_measured());
+    let measurements =
+        run_cancelable_in(&arguments.data_dir, output, move |directory, progress| {
+            corelog_shard::tune_core(&directory, plan, progress)
+        })?;
+    if measurements.is_empty() {
+        return Err(no_results_error());
     }
-    output.result(&CoreReport { figures }, |report| text(&report.figures))
-}
-
-fn text(figures: &[CoreFigure]) -> String {
-    let for_records = table(figures, |cost| cost.ns_per_record);
-    let for_bytes = table(figures, |cost| cost.ns_per_byte * 1e3);
-    format!(
-        "CPU time of one core for each record, in ns\n{for_records}\n\n\
-         CPU time of one core for each 1,000 bytes, in ns\n{for_bytes}\n\n\
-         PUBLISHES/S: records that one core can receive, verify and append in a second, if it does nothing else.\n\
-         CHECKSUM and COPY stand beside the others: no program that checks or copies does it for less."
+    output.result(
+        &CoreReport {
+            figures: measurements,
+        },
+        |report| format_report(&report.figures),
     )
 }
 
-fn table(figures: &[CoreFigure], figure_of: impl Fn(&StageCost) -> f64) -> Table {
-    let head = Stage::ALL.map(|stage| stage.name().to_uppercase());
-    let [receive, verify, append, send, checksum, copy] = head.each_ref().map(String::as_str);
-    let rows = figures.iter().map(|figure| {
+fn format_report(measurements: &[CoreMeasurement]) -> String {
+    let per_record = table(measurements, |cost| cost.ns_per_record);
+    let per_byte = table(measurements, |cost| cost.ns_per_byte * 1e3);
+    format!(
+        "CPU time per record, in ns\n{per_record}\n\nCPU time per 1,000 bytes, in \
+         ns\n{per_byte}\n\nPUBLISHES/S: records per second that a dedicated core can receive, \
+         verify and append.\nCHECKSUM and COPY are baselines: the minimum cost of checksumming \
+         or copying the data."
+    )
+}
+
+fn table(measurements: &[CoreMeasurement], metric: impl Fn(&StageCost) -> f64) -> Table {
+    let header = Stage::ALL.map(|stage| stage.name().to_uppercase());
+    let [receive, verify, append, send, checksum, copy] = header.each_ref().map(String::as_str);
+    let rows = measurements.iter().map(|measurement| {
         let cost = |stage: Stage| -> Cell {
-            let cost = figure.cost(stage).map(&figure_of);
-            cell_if(cost.map(|cost| format!("{cost:.1}")))
+            let cost = measurement.cost(stage).map(&metric);
+            optional_cell(cost.map(|cost| format!("{cost:.1}")))
         };
         [
-            cell(figure.record_bytes),
-            cell(figure.batch_bytes),
+            cell(measurement.record_bytes),
+            cell(measurement.batch_bytes),
             cost(Stage::Receive),
             cost(Stage::Verify),
             cost(Stage::Append),
             cost(Stage::Send),
             cost(Stage::Checksum),
             cost(Stage::Copy),
-            cell(format!("{:.0}", figure.publish_records_per_s)),
+            cell(format!("{:.0}", measurement.publish_records_per_s)),
         ]
     });
     Table::new(

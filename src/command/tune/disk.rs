@@ -1,18 +1,18 @@
-//! `tune disk`.
+//! `tune disk`: measures disk throughput and latency.
 
 use std::path::PathBuf;
 
 use clap::Args;
-use corelog_tuning::{DiskFigure, DiskPlan};
+use corelog_tuning::{DiskMeasurement, DiskPlan};
 
-use super::stopping::{nothing_measured, until_stopped_in};
+use super::cancellation::{no_results_error, run_cancelable_in};
 use crate::failure::Failure;
 use crate::output::Output;
 
 /// Arguments of `tune disk`.
 #[derive(Args, Debug)]
 pub struct DiskArguments {
-    /// A folder on the disk to measure. A file of 512 MiB is made there and removed again.
+    /// Directory on the disk to measure. A temporary file of 512 MiB is created in it.
     #[arg(long, default_value = "corelog-data")]
     data_dir: PathBuf,
     /// How long to measure, in seconds.
@@ -20,25 +20,35 @@ pub struct DiskArguments {
     seconds: u64,
 }
 
-/// Measures, and prints the figures.
+/// Runs the measurement and prints the results.
 pub fn run(arguments: &DiskArguments, output: &Output) -> Result<(), Failure> {
     let plan = DiskPlan::standard(arguments.seconds);
-    let report = until_stopped_in(&arguments.data_dir, output, move |folder, progress| {
-        corelog_shard::tune_disk(&folder, plan, progress)
+    let report = run_cancelable_in(&arguments.data_dir, output, move |directory, progress| {
+        corelog_shard::tune_disk(&directory, plan, progress)
     })?;
     if report.append.is_empty() {
-        return Err(nothing_measured());
+        return Err(no_results_error());
     }
     output.result(&report, |report| {
-        let append = report.append.iter().map(|figure| line("append", figure));
-        let read = report.read.iter().map(|figure| line("read", figure));
+        let append = report
+            .append
+            .iter()
+            .map(|measurement| format_line("append", measurement));
+        let read = report
+            .read
+            .iter()
+            .map(|measurement| format_line("read", measurement));
         append.chain(read).collect::<Vec<_>>().join("\n")
     })
 }
 
-fn line(what: &str, figure: &DiskFigure) -> String {
+fn format_line(operation: &str, measurement: &DiskMeasurement) -> String {
     format!(
-        "{what:<6} {:>8} bytes, {} in flight: {:>8.1} MB/s, p50 {} us, p99 {} us",
-        figure.block_bytes, figure.in_flight, figure.mb_per_s, figure.p50_us, figure.p99_us
+        "{operation:<6} {:>8} bytes, {} in flight: {:>8.1} MB/s, p50 {} us, p99 {} us",
+        measurement.block_bytes,
+        measurement.in_flight,
+        measurement.mb_per_s,
+        measurement.p50_us,
+        measurement.p99_us
     )
 }

@@ -1,4 +1,4 @@
-//! `corelog tune`: what this hardware can promise.
+//! `corelog tune`: hardware measurement, calibration and capacity planning.
 
 mod calibrate;
 mod check;
@@ -8,32 +8,33 @@ mod net;
 mod plan;
 mod probe;
 mod report;
-mod stopping;
+mod cancellation;
 
 use clap::Subcommand;
-use corelog_shard::{IoBackend, check_rings};
+use corelog_shard::{IoBackend, check_io_uring};
 
 use crate::failure::Failure;
 use crate::output::Output;
 
-/// What to measure.
+/// Subcommands of `tune`.
 #[derive(Debug, Subcommand)]
 pub enum TuneCommand {
-    /// Measure durable appends and reads through the broker's own disk code.
+    /// Measure durable appends and reads using the broker's I/O path.
     Disk(disk::DiskArguments),
-    /// Measure the network by message size, over the loopback or between two machines.
+    /// Measure network performance by message size, over loopback or between two machines.
     Net(net::NetArguments),
-    /// Measure what one core pays for a record: to receive, verify, append and send it.
+    /// Measure the CPU cost of receiving, verifying, appending and sending a record.
     Core(core::CoreArguments),
-    /// Tell what this machine is, and what of it will hurt a broker, each with its remedy.
+    /// Inspect this machine and report problems that would affect a broker, with remedies.
     Probe(probe::ProbeArguments),
-    /// Work out the cluster that a workload needs, from what was measured.
+    /// Size a cluster for a workload from measurements.
     Plan(plan::PlanArguments),
-    /// Write what was measured as one page, with plots and all data, alone or beside another calibration.
+    /// Write an HTML report of a calibration with plots and raw data, optionally compared with
+    /// another.
     Report(report::ReportArguments),
-    /// Search the highest rates that real brokers carry on this machine, and settings for it.
+    /// Find the highest sustainable publish rates and the best broker settings for this machine.
     Calibrate(calibrate::CalibrateArguments),
-    /// Measure three workloads that a calibration predicts, and compare.
+    /// Measure three workloads and compare the results with a calibration's predictions.
     Check(check::CheckArguments),
 }
 
@@ -43,7 +44,7 @@ pub fn run(command: &TuneCommand, output: &Output) -> Result<(), Failure> {
         command,
         TuneCommand::Probe(_) | TuneCommand::Plan(_) | TuneCommand::Report(_)
     );
-    if runs_cores && let Err(error) = check_rings() {
+    if runs_cores && let Err(error) = check_io_uring() {
         output.note(&IoBackend::fallback_warning(&error));
     }
     match command {

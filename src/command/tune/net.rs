@@ -1,12 +1,12 @@
-//! `tune net`.
+//! `tune net`: measures network throughput and latency.
 
 use std::net::{SocketAddr, ToSocketAddrs};
 
 use clap::Args;
-use corelog_tuning::net::{CONNECTIONS_MAX, NetFigure, NetPlan, NetReport};
+use corelog_tuning::net::{CONNECTIONS_MAX, NetMeasurement, NetPlan, NetReport};
 use serde::Serialize;
 
-use super::stopping::{nothing_measured, until_stopped};
+use super::cancellation::{no_results_error, run_cancelable};
 use crate::failure::Failure;
 use crate::output::{Output, Unit};
 use crate::table::{Table, cell};
@@ -14,13 +14,15 @@ use crate::table::{Table, cell};
 /// Arguments of `tune net`.
 #[derive(Args, Debug)]
 pub struct NetArguments {
-    /// Be the other side: listen here until one measurement is over, or nobody has come for ten minutes.
+    /// Run as the server on this address. Exits after one measurement, or after ten minutes without
+    /// a client.
     #[arg(long, value_name = "HOST:PORT", conflicts_with_all = ["connect", "connections", "seconds"])]
     listen: Option<String>,
-    /// Measure to the machine where `corelog tune net --listen` runs. Without it the loopback is measured.
+    /// Connect to a machine that runs `corelog tune net --listen`. By default, loopback is
+    /// measured.
     #[arg(long, value_name = "HOST:PORT")]
     connect: Option<String>,
-    /// Connections at a time, where throughput is measured.
+    /// Concurrent connections in throughput measurements.
     #[arg(long, default_value_t = 8, value_parser = clap::value_parser!(u16).range(1..=CONNECTIONS_MAX as i64))]
     connections: u16,
     /// How long to measure, in seconds.
@@ -28,7 +30,7 @@ pub struct NetArguments {
     seconds: u64,
 }
 
-/// Measures and prints the figures, or answers whoever measures.
+/// Runs the measurement and prints the results, or acts as the server with `--listen`.
 pub fn run(arguments: &NetArguments, output: &Output) -> Result<(), Failure> {
     if let Some(address) = &arguments.listen {
         return listen(address, *output);
@@ -36,80 +38,85 @@ pub fn run(arguments: &NetArguments, output: &Output) -> Result<(), Failure> {
     let peer = arguments.connect.as_deref().map(resolve).transpose()?;
     let plan = NetPlan::standard(arguments.connections.into(), arguments.seconds);
     let bar = output.progress(Some(plan.cells.len() as u64), Unit::Steps);
-    let told = bar.clone();
-    let figures = until_stopped(move |is_wanted| {
+    let progress = bar.clone();
+    let measurements = run_cancelable(move |should_continue| {
         corelog_shard::tune_net(peer, plan, move |done, _| {
-            told.set_position(done as u64);
-            is_wanted()
+            progress.set_position(done as u64);
+            should_continue()
         })
     })?;
     bar.finish_and_clear();
     let peer = arguments.connect.as_deref().unwrap_or("loopback");
-    let figures = figures.map_err(|error| {
+    let measurements = measurements.map_err(|error| {
         let remedy = match &arguments.connect {
-            Some(peer) => format!("; run `corelog tune net --listen {peer}` there first"),
+            Some(peer) => format!("; run `corelog tune net --listen {peer}` on that machine first"),
             None => String::new(),
         };
-        Failure::new(format!("measuring to {peer}: {error}{remedy}"))
+        Failure::new(format!(
+            "network measurement to {peer} failed: {error}{remedy}"
+        ))
     })?;
-    if figures.is_empty() {
-        return Err(nothing_measured());
+    if measurements.is_empty() {
+        return Err(no_results_error());
     }
     let report = NetReport {
         peer: peer.to_owned(),
-        figures,
+        figures: measurements,
     };
     output.result(&report, |report| table(&report.figures).to_string())
 }
 
-/// What is printed once others may connect.
+/// The address printed once the server is listening.
 #[derive(Debug, Serialize)]
-struct Listening {
+struct ListenerInfo {
     address: SocketAddr,
 }
 
-impl Listening {
+impl ListenerInfo {
     fn text(&self) -> String {
         let address = self.address;
-        let reached = if address.ip().is_unspecified() {
+        let connect_address = if address.ip().is_unspecified() {
             format!("THIS-MACHINE:{}", address.port())
         } else {
             address.to_string()
         };
         format!(
-            "listening at {address}; on the other machine: corelog tune net --connect {reached}"
+            "listening on {address}; on the other machine, run: corelog tune net --connect \
+             {connect_address}"
         )
     }
 }
 
 fn listen(address: &str, output: Output) -> Result<(), Failure> {
     let resolved = resolve(address)?;
-    let listening = move |address: SocketAddr| {
-        // Measurements are answered also where nobody reads this.
-        let _ = output.result(&Listening { address }, Listening::text);
+    let on_listen = move |address: SocketAddr| {
+        // Keep serving even if standard output is closed.
+        let _ = output.result(&ListenerInfo { address }, ListenerInfo::text);
     };
-    until_stopped(move |is_wanted| corelog_shard::answer_tune_net(resolved, listening, is_wanted))?
-        .map_err(|error| Failure::io(format!("listening at {address}"), &error))
+    run_cancelable(move |should_continue| {
+        corelog_shard::serve_tune_net(resolved, on_listen, should_continue)
+    })?
+    .map_err(|error| Failure::io(format!("measurement server on {address} failed"), &error))
 }
 
 fn resolve(address: &str) -> Result<SocketAddr, Failure> {
-    let found = address.to_socket_addrs();
-    let found = found.map_err(|error| {
+    let addresses = address.to_socket_addrs();
+    let addresses = addresses.map_err(|error| {
         Failure::usage(format!(
-            "{address}: {error}; give HOST:PORT, such as 10.0.0.5:9100"
+            "failed to resolve {address}: {error}; expected HOST:PORT, such as 10.0.0.5:9100"
         ))
     })?;
-    // A name may stand for several; IPv4 first, as brokers listen by default.
-    let mut found: Vec<SocketAddr> = found.collect();
-    found.sort_by_key(SocketAddr::is_ipv6);
-    let first = found.first().copied();
-    first.ok_or_else(|| Failure::new(format!("{address} has no address")))
+    // Prefer IPv4, on which brokers listen by default.
+    let mut addresses: Vec<SocketAddr> = addresses.collect();
+    addresses.sort_by_key(SocketAddr::is_ipv6);
+    let first = addresses.first().copied();
+    first.ok_or_else(|| Failure::new(format!("{address} did not resolve to any address")))
 }
 
-fn table(figures: &[NetFigure]) -> Table {
+fn table(measurements: &[NetMeasurement]) -> Table {
     Table::new(
         [
-            "WHAT",
+            "TEST",
             "BYTES",
             "CONNECTIONS",
             "IN FLIGHT",
@@ -118,16 +125,16 @@ fn table(figures: &[NetFigure]) -> Table {
             "P50 US",
             "P99 US",
         ],
-        figures.iter().map(|figure| {
+        measurements.iter().map(|measurement| {
             [
-                cell(figure.kind.name()),
-                cell(figure.message_bytes),
-                cell(figure.connections),
-                cell(figure.in_flight),
-                cell(format!("{:.1}", figure.mb_per_s)),
-                cell(format!("{:.0}", figure.messages_per_s)),
-                cell(figure.p50_us),
-                cell(figure.p99_us),
+                cell(measurement.kind.name()),
+                cell(measurement.message_bytes),
+                cell(measurement.connections),
+                cell(measurement.in_flight),
+                cell(format!("{:.1}", measurement.mb_per_s)),
+                cell(format!("{:.0}", measurement.messages_per_s)),
+                cell(measurement.p50_us),
+                cell(measurement.p99_us),
             ]
         }),
     )

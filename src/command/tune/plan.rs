@@ -1,52 +1,52 @@
-//! `tune plan`.
+//! `tune plan`: sizes a cluster for a workload.
 
 use std::path::PathBuf;
 
 use anstyle::{AnsiColor, Style};
 use clap::Args;
 use corelog_tuning::plan::quantity::{
-    Unit, grouped, parse_bytes, parse_count, parse_seconds, parse_share,
+    Unit, format_number, parse_bytes, parse_count, parse_fraction, parse_seconds,
 };
-use corelog_tuning::plan::{Bound, Capacity, Demand, Equipment, Figure, Plan, Publishing};
+use corelog_tuning::plan::{Bound, Capacity, Demand, Hardware, Plan, PlanItem, ProducerProfile};
 
 use crate::calibration_file;
 use crate::failure::Failure;
 use crate::output::Output;
 
-/// What stands in place of a calibration, and says nothing of how it was measured.
-const BY_HAND: [&str; 2] = ["partition_mb_per_s", "partition_records_per_s"];
+/// Flags that replace a calibration. They carry no information about the measurement conditions.
+const MANUAL_CAPACITY_FLAGS: [&str; 2] = ["partition_mb_per_s", "partition_records_per_s"];
 
 /// Arguments of `tune plan`.
 #[derive(Args, Debug)]
 pub struct PlanArguments {
-    /// What `corelog tune calibrate` has measured.
+    /// File written by `corelog tune calibrate`.
     #[arg(long, value_name = "FILE")]
     calibration: Option<PathBuf>,
-    /// Without a calibration: 10^6 bytes per second that one partition carries.
+    /// Throughput of one partition in MB/s (10^6 bytes), instead of a calibration.
     #[arg(long, value_name = "MB", value_parser = parse_count, conflicts_with = "calibration")]
     partition_mb_per_s: Option<f64>,
-    /// Without a calibration: records per second that one partition carries.
+    /// Throughput of one partition in records per second, instead of a calibration.
     #[arg(long, value_name = "RECORDS", value_parser = parse_count, conflicts_with = "calibration")]
     partition_records_per_s: Option<f64>,
     /// Records published per second, outside the peak.
     #[arg(long, value_name = "RECORDS", value_parser = parse_count, default_value = "1M")]
     steady_records_per_s: f64,
-    /// Records published per second during the peak, which comes once a day; three times the steady rate by default.
+    /// Records published per second during the daily peak. Defaults to three times the steady rate.
     #[arg(long, value_name = "RECORDS", value_parser = parse_count)]
     peak_records_per_s: Option<f64>,
-    /// How long the peak lasts.
+    /// Duration of the peak.
     #[arg(long, value_name = "TIME", value_parser = parse_seconds, default_value = "900s")]
-    peak_length: f64,
-    /// Bytes of each record.
+    peak_duration: f64,
+    /// Record size in bytes.
     #[arg(long, value_name = "BYTES", value_parser = parse_bytes, default_value = "1000")]
     record_bytes: f64,
-    /// How long records are kept.
+    /// Retention period.
     #[arg(long, value_name = "TIME", value_parser = parse_seconds, default_value = "24h")]
     retention: f64,
-    /// Copies of each record, each in a zone of its own.
+    /// Replication factor, with one replica per zone.
     #[arg(long, default_value_t = 3)]
     replicas: u32,
-    /// Groups of consumers, each of which reads everything.
+    /// Number of consumer groups, each of which reads all records.
     #[arg(long, value_name = "GROUPS", default_value_t = 1)]
     consumer_groups: u32,
     /// Records that each group reads per second during the peak; the steady rate by default.
@@ -56,58 +56,59 @@ pub struct PlanArguments {
     /// default.
     #[arg(long, value_name = "RECORDS", value_parser = parse_count)]
     catch_up_records_per_s: Option<f64>,
-    /// Room to leave at the peak.
-    #[arg(long, value_name = "SHARE", value_parser = parse_share, default_value = "50%")]
+    /// Spare capacity to reserve at peak load.
+    #[arg(long, value_name = "SHARE", value_parser = parse_fraction, default_value = "50%")]
     headroom: f64,
-    /// 99 of 100 acknowledgements have to come within this time.
-    #[arg(long, value_name = "TIME", value_parser = parse_seconds, default_value = "50ms", conflicts_with_all = BY_HAND)]
+    /// Target p99 acknowledgment latency.
+    #[arg(long, value_name = "TIME", value_parser = parse_seconds, default_value = "50ms", conflicts_with_all = MANUAL_CAPACITY_FLAGS)]
     target_p99: f64,
-    /// Largest batch that producers send; by default as in the best of what was measured.
-    #[arg(long, value_name = "BYTES", value_parser = parse_bytes, requires = "calibration", conflicts_with_all = BY_HAND)]
+    /// Maximum producer batch size. Defaults to that of the best calibrated workload.
+    #[arg(long, value_name = "BYTES", value_parser = parse_bytes, requires = "calibration", conflicts_with_all = MANUAL_CAPACITY_FLAGS)]
     batch_bytes: Option<f64>,
-    /// Producers; by default as in the best of what was measured.
-    #[arg(long, requires = "calibration", conflicts_with_all = BY_HAND)]
+    /// Number of producers. Defaults to that of the best calibrated workload.
+    #[arg(long, requires = "calibration", conflicts_with_all = MANUAL_CAPACITY_FLAGS)]
     producers: Option<u32>,
-    /// Different keys, 0 for none; by default as in the best of what was measured.
-    #[arg(long, requires = "calibration", conflicts_with_all = BY_HAND)]
+    /// Number of distinct keys, 0 for none. Defaults to that of the best calibrated workload.
+    #[arg(long, requires = "calibration", conflicts_with_all = MANUAL_CAPACITY_FLAGS)]
     keys: Option<u64>,
-    /// Bytes that one disk holds.
+    /// Capacity of one disk.
     #[arg(long, value_name = "BYTES", value_parser = parse_bytes)]
     disk_bytes: Option<f64>,
-    /// 10^6 bytes per second that one disk writes durably: the highest append rate of `corelog tune disk`.
+    /// Durable write throughput of one disk in MB/s (10^6 bytes): the highest append rate from
+    /// `corelog tune disk`.
     #[arg(long, value_name = "MB", value_parser = parse_count)]
     disk_mb_per_s: Option<f64>,
-    /// Memory of each core, as the brokers' `memory_bytes_per_core` says.
+    /// The brokers' `memory_bytes_per_core` setting.
     #[arg(long, value_name = "BYTES", value_parser = parse_bytes, default_value = "1GiB")]
     memory_bytes_per_core: f64,
 }
 
-/// Plans, and prints each figure with its formula.
+/// Computes the plan and prints each estimate with its formula.
 pub fn run(arguments: &PlanArguments, output: &Output) -> Result<(), Failure> {
     let demand = demand(arguments);
-    demand.check().map_err(Failure::usage)?;
+    demand.validate().map_err(Failure::usage)?;
     let capacity = match &arguments.calibration {
         Some(file) => {
-            let publishing = Publishing {
+            let producer_profile = ProducerProfile {
                 batch_bytes: arguments.batch_bytes.map(|bytes| bytes as u64),
                 producers: arguments.producers,
                 keys: arguments.keys,
             };
             let (calibration, _) = calibration_file::read(file)?;
-            Capacity::of_calibration(&calibration, &demand, publishing)
+            Capacity::from_calibration(&calibration, &demand, producer_profile)
         }
-        None => Capacity::by_hand(
+        None => Capacity::from_rates(
             arguments.partition_mb_per_s.map(|rate| rate * 1e6),
             arguments.partition_records_per_s,
         ),
     };
-    let equipment = Equipment {
+    let hardware = Hardware {
         disk_bytes: arguments.disk_bytes,
         disk_bytes_per_s: arguments.disk_mb_per_s.map(|rate| rate * 1e6),
         memory_bytes_per_core: arguments.memory_bytes_per_core,
     };
-    let plan = Plan::new(demand, &capacity, &equipment).map_err(Failure::usage)?;
-    output.result(&plan, text)
+    let plan = Plan::new(demand, &capacity, &hardware).map_err(Failure::usage)?;
+    output.result(&plan, format_plan)
 }
 
 fn demand(arguments: &PlanArguments) -> Demand {
@@ -115,7 +116,7 @@ fn demand(arguments: &PlanArguments) -> Demand {
     Demand {
         steady_records_per_s: steady,
         peak_records_per_s: arguments.peak_records_per_s.unwrap_or(steady * 3.0),
-        peak_s: arguments.peak_length,
+        peak_s: arguments.peak_duration,
         record_bytes: arguments.record_bytes.round(),
         retention_s: arguments.retention,
         replicas: arguments.replicas,
@@ -127,40 +128,43 @@ fn demand(arguments: &PlanArguments) -> Demand {
     }
 }
 
-fn text(plan: &Plan) -> String {
+fn format_plan(plan: &Plan) -> String {
     let demand = &plan.workload;
     let mut text = format!(
-        "{} records/s of {}, in the daily peak {} records/s for {}; kept for {} in {} copies.\n99 of 100 are to \
-         be acknowledged within {} ms. {} % of headroom.\n",
-        grouped(demand.steady_records_per_s),
-        Unit::Bytes.text(demand.record_bytes),
-        grouped(demand.peak_records_per_s),
-        Unit::Seconds.text(demand.peak_s),
-        Unit::Seconds.text(demand.retention_s),
+        "{} records/s of {}, with a daily peak of {} records/s for {}; retention {}, {} \
+         replicas.\nTarget p99 acknowledgment latency {} ms, {}% headroom.\n",
+        format_number(demand.steady_records_per_s),
+        Unit::Bytes.format(demand.record_bytes),
+        format_number(demand.peak_records_per_s),
+        Unit::Seconds.format(demand.peak_s),
+        Unit::Seconds.format(demand.retention_s),
         demand.replicas,
-        grouped(demand.ack_p99_s * 1e3),
-        grouped(demand.headroom * 100.0),
+        format_number(demand.ack_p99_s * 1e3),
+        format_number(demand.headroom * 100.0),
     );
-    let figures = || plan.sections.iter().flat_map(|section| &section.figures);
-    let width = figures().map(|figure| figure.name.len()).max().unwrap_or(0);
+    let estimates = || plan.sections.iter().flat_map(|section| &section.figures);
+    let width = estimates()
+        .map(|estimate| estimate.name.len())
+        .max()
+        .unwrap_or(0);
     let bold = Style::new().bold();
     for section in &plan.sections {
         text += &format!("\n{bold}{}{bold:#}\n", section.title);
-        for figure in &section.figures {
-            text += &figure_text(figure, width);
+        for estimate in &section.figures {
+            text += &format_estimate(estimate, width);
         }
     }
     let mut notes: Vec<(&str, Vec<&str>)> = Vec::new();
-    for figure in figures() {
-        for note in &figure.notes {
-            match notes.iter_mut().find(|(known, _)| known == note) {
-                Some((_, names)) => names.push(figure.name),
-                None => notes.push((note, vec![figure.name])),
+    for estimate in estimates() {
+        for note in &estimate.notes {
+            match notes.iter_mut().find(|(existing, _)| existing == note) {
+                Some((_, names)) => names.push(estimate.name),
+                None => notes.push((note, vec![estimate.name])),
             }
         }
     }
     if !notes.is_empty() {
-        text += &format!("\n{bold}What to know{bold:#}\n");
+        text += &format!("\n{bold}Notes{bold:#}\n");
     }
     for (note, names) in notes {
         text += &format!("  {}:\n      {note}\n", names.join(", "));
@@ -168,24 +172,27 @@ fn text(plan: &Plan) -> String {
     text.trim_end().to_owned()
 }
 
-/// A figure, and below it its formula, in names and in numbers.
-fn figure_text(figure: &Figure, width: usize) -> String {
-    let tone = match (figure.value, figure.bound) {
+/// Formats an estimate, followed by its formula in symbolic and numeric form.
+fn format_estimate(estimate: &PlanItem, width: usize) -> String {
+    let style = match (estimate.value, estimate.bound) {
         (None, _) => AnsiColor::Yellow.on_default(),
         (_, Bound::Exact) => AnsiColor::Green.on_default(),
         _ => Style::new(),
     };
-    let limit = figure.limited_by.as_ref();
+    let limit = estimate.limited_by.as_ref();
     let limit = limit.map_or_else(String::new, |limit| format!(", limited by {limit}"));
-    let soft = Style::new().dimmed();
+    let dimmed = Style::new().dimmed();
     let mut text = format!(
-        "  {:width$}  {tone}{}{tone:#}{limit}\n      {soft}{}{soft:#}\n",
-        figure.name,
-        figure.value_text(),
-        figure.formula
+        "  {:width$}  {style}{}{style:#}{limit}\n      {dimmed}{}{dimmed:#}\n",
+        estimate.name,
+        estimate.value_text(),
+        estimate.formula
     );
-    if figure.value.is_some() {
-        text += &format!("      {soft}= {}{soft:#}\n", figure.formula_in_numbers());
+    if estimate.value.is_some() {
+        text += &format!(
+            "      {dimmed}= {}{dimmed:#}\n",
+            estimate.substituted_formula()
+        );
     }
     text
 }

@@ -1,4 +1,4 @@
-//! `tune probe`.
+//! `tune probe`: inspects the machine and reports problems.
 
 mod facts;
 
@@ -7,30 +7,30 @@ use std::path::PathBuf;
 use anstyle::{AnsiColor, Style};
 use clap::Args;
 use corelog_shard::BrokerOptions;
-use corelog_tuning::probe::{Finding, Grade, Report};
+use corelog_tuning::probe::{Finding, Report, Severity};
 
 use crate::command::broker::cores;
 use crate::failure::Failure;
 use crate::output::Output;
 
-/// Columns after which lines are broken. What may be pasted is never broken.
+/// Line width. Remedies are never wrapped, so that they can be pasted into a shell.
 const COLUMNS: usize = 100;
 
-/// Columns before what belongs to the line above.
+/// Indentation of continuation lines.
 const INDENT: usize = 12;
 
 /// Arguments of `tune probe`.
 #[derive(Args, Debug)]
 pub struct ProbeArguments {
-    /// The folder that a broker would keep its records in; it need not be there yet.
+    /// The broker's intended data directory. It does not have to exist.
     #[arg(long, default_value = "corelog-data")]
     data_dir: PathBuf,
-    /// Cores that it would run on; 0 takes every CPU that the process may use.
+    /// The broker's intended number of cores; 0 uses all available CPUs.
     #[arg(long, default_value_t = 0)]
     cores: usize,
 }
 
-/// Looks at the machine, and prints what it is and what will hurt.
+/// Probes the machine and prints its properties and the findings.
 pub fn run(arguments: &ProbeArguments, output: &Output) -> Result<(), Failure> {
     let options = BrokerOptions {
         cores: cores(arguments.cores),
@@ -38,39 +38,39 @@ pub fn run(arguments: &ProbeArguments, output: &Output) -> Result<(), Failure> {
     };
     if !arguments.data_dir.exists() {
         output.note(&format!(
-            "{} is not there yet: what follows is of the disk that it would be made on",
+            "{} does not exist; probing the disk on which it would be created",
             arguments.data_dir.display()
         ));
     }
     let report = corelog_shard::tune_probe(&options)
         .map_err(|error| Failure::io(arguments.data_dir.display(), &error))?;
-    output.result(&report, text)
+    output.result(&report, format_report)
 }
 
-fn text(report: &Report) -> String {
+fn format_report(report: &Report) -> String {
     let bold = Style::new().bold();
     let facts = facts::lines(report).into_iter().map(|(name, fact)| {
-        let fact = wrapped(&fact);
+        let fact = wrap(&fact);
         format!("{bold}{name:<INDENT$}{bold:#}{fact}")
     });
-    let found = match report.findings.len() {
-        0 => String::from("Nothing was found that would hurt a broker."),
+    let summary = match report.findings.len() {
+        0 => String::from("No problems found."),
         1 => String::from("1 finding:"),
-        count => format!("{count} findings, the worst first:"),
+        count => format!("{count} findings, most severe first:"),
     };
-    let findings = report.findings.iter().map(told);
+    let findings = report.findings.iter().map(format_finding);
     let facts: Vec<String> = facts.collect();
-    let parts = [facts.join("\n"), found].into_iter().chain(findings);
+    let parts = [facts.join("\n"), summary].into_iter().chain(findings);
     parts.collect::<Vec<_>>().join("\n\n")
 }
 
-fn told(finding: &Finding) -> String {
-    let colour = match finding.grade {
-        Grade::Stops => AnsiColor::Red,
-        Grade::Slows => AnsiColor::Yellow,
-        Grade::Hint => AnsiColor::Cyan,
+fn format_finding(finding: &Finding) -> String {
+    let color = match finding.grade {
+        Severity::Stops => AnsiColor::Red,
+        Severity::Slows => AnsiColor::Yellow,
+        Severity::Hint => AnsiColor::Cyan,
     };
-    let style = colour.on_default().bold();
+    let style = color.on_default().bold();
     let Finding {
         about,
         found,
@@ -79,16 +79,16 @@ fn told(finding: &Finding) -> String {
         ..
     } = finding;
     let grade = finding.grade.name();
-    let found = wrapped(&format!("{found} ({about})"));
-    let costs = wrapped(costs);
+    let found = wrap(&format!("{found} ({about})"));
+    let costs = wrap(costs);
     format!(
         "{style}{grade:<INDENT$}{style:#}{found}\n{:<INDENT$}{costs}\n{:<INDENT$}{remedy}",
-        "  costs", "  remedy"
+        "  impact", "  remedy"
     )
 }
 
-/// The text in lines, all but the first with the indent before them.
-fn wrapped(text: &str) -> String {
+/// Wraps text at word boundaries and indents all lines but the first.
+fn wrap(text: &str) -> String {
     let mut wrapped = String::new();
     let mut column = INDENT;
     for word in text.split(' ') {
@@ -112,9 +112,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn long_lines_are_broken_between_words_and_stay_behind_the_indent() {
+    fn wraps_at_word_boundaries_with_hanging_indent() {
         let text = "word ".repeat(60);
-        let lines = wrapped(text.trim_end());
+        let lines = wrap(text.trim_end());
         assert!(lines.lines().count() > 1);
         for (index, line) in lines.lines().enumerate() {
             let before = if index == 0 { INDENT } else { 0 };

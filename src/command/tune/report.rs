@@ -1,4 +1,4 @@
-//! `tune report`.
+//! `tune report`: renders a calibration as HTML.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -14,18 +14,18 @@ use crate::output::Output;
 /// Arguments of `tune report`.
 #[derive(Args, Debug)]
 pub struct ReportArguments {
-    /// What `corelog tune calibrate` has measured.
+    /// File written by `corelog tune calibrate`.
     #[arg(value_name = "CALIBRATION")]
     calibration: PathBuf,
-    /// Another calibration, to compare the first with: of another machine, or from before a change.
+    /// A calibration to compare with, such as one from another machine or from before a change.
     #[arg(long, value_name = "CALIBRATION")]
     compare: Option<PathBuf>,
-    /// The page to write.
+    /// Output file.
     #[arg(long, value_name = "FILE", default_value = "report.html")]
     html: PathBuf,
 }
 
-/// Writes the page, and says where it is.
+/// Writes the report and prints its path.
 pub fn run(arguments: &ReportArguments, output: &Output) -> Result<(), Failure> {
     let (calibration, text) = calibration_file::read(&arguments.calibration)?;
     let compared = arguments.compare.as_deref();
@@ -34,15 +34,15 @@ pub fn run(arguments: &ReportArguments, output: &Output) -> Result<(), Failure> 
     if files
         .into_iter()
         .flatten()
-        .any(|file| is_same(file, &arguments.html))
+        .any(|file| is_same_file(file, &arguments.html))
     {
         return Err(Failure::usage(format!(
-            "{}: the page would replace the calibration; give --html another file",
+            "{}: the report would replace a calibration file; choose a different path for --html",
             arguments.html.display()
         )));
     }
-    let [name, other_name] = names(&arguments.calibration, compared);
-    let this = Source {
+    let [name, other_name] = display_names(&arguments.calibration, compared);
+    let primary = Source {
         name: &name,
         text: &text,
         calibration: &calibration,
@@ -52,25 +52,25 @@ pub fn run(arguments: &ReportArguments, output: &Output) -> Result<(), Failure> 
         text,
         calibration,
     });
-    fs::write(&arguments.html, page(this, other))
+    fs::write(&arguments.html, page(primary, other))
         .map_err(|error| Failure::io(arguments.html.display(), &error))?;
     let file = arguments.html.display().to_string();
     output.result(
         &json!({ "file": file, "workloads": calibration.cells.len() }),
-        |_| format!("{file} is written: open it in a browser"),
+        |_| format!("wrote {file}; open it in a browser"),
     )
 }
 
-fn is_same(one: &Path, other: &Path) -> bool {
-    match (fs::canonicalize(one), fs::canonicalize(other)) {
-        (Ok(one), Ok(other)) => one == other,
-        // What is not there yet replaces nothing.
+fn is_same_file(path: &Path, other: &Path) -> bool {
+    match (fs::canonicalize(path), fs::canonicalize(other)) {
+        (Ok(path), Ok(other)) => path == other,
+        // A file that does not exist cannot be overwritten.
         _ => false,
     }
 }
 
-/// What the two are called in the page: their files' names, with the folders where those are alike.
-fn names(this: &Path, other: Option<&Path>) -> [String; 2] {
+/// Labels for the two calibrations: their file names, or their paths if the file names are equal.
+fn display_names(primary: &Path, other: Option<&Path>) -> [String; 2] {
     let short = |path: &Path| {
         path.file_name()
             .unwrap_or_default()
@@ -79,8 +79,8 @@ fn names(this: &Path, other: Option<&Path>) -> [String; 2] {
     };
     let long = |path: &Path| path.display().to_string();
     match other {
-        Some(other) if short(this) == short(other) => [long(this), long(other)],
-        Some(other) => [short(this), short(other)],
-        None => [short(this), String::new()],
+        Some(other) if short(primary) == short(other) => [long(primary), long(other)],
+        Some(other) => [short(primary), short(other)],
+        None => [short(primary), String::new()],
     }
 }

@@ -1,5 +1,5 @@
-//! How long partitions take no publishes when a broker of three ends, or stands still. `benches/figures.py` has no part for
-//! it, since it needs nothing of the disk.
+//! Measures how long partitions are unavailable to producers when one of three brokers is killed or
+//! paused. The result does not depend on the disk, so it is not part of `benches/figures.py`.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -8,11 +8,11 @@ use std::time::{Duration, Instant};
 
 use clap::{Parser, ValueEnum};
 use corelog_tests::clients::CLIENTS;
-use corelog_tests::zones::Zones;
+use corelog_tests::zones::TestCluster;
 use corelog_tests::zones::load::Load;
 
-/// A broker is away for this long.
-const AWAY: Duration = Duration::from_secs(6);
+/// How long the failed broker stays down.
+const DOWNTIME: Duration = Duration::from_secs(6);
 
 /// Time under load before each failure. franz-go refreshes metadata at most every 5 s, counted from its start.
 const WARM_UP: Duration = Duration::from_secs(6);
@@ -23,25 +23,25 @@ const TOPIC: &str = "orders";
 /// acknowledgement of the last partition.
 #[derive(Debug, Parser)]
 struct Arguments {
-    /// How often.
+    /// Number of failures to inject.
     #[arg(long, default_value_t = 20)]
     rounds: usize,
-    /// Partitions, each with a producer of its own.
+    /// Number of partitions, each with its own producer.
     #[arg(long, default_value_t = 16)]
     partitions: i32,
-    /// What happens to the broker.
-    #[arg(long, value_enum, default_value_t = How::Kill)]
-    how: How,
+    /// How the broker fails.
+    #[arg(long, value_enum, default_value_t = FailureMode::Kill)]
+    how: FailureMode,
     /// Measure these clients with default settings instead of the built-in load. CORELOG_CLIENTS names their directory.
     #[arg(long, value_delimiter = ',', value_parser = ["java", "confluent-kafka", "franz-go"], conflicts_with = "how")]
     clients: Vec<String>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, ValueEnum)]
-enum How {
-    /// SIGKILL; it is started again.
+enum FailureMode {
+    /// SIGKILL, followed by a restart.
     Kill,
-    /// SIGSTOP; it goes on later.
+    /// SIGSTOP, followed by SIGCONT.
     Stop,
 }
 
@@ -56,7 +56,7 @@ fn main() -> ExitCode {
 }
 
 fn run(arguments: &Arguments) -> io::Result<()> {
-    let mut zones = Zones::start()?;
+    let mut zones = TestCluster::start()?;
     let (addresses, partitions) = (zones.addresses(), arguments.partitions);
     zones.create_topic(TOPIC, partitions)?;
     let load = arguments
@@ -87,10 +87,10 @@ fn run(arguments: &Arguments) -> io::Result<()> {
         let failure = Instant::now();
         failures.push((failure, is_controller));
         match arguments.how {
-            How::Kill => broker.kill9()?,
-            How::Stop => broker.signal(libc::SIGSTOP)?,
+            FailureMode::Kill => broker.kill9()?,
+            FailureMode::Stop => broker.signal(libc::SIGSTOP)?,
         }
-        std::thread::sleep(AWAY);
+        std::thread::sleep(DOWNTIME);
         eprint!("{} of {}", round + 1, arguments.rounds);
         for (name, probe) in probes {
             let time = probe.recovery_time(failure);
@@ -99,14 +99,16 @@ fn run(arguments: &Arguments) -> io::Result<()> {
         }
         eprintln!();
         match arguments.how {
-            How::Kill => drop(broker.restart()?),
-            How::Stop => broker.signal(libc::SIGCONT)?,
+            FailureMode::Kill => drop(broker.restart()?),
+            FailureMode::Stop => broker.signal(libc::SIGCONT)?,
         }
-        zones.wait_whole()?;
+        zones.wait_fully_replicated()?;
     }
     if let Some(published) = load.map(Load::check) {
         for (failure, is_controller) in failures {
-            let next = published.iter().filter_map(|one| one.next_after(failure));
+            let next = published
+                .iter()
+                .filter_map(|history| history.time_to_next_acknowledgement(failure));
             results
                 .entry(("built-in", is_controller))
                 .or_default()

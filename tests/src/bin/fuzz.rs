@@ -1,41 +1,41 @@
-//! Throws hostile bytes at every decoder and at the recovery of logs; see `corelog_tests::fuzz`.
+//! Fuzzes every decoder and log recovery. See `corelog_tests::fuzz`.
 
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::Parser;
-use corelog_tests::fuzz::allocation::Counting;
-use corelog_tests::fuzz::{run, target_named, targets};
+use corelog_tests::fuzz::allocation::CountingAllocator;
+use corelog_tests::fuzz::{runner, target_named, targets};
 
 #[global_allocator]
-static ALLOCATOR: Counting = Counting;
+static ALLOCATOR: CountingAllocator = CountingAllocator;
 
 #[derive(Parser)]
-#[command(about = "Throws hostile bytes at every decoder and at the recovery of logs")]
+#[command(about = "Fuzzes every decoder and log recovery")]
 struct Arguments {
-    /// The whole time, shared by the targets.
+    /// Total run time, divided among the targets.
     #[arg(long, default_value_t = 60)]
     seconds: u64,
-    /// One target alone; may be given more than once.
+    /// Run only this target. May be repeated.
     #[arg(long)]
     target: Vec<String>,
-    /// What the inputs follow from; drawn from the clock without it.
+    /// Random seed. Derived from the clock by default.
     #[arg(long)]
     seed: Option<u64>,
     /// List the targets.
     #[arg(long)]
     list: bool,
-    /// Execute one saved input of the one target given.
+    /// Run a saved input. Requires exactly one --target.
     #[arg(long, value_name = "FILE")]
     reproduce: Option<PathBuf>,
-    /// Write the valid inputs of the targets to folders in this one, for other fuzzers to begin from.
-    #[arg(long, value_name = "FOLDER")]
+    /// Write each target's valid samples to a subdirectory, as a seed corpus for other fuzzers.
+    #[arg(long, value_name = "DIRECTORY")]
     write_corpus: Option<PathBuf>,
-    /// Where failing inputs are saved.
+    /// Directory for failing inputs.
     #[arg(long, default_value = "fuzz-failures")]
     failures: PathBuf,
-    /// At most 2.
+    /// Number of threads, at most 2.
     #[arg(long, default_value_t = 2)]
     threads: usize,
 }
@@ -48,43 +48,43 @@ fn main() -> ExitCode {
         }
         return ExitCode::SUCCESS;
     }
-    let mut chosen = Vec::new();
+    let mut selected = Vec::new();
     for name in &arguments.target {
         let Some(target) = target_named(name) else {
-            eprintln!("no target {name}; --list shows them");
+            eprintln!("unknown target {name}; use --list to list the targets");
             return ExitCode::from(2);
         };
-        chosen.push(target);
+        selected.push(target);
     }
     if let Some(file) = &arguments.reproduce {
-        let [target] = chosen.as_slice() else {
-            eprintln!("--reproduce needs one --target");
+        let [target] = selected.as_slice() else {
+            eprintln!("--reproduce requires exactly one --target");
             return ExitCode::from(2);
         };
-        return verdict(run::reproduce(target, file).map(|passed| u64::from(!passed)));
+        return exit_code(runner::reproduce(target, file).map(|passed| u64::from(!passed)));
     }
-    if chosen.is_empty() {
-        chosen = targets();
+    if selected.is_empty() {
+        selected = targets();
     }
-    if let Some(folder) = &arguments.write_corpus {
-        return verdict(run::write_corpus(&chosen, folder).map(|()| 0));
+    if let Some(directory) = &arguments.write_corpus {
+        return exit_code(runner::write_corpus(&selected, directory).map(|()| 0));
     }
     let from_clock = || {
-        let since = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH);
-        since.map_or(0, |since| since.as_nanos() as u64)
+        let since_epoch = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH);
+        since_epoch.map_or(0, |since_epoch| since_epoch.as_nanos() as u64)
     };
     let seed = arguments.seed.unwrap_or_else(from_clock);
     println!("seed {seed}");
-    verdict(run::fuzz(&run::Plan {
-        targets: chosen,
-        time: Duration::from_secs(arguments.seconds),
+    exit_code(runner::fuzz(&runner::FuzzConfig {
+        targets: selected,
+        duration: Duration::from_secs(arguments.seconds),
         seed,
         threads: arguments.threads,
-        folder: arguments.failures,
+        failures_directory: arguments.failures,
     }))
 }
 
-fn verdict(failures: std::io::Result<u64>) -> ExitCode {
+fn exit_code(failures: std::io::Result<u64>) -> ExitCode {
     match failures {
         Ok(0) => ExitCode::SUCCESS,
         Ok(failures) => {

@@ -1,4 +1,4 @@
-//! Mounts a power-cut file system, and speaks to a mounted one.
+//! Mounts and controls a power-cut file system.
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -7,7 +7,7 @@ use std::time::Duration;
 use clap::{Parser, Subcommand};
 use corelog_tests::power_cut::{Options, PowerCut, control};
 
-/// A file system that forgets what was not made durable.
+/// A file system that loses unsynced data on a simulated power cut.
 #[derive(Parser)]
 struct Arguments {
     #[command(subcommand)]
@@ -16,9 +16,10 @@ struct Arguments {
 
 #[derive(Subcommand)]
 enum Action {
-    /// Mounts it and serves until `unmount` is sent.
+    /// Mounts the file system and serves it until `unmount` is sent.
     Mount {
-        /// Directory that the durable state comes from and goes back to; in memory only without it.
+        /// Directory to load the durable state from and save it to. By default the state is in
+        /// memory only.
         #[arg(long)]
         backing: Option<PathBuf>,
         /// Existing directory to mount at.
@@ -27,13 +28,14 @@ enum Action {
         /// Unix socket for commands.
         #[arg(long)]
         control: PathBuf,
-        /// Lets a cut keep or tear unsynced changes by chance; without it they are all forgotten.
+        /// Seed for randomly keeping or tearing unsynced changes on a power cut. By default all are
+        /// lost.
         #[arg(long)]
         seed: Option<u64>,
-        /// Space of the disk in MiB.
+        /// Disk capacity in MiB.
         #[arg(long, default_value_t = 8192)]
         capacity_mib: u64,
-        /// How long a sync takes at least, in microseconds.
+        /// Minimum duration of a sync, in microseconds.
         #[arg(long, default_value_t = 100)]
         sync_delay_us: u64,
     },

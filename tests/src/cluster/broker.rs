@@ -1,176 +1,182 @@
-//! One broker: its disks, its clocks, and the process that runs on it, if one does.
+//! A simulated broker: its disks, clocks and running process.
 
 use corelog_engine::controller::Controller;
 use corelog_engine::core_state::CoreState;
 use corelog_engine::disk::OperationId;
-use corelog_engine::identity::{BrokerId, LogId, PartitionId, ProcessId};
+use corelog_engine::ids::{BrokerId, IncarnationId, LogId, PartitionId};
 use corelog_engine::replica::Replica;
 use corelog_engine::time::{Monotonic, Now, Wall};
 
-use super::world::Coming;
+use super::world::SimEvent;
 use crate::sim::disk::Disk;
 
-/// What the wall's clock says at the start, in milliseconds.
+/// Initial wall-clock time, in milliseconds since the Unix epoch.
 const WALL_BASE_MS: i64 = 1_700_000_000_000;
 
-/// Who in a process hears of metadata and of time.
+/// A part of a broker process that receives metadata records and timer ticks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Seat {
-    /// One of its cores.
+pub enum Component {
+    /// The core with this index.
     Core(usize),
     /// The controller.
     Controller,
 }
 
-/// A clock that never steps, of one process: it begins anywhere, and goes a little wrong.
+/// The monotonic clock of a process, with an arbitrary origin and constant drift.
 #[derive(Clone, Copy, Debug)]
 pub struct Clock {
-    /// What it showed when the process started.
+    /// Clock reading at process start.
     pub base_us: u64,
-    /// When that was.
-    pub since_us: u64,
-    /// Its microseconds for a million true ones.
-    pub pace: u64,
+    /// Simulation time at process start.
+    pub started_at_us: u64,
+    /// Clock microseconds per million microseconds of simulation time.
+    pub rate_ppm: u64,
 }
 
 impl Clock {
-    /// What it shows at this true time.
-    pub fn at(&self, true_us: u64) -> u64 {
-        self.base_us + (true_us - self.since_us) * self.pace / 1_000_000
+    /// Returns the clock reading at the given simulation time.
+    pub fn at(&self, sim_us: u64) -> u64 {
+        self.base_us + (sim_us - self.started_at_us) * self.rate_ppm / 1_000_000
     }
 
-    /// How long it takes until it shows this much.
-    fn until(&self, shown_us: u64, true_us: u64) -> u64 {
-        let left = shown_us.saturating_sub(self.at(true_us));
+    /// Returns the simulation time remaining until the clock reads `target_us`.
+    fn time_until(&self, target_us: u64, sim_us: u64) -> u64 {
+        let remaining_us = target_us.saturating_sub(self.at(sim_us));
         // Rounded up: a timer that fires early would fire again.
-        u64::try_from(u128::from(left) * 1_000_000 / u128::from(self.pace) + 1).unwrap_or(u64::MAX)
+        u64::try_from(u128::from(remaining_us) * 1_000_000 / u128::from(self.rate_ppm) + 1)
+            .unwrap_or(u64::MAX)
     }
 }
 
-/// Follows the metadata log, and is woken by time.
+/// The metadata position and timer of a [`Component`].
 #[derive(Debug, Default)]
 pub struct Listener {
-    /// Records that it has heard.
-    pub heard: usize,
-    /// Whether the next record is on its way to it.
-    pub is_hearing: bool,
-    /// When it is woken, in true time; `None` if nothing is to wake it.
+    /// Number of metadata records applied.
+    pub applied_records: usize,
+    /// Whether delivery of the next record is scheduled.
+    pub delivery_scheduled: bool,
+    /// Simulation time of the next tick, if one is scheduled.
     pub tick_at_us: Option<u64>,
 }
 
 /// One core of a process.
 #[derive(Debug)]
 pub struct Core {
-    /// The engine's own state.
+    /// The engine state.
     pub state: CoreState,
-    /// How far it follows.
+    /// Metadata position and timer.
     pub listener: Listener,
-    /// Timers that fired since it last had anything to do.
+    /// Number of consecutive ticks that produced no effects.
     pub idle_ticks: u32,
 }
 
-/// The controller of a process, in office or not.
+/// The active or standby controller of a process.
 #[derive(Debug)]
-pub struct ControllerSeat {
-    /// The engine's own state.
+pub struct ControllerDriver {
+    /// The engine state.
     pub state: Controller,
-    /// How far it follows.
+    /// Metadata position and timer.
     pub listener: Listener,
-    /// Whether it was told that it is in office.
-    pub is_in_office: bool,
+    /// Whether it considers itself the active controller. May be stale.
+    pub is_active: bool,
 }
 
-/// One life of a broker's process.
+/// A broker process, from start to exit.
 #[derive(Debug)]
-pub struct Life {
-    /// Counts them.
+pub struct Incarnation {
+    /// Sequence number among the broker's incarnations, starting at 1.
     pub number: u64,
-    /// How others know it.
-    pub process: ProcessId,
-    /// Its clock.
+    /// The ID registered with the control plane.
+    pub id: IncarnationId,
+    /// The monotonic clock.
     pub clock: Clock,
-    /// Its cores; none before the metadata holds this start.
+    /// The cores. Empty until the incarnation is registered.
     pub cores: Vec<Core>,
-    /// Its controller.
-    pub controller: ControllerSeat,
-    /// Steps of its cores until it is killed, between any two effects.
+    /// The controller.
+    pub controller: ControllerDriver,
+    /// Core steps remaining until the process is killed between two effects.
     pub steps_left: u64,
 }
 
-/// See the module.
+/// A simulated broker.
 #[derive(Debug)]
 pub struct Broker {
-    /// Its number.
+    /// Broker ID.
     pub id: BrokerId,
-    /// Where it stands.
+    /// Availability zone.
     pub zone: &'static str,
-    /// How many cores its next process has.
+    /// Core count of the next incarnation.
     pub cores: u16,
-    /// What stands in its data directory, for each core that owns some of it.
+    /// The data directory, split into one virtual disk per core.
     pub disks: Vec<Disk>,
-    /// Disks that were taken out, and may come back.
-    pub shelf: Option<Vec<Disk>>,
-    /// Its process.
-    pub life: Option<Life>,
-    /// How many there were.
-    pub lives: u64,
-    /// How far its wall's clock is from the true time, in milliseconds.
-    pub wall_off_ms: i64,
-    /// The process stands still, and what is for it waits.
+    /// Unmounted disks that may be mounted again.
+    pub unmounted_disks: Option<Vec<Disk>>,
+    /// The running process, if any.
+    pub incarnation: Option<Incarnation>,
+    /// Number of process starts.
+    pub start_count: u64,
+    /// Wall-clock offset from simulation time, in milliseconds.
+    pub wall_offset_ms: i64,
+    /// Whether the process is paused, which defers its events.
     pub is_paused: bool,
-    /// The disks answer nothing.
+    /// Whether all disk operations are stalled.
     pub is_stalled: bool,
-    /// Writes of batches do not complete, all else does.
+    /// Whether segment writes are stalled. Other operations still complete.
     pub has_stalled_batches: bool,
-    /// It takes so many times as long as others to write.
-    pub disk_slowness: u64,
-    /// It does not start again by itself.
+    /// Disk latency multiplier.
+    pub disk_slowdown: u64,
+    /// Whether automatic restart is disabled.
     pub stays_down: bool,
-    /// What waits for the end of a pause or stall.
-    pub waiting: Vec<Coming>,
+    /// Events deferred until a pause or stall ends.
+    pub deferred: Vec<SimEvent>,
 }
 
 impl Broker {
-    /// A broker that never ran.
+    /// Creates a stopped broker with empty disks.
     pub fn new(id: BrokerId, zone: &'static str, cores: u16) -> Self {
         Self {
             id,
             zone,
             cores,
             disks: (0..cores).map(|_| Disk::default()).collect(),
-            shelf: None,
-            life: None,
-            lives: 0,
-            wall_off_ms: 0,
+            unmounted_disks: None,
+            incarnation: None,
+            start_count: 0,
+            wall_offset_ms: 0,
             is_paused: false,
             is_stalled: false,
             has_stalled_batches: false,
-            disk_slowness: 1,
+            disk_slowdown: 1,
             stays_down: false,
-            waiting: Vec::new(),
+            deferred: Vec::new(),
         }
     }
 
-    /// Its clocks at this true time.
-    pub fn now(&self, true_us: u64) -> Now {
+    /// Returns the broker's clock readings at the given simulation time.
+    pub fn now(&self, sim_us: u64) -> Now {
         let monotonic = self
-            .life
+            .incarnation
             .as_ref()
-            .map_or(true_us, |life| life.clock.at(true_us));
-        let wall = WALL_BASE_MS + (true_us / 1_000) as i64 + self.wall_off_ms;
+            .map_or(sim_us, |incarnation| incarnation.clock.at(sim_us));
+        let wall = WALL_BASE_MS + (sim_us / 1_000) as i64 + self.wall_offset_ms;
         Now {
             monotonic: Monotonic(monotonic),
             wall: Wall(wall.max(0) as u64),
         }
     }
 
-    /// What stands in the data directory goes to the cores that own it now; what nobody owns goes.
-    pub fn deal_folders(&mut self, cores: usize, core_of: impl Fn(PartitionId) -> Option<usize>) {
-        let mut damaged = Vec::new();
-        let mut folders = Vec::new();
+    /// Moves each partition directory to the disk of its owning core and drops directories without
+    /// an owner.
+    pub fn assign_directories(
+        &mut self,
+        cores: usize,
+        core_of: impl Fn(PartitionId) -> Option<usize>,
+    ) {
+        let mut corrupted = Vec::new();
+        let mut directories = Vec::new();
         for disk in &mut self.disks {
-            damaged.extend(std::mem::take(&mut disk.damaged));
-            folders.extend(std::mem::take(&mut disk.folders));
+            corrupted.extend(std::mem::take(&mut disk.corrupted));
+            directories.extend(std::mem::take(&mut disk.directories));
         }
         let (faults, is_full) = (self.disks[0].faults, self.disks[0].is_full);
         self.disks.truncate(cores);
@@ -179,76 +185,78 @@ impl Broker {
             (disk.faults, disk.is_full) = (faults, is_full);
             self.disks.push(disk);
         }
-        for partition in damaged {
+        for partition in corrupted {
             if let Some(core) = core_of(partition) {
-                self.disks[core].damaged.insert(partition);
+                self.disks[core].corrupted.insert(partition);
             }
         }
-        for (partition, files) in folders {
+        for (partition, files) in directories {
             if let Some(core) = core_of(partition) {
-                self.disks[core].folders.insert(partition, files);
+                self.disks[core].directories.insert(partition, files);
             }
         }
     }
 
-    /// Whether another core of the broker has something in a partition's folder.
-    pub fn shares_folder(&self, core: usize, partition: PartitionId) -> bool {
+    /// Whether another core of this broker also has a directory for the partition.
+    pub fn shares_directory(&self, core: usize, partition: PartitionId) -> bool {
         let mut disks = self.disks.iter().enumerate();
-        disks.any(|(other, disk)| other != core && disk.folders.contains_key(&partition))
+        disks.any(|(other, disk)| other != core && disk.directories.contains_key(&partition))
     }
 
-    /// Whether a process runs and does something.
+    /// Whether the process is running and not paused.
     pub fn is_up(&self) -> bool {
-        self.life.is_some() && !self.is_paused
+        self.incarnation.is_some() && !self.is_paused
     }
 
-    /// Whether a disk request does not complete for now.
-    pub fn holds_up(&self, core: usize, operation: OperationId) -> bool {
+    /// Whether a stall blocks this disk operation.
+    pub fn is_operation_stalled(&self, core: usize, operation: OperationId) -> bool {
         self.is_stalled
             || (self.has_stalled_batches && self.disks[core].is_writing_batches(operation))
     }
 
-    /// Its replica of a partition, the core that owns it, and that core's disk. While a former one goes there may be two.
+    /// Returns the owning core, replica and disk of a partition. While an old replica is being
+    /// removed there may be two; this returns the first.
     pub fn replica(&self, partition: PartitionId) -> Option<(usize, &Replica, &Disk)> {
-        self.replica_that(partition, |_| true)
+        self.find_replica(partition, |_| true)
     }
 
-    /// The replica with that log, whether or not another one has taken its place.
-    pub fn replica_of(&self, partition: PartitionId, log_id: LogId) -> Option<&Replica> {
-        let found = self.replica_that(partition, |replica| replica.log.log_id() == log_id);
+    /// Returns the replica with this log ID, even if it has been replaced.
+    pub fn replica_with_log(&self, partition: PartitionId, log_id: LogId) -> Option<&Replica> {
+        let found = self.find_replica(partition, |replica| replica.log.log_id() == log_id);
         found.map(|(_, replica, _)| replica)
     }
 
-    fn replica_that(
+    fn find_replica(
         &self,
         partition: PartitionId,
-        is_it: impl Fn(&Replica) -> bool,
+        predicate: impl Fn(&Replica) -> bool,
     ) -> Option<(usize, &Replica, &Disk)> {
-        let cores = &self.life.as_ref()?.cores;
-        cores.iter().enumerate().find_map(|(core, one)| {
-            let mut replicas = one.state.replicas();
+        let cores = &self.incarnation.as_ref()?.cores;
+        cores.iter().enumerate().find_map(|(core, owner)| {
+            let mut replicas = owner.state.replicas();
             let replica =
-                replicas.find(|replica| replica.partition() == partition && is_it(replica))?;
+                replicas.find(|replica| replica.partition() == partition && predicate(replica))?;
             Some((core, replica, &self.disks[core]))
         })
     }
 }
 
-impl Life {
-    /// Whoever sits there.
-    pub fn listener(&mut self, seat: Seat) -> Option<&mut Listener> {
-        match seat {
-            Seat::Core(core) => self.cores.get_mut(core).map(|core| &mut core.listener),
-            Seat::Controller => Some(&mut self.controller.listener),
+impl Incarnation {
+    /// Returns the component's listener, or `None` if the core does not exist.
+    pub fn listener(&mut self, component: Component) -> Option<&mut Listener> {
+        match component {
+            Component::Core(core) => self.cores.get_mut(core).map(|core| &mut core.listener),
+            Component::Controller => Some(&mut self.controller.listener),
         }
     }
 
-    /// How long it is until that seat wants to be woken, in true time; `None` if nothing is to wake it.
-    pub fn wakes_in(&self, seat: Seat, true_us: u64) -> Option<u64> {
-        let wake = match seat {
-            Seat::Core(core) => self.cores.get(core).map(|core| core.state.next_wake()),
-            Seat::Controller => self.controller.state.next_wake(),
+    /// Returns the simulation time until the component's next timer, in microseconds, or `None` if
+    /// it has no timer.
+    pub fn next_wake_in(&self, component: Component, sim_us: u64) -> Option<u64> {
+        let wake = match component {
+            Component::Core(core) => self.cores.get(core).map(|core| core.state.next_wake()),
+            Component::Controller => self.controller.state.next_wake(),
         };
-        Some(self.clock.until(wake?.0, true_us))
+        Some(self.clock.time_until(wake?.0, sim_us))
     }
 }

@@ -1,27 +1,27 @@
-//! Who asks: producers and readers. They find leaders by metadata that may be old.
+//! Simulated producers, consumers and group members. They route by metadata that may be stale.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use corelog_engine::identity::{BrokerId, LeaderEpoch, PartitionId};
-use corelog_engine::metadata::{DEFAULT_TENANT, Refusal};
+use corelog_engine::ids::{BrokerId, LeaderEpoch, PartitionId};
+use corelog_engine::metadata::{DEFAULT_TENANT, DetailedRejection};
 use corelog_engine::request::RequestId;
 
-use super::asking::{Asked, Outcome};
-use super::grouping::Member;
-use super::reading::Reader;
-use super::world::{Coming, World};
-use crate::sim::ledger::SentIndex;
-use crate::sim::producer::Producer;
-use crate::sim::violation::Checked;
+use super::consumers::Consumer;
+use super::groups::Member;
+use super::requests::{Outcome, PendingRequest};
+use super::world::{SimEvent, World};
+use crate::sim::ledger::BatchIndex;
+use crate::sim::producer_state::Producer;
+use crate::sim::violation::CheckResult;
 
-/// Asks what a scenario asks, and remembers every answer.
-pub const SCRIPT: usize = usize::MAX;
+/// Client index for scripted requests, whose outcomes are all recorded.
+pub const SCENARIO_CLIENT: usize = usize::MAX;
 
 /// One client.
 #[derive(Debug)]
 pub(super) enum Client {
     Producer(Producer),
-    Reader(Reader),
+    Consumer(Consumer),
     Member(Member),
 }
 
@@ -29,14 +29,14 @@ pub(super) enum Client {
 #[derive(Debug, Default)]
 pub(super) struct Clients {
     pub all: Vec<Client>,
-    /// How long requests take to arrive: the same for all of one turn, so that they stay in order.
+    /// Request latency. Constant during one client action so that its requests stay in order.
     pub delay_us: u64,
-    /// What came of a scenario's own requests.
+    /// Outcomes of scripted requests.
     pub outcomes: BTreeMap<RequestId, Outcome>,
-    /// Anonymous batches that were refused in a way that says that they are not kept.
-    pub refused: BTreeSet<SentIndex>,
-    /// What operators were answered.
-    pub wishes_answered: BTreeMap<u64, Result<(), Refusal>>,
+    /// Non-idempotent batches whose rejection guarantees that they were not stored.
+    pub rejected: BTreeSet<BatchIndex>,
+    /// Results of admin commands, by command ID.
+    pub command_results: BTreeMap<u64, Result<(), DetailedRejection>>,
 }
 
 impl Clients {
@@ -47,9 +47,9 @@ impl Clients {
         }
     }
 
-    pub(super) fn reader(&mut self, client: usize) -> Option<&mut Reader> {
+    pub(super) fn consumer(&mut self, client: usize) -> Option<&mut Consumer> {
         match self.all.get_mut(client) {
-            Some(Client::Reader(reader)) => Some(reader),
+            Some(Client::Consumer(consumer)) => Some(consumer),
             _ => None,
         }
     }
@@ -61,16 +61,16 @@ impl Clients {
         }
     }
 
-    /// Whether every member was served since then.
-    pub(super) fn are_served_since(&self, since_us: u64) -> bool {
+    /// Whether every group member has received a successful response since `since_us`.
+    pub(super) fn members_served_since(&self, since_us: u64) -> bool {
         self.all.iter().all(|client| match client {
             Client::Member(member) => member.served_at_us >= since_us,
             _ => true,
         })
     }
 
-    /// A partition whose producer does not know yet that all it sent is kept.
-    pub(super) fn undone(&self) -> Option<PartitionId> {
+    /// Returns a partition whose producer still has unacknowledged batches.
+    pub(super) fn unfinished_partition(&self) -> Option<PartitionId> {
         self.all.iter().find_map(|client| match client {
             Client::Producer(producer) if !producer.is_done() => producer.target(),
             _ => None,
@@ -78,105 +78,110 @@ impl Clients {
     }
 }
 
-/// Where a partition is asked for.
+/// The destination of a request.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Route {
     pub broker: BrokerId,
     pub core: usize,
-    /// The epoch that the metadata names.
+    /// The leader epoch in the metadata.
     pub epoch: LeaderEpoch,
 }
 
 impl World {
     pub(super) fn add_clients(&mut self) {
-        let (idempotent, anonymous, readers, members) = self.plan.clients;
-        for number in 0..idempotent + anonymous {
-            let (topic, partition) = self.any_partition();
+        let (idempotent, non_idempotent, consumers, members) = self.plan.clients;
+        for number in 0..idempotent + non_idempotent {
+            let (topic, partition) = self.random_partition();
             let id = (number < idempotent).then_some(1_000 + number as i64);
-            // Whoever is unknown may start anywhere, also where sequences wrap.
-            let sequence = self.chance.pick(&[0, 0, i32::MAX - 20]);
+            // A new producer may start at any sequence, including just before wraparound.
+            let sequence = self.rng.pick(&[0, 0, i32::MAX - 20]);
             let producer = Producer::new(topic, partition, id, sequence);
             self.clients.all.push(Client::Producer(producer));
         }
-        for _ in 0..readers {
-            let (topic, partition) = self.any_partition();
-            let reader = Reader::new(topic, partition);
-            self.clients.all.push(Client::Reader(reader));
+        for _ in 0..consumers {
+            let (topic, partition) = self.random_partition();
+            let consumer = Consumer::new(topic, partition);
+            self.clients.all.push(Client::Consumer(consumer));
         }
         for number in 0..members {
             self.clients.all.push(Client::Member(Member::new(number)));
         }
         for client in 0..self.clients.all.len() {
-            self.schedule(1_000 + client as u64, Coming::Turn(client));
+            self.schedule(1_000 + client as u64, SimEvent::ClientAction(client));
         }
     }
 
-    fn any_partition(&mut self) -> (&'static str, u32) {
-        let at = self.chance.below(self.plan.topics.len() as u64) as usize;
-        let topic = &self.plan.topics[at];
-        let partition = self.chance.below(u64::from(topic.partitions)) as u32;
+    fn random_partition(&mut self) -> (&'static str, u32) {
+        let index = self.rng.below(self.plan.topics.len() as u64) as usize;
+        let topic = &self.plan.topics[index];
+        let partition = self.rng.below(u64::from(topic.partitions)) as u32;
         (topic.name, partition)
     }
 
-    /// The partition of that number of the topic that has this name now.
+    /// Resolves a topic name and partition index in the current metadata.
     pub(super) fn partition_named(&self, topic: &str, number: u32) -> Option<PartitionId> {
         let topic = self.consensus.image.topic_named(DEFAULT_TENANT, topic)?;
         let mut partitions = topic.iter().map(|(id, _)| id);
         partitions.find(|id| id.partition.0 == number)
     }
 
-    /// Where a client asks for a partition: its leader, mostly.
+    /// Routes to the partition's leader, or occasionally to a random replica.
     pub(super) fn route(&mut self, partition: PartitionId) -> Option<Route> {
-        let known = self.consensus.image.partition(partition)?;
-        let is_lost = !self.is_ending && self.chance.one_in(self.plan.wrong_route_one_in);
-        let replica = match is_lost {
+        let metadata = self.consensus.image.partition(partition)?;
+        let is_misrouted = !self.in_liveness_phase && self.rng.one_in(self.plan.wrong_route_one_in);
+        let replica = match is_misrouted {
             true => {
-                let at = self.chance.below(known.replicas.len() as u64) as usize;
-                known.replicas.get(at)?
+                let index = self.rng.below(metadata.replicas.len() as u64) as usize;
+                metadata.replicas.get(index)?
             }
-            false => known.replica_on(known.leader)?,
+            false => metadata.replica_on(metadata.leader)?,
         };
         Some(Route {
             broker: replica.broker,
             core: replica.core.0.into(),
-            epoch: known.leader_epoch,
+            epoch: metadata.leader_epoch,
         })
     }
 
-    /// A client acts, and will act again.
-    pub(super) fn turn(&mut self, client: usize) {
-        let pause = 1 + self.chance.skewed(self.plan.pause_us);
-        self.schedule(pause, Coming::Turn(client));
-        self.clients.delay_us = self.chance.skewed(self.plan.weather.latency_us);
+    /// Runs one client action and schedules the next.
+    pub(super) fn run_client(&mut self, client: usize) {
+        let pause = 1 + self.rng.skewed(self.plan.client_pause_us);
+        self.schedule(pause, SimEvent::ClientAction(client));
+        self.clients.delay_us = self.rng.skewed(self.plan.conditions.latency_us);
         match self.clients.all.get(client) {
             Some(Client::Producer(_)) => self.produce(client),
-            Some(Client::Reader(_)) => self.read(client),
-            Some(Client::Member(_)) => self.take_part(client),
+            Some(Client::Consumer(_)) => self.run_consumer(client),
+            Some(Client::Member(_)) => self.run_member(client),
             None => {}
         }
     }
 
-    /// A client learns what came of its request.
-    pub(super) fn settle(&mut self, id: RequestId, outcome: Outcome) -> Checked {
-        let Some(asked) = self.requests.get(&id).cloned() else {
+    /// Delivers the outcome of a request to its client.
+    pub(super) fn complete_request(&mut self, id: RequestId, outcome: Outcome) -> CheckResult {
+        let Some(pending) = self.requests.get(&id).cloned() else {
             return Ok(());
         };
-        self.settle_with(id, &asked, outcome)
+        self.deliver_outcome(id, &pending, outcome)
     }
 
-    fn settle_with(&mut self, id: RequestId, asked: &Asked, outcome: Outcome) -> Checked {
-        if asked.client == SCRIPT {
-            let is_news = !matches!(outcome, Outcome::Unknown);
-            if is_news || !self.clients.outcomes.contains_key(&id) {
+    fn deliver_outcome(
+        &mut self,
+        id: RequestId,
+        pending: &PendingRequest,
+        outcome: Outcome,
+    ) -> CheckResult {
+        if pending.client == SCENARIO_CLIENT {
+            let has_response = !matches!(outcome, Outcome::Unknown);
+            if has_response || !self.clients.outcomes.contains_key(&id) {
                 self.clients.outcomes.insert(id, outcome);
             }
             return Ok(());
         }
-        match self.clients.all.get(asked.client) {
-            Some(Client::Producer(_)) => self.on_produced(id, asked, outcome),
-            Some(Client::Reader(_)) => self.on_read(id, asked, outcome),
+        match self.clients.all.get(pending.client) {
+            Some(Client::Producer(_)) => self.on_produced(id, pending, outcome),
+            Some(Client::Consumer(_)) => self.on_read(id, pending, outcome),
             Some(Client::Member(_)) => {
-                self.on_group_answer(id, asked, outcome);
+                self.on_group_response(id, pending, outcome);
                 Ok(())
             }
             None => Ok(()),

@@ -1,42 +1,41 @@
-//! The control plane's log: every record in one order, whoever proposes it. The consensus that orders them in
-//! a real cluster is replaced by what it promises: a log that only grows, and that goes on as long as a
-//! majority of its members can speak with each other.
+//! A model of metadata consensus: a totally ordered, append-only log that is available while a
+//! majority of its members can communicate.
 
-use corelog_engine::identity::BrokerId;
+use corelog_engine::ids::BrokerId;
 use corelog_engine::metadata::{Image, MetadataRecord};
 
-/// See the module.
+/// The metadata log and its leader.
 #[derive(Debug, Default)]
 pub struct Consensus {
-    /// What all records together say.
+    /// The result of applying all records.
     pub image: Image,
     records: Vec<MetadataRecord>,
-    /// Who leads the group now.
+    /// The current leader of the consensus group.
     pub leader: Option<BrokerId>,
-    /// Who led it before; some still believe that it does.
-    pub former: Option<BrokerId>,
+    /// The previous leader, which some brokers may still contact.
+    pub previous_leader: Option<BrokerId>,
 }
 
 impl Consensus {
-    /// Orders a record. One that lost its race changes nothing, here as everywhere. True if it changed
-    /// something.
+    /// Appends a record and returns whether it applied. As in production, a record that lost a race
+    /// has no effect.
     pub fn commit(&mut self, record: MetadataRecord) -> bool {
-        let fits = self.image.apply(&record).is_ok();
+        let applied = self.image.apply(&record).is_ok();
         self.records.push(record);
-        fits
+        applied
     }
 
-    /// The record at that place.
-    pub fn record(&self, at: usize) -> Option<&MetadataRecord> {
-        self.records.get(at)
+    /// Returns the record at `index`.
+    pub fn record(&self, index: usize) -> Option<&MetadataRecord> {
+        self.records.get(index)
     }
 
-    /// How many records there are.
+    /// Returns the number of records.
     pub fn len(&self) -> usize {
         self.records.len()
     }
 
-    /// Whether there is none yet.
+    /// Whether the log is empty.
     pub fn is_empty(&self) -> bool {
         self.records.is_empty()
     }

@@ -1,80 +1,84 @@
-//! Seeds that have found something, each with what it was. A seed stands for what it found only as long
-//! as the plan made from it ([`super::plan`]) stays as it is.
+//! Regression seeds. A seed reproduces its original failure only while the plan derived from it
+//! ([`super::plan`]) is unchanged.
 
-/// A seed and what it found.
+/// Seeds and the bugs that they exposed.
 pub const KNOWN_SEEDS: &[(u64, &str)] = &[
     (
         61,
-        "two replicas, one log lost: the leader could not commit, and so its learner never got the vote that \
-         would have let it",
+        "with one of two logs lost, the leader could not commit, so the learner that it needed \
+         was never promoted",
     ),
     (
         291,
-        "a change that had lost its new voter was given a leader all the same, and then no other could come",
+        "a voter change that had lost its new voter still got a leader, which blocked further changes",
     ),
     (
         58,
-        "the judge took a byte that had rotted on the leader's disk for a batch that it lacked",
+        "the checker reported corruption on the leader's disk as a missing batch",
     ),
-    (1368, "the judge read a batch of which half was written"),
+    (1368, "the checker read a partially written batch"),
     (
         896,
-        "disks came back with the log that had been replaced since, and the judge did not expect that it stops",
+        "remounted disks contained a replaced log, and the checker did not expect that log to stop",
     ),
     (
         1936,
-        "the judge took a publish that was still under way for one that would not be kept",
+        "the checker treated an in-flight publish as permanently uncommitted",
     ),
     (
         2620,
-        "disks came back in the phase in which nothing goes wrong, and took the place of whole ones",
+        "stale disks were remounted over intact ones during the liveness phase",
     ),
     (
         5306,
-        "a learner that was to join a set without enough whole voters kept one back that would have mended it",
+        "a learner for a set with too few intact voters blocked the learner that would have \
+         repaired the set",
     ),
     (
         7238,
-        "elections that were to replace a sound voter beside a lost one were given up for ever",
+        "elections to replace a healthy voter were abandoned indefinitely while another voter was lost",
     ),
     (
         21_820,
-        "a process ended with the first step of its first core, and its other cores began all the same",
+        "a process exited during the first step of its first core, but its other cores still started",
     ),
     (
         47_813,
-        "a replica came back to a broker that had been down when its former log was removed, and what was left of \
-         that one was reported as damage",
+        "a replica moved back to a broker that had missed the removal of its old log, and the \
+         leftover files were reported as corruption",
     ),
     (
         74_370,
-        "a batch was read whose epoch had rotted, which no checksum covers",
+        "a batch was served with a corrupt leader epoch, which no checksum covers",
     ),
     (
         77_154,
-        "the log start moved on while its batch was read for a follower that began anew, and that one never got any",
+        "the log start offset advanced while its batch was read for a reset follower, which \
+         then received no batches",
     ),
     (
         92_618,
-        "one of two copies rotted behind its checkpoint while the other was down: the judge asked for more than is \
-         promised",
+        "one of two replicas was corrupted after its checkpoint while the other was down; the \
+         checker required more than is guaranteed",
     ),
     (
         3_160,
-        "a pending set whose new voter was away could not commit, and was not withdrawn though the old one could have",
+        "a pending set could not commit while its new voter was down, and was not withdrawn \
+         although the old set could commit",
     ),
     (
         36_997,
-        "a broker whose logs were all lost was decommissioned, and their successors had nowhere to go",
+        "a broker that had lost all its logs was decommissioned, and their replacements could \
+         not be placed",
     ),
     (
         1_041_018,
-        "a disk was taken out before its log was on record, another began under the same id, and when the first one \
-         came back its log answered for the other's",
+        "a disk was unmounted before its log was in the metadata, a second log was created with \
+         the same ID, and after the remount the first log responded in its place",
     ),
     (
         5004430,
-        "the judge let a voter lose its disk, and then the successor of another before anything was committed with it: \
-         that takes an operator",
+        "the simulator wiped one voter and then another voter's replacement before the new set \
+         had committed, which requires manual recovery",
     ),
 ];

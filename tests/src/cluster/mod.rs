@@ -1,60 +1,65 @@
-//! The simulator of a cluster: the engine's own core states and controllers, three brokers or four, on virtual
-//! disks, clocks and a virtual network, with clients and faults that a seed decides. Only the consensus that
-//! orders metadata is replaced, by what it promises ([`consensus`]).
+//! Deterministic cluster simulator. Runs the real core states and controllers of three or four
+//! brokers on virtual disks, clocks and a virtual network. The seed determines the workload and the
+//! faults. Only metadata consensus is replaced by a model ([`consensus`]).
 //!
-//! A run has two phases. In the first one things go wrong ([`mishaps`]): processes are killed between any two
-//! effects, power goes, messages are lost, late, doubled and overtake each other, ways are cut in one direction
-//! or both, disks stall, fill up, fail, rot and are emptied, clocks step and run at their own pace, controllers
-//! change and do not know it, leaders and replicas are moved. It never destroys what a healthy majority needs
-//! ([`damage`]). In the second phase nothing goes wrong any more, one broker may be gone for good, and
-//! everything must come right in bounded time ([`ending`]).
+//! A run has two phases. The safety phase injects [`faults`]:
 //!
-//! The rules stand at the head of [`watch`], which looks into every replica after every step, and of
-//! [`crate::sim::ledger`], which remembers what clients were told.
+//! - process kills between any two effects, and power loss;
+//! - lost, delayed, duplicated and reordered messages, and one-way or two-way network partitions;
+//! - stalled, full, failing, corrupted and wiped disks;
+//! - clock steps and drift;
+//! - controller failovers that leave a stale controller, leadership transfers and replica moves.
 //!
-//! [`scenarios`] are runs of their own, where each step is written down.
+//! Faults never destroy data that a healthy majority needs ([`fault_budget`]). In the [`liveness`]
+//! phase faults stop, one broker may stay down permanently, and the cluster must recover in bounded
+//! time.
 //!
-//! A seed replays exactly: the same seed gives the same [`Outcome::trace_hash`].
+//! The invariants are listed in [`invariants`], which inspects replicas after every step, and in
+//! [`crate::sim::ledger`], which checks responses to clients.
+//!
+//! [`scenarios`] are scripted runs.
+//!
+//! Runs are reproducible: the same seed produces the same [`Outcome::trace_hash`].
 
-pub mod asking;
+pub mod requests;
 pub mod broker;
 mod clients;
 pub mod consensus;
-mod controlling;
-pub mod damage;
-mod describe;
-mod ending;
-mod grouping;
+mod control_plane;
+pub mod fault_budget;
+mod trace_format;
+mod liveness;
+mod groups;
 pub mod known_seeds;
-pub mod mishaps;
+pub mod faults;
 pub mod network;
 pub mod plan;
 mod process;
-mod producing;
-mod reading;
+mod producers;
+mod consumers;
 pub mod scenarios;
-pub mod stored;
-mod topics;
-pub mod watch;
+pub mod log_inspection;
+mod bootstrap;
+pub mod invariants;
 pub mod world;
 
 use plan::{Options, Plan};
 use world::World;
 
 pub use crate::sim::Outcome;
-use crate::sim::chance::Chance;
+use crate::sim::rng::Rng;
 use crate::sim::trace::Trace;
 
 /// Runs one seed.
 ///
 /// # Panics
-/// If the engine does: an assertion of its own is a rule like any other.
+/// If an engine assertion fails.
 pub fn run(seed: u64, options: &Options) -> Outcome {
-    let mut chance = Chance::new(seed);
-    let plan = Plan::new(options, &mut chance);
-    let mut world = World::new(plan, chance, Trace::new(options.keeps_trace));
-    let lived = world.boot().and_then(|()| world.run());
-    let violation = lived.and_then(|()| world.end()).err();
+    let mut rng = Rng::new(seed);
+    let plan = Plan::new(options, &mut rng);
+    let mut world = World::new(plan, rng, Trace::new(options.keep_trace));
+    let result = world.boot().and_then(|()| world.run());
+    let violation = result.and_then(|()| world.check_liveness()).err();
     Outcome {
         events: world.trace.events(),
         trace_hash: world.trace.hash(),

@@ -1,162 +1,165 @@
-//! The virtual network between brokers: every message takes its own time, so they overtake each other; some
-//! are lost, some come twice, some much later. A way may be cut in one direction alone.
+//! The virtual network between brokers. Each message has its own latency, so messages are
+//! reordered. They may also be lost, duplicated or heavily delayed, and links may fail in one
+//! direction.
 
 use std::collections::BTreeSet;
 
-use corelog_engine::identity::{BrokerId, CoreIndex, LogId, PartitionId, ProcessId};
+use corelog_engine::ids::{BrokerId, CoreIndex, IncarnationId, LogId, PartitionId};
 use corelog_engine::replication::{ControlRequest, PeerMessage, ReplicaReport};
 use corelog_engine::time::Wall;
 
-use crate::sim::chance::Chance;
+use crate::sim::rng::Rng;
 
-/// What is on its way from one broker to another.
+/// A message in transit between brokers.
 #[derive(Clone, Debug)]
-pub struct Parcel {
-    /// Who sent it.
+pub struct Envelope {
+    /// Sender.
     pub from: BrokerId,
-    /// Whom it is for.
+    /// Recipient.
     pub to: BrokerId,
-    /// What it is.
-    pub content: Content,
+    /// Message body.
+    pub payload: Payload,
 }
 
-/// What brokers send each other.
+/// The body of a message between brokers.
 #[derive(Clone, Debug)]
-pub enum Content {
+pub enum Payload {
     /// From a replica to a replica.
     Peer(CoreIndex, PeerMessage),
-    /// From a replica to whoever leads the control plane.
+    /// From a replica to the controller.
     Report(PartitionId, LogId, ReplicaReport),
     /// From a controller to a replica.
-    Ask(CoreIndex, PartitionId, ControlRequest),
-    /// A process says that it lives.
-    Alive(ProcessId),
-    /// The answer of whoever leads the control plane, with its time.
-    Heard(ProcessId, Wall),
-    /// The sender's host says that this process of it is gone.
-    Gone(ProcessId),
+    Control(CoreIndex, PartitionId, ControlRequest),
+    /// A broker's session heartbeat.
+    Heartbeat(IncarnationId),
+    /// The controller's heartbeat response, with its wall-clock time.
+    HeartbeatResponse(IncarnationId, Wall),
+    /// A notification from the sender's host that this process has exited.
+    ProcessExited(IncarnationId),
 }
 
-/// How well messages travel.
+/// Network latency and fault rates. A rate of zero disables the fault.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Weather {
-    /// Longest time that most messages take, in microseconds.
+pub struct NetworkConditions {
+    /// Maximum latency of a message that is not late, in microseconds.
     pub latency_us: u64,
-    /// One message in so many is lost; zero: none.
+    /// One in N messages is lost.
     pub lost_one_in: u64,
-    /// One in so many comes twice.
-    pub doubled_one_in: u64,
-    /// One in so many is late.
+    /// One in N messages is duplicated.
+    pub duplicated_one_in: u64,
+    /// One in N messages is late.
     pub late_one_in: u64,
-    /// By how much at most, in microseconds.
+    /// Maximum latency of a late message, in microseconds.
     pub late_us: u64,
 }
 
-/// Picks messages that are held back.
-struct Picks(Box<dyn Fn(&Parcel) -> bool>);
+/// Selects the messages to hold.
+struct MessageFilter(Box<dyn Fn(&Envelope) -> bool>);
 
-impl std::fmt::Debug for Picks {
+impl std::fmt::Debug for MessageFilter {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("Picks")
+        f.write_str("MessageFilter")
     }
 }
 
-/// See the module.
+/// Link state and held messages.
 #[derive(Debug, Default)]
 pub struct Network {
-    /// How well messages travel.
-    pub weather: Weather,
-    cuts: BTreeSet<(BrokerId, BrokerId)>,
-    /// Messages that are held back, and which ones are.
-    holding: Option<Picks>,
-    held: Vec<Parcel>,
+    /// Latency and fault rates.
+    pub conditions: NetworkConditions,
+    failed_links: BTreeSet<(BrokerId, BrokerId)>,
+    /// Messages that match this filter are queued in `held`.
+    hold_filter: Option<MessageFilter>,
+    held: Vec<Envelope>,
 }
 
 impl Network {
-    /// One that is whole.
-    pub fn new(weather: Weather) -> Self {
+    /// Creates a fully connected network.
+    pub fn new(conditions: NetworkConditions) -> Self {
         Self {
-            weather,
+            conditions,
             ..Self::default()
         }
     }
 
-    /// Whether messages get from one to the other.
-    pub fn is_open(&self, from: BrokerId, to: BrokerId) -> bool {
-        from == to || !self.cuts.contains(&(from, to))
+    /// Whether messages from `from` reach `to`.
+    pub fn is_connected(&self, from: BrokerId, to: BrokerId) -> bool {
+        from == to || !self.failed_links.contains(&(from, to))
     }
 
-    /// Whether they can speak with each other.
-    pub fn is_open_both_ways(&self, one: BrokerId, other: BrokerId) -> bool {
-        self.is_open(one, other) && self.is_open(other, one)
+    /// Whether the link works in both directions.
+    pub fn is_connected_both_ways(&self, broker: BrokerId, other: BrokerId) -> bool {
+        self.is_connected(broker, other) && self.is_connected(other, broker)
     }
 
-    /// Nothing gets from one to the other any more.
-    pub fn cut(&mut self, from: BrokerId, to: BrokerId) {
-        self.cuts.insert((from, to));
+    /// Blocks messages from `from` to `to`.
+    pub fn disconnect(&mut self, from: BrokerId, to: BrokerId) {
+        self.failed_links.insert((from, to));
     }
 
-    /// The way is open again.
-    pub fn mend(&mut self, from: BrokerId, to: BrokerId) {
-        self.cuts.remove(&(from, to));
+    /// Unblocks messages from `from` to `to`.
+    pub fn reconnect(&mut self, from: BrokerId, to: BrokerId) {
+        self.failed_links.remove(&(from, to));
     }
 
-    /// All ways are open again.
-    pub fn mend_all(&mut self) {
-        self.cuts.clear();
+    /// Restores all links.
+    pub fn reconnect_all(&mut self) {
+        self.failed_links.clear();
     }
 
-    /// Whether any way is cut.
-    pub fn is_whole(&self) -> bool {
-        self.cuts.is_empty()
+    /// Whether all links work.
+    pub fn is_fully_connected(&self) -> bool {
+        self.failed_links.is_empty()
     }
 
-    /// Holds back what is picked, until [`Network::release`].
-    pub fn hold(&mut self, picks: impl Fn(&Parcel) -> bool + 'static) {
-        self.holding = Some(Picks(Box::new(picks)));
+    /// Holds messages that match `predicate` until [`Network::release`].
+    pub fn hold(&mut self, predicate: impl Fn(&Envelope) -> bool + 'static) {
+        self.hold_filter = Some(MessageFilter(Box::new(predicate)));
     }
 
-    /// Holds nothing more back; what is held stays so until [`Network::release`].
-    pub fn let_pass(&mut self) {
-        self.holding = None;
+    /// Stops holding new messages. Messages already held remain so until [`Network::release`].
+    pub fn stop_holding(&mut self) {
+        self.hold_filter = None;
     }
 
-    /// What was held back, in the order in which it was sent; nothing is held any more.
-    pub fn release(&mut self) -> Vec<Parcel> {
-        self.holding = None;
+    /// Stops holding messages and returns the held ones in send order.
+    pub fn release(&mut self) -> Vec<Envelope> {
+        self.hold_filter = None;
         std::mem::take(&mut self.held)
     }
 
-    /// What is held back.
-    pub fn held(&self) -> &[Parcel] {
+    /// Returns the held messages.
+    pub fn held(&self) -> &[Envelope] {
         &self.held
     }
 
-    /// Takes a message on; gives it back unless it is held.
-    pub fn accept(&mut self, parcel: Parcel) -> Option<Parcel> {
-        let is_held = |picks: &Picks| (picks.0)(&parcel);
-        if self.holding.as_ref().is_some_and(is_held) {
-            self.held.push(parcel);
+    /// Holds the message if it matches the filter, and otherwise returns it.
+    pub fn accept(&mut self, envelope: Envelope) -> Option<Envelope> {
+        let is_held = |predicate: &MessageFilter| (predicate.0)(&envelope);
+        if self.hold_filter.as_ref().is_some_and(is_held) {
+            self.held.push(envelope);
             return None;
         }
-        Some(parcel)
+        Some(envelope)
     }
 
-    /// When a message arrives, in microseconds from now; once, twice or never.
-    pub fn delays(&self, is_at_home: bool, chance: &mut Chance) -> [Option<u64>; 2] {
-        let weather = &self.weather;
-        if is_at_home {
-            return [Some(chance.skewed(50)), None];
+    /// Samples the delays of a message's zero, one or two deliveries, in microseconds.
+    pub fn delays(&self, is_loopback: bool, rng: &mut Rng) -> [Option<u64>; 2] {
+        let conditions = &self.conditions;
+        if is_loopback {
+            return [Some(rng.skewed(50)), None];
         }
-        if chance.one_in(weather.lost_one_in) {
+        if rng.one_in(conditions.lost_one_in) {
             return [None, None];
         }
-        let one = |chance: &mut Chance| match chance.one_in(weather.late_one_in) {
-            true => chance.below(weather.late_us + 1),
-            false => 1 + chance.skewed(weather.latency_us),
+        let sample_delay = |rng: &mut Rng| match rng.one_in(conditions.late_one_in) {
+            true => rng.below(conditions.late_us + 1),
+            false => 1 + rng.skewed(conditions.latency_us),
         };
-        let first = one(chance);
-        let second = chance.one_in(weather.doubled_one_in).then(|| one(chance));
+        let first = sample_delay(rng);
+        let second = rng
+            .one_in(conditions.duplicated_one_in)
+            .then(|| sample_delay(rng));
         [Some(first), second]
     }
 }

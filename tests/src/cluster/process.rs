@@ -1,129 +1,138 @@
-//! Processes: how they start, register, hear of metadata, and end.
+//! Broker process lifecycle: startup, registration, metadata delivery and termination.
 
 use corelog_engine::core_state::CoreState;
 use corelog_engine::effect::{Effects, Event};
-use corelog_engine::identity::{BrokerId, CoreIndex, ProcessId};
+use corelog_engine::ids::{BrokerId, CoreIndex, IncarnationId};
 use corelog_engine::metadata::MetadataRecord;
-use corelog_engine::metadata::decisions::{BrokerStart, begin_log, start_broker};
+use corelog_engine::metadata::decisions::{BrokerStart, initialize_log, start_broker};
 
-use super::broker::{Clock, Core, Life, Listener, Seat};
-use super::describe;
-use super::network::Content;
-use super::world::{Coming, Inside, World};
-use crate::sim::violation::Checked;
+use super::broker::{Clock, Component, Core, Incarnation, Listener};
+use super::network::Payload;
+use super::trace_format;
+use super::world::{ProcessEvent, SimEvent, World};
+use crate::sim::violation::CheckResult;
 
-/// A process that does not reach the control plane tries again after this time, in microseconds.
-const TRY_AGAIN_US: u64 = 300_000;
+/// Retry interval while the control plane is unreachable, in microseconds.
+const RETRY_INTERVAL_US: u64 = 300_000;
 
 impl World {
-    /// A process starts on what the disks hold. It has no cores before the control plane knows of it.
+    /// Starts a process on the broker's existing disks. Its cores start after registration.
     pub(super) fn start(&mut self, id: BrokerId) {
-        if self.broker(id).life.is_none() && !self.broker(id).stays_down {
-            self.begin_process(id);
-            let after = self.chance.skewed(20_000);
-            self.schedule_inside(id, after, Inside::Register);
+        if self.broker(id).incarnation.is_none() && !self.broker(id).stays_down {
+            self.spawn_process(id);
+            let delay_us = self.rng.skewed(20_000);
+            self.schedule_in_process(id, delay_us, ProcessEvent::Register);
         }
     }
 
-    pub(super) fn begin_process(&mut self, id: BrokerId) {
-        let process = ProcessId(self.chance.id());
+    pub(super) fn spawn_process(&mut self, id: BrokerId) {
+        let incarnation_id = IncarnationId(self.rng.id());
         let clock = Clock {
-            base_us: self.chance.below(1 << 40),
-            since_us: self.now_us,
-            pace: self.chance.pick(&self.plan.clock_paces),
+            base_us: self.rng.below(1 << 40),
+            started_at_us: self.now_us,
+            rate_ppm: self.rng.pick(&self.plan.clock_rates_ppm),
         };
-        let steps_left = match self.plan.life_steps {
+        let steps_left = match self.plan.incarnation_steps {
             0 => u64::MAX,
-            _ if self.is_ending => u64::MAX,
-            steps => self.chance.between(1, 2 * steps),
+            _ if self.in_liveness_phase => u64::MAX,
+            steps => self.rng.between(1, 2 * steps),
         };
         let now_us = self.now_us;
         let broker = self.broker_mut(id);
-        broker.lives += 1;
-        let life = broker.lives;
-        self.note(&[7, id.0.into()], || {
-            format!("broker {id} starts, life {life}")
+        broker.start_count += 1;
+        let incarnation = broker.start_count;
+        self.record_trace(&[7, id.0.into()], || {
+            format!("broker {id} starts, incarnation {incarnation}")
         });
         let controller = self.new_controller(id, clock.at(now_us));
-        self.broker_mut(id).life = Some(Life {
-            number: life,
-            process,
+        self.broker_mut(id).incarnation = Some(Incarnation {
+            number: incarnation,
+            id: incarnation_id,
             clock,
             cores: Vec::new(),
             controller,
             steps_left,
         });
-        self.arm(id, Seat::Controller);
+        self.arm_timer(id, Component::Controller);
     }
 
-    /// The control plane learns of this start, and the cores begin.
-    pub(super) fn register(&mut self, id: BrokerId) -> Checked {
-        if !self.reaches_log(id) {
-            self.schedule_inside(id, TRY_AGAIN_US, Inside::Register);
+    /// Registers the incarnation with the control plane and starts its cores.
+    pub(super) fn register(&mut self, id: BrokerId) -> CheckResult {
+        if !self.can_reach_metadata_log(id) {
+            self.schedule_in_process(id, RETRY_INTERVAL_US, ProcessEvent::Register);
             return Ok(());
         }
         let broker = self.broker(id);
-        let Some(process) = broker.life.as_ref().map(|life| life.process) else {
+        let Some(incarnation_id) = broker
+            .incarnation
+            .as_ref()
+            .map(|incarnation| incarnation.id)
+        else {
             return Ok(());
         };
         let start = BrokerStart {
             broker: id,
-            process,
+            incarnation: incarnation_id,
             zone: String::from(broker.zone),
             cores: broker.cores,
             addresses: Vec::new(),
         };
         let records = start_broker(&self.consensus.image, &start);
-        assert!(records.is_ok(), "a broker's start is refused: {records:?}");
+        assert!(records.is_ok(), "broker registration rejected: {records:?}");
         for record in records.unwrap_or_default() {
             self.commit(record);
         }
-        self.settle_folders(id);
+        self.reassign_directories(id);
         let cores = self.broker(id).cores;
         for core in 0..cores {
-            // One may have ended the process with its first step.
-            if self.broker(id).life.is_none() {
+            // The process may have been killed during an earlier core's first step.
+            if self.broker(id).incarnation.is_none() {
                 return Ok(());
             }
-            self.start_core(id, core, process)?;
+            self.start_core(id, core, incarnation_id)?;
         }
-        self.schedule_inside(id, 1, Inside::Session);
+        self.schedule_in_process(id, 1, ProcessEvent::Heartbeat);
         Ok(())
     }
 
-    fn start_core(&mut self, id: BrokerId, core: u16, process: ProcessId) -> Checked {
+    fn start_core(
+        &mut self,
+        id: BrokerId,
+        core: u16,
+        incarnation_id: IncarnationId,
+    ) -> CheckResult {
         let mut settings = self.plan.core.clone();
         settings.broker = id;
         settings.core = CoreIndex(core);
-        settings.process = process;
+        settings.incarnation = incarnation_id;
         let now = self.broker(id).now(self.now_us);
         let mut effects = Effects::new();
         let image = self.consensus.image.clone();
         let state = CoreState::new(settings, image, now, &mut effects);
         let listener = Listener {
-            heard: self.consensus.len(),
+            applied_records: self.consensus.len(),
             ..Listener::default()
         };
-        if let Some(life) = &mut self.broker_mut(id).life {
-            life.cores.push(Core {
+        if let Some(incarnation) = &mut self.broker_mut(id).incarnation {
+            incarnation.cores.push(Core {
                 state,
                 listener,
                 idle_ticks: 0,
             });
         }
-        self.deal_all(id, core.into(), effects)?;
+        self.apply_effects(id, core.into(), effects)?;
         let disk = &self.broker(id).disks[usize::from(core)];
-        if disk.is_full && self.chance.one_in(2) {
+        if disk.is_full && self.rng.one_in(2) {
             let level = corelog_engine::disk::DiskLevel::Full;
             return self.step(id, core.into(), Event::DiskLevel(level));
         }
         Ok(())
     }
 
-    /// Orders a record of metadata; everyone hears it later.
+    /// Commits a metadata record and schedules its delivery to all brokers.
     pub(super) fn commit(&mut self, record: MetadataRecord) {
-        // What an operator wished before all was over may be recorded late, and is taken back.
-        if self.is_ending
+        // Drop cordons that were requested before the liveness phase and arrive late.
+        if self.in_liveness_phase
             && matches!(
                 record,
                 MetadataRecord::BrokerCordoned { cordoned: true, .. }
@@ -131,158 +140,182 @@ impl World {
         {
             return;
         }
-        self.note(&[8], || format!("metadata {}", describe::record(&record)));
-        let changes = self.consensus.commit(record);
-        if changes {
-            self.open_new_partitions();
+        self.record_trace(&[8], || {
+            format!("metadata {}", trace_format::record(&record))
+        });
+        let applied = self.consensus.commit(record);
+        if applied {
+            self.track_new_partitions();
         }
         for id in self.broker_ids() {
-            self.let_hear_all(id);
+            self.schedule_metadata_for_broker(id);
         }
     }
 
-    fn open_new_partitions(&mut self) {
+    fn track_new_partitions(&mut self) {
         for topic in self.consensus.image.topics() {
             for (id, _) in topic.iter() {
                 let settings = &topic.settings;
-                let retains = settings.retention_ms.is_some() || settings.retention_bytes.is_some();
-                let stamps = settings.timestamp_type;
-                self.ledger.open(id, topic.internal, retains, stamps);
+                let has_retention =
+                    settings.retention_ms.is_some() || settings.retention_bytes.is_some();
+                let timestamp_type = settings.timestamp_type;
+                self.ledger
+                    .track_partition(id, topic.internal, has_retention, timestamp_type);
             }
         }
     }
 
-    fn let_hear_all(&mut self, id: BrokerId) {
-        let cores = self.broker(id).life.as_ref().map(|life| life.cores.len());
+    fn schedule_metadata_for_broker(&mut self, id: BrokerId) {
+        let cores = self
+            .broker(id)
+            .incarnation
+            .as_ref()
+            .map(|incarnation| incarnation.cores.len());
         let Some(cores) = cores else {
             return;
         };
         for core in 0..cores {
-            self.let_hear(id, Seat::Core(core));
+            self.schedule_metadata(id, Component::Core(core));
         }
-        self.let_hear(id, Seat::Controller);
+        self.schedule_metadata(id, Component::Controller);
     }
 
-    /// The next record is on its way to whoever sits there, unless it is already.
-    pub(super) fn let_hear(&mut self, id: BrokerId, seat: Seat) {
+    /// Schedules delivery of the next metadata record to a component, unless one is already
+    /// scheduled.
+    pub(super) fn schedule_metadata(&mut self, id: BrokerId, component: Component) {
         let records = self.consensus.len();
-        let life = self.brokers[id.0 as usize - 1].life.as_mut();
-        let Some(listener) = life.and_then(|life| life.listener(seat)) else {
+        let incarnation = self.brokers[id.0 as usize - 1].incarnation.as_mut();
+        let Some(listener) = incarnation.and_then(|incarnation| incarnation.listener(component))
+        else {
             return;
         };
-        if !listener.is_hearing && listener.heard < records {
-            listener.is_hearing = true;
-            let after = self.chance.skewed(self.plan.metadata_us);
-            self.schedule_inside(id, after, Inside::Metadata(seat));
+        if !listener.delivery_scheduled && listener.applied_records < records {
+            listener.delivery_scheduled = true;
+            let delay_us = self.rng.skewed(self.plan.metadata_delay_us);
+            self.schedule_in_process(id, delay_us, ProcessEvent::Metadata(component));
         }
     }
 
-    /// Whoever sits there hears the next record, or all that there are.
-    pub(super) fn hear(&mut self, id: BrokerId, seat: Seat) -> Checked {
-        if !self.reaches_log(id) {
-            self.schedule_inside(id, TRY_AGAIN_US, Inside::Metadata(seat));
+    /// Delivers either the next metadata record or all outstanding records to a component.
+    pub(super) fn deliver_metadata(&mut self, id: BrokerId, component: Component) -> CheckResult {
+        if !self.can_reach_metadata_log(id) {
+            self.schedule_in_process(id, RETRY_INTERVAL_US, ProcessEvent::Metadata(component));
             return Ok(());
         }
-        let hears_all = self.chance.one_in(2);
+        let deliver_all = self.rng.one_in(2);
         loop {
-            let life = self.brokers[id.0 as usize - 1].life.as_mut();
-            let Some(listener) = life.and_then(|life| life.listener(seat)) else {
+            let incarnation = self.brokers[id.0 as usize - 1].incarnation.as_mut();
+            let Some(listener) =
+                incarnation.and_then(|incarnation| incarnation.listener(component))
+            else {
                 return Ok(());
             };
-            listener.is_hearing = false;
-            let Some(record) = self.consensus.record(listener.heard).cloned() else {
+            listener.delivery_scheduled = false;
+            let Some(record) = self.consensus.record(listener.applied_records).cloned() else {
                 return Ok(());
             };
-            listener.heard += 1;
-            self.note(&[9, id.0.into()], || {
-                let what = describe::record(&record);
-                format!("{} hears {what}", describe::seat(id, seat))
+            listener.applied_records += 1;
+            self.record_trace(&[9, id.0.into()], || {
+                let description = trace_format::record(&record);
+                format!(
+                    "{} applies {description}",
+                    trace_format::component(id, component)
+                )
             });
-            match seat {
-                Seat::Core(core) => self.step(id, core, Event::Metadata(record))?,
-                Seat::Controller => self.tell_controller(id, record)?,
+            match component {
+                Component::Core(core) => self.step(id, core, Event::Metadata(record))?,
+                Component::Controller => self.apply_controller_metadata(id, record)?,
             }
-            if !hears_all {
-                self.let_hear(id, seat);
+            if !deliver_all {
+                self.schedule_metadata(id, component);
                 return Ok(());
             }
         }
     }
 
-    /// A core asks for a record. Whoever performs that tries until it is there, or the process ends.
-    pub(super) fn on_wish_of_core(&mut self, id: BrokerId, record: MetadataRecord) {
-        if !self.reaches_log(id) {
-            return self.schedule_inside(id, TRY_AGAIN_US, Inside::Wish(record));
+    /// Commits a core's proposal, retrying until the log is reachable or the process exits.
+    pub(super) fn on_core_proposal(&mut self, id: BrokerId, record: MetadataRecord) {
+        if !self.can_reach_metadata_log(id) {
+            return self.schedule_in_process(
+                id,
+                RETRY_INTERVAL_US,
+                ProcessEvent::CoreProposal(record),
+            );
         }
         let records = match record {
-            MetadataRecord::LogBegun {
+            MetadataRecord::LogInitialized {
                 partition,
                 log_id,
-                maker,
-            } => begin_log(&self.consensus.image, partition, log_id, maker).unwrap_or_default(),
+                creator,
+            } => initialize_log(&self.consensus.image, partition, log_id, creator)
+                .unwrap_or_default(),
             other => vec![other],
         };
         records.into_iter().for_each(|record| self.commit(record));
     }
 
-    /// The process says that it lives, and will say so again.
-    pub(super) fn keep_session(&mut self, id: BrokerId) {
-        let Some(process) = self.broker(id).life.as_ref().map(|life| life.process) else {
+    /// Sends a session heartbeat and schedules the next one.
+    pub(super) fn send_heartbeat(&mut self, id: BrokerId) {
+        let Some(incarnation_id) = self
+            .broker(id)
+            .incarnation
+            .as_ref()
+            .map(|incarnation| incarnation.id)
+        else {
             return;
         };
-        if let Some(to) = self.believed_controller() {
-            self.send(id, to, Content::Alive(process));
+        if let Some(to) = self.presumed_controller() {
+            self.send(id, to, Payload::Heartbeat(incarnation_id));
         }
-        self.schedule_inside(id, self.plan.session_us, Inside::Session);
+        self.schedule_in_process(id, self.plan.heartbeat_interval_us, ProcessEvent::Heartbeat);
     }
 
-    /// The process ends at once, and what is not durable with it. Its host says so to whoever leads the control
-    /// plane, unless it ends too.
+    /// Kills the process, which may lose non-durable data. Its host notifies the controller.
     pub fn kill(&mut self, id: BrokerId) {
-        self.end_process(id, true);
+        self.terminate(id, true);
     }
 
-    /// Power goes: nobody says anything.
-    pub fn cut_power(&mut self, id: BrokerId) {
-        self.end_process(id, false);
+    /// Like [`World::kill`], but the controller is not notified.
+    pub fn power_off(&mut self, id: BrokerId) {
+        self.terminate(id, false);
     }
 
-    fn end_process(&mut self, id: BrokerId, is_told: bool) {
-        let Some(life) = self.broker_mut(id).life.take() else {
+    fn terminate(&mut self, id: BrokerId, notify_controller: bool) {
+        let Some(incarnation) = self.broker_mut(id).incarnation.take() else {
             return;
         };
-        self.note(&[10, id.0.into()], || {
-            format!("broker {id} is killed, told: {is_told}")
+        self.record_trace(&[10, id.0.into()], || {
+            format!("broker {id} killed, controller notified: {notify_controller}")
         });
         let broker = &mut self.brokers[id.0 as usize - 1];
         for disk in &mut broker.disks {
-            disk.crash(&mut self.chance);
+            disk.crash(&mut self.rng);
         }
         broker.is_paused = false;
-        // Messages to a process that is gone are gone, too.
-        broker.waiting.clear();
-        if is_told && let Some(to) = self.believed_controller() {
-            self.send(id, to, Content::Gone(life.process));
+        // Deferred messages are lost with the process.
+        broker.deferred.clear();
+        if notify_controller && let Some(to) = self.presumed_controller() {
+            self.send(id, to, Payload::ProcessExited(incarnation.id));
         }
         if self.consensus.leader == Some(id) {
-            self.consensus.former = self.consensus.leader.take();
+            self.consensus.previous_leader = self.consensus.leader.take();
         }
-        self.forget_requests_at(id);
+        self.drop_requests_to(id);
         if !self.broker(id).stays_down {
-            let after = self.chance.skewed(self.plan.restart_us);
-            self.schedule(after, Coming::Start(id));
+            let delay_us = self.rng.skewed(self.plan.restart_delay_us);
+            self.schedule(delay_us, SimEvent::Start(id));
         }
     }
 
-    /// A process that stood still goes on, or disks answer again.
-    pub(super) fn go_on(&mut self, id: BrokerId) {
+    /// Resumes a paused process and stalled disks.
+    pub(super) fn resume(&mut self, id: BrokerId) {
         let broker = self.broker_mut(id);
         broker.is_paused = false;
         broker.is_stalled = false;
         broker.has_stalled_batches = false;
-        for coming in std::mem::take(&mut broker.waiting) {
-            let after = self.chance.below(100);
-            self.schedule(after, coming);
+        for event in std::mem::take(&mut broker.deferred) {
+            let delay_us = self.rng.below(100);
+            self.schedule(delay_us, event);
         }
     }
 }

@@ -1,369 +1,388 @@
-//! Brokers, the network between them, their disks and clocks, the control plane's log and the clients: what
-//! happens next, and who hears of it.
+//! The state and event loop of the cluster simulator.
 //!
-//! Everything that will happen stands in one queue, by time and then by order of entry, so a seed has one
-//! future.
+//! All events are in one queue, ordered by time and then by insertion, which makes runs
+//! deterministic.
 
 use std::collections::BTreeMap;
 
 use corelog_engine::disk::OperationId;
 use corelog_engine::effect::{Effect, Effects, Event, Report};
-use corelog_engine::identity::{BrokerId, ProcessId};
+use corelog_engine::ids::{BrokerId, IncarnationId};
 use corelog_engine::metadata::MetadataRecord;
 use corelog_engine::request::{Request, RequestId};
 
-use super::asking::Asked;
-use super::broker::{Broker, Seat};
+use super::broker::{Broker, Component};
 use super::clients::Clients;
 use super::consensus::Consensus;
-use super::damage::Damage;
-use super::describe;
-use super::mishaps::Remedy;
-use super::network::{Content, Network, Parcel};
+use super::fault_budget::FaultBudget;
+use super::faults::Recovery;
+use super::invariants::InvariantChecker;
+use super::network::{Envelope, Network, Payload};
 use super::plan::Plan;
-use super::watch::Watch;
-use crate::sim::chance::Chance;
+use super::requests::PendingRequest;
+use super::trace_format;
 use crate::sim::group_ledger::GroupLedger;
 use crate::sim::ledger::Ledger;
+use crate::sim::rng::Rng;
 use crate::sim::trace::Trace;
-use crate::sim::violation::{Checked, Violation, hold};
+use crate::sim::violation::{CheckResult, Violation, ensure};
 
-/// Something that will happen.
+/// A scheduled event.
 #[derive(Debug)]
-pub enum Coming {
-    /// Something inside of a broker's process, in that life of it.
-    Inside(BrokerId, u64, Inside),
+pub enum SimEvent {
+    /// An event for the broker incarnation with this number.
+    Process(BrokerId, u64, ProcessEvent),
     /// A message arrives.
-    Parcel(Parcel),
+    Message(Envelope),
     /// A client's request arrives at a core.
     Request(RequestId, Request),
-    /// A client waits no longer for an answer.
-    GiveUp(RequestId),
+    /// A request times out on the client.
+    ClientTimeout(RequestId),
     /// A client acts.
-    Turn(usize),
+    ClientAction(usize),
     /// A broker's process starts.
     Start(BrokerId),
-    /// Records reach the control plane's log late, after their proposer lost office.
-    Late(Vec<MetadataRecord>),
-    /// Who leads the control plane is looked at.
-    Office,
-    /// Nothing but that time passes.
-    Nothing,
-    /// Something goes wrong.
-    Mishap,
-    /// Something that went wrong is put right.
-    Remedy(Remedy),
+    /// A delayed proposal reaches the metadata log, possibly after its controller was deposed.
+    LateProposal(Vec<MetadataRecord>),
+    /// Checks that the controller still has a quorum.
+    CheckController,
+    /// Only advances the clock.
+    Noop,
+    /// Injects a random fault.
+    Fault,
+    /// Ends a fault.
+    Recovery(Recovery),
 }
 
-/// What happens within one life of a process.
+/// An event within one broker incarnation. Dropped if that incarnation has exited.
 #[derive(Debug)]
-pub enum Inside {
+pub enum ProcessEvent {
     /// A disk request of a core completes.
     Disk(usize, OperationId),
-    /// The next record of metadata is heard.
-    Metadata(Seat),
+    /// The next metadata record is delivered.
+    Metadata(Component),
     /// A timer fires.
-    Tick(Seat),
-    /// It asks to be registered with the control plane.
+    Tick(Component),
+    /// The process registers with the control plane.
     Register,
-    /// It tells the control plane that it lives.
-    Session,
-    /// Its controller's proposal reaches the log.
-    Propose(Vec<MetadataRecord>),
+    /// The process sends a session heartbeat.
+    Heartbeat,
+    /// The controller's proposal reaches the log.
+    ControllerProposal(Vec<MetadataRecord>),
     /// A core's proposal reaches the log.
-    Wish(MetadataRecord),
-    /// Its controller learns that it is in office, or no longer.
-    Office(bool),
+    CoreProposal(MetadataRecord),
+    /// The controller learns that it has become active (`true`) or was deposed (`false`).
+    LeadershipChange(bool),
 }
 
-/// See the module.
+/// A simulated cluster: brokers, network, metadata log, clients and checkers.
 #[derive(Debug)]
 pub struct World {
     pub(super) plan: Plan,
-    pub(super) chance: Chance,
-    /// What happened.
+    pub(super) rng: Rng,
+    /// The event trace.
     pub trace: Trace,
     pub(super) now_us: u64,
-    // Boxed, so that a place in the queue is moved and not what will happen.
-    queue: BTreeMap<(u64, u64), Box<Coming>>,
-    order: u64,
+    // Boxed so that the map moves pointers instead of large events.
+    queue: BTreeMap<(u64, u64), Box<SimEvent>>,
+    next_sequence: u64,
     pub(super) brokers: Vec<Broker>,
     pub(super) network: Network,
     pub(super) consensus: Consensus,
     pub(super) clients: Clients,
     pub(super) ledger: Ledger,
     pub(super) groups: GroupLedger,
-    pub(super) watch: Watch,
-    pub(super) damage: Damage,
-    pub(super) requests: BTreeMap<RequestId, Asked>,
+    pub(super) invariants: InvariantChecker,
+    pub(super) fault_budget: FaultBudget,
+    pub(super) requests: BTreeMap<RequestId, PendingRequest>,
     pub(super) last_request: u64,
-    /// Nothing goes wrong any more.
-    pub(super) is_ending: bool,
-    /// Kept between steps, so that it is made once.
+    /// Set when fault injection has stopped.
+    pub(super) in_liveness_phase: bool,
+    /// Reused across steps to avoid allocation.
     effects: Effects,
 }
 
-/// Timers may fire so often in a row without anything to do.
+/// A core is considered to be spinning after this many consecutive ticks without effects.
 const IDLE_TICKS_MAX: u32 = 2_000;
 
-const RULE_STOPPED: &str = "a log stops only for a fault of its disk";
+const INVARIANT_LOG_FAILURE: &str = "a log stops only after a disk fault";
 
 impl World {
-    /// A world in which nothing runs yet; see [`World::boot`].
-    pub fn new(plan: Plan, chance: Chance, trace: Trace) -> Self {
+    /// Creates a stopped cluster. Start it with [`World::boot`].
+    pub fn new(plan: Plan, rng: Rng, trace: Trace) -> Self {
         let brokers = (1..).zip(&plan.zones);
         let brokers = brokers.map(|(id, zone)| Broker::new(BrokerId(id), zone, plan.cores));
         Self {
             brokers: brokers.collect(),
-            chance,
+            rng,
             trace,
             now_us: 1_000_000,
             queue: BTreeMap::new(),
-            order: 0,
-            network: Network::new(plan.weather),
+            next_sequence: 0,
+            network: Network::new(plan.conditions),
             consensus: Consensus::default(),
             clients: Clients::default(),
             ledger: Ledger::default(),
             groups: GroupLedger::default(),
-            watch: Watch::default(),
-            damage: Damage::default(),
+            invariants: InvariantChecker::default(),
+            fault_budget: FaultBudget::default(),
             requests: BTreeMap::new(),
             last_request: 0,
-            is_ending: false,
+            in_liveness_phase: false,
             effects: Effects::new(),
             plan,
         }
     }
 
-    pub(super) fn schedule(&mut self, after_us: u64, coming: Coming) {
-        self.order += 1;
+    pub(super) fn schedule(&mut self, after_us: u64, event: SimEvent) {
+        self.next_sequence += 1;
         let at = self.now_us.saturating_add(after_us);
-        self.queue.insert((at, self.order), Box::new(coming));
+        self.queue.insert((at, self.next_sequence), Box::new(event));
     }
 
-    pub(super) fn schedule_inside(&mut self, id: BrokerId, after_us: u64, inside: Inside) {
-        let life = self.broker(id).lives;
-        self.schedule(after_us, Coming::Inside(id, life, inside));
+    pub(super) fn schedule_in_process(
+        &mut self,
+        id: BrokerId,
+        after_us: u64,
+        process_event: ProcessEvent,
+    ) {
+        let incarnation = self.broker(id).start_count;
+        self.schedule(after_us, SimEvent::Process(id, incarnation, process_event));
     }
 
-    pub(super) fn note(&mut self, facts: &[u64], line: impl FnOnce() -> String) {
+    pub(super) fn record_trace(&mut self, hash_inputs: &[u64], line: impl FnOnce() -> String) {
         let at_us = self.now_us;
         self.trace
-            .note(at_us, facts, || format!("{at_us:>9} us: {}", line()));
+            .record(at_us, hash_inputs, || format!("{at_us:>9} us: {}", line()));
     }
 
-    /// A broker.
+    /// Returns the broker with this ID.
     pub fn broker(&self, id: BrokerId) -> &Broker {
         &self.brokers[id.0 as usize - 1]
     }
 
-    /// A broker.
+    /// Returns the broker with this ID mutably.
     pub fn broker_mut(&mut self, id: BrokerId) -> &mut Broker {
         &mut self.brokers[id.0 as usize - 1]
     }
 
-    /// All brokers' numbers.
+    /// Returns all broker IDs.
     pub fn broker_ids(&self) -> Vec<BrokerId> {
         self.brokers.iter().map(|broker| broker.id).collect()
     }
 
-    /// Lets everything happen until the cores have taken their steps.
+    /// Runs the safety phase for the planned number of core steps.
     ///
     /// # Errors
-    /// The first rule that did not hold.
-    pub fn run(&mut self) -> Checked {
-        while self.trace.events() < self.plan.steps && self.happen()? {}
+    /// Returns the first invariant violation.
+    pub fn run(&mut self) -> CheckResult {
+        while self.trace.events() < self.plan.steps && self.run_next_event()? {}
         Ok(())
     }
 
-    /// The next thing happens; false if nothing is left to happen.
+    /// Processes the next event. Returns `false` if the queue is empty.
     ///
     /// # Errors
-    /// If a rule did not hold.
-    pub fn happen(&mut self) -> Result<bool, Violation> {
-        let Some(((at, _), coming)) = self.queue.pop_first() else {
+    /// If an invariant is violated.
+    pub fn run_next_event(&mut self) -> Result<bool, Violation> {
+        let Some(((at, _), event)) = self.queue.pop_first() else {
             return Ok(false);
         };
         self.now_us = self.now_us.max(at);
-        match *coming {
-            Coming::Inside(id, life, inside) => {
+        match *event {
+            SimEvent::Process(id, incarnation, process_event) => {
                 let broker = self.broker_mut(id);
-                if broker.lives != life || broker.life.is_none() {
+                if broker.start_count != incarnation || broker.incarnation.is_none() {
                     return Ok(true);
                 }
-                let is_held_up = matches!(inside, Inside::Disk(core, operation) if broker.holds_up(core, operation));
-                if broker.is_paused || is_held_up {
-                    broker.waiting.push(Coming::Inside(id, life, inside));
+                let is_stalled = matches!(process_event, ProcessEvent::Disk(core, operation) if broker.is_operation_stalled(core, operation));
+                if broker.is_paused || is_stalled {
+                    broker
+                        .deferred
+                        .push(SimEvent::Process(id, incarnation, process_event));
                     return Ok(true);
                 }
-                self.happen_inside(id, inside)?;
+                self.run_process_event(id, process_event)?;
             }
-            Coming::Parcel(parcel) => self.arrive(parcel)?,
-            Coming::Request(id, request) => self.on_request(id, request)?,
-            Coming::GiveUp(id) => self.give_up(id)?,
-            Coming::Turn(client) => self.turn(client),
-            Coming::Start(id) => self.start(id),
-            Coming::Late(records) => self.commit_late(records),
-            Coming::Office => self.look_at_office(),
-            Coming::Nothing => {}
-            Coming::Mishap => self.mishap()?,
-            Coming::Remedy(remedy) => self.remedy(remedy)?,
+            SimEvent::Message(envelope) => self.deliver_message(envelope)?,
+            SimEvent::Request(id, request) => self.on_request(id, request)?,
+            SimEvent::ClientTimeout(id) => self.on_client_timeout(id)?,
+            SimEvent::ClientAction(client) => self.run_client(client),
+            SimEvent::Start(id) => self.start(id),
+            SimEvent::LateProposal(records) => self.commit_late(records),
+            SimEvent::CheckController => self.check_controller(),
+            SimEvent::Noop => {}
+            SimEvent::Fault => self.inject_fault()?,
+            SimEvent::Recovery(recovery) => self.recover(recovery)?,
         }
         Ok(true)
     }
 
-    fn happen_inside(&mut self, id: BrokerId, inside: Inside) -> Checked {
-        match inside {
-            Inside::Disk(core, operation) => {
-                let chance = &mut self.chance;
+    fn run_process_event(&mut self, id: BrokerId, process_event: ProcessEvent) -> CheckResult {
+        match process_event {
+            ProcessEvent::Disk(core, operation) => {
+                let rng = &mut self.rng;
                 let disk = &mut self.brokers[id.0 as usize - 1].disks[core];
-                let Some(result) = disk.complete(operation, chance) else {
+                let Some(result) = disk.complete(operation, rng) else {
                     return Ok(());
                 };
-                self.note(&[1, operation.0, id.0.into()], || {
-                    let what = describe::result(operation, &result);
-                    format!("broker {id}.{core}: {what}")
+                self.record_trace(&[1, operation.0, id.0.into()], || {
+                    let description = trace_format::result(operation, &result);
+                    format!("broker {id}.{core}: {description}")
                 });
                 self.step(id, core, Event::Disk { operation, result })
             }
-            Inside::Metadata(seat) => self.hear(id, seat),
-            Inside::Tick(seat) => self.tick(id, seat),
-            Inside::Register => self.register(id),
-            Inside::Session => {
-                self.keep_session(id);
+            ProcessEvent::Metadata(component) => self.deliver_metadata(id, component),
+            ProcessEvent::Tick(component) => self.tick(id, component),
+            ProcessEvent::Register => self.register(id),
+            ProcessEvent::Heartbeat => {
+                self.send_heartbeat(id);
                 Ok(())
             }
-            Inside::Propose(records) => {
+            ProcessEvent::ControllerProposal(records) => {
                 self.on_proposal(id, records);
                 Ok(())
             }
-            Inside::Wish(record) => {
-                self.on_wish_of_core(id, record);
+            ProcessEvent::CoreProposal(record) => {
+                self.on_core_proposal(id, record);
                 Ok(())
             }
-            Inside::Office(is_in_office) => self.on_office(id, is_in_office),
+            ProcessEvent::LeadershipChange(is_active) => self.on_leadership_change(id, is_active),
         }
     }
 
-    fn tick(&mut self, id: BrokerId, seat: Seat) -> Checked {
+    fn tick(&mut self, id: BrokerId, component: Component) -> CheckResult {
         let now_us = self.now_us;
-        let life = self.broker_mut(id).life.as_mut();
-        let Some(listener) = life.and_then(|life| life.listener(seat)) else {
+        let incarnation = self.broker_mut(id).incarnation.as_mut();
+        let Some(listener) = incarnation.and_then(|incarnation| incarnation.listener(component))
+        else {
             return Ok(());
         };
-        // Where an earlier one was asked for since, that one counts.
+        // Ignore a tick that was superseded by an earlier one.
         if listener.tick_at_us.is_none_or(|at| at > now_us) {
             return Ok(());
         }
         listener.tick_at_us = None;
-        match seat {
-            Seat::Core(core) => {
-                self.note(&[2, id.0.into()], || format!("broker {id}.{core}: tick"));
+        match component {
+            Component::Core(core) => {
+                self.record_trace(&[2, id.0.into()], || format!("broker {id}.{core}: tick"));
                 self.step(id, core, Event::Tick)
             }
-            Seat::Controller => self.tick_controller(id),
+            Component::Controller => self.tick_controller(id),
         }
     }
 
-    /// Lets a seat be woken when it wants to be.
-    pub(super) fn arm(&mut self, id: BrokerId, seat: Seat) {
+    /// Schedules the component's next tick, unless an earlier one is already scheduled.
+    pub(super) fn arm_timer(&mut self, id: BrokerId, component: Component) {
         let now_us = self.now_us;
-        let Some(life) = &mut self.brokers[id.0 as usize - 1].life else {
+        let Some(incarnation) = &mut self.brokers[id.0 as usize - 1].incarnation else {
             return;
         };
-        let Some(wakes_in) = life.wakes_in(seat, now_us) else {
+        let Some(wakes_in) = incarnation.next_wake_in(component, now_us) else {
             return;
         };
         let at_us = now_us.saturating_add(wakes_in);
-        let Some(listener) = life.listener(seat) else {
+        let Some(listener) = incarnation.listener(component) else {
             return;
         };
-        if listener.tick_at_us.is_none_or(|planned| at_us < planned) {
-            let late_us = self.chance.skewed(self.plan.tick_late_us);
+        if listener
+            .tick_at_us
+            .is_none_or(|scheduled| at_us < scheduled)
+        {
+            let late_us = self.rng.skewed(self.plan.tick_delay_us);
             listener.tick_at_us = Some(at_us.saturating_add(late_us));
-            self.schedule_inside(id, wakes_in.saturating_add(late_us), Inside::Tick(seat));
+            self.schedule_in_process(
+                id,
+                wakes_in.saturating_add(late_us),
+                ProcessEvent::Tick(component),
+            );
         }
     }
 
-    /// A core takes one step; then its effects are dealt out, all of them unless the process ends in the
-    /// middle.
-    pub(super) fn step(&mut self, id: BrokerId, core: usize, event: Event) -> Checked {
+    /// Steps a core and applies its effects. If the process crashes in this step, only a random
+    /// prefix is applied.
+    pub(super) fn step(&mut self, id: BrokerId, core: usize, event: Event) -> CheckResult {
         let broker = &mut self.brokers[id.0 as usize - 1];
         let now = broker.now(self.now_us);
-        let Some(life) = &mut broker.life else {
+        let Some(incarnation) = &mut broker.incarnation else {
             return Ok(());
         };
-        let Some(one) = life.cores.get_mut(core) else {
+        let Some(current) = incarnation.cores.get_mut(core) else {
             return Ok(());
         };
         let is_tick = matches!(event, Event::Tick);
         let mut effects = std::mem::take(&mut self.effects);
-        one.state.step(event, now, &mut effects);
-        one.idle_ticks = match is_tick && effects.is_empty() {
-            true => one.idle_ticks + 1,
+        current.state.step(event, now, &mut effects);
+        current.idle_ticks = match is_tick && effects.is_empty() {
+            true => current.idle_ticks + 1,
             false => 0,
         };
-        hold(
-            one.idle_ticks < IDLE_TICKS_MAX,
-            "a core with nothing to do sleeps",
+        ensure(
+            current.idle_ticks < IDLE_TICKS_MAX,
+            "an idle core does not spin",
             || format!("broker {id}.{core}"),
         )?;
-        self.trace.count();
-        life.steps_left = life.steps_left.saturating_sub(1);
-        let is_over = life.steps_left == 0;
-        self.observe(id, core)?;
-        if is_over {
-            let dealt = self.chance.below(effects.len() as u64 + 1) as usize;
-            effects.truncate(dealt);
+        self.trace.count_step();
+        incarnation.steps_left = incarnation.steps_left.saturating_sub(1);
+        let should_crash = incarnation.steps_left == 0;
+        self.check_core(id, core)?;
+        if should_crash {
+            let applied = self.rng.below(effects.len() as u64 + 1) as usize;
+            effects.truncate(applied);
         }
-        self.deal_all(id, core, effects)?;
-        if is_over {
+        self.apply_effects(id, core, effects)?;
+        if should_crash {
             self.kill(id);
         }
         Ok(())
     }
 
-    /// Does what a core has decided.
-    pub(super) fn deal_all(&mut self, id: BrokerId, core: usize, mut effects: Effects) -> Checked {
+    /// Applies a core's effects and arms its timer.
+    pub(super) fn apply_effects(
+        &mut self,
+        id: BrokerId,
+        core: usize,
+        mut effects: Effects,
+    ) -> CheckResult {
         for effect in effects.drain(..) {
-            self.deal(id, core, effect)?;
+            self.apply_effect(id, core, effect)?;
         }
         self.effects = effects;
-        self.arm(id, Seat::Core(core));
+        self.arm_timer(id, Component::Core(core));
         Ok(())
     }
 
-    fn deal(&mut self, id: BrokerId, core: usize, effect: Effect) -> Checked {
+    fn apply_effect(&mut self, id: BrokerId, core: usize, effect: Effect) -> CheckResult {
         match effect {
             Effect::Disk {
                 operation,
                 request,
                 background,
             } => {
-                self.note(&[3, operation.0, id.0.into()], || {
-                    let what = describe::request(operation, &request);
-                    format!("broker {id}.{core}: {what}")
+                self.record_trace(&[3, operation.0, id.0.into()], || {
+                    let description = trace_format::request(operation, &request);
+                    format!("broker {id}.{core}: {description}")
                 });
                 let broker = &mut self.brokers[id.0 as usize - 1];
                 let partition = request.partition();
-                hold(
-                    !broker.shares_folder(core, partition),
-                    "no two cores of a broker work in one folder",
+                ensure(
+                    !broker.shares_directory(core, partition),
+                    "cores of a broker never share a partition directory",
                     || format!("{partition} on broker {id}, core {core}"),
                 )?;
-                broker.disks[core].submit(operation, request, &mut self.chance);
-                let slower = broker.disk_slowness * if background { 4 } else { 1 };
-                let after = self.chance.skewed(self.plan.disk_us * slower);
-                self.schedule_inside(id, after, Inside::Disk(core, operation));
+                broker.disks[core].submit(operation, request, &mut self.rng);
+                let slowdown = broker.disk_slowdown * if background { 4 } else { 1 };
+                let delay_us = self.rng.skewed(self.plan.disk_latency_us * slowdown);
+                self.schedule_in_process(id, delay_us, ProcessEvent::Disk(core, operation));
                 Ok(())
             }
             Effect::Reply {
                 id: request,
-                answer,
-            } => self.on_answer(id, core, request, answer),
+                response,
+            } => self.on_response(id, core, request, response),
             Effect::Propose(record) => {
-                let after = self.chance.skewed(self.plan.metadata_us);
-                self.schedule_inside(id, after, Inside::Wish(record));
+                let delay_us = self.rng.skewed(self.plan.metadata_delay_us);
+                self.schedule_in_process(id, delay_us, ProcessEvent::CoreProposal(record));
                 Ok(())
             }
             Effect::Send {
@@ -371,14 +390,14 @@ impl World {
                 core: to,
                 message,
             } => {
-                self.watch_message(id, &message)?;
-                self.send(id, broker, Content::Peer(to, message));
+                self.check_message(id, &message)?;
+                self.send(id, broker, Payload::Peer(to, message));
                 Ok(())
             }
-            Effect::TellControl(partition, log_id, report) => {
-                self.watch_report(id, partition, log_id, &report)?;
-                if let Some(to) = self.believed_controller() {
-                    self.send(id, to, Content::Report(partition, log_id, report));
+            Effect::ReportToController(partition, log_id, report) => {
+                self.check_report(id, partition, log_id, &report)?;
+                if let Some(to) = self.presumed_controller() {
+                    self.send(id, to, Payload::Report(partition, log_id, report));
                 }
                 Ok(())
             }
@@ -386,121 +405,135 @@ impl World {
         }
     }
 
-    fn on_report(&mut self, id: BrokerId, core: usize, report: &Report) -> Checked {
-        self.note(&[4, id.0.into()], || {
+    fn on_report(&mut self, id: BrokerId, core: usize, report: &Report) -> CheckResult {
+        self.record_trace(&[4, id.0.into()], || {
             format!("broker {id}.{core} reports {report:?}")
         });
         let disk = &self.broker(id).disks[core];
         match report {
-            Report::LogStopped(partition, what) => {
-                // A log that was thrown away is missed again by each start until the metadata has struck it.
-                let excused = disk.refused.contains(partition)
-                    || disk.damaged.contains(partition)
-                    || self.is_damaged(id, *partition);
-                hold(excused, RULE_STOPPED, || {
-                    format!("{partition} on broker {id}: {what}")
+            Report::LogStopped(partition, description) => {
+                // A discarded log is reported missing at every start until the metadata marks it
+                // lost.
+                let had_disk_fault = disk.failed_partitions.contains(partition)
+                    || disk.corrupted.contains(partition)
+                    || self.is_corrupted(id, *partition);
+                ensure(had_disk_fault, INVARIANT_LOG_FAILURE, || {
+                    format!("{partition} on broker {id}: {description}")
                 })
             }
-            Report::BatchMended(..)
+            Report::BatchRepaired(..)
             | Report::Rebalance(_)
             | Report::ProducersRebuilt(..)
             | Report::Recovered { .. } => Ok(()),
         }
     }
 
-    /// A message sets out.
-    pub(super) fn send(&mut self, from: BrokerId, to: BrokerId, content: Content) {
-        let parcel = Parcel { from, to, content };
-        self.note(&[5, from.0.into(), to.0.into()], || {
-            format!("{from} to {to}: {}", describe::content(&parcel.content))
+    /// Sends a message, unless the network holds it.
+    pub(super) fn send(&mut self, from: BrokerId, to: BrokerId, payload: Payload) {
+        let envelope = Envelope { from, to, payload };
+        self.record_trace(&[5, from.0.into(), to.0.into()], || {
+            format!(
+                "{from} to {to}: {}",
+                trace_format::payload(&envelope.payload)
+            )
         });
-        if let Some(parcel) = self.network.accept(parcel) {
-            self.post(parcel);
+        if let Some(envelope) = self.network.accept(envelope) {
+            self.transmit(envelope);
         }
     }
 
-    /// A message is on its way, once, twice or not at all.
-    pub(super) fn post(&mut self, parcel: Parcel) {
-        let is_at_home = parcel.from == parcel.to;
-        let [first, second] = self.network.delays(is_at_home, &mut self.chance);
-        if let Some(after) = second {
-            self.schedule(after, Coming::Parcel(parcel.clone()));
+    /// Schedules zero, one or two deliveries of a message.
+    pub(super) fn transmit(&mut self, envelope: Envelope) {
+        let is_loopback = envelope.from == envelope.to;
+        let [first, second] = self.network.delays(is_loopback, &mut self.rng);
+        if let Some(delay_us) = second {
+            self.schedule(delay_us, SimEvent::Message(envelope.clone()));
         }
-        if let Some(after) = first {
-            self.schedule(after, Coming::Parcel(parcel));
+        if let Some(delay_us) = first {
+            self.schedule(delay_us, SimEvent::Message(envelope));
         }
     }
 
-    fn arrive(&mut self, parcel: Parcel) -> Checked {
-        let (from, to) = (parcel.from, parcel.to);
-        if !self.network.is_open(from, to) {
-            // What was on its way when the cut came is lost, or sent again later.
-            if self.chance.one_in(3) {
-                let after = self.chance.skewed(5_000_000);
-                self.schedule(after, Coming::Parcel(parcel));
+    fn deliver_message(&mut self, envelope: Envelope) -> CheckResult {
+        let (from, to) = (envelope.from, envelope.to);
+        if !self.network.is_connected(from, to) {
+            // A message on a failed link is either lost or retransmitted later.
+            if self.rng.one_in(3) {
+                let delay_us = self.rng.skewed(5_000_000);
+                self.schedule(delay_us, SimEvent::Message(envelope));
             }
             return Ok(());
         }
         let broker = self.broker_mut(to);
         if broker.is_paused {
-            broker.waiting.push(Coming::Parcel(parcel));
+            broker.deferred.push(SimEvent::Message(envelope));
             return Ok(());
         }
-        if broker.life.is_none() {
+        if broker.incarnation.is_none() {
             return Ok(());
         }
-        self.note(&[6, from.0.into(), to.0.into()], || {
-            format!("{to} hears {from}: {}", describe::content(&parcel.content))
+        self.record_trace(&[6, from.0.into(), to.0.into()], || {
+            format!(
+                "{to} receives from {from}: {}",
+                trace_format::payload(&envelope.payload)
+            )
         });
-        match parcel.content {
-            Content::Peer(core, message) => self.step(to, core.0.into(), Event::Peer(message)),
-            Content::Ask(core, partition, request) => {
+        match envelope.payload {
+            Payload::Peer(core, message) => self.step(to, core.0.into(), Event::Peer(message)),
+            Payload::Control(core, partition, request) => {
                 self.step(to, core.0.into(), Event::Control(partition, request))
             }
-            Content::Heard(process, wall) => self.on_control_answered(to, process, wall),
-            Content::Report(partition, log_id, report) => {
+            Payload::HeartbeatResponse(incarnation_id, wall) => {
+                self.on_heartbeat_response(to, incarnation_id, wall)
+            }
+            Payload::Report(partition, log_id, report) => {
                 self.on_replica_report(to, partition, log_id, report)
             }
-            Content::Alive(process) => self.on_alive(to, from, process),
-            Content::Gone(process) => self.on_gone(to, from, process),
+            Payload::Heartbeat(incarnation_id) => self.on_heartbeat(to, from, incarnation_id),
+            Payload::ProcessExited(incarnation_id) => {
+                self.on_process_exit(to, from, incarnation_id)
+            }
         }
     }
 
-    fn on_control_answered(
+    fn on_heartbeat_response(
         &mut self,
         id: BrokerId,
-        process: ProcessId,
+        incarnation_id: IncarnationId,
         wall: corelog_engine::time::Wall,
-    ) -> Checked {
-        let life = self.broker(id).life.as_ref();
-        let cores = life.filter(|life| life.process == process);
-        for core in 0..cores.map_or(0, |life| life.cores.len()) {
-            self.step(id, core, Event::ControlAnswered(wall))?;
+    ) -> CheckResult {
+        let incarnation = self.broker(id).incarnation.as_ref();
+        let cores = incarnation.filter(|incarnation| incarnation.id == incarnation_id);
+        for core in 0..cores.map_or(0, |incarnation| incarnation.cores.len()) {
+            self.step(id, core, Event::ControllerResponded(wall))?;
         }
         Ok(())
     }
 
-    /// Lets things happen until `is_done`.
+    /// Processes events until `is_done` returns `true`.
     ///
     /// # Errors
-    /// If a rule did not hold, or it takes longer than `patience_us`.
+    /// If an invariant is violated or `timeout_us` elapses.
     pub fn wait(
         &mut self,
-        what: &'static str,
-        patience_us: u64,
+        description: &'static str,
+        timeout_us: u64,
         mut is_done: impl FnMut(&mut Self) -> bool,
-    ) -> Checked {
-        let until = self.now_us + patience_us;
+    ) -> CheckResult {
+        let deadline = self.now_us + timeout_us;
         while !is_done(self) {
-            let goes_on = self.now_us < until && self.happen()?;
-            hold(goes_on, RULE_LIVE, || {
-                let seconds = patience_us / 1_000_000;
-                format!("{what}: not within {seconds} s; {}", self.standing())
+            let progressed = self.now_us < deadline && self.run_next_event()?;
+            ensure(progressed, INVARIANT_LIVENESS, || {
+                let seconds = timeout_us / 1_000_000;
+                format!(
+                    "timed out after {seconds} s waiting until {description}; {}",
+                    self.describe_state()
+                )
             })?;
         }
         Ok(())
     }
 }
 
-/// The rule of the second phase.
-pub const RULE_LIVE: &str = "a healthy majority comes right in bounded time";
+/// The invariant of the liveness phase.
+pub const INVARIANT_LIVENESS: &str = "a healthy majority recovers in bounded time";

@@ -1,178 +1,189 @@
-//! Everything that a broker holds, against everything that it promised.
+//! Verifies a broker's data against the history that clients observed.
 
 use std::collections::{BTreeMap, HashMap};
 use std::io;
 
 use bytes::Bytes;
-use corelog_batch::{batches, open, records, verify_stored_batch};
+use corelog_batch::{batches, decompress, records, verify_stored_batch};
 use corelog_wire::ErrorCode;
 
-use super::ledger::{Digest, Place, Promises};
+use super::ledger::{Digest, History, RecordLocation};
 use super::{GROUP, PARTITIONS, TOPIC};
 use crate::kafka::Connection;
 
-const OPENED_BYTES_MAX: usize = 64 << 20;
+const DECOMPRESSED_BYTES_MAX: usize = 64 << 20;
 
-/// A record as it was read.
+/// A record fetched from the broker.
 #[derive(Clone, Debug)]
-pub struct Stored {
-    /// Its offset.
+pub struct StoredRecord {
+    /// Record offset.
     pub offset: i64,
-    /// Its key.
+    /// Record key.
     pub key: Bytes,
-    /// Its value.
+    /// Record value.
     pub value: Bytes,
 }
 
-impl Stored {
-    /// Names its content.
+impl StoredRecord {
+    /// Hashes the key and value.
     pub fn digest(&self) -> Digest {
-        Digest::of(&self.key, &self.value)
+        Digest::new(&self.key, &self.value)
     }
 
-    /// The number that rises within its key.
-    fn number(&self) -> Option<u64> {
+    /// The counter at the start of the value, which increases within each key.
+    fn sequence(&self) -> Option<u64> {
         let text = std::str::from_utf8(&self.value).ok()?;
         text.split(' ').next()?.parse().ok()
     }
 }
 
-/// The records of fetched batches, each verified, opened and whole. The last one may be cut off, as a fetch may end
-/// within a batch.
+/// Verifies, decompresses and decodes fetched batches. Ignores a trailing partial batch, which a
+/// fetch may return.
 ///
 /// # Errors
-/// What is wrong with which batch.
-pub fn records_of(bytes: Bytes) -> Result<Vec<Stored>, String> {
-    let mut found = Vec::new();
+/// Returns a message that identifies the invalid batch.
+pub fn decode_records(bytes: Bytes) -> Result<Vec<StoredRecord>, String> {
+    let mut stored = Vec::new();
     for batch in batches(bytes) {
         let (_, batch) = match batch {
-            Err(error) if error.is_incomplete() && !found.is_empty() => break,
-            other => other.map_err(|error| format!("a batch: {error}"))?,
+            Err(error) if error.is_incomplete() && !stored.is_empty() => break,
+            other => other.map_err(|error| format!("invalid batch: {error}"))?,
         };
-        let at = |error: &dyn std::fmt::Display| {
-            format!("the batch behind {} records: {error}", found.len())
+        let with_context = |error: &dyn std::fmt::Display| {
+            format!("invalid batch after {} records: {error}", stored.len())
         };
-        let header = verify_stored_batch(&batch).map_err(|error| at(&error))?;
-        let body = open(&batch, OPENED_BYTES_MAX).map_err(|error| at(&error))?;
-        let mut of_batch = Vec::new();
+        let header = verify_stored_batch(&batch).map_err(|error| with_context(&error))?;
+        let body =
+            decompress(&batch, DECOMPRESSED_BYTES_MAX).map_err(|error| with_context(&error))?;
+        let mut batch_records = Vec::new();
         for record in records(&header, body) {
-            let record = record.map_err(|error| at(&error))?;
-            of_batch.push(Stored {
+            let record = record.map_err(|error| with_context(&error))?;
+            batch_records.push(StoredRecord {
                 offset: record.offset(&header),
                 key: record.key.unwrap_or_default(),
                 value: record.value.unwrap_or_default(),
             });
         }
-        if i32::try_from(of_batch.len()) != Ok(header.record_count) {
-            return Err(at(&format!(
-                "{} of {} records",
-                of_batch.len(),
+        if i32::try_from(batch_records.len()) != Ok(header.record_count) {
+            return Err(with_context(&format!(
+                "decoded {} of {} records",
+                batch_records.len(),
                 header.record_count
             )));
         }
-        found.extend(of_batch);
+        stored.extend(batch_records);
     }
-    Ok(found)
+    Ok(stored)
 }
 
-/// Reads a partition from its first record to its watermark.
+/// Reads a partition from offset 0 to its high watermark.
 ///
 /// # Errors
-/// When the broker cannot be asked; what is wrong with its answers goes to `violations`.
+/// Fails if a request fails. Incorrect responses are added to `violations` instead.
 pub fn read_partition(
     connection: &mut Connection,
     partition: i32,
     violations: &mut Vec<String>,
-) -> io::Result<Vec<Stored>> {
-    let mut found: Vec<Stored> = Vec::new();
+) -> io::Result<Vec<StoredRecord>> {
+    let mut stored: Vec<StoredRecord> = Vec::new();
     loop {
-        let next = found.last().map_or(0, |record| record.offset + 1);
+        let next = stored.last().map_or(0, |record| record.offset + 1);
         let fetched = connection.fetch(TOPIC, partition, next)?;
         if fetched.error_code != ErrorCode::NONE {
             violations.push(format!(
                 "partition {partition} at {next}: {:?}",
                 fetched.error_code
             ));
-            return Ok(found);
+            return Ok(stored);
         }
-        match records_of(fetched.records.to_bytes()) {
-            Ok(records) => found.extend(records.into_iter().filter(|record| record.offset >= next)),
-            Err(what) => {
-                violations.push(format!("partition {partition} at {next}: {what}"));
-                return Ok(found);
+        match decode_records(fetched.records.to_bytes()) {
+            Ok(records) => {
+                stored.extend(records.into_iter().filter(|record| record.offset >= next))
+            }
+            Err(error) => {
+                violations.push(format!("partition {partition} at {next}: {error}"));
+                return Ok(stored);
             }
         }
-        let end = found.last().map_or(0, |record| record.offset + 1);
+        let end = stored.last().map_or(0, |record| record.offset + 1);
         if end >= fetched.high_watermark {
-            return Ok(found);
+            return Ok(stored);
         }
         if end == next {
             violations.push(format!(
-                "partition {partition}: nothing at {next}, below the watermark"
+                "partition {partition}: no record at offset {next}, below the high watermark"
             ));
-            return Ok(found);
+            return Ok(stored);
         }
     }
 }
 
-/// What of `promises`, which were made before the broker's last start, it did not keep. The load may run on.
+/// Returns the violations of `history`, which was recorded before the broker's last start. The
+/// workload may still be running.
 ///
 /// # Errors
-/// When the broker cannot be asked.
+/// Fails if a request fails.
 pub fn check(
     kafka_address: &str,
-    promises: &Promises,
-    attempted_now: &dyn Fn() -> Promises,
+    history: &History,
+    current_history: &dyn Fn() -> History,
 ) -> io::Result<Vec<String>> {
-    let mut violations = promises.violations.clone();
+    let mut violations = history.violations.clone();
     let mut connection = Connection::open(kafka_address)?;
-    let mut held: BTreeMap<Place, Digest> = BTreeMap::new();
-    let mut places: HashMap<Digest, Place> = HashMap::new();
-    let mut numbers: HashMap<Bytes, u64> = HashMap::new();
+    let mut stored: BTreeMap<RecordLocation, Digest> = BTreeMap::new();
+    let mut locations: HashMap<Digest, RecordLocation> = HashMap::new();
+    let mut last_sequences: HashMap<Bytes, u64> = HashMap::new();
     for partition in 0..PARTITIONS {
         let records = read_partition(&mut connection, partition, &mut violations)?;
-        for (due, record) in (0..).zip(&records) {
-            let place = (partition, record.offset);
-            if record.offset != due {
-                violations.push(format!("{place:?} stands where offset {due} is due"));
+        for (expected_offset, record) in (0..).zip(&records) {
+            let location = (partition, record.offset);
+            if record.offset != expected_offset {
+                violations.push(format!(
+                    "found {location:?}, expected offset {expected_offset}"
+                ));
                 break;
             }
-            if let Some(other) = places.insert(record.digest(), place) {
-                violations.push(format!("{place:?} is a repeat of {other:?}"));
+            if let Some(other) = locations.insert(record.digest(), location) {
+                violations.push(format!("{location:?} is a duplicate of {other:?}"));
             }
-            let number = record.number();
-            let before = numbers.insert(record.key.clone(), number.unwrap_or(0));
-            if before >= number {
-                violations.push(format!("{place:?} is out of order within its key"));
+            let sequence = record.sequence();
+            let previous = last_sequences.insert(record.key.clone(), sequence.unwrap_or(0));
+            if previous >= sequence {
+                violations.push(format!("{location:?} is out of order within its key"));
             }
-            held.insert(place, record.digest());
+            stored.insert(location, record.digest());
         }
     }
-    for (what, promised) in [("acknowledged", &promises.stored), ("read", &promises.seen)] {
-        let broken = promised
+    for (kind, expected) in [("acknowledged", &history.stored), ("read", &history.seen)] {
+        let mismatched = expected
             .iter()
-            .filter(|(place, digest)| held.get(*place) != Some(digest));
-        violations.extend(broken.take(10).map(|(place, _)| match held.get(place) {
-            None => format!("{place:?} was {what} and is lost"),
-            Some(_) => format!("{place:?} was {what} and is another record now"),
-        }));
+            .filter(|(location, digest)| stored.get(*location) != Some(digest));
+        violations.extend(
+            mismatched
+                .take(10)
+                .map(|(location, _)| match stored.get(location) {
+                    None => format!("{location:?} was {kind} but is lost"),
+                    Some(_) => format!("{location:?} was {kind} but now holds a different record"),
+                }),
+        );
     }
-    let attempted = attempted_now().attempted;
-    let invented = held
+    let attempted = current_history().attempted;
+    let unexpected = stored
         .iter()
         .filter(|(_, digest)| !attempted.contains(*digest));
     violations.extend(
-        invented
+        unexpected
             .take(10)
-            .map(|(place, _)| format!("{place:?} was never published")),
+            .map(|(location, _)| format!("{location:?} was never published")),
     );
-    for (partition, commits) in &promises.commits {
+    for (partition, commits) in &history.commits {
         let committed = connection.committed(GROUP, TOPIC, *partition)?;
-        if let Some(promised) = commits.acknowledged
-            && committed < promised
+        if let Some(expected) = commits.acknowledged
+            && committed < expected
         {
             violations.push(format!(
-                "partition {partition}: {promised} was committed, {committed} is known"
+                "partition {partition}: commit of offset {expected} was acknowledged, but the \
+                 broker returns {committed}"
             ));
         }
     }

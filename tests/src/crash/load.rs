@@ -1,4 +1,4 @@
-//! Producers, a reader and a committer that outlive their broker.
+//! Producers, a consumer and an offset committer that keep running across broker restarts.
 
 use std::io;
 use std::num::NonZeroU32;
@@ -14,18 +14,17 @@ use serde_json::{Value, json};
 
 use super::ledger::{Digest, Ledger};
 use super::{GROUP, PARTITIONS, TOPIC, check};
-use crate::power_cut::seeded::Seeded;
+use crate::power_cut::rng::SplitMix64;
 use crate::{http, kafka};
 
-/// Keys of each producer.
-const KEYS: u64 = 20;
+const KEYS_PER_PRODUCER: u64 = 20;
 const RECORDS_PER_BATCH_MAX: u64 = 20;
 const VALUE_BYTES_MAX: u64 = 2_000;
-/// Between two publishes of one producer, so that the log stays small enough to be read whole again and again.
-const PACE: Duration = Duration::from_millis(4);
-const RECONNECT_PAUSE: Duration = Duration::from_millis(15);
+/// Throttles each producer so that the log stays small enough to be reread in full repeatedly.
+const PUBLISH_INTERVAL: Duration = Duration::from_millis(4);
+const RETRY_BACKOFF: Duration = Duration::from_millis(15);
 
-/// Where the broker is.
+/// The broker's listener addresses.
 #[derive(Clone, Debug)]
 pub struct Addresses {
     /// `host:port` of the Kafka listener.
@@ -34,7 +33,7 @@ pub struct Addresses {
     pub http: String,
 }
 
-/// Load that runs until it is stopped.
+/// A workload that runs until it is stopped.
 #[derive(Debug)]
 pub struct Load {
     ledger: Arc<Ledger>,
@@ -42,7 +41,7 @@ pub struct Load {
     threads: Vec<JoinHandle<()>>,
 }
 
-/// What each thread has.
+/// Per-thread state.
 #[derive(Clone)]
 struct Worker {
     addresses: Addresses,
@@ -52,7 +51,7 @@ struct Worker {
 }
 
 impl Load {
-    /// Starts three producers on the Kafka wire, one on HTTP, a reader and a committer.
+    /// Starts three Kafka producers, an HTTP producer, a consumer and an offset committer.
     pub fn start(addresses: &Addresses, seed: u64) -> Self {
         static LOADS: AtomicU32 = AtomicU32::new(0);
         let load = LOADS.fetch_add(1, Ordering::Relaxed);
@@ -70,13 +69,15 @@ impl Load {
             let name = format!("load{load}-kafka{number}");
             threads.push(std::thread::spawn(move || worker.produce_kafka(&name)));
         }
-        let producing = worker(3);
+        let http_producer = worker(3);
         let name = format!("load{load}-http");
-        threads.push(std::thread::spawn(move || producing.produce_http(&name)));
-        let reading = worker(4);
-        threads.push(std::thread::spawn(move || reading.read()));
-        let committing = worker(5);
-        threads.push(std::thread::spawn(move || committing.commit()));
+        threads.push(std::thread::spawn(move || {
+            http_producer.produce_http(&name)
+        }));
+        let consumer = worker(4);
+        threads.push(std::thread::spawn(move || consumer.read()));
+        let committer = worker(5);
+        threads.push(std::thread::spawn(move || committer.commit()));
         Self {
             ledger,
             is_stopping,
@@ -84,23 +85,23 @@ impl Load {
         }
     }
 
-    /// What the broker has promised.
+    /// The history recorded so far.
     pub fn ledger(&self) -> &Ledger {
         &self.ledger
     }
 
-    /// Ends the load. A publish under way is settled if the broker answers.
+    /// Stops the workload. An in-flight publish completes if the broker responds.
     pub fn stop(mut self) -> Arc<Ledger> {
-        self.end();
+        self.join_workers();
         Arc::clone(&self.ledger)
     }
 
-    fn end(&mut self) {
+    fn join_workers(&mut self) {
         self.is_stopping.store(true, Ordering::Relaxed);
         for thread in self.threads.drain(..) {
             if thread.join().is_err() {
                 self.ledger
-                    .violate("a thread of the load panicked".to_owned());
+                    .record_violation("a workload thread panicked".to_owned());
             }
         }
     }
@@ -108,7 +109,7 @@ impl Load {
 
 impl Drop for Load {
     fn drop(&mut self) {
-        // In a failing test nobody waits for publishes that will never be answered.
+        // Do not join the threads: in a failing test, their requests may never complete.
         self.is_stopping.store(true, Ordering::Relaxed);
     }
 }
@@ -123,38 +124,39 @@ struct Publish {
 }
 
 impl Worker {
-    fn goes_on(&self) -> bool {
+    fn is_running(&self) -> bool {
         !self.is_stopping.load(Ordering::Relaxed)
     }
 
-    /// The next publish of a producer; its values carry a number that rises within the key.
-    fn next_publish(&self, name: &str, counter: &mut u64, random: &mut Seeded) -> Publish {
-        let key = format!("{name}-key{}", random.below(KEYS));
+    /// Generates a producer's next publish. Each value starts with a counter that increases within
+    /// its key.
+    fn next_publish(&self, name: &str, counter: &mut u64, rng: &mut SplitMix64) -> Publish {
+        let key = format!("{name}-key{}", rng.below(KEYS_PER_PRODUCER));
         let partition = partition_for_key(key.as_bytes(), partitions());
-        let values: Vec<String> = (0..=random.below(RECORDS_PER_BATCH_MAX))
+        let values: Vec<String> = (0..=rng.below(RECORDS_PER_BATCH_MAX))
             .map(|_| {
                 *counter += 1;
-                let padding = "x".repeat(random.below(VALUE_BYTES_MAX) as usize);
+                let padding = "x".repeat(rng.below(VALUE_BYTES_MAX) as usize);
                 format!("{counter} {padding}")
             })
             .collect();
         let digests: Vec<Digest> = values
             .iter()
-            .map(|value| Digest::of(key.as_bytes(), value.as_bytes()))
+            .map(|value| Digest::new(key.as_bytes(), value.as_bytes()))
             .collect();
-        self.ledger.attempt(&digests);
+        self.ledger.record_attempt(&digests);
         Publish {
             partition: partition.cast_signed(),
             key,
             values,
             digests,
-            codec: Codec::ALL[random.below(Codec::ALL.len() as u64) as usize],
+            codec: Codec::ALL[rng.below(Codec::ALL.len() as u64) as usize],
         }
     }
 
-    /// Publishes through the wire; an unknown outcome is tried again until it is known.
+    /// Produces through the Kafka protocol, retrying each batch until its outcome is known.
     fn produce_kafka(&self, name: &str) {
-        let mut random = Seeded::new(self.seed);
+        let mut rng = SplitMix64::new(self.seed);
         let mut counter = 0;
         let mut sequences = [0_i32; PARTITIONS as usize];
         let mut connection = None;
@@ -162,39 +164,41 @@ impl Worker {
         let Some((producer_id, producer_epoch)) = producer else {
             return;
         };
-        while self.goes_on() {
-            let publish = self.next_publish(name, &mut counter, &mut random);
+        while self.is_running() {
+            let publish = self.next_publish(name, &mut counter, &mut rng);
             let sequence = &mut sequences[publish.partition as usize];
             let batch = encode(&publish, producer_id, producer_epoch, *sequence);
             loop {
-                let answer = self.retry_kafka(&mut connection, |connection| {
+                let response = self.retry_kafka(&mut connection, |connection| {
                     connection.produce(TOPIC, publish.partition, batch.clone())
                 });
-                let Some(answer) = answer else { return };
-                match answer.error_code {
+                let Some(response) = response else { return };
+                match response.error_code {
                     ErrorCode::NONE | ErrorCode::DUPLICATE_SEQUENCE_NUMBER
-                        if answer.base_offset >= 0 =>
+                        if response.base_offset >= 0 =>
                     {
-                        let (partition, offset) = (publish.partition, answer.base_offset);
-                        self.ledger.store(partition, offset, &publish.digests);
+                        let (partition, offset) = (publish.partition, response.base_offset);
+                        self.ledger
+                            .record_acknowledgement(partition, offset, &publish.digests);
                         break;
                     }
-                    code if is_transient(code) && self.goes_on() => {
-                        std::thread::sleep(RECONNECT_PAUSE);
+                    code if is_transient(code) && self.is_running() => {
+                        std::thread::sleep(RETRY_BACKOFF);
                     }
                     code if is_transient(code) => return,
                     code => {
-                        let what = format!("a publish of {name} was refused: {code:?} {answer:?}");
-                        return self.ledger.violate(what);
+                        let violation =
+                            format!("publish by {name} was rejected: {code:?} {response:?}");
+                        return self.ledger.record_violation(violation);
                     }
                 }
             }
             *sequence += publish.values.len() as i32;
-            std::thread::sleep(PACE);
+            std::thread::sleep(PUBLISH_INTERVAL);
         }
     }
 
-    /// Calls over a connection that is made anew when it breaks; `None` when the load ends meanwhile.
+    /// Retries `call`, reconnecting after each error. Returns `None` if the workload stops first.
     fn retry_kafka<T>(
         &self,
         connection: &mut Option<kafka::Connection>,
@@ -204,22 +208,22 @@ impl Worker {
             if connection.is_none() {
                 *connection = kafka::Connection::open(&self.addresses.kafka).ok();
             }
-            if let Some(open) = connection {
-                match call(open) {
-                    Ok(answer) => return Some(answer),
+            if let Some(active) = connection {
+                match call(active) {
+                    Ok(response) => return Some(response),
                     Err(_) => *connection = None,
                 }
             }
-            if !self.goes_on() {
+            if !self.is_running() {
                 return None;
             }
-            std::thread::sleep(RECONNECT_PAUSE);
+            std::thread::sleep(RETRY_BACKOFF);
         }
     }
 
-    /// Publishes through HTTP with a producer's identity.
+    /// Publishes through HTTP as an idempotent producer.
     fn produce_http(&self, name: &str) {
-        let mut random = Seeded::new(self.seed);
+        let mut rng = SplitMix64::new(self.seed);
         let mut counter = 0;
         let mut sequences = [0_u64; PARTITIONS as usize];
         let mut connection = None;
@@ -227,8 +231,8 @@ impl Worker {
             return;
         };
         let path = format!("/v1/topics/{TOPIC}/messages:publish");
-        while self.goes_on() {
-            let publish = self.next_publish(name, &mut counter, &mut random);
+        while self.is_running() {
+            let publish = self.next_publish(name, &mut counter, &mut rng);
             let sequence = &mut sequences[publish.partition as usize];
             let messages: Vec<Value> = (*sequence..)
                 .zip(&publish.values)
@@ -240,29 +244,34 @@ impl Worker {
             let body = json!({ "messages": messages, "producer_id": producer["producer_id"],
                                "producer_epoch": producer["producer_epoch"] });
             loop {
-                let Some(answer) = self.retry_http(&mut connection, &path, &body) else {
+                let Some(response) = self.retry_http(&mut connection, &path, &body) else {
                     return;
                 };
-                match settled(&answer, publish.values.len()) {
-                    Settled::At(offset) => {
-                        self.ledger
-                            .store(publish.partition, offset, &publish.digests);
+                match publish_outcome(&response, publish.values.len()) {
+                    PublishOutcome::Stored(offset) => {
+                        self.ledger.record_acknowledgement(
+                            publish.partition,
+                            offset,
+                            &publish.digests,
+                        );
                         break;
                     }
-                    Settled::Unknown if self.goes_on() => std::thread::sleep(RECONNECT_PAUSE),
-                    Settled::Unknown => return,
-                    Settled::Refused => {
-                        let what = format!("a publish of {name} was refused: {answer:.500}");
-                        return self.ledger.violate(what);
+                    PublishOutcome::Unknown if self.is_running() => {
+                        std::thread::sleep(RETRY_BACKOFF)
+                    }
+                    PublishOutcome::Unknown => return,
+                    PublishOutcome::Rejected => {
+                        let violation = format!("publish by {name} was rejected: {response:.500}");
+                        return self.ledger.record_violation(violation);
                     }
                 }
             }
             *sequence += publish.values.len() as u64;
-            std::thread::sleep(PACE);
+            std::thread::sleep(PUBLISH_INTERVAL);
         }
     }
 
-    /// As [`Worker::retry_kafka`]; refusals come back as they are.
+    /// The HTTP counterpart of [`Worker::retry_kafka`]. Error responses are returned, not retried.
     fn retry_http(
         &self,
         connection: &mut Option<http::Connection>,
@@ -273,29 +282,29 @@ impl Worker {
             if connection.is_none() {
                 *connection = http::Connection::open(&self.addresses.http).ok();
             }
-            if let Some(open) = connection {
-                let answer = open.request("POST", path, body.to_string().as_bytes());
-                match answer.and_then(|answer| answer.json()) {
-                    Ok(answer) => return Some(answer),
+            if let Some(active) = connection {
+                let response = active.request("POST", path, body.to_string().as_bytes());
+                match response.and_then(|response| response.json()) {
+                    Ok(response) => return Some(response),
                     Err(_) => *connection = None,
                 }
             }
-            if !self.goes_on() {
+            if !self.is_running() {
                 return None;
             }
-            std::thread::sleep(RECONNECT_PAUSE);
+            std::thread::sleep(RETRY_BACKOFF);
         }
     }
 
-    /// Reads every partition, from the start again after every loss of the connection.
+    /// Consumes all partitions, restarting from offset 0 after each reconnect.
     fn read(&self) {
-        while self.goes_on() {
+        while self.is_running() {
             let Ok(mut connection) = kafka::Connection::open(&self.addresses.kafka) else {
-                std::thread::sleep(RECONNECT_PAUSE);
+                std::thread::sleep(RETRY_BACKOFF);
                 continue;
             };
             let mut positions = [0; PARTITIONS as usize];
-            while self.goes_on() {
+            while self.is_running() {
                 if self.read_round(&mut connection, &mut positions).is_err() {
                     break;
                 }
@@ -311,24 +320,25 @@ impl Worker {
         for (partition, position) in (0..).zip(positions) {
             let fetched = connection.fetch(TOPIC, partition, *position)?;
             if fetched.error_code == ErrorCode::OFFSET_OUT_OF_RANGE {
-                let what = format!(
-                    "offset {position} of partition {partition} was read, and is out of range"
+                let violation = format!(
+                    "previously read offset {position} of partition {partition} is out of range"
                 );
-                self.ledger.violate(what);
+                self.ledger.record_violation(violation);
             }
             if fetched.error_code != ErrorCode::NONE {
                 return Err(io::ErrorKind::Other.into());
             }
-            let records = match check::records_of(fetched.records.to_bytes()) {
+            let records = match check::decode_records(fetched.records.to_bytes()) {
                 Ok(records) => records,
-                Err(what) => {
+                Err(violation) => {
                     self.ledger
-                        .violate(format!("partition {partition}: {what}"));
+                        .record_violation(format!("partition {partition}: {violation}"));
                     return Err(io::ErrorKind::InvalidData.into());
                 }
             };
             for record in records.iter().filter(|record| record.offset >= *position) {
-                self.ledger.see((partition, record.offset), record.digest());
+                self.ledger
+                    .record_read((partition, record.offset), record.digest());
             }
             if let Some(last) = records.last() {
                 *position = last.offset + 1;
@@ -337,28 +347,28 @@ impl Worker {
         Ok(())
     }
 
-    /// Commits what was read, partition by partition, again and again.
+    /// Repeatedly commits the consumed offset of each partition.
     fn commit(&self) {
         let mut connection = None;
         let path = format!("/v1/groups/{GROUP}/offsets:commit");
-        while self.goes_on() {
+        while self.is_running() {
             for partition in 0..PARTITIONS {
                 let offset = self.ledger.seen_end(partition);
                 let body = json!({ "topic": TOPIC, "offsets": [{ "partition": partition, "offset": offset }] });
-                self.ledger.commit(partition, offset, false);
-                let Some(answer) = self.retry_http(&mut connection, &path, &body) else {
+                self.ledger.record_commit(partition, offset, false);
+                let Some(response) = self.retry_http(&mut connection, &path, &body) else {
                     return;
                 };
-                if answer["failed"].as_u64() == Some(0) {
-                    self.ledger.commit(partition, offset, true);
-                } else if answer["type"] == "commit_past_end" {
-                    let what = format!(
-                        "offset {offset} of partition {partition} was read, and is past the end"
+                if response["failed"].as_u64() == Some(0) {
+                    self.ledger.record_commit(partition, offset, true);
+                } else if response["type"] == "commit_past_end" {
+                    let violation = format!(
+                        "previously read offset {offset} of partition {partition} is past the log end"
                     );
-                    self.ledger.violate(what);
+                    self.ledger.record_violation(violation);
                 }
             }
-            std::thread::sleep(PACE);
+            std::thread::sleep(PUBLISH_INTERVAL);
         }
     }
 }
@@ -378,7 +388,10 @@ fn encode(publish: &Publish, producer_id: i64, producer_epoch: i16, base_sequenc
     for value in &publish.values {
         let (key, value) = (publish.key.as_bytes(), value.as_bytes());
         let appended = builder.append(1_700_000_000_000, Some(key), Some(value), &[]);
-        assert!(appended.is_ok(), "a record of the load fits: {appended:?}");
+        assert!(
+            appended.is_ok(),
+            "failed to add a record to the batch: {appended:?}"
+        );
     }
     builder
         .build()
@@ -386,7 +399,7 @@ fn encode(publish: &Publish, producer_id: i64, producer_epoch: i16, base_sequenc
         .unwrap_or_default()
 }
 
-/// What a restart or a stopping broker may answer.
+/// Whether the error is expected while a broker stops or restarts.
 fn is_transient(code: ErrorCode) -> bool {
     matches!(
         code,
@@ -402,39 +415,43 @@ fn is_transient(code: ErrorCode) -> bool {
     )
 }
 
-enum Settled {
-    /// Stored, now or before, the first message at this offset.
-    At(i64),
+enum PublishOutcome {
+    /// Stored at this base offset, by this attempt or an earlier one.
+    Stored(i64),
     Unknown,
-    Refused,
+    Rejected,
 }
 
-fn settled(answer: &Value, count: usize) -> Settled {
-    let Some(messages) = answer["messages"].as_array() else {
-        return match answer["retry"].as_str() {
-            Some("later" | "after_refresh") => Settled::Unknown,
-            _ => Settled::Refused,
+fn publish_outcome(response: &Value, count: usize) -> PublishOutcome {
+    let Some(messages) = response["messages"].as_array() else {
+        return match response["retry"].as_str() {
+            Some("later" | "after_refresh") => PublishOutcome::Unknown,
+            _ => PublishOutcome::Rejected,
         };
     };
-    let kept = |message: &&Value| matches!(message["status"].as_str(), Some("stored" | "repeat"));
+    let is_stored =
+        |message: &&Value| matches!(message["status"].as_str(), Some("stored" | "duplicate"));
     let offsets: Vec<i64> = messages
         .iter()
-        .filter(kept)
+        .filter(is_stored)
         .filter_map(|message| message["offset"].as_i64())
         .collect();
     match offsets.as_slice() {
         [first, ..]
-            if offsets.len() == count && (*first..).zip(&offsets).all(|(due, is)| due == *is) =>
+            if offsets.len() == count
+                && (*first..)
+                    .zip(&offsets)
+                    .all(|(expected, actual)| expected == *actual) =>
         {
-            Settled::At(*first)
+            PublishOutcome::Stored(*first)
         }
         _ if messages.iter().any(|message| {
             message["status"] == "unknown"
                 || message["error"]["retry"] != "never" && message["status"] == "rejected"
         }) =>
         {
-            Settled::Unknown
+            PublishOutcome::Unknown
         }
-        _ => Settled::Refused,
+        _ => PublishOutcome::Rejected,
     }
 }

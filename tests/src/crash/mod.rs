@@ -1,16 +1,16 @@
-//! Load on a broker that dies, and the check of what it kept.
+//! Crash testing: runs a workload against a broker that is killed, then verifies the stored data.
 //!
-//! [`load::Load`] publishes, reads and commits on threads of its own, through both faces, over any number of
-//! restarts; [`ledger::Ledger`] remembers what the broker acknowledged and showed; [`check::check`] reads
-//! everything back and names what is missing, changed, doubled or halved.
+//! [`load::Load`] produces, consumes and commits on background threads, through both APIs and
+//! across restarts. [`ledger::Ledger`] records the acknowledgements and reads. [`check::check`]
+//! reads all data back and reports missing, changed, duplicate or partial records.
 
 pub mod check;
 pub mod ledger;
 pub mod load;
 
-/// The topic of the load.
+/// The workload's topic.
 pub const TOPIC: &str = "crashes";
-/// Its partitions.
+/// Partition count of [`TOPIC`].
 pub const PARTITIONS: i32 = 4;
-/// The group that commits.
+/// The consumer group that commits offsets.
 pub const GROUP: &str = "committer";

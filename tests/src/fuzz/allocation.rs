@@ -1,123 +1,130 @@
-//! An allocator that counts what one thread takes while it is asked to.
+//! An allocator that measures a thread's memory use on demand.
 //!
-//! Memory that C libraries take by themselves (Zstandard's contexts) is not seen here.
+//! Memory allocated directly by C libraries, such as Zstandard contexts, is not counted.
 
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::backtrace::Backtrace;
 use std::cell::{Cell, RefCell};
 
-/// From this size on an allocation over its limit is not even tried: the process says so and ends.
-const HOPELESS_BYTES: usize = 1 << 30;
+/// An over-limit allocation of at least this size is not attempted: the process reports it and
+/// exits.
+const FATAL_ALLOCATION_BYTES: usize = 1 << 30;
 
-/// Passes everything on to the system's allocator. The program that fuzzes makes it its global allocator.
+/// A counting wrapper around the system allocator. The fuzzer binary installs it as the global
+/// allocator.
 #[derive(Debug)]
-pub struct Counting;
+pub struct CountingAllocator;
 
 #[derive(Clone, Copy)]
 struct Meter {
-    is_on: bool,
-    held_bytes: isize,
-    held_bytes_most: isize,
+    is_enabled: bool,
+    current_bytes: isize,
+    peak_bytes: isize,
     largest_bytes: usize,
-    /// The place of a larger allocation is kept.
+    /// A larger allocation triggers a backtrace.
     allocation_bytes_max: usize,
 }
 
-const OFF: Meter = Meter {
-    is_on: false,
-    held_bytes: 0,
-    held_bytes_most: 0,
+const DISABLED: Meter = Meter {
+    is_enabled: false,
+    current_bytes: 0,
+    peak_bytes: 0,
     largest_bytes: 0,
     allocation_bytes_max: usize::MAX,
 };
 
 thread_local! {
-    static METER: Cell<Meter> = const { Cell::new(OFF) };
-    static PLACE: RefCell<Option<String>> = const { RefCell::new(None) };
+    static METER: Cell<Meter> = const { Cell::new(DISABLED) };
+    static BACKTRACE: RefCell<Option<String>> = const { RefCell::new(None) };
 }
 
-/// What an execution took.
+/// Memory use of one execution.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Usage {
-    /// Most bytes held at once.
-    pub held_bytes_most: usize,
+    /// Peak number of bytes allocated at the same time.
+    pub peak_bytes: usize,
     /// The largest allocation.
     pub largest_bytes: usize,
-    /// Where the first allocation above the limit was made.
-    pub place: Option<String>,
+    /// Backtrace of the first allocation above the limit.
+    pub backtrace: Option<String>,
 }
 
-/// Runs `action` and counts what this thread allocates meanwhile.
+/// Runs `action` and measures this thread's allocations.
 pub fn measure(allocation_bytes_max: usize, action: impl FnOnce()) -> Usage {
     METER.set(Meter {
-        is_on: true,
+        is_enabled: true,
         allocation_bytes_max,
-        ..OFF
+        ..DISABLED
     });
     action();
     stop()
 }
 
-/// Ends counting on this thread, where a panic has left [`measure`] early.
+/// Stops measuring on this thread. Also call this if a panic unwinds out of [`measure`].
 pub fn stop() -> Usage {
-    let meter = METER.replace(OFF);
+    let meter = METER.replace(DISABLED);
     Usage {
-        held_bytes_most: usize::try_from(meter.held_bytes_most).unwrap_or(0),
+        peak_bytes: usize::try_from(meter.peak_bytes).unwrap_or(0),
         largest_bytes: meter.largest_bytes,
-        place: PLACE.with_borrow_mut(Option::take),
+        backtrace: BACKTRACE.with_borrow_mut(Option::take),
     }
 }
 
-/// Counts a change of what is held, and a new allocation if `bytes` is one.
-fn count(change_bytes: isize, bytes: usize) {
-    // The meter is gone at a thread's very end; nothing is measured then.
+/// Records a change in allocated memory. `bytes` is the size of the new allocation, or 0 for a
+/// deallocation.
+fn count(delta_bytes: isize, bytes: usize) {
+    // Thread-local storage may be unavailable during thread teardown, when no measurement is
+    // active.
     let _ = METER.try_with(|cell| {
         let mut meter = cell.get();
-        if !meter.is_on {
+        if !meter.is_enabled {
             return;
         }
-        meter.held_bytes += change_bytes;
-        meter.held_bytes_most = meter.held_bytes_most.max(meter.held_bytes);
-        let is_first_over =
+        meter.current_bytes += delta_bytes;
+        meter.peak_bytes = meter.peak_bytes.max(meter.current_bytes);
+        let is_first_oversized =
             bytes > meter.allocation_bytes_max && meter.largest_bytes <= meter.allocation_bytes_max;
         meter.largest_bytes = meter.largest_bytes.max(bytes);
         cell.set(meter);
-        if is_first_over {
-            note_place(cell, bytes);
+        if is_first_oversized {
+            capture_backtrace(cell, bytes);
         }
     });
 }
 
-/// Keeps the place of an allocation over the limit; looking for it allocates, which is not counted.
-fn note_place(cell: &Cell<Meter>, bytes: usize) {
-    let meter = cell.replace(OFF);
-    let place = Backtrace::force_capture().to_string();
-    if bytes >= HOPELESS_BYTES {
-        super::run::fail_and_exit(&format!("one allocation of {bytes} bytes, at\n{place}"));
+/// Saves the backtrace of an over-limit allocation. Capturing it allocates, so measurement is
+/// suspended.
+fn capture_backtrace(cell: &Cell<Meter>, bytes: usize) {
+    let meter = cell.replace(DISABLED);
+    let backtrace = Backtrace::force_capture().to_string();
+    if bytes >= FATAL_ALLOCATION_BYTES {
+        super::runner::fail_and_exit(&format!(
+            "single allocation of {bytes} bytes at\n{backtrace}"
+        ));
     }
-    PLACE.with_borrow_mut(|kept| *kept = Some(place));
+    BACKTRACE.with_borrow_mut(|slot| *slot = Some(backtrace));
     cell.set(meter);
 }
 
-// SAFETY: every call is passed on unchanged to the system's allocator; counting takes no memory, or switches itself
-// off while it does.
+// SAFETY: every call is forwarded unchanged to the system allocator. Counting either does not
+// allocate or is disabled while it does.
 #[allow(unsafe_code)]
-unsafe impl GlobalAlloc for Counting {
+unsafe impl GlobalAlloc for CountingAllocator {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         count(layout.size().cast_signed(), layout.size());
-        // SAFETY: the caller keeps the contract of `GlobalAlloc::alloc`.
+        // SAFETY: the caller upholds the contract of `GlobalAlloc::alloc`.
         unsafe { System.alloc(layout) }
     }
 
     unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
         count(layout.size().cast_signed(), layout.size());
-        // SAFETY: the caller keeps the contract of `GlobalAlloc::alloc_zeroed`.
+        // SAFETY: the caller upholds the contract of `GlobalAlloc::alloc_zeroed`.
         unsafe { System.alloc_zeroed(layout) }
     }
 
     unsafe fn dealloc(&self, pointer: *mut u8, layout: Layout) {
         count(-layout.size().cast_signed(), 0);
-        // SAFETY: the caller keeps the contract of `GlobalAlloc::dealloc`.
+        // SAFETY: the caller upholds the contract of `GlobalAlloc::dealloc`.
         unsafe { System.dealloc(pointer, layout) }
     }
 
@@ -126,7 +133,7 @@ unsafe impl GlobalAlloc for Counting {
             new_size.cast_signed() - layout.size().cast_signed(),
             new_size,
         );
-        // SAFETY: the caller keeps the contract of `GlobalAlloc::realloc`.
+        // SAFETY: the caller upholds the contract of `GlobalAlloc::realloc`.
         unsafe { System.realloc(pointer, layout, new_size) }
     }
 }

@@ -1,24 +1,26 @@
-//! Record batches from producers and from disks: checks, codecs, records.
+//! Fuzz targets for produced and stored record batches: validation, decompression and record
+//! decoding.
 
 use std::io::Write;
 
 use bytes::Bytes;
 use corelog_batch::{
     Attributes, BatchBuilder, BatchHeader, BatchLimits, BatchOptions, CRC_COVERS_FROM, Codec,
-    HEADER_BYTES, HeaderRef, LENGTH_PREFIX_BYTES, Opener, Turn, batches, first_record_above, open,
-    record_refs, records, scan_records, stamp, verify_producer_batch, verify_stored_batch, walk,
+    DecompressStatus, Decompressor, HEADER_BYTES, HeaderRef, LENGTH_PREFIX_BYTES, batches,
+    decompress, first_oversize_record, record_refs, records, scan_records, stamp, verify_all,
+    verify_producer_batch, verify_stored_batch,
 };
-use corelog_engine::limits::BATCH_OPENED_BYTES_MAX;
-use corelog_engine::publish::{Inspection, Progress, PublishRules};
+use corelog_engine::batch_validation::{BatchValidator, Progress, PublishRules};
+use corelog_engine::limits::BATCH_DECOMPRESSED_BYTES_MAX;
 
-use super::{Allowance, Target, note, note_result};
+use super::{MemoryLimits, Target, record_coverage, record_result};
 
-/// Output limit of the target of one codec: small enough that its bombs pass it.
-const OPENED_BYTES_MAX: usize = 1 << 20;
-/// LZ4 names blocks of up to 4 MiB, which are opened whole whatever the output limit.
-const OPENING: Allowance = Allowance {
+/// Output limit of the per-codec targets. Small enough that the decompression bombs exceed it.
+const DECOMPRESSED_BYTES_MAX: usize = 1 << 20;
+/// LZ4 blocks of up to 4 MiB are decompressed in full regardless of the output limit.
+const DECOMPRESSION_LIMITS: MemoryLimits = MemoryLimits {
     allocation_bytes_max: 9 << 20,
-    ..Allowance::DEFAULT
+    ..MemoryLimits::DEFAULT
 };
 
 pub(super) const TARGETS: &[Target] = &[
@@ -28,32 +30,33 @@ pub(super) const TARGETS: &[Target] = &[
         samples: all_samples,
         dictionary: &[],
         repair: Some(repair),
-        allowance: Allowance::DEFAULT,
+        memory_limits: MemoryLimits::DEFAULT,
     },
-    target_of_codec("batch_none", || samples(Codec::None)),
-    target_of_codec("batch_gzip", || samples(Codec::Gzip)),
-    target_of_codec("batch_snappy", || samples(Codec::Snappy)),
-    target_of_codec("batch_lz4", || samples(Codec::Lz4)),
-    target_of_codec("batch_zstd", || samples(Codec::Zstd)),
+    codec_target("batch_none", || samples(Codec::None)),
+    codec_target("batch_gzip", || samples(Codec::Gzip)),
+    codec_target("batch_snappy", || samples(Codec::Snappy)),
+    codec_target("batch_lz4", || samples(Codec::Lz4)),
+    codec_target("batch_zstd", || samples(Codec::Zstd)),
     Target {
         name: "publish_inspection",
-        run: inspect,
+        run: validate,
         samples: all_samples,
         dictionary: &[],
         repair: Some(repair),
-        // A publish may open to the engine's limit; doubling holds old and new for a moment.
-        allowance: Allowance {
-            held_bytes_max: 3 * BATCH_OPENED_BYTES_MAX,
-            allocation_bytes_max: 2 * BATCH_OPENED_BYTES_MAX,
-            ..Allowance::DEFAULT
+        // A batch may decompress up to the engine's limit, and doubling a buffer briefly holds both
+        // copies.
+        memory_limits: MemoryLimits {
+            peak_bytes_max: 3 * BATCH_DECOMPRESSED_BYTES_MAX,
+            allocation_bytes_max: 2 * BATCH_DECOMPRESSED_BYTES_MAX,
+            ..MemoryLimits::DEFAULT
         },
     },
 ];
 
-const fn target_of_codec(name: &'static str, samples: fn() -> Vec<Vec<u8>>) -> Target {
+const fn codec_target(name: &'static str, samples: fn() -> Vec<Vec<u8>>) -> Target {
     Target {
         name,
-        run: open_and_read,
+        run: decompress_and_read,
         samples,
         dictionary: &[
             b"\x1f\x8b\x08",
@@ -63,17 +66,17 @@ const fn target_of_codec(name: &'static str, samples: fn() -> Vec<Vec<u8>>) -> T
             &[0x28, 0xb5, 0x2f, 0xfd, 0xa4],
         ],
         repair: Some(repair),
-        allowance: OPENING,
+        memory_limits: DECOMPRESSION_LIMITS,
     }
 }
 
-/// Splitting and both checks; what a check accepts agrees with the header.
+/// Splits the input into batches and runs both verifiers. An accepted batch must match its header.
 fn check(bytes: &[u8]) {
     let bytes = Bytes::copy_from_slice(bytes);
     let produced = verify_producer_batch(&bytes, &BatchLimits::default());
     let stored = verify_stored_batch(&bytes);
-    note_result(&produced);
-    note_result(&stored);
+    record_result(&produced);
+    record_result(&stored);
     if let Ok(header) = &produced {
         assert_eq!(header.batch_bytes(), bytes.len());
         let mut stamped = bytes.to_vec();
@@ -83,7 +86,7 @@ fn check(bytes: &[u8]) {
     }
     let mut split_bytes = 0;
     for batch in batches(bytes.clone()) {
-        note_result(&batch);
+        record_result(&batch);
         if let Ok((header, batch)) = batch {
             assert_eq!(header.batch_bytes(), batch.len());
             split_bytes += batch.len();
@@ -92,21 +95,26 @@ fn check(bytes: &[u8]) {
     assert!(split_bytes <= bytes.len());
 }
 
-/// Opening in turns and reading every record; the limit holds whatever the stream says.
-fn open_and_read(bytes: &[u8]) {
+/// Decompresses a batch and reads every record. The output limit must hold for any stream.
+fn decompress_and_read(bytes: &[u8]) {
     let bytes = Bytes::copy_from_slice(bytes);
     let Ok(header) = verify_stored_batch(&bytes) else {
-        // A reader may meet bytes whose checksum it has not looked at.
-        let opened = Opener::new(&bytes, 1_000).and_then(|mut opener| opener.turn(100));
-        return note_result(&opened);
+        // A reader may decompress a batch without verifying its checksum.
+        let decompressed =
+            Decompressor::new(&bytes, 1_000).and_then(|mut decompressor| decompressor.advance(100));
+        return record_result(&decompressed);
     };
-    let opened = open(&bytes, OPENED_BYTES_MAX);
-    note_result(&opened);
-    assert_eq!(open_in_turns(&bytes), opened, "turns change nothing");
-    let Ok(body) = opened else { return };
-    assert!(body.len() <= OPENED_BYTES_MAX);
+    let decompressed = decompress(&bytes, DECOMPRESSED_BYTES_MAX);
+    record_result(&decompressed);
+    assert_eq!(
+        decompress_incrementally(&bytes),
+        decompressed,
+        "incremental and one-shot decompression differ"
+    );
+    let Ok(body) = decompressed else { return };
+    assert!(body.len() <= DECOMPRESSED_BYTES_MAX);
     let scanned = scan_records(&header, &body);
-    note_result(&scanned);
+    record_result(&scanned);
     let owned = records(&header, body.clone())
         .take_while(Result::is_ok)
         .count();
@@ -120,41 +128,41 @@ fn open_and_read(bytes: &[u8]) {
     for record in records(&header, body.clone()).flatten() {
         assert_eq!(record.headers.iter().count(), record.headers.len());
     }
-    let _ = first_record_above(&header, &body, 10);
-    note_result(&walk(bytes, OPENED_BYTES_MAX));
+    let _ = first_oversize_record(&header, &body, 10);
+    record_result(&verify_all(bytes, DECOMPRESSED_BYTES_MAX));
 }
 
-fn open_in_turns(batch: &Bytes) -> Result<Bytes, corelog_batch::BatchError> {
-    let mut opener = Opener::new(batch, OPENED_BYTES_MAX)?;
+fn decompress_incrementally(batch: &Bytes) -> Result<Bytes, corelog_batch::BatchError> {
+    let mut decompressor = Decompressor::new(batch, DECOMPRESSED_BYTES_MAX)?;
     loop {
-        if let Turn::Done(body) = opener.turn(10_000)? {
+        if let DecompressStatus::Done(body) = decompressor.advance(10_000)? {
             return Ok(body);
         }
     }
 }
 
-/// What a broker checks before it appends: whatever passes can be stored, opened and read by every consumer.
-fn inspect(bytes: &[u8]) {
+/// Runs produce validation. Every accepted batch must be storable and readable by consumers.
+fn validate(bytes: &[u8]) {
     let rules = PublishRules {
         decompressed_record_bytes_max: 256 << 10,
         batches_max: 16,
         timestamps_ms: (0, 1_000_003_600_000),
         ..PublishRules::PERMISSIVE
     };
-    let mut inspection = Inspection::new(Bytes::copy_from_slice(bytes), rules);
+    let mut validator = BatchValidator::new(Bytes::copy_from_slice(bytes), rules);
     let accepted = loop {
-        match inspection.turn(64 << 10) {
+        match validator.step(64 << 10) {
             Ok(Progress::More) => {}
             Ok(Progress::Done(accepted)) => break accepted,
-            Err(refusal) => return note(std::mem::discriminant(&refusal.rejection)),
+            Err(rejection) => return record_coverage(std::mem::discriminant(&rejection.rejection)),
         }
     };
-    note(accepted.batches().len());
-    for place in accepted.batches() {
-        let batch = accepted.bytes().slice(place.start..place.end);
+    record_coverage(accepted.batches().len());
+    for span in accepted.batches() {
+        let batch = accepted.bytes().slice(span.start..span.end);
         let mut batch = batch.to_vec();
         stamp(&mut batch, 1_000, 1);
-        let walked = walk(Bytes::from(batch), BATCH_OPENED_BYTES_MAX);
+        let walked = verify_all(Bytes::from(batch), BATCH_DECOMPRESSED_BYTES_MAX);
         assert!(
             walked.is_ok(),
             "an accepted batch is unreadable: {walked:?}"
@@ -162,7 +170,7 @@ fn inspect(bytes: &[u8]) {
     }
 }
 
-/// Gives the batches in `bytes` a true length and checksum, as far as they can be told apart.
+/// Fixes the length and checksum of each batch whose boundaries can be determined.
 pub(super) fn repair(bytes: &mut Vec<u8>) {
     let mut start = 0;
     while bytes.len() - start >= HEADER_BYTES {
@@ -179,7 +187,7 @@ pub(super) fn repair(bytes: &mut Vec<u8>) {
     }
 }
 
-/// As [`repair`], for exactly one batch.
+/// Like [`repair`], for exactly one batch.
 pub(super) fn repair_one(batch: &mut [u8]) {
     let length = i32::try_from(batch.len() - LENGTH_PREFIX_BYTES).unwrap_or(i32::MAX);
     batch[8..12].copy_from_slice(&length.to_be_bytes());
@@ -216,7 +224,7 @@ pub(super) fn batch(codec: Codec, record_count: u8, producer: Option<(i64, i32)>
         .unwrap_or_default()
 }
 
-/// A batch around this body.
+/// Builds a batch with the given raw body.
 fn with_body(codec: Codec, body: &[u8]) -> Vec<u8> {
     let mut batch = batch(codec, 1, None);
     batch.truncate(HEADER_BYTES);
@@ -232,7 +240,11 @@ fn samples(codec: Codec) -> Vec<Vec<u8>> {
         batch(codec, 20, None),
         batch(codec, 3, Some((7, 0))),
     ];
-    samples.extend(bombs(codec).iter().map(|bomb| with_body(codec, bomb)));
+    samples.extend(
+        decompression_bombs(codec)
+            .iter()
+            .map(|bomb| with_body(codec, bomb)),
+    );
     samples
 }
 
@@ -242,10 +254,10 @@ fn all_samples() -> Vec<Vec<u8>> {
     samples
 }
 
-/// Small bodies that open to much more than the limit.
-fn bombs(codec: Codec) -> Vec<Vec<u8>> {
-    let zeros = vec![0; 8 * OPENED_BYTES_MAX];
-    let made = match codec {
+/// Small bodies that decompress to far more than the limit.
+fn decompression_bombs(codec: Codec) -> Vec<Vec<u8>> {
+    let zeros = vec![0; 8 * DECOMPRESSED_BYTES_MAX];
+    let compressed = match codec {
         Codec::None => Ok(Vec::new()),
         Codec::Gzip => {
             let mut encoder =
@@ -262,7 +274,9 @@ fn bombs(codec: Codec) -> Vec<Vec<u8>> {
             .compress_vec(&zeros)
             .map_err(std::io::Error::other),
     };
-    let Ok(bomb) = made else { return Vec::new() };
+    let Ok(bomb) = compressed else {
+        return Vec::new();
+    };
     let framed = match codec {
         Codec::Snappy => {
             let mut body = b"\x82SNAPPY\0\0\0\0\x01\0\0\0\x01".to_vec();

@@ -1,17 +1,17 @@
-//! The records of the offsets topic: a coordinator reads them back whatever they say.
+//! Fuzz target for the group coordinator's replay of the offsets topic.
 
 use bytes::Bytes;
 use corelog_engine::group::{Coordinator, GroupEffect, GroupEffects, GroupRecord, Settings};
-use corelog_engine::identity::{LeaderEpoch, Offset, PartitionId, PartitionIndex, TopicId};
+use corelog_engine::ids::{LeaderEpoch, Offset, PartitionId, PartitionIndex, TopicId};
 use corelog_engine::request::{
     Commit, GroupAction, GroupRequest, GroupResponse, Join, MemberFence, OffsetToCommit, RequestId,
     Sync,
 };
 use corelog_engine::time::{Monotonic, Now, Wall};
 
-use super::{Allowance, Target, note, note_result};
+use super::{MemoryLimits, Target, record_coverage, record_result};
 
-/// Steps of one coordinator's own work (snapshots, expiry) that are followed.
+/// Number of coordinator ticks (snapshots, expiry) to run after the replay.
 const STEPS_MAX: usize = 64;
 
 pub(super) const TARGETS: &[Target] = &[Target {
@@ -20,9 +20,9 @@ pub(super) const TARGETS: &[Target] = &[Target {
     samples,
     dictionary: &[&[0xc7, 1], &[0xc8, 1], &[0x81], &[0xff, 0xff]],
     repair: Some(repair),
-    allowance: Allowance {
+    memory_limits: MemoryLimits {
         allocation_per_input_byte: 64,
-        ..Allowance::DEFAULT
+        ..MemoryLimits::DEFAULT
     },
 }];
 
@@ -41,12 +41,14 @@ fn settings() -> Settings {
     }
 }
 
-/// Records as key length, key, value length (all ones: none), value.
+/// Parses records encoded as key length, key, value length (`u16::MAX` for null) and value.
 fn records(bytes: &[u8]) -> Vec<GroupRecord> {
     let mut rest = bytes;
     let mut records = Vec::new();
-    while let Some(key) = take(&mut rest) {
-        let Some(value) = take(&mut rest) else { break };
+    while let Some(key) = take_field(&mut rest) {
+        let Some(value) = take_field(&mut rest) else {
+            break;
+        };
         records.push(GroupRecord {
             key: key.unwrap_or_default(),
             value,
@@ -55,20 +57,20 @@ fn records(bytes: &[u8]) -> Vec<GroupRecord> {
     records
 }
 
-/// A piece with its length in front; `None` at the end.
-fn take(rest: &mut &[u8]) -> Option<Option<Bytes>> {
-    let (length, behind) = rest.split_first_chunk::<2>()?;
+/// Reads a length-prefixed nullable field. Returns `None` at the end of the input.
+fn take_field(rest: &mut &[u8]) -> Option<Option<Bytes>> {
+    let (length, remainder) = rest.split_first_chunk::<2>()?;
     let length = u16::from_be_bytes(*length);
-    *rest = behind;
+    *rest = remainder;
     if length == u16::MAX {
         return Some(None);
     }
-    let (piece, behind) = rest.split_at_checked(usize::from(length))?;
-    *rest = behind;
-    Some(Some(Bytes::copy_from_slice(piece)))
+    let (field, remainder) = rest.split_at_checked(usize::from(length))?;
+    *rest = remainder;
+    Some(Some(Bytes::copy_from_slice(field)))
 }
 
-fn written(records: &[GroupRecord]) -> Vec<u8> {
+fn encode_records(records: &[GroupRecord]) -> Vec<u8> {
     let mut out = Vec::new();
     for record in records {
         out.extend_from_slice(&(record.key.len() as u16).to_be_bytes());
@@ -83,7 +85,7 @@ fn written(records: &[GroupRecord]) -> Vec<u8> {
     out
 }
 
-/// Gives every piece a length that fits.
+/// Clamps every field length to the remaining input.
 fn repair(bytes: &mut Vec<u8>) {
     let mut start = 0;
     while bytes.len() >= start + 2 {
@@ -92,9 +94,9 @@ fn repair(bytes: &mut Vec<u8>) {
         let length = match claimed {
             u16::MAX => 0,
             _ if usize::from(claimed) > rest => {
-                let fitting = rest.min(60_000);
-                bytes[start..start + 2].copy_from_slice(&(fitting as u16).to_be_bytes());
-                fitting
+                let clamped = rest.min(60_000);
+                bytes[start..start + 2].copy_from_slice(&(clamped as u16).to_be_bytes());
+                clamped
             }
             _ => usize::from(claimed),
         };
@@ -102,90 +104,99 @@ fn repair(bytes: &mut Vec<u8>) {
     }
 }
 
-/// Refused or read; what was read can be served, expires, and comes back out of its own snapshot.
+/// Replays the records. If they are accepted, the coordinator must load, survive a snapshot round
+/// trip and run expiry.
 fn replay(bytes: &[u8]) {
     let records = records(bytes);
     let mut coordinator = Coordinator::new(settings(), now(0));
     for record in &records {
         let replayed = coordinator.replay(&record.key, record.value.as_ref());
-        note_result(&replayed);
+        record_result(&replayed);
         if replayed.is_err() {
             return;
         }
     }
-    note(records.len());
-    let mut world = World::serving(coordinator);
-    let size = world.coordinator.size();
-    note(size);
+    record_coverage(records.len());
+    let mut harness = Harness::loaded(coordinator);
+    let size = harness.coordinator.size();
+    record_coverage(size);
     let mut effects = Vec::new();
-    world.coordinator.begin_snapshot(now(1), &mut effects);
-    world.perform(effects, now(1));
-    let mut again = Coordinator::new(settings(), now(1));
-    for record in &world.log[world.log_start..] {
-        let replayed = again.replay(&record.key, record.value.as_ref());
-        assert!(replayed.is_ok(), "own records are refused: {replayed:?}");
+    harness.coordinator.begin_snapshot(now(1), &mut effects);
+    harness.apply_effects(effects, now(1));
+    let mut restored = Coordinator::new(settings(), now(1));
+    for record in &harness.log[harness.log_start_offset..] {
+        let replayed = restored.replay(&record.key, record.value.as_ref());
+        assert!(
+            replayed.is_ok(),
+            "the coordinator rejected its own records: {replayed:?}"
+        );
     }
-    let again = World::serving(again);
+    let restored = Harness::loaded(restored);
     assert_eq!(
-        again.coordinator.size(),
-        world.coordinator.size(),
-        "a snapshot lost something"
+        restored.coordinator.size(),
+        harness.coordinator.size(),
+        "the snapshot round trip lost state"
     );
     let mut seconds = 1;
     for _ in 0..STEPS_MAX {
         seconds += 600_000;
         let mut effects = Vec::new();
-        world.coordinator.tick(now(seconds), &mut effects);
-        world.perform(effects, now(seconds));
+        harness.coordinator.tick(now(seconds), &mut effects);
+        harness.apply_effects(effects, now(seconds));
     }
 }
 
-/// A coordinator with a log that commits at once.
-struct World {
+/// A coordinator whose log commits immediately.
+struct Harness {
     coordinator: Coordinator,
     log: Vec<GroupRecord>,
-    log_start: usize,
-    answers: Vec<Option<GroupResponse>>,
+    log_start_offset: usize,
+    responses: Vec<Option<GroupResponse>>,
 }
 
-impl World {
-    fn serving(mut coordinator: Coordinator) -> Self {
+impl Harness {
+    fn loaded(mut coordinator: Coordinator) -> Self {
         let mut effects = Vec::new();
-        coordinator.loaded(now(0), &mut effects);
-        let mut world = Self {
+        coordinator.finish_loading(now(0), &mut effects);
+        let mut harness = Self {
             coordinator,
             log: Vec::new(),
-            log_start: 0,
-            answers: Vec::new(),
+            log_start_offset: 0,
+            responses: Vec::new(),
         };
-        world.perform(effects, now(0));
-        world
+        harness.apply_effects(effects, now(0));
+        harness
     }
 
-    fn perform(&mut self, effects: GroupEffects, now: Now) {
-        let mut waiting = std::collections::VecDeque::from(effects);
+    fn apply_effects(&mut self, effects: GroupEffects, now: Now) {
+        let mut queue = std::collections::VecDeque::from(effects);
         let mut steps = 0;
-        while let Some(effect) = waiting.pop_front() {
+        while let Some(effect) = queue.pop_front() {
             steps += 1;
-            assert!(steps < 100_000, "a coordinator that never rests");
+            assert!(
+                steps < 100_000,
+                "the coordinator does not stop emitting effects"
+            );
             match effect {
-                GroupEffect::Reply { answer, .. } => self.answers.push(answer.ok()),
+                GroupEffect::Reply { response, .. } => self.responses.push(response.ok()),
                 GroupEffect::Append { token, records } => {
                     let offset = Offset(self.log.len() as u64);
                     self.log.extend(records);
-                    let mut further = Vec::new();
+                    let mut new_effects = Vec::new();
                     self.coordinator
-                        .appended(token, Ok(offset), now, &mut further);
-                    waiting.extend(further);
+                        .complete_append(token, Ok(offset), now, &mut new_effects);
+                    queue.extend(new_effects);
                 }
                 GroupEffect::Rebalance(_) => {}
-                GroupEffect::MoveLogStart(offset) => self.log_start = offset.get() as usize,
+                GroupEffect::AdvanceLogStart(offset) => {
+                    self.log_start_offset = offset.get() as usize
+                }
             }
         }
     }
 
-    fn ask(&mut self, group: &str, action: GroupAction) -> Option<GroupResponse> {
-        let id = RequestId(self.answers.len() as u64 + 1);
+    fn request(&mut self, group: &str, action: GroupAction) -> Option<GroupResponse> {
+        let id = RequestId(self.responses.len() as u64 + 1);
         let request = GroupRequest {
             coordinator: partition(0),
             group: group.to_owned(),
@@ -193,11 +204,11 @@ impl World {
         };
         let mut effects = Vec::new();
         self.coordinator.handle(id, request, now(0), &mut effects);
-        self.perform(effects, now(0));
+        self.apply_effects(effects, now(0));
         let mut effects = Vec::new();
         self.coordinator.tick(now(0), &mut effects);
-        self.perform(effects, now(0));
-        self.answers.last().cloned().flatten()
+        self.apply_effects(effects, now(0));
+        self.responses.last().cloned().flatten()
     }
 }
 
@@ -208,7 +219,7 @@ fn partition(index: u32) -> PartitionId {
     }
 }
 
-fn join(world: &mut World, group: &str) -> Option<MemberFence> {
+fn join(harness: &mut Harness, group: &str) -> Option<MemberFence> {
     let join = Join {
         member_id: String::new(),
         new_member_id: "a".to_owned(),
@@ -221,7 +232,7 @@ fn join(world: &mut World, group: &str) -> Option<MemberFence> {
         client_id: "client".to_owned(),
         client_host: "host".to_owned(),
     };
-    match world.ask(group, GroupAction::Join(join))? {
+    match harness.request(group, GroupAction::Join(join))? {
         GroupResponse::Joined(joined) => Some(MemberFence {
             generation: joined.generation,
             member_id: "a".to_owned(),
@@ -231,7 +242,7 @@ fn join(world: &mut World, group: &str) -> Option<MemberFence> {
     }
 }
 
-fn commit(world: &mut World, group: &str, fence: Option<MemberFence>, offset: u64) {
+fn commit(harness: &mut Harness, group: &str, fence: Option<MemberFence>, offset: u64) {
     let offset = OffsetToCommit {
         partition: partition(1),
         offset: Offset(offset),
@@ -239,40 +250,40 @@ fn commit(world: &mut World, group: &str, fence: Option<MemberFence>, offset: u6
         metadata: "note".to_owned(),
     };
     let offsets = vec![offset];
-    world.ask(group, GroupAction::Commit(Commit { fence, offsets }));
+    harness.request(group, GroupAction::Commit(Commit { fence, offsets }));
 }
 
 fn samples() -> Vec<Vec<u8>> {
-    let mut world = World::serving(Coordinator::new(settings(), now(0)));
-    if let Some(fence) = join(&mut world, "members") {
+    let mut harness = Harness::loaded(Coordinator::new(settings(), now(0)));
+    if let Some(fence) = join(&mut harness, "members") {
         let sync = Sync {
             fence: fence.clone(),
             protocol_type: None,
             protocol: None,
             assignments: vec![("a".to_owned(), Bytes::from_static(b"assignment"))],
         };
-        world.ask("members", GroupAction::Sync(sync));
-        commit(&mut world, "members", Some(fence), 8);
+        harness.request("members", GroupAction::Sync(sync));
+        commit(&mut harness, "members", Some(fence), 8);
     }
-    commit(&mut world, "alone", None, 5);
-    commit(&mut world, "deleted", None, 5);
-    world.ask("deleted", GroupAction::Delete);
-    let plain = written(&world.log);
+    commit(&mut harness, "alone", None, 5);
+    commit(&mut harness, "deleted", None, 5);
+    harness.request("deleted", GroupAction::Delete);
+    let before_snapshot = encode_records(&harness.log);
     let mut effects = Vec::new();
-    world
+    harness
         .coordinator
-        .forget_topic(TopicId([7; 16]), now(0), &mut effects);
-    world.coordinator.begin_snapshot(now(0), &mut effects);
-    world.perform(effects, now(0));
-    let mut samples: Vec<_> = world
+        .purge_topic(TopicId([7; 16]), now(0), &mut effects);
+    harness.coordinator.begin_snapshot(now(0), &mut effects);
+    harness.apply_effects(effects, now(0));
+    let mut samples: Vec<_> = harness
         .log
         .iter()
-        .map(|record| written(std::slice::from_ref(record)))
+        .map(|record| encode_records(std::slice::from_ref(record)))
         .collect();
     samples.extend([
-        plain,
-        written(&world.log),
-        written(&world.log[world.log_start..]),
+        before_snapshot,
+        encode_records(&harness.log),
+        encode_records(&harness.log[harness.log_start_offset..]),
     ]);
     samples
 }
@@ -282,10 +293,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_samples_hold_members_offsets_and_a_snapshot() {
+    fn samples_contain_members_offsets_and_snapshot() {
         let samples = samples();
         assert!(samples.len() > 8, "{}", samples.len());
-        let plain = &samples[samples.len() - 3];
-        assert!(plain.windows(10).any(|bytes| bytes == b"assignment"));
+        let before_snapshot = &samples[samples.len() - 3];
+        assert!(
+            before_snapshot
+                .windows(10)
+                .any(|bytes| bytes == b"assignment")
+        );
     }
 }

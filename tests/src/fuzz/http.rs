@@ -1,4 +1,5 @@
-//! The HTTP face: paths, heads, every JSON body, and Kafka's consumer protocol, which its members speak inside.
+//! Fuzz targets for the HTTP API: routes, headers, JSON bodies, and the Kafka consumer protocol
+//! that HTTP group members use internally.
 
 use std::num::NonZeroU32;
 
@@ -12,18 +13,18 @@ use corelog_net::http::deletion::DeleteMessagesBody;
 use corelog_net::http::fetch::FetchBody;
 use corelog_net::http::group::{HeartbeatBody, JoinBody, JoiningClient, LeaveBody};
 use corelog_net::http::offsets::CommitBody;
-use corelog_net::http::one_message::MessageForm;
 use corelog_net::http::producers::ProducerBody;
 use corelog_net::http::publish::PublishBody;
 use corelog_net::http::reset::ResetBody;
+use corelog_net::http::single_message::MessageFormat;
 use corelog_net::http::topics::{ChangeTopicBody, CreateTopicBody, expected_tag};
 use corelog_net::http::{
-    Head, Problem, PublishContext, check_head, parse_body, plan_publish, route,
+    Problem, PublishContext, RequestHead, check_head, parse_body, plan_publish, route,
 };
 
-use super::{Allowance, Target, note};
+use super::{MemoryLimits, Target, record_coverage};
 
-const WORDS: &[&[u8]] = &[
+const JSON_TOKENS: &[&[u8]] = &[
     b"\"messages\"",
     b"\"payload\":",
     b"\"payload_base64\":",
@@ -66,12 +67,12 @@ const WORDS: &[&[u8]] = &[
     b"\xff",
 ];
 
-/// A message of a few bytes takes some hundreds in memory, bounded by the most messages of a publish; a publish
-/// repeats its payload in a batch.
-const BODIES: Allowance = Allowance {
+/// A message of a few bytes takes several hundred in memory, up to the message limit of a publish.
+/// A publish also copies its payloads into a batch.
+const BODY_LIMITS: MemoryLimits = MemoryLimits {
     allocation_bytes_max: 9 << 20,
     allocation_per_input_byte: 64,
-    ..Allowance::DEFAULT
+    ..MemoryLimits::DEFAULT
 };
 
 pub(super) const TARGETS: &[Target] = &[
@@ -99,7 +100,7 @@ pub(super) const TARGETS: &[Target] = &[
             b"18446744073709551616",
         ],
         repair: None,
-        allowance: Allowance::DEFAULT,
+        memory_limits: MemoryLimits::DEFAULT,
     },
     Target {
         name: "http_head",
@@ -115,15 +116,15 @@ pub(super) const TARGETS: &[Target] = &[
         },
         dictionary: &[b";", b"charset=", b"\"utf-8\"", b"\n", b"application/json"],
         repair: None,
-        allowance: Allowance::DEFAULT,
+        memory_limits: MemoryLimits::DEFAULT,
     },
     Target {
         name: "http_bodies",
         run: bodies,
         samples: body_samples,
-        dictionary: WORDS,
+        dictionary: JSON_TOKENS,
         repair: None,
-        allowance: BODIES,
+        memory_limits: BODY_LIMITS,
     },
     Target {
         name: "consumer_protocol",
@@ -131,46 +132,46 @@ pub(super) const TARGETS: &[Target] = &[
         samples: protocol_samples,
         dictionary: &[&[0, 0, 0, 1], &[0, 1], &[0x7f, 0xff, 0xff, 0xff], &[0, 3]],
         repair: None,
-        allowance: Allowance {
+        memory_limits: MemoryLimits {
             allocation_per_input_byte: 64,
-            ..Allowance::DEFAULT
+            ..MemoryLimits::DEFAULT
         },
     },
 ];
 
-fn note_refusal<T>(result: &Result<T, Problem>) {
-    note(result.as_ref().err().map(Problem::status));
+fn check_rejection<T>(result: &Result<T, Problem>) {
+    record_coverage(result.as_ref().err().map(Problem::status));
     if let Err(problem) = result {
         assert!(
             (400..500).contains(&problem.status()),
-            "a refusal is the asker's fault"
+            "invalid input must produce a 4xx status"
         );
         let text = serde_json::from_slice::<serde_json::Value>(&problem.to_bytes());
-        assert!(text.is_ok(), "a problem is JSON");
+        assert!(text.is_ok(), "the problem document must be valid JSON");
     }
 }
 
-/// Lines: method, path, query.
+/// Input lines: method, path, query.
 fn routes(bytes: &[u8]) {
     let text = String::from_utf8_lossy(bytes);
     let mut lines = text.splitn(3, '\n');
     let method = lines.next().unwrap_or_default();
     let path = lines.next().unwrap_or_default();
-    let found = route(method, path, lines.next());
-    note_refusal(&found);
-    if let Ok(route) = found {
-        note(route.label());
+    let routed = route(method, path, lines.next());
+    check_rejection(&routed);
+    if let Ok(route) = routed {
+        record_coverage(route.label());
         let _ = route.body_bytes_max();
     }
 }
 
-/// Lines: type, encoding, length, expectation.
+/// Input lines: `Content-Type`, `Content-Encoding`, `Content-Length`, `Expect`.
 fn head(bytes: &[u8]) {
     let mut lines = bytes.splitn(4, |byte| *byte == b'\n');
     let mut line = || lines.next().filter(|line| !line.is_empty());
     let (content_type, content_encoding) = (line(), line());
     let length = line().and_then(|text| std::str::from_utf8(text).ok()?.parse().ok());
-    let head = Head {
+    let head = RequestHead {
         content_type,
         content_encoding,
         content_length: length,
@@ -178,89 +179,94 @@ fn head(bytes: &[u8]) {
     };
     for path in ["/v1/producers", "/v1/topics/t/messages:publish"] {
         if let Ok(route) = route("POST", path, None) {
-            note_refusal(&check_head(&head, &route));
+            check_rejection(&check_head(&head, &route));
         }
     }
-    let _ = MessageForm::accepted(head.content_type);
+    let _ = MessageFormat::negotiate(head.content_type);
     let _ = expected_tag(head.content_type, TopicTag(1));
 }
 
-/// First byte: which body. What is accepted goes on through everything that needs no broker.
+/// The first byte selects the body type. A parsed body runs through all validation that needs no
+/// broker.
 fn bodies(bytes: &[u8]) {
     let Some((&kind, body)) = bytes.split_first() else {
         return;
     };
-    note(kind % 11);
+    record_coverage(kind % 11);
     match kind % 11 {
         0 => publish(body),
-        1 => note_refusal(&parse_body::<FetchBody>(body).and_then(FetchBody::check)),
-        2 => note_refusal(&parse_body::<CommitBody>(body).and_then(CommitBody::check)),
-        3 => note_refusal(&parse_body::<ResetBody>(body).and_then(ResetBody::check)),
+        1 => check_rejection(&parse_body::<FetchBody>(body).and_then(FetchBody::validate)),
+        2 => check_rejection(&parse_body::<CommitBody>(body).and_then(CommitBody::validate)),
+        3 => check_rejection(&parse_body::<ResetBody>(body).and_then(ResetBody::validate)),
         4 => {
             let client = || JoiningClient {
                 new_member_id: "http-1".to_owned(),
                 client_id: "curl".to_owned(),
                 client_host: "127.0.0.1".to_owned(),
             };
-            note_refusal(&parse_body::<JoinBody>(body).and_then(|join| join.check(client())));
+            check_rejection(&parse_body::<JoinBody>(body).and_then(|join| join.validate(client())));
         }
-        5 => note_refusal(&parse_body::<HeartbeatBody>(body).and_then(HeartbeatBody::fence)),
-        6 => note_refusal(&parse_body::<LeaveBody>(body).and_then(LeaveBody::member)),
+        5 => check_rejection(&parse_body::<HeartbeatBody>(body).and_then(HeartbeatBody::fence)),
+        6 => check_rejection(&parse_body::<LeaveBody>(body).and_then(LeaveBody::member)),
         7 => {
             let parsed = parse_body::<ProducerBody>(body);
-            note_refusal(&parsed.and_then(|body| body.producer()));
+            check_rejection(&parsed.and_then(|body| body.producer()));
         }
-        8 => note_refusal(&parse_body::<CreateTopicBody>(body)),
-        9 => note_refusal(&parse_body::<ChangeTopicBody>(body)),
+        8 => check_rejection(&parse_body::<CreateTopicBody>(body)),
+        9 => check_rejection(&parse_body::<ChangeTopicBody>(body)),
         _ => {
             let parsed = parse_body::<DeleteMessagesBody>(body);
-            note_refusal(&parsed.and_then(DeleteMessagesBody::check));
+            check_rejection(&parsed.and_then(DeleteMessagesBody::validate));
         }
     }
 }
 
-/// Every message stands in exactly one batch or has a refusal, and every batch is one that a broker accepts.
+/// Every message must be rejected or appear in exactly one batch, and every batch must be valid.
 fn publish(body: &[u8]) {
     let parsed = parse_body::<PublishBody<'_>>(body);
-    note_refusal(&parsed);
+    check_rejection(&parsed);
     let Ok(parsed) = parsed else { return };
     let context = PublishContext {
         partitions: NonZeroU32::MIN.saturating_add(2),
         batch_bytes_max: 1 << 20,
         inline_bytes_max: INLINE_BYTES_MAX,
         now: Wall(1_700_000_000_000),
-        timestamps_ms: (0, 1_700_003_600_000),
-        unkeyed: 1,
+        timestamp_range_ms: (0, 1_700_003_600_000),
+        unkeyed_partition_seed: 1,
         message_id_seed: 9,
     };
     let planned = plan_publish(&parsed, &context);
-    note_refusal(&planned);
+    check_rejection(&planned);
     let Ok(plan) = planned else { return };
     assert_eq!(plan.messages.len(), parsed.message_count());
-    let mut places = vec![0; plan.messages.len()];
+    let mut occurrences = vec![0; plan.messages.len()];
     for batch in &plan.batches {
         let header = corelog_batch::verify_stored_batch(&batch.bytes);
         let records = header.map(|header| header.record_count as usize);
         assert_eq!(records, Ok(batch.messages.len()));
         for message in &batch.messages {
-            places[*message as usize] += 1;
+            occurrences[*message as usize] += 1;
         }
     }
-    for (places, message) in places.iter().zip(&plan.messages) {
-        assert_eq!(*places, i32::from(message.refusal.is_none()), "{message:?}");
+    for (occurrences, message) in occurrences.iter().zip(&plan.messages) {
+        assert_eq!(
+            *occurrences,
+            i32::from(message.rejection.is_none()),
+            "{message:?}"
+        );
     }
 }
 
-/// What is read of another member can be written and read again.
+/// A decoded subscription or assignment must survive a round trip.
 fn consumer_protocol(bytes: &[u8]) {
     let subscription = decode_subscription(bytes);
-    note(subscription.is_ok());
+    record_coverage(subscription.is_ok());
     if let Ok(topics) = subscription {
-        let written = encode_subscription(topics.iter().map(String::as_str));
-        assert_eq!(decode_subscription(&written), Ok(topics));
+        let encoded = encode_subscription(topics.iter().map(String::as_str));
+        assert_eq!(decode_subscription(&encoded), Ok(topics));
     }
     let assignment = decode_assignment(bytes);
-    note(assignment.is_ok());
+    record_coverage(assignment.is_ok());
     if let Ok(assignment) = assignment {
         assert_eq!(
             decode_assignment(&encode_assignment(&assignment)),

@@ -1,27 +1,28 @@
-//! The Kafka wire: frames, headers, every request and every answer at every version.
+//! Fuzz targets for the Kafka protocol: frames, headers, and every request and response at every
+//! version.
 
 use bytes::{Bytes, BytesMut};
 use corelog_wire::frame::{
     FrameError, RequestHeader, decode_api_versions_response, decode_request_header, take_frame,
 };
 use corelog_wire::{
-    API_VERSIONS, AnyRequest, AnyResponse, ApiKey, DecodeError, DecodeLimits, ProduceWalk, Writer,
+    API_VERSIONS, AnyRequest, AnyResponse, ApiKey, DecodeError, DecodeLimits, ProduceView, Writer,
 };
 
-use super::{Allowance, Target, note, note_result};
-use crate::power_cut::seeded::Seeded;
+use super::{MemoryLimits, Target, record_coverage, record_result};
+use crate::power_cut::rng::SplitMix64;
 
-/// Largest frame of the frame target.
+/// Frame size limit of the `kafka_frames` target.
 const FRAME_BYTES_MAX: usize = 32 << 10;
-/// An element that is kept takes at most about 200 bytes in memory, and as little as one byte on the wire; memory
-/// for 1,024 elements is reserved at once, at each of a few levels.
-const DECODING: Allowance = Allowance {
+/// A decoded element takes up to about 200 bytes in memory and as little as one byte on the wire.
+/// The decoder reserves space for 1,024 elements at each of several nesting levels.
+const DECODER_MEMORY: MemoryLimits = MemoryLimits {
     allocation_bytes_max: 1 << 20,
     allocation_per_input_byte: 420,
-    ..Allowance::DEFAULT
+    ..MemoryLimits::DEFAULT
 };
-/// Tries to grow a valid body by, for each message and version.
-const GROWING_STEPS: usize = 400;
+/// Step limit for generating one valid body.
+const GENERATION_STEPS_MAX: usize = 400;
 
 pub(super) const TARGETS: &[Target] = &[
     Target {
@@ -30,7 +31,7 @@ pub(super) const TARGETS: &[Target] = &[
         samples: frame_samples,
         dictionary: &[&[0, 0, 0, 14], &[0, 18, 0, 3], &[0, 0, 0, 9], &[0x7f, 0xff]],
         repair: Some(repair_frames),
-        allowance: DECODING,
+        memory_limits: DECODER_MEMORY,
     },
     Target {
         name: "kafka_requests",
@@ -40,7 +41,7 @@ pub(super) const TARGETS: &[Target] = &[
         },
         dictionary: NUMBERS,
         repair: None,
-        allowance: DECODING,
+        memory_limits: DECODER_MEMORY,
     },
     Target {
         name: "kafka_produce_walk",
@@ -48,7 +49,7 @@ pub(super) const TARGETS: &[Target] = &[
         samples: produce_samples,
         dictionary: NUMBERS,
         repair: None,
-        allowance: DECODING,
+        memory_limits: DECODER_MEMORY,
     },
     Target {
         name: "kafka_responses",
@@ -60,7 +61,7 @@ pub(super) const TARGETS: &[Target] = &[
         },
         dictionary: NUMBERS,
         repair: None,
-        allowance: DECODING,
+        memory_limits: DECODER_MEMORY,
     },
 ];
 
@@ -77,91 +78,92 @@ const NUMBERS: &[&[u8]] = &[
     b"topic",
 ];
 
-/// A connection's bytes: frames are taken off them until they are refused or run out.
+/// Decodes frames from a connection's byte stream until a framing error or the end of the input.
 fn frames(bytes: &[u8]) {
     let mut buffer = BytesMut::from(bytes);
     loop {
         let before = buffer.len();
         let frame = match take_frame(&mut buffer, FRAME_BYTES_MAX) {
             Ok(Some(frame)) => frame,
-            Ok(None) => return note("incomplete"),
+            Ok(None) => return record_coverage("incomplete"),
             Err(FrameError::NegativeLength(length)) => {
                 assert!(length < 0);
-                return note("negative");
+                return record_coverage("negative");
             }
             Err(FrameError::TooLong { bytes, .. }) => {
                 assert!(bytes > FRAME_BYTES_MAX);
-                return note("too long");
+                return record_coverage("too long");
             }
         };
-        assert!(buffer.len() < before, "a frame is taken off");
+        assert!(buffer.len() < before, "taking a frame must consume input");
         let header = decode_request_header(frame, LIMITS);
-        note_result(&header);
+        record_result(&header);
         let Ok((header, body)) = header else { continue };
         let decoded = AnyRequest::decode(header.api, header.version, body, LIMITS);
-        note((header.api, header.version));
-        note_result(&decoded);
+        record_coverage((header.api, header.version));
+        record_result(&decoded);
     }
 }
 
-/// API and version of an input, and its body.
-fn parts(bytes: &[u8]) -> Option<(ApiKey, i16, Bytes)> {
+/// Splits an input into API key, version and body.
+fn split_input(bytes: &[u8]) -> Option<(ApiKey, i16, Bytes)> {
     let (&[api, version], body) = bytes.split_first_chunk()?;
     let range = API_VERSIONS.get(usize::from(api) % API_VERSIONS.len())?;
-    let versions = range.max - range.built_min + 1;
-    let version = range.built_min + i16::from(version) % versions;
+    let versions = range.max - range.supported_min + 1;
+    let version = range.supported_min + i16::from(version) % versions;
     Some((range.api, version, Bytes::copy_from_slice(body)))
 }
 
 fn request(bytes: &[u8]) {
-    let Some((api, version, body)) = parts(bytes) else {
+    let Some((api, version, body)) = split_input(bytes) else {
         return;
     };
     let decoded = AnyRequest::decode(api, version, body, LIMITS);
-    note((api, version));
-    note_result(&decoded);
+    record_coverage((api, version));
+    record_result(&decoded);
     if let Ok(request) = decoded {
         assert_eq!(request.api(), api);
     }
 }
 
-/// What a client accepts of a broker, it understood: written again and read again it is the same.
+/// A decoded response must survive a round trip unchanged.
 fn response(bytes: &[u8]) {
-    let Some((api, version, body)) = parts(bytes) else {
+    let Some((api, version, body)) = split_input(bytes) else {
         return;
     };
     if api == ApiKey::ApiVersions {
-        note_result(&decode_api_versions_response(
+        record_result(&decode_api_versions_response(
             body.clone(),
             version,
             DecodeLimits::RESPONSE,
         ));
     }
     let decoded = AnyResponse::decode(api, version, body, DecodeLimits::RESPONSE);
-    note((api, version));
-    note_result(&decoded);
+    record_coverage((api, version));
+    record_result(&decoded);
     let Ok(response) = decoded else { return };
     let mut writer = Writer::body();
     response.write_body(&mut writer, version);
-    let Ok(written) = writer.finish() else {
-        unreachable!("what was read in a version can be written in it");
+    let Ok(encoded) = writer.finish() else {
+        unreachable!("a decoded response must be encodable in the same version");
     };
-    let again = AnyResponse::decode(api, version, written.into_bytes(), DecodeLimits::RESPONSE);
-    assert_eq!(again, Ok(response));
+    let round_tripped =
+        AnyResponse::decode(api, version, encoded.into_bytes(), DecodeLimits::RESPONSE);
+    assert_eq!(round_tripped, Ok(response));
 }
 
-/// The walk over a Produce request sees what the decoder sees.
+/// [`ProduceView`] and the full decoder must find the same number of partitions.
 fn produce_walk(bytes: &[u8]) {
     let Some((&version, body)) = bytes.split_first() else {
         return;
     };
     let range = ApiKey::Produce.versions();
-    let version = range.built_min + i16::from(version) % (range.max - range.built_min + 1);
+    let version = range.supported_min + i16::from(version) % (range.max - range.supported_min + 1);
     let body = Bytes::copy_from_slice(body);
-    let walk = ProduceWalk::decode(body.clone(), version, LIMITS);
+    let walk = ProduceView::decode(body.clone(), version, LIMITS);
     let decoded = AnyRequest::decode(ApiKey::Produce, version, body, LIMITS);
-    note(version);
-    note_result(&walk);
+    record_coverage(version);
+    record_result(&walk);
     if let (Ok(walk), Ok(AnyRequest::Produce(request))) = (&walk, &decoded) {
         let topics = &request.topic_data;
         let partitions: usize = topics.iter().map(|topic| topic.partition_data.len()).sum();
@@ -173,7 +175,7 @@ fn produce_walk(bytes: &[u8]) {
     }
 }
 
-/// Gives every frame a true length.
+/// Fixes the length prefix of every frame.
 fn repair_frames(bytes: &mut Vec<u8>) {
     let mut start = 0;
     while let Some(prefix) = bytes.get(start..).and_then(<[u8]>::first_chunk::<4>) {
@@ -207,35 +209,40 @@ fn frame_samples() -> Vec<Vec<u8>> {
         body_samples(|api, version, body| AnyRequest::decode(api, version, body, LIMITS).err());
     let framed: Vec<Vec<u8>> = bodies
         .iter()
-        .filter_map(|sample| parts(sample))
+        .filter_map(|sample| split_input(sample))
         .map(|(api, version, body)| frame(api, version, &body))
         .collect();
-    let together = framed.iter().step_by(29).flatten().copied().collect();
-    framed.into_iter().step_by(5).chain([together]).collect()
+    let concatenated = framed.iter().step_by(29).flatten().copied().collect();
+    framed
+        .into_iter()
+        .step_by(5)
+        .chain([concatenated])
+        .collect()
 }
 
 fn produce_samples() -> Vec<Vec<u8>> {
     let range = ApiKey::Produce.versions();
-    let mut random = Seeded::new(5);
-    (range.built_min..=range.max)
+    let mut rng = SplitMix64::new(5);
+    (range.supported_min..=range.max)
         .flat_map(|version| std::iter::repeat_n(version, 6))
         .filter_map(|version| {
-            let refusal = |body| AnyRequest::decode(ApiKey::Produce, version, body, LIMITS).err();
-            let body = grown(refusal, &mut random)?;
-            Some([&[(version - range.built_min) as u8], &body[..]].concat())
+            let decode_error =
+                |body| AnyRequest::decode(ApiKey::Produce, version, body, LIMITS).err();
+            let body = generate_body(decode_error, &mut rng)?;
+            Some([&[(version - range.supported_min) as u8], &body[..]].concat())
         })
         .collect()
 }
 
 /// Valid bodies of every message at every version.
-fn body_samples(refusal: fn(ApiKey, i16, Bytes) -> Option<DecodeError>) -> Vec<Vec<u8>> {
-    let mut random = Seeded::new(11);
+fn body_samples(decode_error: fn(ApiKey, i16, Bytes) -> Option<DecodeError>) -> Vec<Vec<u8>> {
+    let mut rng = SplitMix64::new(11);
     let mut samples = Vec::new();
     for (index, range) in API_VERSIONS.iter().enumerate() {
-        for version in range.built_min..=range.max {
+        for version in range.supported_min..=range.max {
             for _ in 0..4 {
-                let body = grown(|body| refusal(range.api, version, body), &mut random);
-                let head = [index as u8, (version - range.built_min) as u8];
+                let body = generate_body(|body| decode_error(range.api, version, body), &mut rng);
+                let head = [index as u8, (version - range.supported_min) as u8];
                 samples.extend(body.map(|body| [&head, &body[..]].concat()));
             }
         }
@@ -243,33 +250,37 @@ fn body_samples(refusal: fn(ApiKey, i16, Bytes) -> Option<DecodeError>) -> Vec<V
     samples
 }
 
-/// Grows a valid body: while the decoder wants more, it gets more; what it refuses is taken back.
-fn grown(refusal: impl Fn(Bytes) -> Option<DecodeError>, random: &mut Seeded) -> Option<Vec<u8>> {
+/// Generates a valid body: appends bytes while the decoder reports truncation, and backtracks on
+/// other errors.
+fn generate_body(
+    decode_error: impl Fn(Bytes) -> Option<DecodeError>,
+    rng: &mut SplitMix64,
+) -> Option<Vec<u8>> {
     let mut body = Vec::new();
-    for _ in 0..GROWING_STEPS {
-        match refusal(Bytes::copy_from_slice(&body)) {
+    for _ in 0..GENERATION_STEPS_MAX {
+        match decode_error(Bytes::copy_from_slice(&body)) {
             None => return Some(body),
             Some(DecodeError::Truncated { needed, remaining }) => {
                 append(
                     &mut body,
                     needed.saturating_sub(remaining).clamp(1, 64),
-                    random,
+                    rng,
                 );
             }
             Some(_) => {
-                let taken_back = 1 + random.below(4) as usize;
-                body.truncate(body.len().saturating_sub(taken_back));
+                let backtrack_bytes = 1 + rng.below(4) as usize;
+                body.truncate(body.len().saturating_sub(backtrack_bytes));
             }
         }
     }
     None
 }
 
-/// Bytes that are likely to be a length, a number or text.
-fn append(body: &mut Vec<u8>, missing: usize, random: &mut Seeded) {
-    let last = [0, 0, 1, 1, 2, 2, 3, b'a'][random.below(8) as usize];
+/// Appends bytes that are plausible as a length, a number or text.
+fn append(body: &mut Vec<u8>, missing: usize, rng: &mut SplitMix64) {
+    let last = [0, 0, 1, 1, 2, 2, 3, b'a'][rng.below(8) as usize];
     match missing {
-        1 => body.push([0, 0, 1, 2][random.below(4) as usize]),
+        1 => body.push([0, 0, 1, 2][rng.below(4) as usize]),
         2 | 4 | 8 => {
             body.extend(std::iter::repeat_n(0, missing - 1));
             body.push(last);
@@ -283,10 +294,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn there_is_a_valid_body_of_nearly_every_message_and_version() {
+    fn samples_cover_most_apis_and_versions() {
         let versions: usize = API_VERSIONS
             .iter()
-            .map(|range| (range.max - range.built_min + 1) as usize)
+            .map(|range| (range.max - range.supported_min + 1) as usize)
             .sum();
         for target in TARGETS
             .iter()
@@ -302,7 +313,7 @@ mod tests {
             let elements = samples.iter().filter(|sample| sample.len() > 20).count();
             assert!(
                 elements > versions / 2,
-                "{}: {elements} with content",
+                "{}: only {elements} nontrivial samples",
                 target.name
             );
         }

@@ -1,4 +1,4 @@
-//! A log over files in memory.
+//! A log backed by in-memory files.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -8,10 +8,11 @@ use corelog_engine::disk::{
     DiskError, DiskReply, DiskRequest, DiskResult, FileId, LogFile, OperationId,
 };
 use corelog_engine::effect::{Effect, Effects};
-use corelog_engine::identity::{LogId, PartitionId, PartitionIndex, TopicId};
+use corelog_engine::ids::{LogId, PartitionId, PartitionIndex, TopicId};
 use corelog_engine::limits::BLOCK_BYTES;
 use corelog_engine::log::{
-    DiskQueue, Log, LogFault, LogProgress, LogSettings, OperationIds, Pieces, ReadId, Started,
+    BatchChunks, DiskQueue, Log, LogError, LogProgress, LogSettings, OperationIds, ReadId,
+    ReadStatus,
 };
 use corelog_engine::time::{Monotonic, Now, Wall};
 
@@ -20,15 +21,15 @@ pub(super) const PARTITION: PartitionId = PartitionId {
     partition: PartitionIndex(3),
 };
 pub(super) const LOG_ID: LogId = LogId([9; 16]);
-/// Requests after which a log is held to be running in circles.
+/// A log that issues this many consecutive disk requests is considered stuck in a loop.
 const REQUESTS_MAX: usize = 20_000;
-/// A file that a request would make larger than this is a fault of the log.
+/// A request that grows a file beyond this size indicates a bug in the log.
 const FILE_BYTES_MAX: u64 = 8 << 20;
 
-/// The files of a partition; `None`: there is no folder.
+/// The files of a partition, or `None` if its directory does not exist.
 pub(super) type Files = Option<BTreeMap<LogFile, Vec<u8>>>;
 
-/// Small segments and frequent checkpoints, so that little data has everything.
+/// Uses small segments and frequent checkpoints so that a short log has every kind of file.
 pub(super) fn settings() -> LogSettings {
     LogSettings {
         segment_bytes_max: 6_000,
@@ -40,37 +41,37 @@ pub(super) fn settings() -> LogSettings {
     }
 }
 
-/// A log, its files, and what it has told.
-pub(super) struct LogOnDisk {
+/// A log, its files and the progress events it has emitted.
+pub(super) struct LogHarness {
     pub files: Files,
     pub log: Log,
     pub progress: Vec<LogProgress>,
     ids: OperationIds,
-    waiting: VecDeque<(OperationId, DiskRequest)>,
+    pending: VecDeque<(OperationId, DiskRequest)>,
     seconds: u64,
 }
 
-impl LogOnDisk {
-    /// Opens a log and lets it find out what there is.
-    pub fn open(files: Files, begun: bool) -> Self {
+impl LogHarness {
+    /// Opens a log and runs recovery.
+    pub fn open(files: Files, initialized: bool) -> Self {
         let mut ids = OperationIds::new();
         let mut effects = Effects::new();
         let mut queue = DiskQueue {
             operations: &mut ids,
             effects: &mut effects,
         };
-        let log = Log::open(PARTITION, LOG_ID, begun, settings(), &mut queue);
-        let mut on_disk = Self {
+        let log = Log::open(PARTITION, LOG_ID, initialized, settings(), &mut queue);
+        let mut harness = Self {
             files,
             log,
             progress: Vec::new(),
             ids,
-            waiting: VecDeque::new(),
+            pending: VecDeque::new(),
             seconds: 1_000,
         };
-        on_disk.take(effects);
-        on_disk.run();
-        on_disk
+        harness.enqueue(effects);
+        harness.run();
+        harness
     }
 
     fn now(&self) -> Now {
@@ -80,7 +81,7 @@ impl LogOnDisk {
         }
     }
 
-    /// Calls the log; what it asks of the disk waits.
+    /// Calls the log and queues its disk requests.
     pub fn call<T>(&mut self, call: impl FnOnce(&mut Log, Now, &mut DiskQueue<'_>) -> T) -> T {
         let now = self.now();
         let mut effects = Effects::new();
@@ -90,31 +91,34 @@ impl LogOnDisk {
         };
         let result = call(&mut self.log, now, &mut queue);
         self.log.drain_progress(&mut self.progress);
-        self.take(effects);
+        self.enqueue(effects);
         result
     }
 
-    fn take(&mut self, effects: Effects) {
+    fn enqueue(&mut self, effects: Effects) {
         for effect in effects {
             match effect {
                 Effect::Disk {
                     operation, request, ..
-                } => self.waiting.push_back((operation, request)),
-                other => unreachable!("a log asks for nothing but its disk: {other:?}"),
+                } => self.pending.push_back((operation, request)),
+                other => unreachable!("the log emitted a non-disk effect: {other:?}"),
             }
         }
     }
 
-    /// Performs requests until none waits.
+    /// Executes disk requests until the queue is empty.
     pub fn run(&mut self) {
         let performed = self.run_at_most(REQUESTS_MAX);
-        assert!(performed < REQUESTS_MAX, "a log that never rests");
+        assert!(
+            performed < REQUESTS_MAX,
+            "the log does not stop issuing disk requests"
+        );
     }
 
-    /// Performs so many requests at most.
+    /// Executes up to `requests_max` disk requests and returns their number.
     pub fn run_at_most(&mut self, requests_max: usize) -> usize {
         for performed in 0..requests_max {
-            let Some((operation, request)) = self.waiting.pop_front() else {
+            let Some((operation, request)) = self.pending.pop_front() else {
                 return performed;
             };
             let result = perform(&mut self.files, &request);
@@ -137,25 +141,29 @@ impl LogOnDisk {
         requests_max
     }
 
-    /// The result of a read, once it is there.
-    pub fn read_result(&mut self, started: Started<Pieces>) -> Result<Pieces, LogFault> {
-        let wanted = match started {
-            Started::Ready(pieces) => return Ok(pieces),
-            Started::Pending(id) => id,
+    /// Runs a read to completion and returns its result.
+    pub fn read_result(
+        &mut self,
+        started: ReadStatus<BatchChunks>,
+    ) -> Result<BatchChunks, LogError> {
+        let read_id = match started {
+            ReadStatus::Ready(chunks) => return Ok(chunks),
+            ReadStatus::Pending(id) => id,
         };
         self.run();
-        let found = self.progress.iter().find_map(|one| match one {
-            LogProgress::Read(id, result) if *id == wanted => Some(result.clone()),
+        let found = self.progress.iter().find_map(|event| match event {
+            LogProgress::Read(id, result) if *id == read_id => Some(result.clone()),
             _ => None,
         });
-        assert!(found.is_some(), "a read without a result: {wanted:?}");
-        found.unwrap_or(Ok(Pieces::new()))
+        assert!(found.is_some(), "read {read_id:?} did not complete");
+        found.unwrap_or(Ok(BatchChunks::new()))
     }
 
-    /// Whether a look-up has had its result.
-    pub fn is_found(&self, wanted: ReadId) -> bool {
-        let is_it = |one: &LogProgress| matches!(one, LogProgress::Found(id, _) if *id == wanted);
-        self.progress.iter().any(is_it)
+    /// Whether a timestamp lookup has completed.
+    pub fn has_lookup_result(&self, read_id: ReadId) -> bool {
+        let is_match =
+            |event: &LogProgress| matches!(event, LogProgress::Found(id, _) if *id == read_id);
+        self.progress.iter().any(is_match)
     }
 }
 
@@ -170,15 +178,12 @@ fn perform(files: &mut Files, request: &DiskRequest) -> DiskResult {
             });
             return Ok(DiskReply::Files(list));
         }
-        DiskRequest::Create {
-            file,
-            written_bytes,
-        } => {
-            let there = files.get_or_insert_default();
-            if there.contains_key(&file.file) {
+        DiskRequest::Create { file, zeroed_bytes } => {
+            let existing = files.get_or_insert_default();
+            if existing.contains_key(&file.file) {
                 return Err(DiskError::Failed("exists".to_owned()));
             }
-            there.insert(file.file, vec![0; bounded(*written_bytes)]);
+            existing.insert(file.file, vec![0; bounded(*zeroed_bytes)]);
         }
         DiskRequest::Read {
             file,
@@ -211,29 +216,29 @@ fn perform(files: &mut Files, request: &DiskRequest) -> DiskResult {
             open(files, file)?.resize(bounded(*length_bytes), 0);
         }
         DiskRequest::Replace { file, content } => {
-            let there = files.as_mut().ok_or(DiskError::Missing)?;
-            there.insert(file.file, content.to_vec());
+            let existing = files.as_mut().ok_or(DiskError::Missing)?;
+            existing.insert(file.file, content.to_vec());
         }
-        DiskRequest::Remove { files: gone, .. } => {
-            if let Some(there) = files {
-                there.retain(|name, _| !gone.contains(name));
+        DiskRequest::Remove { files: removed, .. } => {
+            if let Some(existing) = files {
+                existing.retain(|name, _| !removed.contains(name));
             }
         }
-        DiskRequest::RemoveFolder { .. } => *files = None,
-        DiskRequest::Turn { .. } => {}
+        DiskRequest::RemoveDirectory { .. } => *files = None,
+        DiskRequest::Yield { .. } => {}
     }
     Ok(DiskReply::Done)
 }
 
 fn open<'f>(files: &'f mut Files, file: &FileId) -> Result<&'f mut Vec<u8>, DiskError> {
-    let there = files.as_mut().and_then(|files| files.get_mut(&file.file));
-    there.ok_or(DiskError::Missing)
+    let existing = files.as_mut().and_then(|files| files.get_mut(&file.file));
+    existing.ok_or(DiskError::Missing)
 }
 
 fn bounded(bytes: u64) -> usize {
     assert!(
         bytes <= FILE_BYTES_MAX,
-        "a request at byte {bytes} of a small log"
+        "file position {bytes} is too large for a small log"
     );
     bytes as usize
 }

@@ -1,18 +1,18 @@
-//! Logs as they lie on disk after different lives, to be damaged.
+//! On-disk log states for the recovery fuzzer to corrupt.
 
 use std::sync::OnceLock;
 
 use bytes::Bytes;
 use corelog_batch::Codec;
-use corelog_engine::identity::{LeaderEpoch, Offset};
+use corelog_engine::batch_validation::VerifiedBatches;
+use corelog_engine::ids::{LeaderEpoch, Offset};
 use corelog_engine::log::LogPhase;
-use corelog_engine::publish::VerifiedBatches;
 
 use super::batches::batch;
-use super::log_disk::{Files, LogOnDisk};
+use super::log_disk::{Files, LogHarness};
 use super::metadata::producers_snapshot;
 
-/// The files of each life. All but the first belong to a log that has begun.
+/// The files of each scenario. The log is initialized in all but the first.
 pub(super) fn scenarios() -> &'static [Files] {
     static SCENARIOS: OnceLock<Vec<Files>> = OnceLock::new();
     SCENARIOS.get_or_init(|| {
@@ -20,20 +20,20 @@ pub(super) fn scenarios() -> &'static [Files] {
             None,
             killed_early(),
             stopped(),
-            killed_after_a_checkpoint(),
-            start_moved(),
-            killed_while_cutting(),
+            killed_after_checkpoint(),
+            start_offset_advanced(),
+            killed_during_truncation(),
         ]
     })
 }
 
-fn append(log: &mut LogOnDisk, batches: usize) {
+fn append(log: &mut LogHarness, batches: usize) {
     for index in 0..batches {
         let codec = Codec::ALL[index % Codec::ALL.len()];
         let producer = (index % 2 == 1).then_some((7, index as i32 * 9));
-        let own = VerifiedBatches::own(Bytes::from(batch(codec, 9, producer)));
+        let verified = VerifiedBatches::from_internal(Bytes::from(batch(codec, 9, producer)));
         let epoch = log.log.epoch().unwrap_or_default();
-        log.call(|log, now, queue| log.append(own, epoch, now, queue));
+        log.call(|log, now, queue| log.append(verified, epoch, now, queue));
         log.run();
         if log.log.checkpoint_due() {
             log.call(|log, _, queue| log.checkpoint(producers_snapshot(), queue));
@@ -42,27 +42,27 @@ fn append(log: &mut LogOnDisk, batches: usize) {
     }
 }
 
-fn begin_epoch(log: &mut LogOnDisk, epoch: u32) {
+fn begin_epoch(log: &mut LogHarness, epoch: u32) {
     log.call(|log, _, queue| log.begin_epoch(LeaderEpoch(epoch), queue));
     log.run();
 }
 
-fn begun() -> LogOnDisk {
-    let mut log = LogOnDisk::open(None, false);
+fn initialized_log() -> LogHarness {
+    let mut log = LogHarness::open(None, false);
     begin_epoch(&mut log, 1);
     log
 }
 
 /// One segment, no checkpoint.
 fn killed_early() -> Files {
-    let mut log = begun();
+    let mut log = initialized_log();
     append(&mut log, 5);
     log.files
 }
 
 /// Several segments and epochs, stopped cleanly.
 fn stopped() -> Files {
-    let mut log = begun();
+    let mut log = initialized_log();
     append(&mut log, 25);
     begin_epoch(&mut log, 3);
     append(&mut log, 25);
@@ -72,17 +72,17 @@ fn stopped() -> Files {
     log.files
 }
 
-/// As before, then appended to and killed.
-fn killed_after_a_checkpoint() -> Files {
-    let mut log = LogOnDisk::open(stopped(), true);
+/// Reopened after a clean stop, appended to and killed.
+fn killed_after_checkpoint() -> Files {
+    let mut log = LogHarness::open(stopped(), true);
     begin_epoch(&mut log, 4);
     append(&mut log, 8);
     log.files
 }
 
-/// The oldest records are gone.
-fn start_moved() -> Files {
-    let mut log = LogOnDisk::open(stopped(), true);
+/// The oldest records have been deleted.
+fn start_offset_advanced() -> Files {
+    let mut log = LogHarness::open(stopped(), true);
     begin_epoch(&mut log, 4);
     append(&mut log, 4);
     log.call(|log, _, queue| log.delete_before(Offset(200), queue));
@@ -90,11 +90,10 @@ fn start_moved() -> Files {
     log.files
 }
 
-/// A cut has begun and not ended.
-fn killed_while_cutting() -> Files {
-    let mut log = LogOnDisk::open(killed_after_a_checkpoint(), true);
+fn killed_during_truncation() -> Files {
+    let mut log = LogHarness::open(killed_after_checkpoint(), true);
     let to = Offset(log.log.end().get() - 30);
-    log.call(|log, _, queue| log.cut(to, queue));
+    log.call(|log, _, queue| log.truncate(to, queue));
     log.run_at_most(4);
     log.files
 }
@@ -106,13 +105,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_lives_have_every_kind_of_file() {
+    fn scenarios_contain_every_file_kind() {
         let names: Vec<LogFile> = scenarios()
             .iter()
             .flatten()
             .flat_map(|files| files.keys().copied())
             .collect();
-        for (what, is_there) in [
+        for (kind, is_kind) in [
             (
                 "state",
                 (|name| matches!(name, LogFile::State)) as fn(&LogFile) -> bool,
@@ -126,18 +125,18 @@ mod tests {
             ("seal", |name| matches!(name, LogFile::Seal(_))),
             ("producers", |name| matches!(name, LogFile::Producers(_))),
         ] {
-            assert!(names.iter().any(is_there), "no {what}: {names:?}");
+            assert!(names.iter().any(is_kind), "no {kind}: {names:?}");
         }
     }
 
     #[test]
-    fn every_undamaged_life_goes_on() {
+    fn uncorrupted_scenarios_recover() {
         for (index, files) in scenarios().iter().enumerate() {
-            let log = LogOnDisk::open(files.clone(), index > 0);
+            let log = LogHarness::open(files.clone(), index > 0);
             assert_eq!(
                 log.log.phase(),
                 LogPhase::Ready,
-                "life {index}: {:?}",
+                "scenario {index}: {:?}",
                 log.progress
             );
         }

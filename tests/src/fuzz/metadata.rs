@@ -1,27 +1,28 @@
-//! Metadata as it lies on disk: records, snapshots, the identity of a data directory; and producer snapshots.
+//! Fuzz targets for metadata records, metadata snapshots, the data directory identity file and
+//! producer snapshots.
 
 use bytes::Bytes;
 use corelog_batch::{BatchHeader, Codec};
 use corelog_engine::disk::DiskLevel;
-use corelog_engine::identity::{
-    BrokerId, ClusterId, CoreIndex, LeaderEpoch, LogId, Offset, PartitionId, PartitionIndex,
-    ProcessId, ProducerId, TopicId,
+use corelog_engine::ids::{
+    BrokerId, ClusterId, CoreIndex, IncarnationId, LeaderEpoch, LogId, Offset, PartitionId,
+    PartitionIndex, ProducerId, TopicId,
 };
 use corelog_engine::metadata::decisions::{
     BrokerStart, TopicDefaults, TopicRequest, create_topic, start_broker,
 };
 use corelog_engine::metadata::identity_file::DataDirectoryIdentity;
 use corelog_engine::metadata::{DEFAULT_TENANT, Image, MetadataRecord, TopicSettings};
-use corelog_engine::producer::{ProducerTable, SnapshotForm};
+use corelog_engine::producer::{ProducerTable, SnapshotFormat};
 
-use super::{Allowance, Target, note, note_result};
+use super::{MemoryLimits, Target, record_coverage, record_result};
 
-const RECORD_HEAD_BYTES: usize = 10;
-const SNAPSHOT_HEAD_BYTES: usize = 22;
-/// A partition takes more in memory than on disk, and a map takes it in nodes.
-const IMAGES: Allowance = Allowance {
+const RECORD_HEADER_BYTES: usize = 10;
+const SNAPSHOT_HEADER_BYTES: usize = 22;
+/// A partition is larger in memory than on disk, and maps allocate whole nodes.
+const IMAGE_LIMITS: MemoryLimits = MemoryLimits {
     allocation_per_input_byte: 64,
-    ..Allowance::DEFAULT
+    ..MemoryLimits::DEFAULT
 };
 
 pub(super) const TARGETS: &[Target] = &[
@@ -31,7 +32,7 @@ pub(super) const TARGETS: &[Target] = &[
         samples: record_samples,
         dictionary: &[],
         repair: Some(repair_records),
-        allowance: IMAGES,
+        memory_limits: IMAGE_LIMITS,
     },
     Target {
         name: "metadata_snapshot",
@@ -39,7 +40,7 @@ pub(super) const TARGETS: &[Target] = &[
         samples: || vec![Image::new().encode_snapshot(), image().encode_snapshot()],
         dictionary: &[],
         repair: Some(repair_snapshot),
-        allowance: IMAGES,
+        memory_limits: IMAGE_LIMITS,
     },
     Target {
         name: "identity",
@@ -47,7 +48,7 @@ pub(super) const TARGETS: &[Target] = &[
         samples: || vec![identity_sample()],
         dictionary: &[],
         repair: Some(repair_identity),
-        allowance: Allowance::DEFAULT,
+        memory_limits: MemoryLimits::DEFAULT,
     },
     Target {
         name: "producer_snapshot",
@@ -55,41 +56,44 @@ pub(super) const TARGETS: &[Target] = &[
         samples: producer_samples,
         dictionary: &[b"clpr"],
         repair: None,
-        allowance: IMAGES,
+        memory_limits: IMAGE_LIMITS,
     },
 ];
 
-/// A stream of records, applied in order: each is taken or refused, and the image stays one that can be written.
+/// Applies a stream of records. Whether or not they are accepted, the image must survive a snapshot
+/// round trip.
 fn records(bytes: &[u8]) {
     let mut image = Image::new();
     let mut rest = bytes;
     while !rest.is_empty() {
         let decoded = MetadataRecord::decode_first(rest);
-        note_result(&decoded);
-        let Ok((record, behind)) = decoded else { break };
+        record_result(&decoded);
+        let Ok((record, remainder)) = decoded else {
+            break;
+        };
         assert_eq!(MetadataRecord::decode(&record.encode()), Ok(record.clone()));
         let applied = image.apply(&record);
-        note(std::mem::discriminant(&record));
-        note_result(&applied);
-        rest = behind;
+        record_coverage(std::mem::discriminant(&record));
+        record_result(&applied);
+        rest = remainder;
     }
-    let written = image.encode_snapshot();
-    assert_eq!(Image::decode_snapshot(&written), Ok(image));
+    let encoded = image.encode_snapshot();
+    assert_eq!(Image::decode_snapshot(&encoded), Ok(image));
 }
 
 fn snapshot(bytes: &[u8]) {
     let decoded = Image::decode_snapshot(bytes);
-    note_result(&decoded);
+    record_result(&decoded);
     if let Ok(image) = decoded {
-        note(image.topics().count());
-        let again = Image::decode_snapshot(&image.encode_snapshot());
-        assert_eq!(again, Ok(image));
+        record_coverage(image.topics().count());
+        let round_tripped = Image::decode_snapshot(&image.encode_snapshot());
+        assert_eq!(round_tripped, Ok(image));
     }
 }
 
 fn identity(bytes: &[u8]) {
     let decoded = DataDirectoryIdentity::decode(bytes);
-    note_result(&decoded);
+    record_result(&decoded);
     if let Ok(identity) = decoded {
         assert_eq!(
             DataDirectoryIdentity::decode(&identity.encode()),
@@ -98,46 +102,49 @@ fn identity(bytes: &[u8]) {
     }
 }
 
-/// Whatever table comes back, judging, recording, cutting and expiring work on it.
+/// Any restored table must support sequence checks, merging, truncation and expiry.
 fn producers(bytes: &[u8]) {
     let restored = ProducerTable::restore(bytes);
-    note_result(&restored);
+    record_result(&restored);
     let Ok(mut table) = restored else { return };
-    note(table.len());
-    let again = ProducerTable::restore(&table.snapshot(SnapshotForm::Replicated));
-    assert!(again.is_ok_and(|again| again.len() == table.len()));
+    record_coverage(table.len());
+    let round_tripped = ProducerTable::restore(&table.snapshot(SnapshotFormat::Replicated));
+    assert!(round_tripped.is_ok_and(|round_tripped| round_tripped.len() == table.len()));
     for (producer, sequence) in [(7, 0), (7, 3), (8, i32::MAX)] {
         let batch = super::batches::batch(Codec::None, 3, Some((producer, sequence)));
         if let Ok(header) = BatchHeader::parse(&batch) {
-            note(std::mem::discriminant(&table.check(&header)));
+            record_coverage(std::mem::discriminant(&table.check(&header)));
         }
     }
     let mut other = ProducerTable::default();
-    other.absorb(table.clone());
-    table.cut(Offset(10));
+    other.merge(table.clone());
+    table.truncate(Offset(10));
     table.expire(990);
 }
 
 fn repair_records(bytes: &mut Vec<u8>) {
     let mut start = 0;
-    while bytes.len() - start >= RECORD_HEAD_BYTES {
-        let head = &bytes[start..];
-        let claimed = u32::from_le_bytes([head[2], head[3], head[4], head[5]]) as usize;
-        let length = claimed.min(bytes.len() - start - RECORD_HEAD_BYTES);
-        let record = &mut bytes[start..start + RECORD_HEAD_BYTES + length];
+    while bytes.len() - start >= RECORD_HEADER_BYTES {
+        let header = &bytes[start..];
+        let claimed = u32::from_le_bytes([header[2], header[3], header[4], header[5]]) as usize;
+        let length = claimed.min(bytes.len() - start - RECORD_HEADER_BYTES);
+        let record = &mut bytes[start..start + RECORD_HEADER_BYTES + length];
         record[2..6].copy_from_slice(&(length as u32).to_le_bytes());
-        let crc = crc32c::crc32c_append(crc32c::crc32c(&record[..6]), &record[RECORD_HEAD_BYTES..]);
+        let crc =
+            crc32c::crc32c_append(crc32c::crc32c(&record[..6]), &record[RECORD_HEADER_BYTES..]);
         record[6..10].copy_from_slice(&crc.to_le_bytes());
         start += record.len();
     }
 }
 
 fn repair_snapshot(bytes: &mut Vec<u8>) {
-    if bytes.len() >= SNAPSHOT_HEAD_BYTES {
-        let length = (bytes.len() - SNAPSHOT_HEAD_BYTES) as u64;
+    if bytes.len() >= SNAPSHOT_HEADER_BYTES {
+        let length = (bytes.len() - SNAPSHOT_HEADER_BYTES) as u64;
         bytes[10..18].copy_from_slice(&length.to_le_bytes());
-        let crc =
-            crc32c::crc32c_append(crc32c::crc32c(&bytes[..18]), &bytes[SNAPSHOT_HEAD_BYTES..]);
+        let crc = crc32c::crc32c_append(
+            crc32c::crc32c(&bytes[..18]),
+            &bytes[SNAPSHOT_HEADER_BYTES..],
+        );
         bytes[18..22].copy_from_slice(&crc.to_le_bytes());
     }
 }
@@ -158,7 +165,7 @@ fn identity_sample() -> Vec<u8> {
     identity.encode()
 }
 
-/// A broker, two topics, and one of every further kind of record.
+/// Records for one broker and two topics, followed by other record kinds.
 fn history() -> Vec<MetadataRecord> {
     let broker = BrokerId(1);
     let mut image = Image::new();
@@ -171,7 +178,7 @@ fn history() -> Vec<MetadataRecord> {
     };
     let start = BrokerStart {
         broker,
-        process: ProcessId([1; 16]),
+        incarnation: IncarnationId([1; 16]),
         zone: "zone-1".to_owned(),
         cores: 2,
         addresses: Vec::new(),
@@ -209,11 +216,11 @@ fn history() -> Vec<MetadataRecord> {
     let log_id = image
         .replica(partition, broker)
         .map_or(LogId::ZERO, |replica| replica.log_id);
-    let further = vec![
-        MetadataRecord::LogBegun {
+    let other_records = vec![
+        MetadataRecord::LogInitialized {
             partition,
             log_id,
-            maker: ProcessId::ZERO,
+            creator: IncarnationId::ZERO,
         },
         MetadataRecord::TopicSettingsChanged {
             topic: first,
@@ -234,7 +241,7 @@ fn history() -> Vec<MetadataRecord> {
             expected: None,
         },
     ];
-    add(&mut image, further);
+    add(&mut image, other_records);
     history
 }
 
@@ -248,18 +255,20 @@ fn image() -> Image {
 
 fn record_samples() -> Vec<Vec<u8>> {
     let history = history();
-    let whole = history.iter().flat_map(MetadataRecord::encode).collect();
+    let concatenated = history.iter().flat_map(MetadataRecord::encode).collect();
     let mut samples: Vec<Vec<u8>> = history.iter().map(MetadataRecord::encode).collect();
-    samples.push(whole);
+    samples.push(concatenated);
     samples
 }
 
 fn producer_samples() -> Vec<Vec<u8>> {
     vec![
         ProducerTable::default()
-            .snapshot(SnapshotForm::Replicated)
+            .snapshot(SnapshotFormat::Replicated)
             .to_vec(),
-        producer_table().snapshot(SnapshotForm::Replicated).to_vec(),
+        producer_table()
+            .snapshot(SnapshotFormat::Replicated)
+            .to_vec(),
     ]
 }
 
@@ -280,7 +289,7 @@ fn producer_table() -> ProducerTable {
     table
 }
 
-/// The snapshot that the scenarios of logs carry.
+/// The producer snapshot used by the log scenarios.
 pub(super) fn producers_snapshot() -> Bytes {
-    producer_table().snapshot(SnapshotForm::Replicated)
+    producer_table().snapshot(SnapshotFormat::Replicated)
 }

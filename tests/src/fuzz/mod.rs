@@ -1,17 +1,17 @@
-//! Hostile bytes: an in-process fuzzer for every decoder and for the recovery of logs.
+//! An in-process fuzzer for every decoder and for log recovery.
 //!
-//! A [`Target`] is a plain function of bytes that panics when a rule is broken, with valid samples to start from.
-//! The fuzzer needs no special compiler: it changes samples in the ways that break decoders (flipped bits, lengths
-//! of 0, -1 and 2^31-1, cuts, splices, repeats), makes checksums right again where the target knows how, and keeps
-//! an input that led to an outcome not seen before ([`note`]). `tests/fuzz` gives the same targets to libFuzzer, for
-//! long runs by hand.
+//! A [`Target`] is a function that takes bytes and panics on a violation, together with valid seed
+//! inputs. The fuzzer needs no compiler instrumentation. It mutates the seeds (bit flips, lengths
+//! of 0, -1 and 2^31-1, truncation, splicing, repetition), fixes checksums if the target supports
+//! that, and keeps inputs that reach new coverage ([`record_coverage`]). `tests/fuzz` runs the same
+//! targets under libFuzzer for long manual runs.
 //!
-//! Rules that hold for every target:
-//! 1. It returns: no panic, whatever the bytes.
-//! 2. No allocation is larger than its input explains, and no execution holds more than a fixed amount of memory
-//!    ([`Allowance`]).
+//! Invariants of every target:
+//! 1. The target terminates without panicking on any input.
+//! 2. Each allocation is bounded by the input size, and peak memory by a constant
+//!    ([`MemoryLimits`]).
 
-// The repairs of all targets share one type, which some need to grow the bytes.
+// All repair functions share one signature, which takes a `Vec` so that they may grow the input.
 #![allow(clippy::ptr_arg)]
 
 pub mod allocation;
@@ -22,54 +22,55 @@ mod kafka;
 mod log_disk;
 mod log_scenarios;
 mod metadata;
-pub mod mutate;
+pub mod mutation;
 mod recovery;
-pub mod run;
+pub mod runner;
 
 use std::cell::Cell;
 use std::collections::hash_map::DefaultHasher;
 use std::hash::{Hash, Hasher};
 
-/// What is fuzzed.
+/// A fuzz target.
 #[derive(Clone, Copy, Debug)]
 pub struct Target {
-    /// For the command line.
+    /// Name used on the command line.
     pub name: &'static str,
-    /// Panics when a rule is broken.
+    /// Runs one input. Panics on a violation.
     pub run: fn(&[u8]),
     /// Valid inputs.
     pub samples: fn() -> Vec<Vec<u8>>,
-    /// Pieces that valid inputs are made of.
+    /// Tokens that occur in valid inputs.
     pub dictionary: &'static [&'static [u8]],
-    /// Makes lengths and checksums right again after a change, so that what lies behind them is reached.
+    /// Fixes lengths and checksums after a mutation, so that the input reaches the code past those
+    /// checks.
     pub repair: Option<fn(&mut Vec<u8>)>,
-    /// What an execution may take.
-    pub allowance: Allowance,
+    /// Memory limits for one execution.
+    pub memory_limits: MemoryLimits,
 }
 
-/// How much memory an execution may take.
+/// Memory limits for one execution of a target.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Allowance {
-    /// Most bytes held at once.
-    pub held_bytes_max: usize,
-    /// Largest allocation, apart from the share of the input.
+pub struct MemoryLimits {
+    /// Maximum number of bytes allocated at the same time.
+    pub peak_bytes_max: usize,
+    /// Maximum size of one allocation for an empty input.
     pub allocation_bytes_max: usize,
-    /// That share: so many bytes for each byte of input.
+    /// Additional allocation size allowed per input byte.
     pub allocation_per_input_byte: usize,
 }
 
-impl Allowance {
-    /// Unless a target says why it needs more.
+impl MemoryLimits {
+    /// The default limits. A target that raises them documents why.
     pub const DEFAULT: Self = Self {
-        held_bytes_max: 64 << 20,
+        peak_bytes_max: 64 << 20,
         allocation_bytes_max: 1 << 20,
         allocation_per_input_byte: 16,
     };
 
-    /// The largest allocation for an input of this length.
+    /// Maximum size of one allocation for an input of `input_bytes`.
     pub fn allocation_bytes_for(&self, input_bytes: usize) -> usize {
-        let share = input_bytes.saturating_mul(self.allocation_per_input_byte);
-        self.allocation_bytes_max.saturating_add(share)
+        let input_allowance = input_bytes.saturating_mul(self.allocation_per_input_byte);
+        self.allocation_bytes_max.saturating_add(input_allowance)
     }
 }
 
@@ -86,32 +87,33 @@ pub fn targets() -> Vec<Target> {
     groups.concat()
 }
 
-/// The target of a name.
+/// Looks up a target by name.
 pub fn target_named(name: &str) -> Option<Target> {
     targets().into_iter().find(|target| target.name == name)
 }
 
 thread_local! {
-    static OUTCOME: Cell<u64> = const { Cell::new(0) };
+    static COVERAGE: Cell<u64> = const { Cell::new(0) };
 }
 
-/// Tells the fuzzer how far the present execution came; inputs with a new combination of notes are kept and changed
-/// further. Without a compiler's help this is what guides it, so targets note kinds of errors and depths, not values.
-pub fn note(what: impl Hash) {
+/// Records a coverage feature of the current execution. Inputs with a new sequence of features are
+/// added to the corpus. This is the fuzzer's only feedback, so targets record error kinds and
+/// depths rather than values.
+pub fn record_coverage(feature: impl Hash) {
     let mut hasher = DefaultHasher::new();
-    OUTCOME.get().hash(&mut hasher);
-    what.hash(&mut hasher);
-    OUTCOME.set(hasher.finish());
+    COVERAGE.get().hash(&mut hasher);
+    feature.hash(&mut hasher);
+    COVERAGE.set(hasher.finish());
 }
 
-/// Notes the kind of a result's error, or that there is none.
-fn note_result<T, E>(result: &Result<T, E>) {
-    note(result.as_ref().err().map(std::mem::discriminant));
+/// Records success or the error variant as a coverage feature.
+fn record_result<T, E>(result: &Result<T, E>) {
+    record_coverage(result.as_ref().err().map(std::mem::discriminant));
 }
 
-/// The notes since the last call.
-fn take_outcome() -> u64 {
-    OUTCOME.replace(0)
+/// Returns the coverage hash and resets it.
+fn take_coverage() -> u64 {
+    COVERAGE.replace(0)
 }
 
 #[cfg(test)]
@@ -126,7 +128,11 @@ mod tests {
     fn names_are_distinct_and_every_sample_passes() {
         let mut names = BTreeSet::new();
         for target in targets() {
-            assert!(names.insert(target.name), "{} stands twice", target.name);
+            assert!(
+                names.insert(target.name),
+                "duplicate target name {}",
+                target.name
+            );
             let samples = (target.samples)();
             assert!(!samples.is_empty(), "{} has no sample", target.name);
             for mut sample in samples {
@@ -134,7 +140,11 @@ mod tests {
                 if let Some(repair) = target.repair {
                     let before = sample.clone();
                     repair(&mut sample);
-                    assert_eq!(sample, before, "{}: a sample was not whole", target.name);
+                    assert_eq!(
+                        sample, before,
+                        "{}: repair changed a valid sample",
+                        target.name
+                    );
                 }
             }
         }

@@ -1,45 +1,45 @@
-//! Recovery of a whole log from damaged files.
+//! Fuzz target for log recovery from corrupt files.
 //!
-//! An input names a life of a log ([`super::log_scenarios`]) and a list of damages to its files, each of eight
-//! bytes: what, which file, where (3), value (3). Some damages make the checksum right again, so that
-//! what stands behind it is believed.
+//! The first input byte selects a scenario ([`super::log_scenarios`]). The rest is a list of 8-byte
+//! corruptions: kind (1), file (1), position (3), value (3). Some kinds recompute the checksum, so
+//! that recovery trusts the corrupt content.
 
 use bytes::Bytes;
 use corelog_batch::{Codec, HEADER_BYTES, batches, verify_stored_batch};
+use corelog_engine::batch_validation::VerifiedBatches;
 use corelog_engine::disk::LogFile;
-use corelog_engine::identity::{LeaderEpoch, Offset};
-use corelog_engine::log::{LogPhase, Started, TimeQuery};
-use corelog_engine::publish::VerifiedBatches;
+use corelog_engine::ids::{LeaderEpoch, Offset};
+use corelog_engine::log::{LogPhase, ReadStatus, TimeQuery};
 
 use super::batches::{batch, repair_one};
-use super::log_disk::{Files, LogOnDisk};
+use super::log_disk::{Files, LogHarness};
 use super::log_scenarios::scenarios;
-use super::{Allowance, Target, note};
+use super::{MemoryLimits, Target, record_coverage};
 
-const DAMAGES_MAX: usize = 16;
-/// Kinds of damages.
-const KINDS: u8 = 14;
-const FRAME_HEAD_BYTES: usize = 20;
-/// From one slot of the state file to the other.
+const CORRUPTIONS_MAX: usize = 16;
+const CORRUPTION_KINDS: u8 = 14;
+const FRAME_HEADER_BYTES: usize = 20;
+/// Distance between the two slots of the state file.
 const SLOT_BYTES: usize = 16 << 10;
-/// An offset beyond which nothing is appended here: a log that claims to be nearly out of offsets is read only.
+/// Appends are skipped above this offset: a log that claims to be nearly out of offsets is only
+/// read.
 const OFFSET_MAX: u64 = 1 << 60;
 
 pub(super) const TARGETS: &[Target] = &[Target {
     name: "log_recovery",
     run: recover,
     samples,
-    dictionary: DAMAGES,
+    dictionary: CORRUPTIONS,
     repair: None,
-    // Files of some hundred kilobytes, which a recovery reads by the megabyte.
-    allowance: Allowance {
+    // The files are a few hundred kilobytes, but recovery reads megabytes at a time.
+    memory_limits: MemoryLimits {
         allocation_bytes_max: 16 << 20,
-        ..Allowance::DEFAULT
+        ..MemoryLimits::DEFAULT
     },
 }];
 
-/// One of each kind.
-const DAMAGES: &[&[u8]] = &[
+/// One corruption of each kind.
+const CORRUPTIONS: &[&[u8]] = &[
     &[0, 0, 0, 0, 60, 0, 1, 7],
     &[1, 1, 0, 0, 60, 0, 1, 7],
     &[2, 2, 0, 0, 60, 0, 1, 7],
@@ -56,147 +56,148 @@ const DAMAGES: &[&[u8]] = &[
     &[13, 1, 0, 0, 60, 0, 1, 7],
 ];
 
-/// One damage, as its eight bytes say.
-struct Damage {
-    what: u8,
+/// A corruption decoded from eight input bytes.
+struct Corruption {
+    kind: u8,
     file: u8,
-    place: usize,
+    position: usize,
     value: usize,
 }
 
-fn damages(bytes: &[u8]) -> impl Iterator<Item = Damage> + '_ {
-    let pieces = bytes.chunks_exact(8).take(DAMAGES_MAX);
+fn parse_corruptions(bytes: &[u8]) -> impl Iterator<Item = Corruption> + '_ {
+    let chunks = bytes.chunks_exact(8).take(CORRUPTIONS_MAX);
     let number = |bytes: &[u8]| {
         bytes
             .iter()
             .fold(0, |sum, byte| sum << 8 | usize::from(*byte))
     };
-    pieces.map(move |piece| Damage {
-        what: piece[0],
-        file: piece[1],
-        place: number(&piece[2..5]),
-        value: number(&piece[5..8]),
+    chunks.map(move |chunk| Corruption {
+        kind: chunk[0],
+        file: chunk[1],
+        position: number(&chunk[2..5]),
+        value: number(&chunk[5..8]),
     })
 }
 
-/// It ends ready, corrupt or failed. Ready, it serves whole batches that verify, in order of offset; takes an append;
-/// and, unless a small file lies under a right checksum, is the same after another start.
+/// Recovery must leave the log ready, corrupt or failed. A ready log must serve complete, valid
+/// batches in offset order and accept an append. It must also be unchanged after a restart, unless
+/// a metadata file was forged with a valid checksum.
 fn recover(input: &[u8]) {
-    let Some((&life, rest)) = input.split_first() else {
+    let Some((&scenario, rest)) = input.split_first() else {
         return;
     };
-    let index = usize::from(life) % scenarios().len();
+    let index = usize::from(scenario) % scenarios().len();
     let mut files = scenarios()[index].clone();
     let mut is_forged = false;
-    for damage in damages(rest) {
-        apply(&damage, &mut files);
-        is_forged |= matches!(damage.what % KINDS, 7 | 8);
+    for corruption in parse_corruptions(rest) {
+        apply(&corruption, &mut files);
+        is_forged |= matches!(corruption.kind % CORRUPTION_KINDS, 7 | 8);
     }
-    let begun = index > 0 && life < 0x80;
-    note((index, begun));
-    let mut log = LogOnDisk::open(files, begun);
-    note(log.log.phase() as u8);
+    let initialized = index > 0 && scenario < 0x80;
+    record_coverage((index, initialized));
+    let mut log = LogHarness::open(files, initialized);
+    record_coverage(log.log.phase() as u8);
     match log.log.phase() {
         LogPhase::Ready => {}
         LogPhase::Corrupt | LogPhase::Failed => return,
-        phase => unreachable!("recovery ended {phase:?}"),
+        phase => unreachable!("recovery ended in phase {phase:?}"),
     }
     let (start, end) = (log.log.start(), log.log.end());
-    assert!(start <= end, "a log from {start} to {end}");
-    assert_eq!(
-        log.log.durable_end(),
-        end,
-        "recovery leaves nothing to be synced"
-    );
+    assert!(start <= end, "log start {start} exceeds log end {end}");
+    assert_eq!(log.log.durable_end(), end, "recovery left unsynced data");
     let read = read_all(&mut log);
-    note(read.is_whole);
-    find(&mut log);
+    record_coverage(read.is_complete);
+    look_up_timestamps(&mut log);
     if log.log.phase() != LogPhase::Ready {
-        return note("stopped by a read");
+        return record_coverage("stopped by a read");
     }
     let appended = append(&mut log, is_forged);
     let end = log.log.durable_end();
-    let begun = begun || log.files.is_some();
-    let mut again = LogOnDisk::open(log.files, begun);
+    let initialized = initialized || log.files.is_some();
+    let mut reopened = LogHarness::open(log.files, initialized);
     if is_forged {
-        return note(
-            "a small file lies under a right checksum: what it is believed the second time is its own affair",
-        );
+        return record_coverage("forged metadata file: the second recovery may differ");
     }
     assert_eq!(
-        again.log.phase(),
+        reopened.log.phase(),
         LogPhase::Ready,
-        "not ready again: {:?}",
-        again.progress
+        "log is not ready after restart: {:?}",
+        reopened.progress
     );
     assert_eq!(
-        again.log.durable_end(),
+        reopened.log.durable_end(),
         end,
-        "another end after another start"
+        "durable end changed after restart"
     );
-    let read_again = read_all(&mut again);
-    if read.is_whole && appended {
-        assert!(read_again.is_whole, "what was readable no longer is");
+    let reread = read_all(&mut reopened);
+    if read.is_complete && appended {
+        assert!(reread.is_complete, "log became unreadable after restart");
     }
-    let shared = read.batches.len().min(read_again.batches.len());
+    let shared = read.batches.len().min(reread.batches.len());
     assert!(
-        read.batches[..shared] == read_again.batches[..shared],
-        "other batches after another start"
+        read.batches[..shared] == reread.batches[..shared],
+        "batches changed after restart"
     );
 }
 
-/// What a log serves from its start on.
-struct Served {
+/// The batches read from a log, beginning at its start offset.
+struct LogContents {
     batches: Vec<Bytes>,
-    /// Up to the end.
-    is_whole: bool,
+    /// Whether reading reached the durable end.
+    is_complete: bool,
 }
 
-fn read_all(log: &mut LogOnDisk) -> Served {
-    let mut served = Served {
+fn read_all(log: &mut LogHarness) -> LogContents {
+    let mut contents = LogContents {
         batches: Vec::new(),
-        is_whole: false,
+        is_complete: false,
     };
     let mut next = log.log.start();
     let end = log.log.durable_end();
     while next < end {
         let started = log.call(|log, _, queue| log.read(next, 2_500, end, queue));
-        let Ok(pieces) = log.read_result(started) else {
-            return served;
+        let Ok(chunks) = log.read_result(started) else {
+            return contents;
         };
-        assert!(!pieces.is_empty(), "nothing below the end, at {next}");
-        for piece in pieces {
-            for found in batches(piece) {
-                let Ok((_, batch)) = found else {
-                    unreachable!("half a batch was served: {found:?}");
+        assert!(
+            !chunks.is_empty(),
+            "empty read at offset {next}, below the log end"
+        );
+        for chunk in chunks {
+            for parsed in batches(chunk) {
+                let Ok((_, batch)) = parsed else {
+                    unreachable!("read returned a partial batch: {parsed:?}");
                 };
                 let verified = verify_stored_batch(&batch);
                 let Ok(header) = verified else {
-                    unreachable!("a batch that does not verify was served: {verified:?}");
+                    unreachable!("read returned an invalid batch: {verified:?}");
                 };
                 let base = Offset(header.base_offset.unsigned_abs());
-                let first = served.batches.is_empty();
+                let is_first = contents.batches.is_empty();
                 assert!(
-                    base == next || (first && base <= next),
-                    "offset {base} was served where {next} was due"
+                    base == next || (is_first && base <= next),
+                    "read returned offset {base}, expected {next}"
                 );
                 next = Offset(header.next_offset().unsigned_abs());
-                served.batches.push(batch);
+                contents.batches.push(batch);
             }
         }
-        assert!(next <= end, "records past the end were served");
+        assert!(next <= end, "read returned records past the log end");
     }
-    served.is_whole = true;
-    served
+    contents.is_complete = true;
+    contents
 }
 
-fn find(log: &mut LogOnDisk) {
+fn look_up_timestamps(log: &mut LogHarness) {
     let up_to = log.log.durable_end();
     for query in [TimeQuery::AtOrAfterMs(1_004), TimeQuery::Largest] {
-        let started = log.call(|log, _, queue| log.find_time(query, up_to, queue));
+        let started = log.call(|log, _, queue| log.find_by_timestamp(query, up_to, queue));
         log.run();
-        if let Started::Pending(id) = started {
-            assert!(log.is_found(id), "a look-up without a result");
+        if let ReadStatus::Pending(id) = started {
+            assert!(
+                log.has_lookup_result(id),
+                "timestamp lookup did not complete"
+            );
         }
         if log.log.phase() != LogPhase::Ready {
             return;
@@ -204,8 +205,9 @@ fn find(log: &mut LogOnDisk) {
     }
 }
 
-/// Whether it could; a log whose small files lie may stop instead.
-fn append(log: &mut LogOnDisk, is_forged: bool) -> bool {
+/// Appends a batch and returns whether it succeeded. A log with forged metadata files may stop
+/// instead.
+fn append(log: &mut LogHarness, is_forged: bool) -> bool {
     let promised = log.log.promised();
     if log.log.end().get() > OFFSET_MAX || promised.get() == i32::MAX as u32 {
         return false;
@@ -213,8 +215,8 @@ fn append(log: &mut LogOnDisk, is_forged: bool) -> bool {
     let epoch = LeaderEpoch(promised.get() + 1);
     log.call(|log, _, queue| log.begin_epoch(epoch, queue));
     log.run();
-    let own = VerifiedBatches::own(Bytes::from(batch(Codec::None, 3, None)));
-    let appended = log.call(|log, now, queue| log.append(own, epoch, now, queue));
+    let verified = VerifiedBatches::from_internal(Bytes::from(batch(Codec::None, 3, None)));
+    let appended = log.call(|log, now, queue| log.append(verified, epoch, now, queue));
     log.run();
     if is_forged && log.log.phase() != LogPhase::Ready {
         return false;
@@ -222,66 +224,70 @@ fn append(log: &mut LogOnDisk, is_forged: bool) -> bool {
     assert_eq!(
         log.log.durable_end(),
         appended.end_offset,
-        "an append that does not become durable"
+        "append did not become durable"
     );
     true
 }
 
-fn apply(damage: &Damage, files: &mut Files) {
-    let Some(there) = files else { return };
-    let Some(name) = there
+fn apply(corruption: &Corruption, files: &mut Files) {
+    let Some(existing) = files else { return };
+    let Some(name) = existing
         .keys()
-        .nth(usize::from(damage.file) % there.len().max(1))
+        .nth(usize::from(corruption.file) % existing.len().max(1))
         .copied()
     else {
         return;
     };
-    let Some(bytes) = there.get_mut(&name) else {
+    let Some(bytes) = existing.get_mut(&name) else {
         return;
     };
-    let place = damage.place % bytes.len().max(1);
-    match damage.what % KINDS {
+    let position = corruption.position % bytes.len().max(1);
+    match corruption.kind % CORRUPTION_KINDS {
         0 => bytes
             .iter_mut()
-            .skip(place)
+            .skip(position)
             .take(1)
-            .for_each(|byte| *byte ^= 1 << (damage.value % 8)),
-        1 => overwrite(bytes, place, damage.value),
-        2 => bytes.truncate(place),
-        3 => bytes.resize(bytes.len() + damage.value % 20_000, 0),
-        4 => drop(there.remove(&name)),
+            .for_each(|byte| *byte ^= 1 << (corruption.value % 8)),
+        1 => overwrite(bytes, position, corruption.value),
+        2 => bytes.truncate(position),
+        3 => bytes.resize(bytes.len() + corruption.value % 20_000, 0),
+        4 => drop(existing.remove(&name)),
         5 => bytes
             .iter_mut()
-            .skip(place)
-            .take(damage.value % 9_000)
+            .skip(position)
+            .take(corruption.value % 9_000)
             .for_each(|byte| *byte = 0),
-        6 => copy_block(bytes, place, damage.value),
-        7 | 8 => in_frame(name, bytes, |body| {
-            overwrite(body, damage.place, damage.value)
+        6 => copy_block(bytes, position, corruption.value),
+        7 | 8 => mutate_frame(name, bytes, |body| {
+            overwrite(body, corruption.position, corruption.value)
         }),
-        9 => in_batch(bytes, damage.place, |batch| {
-            overwrite(batch, damage.value, damage.value >> 8)
+        9 => mutate_batch(bytes, corruption.position, |batch| {
+            overwrite(batch, corruption.value, corruption.value >> 8)
         }),
-        10 => in_batch(bytes, damage.place, |batch| {
-            overwrite(batch, damage.value % HEADER_BYTES, damage.value >> 8);
+        10 => mutate_batch(bytes, corruption.position, |batch| {
+            overwrite(
+                batch,
+                corruption.value % HEADER_BYTES,
+                corruption.value >> 8,
+            );
             repair_one(batch);
         }),
         11 => {
             let copy = bytes.clone();
-            there.insert(renamed(name, damage.value as u64), copy);
+            existing.insert(renamed(name, corruption.value as u64), copy);
         }
         12 => {
-            let other = scenarios()[damage.value % scenarios().len()].as_ref();
+            let other = scenarios()[corruption.value % scenarios().len()].as_ref();
             if let Some(other) = other.and_then(|files| files.get(&name)) {
                 bytes.clone_from(other);
             }
         }
-        _ => bytes.rotate_left(place),
+        _ => bytes.rotate_left(position),
     }
 }
 
-/// Puts a number that confuses where a field may stand.
-fn overwrite(bytes: &mut [u8], place: usize, value: usize) {
+/// Overwrites a possible field with a boundary value.
+fn overwrite(bytes: &mut [u8], position: usize, value: usize) {
     let numbers = [
         0,
         1,
@@ -296,20 +302,21 @@ fn overwrite(bytes: &mut [u8], place: usize, value: usize) {
     ];
     let number = numbers[value % numbers.len()].to_be_bytes();
     let width = 1 << (value / numbers.len() % 4);
-    let place = place % bytes.len().max(1);
-    for (byte, new) in bytes.iter_mut().skip(place).zip(&number[8 - width..]) {
+    let position = position % bytes.len().max(1);
+    for (byte, new) in bytes.iter_mut().skip(position).zip(&number[8 - width..]) {
         *byte = *new;
     }
 }
 
-fn copy_block(bytes: &mut [u8], place: usize, value: usize) {
-    let (from, to) = (place / 512 * 512, value % bytes.len().max(1) / 512 * 512);
+fn copy_block(bytes: &mut [u8], position: usize, value: usize) {
+    let (from, to) = (position / 512 * 512, value % bytes.len().max(1) / 512 * 512);
     let length = bytes.len() - from.max(to);
     bytes.copy_within(from..from + length.min(512 << (value % 4)), to);
 }
 
-/// Changes the body of a small file's frame (of both slots, or one, of a state file) under a right checksum.
-fn in_frame(name: LogFile, bytes: &mut [u8], change: impl Fn(&mut [u8])) {
+/// Mutates the frame body of a metadata file (each slot, for the state file) and recomputes the
+/// checksum.
+fn mutate_frame(name: LogFile, bytes: &mut [u8], change: impl Fn(&mut [u8])) {
     let slots = match name {
         LogFile::State => 2,
         LogFile::Segment(_) => 0,
@@ -326,32 +333,32 @@ fn in_frame(name: LogFile, bytes: &mut [u8], change: impl Fn(&mut [u8])) {
         }) else {
             return;
         };
-        let Some(body) = frame.get_mut(FRAME_HEAD_BYTES..FRAME_HEAD_BYTES + length) else {
+        let Some(body) = frame.get_mut(FRAME_HEADER_BYTES..FRAME_HEADER_BYTES + length) else {
             continue;
         };
         change(body);
         let crc = crc32c::crc32c_append(
             crc32c::crc32c(&frame[..16]),
-            &frame[FRAME_HEAD_BYTES..FRAME_HEAD_BYTES + length],
+            &frame[FRAME_HEADER_BYTES..FRAME_HEADER_BYTES + length],
         );
         frame[16..20].copy_from_slice(&crc.to_be_bytes());
     }
 }
 
-/// Changes one batch of a segment.
-fn in_batch(bytes: &mut [u8], which: usize, change: impl Fn(&mut [u8])) {
-    let mut places = Vec::new();
+/// Mutates one batch of a segment.
+fn mutate_batch(bytes: &mut [u8], index: usize, change: impl Fn(&mut [u8])) {
+    let mut ranges = Vec::new();
     let mut start = 0;
-    while let Ok(header) = verify_stored_batch_at(bytes, start) {
-        places.push(start..start + header);
-        start += header;
+    while let Ok(length) = verify_stored_batch_at(bytes, start) {
+        ranges.push(start..start + length);
+        start += length;
     }
-    if let Some(place) = places.get(which % places.len().max(1)) {
-        change(&mut bytes[place.clone()]);
+    if let Some(range) = ranges.get(index % ranges.len().max(1)) {
+        change(&mut bytes[range.clone()]);
     }
 }
 
-/// Length of the batch that stands at `start`.
+/// Returns the length of the batch at `start`.
 fn verify_stored_batch_at(bytes: &[u8], start: usize) -> Result<usize, corelog_batch::BatchError> {
     let rest = bytes.get(start..).unwrap_or_default();
     let header = corelog_batch::BatchHeader::parse(rest)?;
@@ -359,7 +366,7 @@ fn verify_stored_batch_at(bytes: &[u8], start: usize) -> Result<usize, corelog_b
     verify_stored_batch(batch).map(|header| header.batch_bytes())
 }
 
-/// The same kind of file under another offset.
+/// Returns a file name of the same kind with a different offset.
 fn renamed(name: LogFile, value: u64) -> LogFile {
     let offset = match value % 3 {
         0 => Offset(value >> 8),
@@ -375,9 +382,10 @@ fn renamed(name: LogFile, value: u64) -> LogFile {
     }
 }
 
-/// Every life, begun or not as the metadata has it. Damages are eight bytes each, so the fuzzer finds them by itself.
+/// One sample per scenario and value of the initialized flag. Any eight bytes encode a corruption,
+/// so the fuzzer needs no samples of those.
 fn samples() -> Vec<Vec<u8>> {
     (0..scenarios().len() as u8)
-        .flat_map(|life| [vec![life], vec![life | 0x80]])
+        .flat_map(|scenario| [vec![scenario], vec![scenario | 0x80]])
         .collect()
 }

@@ -1,15 +1,15 @@
-//! How states are told apart: by a 64-bit fingerprint that does not see which broker is which.
+//! Symmetry reduction: identifies states by a 64-bit fingerprint that ignores the order of brokers.
 //!
-//! No action and no invariant depends on the name of a broker, so states that differ by a renaming
-//! lead to states that differ by the same renaming. All that belongs to a broker, wherever it is kept, is
-//! one number; the numbers are hashed in their order of size. Two different states with the same
-//! fingerprint would hide one of them: among 50 million states, one chance in 10,000.
+//! No action or invariant depends on a broker's identity, so permuted states have successors that
+//! are permuted in the same way. All state of one broker is packed into an integer, and the
+//! integers are hashed in sorted order. A collision would hide a state; with 50 million states its
+//! probability is about 1 in 10,000.
 
 use std::hash::{Hash, Hasher};
 
-use super::state::{LogId, Placed, REPLICAS_MAX, State};
+use super::state::{BatchAt, LogId, REPLICAS_MAX, State};
 
-/// Packs small numbers into one.
+/// Packs bit fields into an integer.
 struct Packed(u128);
 
 impl Packed {
@@ -17,38 +17,38 @@ impl Packed {
         self.0 = self.0 << bits | u128::from(value);
     }
 
-    fn add_placed(&mut self, placed: Placed) {
-        let (offset, batch) = placed.map_or((0, 0), |(offset, batch)| (offset + 1, batch.bits()));
+    fn add_batch_at(&mut self, batch_at: BatchAt) {
+        let (offset, batch) = batch_at.map_or((0, 0), |(offset, batch)| (offset + 1, batch.bits()));
         self.add(3, offset);
         self.add(4, batch);
     }
 }
 
-/// All that belongs to one broker.
-fn column(state: &State, broker: usize) -> u128 {
+/// Packs all state that belongs to one broker.
+fn pack_broker(state: &State, broker: usize) -> u128 {
     let replica = &state.replicas[broker];
     let logs = [LogId::new(broker, false), LogId::new(broker, true)];
     let mut packed = Packed(u128::from(replica.log.bits()));
     packed.add(3, replica.promise);
     packed.add(2, replica.durable_end);
     packed.add(6, replica.history.bits());
-    packed.add(2, replica.agreed_end);
-    packed.add(2, replica.known_end);
-    packed.add(3, replica.leads);
-    packed.add(6, replica.has_led.bits());
-    packed.add(1, u8::from(replica.is_second));
-    packed.add(1, u8::from(replica.is_unsure));
-    packed.add(1, u8::from(replica.is_out));
-    packed.add(1, u8::from(replica.aside.leads_again));
-    packed.add_placed(replica.aside.waiting);
-    packed.add_placed(replica.aside.stray_write);
+    packed.add(2, replica.match_offset);
+    packed.add(2, replica.high_watermark);
+    packed.add(3, replica.leader_epoch);
+    packed.add(6, replica.led_epochs.bits());
+    packed.add(1, u8::from(replica.is_replacement));
+    packed.add(1, u8::from(replica.is_suspect));
+    packed.add(1, u8::from(replica.is_removed));
+    packed.add(1, u8::from(replica.mutant_state.is_resumed));
+    packed.add_batch_at(replica.mutant_state.pending_publish);
+    packed.add_batch_at(replica.mutant_state.stray_write);
     for log in logs {
-        packed.add(1, u8::from(state.electing.has(log)));
+        packed.add(1, u8::from(state.election_voters.contains(log)));
     }
-    for office in &state.offices {
-        packed.add(3, office.acknowledged[broker]);
+    for leadership in &state.leaderships {
+        packed.add(3, leadership.acknowledged[broker]);
         for log in logs {
-            packed.add(1, u8::from(office.voters.has(log)));
+            packed.add(1, u8::from(leadership.voters.contains(log)));
         }
     }
     packed.0
@@ -56,28 +56,28 @@ fn column(state: &State, broker: usize) -> u128 {
 
 impl Hash for State {
     fn hash<H: Hasher>(&self, hasher: &mut H) {
-        let mut columns = [0; REPLICAS_MAX];
-        for (broker, one) in columns.iter_mut().enumerate() {
-            *one = column(self, broker);
+        let mut brokers = [0; REPLICAS_MAX];
+        for (broker, bits) in brokers.iter_mut().enumerate() {
+            *bits = pack_broker(self, broker);
         }
-        columns.sort_unstable();
-        for one in columns {
-            hasher.write_u128(one);
+        brokers.sort_unstable();
+        for bits in brokers {
+            hasher.write_u128(bits);
         }
-        for office in &self.offices[1..] {
-            let mut packed = Packed(u128::from(office.log.bits()));
-            packed.add(6, office.history.bits());
-            packed.add(2, office.base);
-            packed.add(2, office.watermark);
-            packed.add(1, u8::from(office.is_committed));
+        for leadership in &self.leaderships[1..] {
+            let mut packed = Packed(u128::from(leadership.log.bits()));
+            packed.add(6, leadership.history.bits());
+            packed.add(2, leadership.start_offset);
+            packed.add(2, leadership.high_watermark);
+            packed.add(1, u8::from(leadership.is_committed));
             hasher.write_u64(packed.0 as u64);
         }
         let mut packed = Packed(u128::from(self.committed.bits()));
         packed.add(3, self.epoch);
         packed.add(3, self.established);
         packed.add(2, self.changes);
-        packed.add(2, self.forgotten);
-        packed.add(3, self.broken.map_or(0, |broken| broken as u8 + 1));
+        packed.add(2, self.losses);
+        packed.add(3, self.violation.map_or(0, |violation| violation as u8 + 1));
         hasher.write_u64(packed.0 as u64);
     }
 }

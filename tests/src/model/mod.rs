@@ -1,46 +1,50 @@
-//! The replication protocol of `docs/REPLICATION.md`, searched through to the end within small bounds.
+//! A bounded, exhaustively checked model of the replication protocol in `docs/replication.md`.
 //!
-//! Written from the text, not from the engine: what it shows is that the rules suffice, and that each one
-//! is needed. That the engine keeps them is for the simulator to show.
+//! The model is written from the specification, not from the engine. It shows that the rules are
+//! sufficient and that each is necessary. The simulator checks that the engine implements them.
 //!
 //! Invariants:
 //! 1. An epoch has at most one leader.
 //! 2. No offset is committed twice with different batches.
-//! 3. Every leader has, from its appointment on, each batch that is ever committed in an older epoch.
-//! 4. What a replica lets consumers read is committed.
-//! 5. No replica is asked to cut what it has known to be committed.
-//! 6. A producer is told OK for its own batch only.
+//! 3. From its assignment onward, a leader has every batch that is ever committed in an older
+//!    epoch.
+//! 4. Replicas expose only committed batches to consumers.
+//! 5. No replica is required to truncate a batch that it knew to be committed.
+//! 6. A producer receives an acknowledgement only for its own batch.
 //!
-//! They hold while processes crash, messages are late, doubled, reordered and lost, and one replica at a
-//! time forgets all that it had. They also hold while one disk loses a batch that it had called durable, and
-//! nobody notices, as long as an election that counts a voter that has restarted hears one more than it needs
-//! ([`rules::Rule::OneMoreAnswer`]). The text only waits for that answer, since it may never come: with one voter
-//! down and another just restarted there would be no leader.
+//! The invariants hold under process crashes, under delayed, duplicated, reordered and lost
+//! messages, and when one replica at a time loses its disk. They also hold when one disk silently
+//! loses a durable batch, provided that an election that counts a restarted voter collects one
+//! extra response ([`rules::Rule::ExtraResponse`]). The specification waits only a limited time for
+//! that response: otherwise, with one voter down and another just restarted, no leader could be
+//! elected.
 //!
-//! How the search is kept small, without leaving anything out:
-//! - There is no set of messages. All that a leader has ever sent is a part of its log, so a follower may
-//!   receive any part of it at any time ([`state::Office`]). A message has one batch or none; one with
-//!   several does what several with one do.
-//! - A follower acknowledges, and a leader commits, as soon as it can. An acknowledgement that comes later
-//!   commits no more than one that came at once, and no step depends on how little is committed.
-//! - A broker that is down is one that does nothing: a crash is a restart.
-//! - An appointment and the taking of office are one step. A leader that dies between them is an epoch
-//!   without a leader, of which there may be any.
-//! - What can have no effect any more is dropped ([`reducing`]), and brokers have no names ([`fingerprint`]).
+//! These reductions shrink the state space without omitting any behavior:
+//! - In-flight messages are not stored. Everything a leader has sent is part of its log, so a
+//!   follower may receive any part of that log at any time ([`state::Leadership`]). A message has
+//!   at most one batch, since a larger message is equivalent to several single-batch messages.
+//! - Followers acknowledge and leaders commit as early as possible. A delayed acknowledgement
+//!   commits no more than an immediate one, and no step requires a lower commit offset.
+//! - A crash is an immediate restart. A broker that is down is modeled as one that takes no steps.
+//! - Assigning a leader and acquiring leadership are one step. A crash between them is equivalent
+//!   to an epoch without a leader, which can occur at any time.
+//! - State that can no longer have an effect is cleared ([`reduction`]), and brokers are
+//!   interchangeable ([`fingerprint`]).
 //!
-//! Not here: damaged bytes and recovery, retention, what the producer table forgets, leases, `unsafe-recover`.
+//! Not modeled: corruption and recovery, retention, producer state expiry, leases and
+//! `unsafe-recover`.
 
-pub mod agreeing;
-pub mod appending;
-pub mod describe;
-pub mod electing;
+pub mod log_matching;
+pub mod append;
+pub mod display;
+pub mod election;
 pub mod fingerprint;
 pub mod protocol;
-pub mod reducing;
-pub mod rows;
+pub mod reduction;
+pub mod cases;
 pub mod rules;
 pub mod search;
-pub mod settling;
+pub mod commit;
 pub mod state;
 
 #[cfg(test)]

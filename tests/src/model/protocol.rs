@@ -1,200 +1,205 @@
-//! The actions: which there are in a state, and what each makes of it.
+//! The model's actions, their preconditions and their effects.
 
-use super::appending::cut;
+use super::append::truncate;
 use super::rules::{Rule, Rules};
-use super::state::{Aside, Epoch, Log, Office, Offset, Replica, State, VoterSet};
+use super::state::{Epoch, Leadership, Log, MutantState, Offset, Replica, State, VoterSet};
 
-/// How far a search goes. Nothing else is bounded.
+/// The bounds of a search. All other behavior is unrestricted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Bounds {
-    /// Brokers. The first `voters` of them vote at first, the others are learners.
+    /// Number of brokers. Initially the first `voters` are voters and the rest are learners.
     pub brokers: usize,
-    /// Voters at first.
+    /// Initial number of voters.
     pub voters: usize,
-    /// Epochs, counted from the first one, which has its leader from the beginning.
+    /// Number of epochs, including the first, which starts with a leader.
     pub epochs: Epoch,
-    /// Batches that a log may hold. All leaders together may make more.
+    /// Maximum number of batches in one log. The total across all leaders may be larger.
     pub batches: Offset,
-    /// Replicas that forget everything, each after the one before is replaced.
-    pub forgets: u8,
-    /// Changes of the replica set.
+    /// Maximum number of lost disks. Each loss occurs after the previously lost replica was
+    /// replaced.
+    pub disk_losses: u8,
+    /// Maximum number of replica set changes.
     pub changes: u8,
     /// Whether a change may also add or remove a voter, not only replace one.
     pub resizes: bool,
     /// Whether processes crash.
     pub crashes: bool,
-    /// Whether one disk may lie: once it drops the last batch that it had called durable, with a promise
-    /// perhaps, and nobody notices. Only here are [`Rule::OneMoreAnswer`] and [`Rule::RecordedPromise`] in
-    /// force.
-    pub lies: bool,
+    /// Whether one disk may, once, silently lose its last durable batch and possibly a promise.
+    /// [`Rule::ExtraResponse`] and [`Rule::RecordedPromise`] apply only in this mode.
+    pub silent_write_loss: bool,
 }
 
-/// What arrives at a follower: the leader's history from the epoch on that precedes `from`, and the batch
-/// at `from` or none.
+/// An append request. It contains the leader's history, starting at the epoch that precedes `from`,
+/// and optionally the batch at `from`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Message {
-    /// The epoch of the leader that sent it.
+    /// The sender's leader epoch.
     pub epoch: Epoch,
-    /// The end of what the follower must hold.
+    /// The end of the log prefix that the follower must already have.
     pub from: Offset,
-    /// Whether it has a batch. One without is a heartbeat, or a question for the last agreement.
+    /// Whether the request contains a batch. If not, it is a heartbeat or a probe for the match
+    /// offset.
     pub has_batch: bool,
 }
 
-/// One step of one broker, or of the control plane.
+/// One step of a broker or the controller.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Action {
-    /// This leader takes a batch from a producer, starts its write and sends it.
+    /// The leader accepts a batch from a producer, starts writing it and sends it to followers.
     Append(usize),
-    /// The oldest write in flight of this broker becomes durable.
-    Land(usize),
-    /// A message arrives at this follower, in time or late, for the first time or again.
+    /// The broker's oldest in-flight write becomes durable.
+    CompleteWrite(usize),
+    /// The follower receives a message, which may be delayed or a duplicate.
     Receive(usize, Message),
-    /// The control plane enters the next epoch, in which these will be the voters.
+    /// The controller starts the next epoch with these voters.
     Elect(VoterSet),
-    /// This voter promises an epoch that it was asked for, now or some time ago, and answers.
+    /// The voter promises an epoch in response to a possibly delayed request.
     Promise(usize, Epoch),
-    /// The control plane appoints the pick of some answers, and it takes office.
-    Appoint(usize),
-    /// The control plane hears that the entry of this epoch is committed.
+    /// The controller assigns the winner of a set of responses, which becomes leader.
+    AssignLeader(usize),
+    /// The controller learns that this epoch's entry is committed.
     Establish(Epoch),
-    /// The process of this broker ends, and starts again.
+    /// The broker crashes and restarts.
     Crash(usize),
-    /// The disk of this broker comes back empty.
-    Forget(usize),
-    /// This broker restarts, and its disk drops the last batch that it had called durable.
+    /// The broker restarts with an empty disk.
+    LoseDisk(usize),
+    /// The broker restarts, and its disk silently loses the last durable batch.
     LoseBatch(usize),
-    /// Only without [`Rule::OfficeOnce`]: a leader that crashed goes on.
-    LeadAgain(usize),
-    /// Only without [`Rule::LandedWrites`]: a write from before a promise lands.
-    LandStray(usize),
+    /// A crashed leader resumes its epoch. Requires [`Rule::LeadershipOnce`] to be disabled.
+    ResumeLeadership(usize),
+    /// A write issued before a promise completes after it. Requires [`Rule::CompletedWrites`] to be
+    /// disabled.
+    CompleteStrayWrite(usize),
 }
 
-/// The protocol within its bounds.
+/// A bounded instance of the protocol.
 #[derive(Clone, Copy, Debug)]
 pub struct Protocol {
-    /// How far the search goes.
+    /// The search bounds.
     pub bounds: Bounds,
-    /// What is in force.
+    /// The enabled rules.
     pub rules: Rules,
-    /// Whether what has no effect any more is dropped. It always is, but to show that this is so.
+    /// Whether state reduction is enabled. Disabled only to test the reduction itself.
     pub is_reduced: bool,
 }
 
 impl Protocol {
-    /// The first broker leads epoch 1 with an empty log, and nobody has heard from it yet.
-    pub fn first_state(&self) -> State {
+    /// Returns the state in which the first broker leads epoch 1 with an empty log and no message
+    /// has been delivered.
+    pub fn initial_state(&self) -> State {
         let voters = VoterSet::first(self.bounds.voters);
         let mut state = State {
             replicas: Default::default(),
-            offices: Default::default(),
+            leaderships: Default::default(),
             committed: Log::default(),
             epoch: 1,
-            electing: VoterSet::default(),
+            election_voters: VoterSet::default(),
             established: 0,
             changes: 0,
-            forgotten: 0,
-            broken: None,
+            losses: 0,
+            violation: None,
         };
         for replica in &mut state.replicas[..self.bounds.brokers] {
             replica.promise = 1;
         }
         let leader = &mut state.replicas[0];
-        leader.leads = 1;
-        leader.has_led.insert(1);
+        leader.leader_epoch = 1;
+        leader.led_epochs.insert(1);
         leader.history.insert(1);
-        state.offices[0].voters = voters;
-        state.offices[1] = Office {
+        state.leaderships[0].voters = voters;
+        state.leaderships[1] = Leadership {
             history: leader.history,
             voters,
-            ..Office::default()
+            ..Leadership::default()
         };
-        self.settle(&mut state);
+        self.propagate(&mut state);
         state
     }
 
-    /// What can happen next. Some of it may change nothing.
-    pub fn actions_of(&self, state: &State, actions: &mut Vec<Action>) {
-        if state.broken.is_some() {
+    /// Appends the actions enabled in `state`. Some of them may be no-ops.
+    pub fn enabled_actions(&self, state: &State, actions: &mut Vec<Action>) {
+        if state.violation.is_some() {
             return;
         }
         for broker in 0..self.bounds.brokers {
-            if !state.replicas[broker].is_out {
-                self.steps(state, broker, actions);
+            if !state.replicas[broker].is_removed {
+                self.local_actions(state, broker, actions);
                 self.deliveries(state, broker, actions);
             }
         }
         for epoch in state.established + 1..=state.epoch {
-            if state.office(epoch).is_committed {
+            if state.leadership(epoch).is_committed {
                 actions.push(Action::Establish(epoch));
             }
         }
         if state.epoch < self.bounds.epochs {
-            self.each_voter_set(state, |voters| actions.push(Action::Elect(voters)));
+            self.for_each_voter_set(state, |voters| actions.push(Action::Elect(voters)));
         }
     }
 
-    /// What a broker can do without hearing from a leader.
-    fn steps(&self, state: &State, broker: usize, actions: &mut Vec<Action>) {
+    /// Appends the broker's actions that need no message from a leader.
+    fn local_actions(&self, state: &State, broker: usize, actions: &mut Vec<Action>) {
         let replica = &state.replicas[broker];
-        if self.is_in_office(replica) && replica.log.end() < self.bounds.batches {
+        if self.is_active_leader(replica) && replica.log.end() < self.bounds.batches {
             actions.push(Action::Append(broker));
         }
         let has_writes = replica.durable_end < replica.log.end();
         if has_writes {
-            actions.push(Action::Land(broker));
+            actions.push(Action::CompleteWrite(broker));
         }
         let may_change = has_writes
-            || replica.agreed_end > 0
-            || replica.leads != 0
-            || (self.bounds.lies && !replica.is_unsure)
-            || !self.rules.has(Rule::DurablePromise);
+            || replica.match_offset > 0
+            || replica.leader_epoch != 0
+            || (self.bounds.silent_write_loss && !replica.is_suspect)
+            || !self.rules.is_enabled(Rule::DurablePromise);
         if self.bounds.crashes && may_change {
             actions.push(Action::Crash(broker));
         }
-        if self.may_forget(state, broker) {
-            actions.push(Action::Forget(broker));
+        if self.may_lose_disk(state, broker) {
+            actions.push(Action::LoseDisk(broker));
         }
-        if self.is_asked(state, broker) {
-            let asked = replica.promise + 1..=state.epoch;
-            actions.extend(asked.map(|epoch| Action::Promise(broker, epoch)));
+        if self.receives_promise_request(state, broker) {
+            let requested = replica.promise + 1..=state.epoch;
+            actions.extend(requested.map(|epoch| Action::Promise(broker, epoch)));
         }
-        if self.may_be_appointed(state, broker) {
-            actions.push(Action::Appoint(broker));
+        if self.is_electable(state, broker) {
+            actions.push(Action::AssignLeader(broker));
         }
-        if self.bounds.lies && state.forgotten == 0 && replica.durable_end > 0 {
+        if self.bounds.silent_write_loss && state.losses == 0 && replica.durable_end > 0 {
             actions.push(Action::LoseBatch(broker));
         }
-        match self.rules.dropped {
-            Some(Rule::OfficeOnce)
-                if replica.leads == 0 && replica.has_led.has(replica.promise) =>
+        match self.rules.disabled {
+            Some(Rule::LeadershipOnce)
+                if replica.leader_epoch == 0 && replica.led_epochs.contains(replica.promise) =>
             {
-                actions.push(Action::LeadAgain(broker));
+                actions.push(Action::ResumeLeadership(broker));
             }
-            Some(Rule::LandedWrites) if replica.aside.stray_write.is_some() => {
-                actions.push(Action::LandStray(broker));
+            Some(Rule::CompletedWrites) if replica.mutant_state.stray_write.is_some() => {
+                actions.push(Action::CompleteStrayWrite(broker));
             }
             _ => {}
         }
     }
 
-    /// All that can arrive: any part of the log of any leader whose epoch the follower still honours.
+    /// Appends every possible delivery: any part of the log of any leader whose epoch the follower
+    /// still accepts.
     fn deliveries(&self, state: &State, follower: usize, actions: &mut Vec<Action>) {
         let replica = &state.replicas[follower];
-        let lowest = match self.rules.dropped {
+        let lowest = match self.rules.disabled {
             Some(Rule::KeptPromise) => 1,
             _ => replica.promise.max(1),
         };
         for epoch in lowest..=state.epoch {
-            let office = state.office(epoch);
-            if office.history.is_empty() || replica.has_led.has(epoch) {
+            let leadership = state.leadership(epoch);
+            if leadership.history.is_empty() || replica.led_epochs.contains(epoch) {
                 continue;
             }
-            // Of what lies too far ahead, one message shows that its epoch is promised all the same.
-            let reach = replica.log.end() + Offset::from(replica.promise < epoch);
-            for from in 0..=office.log.end().min(reach) {
+            // All messages beyond the follower's log end only raise its promise, so one of them
+            // suffices.
+            let from_max = replica.log.end() + Offset::from(replica.promise < epoch);
+            for from in 0..=leadership.log.end().min(from_max) {
                 for has_batch in [false, true] {
-                    if !has_batch || from < office.log.end() {
+                    if !has_batch || from < leadership.log.end() {
                         let message = Message {
                             epoch,
                             from,
@@ -207,28 +212,28 @@ impl Protocol {
         }
     }
 
-    /// The state after `action`; `None` if nothing has changed.
-    pub fn after(&self, before: &State, action: Action) -> Option<State> {
+    /// Returns the state after `action`, or `None` if the action is a no-op.
+    pub fn next_state(&self, before: &State, action: Action) -> Option<State> {
         let mut state = *before;
         match action {
             Action::Append(leader) => self.append(&mut state, leader),
-            Action::Land(broker) => state.replicas[broker].durable_end += 1,
+            Action::CompleteWrite(broker) => state.replicas[broker].durable_end += 1,
             Action::Receive(follower, message) => self.receive(&mut state, follower, message),
             Action::Elect(voters) => self.elect(&mut state, voters),
             Action::Promise(broker, epoch) => self.promise(&mut state, broker, epoch),
-            Action::Appoint(broker) => self.appoint(&mut state, broker),
+            Action::AssignLeader(broker) => self.assign_leader(&mut state, broker),
             Action::Establish(epoch) => state.established = epoch,
             Action::Crash(broker) => self.crash(&mut state.replicas[broker]),
-            Action::Forget(broker) => self.forget(&mut state, broker),
+            Action::LoseDisk(broker) => self.lose_disk(&mut state, broker),
             Action::LoseBatch(broker) => self.lose_batch(&mut state, broker),
-            Action::LeadAgain(broker) => {
+            Action::ResumeLeadership(broker) => {
                 let replica = &mut state.replicas[broker];
-                replica.leads = replica.promise;
-                replica.aside.leads_again = true;
+                replica.leader_epoch = replica.promise;
+                replica.mutant_state.is_resumed = true;
             }
-            Action::LandStray(broker) => {
+            Action::CompleteStrayWrite(broker) => {
                 let replica = &mut state.replicas[broker];
-                if let Some((offset, batch)) = replica.aside.stray_write.take() {
+                if let Some((offset, batch)) = replica.mutant_state.stray_write.take() {
                     replica.log.overwrite(offset, batch);
                 }
             }
@@ -236,64 +241,67 @@ impl Protocol {
         if state == *before {
             return None;
         }
-        self.settle(&mut state);
+        self.propagate(&mut state);
         Some(state)
     }
 
-    /// What is not durable is gone, and with it the office.
+    /// Discards the replica's volatile state, including its leadership.
     fn crash(&self, replica: &mut Replica) {
         replica.drop_writes_in_flight();
-        replica.agreed_end = 0;
-        replica.leads = 0;
-        replica.is_unsure = self.bounds.lies;
-        replica.aside = Aside {
-            stray_write: replica.aside.stray_write,
-            ..Aside::default()
+        replica.match_offset = 0;
+        replica.leader_epoch = 0;
+        replica.is_suspect = self.bounds.silent_write_loss;
+        replica.mutant_state = MutantState {
+            stray_write: replica.mutant_state.stray_write,
+            ..MutantState::default()
         };
-        if !self.rules.has(Rule::DurablePromise) {
+        if !self.rules.is_enabled(Rule::DurablePromise) {
             replica.promise = replica.history.newest();
         }
     }
 
-    /// The last batch is gone, and with it the entries above. A promise may be gone too.
+    /// Drops the last durable batch and the epoch entries above it. A promise may be lost as well.
     fn lose_batch(&self, state: &mut State, broker: usize) {
         let replica = &mut state.replicas[broker];
         self.crash(replica);
-        replica.promise = match self.rules.dropped {
+        replica.promise = match self.rules.disabled {
             Some(Rule::RecordedPromise) => replica.history.newest().max(1),
             _ => state.epoch,
         };
         let end = replica.durable_end - 1;
-        cut(self.rules, &state.offices, replica, end);
-        replica.known_end = replica.known_end.min(end);
-        state.forgotten += 1;
+        truncate(self.rules, &state.leaderships, replica, end);
+        replica.high_watermark = replica.high_watermark.min(end);
+        state.losses += 1;
     }
 
-    /// Whether it is its turn to forget: each log id on record is that of a log that is there.
-    fn may_forget(&self, state: &State, broker: usize) -> bool {
-        let named = (state.established..=state.epoch).map(|epoch| state.office(epoch).voters);
-        state.forgotten < self.bounds.forgets
-            && !state.replicas[broker].is_second
-            && named
-                .chain([state.electing])
+    /// Whether the broker may lose its disk now. Every log ID in the metadata must refer to an
+    /// existing log.
+    fn may_lose_disk(&self, state: &State, broker: usize) -> bool {
+        let voter_sets =
+            (state.established..=state.epoch).map(|epoch| state.leadership(epoch).voters);
+        state.losses < self.bounds.disk_losses
+            && !state.replicas[broker].is_replacement
+            && voter_sets
+                .chain([state.election_voters])
                 .flat_map(VoterSet::logs)
                 .all(|log| state.log_id(log.broker()) == log)
     }
 
-    /// The broker makes a new log. The record that names it, as a learner, gives it its promise.
-    fn forget(&self, state: &mut State, broker: usize) {
-        let has_promise = self.rules.has(Rule::AcknowledgementOfLogId);
+    /// The broker creates a new log. The metadata record that adds it as a learner sets its
+    /// promise.
+    fn lose_disk(&self, state: &mut State, broker: usize) {
+        let has_promise = self.rules.is_enabled(Rule::AcknowledgementOfLogId);
         state.replicas[broker] = Replica {
             promise: if has_promise { state.epoch } else { 0 },
-            is_second: true,
+            is_replacement: true,
             ..Replica::default()
         };
-        state.forgotten += 1;
+        state.losses += 1;
     }
 
-    /// Whether it leads, and may.
-    pub(super) fn is_in_office(&self, replica: &Replica) -> bool {
-        let is_bound = self.rules.has(Rule::BoundLeader);
-        replica.leads != 0 && (replica.leads == replica.promise || !is_bound)
+    /// Whether the replica is a leader that has not been fenced by a later promise.
+    pub(super) fn is_active_leader(&self, replica: &Replica) -> bool {
+        let is_bound = self.rules.is_enabled(Rule::FencedLeader);
+        replica.leader_epoch != 0 && (replica.leader_epoch == replica.promise || !is_bound)
     }
 }

@@ -1,131 +1,134 @@
-//! The rules of the protocol that can be dropped, one at a time.
+//! The protocol rules that mutants disable, one at a time.
 //!
-//! Each is a sentence of `docs/REPLICATION.md`; [`Rule::OneMoreAnswer`] alone is stronger than the text.
-//! [`super::rows::TEETH`] says what happens without it. A rule that nobody misses is not needed, or the model
-//! has no teeth.
+//! Each rule is a statement in `docs/replication.md`. Only [`Rule::ExtraResponse`] is stronger than
+//! the specification. [`super::cases::MUTANTS`] describes the behavior without each rule. If a
+//! mutant survives, either the rule is unnecessary or the model is too weak.
 //!
-//! Three of the text's marks have no switch of their own, since other rules imply them:
-//! - the agreed end in an acknowledgement: once a follower holds the entry of the epoch, all that it has
-//!   is the leader's. [`Rule::AgreedAcknowledgement`] drops it for the entry too;
-//! - nothing more is acknowledged in e after a promise: with [`Rule::LandedWrites`] there is nothing left;
-//! - office only with the promise of its epoch: [`Rule::BoundLeader`] keeps such a leader from all it
-//!   could do.
+//! Three rules marked in the specification have no switch, because other rules imply them:
+//! - An acknowledgement is capped at the match offset. Once a follower has the epoch entry, its
+//!   entire log matches the leader's, so [`Rule::MatchedAcknowledgement`] also removes the cap for
+//!   storing the entry.
+//! - A replica acknowledges nothing more in an epoch after promising a later one. With
+//!   [`Rule::CompletedWrites`], no writes remain to be acknowledged.
+//! - A replica becomes leader only in its promised epoch. [`Rule::FencedLeader`] prevents any other
+//!   leader from acting.
 
-/// A rule that the model can do without.
+/// A protocol rule that can be disabled.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Rule {
     /// A promise is durable before it has any effect.
     DurablePromise,
-    /// An append of an epoch below the promised one is rejected.
+    /// An append from an epoch below the promised one is rejected.
     KeptPromise,
-    /// A leader is one only as long as its epoch is the one that it has promised.
-    BoundLeader,
-    /// What is acknowledged is known to be the leader's.
-    AgreedAcknowledgement,
-    /// What is acknowledged is durable.
+    /// A leader acts only while its epoch is its promised epoch.
+    FencedLeader,
+    /// A follower acknowledges only batches known to match the leader's log.
+    MatchedAcknowledgement,
+    /// A follower acknowledges only durable batches.
     DurableAcknowledgement,
-    /// An acknowledgement counts for the epoch that it names.
+    /// An acknowledgement counts only for its own epoch.
     AcknowledgementOfEpoch,
-    /// An acknowledgement counts for the log id that it names; a new log begins with the promise of the
-    /// record that names it.
+    /// An acknowledgement counts only for its own log ID. A new log starts with the promise in the
+    /// metadata record that adds it.
     AcknowledgementOfLogId,
-    /// An answer to a promise counts for the log id that it names.
-    AnswerOfLogId,
-    /// An answer to a promise is no acknowledgement.
-    AnswerIsNoAcknowledgement,
-    /// A follower holds the batch before those that it appends.
+    /// A promise response counts only for its own log ID.
+    ResponseOfLogId,
+    /// A promise response does not count as an acknowledgement.
+    ResponseIsNotAcknowledgement,
+    /// A follower appends only if it has the preceding batch.
     PrecedingHeld,
-    /// Only a difference cuts.
-    LateAppendCutsNothing,
-    /// A message without batches agrees up to its preceding offset.
-    ProbeAgreesToPreceding,
-    /// Writes in flight have landed or failed before a promise is answered.
-    LandedWrites,
-    /// The answer to a promise names the newest entry of the history.
-    EntryInAnswer,
-    /// The answer to a promise names the durable end.
-    EndInAnswer,
-    /// An election takes a fence quorum of the established set.
+    /// A follower truncates only where its log diverges.
+    LateAppendNeverTruncates,
+    /// An empty append advances the match offset only to its preceding offset.
+    ProbeMatchesToPreceding,
+    /// In-flight writes complete or fail before a promise response is sent.
+    CompletedWrites,
+    /// A promise response reports the latest epoch entry.
+    EntryInResponse,
+    /// A promise response reports the durable end.
+    EndInResponse,
+    /// An election requires a fence quorum of the established set.
     FenceOfEstablished,
-    /// An election takes a fence quorum of the pending set.
+    /// An election requires a fence quorum of the pending set.
     FenceOfPending,
-    /// A set that was appointed stays pending until the entry of its epoch or a later one is committed.
+    /// An assigned set stays pending until the entry of its epoch or a later one is committed.
     PendingThoughWithdrawn,
-    /// The pick is the largest of all that is counted, and among the new voters.
+    /// The elected leader belongs to the new voter set and ranks highest among all counted
+    /// responses.
     PickOfAll,
     /// No change begins while a set is pending.
     OneChange,
-    /// One process takes office once in an epoch.
-    OfficeOnce,
-    /// Whether an epoch is still electing is judged where the record is applied.
-    JudgedWhereApplied,
-    /// A leader commits nothing until a commit quorum holds the entry of its epoch.
+    /// A broker acquires leadership at most once per epoch.
+    LeadershipOnce,
+    /// Whether an election is still open is checked when the metadata record is applied.
+    CheckedOnApply,
+    /// A leader commits nothing until a commit quorum has stored its epoch entry.
     EntryBeforeCommit,
-    /// A producer is answered when the watermark passes its own batch.
+    /// A producer is acknowledged only when the high watermark passes its own batch.
     OwnBatch,
-    /// A cut of the log cuts the producer table, from which a repeat is answered.
-    ProducersCut,
-    /// The watermark of a follower is at most its agreed end.
-    AgreedWatermark,
-    /// A follower removes the entries that the leader lacks.
+    /// Truncating the log also truncates the producer table that is used to acknowledge duplicates.
+    ProducersTruncated,
+    /// A follower's high watermark never exceeds its match offset.
+    MatchedHighWatermark,
+    /// A follower removes epoch entries that the leader lacks.
     StaleEntriesRemoved,
-    /// A follower takes the leader's entries in order.
+    /// A follower stores the leader's epoch entries in order.
     EntriesInOrder,
-    /// A follower takes an entry once all below it is agreed.
-    EntryOnceAgreed,
-    /// A follower takes an entry once all below it is durable.
+    /// A follower stores an epoch entry only when all batches below it match the leader's.
+    EntryOnceMatched,
+    /// A follower stores an epoch entry only when all batches below it are durable.
     EntryOnceDurable,
-    /// Taking an entry cuts the batches from its offset on.
-    EntryCuts,
-    /// An entry is durable before any batch at or above it.
+    /// Storing an epoch entry truncates the log to the entry's offset.
+    EntryTruncates,
+    /// An epoch entry is durable before any batch at or above its offset.
     EntryBeforeBatch,
-    /// A cut of the log cuts the entries that begin above it.
-    EntriesCutWithLog,
-    /// An answer of a voter that has restarted, and not held all that a leader had since, fences only beside
-    /// one more than a fence quorum. The text waits for that one, but not for ever.
-    OneMoreAnswer,
-    /// A replica that restarts promises the epoch on record before it hears from any leader: what it lost may
-    /// have been a promise.
+    /// Truncating the log removes the epoch entries that start above the truncation point.
+    EntriesTruncatedWithLog,
+    /// Counting a voter that has restarted and not caught up since requires one response more than
+    /// a fence quorum. The specification waits only a limited time for that response.
+    ExtraResponse,
+    /// A restarted replica promises the epoch in the metadata before it accepts any append, because
+    /// it may have lost a promise.
     RecordedPromise,
 }
 
 impl Rule {
-    /// Its name on the command line.
+    /// The rule's command-line name, in kebab case.
     pub fn name(self) -> String {
         let mut name = String::new();
-        for letter in format!("{self:?}").chars() {
-            if letter.is_ascii_uppercase() && !name.is_empty() {
+        for character in format!("{self:?}").chars() {
+            if character.is_ascii_uppercase() && !name.is_empty() {
                 name.push('-');
             }
-            name.push(letter.to_ascii_lowercase());
+            name.push(character.to_ascii_lowercase());
         }
         name
     }
 
-    /// Whether, without it, something of the past has an effect that otherwise has none any more.
-    pub(super) const fn buries_the_past(self) -> bool {
+    /// Whether disabling the rule gives an effect to past state that the reduction would clear.
+    pub(super) const fn is_required_for_reduction(self) -> bool {
         matches!(
             self,
             Self::DurablePromise
                 | Self::KeptPromise
-                | Self::BoundLeader
+                | Self::FencedLeader
                 | Self::AcknowledgementOfEpoch
                 | Self::AcknowledgementOfLogId
-                | Self::OfficeOnce
+                | Self::LeadershipOnce
         )
     }
 }
 
-/// The rules in force: all, or all but one.
+/// The enabled rules: all, or all but one.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Rules {
-    /// The one that is dropped.
-    pub dropped: Option<Rule>,
+    /// The disabled rule, if any.
+    pub disabled: Option<Rule>,
 }
 
 impl Rules {
-    /// Whether `rule` is in force.
-    pub fn has(self, rule: Rule) -> bool {
-        self.dropped != Some(rule)
+    /// Whether `rule` is enabled.
+    pub fn is_enabled(self, rule: Rule) -> bool {
+        self.disabled != Some(rule)
     }
 }

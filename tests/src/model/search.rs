@@ -1,4 +1,4 @@
-//! Going through all states, breadth first, and saying honestly how far that went.
+//! Breadth-first search of the state space, within a time and memory budget.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
@@ -6,82 +6,84 @@ use std::time::{Duration, Instant};
 
 use stateright::{Checker, HasDiscoveries, Model, Property};
 
+use super::commit::Violation;
 use super::protocol::{Action, Bounds, Protocol};
-use super::settling::Broken;
 use super::state::State;
 
-/// What a search may use.
+/// Resource limits for a search.
 #[derive(Clone, Copy, Debug)]
 pub struct Budget {
-    /// Time in which the process runs: while it is stopped, none passes.
+    /// Time limit. Time during which the process is suspended does not count.
     pub seconds: u64,
-    /// States that are kept. A million takes some 100 MB.
+    /// Maximum number of stored states. One million take about 100 MB.
     pub states: usize,
-    /// Threads.
+    /// Number of worker threads.
     pub threads: usize,
 }
 
-/// What a search found.
+/// The result of a search.
 #[derive(Clone, Debug)]
 pub struct Outcome {
-    /// Different states that were reached.
+    /// Number of distinct states reached.
     pub states: usize,
-    /// Steps from the first state to the farthest one.
+    /// Number of steps from the initial state to the farthest state.
     pub depth: usize,
-    /// How long it took.
+    /// Elapsed time.
     pub seconds: f64,
-    /// How it ended.
+    /// How the search ended.
     pub verdict: Verdict,
 }
 
 /// How a search ended.
 #[derive(Clone, Debug)]
 pub enum Verdict {
-    /// All states within the bounds were seen, and the invariants hold in each. These things, which should
-    /// happen somewhere, never did; without them the search says little.
+    /// The invariants hold in every state within the bounds. Lists the coverage properties that
+    /// were never reached; the result is meaningful only if the list is empty.
     Complete(Vec<&'static str>),
-    /// The budget ended before the states did. Nothing is proved.
-    Cut,
-    /// An invariant does not hold at the end of these steps.
-    Broken(Broken, Vec<(State, Action)>, Box<State>),
+    /// The budget was exhausted before all states were visited. The result is inconclusive.
+    Incomplete,
+    /// An invariant is violated. Contains the counterexample and its final state.
+    Violated(Violation, Vec<(State, Action)>, Box<State>),
     /// The search itself failed.
     Failed,
 }
 
-/// The protocol as the checker sees it.
-struct Searched {
+/// Adapts the protocol to the `stateright` checker.
+struct CheckedModel {
     protocol: Protocol,
-    /// Set when the budget is used up: then no state leads anywhere.
-    is_cut: AtomicBool,
+    /// Set when the budget is exhausted. States then have no successors, which ends the search.
+    is_exhausted: AtomicBool,
 }
 
-/// How often the budget is looked at.
+/// Interval between budget checks.
 const TICK: Duration = Duration::from_millis(5);
 
-const HOLDS: &str = "the invariants hold";
+const SAFETY_PROPERTY: &str = "the invariants hold";
 
-impl Model for Searched {
+impl Model for CheckedModel {
     type State = State;
     type Action = Action;
 
     fn init_states(&self) -> Vec<State> {
-        vec![self.protocol.first_state()]
+        vec![self.protocol.initial_state()]
     }
 
     fn actions(&self, state: &State, actions: &mut Vec<Action>) {
-        if !self.is_cut.load(Ordering::Relaxed) {
-            self.protocol.actions_of(state, actions);
+        if !self.is_exhausted.load(Ordering::Relaxed) {
+            self.protocol.enabled_actions(state, actions);
         }
     }
 
     fn next_state(&self, state: &State, action: Action) -> Option<State> {
-        self.protocol.after(state, action)
+        self.protocol.next_state(state, action)
     }
 
     fn properties(&self) -> Vec<Property<Self>> {
         let bounds = &self.protocol.bounds;
         let mut properties = vec![
-            Property::always(HOLDS, |_, state: &State| state.broken.is_none()),
+            Property::always(SAFETY_PROPERTY, |_, state: &State| {
+                state.violation.is_none()
+            }),
             Property::sometimes("the last epoch fills the log", |model: &Self, state| {
                 let Bounds {
                     epochs, batches, ..
@@ -95,67 +97,67 @@ impl Model for Searched {
                 "the last change is established",
                 |model: &Self, state| {
                     let bounds = &model.protocol.bounds;
-                    let (_, pending) = model.protocol.sets(state);
+                    let (_, pending) = model.protocol.voter_sets(state);
                     state.changes == bounds.changes && pending.is_none()
                 },
             ));
         }
-        if bounds.forgets > 0 {
+        if bounds.disk_losses > 0 {
             properties.push(Property::sometimes(
-                "all that may forget have forgotten",
-                |model: &Self, state: &State| state.forgotten == model.protocol.bounds.forgets,
+                "all permitted disk losses occur",
+                |model: &Self, state: &State| state.losses == model.protocol.bounds.disk_losses,
             ));
         }
         properties
     }
 }
 
-/// Searches until an invariant does not hold, or all states are seen, or the budget is used up.
+/// Searches until an invariant is violated, all states are visited, or the budget is exhausted.
 pub fn search(protocol: Protocol, budget: Budget) -> Outcome {
     let start = Instant::now();
-    let searched = Searched {
+    let checked_model = CheckedModel {
         protocol,
-        is_cut: AtomicBool::new(false),
+        is_exhausted: AtomicBool::new(false),
     };
-    let mut checker = searched
+    let mut checker = checked_model
         .checker()
         .threads(budget.threads)
         .finish_when(HasDiscoveries::AnyFailures)
         .spawn_bfs();
-    let mut left = Duration::from_secs(budget.seconds);
+    let mut remaining = Duration::from_secs(budget.seconds);
     let handles = checker.handles();
     while handles.iter().any(|handle| !handle.is_finished()) {
         thread::sleep(TICK);
-        left = left.saturating_sub(TICK);
-        if left.is_zero() || checker.unique_state_count() > budget.states {
-            checker.model().is_cut.store(true, Ordering::Relaxed);
+        remaining = remaining.saturating_sub(TICK);
+        if remaining.is_zero() || checker.unique_state_count() > budget.states {
+            checker.model().is_exhausted.store(true, Ordering::Relaxed);
         }
     }
     let has_failed = handles.into_iter().any(|handle| handle.join().is_err());
     let seconds = start.elapsed().as_secs_f64();
-    // The way to a violation is walked once more.
-    let is_cut = checker.model().is_cut.swap(false, Ordering::Relaxed);
-    let mut found = checker.discoveries();
+    // Clear the flag, because reconstructing a counterexample replays its actions.
+    let is_exhausted = checker.model().is_exhausted.swap(false, Ordering::Relaxed);
+    let mut discoveries = checker.discoveries();
     let verdict = if has_failed {
         Verdict::Failed
-    } else if let Some(path) = found.remove(HOLDS) {
+    } else if let Some(path) = discoveries.remove(SAFETY_PROPERTY) {
         let mut steps = path.into_vec();
         match steps.pop() {
-            Some((last, _)) if let Some(broken) = last.broken => {
+            Some((last, _)) if let Some(violation) = last.violation => {
                 let steps = steps.into_iter();
                 let steps = steps.filter_map(|(state, action)| Some((state, action?)));
-                Verdict::Broken(broken, steps.collect(), Box::new(last))
+                Verdict::Violated(violation, steps.collect(), Box::new(last))
             }
             _ => Verdict::Failed,
         }
-    } else if is_cut {
-        Verdict::Cut
+    } else if is_exhausted {
+        Verdict::Incomplete
     } else {
         let properties = checker.model().properties();
         let names = properties.iter().map(|property| property.name);
         Verdict::Complete(
             names
-                .filter(|name| *name != HOLDS && !found.contains_key(name))
+                .filter(|name| *name != SAFETY_PROPERTY && !discoveries.contains_key(name))
                 .collect(),
         )
     };

@@ -1,49 +1,49 @@
-//! What the model remembers: replicas, offices, the record of the control plane, and what is committed.
+//! The model's state: replicas, leaderships, controller metadata and the committed log.
 //!
-//! Everything is small and has a fixed size, since millions of states are kept at a time.
+//! All types are small and of fixed size, because a search stores millions of states.
 
-use super::settling::Broken;
+use super::commit::Violation;
 
-/// Brokers at most. Each has one replica of the partition.
+/// Maximum number of brokers. Each has one replica of the partition.
 pub const REPLICAS_MAX: usize = 4;
-/// Leader epochs at most.
+/// Maximum number of leader epochs.
 pub const EPOCHS_MAX: usize = 5;
-/// Batches that a log can hold at most. A batch has one record here, so that offsets count batches.
+/// Maximum number of batches in a log. Each batch has one record, so offsets count batches.
 pub const LENGTH_MAX: usize = 3;
 
-/// A leader epoch, from 1; 0 stands for none.
+/// A leader epoch, starting at 1. 0 means none.
 pub type Epoch = u8;
-/// A place in a log, from 0. Ends are exclusive.
+/// A log offset, starting at 0. End offsets are exclusive.
 pub type Offset = u8;
 
-/// A batch. Its epoch and its offset name it: a leader gives each offset once in its epoch.
+/// A batch, identified by its epoch and offset. A leader assigns each offset once per epoch.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Batch(u8);
 
 impl Batch {
-    /// The batch that the leader of `epoch` makes; another one if it is in office `again`, which only
-    /// happens when a rule is dropped.
-    pub const fn new(epoch: Epoch, again: bool) -> Self {
-        Self(epoch << 1 | again as u8)
+    /// Creates a batch of `epoch`. `is_resumed` distinguishes a second leadership in that epoch,
+    /// which only a mutant allows.
+    pub const fn new(epoch: Epoch, is_resumed: bool) -> Self {
+        Self(epoch << 1 | is_resumed as u8)
     }
 
-    /// The epoch that it is stamped with.
+    /// The batch's leader epoch.
     pub const fn epoch(self) -> Epoch {
         self.0 >> 1
     }
 
-    /// Whether a second office of its epoch made it.
-    pub const fn is_again(self) -> bool {
+    /// Whether the batch was appended during a second leadership in its epoch.
+    pub const fn is_resumed(self) -> bool {
         self.0 & 1 == 1
     }
 
-    /// The bits that tell it from others.
+    /// The 4-bit encoding used in fingerprints.
     pub const fn bits(self) -> u8 {
         self.0
     }
 }
 
-/// The batches of a log, from offset 0 on.
+/// The batches of a log, starting at offset 0.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Log {
     batches: [Batch; LENGTH_MAX],
@@ -51,19 +51,19 @@ pub struct Log {
 }
 
 impl Log {
-    /// Behind the last batch.
+    /// The log end offset.
     pub const fn end(&self) -> Offset {
         self.end
     }
 
-    /// The batch at `offset`, if the log reaches there.
-    pub fn at(&self, offset: Offset) -> Option<Batch> {
+    /// The batch at `offset`, if any.
+    pub fn get(&self, offset: Offset) -> Option<Batch> {
         (offset < self.end).then(|| self.batches[usize::from(offset)])
     }
 
     /// The epoch of the batch before `offset`; 0 if there is none.
     pub fn epoch_before(&self, offset: Offset) -> Epoch {
-        let last = offset.checked_sub(1).and_then(|last| self.at(last));
+        let last = offset.checked_sub(1).and_then(|last| self.get(last));
         last.map_or(0, Batch::epoch)
     }
 
@@ -73,28 +73,28 @@ impl Log {
         self.end += 1;
     }
 
-    /// Puts `batch` in the place of the one at `offset`.
+    /// Replaces the batch at `offset`, if any.
     pub fn overwrite(&mut self, offset: Offset, batch: Batch) {
         if offset < self.end {
             self.batches[usize::from(offset)] = batch;
         }
     }
 
-    /// Drops the batches from `to` on.
-    pub fn cut(&mut self, to: Offset) {
+    /// Removes the batches at and above `to`.
+    pub fn truncate(&mut self, to: Offset) {
         while self.end > to {
             self.end -= 1;
             self.batches[usize::from(self.end)] = Batch::default();
         }
     }
 
-    /// Whether both reach `to` and are the same below it.
-    pub fn agrees_with(&self, other: &Self, to: Offset) -> bool {
+    /// Whether both logs reach `to` and are equal below it.
+    pub fn prefix_matches(&self, other: &Self, to: Offset) -> bool {
         let to = usize::from(to);
         to <= usize::from(self.end.min(other.end)) && self.batches[..to] == other.batches[..to]
     }
 
-    /// The bits that tell it from others: 14.
+    /// The 14-bit encoding used in fingerprints.
     pub fn bits(&self) -> u64 {
         let batches = self.batches.iter();
         batches.fold(u64::from(self.end), |bits, batch| {
@@ -103,67 +103,67 @@ impl Log {
     }
 }
 
-/// A set of epochs. As the history of a replica it needs no offsets: only the leader of an epoch
-/// makes its entry, so that `Office::base` tells the offset of all.
+/// A set of epochs. A replica's history needs no offsets: only the leader of an epoch creates its
+/// entry, so `Leadership::start_offset` applies to all replicas.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Epochs(u8);
+pub struct EpochSet(u8);
 
-impl Epochs {
-    /// Whether it holds `epoch`.
-    pub const fn has(self, epoch: Epoch) -> bool {
+impl EpochSet {
+    /// Whether the set contains `epoch`.
+    pub const fn contains(self, epoch: Epoch) -> bool {
         self.0 >> epoch & 1 == 1
     }
 
-    /// Whether it holds nothing.
+    /// Whether the set is empty.
     pub const fn is_empty(self) -> bool {
         self.0 == 0
     }
 
-    /// Takes `epoch` in.
+    /// Adds `epoch`.
     pub const fn insert(&mut self, epoch: Epoch) {
         self.0 |= 1 << epoch;
     }
 
-    /// Drops `epoch`.
+    /// Removes `epoch`.
     pub const fn remove(&mut self, epoch: Epoch) {
         self.0 &= !(1 << epoch);
     }
 
-    /// `epoch` if it holds it, and nothing else.
+    /// Returns the set restricted to `epoch`.
     pub const fn only(self, epoch: Epoch) -> Self {
         Self(self.0 & 1 << epoch)
     }
 
-    /// What either holds.
-    pub const fn or(self, other: Self) -> Self {
+    /// Returns the epochs in either set.
+    pub const fn union(self, other: Self) -> Self {
         Self(self.0 | other.0)
     }
 
-    /// Those of `self` that `other` lacks.
+    /// Returns the epochs that are not in `other`.
     pub const fn without(self, other: Self) -> Self {
         Self(self.0 & !other.0)
     }
 
-    /// Those from `epoch` on.
-    pub const fn from(self, epoch: Epoch) -> Self {
+    /// Returns the epochs at or above `epoch`.
+    pub const fn starting_at(self, epoch: Epoch) -> Self {
         Self(self.0 & !((1 << epoch) - 1))
     }
 
-    /// The newest one; 0 if there is none.
+    /// The highest epoch, or 0 if the set is empty.
     pub fn newest(self) -> Epoch {
         self.0.checked_ilog2().unwrap_or(0) as Epoch
     }
 
-    /// The bits that tell it from others: 6.
+    /// The 6-bit encoding used in fingerprints.
     pub const fn bits(self) -> u8 {
         self.0
     }
 }
 
-impl Iterator for Epochs {
+impl Iterator for EpochSet {
     type Item = Epoch;
 
-    /// Takes the oldest one out.
+    /// Removes and returns the lowest epoch.
     fn next(&mut self) -> Option<Epoch> {
         let oldest = self.0.trailing_zeros() as Epoch;
         (self.0 != 0).then(|| {
@@ -173,193 +173,196 @@ impl Iterator for Epochs {
     }
 }
 
-/// The id of a log. Each broker has had one, or two once it has forgotten.
+/// A log ID. Each broker has an original log and, after a disk loss, a replacement.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LogId(u8);
 
 impl LogId {
-    /// The first log of `broker`, or the one after it forgot.
-    pub const fn new(broker: usize, is_second: bool) -> Self {
-        Self(broker as u8 + REPLICAS_MAX as u8 * is_second as u8)
+    /// The ID of the original or replacement log of `broker`.
+    pub const fn new(broker: usize, is_replacement: bool) -> Self {
+        Self(broker as u8 + REPLICAS_MAX as u8 * is_replacement as u8)
     }
 
-    /// The broker whose log it is.
+    /// The broker that hosts the log.
     pub const fn broker(self) -> usize {
         self.0 as usize % REPLICAS_MAX
     }
 
-    /// Whether it is the log after its broker forgot.
-    pub const fn is_second(self) -> bool {
+    /// Whether the log was created after a disk loss.
+    pub const fn is_replacement(self) -> bool {
         self.0 as usize >= REPLICAS_MAX
     }
 }
 
-/// Voters, by log id.
+/// A set of voters, identified by log ID.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct VoterSet(u8);
 
 impl VoterSet {
-    /// The first logs of the first `count` brokers.
+    /// The original logs of the first `count` brokers.
     pub const fn first(count: usize) -> Self {
         Self((1 << count) - 1)
     }
 
-    /// Whether it names `log`.
-    pub const fn has(self, log: LogId) -> bool {
+    /// Whether the set contains `log`.
+    pub const fn contains(self, log: LogId) -> bool {
         self.0 >> log.0 & 1 == 1
     }
 
-    /// Whether it names any log of `broker`.
-    pub const fn has_broker(self, broker: usize) -> bool {
-        self.has(LogId::new(broker, false)) || self.has(LogId::new(broker, true))
+    /// Whether the set contains any log of `broker`.
+    pub const fn contains_broker(self, broker: usize) -> bool {
+        self.contains(LogId::new(broker, false)) || self.contains(LogId::new(broker, true))
     }
 
-    /// Whether it names nobody: there is no such set.
+    /// Whether the set is empty, which represents an absent set.
     pub const fn is_empty(self) -> bool {
         self.0 == 0
     }
 
-    /// The logs that it names.
+    /// Iterates over the members.
     pub fn logs(self) -> impl Iterator<Item = LogId> {
         (0..2 * REPLICAS_MAX as u8)
             .map(LogId)
-            .filter(move |log| self.has(*log))
+            .filter(move |log| self.contains(*log))
     }
 
-    /// With `log`.
+    /// Returns the set with `log` added.
     pub const fn with(self, log: LogId) -> Self {
         Self(self.0 | 1 << log.0)
     }
 
-    /// Without `log`.
+    /// Returns the set with `log` removed.
     pub const fn without(self, log: LogId) -> Self {
         Self(self.0 & !(1 << log.0))
     }
 
-    /// How many it names.
+    /// The number of voters.
     pub const fn count(self) -> usize {
         self.0.count_ones() as usize
     }
 
-    /// The acknowledgements that commit: `n / 2 + 1`.
+    /// The number of acknowledgements required to commit: `n / 2 + 1`.
     pub const fn commit_quorum(self) -> usize {
         self.count() / 2 + 1
     }
 
-    /// The answers that fence: enough to meet every commit quorum.
+    /// The number of promises required to fence: enough to intersect every commit quorum.
     pub const fn fence_quorum(self) -> usize {
         self.count() - self.commit_quorum() + 1
     }
 }
 
-/// A broker's replica. What is durable: `promise`, `history`, and the log up to `durable_end`.
+/// A broker's replica. The durable state is `promise`, `history`, and the log up to `durable_end`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Replica {
     /// The promised epoch.
     pub promise: Epoch,
-    /// Its batches, also those whose write is in flight.
+    /// The log, including in-flight writes.
     pub log: Log,
-    /// DEO: below it all is on stable storage.
+    /// All batches below this offset are on stable storage.
     pub durable_end: Offset,
-    /// The epochs whose entry it holds, durably.
-    pub history: Epochs,
-    /// Up to here its log is known to be that of the leader of the promised epoch.
-    pub agreed_end: Offset,
-    /// The highest watermark that it has had.
-    pub known_end: Offset,
-    /// The epoch in which it is in office; 0 for none.
-    pub leads: Epoch,
-    /// The epochs in which it has been in office.
-    pub has_led: Epochs,
-    /// Whether its broker has forgotten the log before this one.
-    pub is_second: bool,
-    /// It has restarted, and not held all that a leader had since. Kept only where a disk may lie.
-    pub is_unsure: bool,
-    /// No set can name it any more: it does nothing, and nothing is known of it.
-    pub is_out: bool,
-    /// What is there only while a rule is dropped.
-    pub aside: Aside,
+    /// The epochs whose entries are durably stored.
+    pub history: EpochSet,
+    /// Below this offset, the log is known to match the leader of the promised epoch.
+    pub match_offset: Offset,
+    /// The largest high watermark that the replica has had.
+    pub high_watermark: Offset,
+    /// The epoch that the replica currently leads, or 0.
+    pub leader_epoch: Epoch,
+    /// The epochs that the replica has led.
+    pub led_epochs: EpochSet,
+    /// Whether this log was created after a disk loss.
+    pub is_replacement: bool,
+    /// Whether the replica has restarted and not caught up with a leader since. Tracked only if
+    /// silent write loss is enabled.
+    pub is_suspect: bool,
+    /// Whether the replica is permanently outside all voter sets. It then takes no steps, and its
+    /// state is cleared.
+    pub is_removed: bool,
+    /// State used only by mutants.
+    pub mutant_state: MutantState,
 }
 
-/// A place in a log and the batch for it.
-pub type Placed = Option<(Offset, Batch)>;
+/// An optional batch with its offset.
+pub type BatchAt = Option<(Offset, Batch)>;
 
-/// What a replica remembers only while the rule that makes it needless is dropped.
+/// Replica state that is needed only when a rule is disabled.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Aside {
-    /// A publish that waits for the watermark over the end of an office, or a batch that the producer table still
-    /// has after a cut.
-    pub waiting: Placed,
-    /// A write that a promise did not wait for.
-    pub stray_write: Placed,
-    /// It is in office a second time in the same epoch.
-    pub leads_again: bool,
+pub struct MutantState {
+    /// A publish that still waits for the high watermark after leadership ends, or a batch left in
+    /// the producer table after truncation.
+    pub pending_publish: BatchAt,
+    /// A write that was still in flight at the time of a promise.
+    pub stray_write: BatchAt,
+    /// Whether the replica is leading the same epoch for a second time.
+    pub is_resumed: bool,
 }
 
 impl Replica {
-    /// Drops the batches from `to` on, durably.
-    pub fn cut(&mut self, to: Offset) {
-        self.log.cut(to);
+    /// Durably removes the batches at and above `to`.
+    pub fn truncate(&mut self, to: Offset) {
+        self.log.truncate(to);
         self.durable_end = self.durable_end.min(to);
-        self.agreed_end = self.agreed_end.min(to);
+        self.match_offset = self.match_offset.min(to);
     }
 
-    /// Drops what has not become durable.
+    /// Removes the batches that are not durable yet.
     pub fn drop_writes_in_flight(&mut self) {
-        self.log.cut(self.durable_end);
+        self.log.truncate(self.durable_end);
     }
 }
 
-/// The time in which one process leads in one epoch, and what is on its way from it and to it.
+/// One leader's term in one epoch, including the messages in flight to and from it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Office {
-    /// The leader's log, as far as it has been sent. Any part of it may arrive at any time.
+pub struct Leadership {
+    /// The part of the leader's log that has been sent. Any of it may be delivered at any time.
     pub log: Log,
-    /// The leader's history; empty if nobody was appointed in this epoch.
-    pub history: Epochs,
-    /// The offset of the entry of this epoch.
-    pub base: Offset,
-    /// The leader's watermark.
-    pub watermark: Offset,
-    /// The entry of this epoch is committed.
+    /// The leader's epoch history. Empty if no leader was assigned in this epoch.
+    pub history: EpochSet,
+    /// The offset of the epoch entry.
+    pub start_offset: Offset,
+    /// The leader's high watermark.
+    pub high_watermark: Offset,
+    /// Whether the epoch entry is committed.
     pub is_committed: bool,
-    /// The voters that the record of this epoch names.
+    /// The voters in this epoch's metadata record.
     pub voters: VoterSet,
-    /// For each broker, one more than the highest end that it has acknowledged; 0 for none.
+    /// For each broker, the highest acknowledged end offset plus one, or 0 if it has not
+    /// acknowledged.
     pub acknowledged: [u8; REPLICAS_MAX],
 }
 
-/// A state of the whole.
+/// The state of the whole system.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct State {
-    /// By broker.
+    /// Indexed by broker.
     pub replicas: [Replica; REPLICAS_MAX],
-    /// By epoch; the one of epoch 0 holds the voters before the first change.
-    pub offices: [Office; EPOCHS_MAX + 1],
-    /// What has been committed, by whomever.
+    /// Indexed by epoch. Element 0 holds the initial voters.
+    pub leaderships: [Leadership; EPOCHS_MAX + 1],
+    /// The batches committed by any leader.
     pub committed: Log,
-    /// The epoch on record.
+    /// The current epoch in the metadata.
     pub epoch: Epoch,
-    /// The voters that the leader of `epoch` will have; empty once there is one.
-    pub electing: VoterSet,
-    /// The newest epoch whose entry the control plane knows to be committed.
+    /// The voter set of the election in progress. Empty once `epoch` has a leader.
+    pub election_voters: VoterSet,
+    /// The latest epoch whose entry the controller knows to be committed.
     pub established: Epoch,
-    /// How often the set has been changed.
+    /// Number of replica set changes so far.
     pub changes: u8,
-    /// How many replicas have forgotten.
-    pub forgotten: u8,
-    /// The invariant that does not hold.
-    pub broken: Option<Broken>,
+    /// Number of disk losses and silent write losses so far.
+    pub losses: u8,
+    /// The violated invariant, if any.
+    pub violation: Option<Violation>,
 }
 
 impl State {
-    /// The id of the log that `broker` has now.
+    /// The current log ID of `broker`.
     pub const fn log_id(&self, broker: usize) -> LogId {
-        LogId::new(broker, self.replicas[broker].is_second)
+        LogId::new(broker, self.replicas[broker].is_replacement)
     }
 
-    /// The office of an epoch.
-    pub const fn office(&self, epoch: Epoch) -> &Office {
-        &self.offices[epoch as usize]
+    /// The leadership of `epoch`.
+    pub const fn leadership(&self, epoch: Epoch) -> &Leadership {
+        &self.leaderships[epoch as usize]
     }
 }

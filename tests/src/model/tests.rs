@@ -1,25 +1,25 @@
-//! Each action does what the text says, and what keeps the search small leaves nothing out.
+//! Checks that each action follows the specification and that reduction omits no states.
 
 use std::collections::HashSet;
 use std::hash::{DefaultHasher, Hash, Hasher};
 
-use super::agreeing::all_agree;
+use super::cases::{MUTANTS, protocol};
+use super::log_matching::check_all_pairs;
 use super::protocol::{Action, Bounds, Message, Protocol};
-use super::rows::{TEETH, protocol};
 use super::rules::Rule;
 use super::search::{Budget, Verdict, search};
 use super::state::{LogId, State, VoterSet};
 
-const THREE: Bounds = Bounds {
+const THREE_VOTERS: Bounds = Bounds {
     brokers: 3,
     voters: 3,
     epochs: 3,
     batches: 2,
-    forgets: 1,
+    disk_losses: 1,
     changes: 1,
     resizes: false,
     crashes: true,
-    lies: false,
+    silent_write_loss: false,
 };
 
 const A: usize = 0;
@@ -27,39 +27,39 @@ const B: usize = 1;
 const C: usize = 2;
 const ALL: VoterSet = VoterSet::first(3);
 
-/// A run of the protocol, action by action.
-struct Run {
+/// A scripted execution of the protocol.
+struct Scenario {
     protocol: Protocol,
     state: State,
 }
 
-impl Run {
+impl Scenario {
     fn new() -> Self {
-        Self::within(THREE)
+        Self::with_bounds(THREE_VOTERS)
     }
 
-    fn within(bounds: Bounds) -> Self {
+    fn with_bounds(bounds: Bounds) -> Self {
         let protocol = protocol(bounds, None);
         Self {
             protocol,
-            state: protocol.first_state(),
+            state: protocol.initial_state(),
         }
     }
 
-    fn may(&self, action: Action) -> bool {
+    fn can_apply(&self, action: Action) -> bool {
         let mut actions = Vec::new();
-        self.protocol.actions_of(&self.state, &mut actions);
-        actions.contains(&action) && self.protocol.after(&self.state, action).is_some()
+        self.protocol.enabled_actions(&self.state, &mut actions);
+        actions.contains(&action) && self.protocol.next_state(&self.state, action).is_some()
     }
 
-    fn go(&mut self, actions: &[Action]) -> &State {
+    fn apply(&mut self, actions: &[Action]) -> &State {
         for action in actions {
-            assert!(self.may(*action), "{action} in {:?}", self.state);
-            if let Some(after) = self.protocol.after(&self.state, *action) {
+            assert!(self.can_apply(*action), "{action} in {:?}", self.state);
+            if let Some(after) = self.protocol.next_state(&self.state, *action) {
                 self.state = after;
             }
         }
-        assert_eq!(self.state.broken, None);
+        assert_eq!(self.state.violation, None);
         &self.state
     }
 }
@@ -83,112 +83,121 @@ const fn probe(follower: usize, epoch: u8, from: u8) -> Action {
 }
 
 #[test]
-fn a_batch_is_committed_once_a_quorum_has_it_durably() {
-    let mut run = Run::new();
-    let state = run.go(&[
+fn batch_commits_once_durable_on_quorum() {
+    let mut scenario = Scenario::new();
+    let state = scenario.apply(&[
         Action::Append(A),
-        Action::Land(A),
+        Action::CompleteWrite(A),
         probe(B, 1, 0),
         batch(B, 1, 0),
     ]);
     assert_eq!(state.committed.end(), 0);
-    let state = run.go(&[Action::Land(B)]);
+    let state = scenario.apply(&[Action::CompleteWrite(B)]);
     assert_eq!(state.committed.end(), 1);
-    assert_eq!(state.replicas[B].known_end, 1);
+    assert_eq!(state.replicas[B].high_watermark, 1);
 }
 
 #[test]
-fn an_append_needs_what_precedes_it_and_cuts_nothing_when_late() {
-    let mut run = Run::new();
-    run.go(&[Action::Append(A), Action::Append(A), probe(B, 1, 0)]);
-    assert!(!run.may(batch(B, 1, 1)));
-    run.go(&[batch(B, 1, 0), batch(B, 1, 1)]);
-    assert!(!run.may(batch(B, 1, 0)));
-    assert_eq!(run.state.replicas[B].log.end(), 2);
+fn append_requires_preceding_batch_and_redelivery_does_not_truncate() {
+    let mut scenario = Scenario::new();
+    scenario.apply(&[Action::Append(A), Action::Append(A), probe(B, 1, 0)]);
+    assert!(!scenario.can_apply(batch(B, 1, 1)));
+    scenario.apply(&[batch(B, 1, 0), batch(B, 1, 1)]);
+    assert!(!scenario.can_apply(batch(B, 1, 0)));
+    assert_eq!(scenario.state.replicas[B].log.end(), 2);
 }
 
 #[test]
-fn an_entry_waits_until_all_below_it_is_durable() {
-    let mut run = Run::new();
-    let state = run.go(&[
+fn epoch_entry_waits_until_earlier_batches_are_durable() {
+    let mut scenario = Scenario::new();
+    let state = scenario.apply(&[
         Action::Append(A),
-        Action::Land(A),
+        Action::CompleteWrite(A),
         probe(B, 1, 0),
         batch(B, 1, 0),
         Action::Elect(ALL),
         Action::Promise(A, 2),
         Action::Promise(C, 2),
-        Action::Appoint(A),
+        Action::AssignLeader(A),
         probe(B, 2, 1),
     ]);
-    assert_eq!(state.replicas[B].agreed_end, 1);
-    assert!(!state.replicas[B].history.has(2));
-    assert!(!run.may(probe(B, 2, 1)));
-    let state = run.go(&[Action::Land(B), probe(B, 2, 1)]);
-    assert!(state.replicas[B].history.has(2));
+    assert_eq!(state.replicas[B].match_offset, 1);
+    assert!(!state.replicas[B].history.contains(2));
+    assert!(!scenario.can_apply(probe(B, 2, 1)));
+    let state = scenario.apply(&[Action::CompleteWrite(B), probe(B, 2, 1)]);
+    assert!(state.replicas[B].history.contains(2));
     assert_eq!(state.committed.end(), 1);
 }
 
 #[test]
-fn a_difference_is_cut_once_the_history_is_the_leaders() {
-    let mut run = Run::new();
-    let state = run.go(&[
+fn follower_truncates_divergent_batches_after_removing_stale_entries() {
+    let mut scenario = Scenario::new();
+    let state = scenario.apply(&[
         Action::Append(A),
-        Action::Land(A),
+        Action::CompleteWrite(A),
         Action::Elect(ALL),
         Action::Promise(B, 2),
         Action::Promise(C, 2),
-        Action::Appoint(C),
+        Action::AssignLeader(C),
         Action::Append(C),
-        // The end of A's own office, which C never heard of.
+        // Removes the entry of A's own epoch, which C never received.
         probe(A, 2, 0),
     ]);
-    assert!(!state.replicas[A].history.has(1));
-    let state = run.go(&[probe(A, 2, 0)]);
+    assert!(!state.replicas[A].history.contains(1));
+    let state = scenario.apply(&[probe(A, 2, 0)]);
     assert_eq!(state.replicas[A].log.end(), 0);
-    let state = run.go(&[probe(A, 2, 0), batch(A, 2, 0), Action::Land(A)]);
+    let state = scenario.apply(&[probe(A, 2, 0), batch(A, 2, 0), Action::CompleteWrite(A)]);
     assert_eq!(state.replicas[A].log, state.replicas[C].log);
     assert_eq!(state.committed.end(), 0);
-    assert_eq!(run.go(&[Action::Land(C)]).committed.end(), 1);
+    assert_eq!(
+        scenario.apply(&[Action::CompleteWrite(C)]).committed.end(),
+        1
+    );
 }
 
 #[test]
-fn a_promise_drops_what_is_not_durable_and_ends_the_office() {
-    let mut run = Run::new();
-    let state = run.go(&[Action::Append(A), Action::Elect(ALL), Action::Promise(A, 2)]);
+fn promise_drops_in_flight_writes_and_ends_leadership() {
+    let mut scenario = Scenario::new();
+    let state = scenario.apply(&[Action::Append(A), Action::Elect(ALL), Action::Promise(A, 2)]);
     assert_eq!(
-        (state.replicas[A].log.end(), state.replicas[A].leads),
+        (state.replicas[A].log.end(), state.replicas[A].leader_epoch),
         (0, 0)
     );
-    assert!(!run.may(Action::Append(A)));
-    run.go(&[Action::Promise(B, 2)]);
-    assert!(!run.may(probe(B, 1, 0)));
+    assert!(!scenario.can_apply(Action::Append(A)));
+    scenario.apply(&[Action::Promise(B, 2)]);
+    assert!(!scenario.can_apply(probe(B, 1, 0)));
 }
 
 #[test]
-fn the_pick_holds_every_committed_batch() {
-    let mut run = Run::new();
-    run.go(&[
+fn elected_leader_has_every_committed_batch() {
+    let mut scenario = Scenario::new();
+    scenario.apply(&[
         Action::Append(A),
-        Action::Land(A),
+        Action::CompleteWrite(A),
         probe(B, 1, 0),
         batch(B, 1, 0),
-        Action::Land(B),
+        Action::CompleteWrite(B),
         Action::Elect(ALL),
         Action::Promise(C, 2),
     ]);
-    assert!(!run.may(Action::Appoint(C)));
-    run.go(&[Action::Promise(B, 2)]);
-    assert!(!run.may(Action::Appoint(C)));
-    let state = run.go(&[Action::Appoint(B)]);
-    assert_eq!((state.replicas[B].leads, state.office(2).base), (2, 1));
-    assert!(!run.may(Action::Appoint(C)));
+    assert!(!scenario.can_apply(Action::AssignLeader(C)));
+    scenario.apply(&[Action::Promise(B, 2)]);
+    assert!(!scenario.can_apply(Action::AssignLeader(C)));
+    let state = scenario.apply(&[Action::AssignLeader(B)]);
+    assert_eq!(
+        (
+            state.replicas[B].leader_epoch,
+            state.leadership(2).start_offset
+        ),
+        (2, 1)
+    );
+    assert!(!scenario.can_apply(Action::AssignLeader(C)));
 }
 
 #[test]
-fn a_crash_takes_the_office_and_what_is_volatile() {
-    let mut run = Run::new();
-    let state = run.go(&[
+fn crash_clears_leadership_and_volatile_state() {
+    let mut scenario = Scenario::new();
+    let state = scenario.apply(&[
         Action::Append(A),
         probe(B, 1, 0),
         batch(B, 1, 0),
@@ -196,119 +205,130 @@ fn a_crash_takes_the_office_and_what_is_volatile() {
         Action::Crash(B),
     ]);
     assert_eq!(
-        (state.replicas[A].leads, state.replicas[A].log.end()),
+        (state.replicas[A].leader_epoch, state.replicas[A].log.end()),
         (0, 0)
     );
     assert_eq!(
-        (state.replicas[B].agreed_end, state.replicas[B].log.end()),
+        (state.replicas[B].match_offset, state.replicas[B].log.end()),
         (0, 0)
     );
-    assert!(state.replicas[B].history.has(1));
-    assert!(!run.may(Action::Append(A)));
+    assert!(state.replicas[B].history.contains(1));
+    assert!(!scenario.can_apply(Action::Append(A)));
 }
 
 #[test]
-fn a_replica_that_forgot_counts_nowhere_until_it_replaces_its_former_self() {
-    let mut run = Run::new();
+fn replacement_log_counts_only_in_sets_that_contain_it() {
+    let mut scenario = Scenario::new();
     let former = LogId::new(B, false);
     let after = ALL.without(former).with(LogId::new(B, true));
-    run.go(&[Action::Forget(B), Action::Elect(after)]);
-    assert!(!run.may(Action::Promise(B, 2)));
-    assert!(!run.may(Action::Forget(C)));
-    run.go(&[
+    scenario.apply(&[Action::LoseDisk(B), Action::Elect(after)]);
+    assert!(!scenario.can_apply(Action::Promise(B, 2)));
+    assert!(!scenario.can_apply(Action::LoseDisk(C)));
+    scenario.apply(&[
         Action::Promise(A, 2),
         Action::Promise(C, 2),
-        Action::Appoint(A),
+        Action::AssignLeader(A),
     ]);
-    assert_eq!(run.protocol.sets(&run.state), (ALL, Some(after)));
-    // Its answer counts for the pending set, but not for the established one.
-    run.go(&[
+    assert_eq!(
+        scenario.protocol.voter_sets(&scenario.state),
+        (ALL, Some(after))
+    );
+    // B's response counts for the pending set, but not for the established one.
+    scenario.apply(&[
         Action::Elect(ALL),
         Action::Promise(A, 3),
         Action::Promise(B, 3),
     ]);
-    assert!(!run.may(Action::Appoint(A)));
-    run.go(&[Action::Promise(C, 3), Action::Appoint(A)]);
+    assert!(!scenario.can_apply(Action::AssignLeader(A)));
+    scenario.apply(&[Action::Promise(C, 3), Action::AssignLeader(A)]);
 }
 
 #[test]
-fn a_set_is_established_by_the_entry_of_its_epoch() {
-    let mut run = Run::new();
+fn voter_set_is_established_when_its_epoch_entry_commits() {
+    let mut scenario = Scenario::new();
     let after = ALL.without(LogId::new(B, false)).with(LogId::new(B, true));
-    run.go(&[
-        Action::Forget(B),
+    scenario.apply(&[
+        Action::LoseDisk(B),
         Action::Elect(after),
         Action::Promise(A, 2),
         Action::Promise(C, 2),
-        Action::Appoint(A),
+        Action::AssignLeader(A),
     ]);
-    assert!(!run.may(Action::Establish(2)));
-    run.go(&[probe(B, 2, 0), probe(B, 2, 0), Action::Establish(2)]);
-    assert_eq!(run.protocol.sets(&run.state), (after, None));
+    assert!(!scenario.can_apply(Action::Establish(2)));
+    scenario.apply(&[probe(B, 2, 0), probe(B, 2, 0), Action::Establish(2)]);
+    assert_eq!(scenario.protocol.voter_sets(&scenario.state), (after, None));
 }
 
 #[test]
-fn a_sole_voter_is_followed_by_a_log_that_never_voted_once_that_has_all() {
-    let mut run = Run::within(Bounds {
+fn learner_replaces_sole_voter_only_after_catching_up() {
+    let mut scenario = Scenario::with_bounds(Bounds {
         brokers: 2,
         voters: 1,
-        ..THREE
+        ..THREE_VOTERS
     });
     let successor = VoterSet::default().with(LogId::new(B, false));
-    run.go(&[
+    scenario.apply(&[
         Action::Append(A),
-        Action::Land(A),
+        Action::CompleteWrite(A),
         Action::Elect(successor),
         Action::Promise(A, 2),
         Action::Promise(B, 2),
     ]);
-    assert_eq!(run.state.committed.end(), 1);
-    assert!(!run.may(Action::Appoint(B)));
-    let mut run = Run::within(run.protocol.bounds);
-    run.go(&[
+    assert_eq!(scenario.state.committed.end(), 1);
+    assert!(!scenario.can_apply(Action::AssignLeader(B)));
+    let mut scenario = Scenario::with_bounds(scenario.protocol.bounds);
+    scenario.apply(&[
         Action::Append(A),
-        Action::Land(A),
+        Action::CompleteWrite(A),
         probe(B, 1, 0),
         batch(B, 1, 0),
-        Action::Land(B),
+        Action::CompleteWrite(B),
         Action::Elect(successor),
         Action::Promise(B, 2),
     ]);
-    // What the one that goes could still commit is fenced by its own promise only.
-    assert!(!run.may(Action::Appoint(B)));
-    let state = run.go(&[Action::Promise(A, 2), Action::Appoint(B)]);
-    assert_eq!((state.replicas[B].leads, state.office(2).base), (2, 1));
+    // Only the departing voter's own promise prevents it from committing more batches.
+    assert!(!scenario.can_apply(Action::AssignLeader(B)));
+    let state = scenario.apply(&[Action::Promise(A, 2), Action::AssignLeader(B)]);
+    assert_eq!(
+        (
+            state.replicas[B].leader_epoch,
+            state.leadership(2).start_offset
+        ),
+        (2, 1)
+    );
 }
 
-/// The price for which the text only waits for one answer more.
+/// This loss of availability is why the specification limits the wait for the extra response.
 #[test]
-fn if_a_restarted_voter_needed_one_answer_more_two_of_three_would_have_no_leader() {
-    let mut run = Run::within(Bounds {
-        forgets: 0,
+fn mandatory_extra_response_blocks_election_with_two_of_three_voters() {
+    let mut scenario = Scenario::with_bounds(Bounds {
+        disk_losses: 0,
         changes: 0,
-        lies: true,
-        ..THREE
+        silent_write_loss: true,
+        ..THREE_VOTERS
     });
-    run.go(&[
+    scenario.apply(&[
         Action::Crash(B),
         Action::Elect(ALL),
         Action::Promise(B, 2),
         Action::Promise(C, 2),
     ]);
-    assert!(!run.may(Action::Appoint(B)) && !run.may(Action::Appoint(C)));
-    run.go(&[Action::Promise(A, 2), Action::Appoint(A)]);
+    assert!(
+        !scenario.can_apply(Action::AssignLeader(B))
+            && !scenario.can_apply(Action::AssignLeader(C))
+    );
+    scenario.apply(&[Action::Promise(A, 2), Action::AssignLeader(A)]);
 }
 
-/// Every state that is reached.
-fn reached(protocol: &Protocol) -> HashSet<State> {
-    let first = protocol.first_state();
+fn reachable_states(protocol: &Protocol) -> HashSet<State> {
+    let first = protocol.initial_state();
     let mut seen = HashSet::from([first]);
     let mut pending = vec![first];
     let mut actions = Vec::new();
     while let Some(state) = pending.pop() {
-        protocol.actions_of(&state, &mut actions);
+        protocol.enabled_actions(&state, &mut actions);
         let after = actions.drain(..);
-        for next in after.filter_map(|action| protocol.after(&state, action)) {
+        for next in after.filter_map(|action| protocol.next_state(&state, action)) {
             if seen.insert(next) {
                 pending.push(next);
             }
@@ -324,13 +344,13 @@ fn fingerprint(state: &State) -> u64 {
 }
 
 #[test]
-fn reducing_leaves_no_state_out() {
+fn reduction_preserves_reachable_states() {
     let three_voters = Bounds {
         epochs: 2,
         batches: 1,
-        forgets: 0,
+        disk_losses: 0,
         changes: 0,
-        ..THREE
+        ..THREE_VOTERS
     };
     let two_voters = Bounds {
         voters: 2,
@@ -340,10 +360,13 @@ fn reducing_leaves_no_state_out() {
     };
     for bounds in [three_voters, two_voters] {
         let mut protocol = protocol(bounds, None);
-        let reduced: HashSet<u64> = reached(&protocol).iter().map(fingerprint).collect();
+        let reduced: HashSet<u64> = reachable_states(&protocol)
+            .iter()
+            .map(fingerprint)
+            .collect();
         protocol.is_reduced = false;
-        let whole = reached(&protocol);
-        let reduced_later: HashSet<u64> = whole
+        let unreduced = reachable_states(&protocol);
+        let reduced_later: HashSet<u64> = unreduced
             .into_iter()
             .map(|mut state| {
                 protocol.reduce(&mut state);
@@ -356,22 +379,22 @@ fn reducing_leaves_no_state_out() {
 }
 
 #[test]
-fn without_crashes_nothing_ends_before_all_is_committed() {
+fn terminal_states_are_fully_committed_without_crashes() {
     let bounds = Bounds {
         batches: 1,
-        forgets: 0,
+        disk_losses: 0,
         changes: 0,
         crashes: false,
-        ..THREE
+        ..THREE_VOTERS
     };
     let protocol = protocol(bounds, None);
     let mut actions = Vec::new();
-    let mut ends = 0;
-    for state in reached(&protocol) {
-        protocol.actions_of(&state, &mut actions);
-        let after = |action| protocol.after(&state, action);
+    let mut terminal_states = 0;
+    for state in reachable_states(&protocol) {
+        protocol.enabled_actions(&state, &mut actions);
+        let after = |action| protocol.next_state(&state, action);
         if actions.drain(..).find_map(after).is_none() {
-            ends += 1;
+            terminal_states += 1;
             assert_eq!(state.committed.end(), bounds.batches, "{state:?}");
             for replica in &state.replicas[..bounds.brokers] {
                 assert_eq!(replica.log, state.committed, "{state:?}");
@@ -379,11 +402,11 @@ fn without_crashes_nothing_ends_before_all_is_committed() {
             }
         }
     }
-    assert!(ends > 0);
+    assert!(terminal_states > 0);
 }
 
 #[test]
-fn a_search_tells_a_violation_and_a_budget_that_ended() {
+fn search_reports_violations_and_exhausted_budget() {
     let budget = Budget {
         seconds: 600,
         states: 1_000_000,
@@ -392,15 +415,18 @@ fn a_search_tells_a_violation_and_a_budget_that_ended() {
     let bounds = Bounds {
         epochs: 2,
         batches: 1,
-        forgets: 0,
+        disk_losses: 0,
         changes: 0,
-        ..THREE
+        ..THREE_VOTERS
     };
     let outcome = search(protocol(bounds, None), budget);
     assert!(matches!(outcome.verdict, Verdict::Complete(missing) if missing.is_empty()));
     let outcome = search(protocol(bounds, Some(Rule::DurableAcknowledgement)), budget);
-    assert!(matches!(outcome.verdict, Verdict::Broken(_, steps, _) if steps.len() > 5));
-    let bounds = Bounds { epochs: 5, ..THREE };
+    assert!(matches!(outcome.verdict, Verdict::Violated(_, steps, _) if steps.len() > 5));
+    let bounds = Bounds {
+        epochs: 5,
+        ..THREE_VOTERS
+    };
     let outcome = search(
         protocol(bounds, None),
         Budget {
@@ -408,19 +434,19 @@ fn a_search_tells_a_violation_and_a_budget_that_ended() {
             ..budget
         },
     );
-    assert!(matches!(outcome.verdict, Verdict::Cut));
+    assert!(matches!(outcome.verdict, Verdict::Incomplete));
 }
 
 #[test]
-fn each_rule_has_one_tooth() {
-    let names: HashSet<String> = TEETH.iter().map(|tooth| tooth.rule.name()).collect();
-    assert_eq!(names.len(), TEETH.len());
-    assert!(names.contains("answer-of-log-id"));
+fn each_rule_has_one_mutant() {
+    let names: HashSet<String> = MUTANTS.iter().map(|mutant| mutant.rule.name()).collect();
+    assert_eq!(names.len(), MUTANTS.len());
+    assert!(names.contains("extra-response"));
 }
 
 #[test]
-fn a_leader_and_a_follower_find_their_last_agreement() {
-    let agreement = all_agree(4, 3);
-    assert_eq!(agreement.failed, None, "{agreement:?}");
-    assert!(agreement.pairs > 1000 && agreement.rounds <= 5);
+fn log_matching_finds_common_prefix() {
+    let report = check_all_pairs(4, 3);
+    assert_eq!(report.failed, None, "{report:?}");
+    assert!(report.pairs > 1000 && report.rounds <= 5);
 }

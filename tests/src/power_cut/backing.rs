@@ -1,18 +1,18 @@
-//! A plain directory that the disk starts from and that gets the durable state when it is unmounted.
+//! Loads the disk from a backing directory on mount and saves the durable state to it on unmount.
 
 use std::ffi::OsStr;
 use std::fs;
 use std::io;
 use std::path::Path;
 
-use super::disk::{Disk, Kind};
+use super::disk::{Disk, NodeKind};
 use super::file::File;
 use super::namespace::{Inode, ROOT};
 
-/// Reads a directory tree into the disk; everything in it is durable. Other kinds of nodes are passed over.
+/// Imports a directory tree as durable state. Skips nodes other than regular files and directories.
 ///
 /// # Errors
-/// Whatever reading the directory answers.
+/// Fails if the tree cannot be read.
 pub fn load(disk: &mut Disk, directory: &Path) -> io::Result<()> {
     load_into(disk, ROOT, directory)
 }
@@ -22,20 +22,20 @@ fn load_into(disk: &mut Disk, parent: Inode, directory: &Path) -> io::Result<()>
         let entry = entry?;
         let kind = entry.file_type()?;
         if kind.is_dir() {
-            let inode = disk.import(parent, &entry.file_name(), Kind::Directory);
+            let inode = disk.import(parent, &entry.file_name(), NodeKind::Directory);
             load_into(disk, inode, &entry.path())?;
         } else if kind.is_file() {
             let file = File::from_durable(&fs::read(entry.path())?);
-            disk.import(parent, &entry.file_name(), Kind::File(file));
+            disk.import(parent, &entry.file_name(), NodeKind::File(file));
         }
     }
     Ok(())
 }
 
-/// Replaces the content of a directory by the disk's durable state.
+/// Replaces the contents of a directory with the disk's durable state.
 ///
 /// # Errors
-/// Whatever writing the directory answers.
+/// Fails if the directory cannot be written.
 pub fn store(disk: &Disk, directory: &Path) -> io::Result<()> {
     for entry in fs::read_dir(directory)? {
         let entry = entry?;
@@ -52,11 +52,11 @@ fn store_from(disk: &Disk, parent: Inode, directory: &Path) -> io::Result<()> {
     for (name, inode) in disk.list_durable(parent) {
         let path = directory.join::<&OsStr>(&name);
         match &disk.node(inode)?.kind {
-            Kind::Directory => {
+            NodeKind::Directory => {
                 fs::create_dir(&path)?;
                 store_from(disk, inode, &path)?;
             }
-            Kind::File(file) => {
+            NodeKind::File(file) => {
                 let content = file.durable();
                 fs::write(&path, content.read(0, content.length() as usize))?;
             }

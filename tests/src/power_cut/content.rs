@@ -1,11 +1,11 @@
-//! Sparse bytes of one file: blocks that were never written read as zeros and cost nothing.
+//! Sparse file contents. Unwritten blocks read as zeros and use no space.
 
 use std::collections::BTreeMap;
 
-/// Bytes in one stored block. Space is counted in these.
+/// The unit of allocation and space accounting.
 const BLOCK_BYTES: u64 = 4096;
 
-/// The bytes and the length of a file at one moment.
+/// The data and length of a file.
 #[derive(Clone, Debug, Default)]
 pub struct Content {
     blocks: BTreeMap<u64, Box<[u8]>>,
@@ -18,23 +18,23 @@ impl Content {
         self.length
     }
 
-    /// Bytes of space that the stored blocks take.
+    /// The space used by allocated blocks.
     pub fn allocated_bytes(&self) -> u64 {
         self.blocks.len() as u64 * BLOCK_BYTES
     }
 
-    /// Bytes of new space that writing `length` bytes at `offset` would take.
-    pub fn new_bytes(&self, offset: u64, length: u64) -> u64 {
+    /// The space that writing `length` bytes at `offset` would allocate.
+    pub fn additional_bytes(&self, offset: u64, length: u64) -> u64 {
         if length == 0 {
             return 0;
         }
         let first = offset / BLOCK_BYTES;
         let last = (offset + length - 1) / BLOCK_BYTES;
-        let held = self.blocks.range(first..=last).count() as u64;
-        (last - first + 1 - held) * BLOCK_BYTES
+        let allocated = self.blocks.range(first..=last).count() as u64;
+        (last - first + 1 - allocated) * BLOCK_BYTES
     }
 
-    /// At most `length` bytes from `offset`, fewer at the end of the file.
+    /// Reads `length` bytes at `offset`, or fewer at the end of the file.
     pub fn read(&self, offset: u64, length: usize) -> Vec<u8> {
         let end = self.length.min(offset.saturating_add(length as u64));
         if offset >= end {
@@ -55,25 +55,25 @@ impl Content {
         bytes
     }
 
-    /// Puts `bytes` at `offset`; the file grows to hold them.
+    /// Writes `bytes` at `offset`, extending the file if necessary.
     pub fn write(&mut self, offset: u64, bytes: &[u8]) {
-        let mut at = offset;
+        let mut position = offset;
         let mut rest = bytes;
         while !rest.is_empty() {
-            let within = (at % BLOCK_BYTES) as usize;
-            let count = rest.len().min(BLOCK_BYTES as usize - within);
+            let block_offset = (position % BLOCK_BYTES) as usize;
+            let count = rest.len().min(BLOCK_BYTES as usize - block_offset);
             let block = self
                 .blocks
-                .entry(at / BLOCK_BYTES)
+                .entry(position / BLOCK_BYTES)
                 .or_insert_with(|| vec![0; BLOCK_BYTES as usize].into_boxed_slice());
-            block[within..within + count].copy_from_slice(&rest[..count]);
-            at += count as u64;
+            block[block_offset..block_offset + count].copy_from_slice(&rest[..count]);
+            position += count as u64;
             rest = &rest[count..];
         }
-        self.length = self.length.max(at);
+        self.length = self.length.max(position);
     }
 
-    /// Zeros `length` bytes at `offset` that lie inside the file, freeing whole blocks.
+    /// Zeros the part of a range that is inside the file, and frees fully covered blocks.
     pub fn zero(&mut self, offset: u64, length: u64) {
         let end = self.length.min(offset.saturating_add(length));
         if offset >= end {
@@ -96,7 +96,7 @@ impl Content {
         }
     }
 
-    /// Sets the length; what is cut off is gone, what is added reads as zeros.
+    /// Truncates the file or extends it with zeros.
     pub fn set_length(&mut self, length: u64) {
         if length < self.length {
             self.zero(length, self.length - length);
@@ -117,11 +117,11 @@ mod tests {
         content.write(10_000, b"end");
         assert_eq!(content.read(9_999, 10), b"\0end");
         assert_eq!(content.allocated_bytes(), BLOCK_BYTES);
-        assert_eq!(content.new_bytes(8_192, 4_097), BLOCK_BYTES);
+        assert_eq!(content.additional_bytes(8_192, 4_097), BLOCK_BYTES);
     }
 
     #[test]
-    fn bytes_cut_off_do_not_come_back_when_the_file_grows() {
+    fn truncated_bytes_read_as_zeros_after_extension() {
         let mut content = Content::default();
         content.write(0, &[7; 5_000]);
         content.set_length(100);

@@ -1,4 +1,4 @@
-//! Commands over a Unix socket: one line in, one line out.
+//! The control protocol: one request line and one response line over a Unix socket.
 
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::os::unix::net::{UnixListener, UnixStream};
@@ -8,31 +8,31 @@ use std::sync::Mutex;
 use super::disk::Disk;
 use super::mount::lock;
 
-/// The longest command line that is read.
+/// Maximum length of a command line.
 const LINE_BYTES_MAX: u64 = 256;
 
-/// What a command line asks for.
+/// A control command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Command {
     /// Cut the power.
     Cut,
-    /// Bring it back.
+    /// Restore the power.
     Restore,
-    /// Tell whether it is on and how many changes a cut would endanger.
+    /// Report the power state and the number of unsynced changes.
     Status,
-    /// Tell the counts as JSON.
+    /// Report the operation counters as JSON.
     Stats,
-    /// Let the next syncs fail.
+    /// Fail this number of subsequent syncs.
     FailSync(u64),
-    /// Leave only so many bytes free.
-    Full(u64),
-    /// Take the limit of space away.
-    Space,
-    /// Unmount and end.
+    /// Limit free space to this number of bytes.
+    LimitSpace(u64),
+    /// Remove the free space limit.
+    RemoveSpaceLimit,
+    /// Unmount and exit.
     Unmount,
 }
 
-/// Reads one command line; none when it is not one.
+/// Parses a command line. Returns `None` if it is invalid.
 pub fn parse(line: &str) -> Option<Command> {
     let words: Vec<&str> = line.split_whitespace().collect();
     match words.as_slice() {
@@ -42,59 +42,59 @@ pub fn parse(line: &str) -> Option<Command> {
         ["stats"] => Some(Command::Stats),
         ["fail-sync"] => Some(Command::FailSync(1)),
         ["fail-sync", count] => count.parse().ok().map(Command::FailSync),
-        ["full"] => Some(Command::Full(0)),
-        ["full", free_bytes] => free_bytes.parse().ok().map(Command::Full),
-        ["space"] => Some(Command::Space),
+        ["full"] => Some(Command::LimitSpace(0)),
+        ["full", free_bytes] => free_bytes.parse().ok().map(Command::LimitSpace),
+        ["space"] => Some(Command::RemoveSpaceLimit),
         ["unmount"] => Some(Command::Unmount),
         _ => None,
     }
 }
 
-/// Carries out a command on the disk and tells the answer.
-pub fn carry_out(command: Command, disk: &Mutex<Disk>) -> String {
+/// Executes a command and returns the response line.
+pub fn execute(command: Command, disk: &Mutex<Disk>) -> String {
     let mut disk = lock(disk);
     match command {
         Command::Cut => disk.cut(),
         Command::Restore => disk.restore(),
         Command::FailSync(count) => disk.fail_syncs(count),
-        Command::Full(free_bytes) => disk.limit_free_bytes(Some(free_bytes)),
-        Command::Space => disk.limit_free_bytes(None),
+        Command::LimitSpace(free_bytes) => disk.limit_free_bytes(Some(free_bytes)),
+        Command::RemoveSpaceLimit => disk.limit_free_bytes(None),
         Command::Unmount => {}
         Command::Status => {
             let power = if disk.powered() { "on" } else { "cut" };
-            let operations = disk.counts().operations;
+            let operations = disk.stats().operations;
             let unsynced = disk.unsynced_count();
             return format!("power={power} operations={operations} unsynced={unsynced}");
         }
         Command::Stats => {
-            return serde_json::to_string(disk.counts()).unwrap_or_else(|error| error.to_string());
+            return serde_json::to_string(disk.stats()).unwrap_or_else(|error| error.to_string());
         }
     }
     "ok".to_owned()
 }
 
-/// Serves commands at `socket` until one of them is `unmount`.
+/// Serves commands at `socket` until `unmount` is received.
 ///
 /// # Errors
-/// When the socket cannot be made. A broken connection ends that connection only.
+/// Fails if the socket cannot be created. An error on a connection closes only that connection.
 pub fn serve(socket: &Path, disk: &Mutex<Disk>) -> io::Result<()> {
     let listener = UnixListener::bind(socket)?;
     for stream in listener.incoming() {
-        if matches!(answer(stream?, disk), Ok(Some(Command::Unmount))) {
+        if matches!(handle_connection(stream?, disk), Ok(Some(Command::Unmount))) {
             break;
         }
     }
     std::fs::remove_file(socket)
 }
 
-fn answer(stream: UnixStream, disk: &Mutex<Disk>) -> io::Result<Option<Command>> {
+fn handle_connection(stream: UnixStream, disk: &Mutex<Disk>) -> io::Result<Option<Command>> {
     let mut line = String::new();
     BufReader::new((&stream).take(LINE_BYTES_MAX)).read_line(&mut line)?;
     let command = parse(&line);
     let text = match command {
-        Some(command) => carry_out(command, disk),
+        Some(command) => execute(command, disk),
         None => {
-            "error: want cut, restore, status, stats, fail-sync [N], full [BYTES], space or unmount"
+            "error: expected cut, restore, status, stats, fail-sync [N], full [BYTES], space or unmount"
                 .to_owned()
         }
     };
@@ -102,14 +102,14 @@ fn answer(stream: UnixStream, disk: &Mutex<Disk>) -> io::Result<Option<Command>>
     Ok(command)
 }
 
-/// Sends one command line to a mounted file system and gives the answer back.
+/// Sends a command line to a mounted file system and returns the response.
 ///
 /// # Errors
-/// When nothing listens at `socket`.
+/// Fails if the connection to `socket` fails.
 pub fn send(socket: &Path, line: &str) -> io::Result<String> {
     let mut stream = UnixStream::connect(socket)?;
     writeln!(stream, "{line}")?;
-    let mut answer = String::new();
-    BufReader::new(stream).read_line(&mut answer)?;
-    Ok(answer.trim_end().to_owned())
+    let mut response = String::new();
+    BufReader::new(stream).read_line(&mut response)?;
+    Ok(response.trim_end().to_owned())
 }

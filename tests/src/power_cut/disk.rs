@@ -1,10 +1,13 @@
-//! The file system without FUSE: nodes, names, faults and the power switch, as one plain struct.
+//! The file system state, independent of FUSE: nodes, directory entries, injected faults and power
+//! state.
 //!
 //! Invariants:
-//! 1. While the power is cut every operation fails with EIO, and after it came back every handle opened before the
-//!    cut does too, as for a process that did not live through it.
-//! 2. A durable write that was under way at the cut was not answered; it may survive in part, never counts as done.
-//! 3. Attributes other than the length are durable at once: no broker depends on them.
+//! 1. While the power is off, every operation fails with EIO. Handles opened before a power cut
+//!    keep failing afterward, because their process would not have survived it.
+//! 2. A durable write in flight during a power cut may partially survive, but never reports
+//!    success.
+//! 3. Attributes other than the length are durable immediately, because the broker does not depend
+//!    on them.
 
 use std::collections::{BTreeMap, HashMap};
 use std::ffi::OsStr;
@@ -16,55 +19,55 @@ use serde::Serialize;
 
 use super::file::{Change, File, SECTOR_BYTES};
 use super::namespace::{Inode, Namespace, ROOT};
-use super::seeded::Seeded;
+use super::rng::SplitMix64;
 
-/// What a node is.
+/// The type and contents of a node.
 #[derive(Debug)]
-pub enum Kind {
+pub enum NodeKind {
     /// A directory; its entries are in the [`Namespace`].
     Directory,
     /// A regular file.
     File(File),
 }
 
-/// A file or directory with what `stat` tells of it.
+/// A file or directory with its `stat` attributes.
 #[derive(Debug)]
 pub struct Node {
-    /// What it is.
-    pub kind: Kind,
+    /// Type and contents.
+    pub kind: NodeKind,
     /// Permission bits.
     pub permissions: u16,
     /// Owner.
     pub user: u32,
     /// Owning group.
     pub group: u32,
-    /// Last change of the content.
+    /// Modification time.
     pub modified_at: SystemTime,
     open_count: u64,
-    /// Whether a name of it was taken away, so that it may have to go once it is closed.
+    /// Whether a directory entry for the node was removed, so that closing it may free it.
     unlinked: bool,
 }
 
-/// What happened so far, for `stats`.
+/// Operation counters, reported by the `stats` command.
 #[derive(Clone, Debug, Default, Serialize)]
-pub struct Counts {
-    /// Operations of any kind that arrived.
+pub struct Stats {
+    /// Operations of any kind received.
     pub operations: u64,
-    /// Writes that succeeded, durable ones included.
+    /// Successful writes, including durable writes.
     pub writes: u64,
-    /// Writes that were durable by their flags.
+    /// Writes with `O_DSYNC` or `O_SYNC`.
     pub durable_writes: u64,
     /// Bytes of successful writes.
     pub written_bytes: u64,
     /// Syncs of files and directories that succeeded.
     pub syncs: u64,
-    /// Syncs and durable writes that were made to fail.
+    /// Injected failures of syncs and durable writes.
     pub failed_syncs: u64,
-    /// Operations refused since the power was cut.
+    /// Operations rejected because of a power cut.
     pub refused: u64,
     /// Power cuts.
     pub cuts: u64,
-    /// Durable writes that were under way at a cut.
+    /// Durable writes interrupted by a power cut.
     pub torn_in_flight: u64,
 }
 
@@ -72,7 +75,7 @@ pub struct Counts {
 #[derive(Debug)]
 pub struct Disk {
     nodes: HashMap<Inode, Node>,
-    names: Namespace,
+    namespace: Namespace,
     next_inode: Inode,
     powered: bool,
     generation: u64,
@@ -81,20 +84,21 @@ pub struct Disk {
     failing_syncs: u64,
     capacity_bytes: u64,
     limit_bytes: Option<u64>,
-    chance: Option<Seeded>,
-    counts: Counts,
+    rng: Option<SplitMix64>,
+    stats: Stats,
 }
 
-fn failure(code: i32) -> io::Error {
+fn os_error(code: i32) -> io::Error {
     io::Error::from_raw_os_error(code)
 }
 
 impl Disk {
-    /// An empty disk. Without a seed a cut forgets all that was not durable; with one some of it survives, torn.
+    /// Creates an empty disk. Without a seed, a power cut loses all unsynced changes. With one,
+    /// some survive, possibly torn.
     pub fn new(seed: Option<u64>, capacity_bytes: u64) -> Self {
         let mut disk = Self {
             nodes: HashMap::new(),
-            names: Namespace::default(),
+            namespace: Namespace::default(),
             next_inode: ROOT,
             powered: true,
             generation: 1,
@@ -103,14 +107,14 @@ impl Disk {
             failing_syncs: 0,
             capacity_bytes,
             limit_bytes: None,
-            chance: seed.map(Seeded::new),
-            counts: Counts::default(),
+            rng: seed.map(SplitMix64::new),
+            stats: Stats::default(),
         };
-        disk.new_node(Kind::Directory, 0o755, (0, 0));
+        disk.new_node(NodeKind::Directory, 0o755, (0, 0));
         disk
     }
 
-    fn new_node(&mut self, kind: Kind, permissions: u16, owner: (u32, u32)) -> Inode {
+    fn new_node(&mut self, kind: NodeKind, permissions: u16, owner: (u32, u32)) -> Inode {
         let inode = self.next_inode;
         self.next_inode += 1;
         let node = Node {
@@ -126,119 +130,119 @@ impl Disk {
         inode
     }
 
-    /// Counts one operation and refuses it while the power is off.
+    /// Counts an operation and checks that the power is on.
     ///
     /// # Errors
-    /// EIO while the power is cut.
+    /// EIO while the power is off.
     pub fn admit(&mut self) -> io::Result<()> {
-        self.counts.operations += 1;
+        self.stats.operations += 1;
         if self.powered {
             return Ok(());
         }
-        self.counts.refused += 1;
-        Err(failure(libc::EIO))
+        self.stats.refused += 1;
+        Err(os_error(libc::EIO))
     }
 
-    /// As [`Disk::admit`], for an operation on a handle given out as `generation`.
+    /// Like [`Disk::admit`], for an operation on a handle opened in `generation`.
     ///
     /// # Errors
-    /// EIO while the power is cut, or when it was cut since the handle was opened.
+    /// EIO while the power is off, or if it was cut after the handle was opened.
     pub fn admit_handle(&mut self, generation: u64) -> io::Result<()> {
         self.admit()?;
         if generation == self.generation {
             return Ok(());
         }
-        self.counts.refused += 1;
-        Err(failure(libc::EIO))
+        self.stats.refused += 1;
+        Err(os_error(libc::EIO))
     }
 
-    /// A node by its number.
+    /// Returns the node for an inode number.
     ///
     /// # Errors
-    /// ENOENT when a cut or an unlink took it away.
+    /// ENOENT if a power cut or an unlink removed the node.
     pub fn node(&self, inode: Inode) -> io::Result<&Node> {
-        self.nodes.get(&inode).ok_or(failure(libc::ENOENT))
+        self.nodes.get(&inode).ok_or(os_error(libc::ENOENT))
     }
 
-    /// A node by its number, to change attributes.
+    /// Returns the node for an inode number, for changing its attributes.
     ///
     /// # Errors
-    /// As [`Disk::node`].
+    /// See [`Disk::node`].
     pub fn node_mut(&mut self, inode: Inode) -> io::Result<&mut Node> {
-        self.nodes.get_mut(&inode).ok_or(failure(libc::ENOENT))
+        self.nodes.get_mut(&inode).ok_or(os_error(libc::ENOENT))
     }
 
     fn file_mut(&mut self, inode: Inode) -> io::Result<&mut File> {
         let node = self.node_mut(inode)?;
         node.modified_at = SystemTime::now();
         match &mut node.kind {
-            Kind::File(file) => Ok(file),
-            Kind::Directory => Err(failure(libc::EISDIR)),
+            NodeKind::File(file) => Ok(file),
+            NodeKind::Directory => Err(os_error(libc::EISDIR)),
         }
     }
 
-    /// The inode that a name stands for.
+    /// Resolves a name in a directory to an inode.
     ///
     /// # Errors
-    /// ENOENT when there is no such name.
-    pub fn find(&self, directory: Inode, name: &OsStr) -> io::Result<Inode> {
-        self.names
-            .find(directory, name)
-            .ok_or(failure(libc::ENOENT))
+    /// ENOENT if the name does not exist.
+    pub fn lookup(&self, directory: Inode, name: &OsStr) -> io::Result<Inode> {
+        self.namespace
+            .lookup(directory, name)
+            .ok_or(os_error(libc::ENOENT))
     }
 
-    /// The names in a directory with what they stand for, in order.
+    /// Lists a directory's entries, sorted by name.
     pub fn list(&self, directory: Inode) -> Vec<(std::ffi::OsString, Inode)> {
-        self.names
+        self.namespace
             .list(directory)
             .map(|(name, inode)| (name.to_owned(), inode))
             .collect()
     }
 
-    /// The names in a directory that a cut would leave.
+    /// Lists a directory's durable entries, sorted by name.
     pub fn list_durable(&self, directory: Inode) -> Vec<(std::ffi::OsString, Inode)> {
-        self.names
+        self.namespace
             .list_durable(directory)
             .map(|(name, inode)| (name.to_owned(), inode))
             .collect()
     }
 
-    /// Makes a file or directory under a new name.
+    /// Creates a file or directory.
     ///
     /// # Errors
-    /// EEXIST for a name in use, ENOTDIR, ENOENT, or ENOSPC on a full disk.
+    /// EEXIST, ENOTDIR, ENOENT or ENOSPC.
     pub fn create(
         &mut self,
         directory: Inode,
         name: &OsStr,
-        kind: Kind,
+        kind: NodeKind,
         permissions: u16,
         owner: (u32, u32),
     ) -> io::Result<Inode> {
-        if !matches!(self.node(directory)?.kind, Kind::Directory) {
-            return Err(failure(libc::ENOTDIR));
+        if !matches!(self.node(directory)?.kind, NodeKind::Directory) {
+            return Err(os_error(libc::ENOTDIR));
         }
-        if self.names.find(directory, name).is_some() {
-            return Err(failure(libc::EEXIST));
+        if self.namespace.lookup(directory, name).is_some() {
+            return Err(os_error(libc::EEXIST));
         }
         self.require_space(SECTOR_BYTES)?;
         let inode = self.new_node(kind, permissions, owner);
-        self.names.add(directory, name, inode);
+        self.namespace.add(directory, name, inode);
         Ok(inode)
     }
 
-    /// Puts a node on the disk whose name and content are durable already.
-    pub fn import(&mut self, directory: Inode, name: &OsStr, kind: Kind) -> Inode {
+    /// Adds a node whose directory entry and contents are already durable.
+    pub fn import(&mut self, directory: Inode, name: &OsStr, kind: NodeKind) -> Inode {
         let permissions = match kind {
-            Kind::Directory => 0o755,
-            Kind::File(_) => 0o644,
+            NodeKind::Directory => 0o755,
+            NodeKind::File(_) => 0o644,
         };
         let inode = self.new_node(kind, permissions, (0, 0));
-        self.names.add_durably(directory, name, inode);
+        self.namespace.add_durably(directory, name, inode);
         inode
     }
 
-    /// Takes away the name of a file (`directory_wanted` false) or of an empty directory.
+    /// Unlinks a file, or removes an empty directory if `expect_directory` is set.
     ///
     /// # Errors
     /// ENOENT, EISDIR, ENOTDIR or ENOTEMPTY.
@@ -246,50 +250,50 @@ impl Disk {
         &mut self,
         directory: Inode,
         name: &OsStr,
-        directory_wanted: bool,
+        expect_directory: bool,
     ) -> io::Result<()> {
-        let inode = self.find(directory, name)?;
-        let is_directory = matches!(self.node(inode)?.kind, Kind::Directory);
-        if is_directory && !directory_wanted {
-            return Err(failure(libc::EISDIR));
+        let inode = self.lookup(directory, name)?;
+        let is_directory = matches!(self.node(inode)?.kind, NodeKind::Directory);
+        if is_directory && !expect_directory {
+            return Err(os_error(libc::EISDIR));
         }
-        if !is_directory && directory_wanted {
-            return Err(failure(libc::ENOTDIR));
+        if !is_directory && expect_directory {
+            return Err(os_error(libc::ENOTDIR));
         }
-        if is_directory && self.names.list(inode).next().is_some() {
-            return Err(failure(libc::ENOTEMPTY));
+        if is_directory && self.namespace.list(inode).next().is_some() {
+            return Err(os_error(libc::ENOTEMPTY));
         }
         self.node_mut(inode)?.unlinked = true;
-        self.names.remove(directory, name);
+        self.namespace.remove(directory, name);
         Ok(())
     }
 
-    /// Moves a name, over another one unless `replace` is false.
+    /// Renames an entry. Overwrites an existing target only if `replace` is set.
     ///
     /// # Errors
-    /// ENOENT, EEXIST, or ENOTEMPTY when a directory with entries would be replaced.
+    /// ENOENT, EEXIST, or ENOTEMPTY if the target is a nonempty directory.
     pub fn rename(
         &mut self,
         from: (Inode, &OsStr),
         to: (Inode, &OsStr),
         replace: bool,
     ) -> io::Result<()> {
-        let inode = self.find(from.0, from.1)?;
-        if let Some(replaced) = self.names.find(to.0, to.1) {
+        let inode = self.lookup(from.0, from.1)?;
+        if let Some(replaced) = self.namespace.lookup(to.0, to.1) {
             if !replace {
-                return Err(failure(libc::EEXIST));
+                return Err(os_error(libc::EEXIST));
             }
-            if self.names.list(replaced).next().is_some() {
-                return Err(failure(libc::ENOTEMPTY));
+            if self.namespace.list(replaced).next().is_some() {
+                return Err(os_error(libc::ENOTEMPTY));
             }
             self.node_mut(replaced)?.unlinked = true;
         }
-        self.names
+        self.namespace
             .rename((from.0, from.1.to_owned()), (to.0, to.1.to_owned()), inode);
         Ok(())
     }
 
-    /// Opens a node; the answer is the generation that its handle carries.
+    /// Opens a node and returns the generation to store in its handle.
     ///
     /// # Errors
     /// ENOENT.
@@ -298,15 +302,15 @@ impl Disk {
         Ok(self.generation)
     }
 
-    /// Closes a node opened as `generation`.
+    /// Closes a node that was opened in `generation`.
     pub fn close(&mut self, inode: Inode, generation: u64) {
         if generation != self.generation {
             return;
         }
         if let Some(node) = self.nodes.get_mut(&inode) {
             node.open_count = node.open_count.saturating_sub(1);
-            let last = node.open_count == 0 && node.unlinked;
-            if last && !self.names.named().contains(&inode) {
+            let is_last_reference = node.open_count == 0 && node.unlinked;
+            if is_last_reference && !self.namespace.linked_inodes().contains(&inode) {
                 self.nodes.remove(&inode);
             }
         }
@@ -318,29 +322,30 @@ impl Disk {
     /// ENOENT or EISDIR.
     pub fn read(&self, inode: Inode, offset: u64, length: usize) -> io::Result<Vec<u8>> {
         match &self.node(inode)?.kind {
-            Kind::File(file) => Ok(file.current().read(offset, length)),
-            Kind::Directory => Err(failure(libc::EISDIR)),
+            NodeKind::File(file) => Ok(file.current().read(offset, length)),
+            NodeKind::Directory => Err(os_error(libc::EISDIR)),
         }
     }
 
-    /// Writes bytes that a cut may forget.
+    /// Performs an unsynced write.
     ///
     /// # Errors
-    /// ENOSPC on a full disk, ENOENT, EISDIR.
+    /// ENOSPC, ENOENT or EISDIR.
     pub fn write(&mut self, inode: Inode, offset: u64, bytes: &[u8]) -> io::Result<()> {
         self.require_space_for(inode, offset, bytes.len() as u64)?;
         let bytes = Bytes::copy_from_slice(bytes);
-        self.counts.writes += 1;
-        self.counts.written_bytes += bytes.len() as u64;
+        self.stats.writes += 1;
+        self.stats.written_bytes += bytes.len() as u64;
         self.file_mut(inode)?
-            .change(Change::Write { offset, bytes });
+            .apply_change(Change::Write { offset, bytes });
         Ok(())
     }
 
-    /// Starts a write that is to be durable when it is answered; the answer is its ticket.
+    /// Starts a write that is durable on completion. Returns a ticket for
+    /// [`Disk::finish_durable_write`].
     ///
     /// # Errors
-    /// ENOSPC on a full disk, ENOENT, EISDIR, EIO where a sync was told to fail.
+    /// ENOSPC, ENOENT, EISDIR, or EIO for an injected sync failure.
     pub fn begin_durable_write(
         &mut self,
         inode: Inode,
@@ -349,7 +354,7 @@ impl Disk {
     ) -> io::Result<u64> {
         self.require_space_for(inode, offset, bytes.len() as u64)?;
         if self.take_failing_sync() {
-            return Err(failure(libc::EIO));
+            return Err(os_error(libc::EIO));
         }
         let ticket = self.next_ticket;
         self.next_ticket += 1;
@@ -358,27 +363,27 @@ impl Disk {
         Ok(ticket)
     }
 
-    /// Ends a durable write.
+    /// Completes a durable write.
     ///
     /// # Errors
-    /// EIO when the power was cut since it began.
+    /// EIO if the power was cut after the write started.
     pub fn finish_durable_write(&mut self, ticket: u64) -> io::Result<()> {
         let Some((inode, offset, bytes)) = self.in_flight.remove(&ticket) else {
-            return Err(failure(libc::EIO));
+            return Err(os_error(libc::EIO));
         };
-        self.counts.writes += 1;
-        self.counts.durable_writes += 1;
-        self.counts.written_bytes += bytes.len() as u64;
+        self.stats.writes += 1;
+        self.stats.durable_writes += 1;
+        self.stats.written_bytes += bytes.len() as u64;
         self.file_mut(inode)?.write_durably(offset, &bytes);
         Ok(())
     }
 
-    /// Makes any other change of a file.
+    /// Applies an unsynced change, such as a truncation, to a file.
     ///
     /// # Errors
     /// ENOENT or EISDIR.
-    pub fn change(&mut self, inode: Inode, change: Change) -> io::Result<()> {
-        self.file_mut(inode)?.change(change);
+    pub fn apply_change(&mut self, inode: Inode, change: Change) -> io::Result<()> {
+        self.file_mut(inode)?.apply_change(change);
         Ok(())
     }
 
@@ -397,33 +402,34 @@ impl Disk {
         let file = self.file_mut(inode)?;
         let end = offset.saturating_add(length);
         if !keep_length && end > file.current().length() {
-            file.change(Change::Length(end));
+            file.apply_change(Change::Length(end));
         }
         Ok(())
     }
 
-    /// Makes a file's content and length, or a directory's names, durable.
+    /// Makes a file's contents and length, or a directory's entries, durable.
     ///
     /// # Errors
-    /// ENOENT, or EIO where a sync was told to fail: then the changes are forgotten, as Linux does.
+    /// ENOENT, or EIO for an injected sync failure. As on Linux, a file's pending changes then
+    /// never become durable.
     pub fn sync(&mut self, inode: Inode) -> io::Result<()> {
         let failing = self.take_failing_sync();
         match &mut self.node_mut(inode)?.kind {
-            Kind::File(file) if failing => file.fail_sync(),
-            Kind::File(file) => file.sync(),
-            Kind::Directory if failing => {}
-            Kind::Directory => {
-                self.names.sync(inode);
-                let named = self.names.named();
+            NodeKind::File(file) if failing => file.fail_sync(),
+            NodeKind::File(file) => file.sync(),
+            NodeKind::Directory if failing => {}
+            NodeKind::Directory => {
+                self.namespace.sync(inode);
+                let linked = self.namespace.linked_inodes();
                 self.nodes.retain(|inode, node| {
-                    *inode == ROOT || node.open_count > 0 || named.contains(inode)
+                    *inode == ROOT || node.open_count > 0 || linked.contains(inode)
                 });
             }
         }
         if failing {
-            return Err(failure(libc::EIO));
+            return Err(os_error(libc::EIO));
         }
-        self.counts.syncs += 1;
+        self.stats.syncs += 1;
         Ok(())
     }
 
@@ -431,33 +437,33 @@ impl Disk {
         let failing = self.failing_syncs > 0;
         if failing {
             self.failing_syncs -= 1;
-            self.counts.failed_syncs += 1;
+            self.stats.failed_syncs += 1;
         }
         failing
     }
 
-    /// Lets the next `count` syncs and durable writes fail with EIO.
+    /// Makes the next `count` syncs and durable writes fail with EIO.
     pub fn fail_syncs(&mut self, count: u64) {
         self.failing_syncs = count;
     }
 
-    /// Leaves only `free_bytes` of space, or all of it again.
+    /// Limits free space to `free_bytes`. `None` removes the limit.
     pub fn limit_free_bytes(&mut self, free_bytes: Option<u64>) {
         self.limit_bytes = free_bytes.map(|free| self.used_bytes().saturating_add(free));
     }
 
-    /// Bytes of space that files take now.
+    /// The space currently allocated to files.
     pub fn used_bytes(&self) -> u64 {
         self.nodes
             .values()
             .map(|node| match &node.kind {
-                Kind::File(file) => file.current().allocated_bytes(),
-                Kind::Directory => 0,
+                NodeKind::File(file) => file.current().allocated_bytes(),
+                NodeKind::Directory => 0,
             })
             .sum()
     }
 
-    /// Bytes of space on the whole disk.
+    /// The disk capacity, reduced by any free space limit.
     pub fn capacity_bytes(&self) -> u64 {
         self.limit_bytes
             .unwrap_or(self.capacity_bytes)
@@ -466,27 +472,30 @@ impl Disk {
 
     fn require_space_for(&self, inode: Inode, offset: u64, length: u64) -> io::Result<()> {
         match &self.node(inode)?.kind {
-            Kind::File(file) => self.require_space(file.current().new_bytes(offset, length)),
-            Kind::Directory => Err(failure(libc::EISDIR)),
+            NodeKind::File(file) => {
+                self.require_space(file.current().additional_bytes(offset, length))
+            }
+            NodeKind::Directory => Err(os_error(libc::EISDIR)),
         }
     }
 
     fn require_space(&self, bytes: u64) -> io::Result<()> {
         if bytes > 0 && self.used_bytes().saturating_add(bytes) > self.capacity_bytes() {
-            return Err(failure(libc::ENOSPC));
+            return Err(os_error(libc::ENOSPC));
         }
         Ok(())
     }
 
-    /// Cuts the power: what was not durable is forgotten, or by chance kept or torn. Idempotent.
+    /// Cuts the power. Unsynced changes are lost or, with a seed, randomly kept or torn.
+    /// Idempotent.
     pub fn cut(&mut self) {
         if !self.powered {
             return;
         }
         self.powered = false;
         self.generation += 1;
-        self.counts.cuts += 1;
-        self.counts.torn_in_flight += self.in_flight.len() as u64;
+        self.stats.cuts += 1;
+        self.stats.torn_in_flight += self.in_flight.len() as u64;
         let mut in_flight: HashMap<Inode, Vec<Change>> = HashMap::new();
         for (inode, offset, bytes) in std::mem::take(&mut self.in_flight).into_values() {
             in_flight
@@ -494,8 +503,8 @@ impl Disk {
                 .or_default()
                 .push(Change::Write { offset, bytes });
         }
-        self.names.cut(self.chance.as_mut());
-        // In order, so that a seed tears the same way each time.
+        self.namespace.lose_power(self.rng.as_mut());
+        // Sort the inodes so that the result is deterministic for a seed.
         let mut inodes: Vec<Inode> = self.nodes.keys().copied().collect();
         inodes.sort_unstable();
         for inode in inodes {
@@ -503,17 +512,17 @@ impl Disk {
                 continue;
             };
             node.open_count = 0;
-            if let Kind::File(file) = &mut node.kind {
-                let own = in_flight.remove(&inode).unwrap_or_default();
-                file.cut(own, self.chance.as_mut());
+            if let NodeKind::File(file) = &mut node.kind {
+                let file_writes = in_flight.remove(&inode).unwrap_or_default();
+                file.lose_power(file_writes, self.rng.as_mut());
             }
         }
-        let named = self.names.named();
+        let linked = self.namespace.linked_inodes();
         self.nodes
-            .retain(|inode, _| *inode == ROOT || named.contains(inode));
+            .retain(|inode, _| *inode == ROOT || linked.contains(inode));
     }
 
-    /// Brings the power back, with faults that were ordered but not yet met taken back.
+    /// Restores the power and cancels pending sync failures.
     pub fn restore(&mut self) {
         self.powered = true;
         self.failing_syncs = 0;
@@ -524,26 +533,26 @@ impl Disk {
         self.powered
     }
 
-    /// What happened so far.
-    pub fn counts(&self) -> &Counts {
-        &self.counts
+    /// Returns the operation counters.
+    pub fn stats(&self) -> &Stats {
+        &self.stats
     }
 
-    /// Durable writes that began and were not answered yet.
+    /// The number of durable writes in flight.
     pub fn in_flight_count(&self) -> usize {
         self.in_flight.len()
     }
 
-    /// Changes of files and names that a cut may forget now.
+    /// The number of file and directory changes that a power cut could lose.
     pub fn unsynced_count(&self) -> usize {
         let files: usize = self
             .nodes
             .values()
             .map(|node| match &node.kind {
-                Kind::File(file) => file.unsynced_count(),
-                Kind::Directory => 0,
+                NodeKind::File(file) => file.unsynced_count(),
+                NodeKind::Directory => 0,
             })
             .sum();
-        files + self.names.unsynced_count()
+        files + self.namespace.unsynced_count()
     }
 }

@@ -1,36 +1,36 @@
-//! One file: what a reader sees now, what survives a power cut, and the changes between the two.
+//! A file's visible contents, durable contents and unsynced changes.
 //!
 //! Invariants:
-//! 1. `unsynced` holds, oldest first, every change that `current` has and `durable` lacks, except those that a
-//!    failed sync dropped: like Linux, a failed sync forgets the changes, and a later one that succeeds does not
-//!    bring them back.
-//! 2. A durable write wins over every older unsynced write of the same bytes, also after a cut.
+//! 1. `unsynced` holds, oldest first, every change that `current` has and `durable` lacks, except
+//!    those dropped by a failed sync. As on Linux, a later successful sync does not persist those.
+//! 2. A durable write supersedes every older unsynced write to the same range, even after a power
+//!    cut.
 
 use bytes::Bytes;
 
 use super::content::Content;
-use super::seeded::Seeded;
+use super::rng::SplitMix64;
 
-/// The unit that a disk writes whole or not at all.
+/// The unit of atomic writes.
 pub const SECTOR_BYTES: u64 = 512;
 
-/// A change of a file that is not durable yet.
+/// A file change that is not durable yet.
 #[derive(Clone, Debug)]
 pub enum Change {
-    /// Bytes put at an offset.
+    /// A data write.
     Write {
-        /// Where the bytes start.
+        /// Start of the write, in bytes.
         offset: u64,
-        /// The bytes.
+        /// The data.
         bytes: Bytes,
     },
     /// A new length.
     Length(u64),
     /// A range of zeros.
     Zero {
-        /// Where the zeros start.
+        /// Start of the range, in bytes.
         offset: u64,
-        /// How many they are.
+        /// Length of the range, in bytes.
         length: u64,
     },
 }
@@ -45,7 +45,7 @@ impl Change {
     }
 }
 
-/// The three states of one file.
+/// A regular file.
 #[derive(Clone, Debug, Default)]
 pub struct File {
     current: Content,
@@ -54,7 +54,7 @@ pub struct File {
 }
 
 impl File {
-    /// A file whose bytes are durable already.
+    /// Creates a file whose contents are already durable.
     pub fn from_durable(bytes: &[u8]) -> Self {
         let mut durable = Content::default();
         durable.write(0, bytes);
@@ -65,31 +65,32 @@ impl File {
         }
     }
 
-    /// What a reader sees.
+    /// The contents visible to readers.
     pub fn current(&self) -> &Content {
         &self.current
     }
 
-    /// What a power cut leaves at the least.
+    /// The contents guaranteed to survive a power cut.
     pub fn durable(&self) -> &Content {
         &self.durable
     }
 
-    /// Changes that a power cut may forget.
+    /// The number of changes that a power cut could lose.
     pub fn unsynced_count(&self) -> usize {
         self.unsynced.len()
     }
 
-    /// Makes a change that a power cut may forget.
-    pub fn change(&mut self, change: Change) {
+    /// Applies a change without making it durable.
+    pub fn apply_change(&mut self, change: Change) {
         change.apply(&mut self.current);
         self.unsynced.push(change);
     }
 
-    /// Makes a write that is durable at once, as `O_DSYNC` asks.
+    /// Performs an immediately durable write, as with `O_DSYNC`.
     ///
-    /// Older writes elsewhere in the file stay unsynced. An unsynced change of length or of zeros becomes durable
-    /// with everything before it, since the length is needed to read the write back.
+    /// Older writes to other ranges stay unsynced. However, an unsynced length change or zeroed
+    /// range becomes durable together with all earlier changes, because the length is needed to
+    /// read the write back.
     pub fn write_durably(&mut self, offset: u64, bytes: &[u8]) {
         let metadata_end = self
             .unsynced
@@ -103,7 +104,7 @@ impl File {
         let older = std::mem::take(&mut self.unsynced);
         self.unsynced = older
             .into_iter()
-            .flat_map(|change| outside(change, offset, end))
+            .flat_map(|change| subtract_range(change, offset, end))
             .collect();
         self.durable.write(offset, bytes);
         self.current.write(offset, bytes);
@@ -116,40 +117,41 @@ impl File {
         }
     }
 
-    /// Forgets the unsynced changes while readers still see them: what Linux does when a sync fails.
+    /// Simulates a failed sync on Linux: the unsynced changes stay visible but never become
+    /// durable.
     pub fn fail_sync(&mut self) {
         self.unsynced.clear();
     }
 
-    /// Goes back to what was durable. With a source of chance some unsynced changes survive, whole or torn at
-    /// sectors; without one none does. `in_flight` are writes that were under way.
-    pub fn cut(&mut self, in_flight: Vec<Change>, chance: Option<&mut Seeded>) {
+    /// Reverts to the durable contents. With `rng`, some unsynced changes and `in_flight` writes
+    /// survive, intact or torn at sector boundaries.
+    pub fn lose_power(&mut self, in_flight: Vec<Change>, rng: Option<&mut SplitMix64>) {
         let mut unsynced = std::mem::take(&mut self.unsynced);
         unsynced.extend(in_flight);
-        if let Some(chance) = chance {
+        if let Some(rng) = rng {
             for change in unsynced {
-                survive(&change, &mut self.durable, chance);
+                persist_randomly(&change, &mut self.durable, rng);
             }
         }
         self.current = self.durable.clone();
     }
 }
 
-/// The parts of an older write that a newer one from `start` to `end` leaves standing.
-fn outside(change: Change, start: u64, end: u64) -> Vec<Change> {
+/// Returns the parts of a write that are outside `start..end`.
+fn subtract_range(change: Change, start: u64, end: u64) -> Vec<Change> {
     let Change::Write { offset, bytes } = change else {
         return vec![change];
     };
-    let own_end = offset + bytes.len() as u64;
+    let write_end = offset + bytes.len() as u64;
     let mut parts = Vec::new();
     if offset < start {
-        let length = (start.min(own_end) - offset) as usize;
+        let length = (start.min(write_end) - offset) as usize;
         parts.push(Change::Write {
             offset,
             bytes: bytes.slice(..length),
         });
     }
-    if own_end > end {
+    if write_end > end {
         let from = end.max(offset);
         parts.push(Change::Write {
             offset: from,
@@ -159,28 +161,28 @@ fn outside(change: Change, start: u64, end: u64) -> Vec<Change> {
     parts
 }
 
-/// Lets one unsynced change survive wholly, in part or not at all.
-fn survive(change: &Change, durable: &mut Content, chance: &mut Seeded) {
-    let fate = chance.below(4);
-    if fate == 0 {
+/// Persists an unsynced change fully, partially or not at all.
+fn persist_randomly(change: &Change, durable: &mut Content, rng: &mut SplitMix64) {
+    let outcome = rng.below(4);
+    if outcome == 0 {
         return;
     }
     let Change::Write { offset, bytes } = change else {
         change.apply(durable);
         return;
     };
-    if fate == 1 {
+    if outcome == 1 {
         change.apply(durable);
         return;
     }
     let end = offset + bytes.len() as u64;
     let sectors = offset / SECTOR_BYTES..end.div_ceil(SECTOR_BYTES);
-    // Fate 2 cuts the write off behind some sector; fate 3 leaves any set of its sectors.
-    let prefix_end = sectors.start + chance.below(sectors.end - sectors.start + 1);
+    // Outcome 2 keeps a prefix of the sectors. Outcome 3 keeps a random subset.
+    let prefix_end = sectors.start + rng.below(sectors.end - sectors.start + 1);
     for sector in sectors {
-        let kept = match fate {
+        let kept = match outcome {
             2 => sector < prefix_end,
-            _ => chance.below(2) == 0,
+            _ => rng.below(2) == 0,
         };
         if kept {
             let from = (sector * SECTOR_BYTES).max(*offset);
@@ -205,24 +207,24 @@ mod tests {
     }
 
     #[test]
-    fn durable_write_wins_over_an_older_unsynced_one_after_a_cut() {
+    fn durable_write_supersedes_older_unsynced_write_after_power_cut() {
         for seed in 0..64 {
             let mut file = File::default();
-            file.change(write(0, &[1; 2048]));
+            file.apply_change(write(0, &[1; 2048]));
             file.write_durably(512, &[2; 512]);
-            file.cut(Vec::new(), Some(&mut Seeded::new(seed)));
+            file.lose_power(Vec::new(), Some(&mut SplitMix64::new(seed)));
             assert_eq!(file.current().read(512, 512), [2; 512], "seed {seed}");
         }
     }
 
     #[test]
-    fn failed_sync_forgets_and_the_next_success_does_not_bring_it_back() {
+    fn changes_dropped_by_failed_sync_are_not_persisted_by_later_sync() {
         let mut file = File::default();
-        file.change(write(0, b"lost"));
+        file.apply_change(write(0, b"lost"));
         file.fail_sync();
         assert_eq!(file.current().read(0, 4), b"lost");
         file.sync();
-        file.cut(Vec::new(), None);
+        file.lose_power(Vec::new(), None);
         assert_eq!(file.current().length(), 0);
     }
 
@@ -231,8 +233,8 @@ mod tests {
         let (mut lost, mut kept, mut torn) = (0, 0, 0);
         for seed in 0..200 {
             let mut file = File::from_durable(&[1; 2048]);
-            file.change(write(0, &[2; 2048]));
-            file.cut(Vec::new(), Some(&mut Seeded::new(seed)));
+            file.apply_change(write(0, &[2; 2048]));
+            file.lose_power(Vec::new(), Some(&mut SplitMix64::new(seed)));
             let after = file.current().read(0, 2048);
             for sector in after.chunks(512) {
                 assert!(sector.iter().all(|byte| *byte == sector[0]));

@@ -1,17 +1,19 @@
-//! The power-cut file system: a FUSE file system that forgets what was not made durable.
+//! A FUSE file system that loses unsynced data on a simulated power cut.
 //!
-//! A SIGKILL proves nothing about syncing, since the kernel still holds every page. This file system keeps beside
-//! what a reader sees what a power cut would leave:
+//! SIGKILL cannot reveal a missing sync, because the page cache survives it. This file system
+//! tracks the durable state separately from the state visible to readers:
 //!
-//! - bytes are durable after fsync, fdatasync, or a write with `O_DSYNC`, `O_SYNC` or `RWF_DSYNC`;
-//! - a name is durable after an fsync of its directory, whatever happened to the file;
-//! - without a seed a cut forgets everything else; with one, each unsynced write is lost, kept, or torn at 512-byte
-//!   sectors by itself (so later writes may survive earlier ones), and the oldest changes of names may survive;
-//! - a durable write under way at the cut is not answered and may survive in part.
+//! - Data is durable after fsync, fdatasync, or a write with `O_DSYNC`, `O_SYNC` or `RWF_DSYNC`.
+//! - A directory entry is durable after an fsync of its directory, regardless of whether the file
+//!   was synced.
+//! - Without a seed, a power cut loses all other changes. With a seed, each unsynced write is
+//!   independently lost, kept, or torn at 512-byte sectors, so a later write may survive when an
+//!   earlier one does not. A prefix of the unsynced directory changes may also survive.
+//! - A durable write in flight during the power cut fails and may partially survive.
 //!
-//! Bounds of the likeness: FUSE hides the memory alignment of `O_DIRECT`, so only offset and length are checked
-//! (512 bytes); a request larger than the kernel's FUSE limit (1 MiB as shipped) arrives as several writes; shared
-//! memory maps and hard links are refused; locks are the kernel's own.
+//! Limitations: FUSE hides the buffer alignment of `O_DIRECT`, so only offset and length are
+//! checked (512 bytes). A request above the kernel's FUSE limit (1 MiB by default) arrives as
+//! several writes. Shared memory maps and hard links are rejected. Locks are handled by the kernel.
 
 pub mod backing;
 pub mod content;
@@ -20,28 +22,29 @@ pub mod disk;
 pub mod file;
 mod mount;
 pub mod namespace;
-pub mod seeded;
+pub mod rng;
 
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use disk::{Counts, Disk};
-use mount::{Mounted, lock};
+use disk::{Disk, Stats};
+use mount::{FuseAdapter, lock};
 
-/// How a power-cut file system is mounted.
+/// Mount options.
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// What a cut lets survive by chance; without it, nothing that was not durable.
+    /// Seed that determines which unsynced changes survive a power cut. With `None`, all are lost.
     pub seed: Option<u64>,
-    /// Space of the whole disk.
+    /// Total disk capacity.
     pub capacity_bytes: u64,
-    /// How long a durable write or sync takes at least, so that a cut can find one under way.
+    /// Minimum duration of a durable write or sync, so that a power cut can interrupt one.
     pub sync_delay: Duration,
-    /// Requests served at once.
+    /// Number of requests served concurrently.
     pub threads: usize,
-    /// Where the durable state is read from and written back to; without it, it lives in memory only.
+    /// Directory to load the durable state from and save it to. With `None`, the state is in memory
+    /// only.
     pub backing: Option<PathBuf>,
 }
 
@@ -70,8 +73,8 @@ impl PowerCut {
     /// Mounts a disk at an existing, empty directory.
     ///
     /// # Errors
-    /// When the backing directory cannot be read, or FUSE cannot be mounted (it needs /dev/fuse and root or
-    /// `fusermount3`).
+    /// Fails if the backing directory cannot be read or mounting fails. Mounting requires
+    /// `/dev/fuse`, and either root or `fusermount3`.
     pub fn mount(mount_point: &Path, options: Options) -> io::Result<Self> {
         let mut disk = Disk::new(options.seed, options.capacity_bytes);
         if let Some(directory) = &options.backing {
@@ -85,7 +88,7 @@ impl PowerCut {
         ];
         config.n_threads = Some(options.threads);
         config.clone_fd = true;
-        let mounted = Mounted::new(Arc::clone(&disk), options.sync_delay);
+        let mounted = FuseAdapter::new(Arc::clone(&disk), options.sync_delay);
         let session = fuser::spawn_mount(mounted, mount_point, &config)?;
         Ok(Self {
             disk,
@@ -95,50 +98,52 @@ impl PowerCut {
         })
     }
 
-    /// Where it is mounted.
+    /// The mount point.
     pub fn path(&self) -> &Path {
         &self.mount_point
     }
 
-    /// Cuts the power: unsynced state is gone and every operation fails with EIO until [`PowerCut::restore`].
+    /// Cuts the power. Unsynced state is lost, and every operation fails with EIO until
+    /// [`PowerCut::restore`].
     pub fn cut(&self) {
         lock(&self.disk).cut();
     }
 
-    /// Brings the power back. Handles opened before the cut stay dead.
+    /// Restores the power. Handles opened before the power cut remain invalid.
     pub fn restore(&self) {
         lock(&self.disk).restore();
     }
 
-    /// Lets the next `count` syncs and durable writes fail with EIO; what a failed sync covered is forgotten.
+    /// Makes the next `count` syncs and durable writes fail with EIO. File changes covered by a
+    /// failed sync never become durable.
     pub fn fail_syncs(&self, count: u64) {
         lock(&self.disk).fail_syncs(count);
     }
 
-    /// Leaves only `free_bytes` of space, or with none lifts the limit.
+    /// Limits free space to `free_bytes`. `None` removes the limit.
     pub fn limit_free_bytes(&self, free_bytes: Option<u64>) {
         lock(&self.disk).limit_free_bytes(free_bytes);
     }
 
-    /// What happened so far.
-    pub fn counts(&self) -> Counts {
-        lock(&self.disk).counts().clone()
+    /// Returns the operation counters.
+    pub fn stats(&self) -> Stats {
+        lock(&self.disk).stats().clone()
     }
 
-    /// Changes that a cut would endanger now.
+    /// The number of changes that a power cut could lose.
     pub fn unsynced_count(&self) -> usize {
         lock(&self.disk).unsynced_count()
     }
 
-    /// Durable writes that began and were not answered yet.
+    /// The number of durable writes in flight.
     pub fn in_flight_count(&self) -> usize {
         lock(&self.disk).in_flight_count()
     }
 
-    /// Serves control commands at `socket` until one asks to unmount.
+    /// Serves control commands at `socket` until `unmount` is received.
     ///
     /// # Errors
-    /// As [`control::serve`].
+    /// See [`control::serve`].
     pub fn serve_control(&self, socket: &Path) -> io::Result<()> {
         control::serve(socket, &self.disk)
     }
@@ -146,7 +151,7 @@ impl PowerCut {
     /// Unmounts and writes the durable state to the backing directory, if there is one.
     ///
     /// # Errors
-    /// When something still holds a file open there, or the backing directory cannot be written.
+    /// Fails if a file is still open or the backing directory cannot be written.
     pub fn unmount(mut self) -> io::Result<()> {
         if let Some(session) = self.session.take() {
             session.umount_and_join()?;

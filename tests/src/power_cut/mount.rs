@@ -1,7 +1,7 @@
-//! FUSE requests in, [`Disk`] calls out.
+//! Translates FUSE requests into [`Disk`] calls.
 //!
-//! Nothing is cached by the kernel: every open is direct and attributes and names expire at once, so that after a
-//! cut no page or name remembers what the disk forgot.
+//! Kernel caching is disabled: files use direct I/O, and attributes and entries expire immediately.
+//! Otherwise cached data could survive a power cut.
 
 use std::ffi::OsStr;
 use std::io;
@@ -15,7 +15,7 @@ use fuser::{
     WriteFlags,
 };
 
-use super::disk::{Disk, Kind};
+use super::disk::{Disk, NodeKind};
 use super::file::{Change, File, SECTOR_BYTES};
 use super::namespace::Inode;
 
@@ -24,14 +24,15 @@ const DIRECT: FopenFlags =
     FopenFlags::FOPEN_DIRECT_IO.union(FopenFlags::FOPEN_PARALLEL_DIRECT_WRITES);
 const BLOCK_BYTES: u32 = 4096;
 
-/// The file system as `fuser` serves it.
-pub struct Mounted {
+/// Implements the `fuser` interface for a [`Disk`].
+pub struct FuseAdapter {
     disk: Arc<Mutex<Disk>>,
     sync_delay: Duration,
 }
 
-impl Mounted {
-    /// Serves `disk`; durable writes and syncs take at least `sync_delay`, in which a cut finds them under way.
+impl FuseAdapter {
+    /// Serves `disk`. Durable writes and syncs take at least `sync_delay`, during which a power cut
+    /// can interrupt them.
     pub fn new(disk: Arc<Mutex<Disk>>, sync_delay: Duration) -> Self {
         Self { disk, sync_delay }
     }
@@ -40,21 +41,21 @@ impl Mounted {
         lock(&self.disk)
     }
 
-    fn admitted(&self) -> io::Result<MutexGuard<'_, Disk>> {
+    fn admit(&self) -> io::Result<MutexGuard<'_, Disk>> {
         let mut disk = self.disk();
         disk.admit()?;
         Ok(disk)
     }
 
-    fn admitted_handle(&self, handle: FileHandle) -> io::Result<MutexGuard<'_, Disk>> {
+    fn admit_handle(&self, handle: FileHandle) -> io::Result<MutexGuard<'_, Disk>> {
         let mut disk = self.disk();
         disk.admit_handle(handle.0)?;
         Ok(disk)
     }
 
     fn entry(&self, parent: INodeNo, name: &OsStr) -> io::Result<FileAttr> {
-        let disk = self.admitted()?;
-        let inode = disk.find(parent.0, name)?;
+        let disk = self.admit()?;
+        let inode = disk.lookup(parent.0, name)?;
         attributes(&disk, inode)
     }
 
@@ -63,15 +64,15 @@ impl Mounted {
         request: &Request,
         parent: INodeNo,
         name: &OsStr,
-        kind: Kind,
+        kind: NodeKind,
         mode: u32,
     ) -> io::Result<(FileAttr, FileHandle)> {
-        let mut disk = self.admitted()?;
+        let mut disk = self.admit()?;
         let permissions = (mode & 0o7777) as u16;
         let owner = (request.uid(), request.gid());
-        let is_file = matches!(kind, Kind::File(_));
+        let is_file = matches!(kind, NodeKind::File(_));
         let inode = disk.create(parent.0, name, kind, permissions, owner)?;
-        // Only files come back open.
+        // Only files are opened on creation.
         let handle = if is_file { disk.open(inode)? } else { 0 };
         Ok((attributes(&disk, inode)?, FileHandle(handle)))
     }
@@ -90,10 +91,10 @@ impl Mounted {
             return Err(io::Error::from_raw_os_error(libc::EINVAL));
         }
         if flags & (libc::O_DSYNC | libc::O_SYNC) == 0 {
-            return self.admitted_handle(handle)?.write(inode.0, offset, bytes);
+            return self.admit_handle(handle)?.write(inode.0, offset, bytes);
         }
         let ticket = self
-            .admitted_handle(handle)?
+            .admit_handle(handle)?
             .begin_durable_write(inode.0, offset, bytes)?;
         std::thread::sleep(self.sync_delay);
         self.disk().finish_durable_write(ticket)
@@ -101,15 +102,16 @@ impl Mounted {
 
     fn sync(&self, inode: INodeNo, handle: FileHandle) -> io::Result<()> {
         std::thread::sleep(self.sync_delay);
-        self.admitted_handle(handle)?.sync(inode.0)
+        self.admit_handle(handle)?.sync(inode.0)
     }
 
     fn set_length(&self, inode: INodeNo, length: u64) -> io::Result<()> {
-        self.admitted()?.change(inode.0, Change::Length(length))
+        self.admit()?.apply_change(inode.0, Change::Length(length))
     }
 }
 
-/// Locks the disk. A panic elsewhere leaves plain data, so a poisoned lock is still good for reading and for cutting.
+/// Locks the disk. Ignores poisoning, because the state is plain data that remains usable for reads
+/// and power cuts.
 pub fn lock(disk: &Mutex<Disk>) -> MutexGuard<'_, Disk> {
     disk.lock().unwrap_or_else(PoisonError::into_inner)
 }
@@ -117,8 +119,8 @@ pub fn lock(disk: &Mutex<Disk>) -> MutexGuard<'_, Disk> {
 fn attributes(disk: &Disk, inode: Inode) -> io::Result<FileAttr> {
     let node = disk.node(inode)?;
     let (kind, size, allocated, links) = match &node.kind {
-        Kind::Directory => (FileType::Directory, 4096, 4096, 2),
-        Kind::File(file) => {
+        NodeKind::Directory => (FileType::Directory, 4096, 4096, 2),
+        NodeKind::File(file) => {
             let content = file.current();
             (
                 FileType::RegularFile,
@@ -147,23 +149,23 @@ fn attributes(disk: &Disk, inode: Inode) -> io::Result<FileAttr> {
     })
 }
 
-fn answer_entry(reply: ReplyEntry, outcome: io::Result<FileAttr>) {
-    match outcome {
+fn reply_entry(reply: ReplyEntry, result: io::Result<FileAttr>) {
+    match result {
         Ok(attributes) => reply.entry(&UNCACHED, &attributes, Generation(0)),
         Err(error) => reply.error(Errno::from(error)),
     }
 }
 
-fn answer_empty(reply: ReplyEmpty, outcome: io::Result<()>) {
-    match outcome {
+fn reply_empty(reply: ReplyEmpty, result: io::Result<()>) {
+    match result {
         Ok(()) => reply.ok(),
         Err(error) => reply.error(Errno::from(error)),
     }
 }
 
-impl Filesystem for Mounted {
+impl Filesystem for FuseAdapter {
     fn init(&mut self, _request: &Request, config: &mut KernelConfig) -> io::Result<()> {
-        // Wanted, not needed: a kernel without them serves the same, slower.
+        // These capabilities are optional and affect only performance.
         for flag in [InitFlags::FUSE_ASYNC_DIO, InitFlags::FUSE_PARALLEL_DIROPS] {
             let _ = config.add_capabilities(flag);
         }
@@ -171,7 +173,7 @@ impl Filesystem for Mounted {
     }
 
     fn lookup(&self, _request: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
-        answer_entry(reply, self.entry(parent, name));
+        reply_entry(reply, self.entry(parent, name));
     }
 
     fn getattr(
@@ -181,7 +183,7 @@ impl Filesystem for Mounted {
         _handle: Option<FileHandle>,
         reply: ReplyAttr,
     ) {
-        match self.admitted().and_then(|disk| attributes(&disk, inode.0)) {
+        match self.admit().and_then(|disk| attributes(&disk, inode.0)) {
             Ok(attributes) => reply.attr(&UNCACHED, &attributes),
             Err(error) => reply.error(Errno::from(error)),
         }
@@ -205,11 +207,11 @@ impl Filesystem for Mounted {
         _flags: Option<fuser::BsdFileFlags>,
         reply: ReplyAttr,
     ) {
-        let outcome = (|| {
+        let result = (|| {
             if let Some(length) = size {
                 self.set_length(inode, length)?;
             }
-            let mut disk = self.admitted()?;
+            let mut disk = self.admit()?;
             let node = disk.node_mut(inode.0)?;
             if let Some(mode) = mode {
                 node.permissions = (mode & 0o7777) as u16;
@@ -223,7 +225,7 @@ impl Filesystem for Mounted {
             }
             attributes(&disk, inode.0)
         })();
-        match outcome {
+        match result {
             Ok(attributes) => reply.attr(&UNCACHED, &attributes),
             Err(error) => reply.error(Errno::from(error)),
         }
@@ -243,11 +245,11 @@ impl Filesystem for Mounted {
             reply.error(Errno::EPERM);
             return;
         }
-        let made = self.create_node(request, parent, name, new_file(), mode & !umask);
-        if let Ok((attributes, handle)) = &made {
+        let created = self.create_node(request, parent, name, new_file(), mode & !umask);
+        if let Ok((attributes, handle)) = &created {
             self.disk().close(attributes.ino.0, handle.0);
         }
-        answer_entry(reply, made.map(|(attributes, _)| attributes));
+        reply_entry(reply, created.map(|(attributes, _)| attributes));
     }
 
     fn mkdir(
@@ -259,22 +261,22 @@ impl Filesystem for Mounted {
         umask: u32,
         reply: ReplyEntry,
     ) {
-        let made = self.create_node(request, parent, name, Kind::Directory, mode & !umask);
-        answer_entry(reply, made.map(|(attributes, _)| attributes));
+        let created = self.create_node(request, parent, name, NodeKind::Directory, mode & !umask);
+        reply_entry(reply, created.map(|(attributes, _)| attributes));
     }
 
     fn unlink(&self, _request: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
-        let outcome = self
-            .admitted()
+        let result = self
+            .admit()
             .and_then(|mut disk| disk.remove(parent.0, name, false));
-        answer_empty(reply, outcome);
+        reply_empty(reply, result);
     }
 
     fn rmdir(&self, _request: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
-        let outcome = self
-            .admitted()
+        let result = self
+            .admit()
             .and_then(|mut disk| disk.remove(parent.0, name, true));
-        answer_empty(reply, outcome);
+        reply_empty(reply, result);
     }
 
     fn rename(
@@ -292,21 +294,21 @@ impl Filesystem for Mounted {
             return;
         }
         let replace = !flags.contains(RenameFlags::RENAME_NOREPLACE);
-        let outcome = self
-            .admitted()
+        let result = self
+            .admit()
             .and_then(|mut disk| disk.rename((parent.0, name), (new_parent.0, new_name), replace));
-        answer_empty(reply, outcome);
+        reply_empty(reply, result);
     }
 
     fn open(&self, _request: &Request, inode: INodeNo, flags: OpenFlags, reply: ReplyOpen) {
-        let outcome = self.admitted().and_then(|mut disk| {
+        let result = self.admit().and_then(|mut disk| {
             let generation = disk.open(inode.0)?;
             if flags.0 & libc::O_TRUNC != 0 {
-                disk.change(inode.0, Change::Length(0))?;
+                disk.apply_change(inode.0, Change::Length(0))?;
             }
             Ok(generation)
         });
-        match outcome {
+        match result {
             Ok(generation) => reply.opened(FileHandle(generation), DIRECT),
             Err(error) => reply.error(Errno::from(error)),
         }
@@ -341,10 +343,10 @@ impl Filesystem for Mounted {
         _owner: Option<LockOwner>,
         reply: ReplyData,
     ) {
-        let outcome = self
-            .admitted_handle(handle)
+        let result = self
+            .admit_handle(handle)
             .and_then(|disk| disk.read(inode.0, offset, size as usize));
-        match outcome {
+        match result {
             Ok(bytes) => reply.data(&bytes),
             Err(error) => reply.error(Errno::from(error)),
         }
@@ -402,11 +404,11 @@ impl Filesystem for Mounted {
         _data_only: bool,
         reply: ReplyEmpty,
     ) {
-        answer_empty(reply, self.sync(inode, handle));
+        reply_empty(reply, self.sync(inode, handle));
     }
 
     fn opendir(&self, _request: &Request, inode: INodeNo, _flags: OpenFlags, reply: ReplyOpen) {
-        match self.admitted().and_then(|mut disk| disk.open(inode.0)) {
+        match self.admit().and_then(|mut disk| disk.open(inode.0)) {
             Ok(generation) => reply.opened(FileHandle(generation), FopenFlags::empty()),
             Err(error) => reply.error(Errno::from(error)),
         }
@@ -420,15 +422,16 @@ impl Filesystem for Mounted {
         offset: u64,
         mut reply: ReplyDirectory,
     ) {
-        let listed = self.admitted_handle(handle).map(|disk| {
-            let own = [(".".into(), inode.0), ("..".into(), inode.0)];
-            let named = disk.list(inode.0);
-            own.into_iter()
-                .chain(named)
+        let listed = self.admit_handle(handle).map(|disk| {
+            let dot_entries = [(".".into(), inode.0), ("..".into(), inode.0)];
+            let children = disk.list(inode.0);
+            dot_entries
+                .into_iter()
+                .chain(children)
                 .map(|(name, inode): (std::ffi::OsString, Inode)| {
                     let kind = match disk.node(inode).map(|node| &node.kind) {
-                        Ok(Kind::File(_)) => FileType::RegularFile,
-                        Ok(Kind::Directory) | Err(_) => FileType::Directory,
+                        Ok(NodeKind::File(_)) => FileType::RegularFile,
+                        Ok(NodeKind::Directory) | Err(_) => FileType::Directory,
                     };
                     (name, inode, kind)
                 })
@@ -469,11 +472,11 @@ impl Filesystem for Mounted {
         _data_only: bool,
         reply: ReplyEmpty,
     ) {
-        answer_empty(reply, self.sync(inode, handle));
+        reply_empty(reply, self.sync(inode, handle));
     }
 
     fn statfs(&self, _request: &Request, _inode: INodeNo, reply: ReplyStatfs) {
-        match self.admitted() {
+        match self.admit() {
             Ok(disk) => {
                 let blocks = disk.capacity_bytes() / u64::from(BLOCK_BYTES);
                 let free = blocks.saturating_sub(disk.used_bytes() / u64::from(BLOCK_BYTES));
@@ -504,25 +507,25 @@ impl Filesystem for Mounted {
     ) {
         let keep_length = mode & libc::FALLOC_FL_KEEP_SIZE != 0;
         let zeros = mode & (libc::FALLOC_FL_PUNCH_HOLE | libc::FALLOC_FL_ZERO_RANGE) != 0;
-        let known =
+        let supported =
             libc::FALLOC_FL_KEEP_SIZE | libc::FALLOC_FL_PUNCH_HOLE | libc::FALLOC_FL_ZERO_RANGE;
-        if mode & !known != 0 {
+        if mode & !supported != 0 {
             reply.error(Errno::EOPNOTSUPP);
             return;
         }
-        let outcome = self.admitted_handle(handle).and_then(|mut disk| {
+        let result = self.admit_handle(handle).and_then(|mut disk| {
             if zeros {
-                disk.change(inode.0, Change::Zero { offset, length })?;
+                disk.apply_change(inode.0, Change::Zero { offset, length })?;
             }
             if mode & libc::FALLOC_FL_PUNCH_HOLE != 0 {
                 return Ok(());
             }
             disk.reserve(inode.0, offset, length, keep_length)
         });
-        answer_empty(reply, outcome);
+        reply_empty(reply, result);
     }
 }
 
-fn new_file() -> Kind {
-    Kind::File(File::default())
+fn new_file() -> NodeKind {
+    NodeKind::File(File::default())
 }

@@ -1,49 +1,51 @@
-//! Names: directories as they are now, as a power cut leaves them, and the changes between the two.
+//! Visible directory entries, durable entries and unsynced changes.
 //!
 //! Invariants:
-//! 1. A name is durable only once its directory was synced; syncing the file does nothing for its name.
-//! 2. A rename is durable wholly or not at all: syncing either directory makes both halves durable.
-//! 3. Changes become durable by chance only in their order, as a journal writes them.
+//! 1. An entry is durable only after its directory is synced. Syncing the file does not persist its
+//!    entry.
+//! 2. A rename is atomic: syncing either directory makes both halves durable.
+//! 3. Only a prefix of the unsynced changes can survive a power cut, as in a journaling file
+//!    system.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::{OsStr, OsString};
 
-use super::seeded::Seeded;
+use super::rng::SplitMix64;
 
-/// Number of a file or directory; never used again.
+/// An inode number. Numbers are never reused.
 pub type Inode = u64;
 
-/// The directory at the top.
+/// The root directory.
 pub const ROOT: Inode = 1;
 
-/// A name in a directory.
-pub type Place = (Inode, OsString);
+/// A directory and a name in it.
+pub type EntryKey = (Inode, OsString);
 
-/// A change of names that is not durable yet.
+/// A directory change that is not durable yet.
 #[derive(Clone, Debug)]
 enum Change {
-    Add(Place, Inode),
-    Remove(Place),
-    Move(Place, Place, Inode),
+    Add(EntryKey, Inode),
+    Remove(EntryKey),
+    Rename(EntryKey, EntryKey, Inode),
 }
 
 impl Change {
     fn directories(&self) -> Vec<Inode> {
         match self {
             Change::Add((directory, _), _) | Change::Remove((directory, _)) => vec![*directory],
-            Change::Move((from, _), (to, _), _) => vec![*from, *to],
+            Change::Rename((from, _), (to, _), _) => vec![*from, *to],
         }
     }
 
-    fn apply(&self, names: &mut BTreeMap<Place, Inode>) {
+    fn apply(&self, names: &mut BTreeMap<EntryKey, Inode>) {
         match self {
-            Change::Add(place, inode) => {
-                names.insert(place.clone(), *inode);
+            Change::Add(key, inode) => {
+                names.insert(key.clone(), *inode);
             }
-            Change::Remove(place) => {
-                names.remove(place);
+            Change::Remove(key) => {
+                names.remove(key);
             }
-            Change::Move(from, to, inode) => {
+            Change::Rename(from, to, inode) => {
                 names.remove(from);
                 names.insert(to.clone(), *inode);
             }
@@ -51,75 +53,75 @@ impl Change {
     }
 }
 
-/// All names of the file system.
+/// All directory entries of the file system.
 #[derive(Debug, Default)]
 pub struct Namespace {
-    current: BTreeMap<Place, Inode>,
-    durable: BTreeMap<Place, Inode>,
+    current: BTreeMap<EntryKey, Inode>,
+    durable: BTreeMap<EntryKey, Inode>,
     unsynced: Vec<Change>,
 }
 
 impl Namespace {
-    /// The inode that a name stands for now.
-    pub fn find(&self, directory: Inode, name: &OsStr) -> Option<Inode> {
+    /// Resolves a name in a directory to an inode.
+    pub fn lookup(&self, directory: Inode, name: &OsStr) -> Option<Inode> {
         self.current.get(&(directory, name.to_owned())).copied()
     }
 
-    /// The names in a directory, in order.
+    /// Lists a directory's entries, sorted by name.
     pub fn list(&self, directory: Inode) -> impl Iterator<Item = (&OsStr, Inode)> {
         entries(&self.current, directory)
     }
 
-    /// The names in a directory that a power cut leaves, in order.
+    /// Lists a directory's durable entries, sorted by name.
     pub fn list_durable(&self, directory: Inode) -> impl Iterator<Item = (&OsStr, Inode)> {
         entries(&self.durable, directory)
     }
 
-    /// Changes that a power cut may forget.
+    /// The number of changes that a power cut could lose.
     pub fn unsynced_count(&self) -> usize {
         self.unsynced.len()
     }
 
-    /// Adds a name that is durable already.
+    /// Adds an entry that is already durable.
     pub fn add_durably(&mut self, directory: Inode, name: &OsStr, inode: Inode) {
         self.current.insert((directory, name.to_owned()), inode);
         self.durable.insert((directory, name.to_owned()), inode);
     }
 
-    /// Gives an inode a name.
+    /// Adds an unsynced entry.
     pub fn add(&mut self, directory: Inode, name: &OsStr, inode: Inode) {
-        self.change(Change::Add((directory, name.to_owned()), inode));
+        self.apply_change(Change::Add((directory, name.to_owned()), inode));
     }
 
-    /// Takes a name away.
+    /// Removes an entry.
     pub fn remove(&mut self, directory: Inode, name: &OsStr) {
-        self.change(Change::Remove((directory, name.to_owned())));
+        self.apply_change(Change::Remove((directory, name.to_owned())));
     }
 
-    /// Moves a name, over another one if that exists.
-    pub fn rename(&mut self, from: Place, to: Place, inode: Inode) {
-        self.change(Change::Move(from, to, inode));
+    /// Renames an entry, replacing any existing target.
+    pub fn rename(&mut self, from: EntryKey, to: EntryKey, inode: Inode) {
+        self.apply_change(Change::Rename(from, to, inode));
     }
 
-    fn change(&mut self, change: Change) {
+    fn apply_change(&mut self, change: Change) {
         change.apply(&mut self.current);
         self.unsynced.push(change);
     }
 
-    /// Makes the names of a directory durable, and whatever its renames need.
+    /// Makes a directory's entries durable, together with the changes that its renames depend on.
     pub fn sync(&mut self, directory: Inode) {
         let mut directories = BTreeSet::from([directory]);
-        let mut chosen = vec![false; self.unsynced.len()];
-        for (change, chosen) in self.unsynced.iter().zip(&mut chosen).rev() {
+        let mut selected = vec![false; self.unsynced.len()];
+        for (change, selected) in self.unsynced.iter().zip(&mut selected).rev() {
             let touched = change.directories();
-            if touched.iter().any(|one| directories.contains(one)) {
+            if touched.iter().any(|inode| directories.contains(inode)) {
                 directories.extend(touched);
-                *chosen = true;
+                *selected = true;
             }
         }
         let changes = std::mem::take(&mut self.unsynced);
-        for (change, chosen) in changes.into_iter().zip(chosen) {
-            if chosen {
+        for (change, selected) in changes.into_iter().zip(selected) {
+            if selected {
                 change.apply(&mut self.durable);
             } else {
                 self.unsynced.push(change);
@@ -127,11 +129,12 @@ impl Namespace {
         }
     }
 
-    /// Goes back to what was durable; with a source of chance the oldest unsynced changes may survive.
-    pub fn cut(&mut self, chance: Option<&mut Seeded>) {
+    /// Reverts to the durable entries. With `rng`, a random prefix of the unsynced changes
+    /// survives.
+    pub fn lose_power(&mut self, rng: Option<&mut SplitMix64>) {
         let changes = std::mem::take(&mut self.unsynced);
-        if let Some(chance) = chance {
-            let kept = chance.below(changes.len() as u64 + 1) as usize;
+        if let Some(rng) = rng {
+            let kept = rng.below(changes.len() as u64 + 1) as usize;
             for change in &changes[..kept] {
                 change.apply(&mut self.durable);
             }
@@ -139,10 +142,10 @@ impl Namespace {
         self.current = self.durable.clone();
     }
 
-    /// Every inode that a name stands for, now or after a cut.
-    pub fn named(&self) -> BTreeSet<Inode> {
+    /// Returns every inode that has an entry now or could have one after a power cut.
+    pub fn linked_inodes(&self) -> BTreeSet<Inode> {
         let pending = self.unsynced.iter().filter_map(|change| match change {
-            Change::Add(_, inode) | Change::Move(_, _, inode) => Some(*inode),
+            Change::Add(_, inode) | Change::Rename(_, _, inode) => Some(*inode),
             Change::Remove(_) => None,
         });
         self.current
@@ -155,7 +158,7 @@ impl Namespace {
 }
 
 fn entries(
-    names: &BTreeMap<Place, Inode>,
+    names: &BTreeMap<EntryKey, Inode>,
     directory: Inode,
 ) -> impl Iterator<Item = (&OsStr, Inode)> {
     names
@@ -172,38 +175,38 @@ mod tests {
     }
 
     #[test]
-    fn rename_between_directories_is_durable_wholly_when_either_is_synced() {
+    fn cross_directory_rename_is_durable_when_either_directory_is_synced() {
         for synced in [10, 11] {
             let mut names = Namespace::default();
             names.add_durably(10, name("a"), 5);
             names.rename((10, "a".into()), (11, "b".into()), 5);
             names.sync(synced);
-            names.cut(None);
-            assert_eq!(names.find(10, name("a")), None);
-            assert_eq!(names.find(11, name("b")), Some(5));
+            names.lose_power(None);
+            assert_eq!(names.lookup(10, name("a")), None);
+            assert_eq!(names.lookup(11, name("b")), Some(5));
         }
     }
 
     #[test]
-    fn sync_of_one_directory_leaves_the_names_of_others_unsynced() {
+    fn directory_sync_does_not_persist_other_directories() {
         let mut names = Namespace::default();
         names.add(10, name("kept"), 5);
         names.add(11, name("lost"), 6);
         names.sync(10);
-        names.cut(None);
-        assert_eq!(names.find(10, name("kept")), Some(5));
-        assert_eq!(names.find(11, name("lost")), None);
+        names.lose_power(None);
+        assert_eq!(names.lookup(10, name("kept")), Some(5));
+        assert_eq!(names.lookup(11, name("lost")), None);
     }
 
     #[test]
-    fn chance_keeps_changes_of_names_in_their_order_only() {
+    fn unsynced_directory_changes_survive_in_order() {
         for seed in 0..50 {
             let mut names = Namespace::default();
             names.add(ROOT, name("first"), 5);
             names.add(ROOT, name("second"), 6);
-            names.cut(Some(&mut Seeded::new(seed)));
-            let first = names.find(ROOT, name("first")).is_some();
-            let second = names.find(ROOT, name("second")).is_some();
+            names.lose_power(Some(&mut SplitMix64::new(seed)));
+            let first = names.lookup(ROOT, name("first")).is_some();
+            let second = names.lookup(ROOT, name("second")).is_some();
             assert!(first || !second, "seed {seed}");
         }
     }

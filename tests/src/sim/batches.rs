@@ -1,61 +1,61 @@
-//! Batches that clients publish, no two alike.
+//! Generates unique record batches for simulated producers.
 
 use bytes::Bytes;
 use corelog_batch::{BatchBuilder, BatchOptions, Codec};
-use corelog_engine::publish::{Inspection, Progress, PublishRules, VerifiedBatches};
+use corelog_engine::batch_validation::{BatchValidator, Progress, PublishRules, VerifiedBatches};
 
-use super::chance::Chance;
+use super::rng::Rng;
 
 /// Largest record that clients send, in bytes.
 const VALUE_BYTES_MAX: u64 = 200 << 10;
 
-/// Who publishes a batch: producer id, producer epoch, sequence of the first record.
+/// The idempotence fields of a batch header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Signature {
-    /// The producer.
+pub struct ProducerSequence {
+    /// Producer ID.
     pub id: i64,
-    /// Its incarnation.
+    /// Producer epoch.
     pub epoch: i16,
     /// Sequence of the first record.
     pub sequence: i32,
 }
 
-/// The sequence so many records later.
+/// Advances a sequence number by `records`, wrapping at 2^31.
 pub fn sequence_after(sequence: i32, records: usize) -> i32 {
     ((i64::from(sequence) + records as i64) % (1 << 31)) as i32
 }
 
 /// A batch as its producer built it.
 #[derive(Clone, Debug)]
-pub struct Built {
-    /// Its bytes.
+pub struct GeneratedBatch {
+    /// The encoded batch.
     pub bytes: Bytes,
-    /// The time stamps of its records.
-    pub stamps: Vec<i64>,
-    /// Its producer, unless it is anonymous.
-    pub signature: Option<Signature>,
+    /// The timestamp of each record, in milliseconds.
+    pub timestamps: Vec<i64>,
+    /// The idempotence fields, or `None` for a non-idempotent producer.
+    pub producer_sequence: Option<ProducerSequence>,
 }
 
-/// Sizes of one run's batches.
+/// The batch size distribution of a run.
 #[derive(Clone, Copy, Debug)]
-pub struct Sizes {
-    /// Batches above some blocks come once in so many.
+pub struct BatchSizes {
+    /// One in N single-record batches is large (8 to 200 KiB).
     pub large_one_in: u64,
-    /// Batches that fill blocks, or nearly, come once in so many.
+    /// One in N single-record batches is within a few bytes of a multiple of the block size.
     pub block_one_in: u64,
-    /// Whether some are compressed.
+    /// Whether some batches are compressed.
     pub is_compressed: bool,
 }
 
-/// A batch with contents of its own: `tag` is in its first record.
+/// Builds a batch whose keys and values are derived from the unique `tag`.
 pub fn build(
     tag: u64,
-    signature: Option<Signature>,
+    producer_sequence: Option<ProducerSequence>,
     wall_ms: u64,
-    sizes: Sizes,
-    chance: &mut Chance,
-) -> Built {
-    let codec = match chance.below(12) {
+    sizes: BatchSizes,
+    rng: &mut Rng,
+) -> GeneratedBatch {
+    let codec = match rng.below(12) {
         0 if sizes.is_compressed => Codec::Lz4,
         1 if sizes.is_compressed => Codec::Zstd,
         _ => Codec::None,
@@ -63,70 +63,66 @@ pub fn build(
     let mut builder = BatchBuilder::new(BatchOptions {
         codec,
         batch_bytes_max: 4 << 20,
-        producer_id: signature.map_or(-1, |signature| signature.id),
-        producer_epoch: signature.map_or(-1, |signature| signature.epoch),
-        base_sequence: signature.map_or(-1, |signature| signature.sequence),
+        producer_id: producer_sequence.map_or(-1, |producer_sequence| producer_sequence.id),
+        producer_epoch: producer_sequence.map_or(-1, |producer_sequence| producer_sequence.epoch),
+        base_sequence: producer_sequence.map_or(-1, |producer_sequence| producer_sequence.sequence),
         ..BatchOptions::default()
     });
-    let count = if chance.one_in(3) {
-        chance.between(2, 9)
-    } else {
-        1
-    };
-    let mut stamps = Vec::new();
+    let count = if rng.one_in(3) { rng.between(2, 9) } else { 1 };
+    let mut timestamps = Vec::new();
     for index in 0..count {
-        let stamp = wall_ms as i64 + chance.below(4_000) as i64 - 3_000;
-        let value = value(tag, index, count, sizes, chance);
+        let timestamp = wall_ms as i64 + rng.below(4_000) as i64 - 3_000;
+        let value = value(tag, index, count, sizes, rng);
         let key = tag.to_be_bytes();
-        let added = builder.append(stamp, Some(&key), Some(&value), &[]);
+        let added = builder.append(timestamp, Some(&key), Some(&value), &[]);
         if added.is_err() {
             break;
         }
-        stamps.push(stamp);
+        timestamps.push(timestamp);
     }
     let bytes = match builder.build() {
         Ok(bytes) => bytes.freeze(),
-        Err(error) => unreachable!("a batch of a few records is built: {error}"),
+        Err(error) => unreachable!("failed to build batch: {error}"),
     };
-    Built {
+    GeneratedBatch {
         bytes,
-        stamps,
-        signature,
+        timestamps,
+        producer_sequence,
     }
 }
 
-fn value(tag: u64, index: u64, count: u64, sizes: Sizes, chance: &mut Chance) -> Vec<u8> {
-    // Header, record framing and key take about so much beside the first value.
-    const AROUND: u64 = 61 + 8 + 12;
-    let length = if count == 1 && chance.one_in(sizes.large_one_in) {
-        chance.between(8 << 10, VALUE_BYTES_MAX)
-    } else if count == 1 && chance.one_in(sizes.block_one_in) {
-        // To a block, or nearly.
-        4096 * chance.between(1, 3) - AROUND + chance.below(5) - 2
+fn value(tag: u64, index: u64, count: u64, sizes: BatchSizes, rng: &mut Rng) -> Vec<u8> {
+    // Approximate size of the batch header, key and record framing.
+    const OVERHEAD_BYTES: u64 = 61 + 8 + 12;
+    let length = if count == 1 && rng.one_in(sizes.large_one_in) {
+        rng.between(8 << 10, VALUE_BYTES_MAX)
+    } else if count == 1 && rng.one_in(sizes.block_one_in) {
+        // Make the batch size close to a multiple of the block size.
+        4096 * rng.between(1, 3) - OVERHEAD_BYTES + rng.below(5) - 2
     } else {
-        chance.between(8, 900)
+        rng.between(8, 900)
     };
     let mut value = vec![0; length as usize];
     let mut word = tag.wrapping_mul(0x9e37_79b9_7f4a_7c15) ^ (index << 56);
-    for piece in value.chunks_mut(8) {
+    for chunk in value.chunks_mut(8) {
         word = word.wrapping_mul(0x5851_f42d_4c95_7f2d).wrapping_add(1);
-        piece.copy_from_slice(&word.to_be_bytes()[..piece.len()]);
+        chunk.copy_from_slice(&word.to_be_bytes()[..chunk.len()]);
     }
     value
 }
 
-/// Passes bytes through the checks that every publish passes.
+/// Runs the engine's batch validation.
 ///
 /// # Panics
-/// If they are refused: clients here send nothing that may be.
-pub fn inspect(bytes: Bytes) -> VerifiedBatches {
+/// If validation fails. Simulated clients send only valid batches.
+pub fn validate(bytes: Bytes) -> VerifiedBatches {
     let rules = PublishRules::PERMISSIVE;
-    let mut inspection = Inspection::new(bytes, rules);
+    let mut validation = BatchValidator::new(bytes, rules);
     loop {
-        match inspection.turn(1 << 20) {
+        match validation.step(1 << 20) {
             Ok(Progress::More) => {}
             Ok(Progress::Done(verified)) => return verified,
-            Err(refusal) => unreachable!("a good publish is refused: {refusal:?}"),
+            Err(rejection) => unreachable!("valid batch failed validation: {rejection:?}"),
         }
     }
 }

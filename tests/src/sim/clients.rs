@@ -1,22 +1,22 @@
-//! Who asks: producers, readers and members of groups; and who changes topics.
+//! Simulated clients: producers, consumers, group members and topic administration.
 
-use corelog_engine::identity::PartitionId;
+use corelog_engine::ids::PartitionId;
 use corelog_engine::metadata::{DEFAULT_TENANT, MetadataRecord, OFFSETS_TOPIC};
 use corelog_engine::rejection::Rejection;
-use corelog_engine::request::{Answer, RequestId, Response};
+use corelog_engine::request::{RequestId, RequestResult, Response};
 
-use super::asked::Asked;
-use super::membership::Member;
-use super::producer::Producer;
-use super::reading::Reader;
-use super::violation::{Checked, Violation};
-use super::world::{Coming, World};
+use super::consumers::Consumer;
+use super::groups::Member;
+use super::pending::PendingRequest;
+use super::producer_state::Producer;
+use super::violation::{CheckResult, Violation};
+use super::world::{SimEvent, World};
 
 /// One client.
 #[derive(Debug)]
 pub(super) enum Client {
     Producer(Producer),
-    Reader(Reader),
+    Consumer(Consumer),
     Member(Member),
 }
 
@@ -38,9 +38,9 @@ impl Clients {
         }
     }
 
-    pub(super) fn reader(&mut self, client: usize) -> Option<&mut Reader> {
+    pub(super) fn consumer(&mut self, client: usize) -> Option<&mut Consumer> {
         match self.all.get_mut(client) {
-            Some(Client::Reader(reader)) => Some(reader),
+            Some(Client::Consumer(consumer)) => Some(consumer),
             _ => None,
         }
     }
@@ -61,117 +61,127 @@ impl Clients {
 }
 
 impl World {
-    /// Makes topics and clients.
+    /// Creates the topics and clients.
     pub(super) fn populate(&mut self) {
         let settings = self.plan.offsets_topic.clone();
         // Topics need a broker; its process starts later.
-        self.control.start_broker(&mut self.chance);
+        self.control.start_broker(&mut self.rng);
         let partitions = self.plan.offsets_partitions;
-        let record = self
-            .control
-            .topic(OFFSETS_TOPIC, partitions, settings, &mut self.chance);
+        let record =
+            self.control
+                .create_topic_record(OFFSETS_TOPIC, partitions, settings, &mut self.rng);
         self.commit(record);
         for topic in self.plan.topics.clone() {
-            let record = self.control.topic(
+            let record = self.control.create_topic_record(
                 topic.name,
                 topic.partitions,
                 topic.settings,
-                &mut self.chance,
+                &mut self.rng,
             );
             self.commit(record);
         }
-        let (idempotent, anonymous, readers, members) = self.plan.clients;
-        for number in 0..idempotent + anonymous {
-            let topic = self.chance.below(self.plan.topics.len() as u64) as usize;
+        let (idempotent, non_idempotent, consumers, members) = self.plan.clients;
+        for number in 0..idempotent + non_idempotent {
+            let topic = self.rng.below(self.plan.topics.len() as u64) as usize;
             let topic = &self.plan.topics[topic];
-            let partition = self.chance.below(u64::from(topic.partitions)) as u32;
+            let partition = self.rng.below(u64::from(topic.partitions)) as u32;
             let id = (number < idempotent).then_some(1_000 + number as i64);
-            // Whoever is unknown may start anywhere, also where sequences wrap.
-            let sequence = self.chance.pick(&[0, 0, i32::MAX - 20]);
+            // A new producer may start at any sequence, including just before wraparound.
+            let sequence = self.rng.pick(&[0, 0, i32::MAX - 20]);
             let producer = Producer::new(topic.name, partition, id, sequence);
             self.clients.all.push(Client::Producer(producer));
         }
-        for _ in 0..readers {
-            self.clients.all.push(Client::Reader(Reader::default()));
+        for _ in 0..consumers {
+            self.clients.all.push(Client::Consumer(Consumer::default()));
         }
         for number in 0..members {
-            let member = Member::new(number, &mut self.chance);
+            let member = Member::new(number, &mut self.rng);
             self.clients.all.push(Client::Member(member));
         }
         for client in 0..self.clients.len() {
-            self.schedule(client as u64, Coming::Turn(client));
+            self.schedule(client as u64, SimEvent::ClientAction(client));
         }
     }
 
-    /// A client acts, and will act again.
-    pub(super) fn turn(&mut self, client: usize) -> Checked {
-        let pause = 1 + self.chance.skewed(self.plan.pause_us);
-        self.schedule(pause, Coming::Turn(client));
-        if self.life.is_none() {
+    /// Runs one client action and schedules the next.
+    pub(super) fn run_client(&mut self, client: usize) -> CheckResult {
+        let pause = 1 + self.rng.skewed(self.plan.client_pause_us);
+        self.schedule(pause, SimEvent::ClientAction(client));
+        if self.incarnation.is_none() {
             return Ok(());
         }
         match self.clients.all.get(client) {
             Some(Client::Producer(_)) => self.produce(client),
-            Some(Client::Reader(_)) => self.read(client),
-            Some(Client::Member(_)) => self.take_part(client),
+            Some(Client::Consumer(_)) => self.run_consumer(client),
+            Some(Client::Member(_)) => self.run_member(client),
             None => Ok(()),
         }
     }
 
-    /// An answer reaches whoever asked.
-    pub(super) fn on_answer(&mut self, id: RequestId, asked: Asked, answer: Answer) -> Checked {
-        match asked {
-            Asked::Publish {
+    /// Dispatches a response to its client.
+    pub(super) fn on_response(
+        &mut self,
+        id: RequestId,
+        pending: PendingRequest,
+        response: RequestResult,
+    ) -> CheckResult {
+        match pending {
+            PendingRequest::Publish {
                 client,
                 partition,
                 batches,
                 is_fenced,
-            } => self.on_published(client, id, partition, &batches, is_fenced, answer),
-            Asked::Fetch {
+            } => self.on_published(client, id, partition, &batches, is_fenced, response),
+            PendingRequest::Fetch {
                 client,
                 partitions,
-                gone,
-            } => self.on_fetched(client, &partitions, &gone, answer),
-            Asked::LookUp { partition, found } => self.on_looked_up(partition, found, answer),
-            Asked::Describe { partition } => self.on_described(partition, answer),
-            Asked::Membership { client } => self.on_membership(client, answer),
-            Asked::GivenUp => Ok(()),
-            Asked::Commit {
+                deleted,
+            } => self.on_fetched(client, &partitions, &deleted, response),
+            PendingRequest::TimestampLookup {
+                partition,
+                expected,
+            } => self.on_timestamp_lookup(partition, expected, response),
+            PendingRequest::Describe { partition } => self.on_described(partition, response),
+            PendingRequest::Membership { client } => self.on_membership(client, response),
+            PendingRequest::Abandoned => Ok(()),
+            PendingRequest::Commit {
                 client,
                 partition,
                 number,
-                must,
-            } => self.on_committed(client, partition, number, must, answer),
-            Asked::Committed { client, floors } => self.on_offsets(client, &floors, answer),
+                reject_reason,
+            } => self.on_committed(client, partition, number, reject_reason, response),
+            PendingRequest::OffsetFetch { client, floors } => {
+                self.on_offsets(client, &floors, response)
+            }
         }
     }
 
-    /// The process has ended before an answer.
-    pub(super) fn on_lost(&mut self, id: RequestId, asked: Asked) {
-        match asked {
-            Asked::Publish { client, .. } => self.on_publish_unknown(client, id),
-            Asked::Fetch { client, .. } => {
-                if let Some(reader) = self.clients.reader(client) {
-                    reader.waits_for = None;
+    /// Handles a request that was pending when the process exited.
+    pub(super) fn on_request_lost(&mut self, id: RequestId, pending: PendingRequest) {
+        match pending {
+            PendingRequest::Publish { client, .. } => self.on_publish_unknown(client, id),
+            PendingRequest::Fetch { client, .. } => {
+                if let Some(consumer) = self.clients.consumer(client) {
+                    consumer.in_flight = None;
                 }
             }
-            Asked::Membership { client } => {
+            PendingRequest::Membership { client } => {
                 if let Some(member) = self.clients.member(client) {
                     member.rejoin();
                 }
             }
-            Asked::GivenUp
-            | Asked::Commit { .. }
-            | Asked::Committed { .. }
-            | Asked::LookUp { .. }
-            | Asked::Describe { .. } => {}
+            PendingRequest::Abandoned
+            | PendingRequest::Commit { .. }
+            | PendingRequest::OffsetFetch { .. }
+            | PendingRequest::TimestampLookup { .. }
+            | PendingRequest::Describe { .. } => {}
         }
     }
 
-    /// A request is on its way to the core.
-    pub(super) fn on_asking(&mut self, id: RequestId, asked: &Asked) {
-        match asked {
-            Asked::Publish {
+    /// Marks a request as in flight on its client.
+    pub(super) fn on_request_sent(&mut self, id: RequestId, pending: &PendingRequest) {
+        match pending {
+            PendingRequest::Publish {
                 client,
                 batches,
                 is_fenced: false,
@@ -180,43 +190,43 @@ impl World {
                 if let (Some(producer), Some(batch)) =
                     (self.clients.producer(*client), batches.first())
                 {
-                    producer.sent(*batch, id);
+                    producer.mark_sent(*batch, id);
                 }
             }
-            Asked::Fetch { client, .. } => {
-                if let Some(reader) = self.clients.reader(*client) {
-                    reader.waits_for = Some(id);
+            PendingRequest::Fetch { client, .. } => {
+                if let Some(consumer) = self.clients.consumer(*client) {
+                    consumer.in_flight = Some(id);
                 }
             }
             _ => {}
         }
     }
 
-    /// A topic is deleted, made again or set otherwise.
-    pub(super) fn administer(&mut self) {
-        let at = self.chance.below(self.plan.topics.len() as u64) as usize;
-        let topic = self.plan.topics[at].clone();
-        let known = self.control.image.topic_named(DEFAULT_TENANT, topic.name);
-        let known = known.map(|known| (known.id, known.settings.clone()));
+    /// Deletes, recreates, expands or reconfigures a random topic.
+    pub(super) fn alter_random_topic(&mut self) {
+        let index = self.rng.below(self.plan.topics.len() as u64) as usize;
+        let topic = self.plan.topics[index].clone();
+        let existing = self.control.image.topic_named(DEFAULT_TENANT, topic.name);
+        let existing = existing.map(|existing| (existing.id, existing.settings.clone()));
         let partitions = self.control.image.topic_named(DEFAULT_TENANT, topic.name);
-        let partitions = partitions.map_or(0, |known| known.partition_count());
-        let record = match known {
-            None => self.control.topic(
+        let partitions = partitions.map_or(0, |existing| existing.partition_count());
+        let record = match existing {
+            None => self.control.create_topic_record(
                 topic.name,
                 topic.partitions,
                 topic.settings,
-                &mut self.chance,
+                &mut self.rng,
             ),
-            Some((id, mut settings)) if self.chance.one_in(2) => {
-                settings.retention_bytes = self.chance.pick(&[None, Some(16 << 10)]);
-                settings.segment_bytes = self.chance.pick(&[8 << 10, 128 << 10]);
+            Some((id, mut settings)) if self.rng.one_in(2) => {
+                settings.retention_bytes = self.rng.pick(&[None, Some(16 << 10)]);
+                settings.segment_bytes = self.rng.pick(&[8 << 10, 128 << 10]);
                 MetadataRecord::TopicSettingsChanged {
                     topic: id,
                     settings,
                 }
             }
-            Some((id, _)) if partitions < 4 && self.chance.one_in(3) => {
-                self.control.more_partitions(id, 1, &mut self.chance)
+            Some((id, _)) if partitions < 4 && self.rng.one_in(3) => {
+                self.control.add_partitions_record(id, 1, &mut self.rng)
             }
             Some((id, _)) => MetadataRecord::TopicDeleted {
                 topic: id,
@@ -227,19 +237,18 @@ impl World {
     }
 }
 
-/// The answer of a partition that is to be served has this shape, or is a refusal that a client may
-/// try again after.
-pub(super) fn unexpected(partition: PartitionId, rejection: Rejection) -> Violation {
+/// Returns the violation for an error that a valid request must not receive.
+pub(super) fn unexpected_rejection(partition: PartitionId, rejection: Rejection) -> Violation {
     Violation::new(
-        "a good request is served, or refused for now",
+        "a valid request succeeds or fails with a retriable error",
         format!("{partition}: {rejection:?}"),
     )
 }
 
-/// The answer is of another kind than the request.
-pub(super) fn mismatched(response: &Response) -> Violation {
+/// Returns the violation for a response of the wrong type.
+pub(super) fn mismatched_response(response: &Response) -> Violation {
     Violation::new(
-        "an answer is of its request's kind",
+        "the response type matches the request type",
         format!("{response:?}"),
     )
 }

@@ -1,117 +1,118 @@
-//! A stand-in for the control plane: records in order, durable at once, heard late by the core.
+//! A stub control plane. Records are ordered and durable immediately, and reach the core after a
+//! delay.
 
-use corelog_engine::identity::{BrokerId, CoreIndex, LogId, PartitionId, ProcessId, TopicId};
-use corelog_engine::metadata::decisions::{BrokerStart, begin_log, start_broker};
+use corelog_engine::ids::{BrokerId, CoreIndex, IncarnationId, LogId, PartitionId, TopicId};
+use corelog_engine::metadata::decisions::{BrokerStart, initialize_log, start_broker};
 use corelog_engine::metadata::{
     DEFAULT_TENANT, Image, MetadataRecord, OFFSETS_TOPIC, PartitionAssignment, Partitioner,
     ReplicaAssignment, TopicCreated, TopicSettings,
 };
 
-use super::chance::Chance;
+use super::rng::Rng;
 
-/// The one broker.
+/// The only broker.
 pub const BROKER: BrokerId = BrokerId(1);
-/// Its one core.
+/// The broker's only core.
 pub const CORE: CoreIndex = CoreIndex(0);
 
-/// See the module.
+/// The metadata log and image.
 #[derive(Debug, Default)]
 pub struct ControlPlane {
-    /// What all records together say.
+    /// The result of applying all records.
     pub image: Image,
     records: Vec<MetadataRecord>,
 }
 
 impl ControlPlane {
-    /// Orders a record. A record that does not fit is dropped, as everywhere. True if it is in.
+    /// Appends a record and returns `true`, or drops it if it does not apply to the image.
     pub fn commit(&mut self, record: MetadataRecord) -> bool {
-        let fits = self.image.apply(&record).is_ok();
-        if fits {
+        let applied = self.image.apply(&record).is_ok();
+        if applied {
             self.records.push(record);
         }
-        fits
+        applied
     }
 
-    /// The record at that place.
-    pub fn record(&self, at: usize) -> Option<&MetadataRecord> {
-        self.records.get(at)
+    /// Returns the record at `index`.
+    pub fn record(&self, index: usize) -> Option<&MetadataRecord> {
+        self.records.get(index)
     }
 
-    /// How many records there are.
+    /// Returns the number of records.
     pub fn len(&self) -> usize {
         self.records.len()
     }
 
-    /// Whether there is no record yet.
+    /// Whether the log is empty.
     pub fn is_empty(&self) -> bool {
         self.records.is_empty()
     }
 
-    /// The broker's process has started.
-    pub fn start_broker(&mut self, chance: &mut Chance) {
+    /// Registers a new broker incarnation.
+    pub fn start_broker(&mut self, rng: &mut Rng) {
         let start = BrokerStart {
             broker: BROKER,
-            process: ProcessId(chance.id()),
+            incarnation: IncarnationId(rng.id()),
             zone: String::from("a"),
             cores: 1,
             addresses: Vec::new(),
         };
         let records = start_broker(&self.image, &start);
-        assert!(records.is_ok(), "a broker's start is refused: {records:?}");
+        assert!(records.is_ok(), "broker registration rejected: {records:?}");
         for record in records.unwrap_or_default() {
             self.commit(record);
         }
     }
 
-    /// What a proposal of the core's becomes.
-    pub fn decide(&self, proposal: MetadataRecord) -> Vec<MetadataRecord> {
+    /// Converts a core's proposal into the records to commit.
+    pub fn resolve_proposal(&self, proposal: MetadataRecord) -> Vec<MetadataRecord> {
         match proposal {
-            MetadataRecord::LogBegun {
+            MetadataRecord::LogInitialized {
                 partition,
                 log_id,
-                maker,
-            } => begin_log(&self.image, partition, log_id, maker).unwrap_or_default(),
+                creator,
+            } => initialize_log(&self.image, partition, log_id, creator).unwrap_or_default(),
             other => vec![other],
         }
     }
 
-    /// The record of a new topic.
-    pub fn topic(
+    /// Builds a record that creates a topic.
+    pub fn create_topic_record(
         &self,
         name: &str,
         partitions: u32,
         settings: TopicSettings,
-        chance: &mut Chance,
+        rng: &mut Rng,
     ) -> MetadataRecord {
         MetadataRecord::TopicCreated(TopicCreated {
-            topic: TopicId(chance.id()),
+            topic: TopicId(rng.id()),
             tenant: String::from(DEFAULT_TENANT),
             name: String::from(name),
             partitioner: Partitioner::Murmur2,
             slots: 64,
             internal: name == OFFSETS_TOPIC,
             settings,
-            partitions: (0..partitions).map(|_| assignment(chance)).collect(),
+            partitions: (0..partitions).map(|_| assignment(rng)).collect(),
         })
     }
 
-    /// The record of more partitions of a topic.
-    pub fn more_partitions(
+    /// Builds a record that adds partitions to a topic.
+    pub fn add_partitions_record(
         &self,
         topic: TopicId,
         partitions: u32,
-        chance: &mut Chance,
+        rng: &mut Rng,
     ) -> MetadataRecord {
-        let known = self.image.topic(topic);
-        let present = known.map_or(0, |known| known.partition_count());
+        let metadata = self.image.topic(topic);
+        let current_count = metadata.map_or(0, |metadata| metadata.partition_count());
         MetadataRecord::PartitionsAdded {
             topic,
-            partitions: (0..partitions).map(|_| assignment(chance)).collect(),
-            slots: (present + partitions) * 64,
+            partitions: (0..partitions).map(|_| assignment(rng)).collect(),
+            slots: (current_count + partitions) * 64,
         }
     }
 
-    /// The partition of that number of the topic that has this name now.
+    /// Resolves a topic name and partition index in the current metadata.
     pub fn partition(&self, name: &str, number: u32) -> Option<PartitionId> {
         let topic = self.image.topic_named(DEFAULT_TENANT, name)?;
         let mut partitions = topic.iter().map(|(id, _)| id);
@@ -119,12 +120,12 @@ impl ControlPlane {
     }
 }
 
-fn assignment(chance: &mut Chance) -> PartitionAssignment {
+fn assignment(rng: &mut Rng) -> PartitionAssignment {
     PartitionAssignment {
         leader: BROKER,
         replicas: vec![ReplicaAssignment {
             broker: BROKER,
-            log_id: LogId(chance.id()),
+            log_id: LogId(rng.id()),
             core: CORE,
         }],
     }

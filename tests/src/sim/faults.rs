@@ -1,50 +1,50 @@
-//! How often the virtual disk does what to whom.
+//! Fault rates of the virtual disk.
 
 use corelog_engine::disk::DiskRequest;
 
-use super::chance::Chance;
+use super::rng::Rng;
 
-/// What becomes of a write that is reported durable.
+/// A silent failure of a write that is reported durable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum WriteFault {
-    /// It never lands.
+    /// The data is never written.
     Lost,
-    /// It lands elsewhere in the same partition's folder.
+    /// The data is written elsewhere in the partition's directory.
     Misdirected,
 }
 
-/// Faults, each once in so many requests; zero: never.
+/// Disk fault rates, each expressed as one in N requests. Zero disables the fault.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Faults {
+pub struct DiskFaults {
     /// Durable requests that fail.
     pub failed_one_in: u64,
     /// Reads that fail.
     pub failed_read_one_in: u64,
     /// Writes that are lost.
     pub lost_one_in: u64,
-    /// Writes that land elsewhere.
+    /// Writes that are misdirected.
     pub misdirected_one_in: u64,
 }
 
-impl Faults {
+impl DiskFaults {
     /// Whether this request fails.
-    pub fn fails(&self, request: &DiskRequest, chance: &mut Chance) -> bool {
+    pub fn fails(&self, request: &DiskRequest, rng: &mut Rng) -> bool {
         match request {
-            DiskRequest::Read { .. } => chance.one_in(self.failed_read_one_in),
-            // A listing that fails is a broken machine.
-            DiskRequest::List { .. } | DiskRequest::Turn { .. } => false,
-            _ => chance.one_in(self.failed_one_in),
+            DiskRequest::Read { .. } => rng.one_in(self.failed_read_one_in),
+            // A failed directory listing implies a broken machine, which is not simulated.
+            DiskRequest::List { .. } | DiskRequest::Yield { .. } => false,
+            _ => rng.one_in(self.failed_one_in),
         }
     }
 
-    /// What becomes of this request if it is a write.
-    pub fn of_write(&self, request: &DiskRequest, chance: &mut Chance) -> Option<WriteFault> {
+    /// Samples a silent fault if the request is a write.
+    pub fn write_fault(&self, request: &DiskRequest, rng: &mut Rng) -> Option<WriteFault> {
         if !matches!(request, DiskRequest::Write { .. }) {
             return None;
         }
-        if chance.one_in(self.lost_one_in) {
+        if rng.one_in(self.lost_one_in) {
             Some(WriteFault::Lost)
-        } else if chance.one_in(self.misdirected_one_in) {
+        } else if rng.one_in(self.misdirected_one_in) {
             Some(WriteFault::Misdirected)
         } else {
             None

@@ -1,56 +1,57 @@
-//! What members of groups were told, and whether it can all be true.
+//! Records responses to group members and checks that they are consistent.
 //!
-//! Rules of a group whose coordinator's partition is undamaged:
-//! 1. A generation is given to one membership. It never falls below one whose assignments anybody
-//!    was told; only a start of the process may take back one that never came so far.
-//! 2. Once a newer generation was given out, nobody of an older one can commit.
-//! 3. Nobody whose session has ended can commit.
-//! 4. Nobody whose static id another member was given can commit.
-//! 5. An acknowledged commit, and one that somebody has seen, is seen by everybody after, unless a
-//!    later one came over it.
+//! Invariants of a group whose coordinator partition is not corrupted:
+//! 1. A generation identifies one membership, and never falls below a generation whose assignments
+//!    were delivered. Only a broker restart may roll back a generation without delivered
+//!    assignments.
+//! 2. Once a newer generation is issued, members of older generations cannot commit.
+//! 3. A member whose session has expired cannot commit.
+//! 4. A member whose static ID was taken over by another member cannot commit.
+//! 5. A commit that was acknowledged or observed is visible to all later requests until it is
+//!    overwritten.
 
 use std::collections::BTreeMap;
 
-use corelog_engine::identity::PartitionId;
+use corelog_engine::ids::PartitionId;
 
-use super::violation::{Checked, hold};
+use super::violation::{CheckResult, ensure};
 
-/// What is known of one stored offset's commits. They are numbered in the order in which they
-/// reached the core, which is the order in which they are stored.
+/// A group's commits for one partition. They are numbered in order of arrival at the core, which is
+/// also storage order.
 #[derive(Debug, Default)]
 struct Commits {
-    /// Nobody may see an older one.
+    /// The lowest commit number that may still be returned.
     floor: u64,
-    /// Numbers that were refused for good: nobody may see them.
-    refused: Vec<u64>,
+    /// Definitively rejected commits, which must never be returned.
+    rejected: Vec<u64>,
 }
 
-/// What is known of one group.
+/// The observed history of one group.
 #[derive(Debug, Default)]
 struct Group {
-    /// Who leads which generation.
+    /// The leader's member ID for each generation.
     leaders: BTreeMap<u32, String>,
-    /// The newest generation that a member was told since the process started.
-    told: u32,
-    /// The newest generation whose assignments a member was told.
-    assigned: u32,
+    /// The newest generation in a join response since the broker started.
+    joined_generation: u32,
+    /// The newest generation in which a member received its assignment.
+    assigned_generation: u32,
     commits: BTreeMap<PartitionId, Commits>,
 }
 
-/// Why a commit must be refused.
+/// The reason why a commit must be rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum MustRefuse {
-    /// No reason.
-    No,
-    /// A newer generation was given out.
-    OlderGeneration,
-    /// The member's session has ended.
-    SessionEnded,
+pub enum RejectReason {
+    /// The commit may succeed.
+    NotRequired,
+    /// A newer generation was issued.
+    StaleGeneration,
+    /// The member's session has expired.
+    SessionExpired,
     /// Another member has taken over the static id.
     Replaced,
 }
 
-/// See the module.
+/// The observed history of all groups.
 #[derive(Debug, Default)]
 pub struct GroupLedger {
     groups: BTreeMap<String, Group>,
@@ -58,85 +59,91 @@ pub struct GroupLedger {
 }
 
 impl GroupLedger {
-    /// A number for a commit that reaches the core now.
-    pub fn number(&mut self) -> u64 {
+    /// Allocates the sequence number for a commit that is arriving at the core.
+    pub fn next_commit_number(&mut self) -> u64 {
         self.last_number += 1;
         self.last_number
     }
 
-    /// The newest generation that counts: nobody of an older one may commit.
+    /// Returns the current generation. Members of older generations must not commit.
     pub fn generation(&self, group: &str) -> u32 {
         let group = self.groups.get(group);
-        group.map_or(0, |group| group.told.max(group.assigned))
+        group.map_or(0, |group| {
+            group.joined_generation.max(group.assigned_generation)
+        })
     }
 
-    /// The process has started again.
+    /// Records a broker restart.
     pub fn restart(&mut self) {
         for group in self.groups.values_mut() {
-            group.told = 0;
+            group.joined_generation = 0;
         }
     }
 
-    /// A member was told its generation.
+    /// Records a join response.
     ///
     /// # Errors
-    /// If the generation was given to others before, or has fallen.
-    pub fn joined(
+    /// If the generation decreased or was already issued with a different leader.
+    pub fn record_join(
         &mut self,
         name: &str,
         generation: u32,
         leader: &str,
         has_static_members: bool,
-    ) -> Checked {
+    ) -> CheckResult {
         let group = self.groups.entry(name.to_string()).or_default();
-        let newest = group.told.max(group.assigned);
-        hold(generation >= newest, "a generation never falls", || {
-            format!("{name}: {generation} after {newest}")
+        let newest = group.joined_generation.max(group.assigned_generation);
+        ensure(
+            generation >= newest,
+            "the group generation never decreases",
+            || format!("{name}: {generation} after {newest}"),
+        )?;
+        let recorded_leader = group.leaders.entry(generation);
+        let recorded_leader = recorded_leader.or_insert_with(|| leader.to_string());
+        // A static leader gets a new member ID when it rejoins.
+        let is_same = recorded_leader == leader || has_static_members;
+        ensure(is_same, "a generation is issued only once", || {
+            format!("{name}: {generation} led by {recorded_leader} and by {leader}")
         })?;
-        let known = group.leaders.entry(generation);
-        let known = known.or_insert_with(|| leader.to_string());
-        // A leader that comes back under its static id has another name then.
-        let is_same = known == leader || has_static_members;
-        hold(is_same, "a generation is given once", || {
-            format!("{name}: {generation} led by {known} and by {leader}")
-        })?;
-        group.told = generation;
+        group.joined_generation = generation;
         Ok(())
     }
 
-    /// A member was told its part in a generation.
-    pub fn assigned(&mut self, name: &str, generation: u32) {
+    /// Records that a member received its assignment in this generation.
+    pub fn record_assignment(&mut self, name: &str, generation: u32) {
         let group = self.groups.entry(name.to_string()).or_default();
-        group.assigned = group.assigned.max(generation);
+        group.assigned_generation = group.assigned_generation.max(generation);
     }
 
-    /// A commit was answered for one partition.
+    /// Records a successful commit for one partition.
     ///
     /// # Errors
-    /// If it was taken and had to be refused.
-    pub fn committed(
+    /// If the commit should have been rejected.
+    pub fn record_commit(
         &mut self,
         name: &str,
         partition: PartitionId,
         number: u64,
-        must: MustRefuse,
-    ) -> Checked {
-        let rule = match must {
-            MustRefuse::OlderGeneration => "a member of an older generation cannot commit",
-            MustRefuse::Replaced => "a member whose static id another has cannot commit",
-            _ => "a member whose session has ended cannot commit",
+        reject_reason: RejectReason,
+    ) -> CheckResult {
+        let invariant = match reject_reason {
+            RejectReason::StaleGeneration => "a member of an older generation cannot commit",
+            RejectReason::Replaced => "a replaced static member cannot commit",
+            _ => "a member with an expired session cannot commit",
         };
-        hold(must == MustRefuse::No, rule, || {
-            format!("{name}: commit {number} to {partition}")
-        })?;
+        ensure(
+            reject_reason == RejectReason::NotRequired,
+            invariant,
+            || format!("{name}: commit {number} to {partition}"),
+        )?;
         let commits = self.commits(name, partition);
         commits.floor = commits.floor.max(number);
         Ok(())
     }
 
-    /// A commit was refused and will never be seen.
-    pub fn refused(&mut self, name: &str, partition: PartitionId, number: u64) {
-        self.commits(name, partition).refused.push(number);
+    /// Records a rejected commit, which must never become visible.
+    pub fn record_rejection(&mut self, name: &str, partition: PartitionId, number: u64) {
+        self.commits(name, partition).rejected.push(number);
     }
 
     fn commits(&mut self, name: &str, partition: PartitionId) -> &mut Commits {
@@ -144,7 +151,8 @@ impl GroupLedger {
         group.commits.entry(partition).or_default()
     }
 
-    /// What must be seen at least by a question that reaches the core now: by partition.
+    /// Returns, per partition, the lowest commit number that an offset fetch arriving now may
+    /// return.
     pub fn floors(&self, name: &str) -> BTreeMap<PartitionId, u64> {
         let group = self.groups.get(name);
         let commits = group.into_iter().flat_map(|group| &group.commits);
@@ -153,39 +161,43 @@ impl GroupLedger {
             .collect()
     }
 
-    /// Somebody was told the stored offsets: the number of the commit of each partition.
+    /// Checks and records an offset fetch response. `observed` maps partitions to commit numbers.
     ///
     /// # Errors
-    /// If an older one is seen than there was when the question came, or one that was refused.
-    pub fn seen(
+    /// If a commit was rejected, or is older than the floor at the time of the request.
+    pub fn check_offsets(
         &mut self,
         name: &str,
         floors: &BTreeMap<PartitionId, u64>,
-        seen: &BTreeMap<PartitionId, u64>,
-        is_gone: impl Fn(PartitionId) -> bool,
-    ) -> Checked {
+        observed: &BTreeMap<PartitionId, u64>,
+        is_deleted: impl Fn(PartitionId) -> bool,
+    ) -> CheckResult {
         for (partition, floor) in floors {
-            let number = seen.get(partition).copied().unwrap_or(0);
-            hold(
-                number >= *floor || is_gone(*partition),
-                "a commit is seen by everybody after",
-                || format!("{name}: {partition} shows {number} after {floor}"),
+            let number = observed.get(partition).copied().unwrap_or(0);
+            ensure(
+                number >= *floor || is_deleted(*partition),
+                "an offset commit is visible to all later requests",
+                || {
+                    format!(
+                        "{name}: {partition} returned commit {number}, expected at least {floor}"
+                    )
+                },
             )?;
         }
-        for (partition, number) in seen {
+        for (partition, number) in observed {
             let commits = self.commits(name, *partition);
-            hold(
-                !commits.refused.contains(number),
-                "a refused commit is never seen",
-                || format!("{name}: {partition} shows {number}"),
+            ensure(
+                !commits.rejected.contains(number),
+                "a rejected offset commit is never visible",
+                || format!("{name}: {partition} returned commit {number}"),
             )?;
             commits.floor = commits.floor.max(*number);
         }
         Ok(())
     }
 
-    /// The coordinator's partition was damaged: what was known of the group is forgotten.
-    pub fn forget(&mut self, name: &str) {
+    /// Discards the history of a group whose coordinator partition was corrupted.
+    pub fn remove(&mut self, name: &str) {
         self.groups.remove(name);
     }
 }

@@ -1,15 +1,15 @@
-//! Seeds that have found something, each with what it was. A seed stands for what it found only as long
-//! as the plan made from it ([`super::plan`]) stays as it is.
+//! Regression seeds. A seed reproduces its original failure only while the plan derived from it
+//! ([`super::plan`]) is unchanged.
 
-/// A seed and what it found.
+/// Seeds and the bugs that they exposed.
 pub const KNOWN_SEEDS: &[(u64, &str)] = &[
     (
         610,
-        "readers were told a log start that was not durable: after a crash it went back",
+        "consumers received a log start offset that was not durable and decreased after a crash",
     ),
     (
         4940,
-        "a stop took a file of the checkpoint it replaced for its own, and named a producer snapshot \
-         that a crash then left unwritten",
+        "a shutdown mistook a file of the superseded checkpoint for its own and referenced a \
+         producer snapshot that a crash left unwritten",
     ),
 ];

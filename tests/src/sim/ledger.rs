@@ -1,502 +1,558 @@
-//! What clients were told about records, and whether it can all be true.
+//! Records publish and fetch responses and checks that they are consistent.
 //!
-//! Rules of an undamaged partition ([`Ledger::is_strict`]):
-//! 1. An offset is given once: never two batches at one offset, nor overlapping.
-//! 2. A batch stands once: a repeat is answered with the first offset.
-//! 3. Whoever reads an offset reads the same as everyone before, and as was published there.
-//! 4. Watermark and log start never go back, and an acknowledged batch lies below the watermark.
-//! 5. A producer's batches stand in the order of their sequences, without a gap.
+//! Invariants of an uncorrupted partition ([`Ledger::is_intact`]):
+//! 1. An offset is assigned only once: batches never overlap.
+//! 2. A batch is stored only once: a duplicate returns the original offset.
+//! 3. Every read of an offset returns the data that was published there.
+//! 4. The high watermark and log start offset never decrease, and acknowledged batches are below
+//!    the high watermark.
+//! 5. A producer's batches are stored in sequence order, without gaps.
 //!
-//! A damaged one may lose; it must never serve bytes that were not published to that partition.
+//! A corrupted partition may lose data, but must never serve bytes that were not published to it.
 
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use corelog_batch::{BatchHeader, HEADER_BYTES};
-use corelog_engine::identity::PartitionId;
+use corelog_engine::ids::PartitionId;
 use corelog_engine::metadata::TimestampType;
 
-use super::batches::{Built, Signature, sequence_after};
-use super::violation::{Checked, Violation, hold};
+use super::batches::{GeneratedBatch, ProducerSequence, sequence_after};
+use super::violation::{CheckResult, Violation, ensure};
 
-/// Names a batch that was sent.
-pub type SentIndex = usize;
+/// The index of a batch in the [`Ledger`].
+pub type BatchIndex = usize;
 
-/// A batch that some client has sent.
+/// A batch sent by a client.
 #[derive(Clone, Debug)]
-pub struct Sent {
-    /// Where to.
+pub struct SentBatch {
+    /// Target partition.
     pub partition: PartitionId,
-    /// What.
-    pub built: Built,
-    /// At which offset it was acknowledged or seen.
+    /// The batch contents.
+    pub batch: GeneratedBatch,
+    /// The base offset at which the batch was acknowledged or read.
     pub offset: Option<u64>,
-    /// Whether a client was told that it is kept.
+    /// Whether the broker acknowledged the batch.
     pub acknowledged: bool,
-    /// Whether the broker's stamp is known, where it stamps.
-    pub is_stamped: bool,
+    /// Whether the broker-assigned append time is known.
+    pub has_append_time: bool,
 }
 
-/// What is known of one partition.
+/// The observed history of one partition.
 #[derive(Debug, Default)]
-pub struct Known {
+pub struct PartitionHistory {
     /// Batches by offset.
-    pub placed: BTreeMap<u64, SentIndex>,
-    /// Batches of a topic that the broker writes itself, as they were seen.
+    pub by_offset: BTreeMap<u64, BatchIndex>,
+    /// Batches read from an internal topic, by offset.
     pub internal: BTreeMap<u64, Bytes>,
-    /// The highest watermark that anybody was told.
-    pub watermark: u64,
-    /// The highest log start that anybody was told.
-    pub log_start: u64,
+    /// The largest high watermark reported to a client.
+    pub high_watermark: u64,
+    /// The largest log start offset reported to a client.
+    pub log_start_offset: u64,
     /// One past the last acknowledged record.
     pub acknowledged_end: u64,
-    /// The core has heard that the topic is gone.
+    /// Whether the core has applied the topic's deletion.
     pub is_deleted: bool,
-    /// Whether records may go by age or size.
-    pub may_retain: bool,
-    /// Whether the broker stamps the records.
-    pub is_stamped: bool,
+    /// Whether time-based or size-based retention was ever enabled.
+    pub has_retention: bool,
+    /// Whether the topic uses `LogAppendTime`.
+    pub uses_append_time: bool,
     is_internal: bool,
-    damaged: bool,
+    corrupted: bool,
 }
 
-/// See the module.
+/// All sent batches and the observed history of every partition.
 #[derive(Debug, Default)]
 pub struct Ledger {
-    sent: Vec<Sent>,
-    by_body: BTreeMap<(u32, usize), Vec<SentIndex>>,
-    partitions: BTreeMap<PartitionId, Known>,
+    sent: Vec<SentBatch>,
+    by_body: BTreeMap<(u32, usize), Vec<BatchIndex>>,
+    partitions: BTreeMap<PartitionId, PartitionHistory>,
 }
 
-fn body_print(bytes: &[u8]) -> (u32, usize) {
+fn body_fingerprint(bytes: &[u8]) -> (u32, usize) {
     let body = bytes.get(HEADER_BYTES..).unwrap_or_default();
     (crc32c::crc32c(body), bytes.len())
 }
 
-/// Whether these are the same batch, but for what the broker stamps.
-fn is_same(published: &[u8], served: &[u8], is_stamped: bool) -> bool {
-    // Base offset and leader epoch are the broker's.
+/// Whether two batches are equal, ignoring broker-assigned fields.
+fn is_same(published: &[u8], served: &[u8], uses_append_time: bool) -> bool {
+    // The broker assigns the base offset and leader epoch.
     let length = 8..12;
     let rest = 16..published.len();
     if published.len() != served.len() || published[length.clone()] != served[length] {
         return false;
     }
-    if !is_stamped {
+    if !uses_append_time {
         return published[rest.clone()] == served[rest];
     }
-    // So are checksum, the flag for append time and the largest stamp.
-    let kept = [16..17, 23..35, 43..published.len()];
-    kept.into_iter()
+    // With `LogAppendTime`, it also sets the CRC, timestamp type and maximum timestamp.
+    let unchanged = [16..17, 23..35, 43..published.len()];
+    unchanged
+        .into_iter()
         .all(|range| published[range.clone()] == served[range])
         && published[21] == served[21]
         && published[22] == served[22] & !8
 }
 
 impl Ledger {
-    /// A partition that exists from now on.
-    pub fn open(
+    /// Starts tracking a partition, or updates its settings.
+    pub fn track_partition(
         &mut self,
         partition: PartitionId,
         is_internal: bool,
-        may_retain: bool,
-        stamps: TimestampType,
+        has_retention: bool,
+        timestamp_type: TimestampType,
     ) {
-        let known = self.partitions.entry(partition).or_default();
-        known.is_internal = is_internal;
-        known.may_retain |= may_retain;
-        known.is_stamped = stamps == TimestampType::LogAppendTime;
+        let history = self.partitions.entry(partition).or_default();
+        history.is_internal = is_internal;
+        history.has_retention |= has_retention;
+        history.uses_append_time = timestamp_type == TimestampType::LogAppendTime;
     }
 
-    /// The core has heard that the partition's topic is gone.
-    pub fn delete(&mut self, partition: PartitionId) {
-        if let Some(known) = self.partitions.get_mut(&partition) {
-            known.is_deleted = true;
+    /// Records that the core has applied the deletion of the partition's topic.
+    pub fn mark_deleted(&mut self, partition: PartitionId) {
+        if let Some(history) = self.partitions.get_mut(&partition) {
+            history.is_deleted = true;
         }
     }
 
-    /// Something of the partition's files was damaged: what it lost it may lose.
-    pub fn damage(&mut self, partition: PartitionId) {
-        if let Some(known) = self.partitions.get_mut(&partition) {
-            known.damaged = true;
+    /// Marks a partition as corrupted, which permits data loss.
+    pub fn mark_corrupted(&mut self, partition: PartitionId) {
+        if let Some(history) = self.partitions.get_mut(&partition) {
+            history.corrupted = true;
         }
     }
 
-    /// What stands from this offset on may be lost: nobody is told otherwise any more.
-    pub fn accept_loss(&mut self, partition: PartitionId, lost_from: u64) {
-        let Some(known) = self.partitions.get_mut(&partition) else {
+    /// Permits the loss of records from offset `accept_loss_from` onward.
+    pub fn accept_loss(&mut self, partition: PartitionId, accept_loss_from: u64) {
+        let Some(history) = self.partitions.get_mut(&partition) else {
             return;
         };
-        for index in known.placed.split_off(&lost_from).into_values() {
+        for index in history.by_offset.split_off(&accept_loss_from).into_values() {
             self.sent[index].offset = None;
             self.sent[index].acknowledged = false;
         }
-        known.watermark = known.watermark.min(lost_from);
-        known.acknowledged_end = known.acknowledged_end.min(lost_from);
+        history.high_watermark = history.high_watermark.min(accept_loss_from);
+        history.acknowledged_end = history.acknowledged_end.min(accept_loss_from);
     }
 
-    /// Whether the partition must keep every promise.
-    pub fn is_strict(&self, partition: PartitionId) -> bool {
+    /// Whether the partition is uncorrupted, so that all invariants apply.
+    pub fn is_intact(&self, partition: PartitionId) -> bool {
         self.partitions
             .get(&partition)
-            .is_some_and(|known| !known.damaged)
+            .is_some_and(|history| !history.corrupted)
     }
 
-    /// What is known of a partition.
-    pub fn known(&self, partition: PartitionId) -> Option<&Known> {
+    /// Returns the observed history of a partition.
+    pub fn history(&self, partition: PartitionId) -> Option<&PartitionHistory> {
         self.partitions.get(&partition)
     }
 
     /// All partitions, in order.
-    pub fn partitions(&self) -> impl Iterator<Item = (PartitionId, &Known)> {
-        self.partitions.iter().map(|(id, known)| (*id, known))
+    pub fn partitions(&self) -> impl Iterator<Item = (PartitionId, &PartitionHistory)> {
+        self.partitions.iter().map(|(id, history)| (*id, history))
     }
 
     /// A batch that was sent.
-    pub fn sent(&self, index: SentIndex) -> &Sent {
+    pub fn sent(&self, index: BatchIndex) -> &SentBatch {
         &self.sent[index]
     }
 
-    /// How many batches were made so far.
+    /// Returns a unique tag for the next batch: the number of batches registered so far.
     pub fn next_tag(&self) -> u64 {
         self.sent.len() as u64
     }
 
-    /// A client is about to send this, now or later, once or again.
-    pub fn send(&mut self, partition: PartitionId, built: Built) -> SentIndex {
+    /// Registers a batch before it is first sent.
+    pub fn register_batch(&mut self, partition: PartitionId, batch: GeneratedBatch) -> BatchIndex {
         let index = self.sent.len();
-        let print = body_print(&built.bytes);
-        self.by_body.entry(print).or_default().push(index);
-        self.sent.push(Sent {
+        let fingerprint = body_fingerprint(&batch.bytes);
+        self.by_body.entry(fingerprint).or_default().push(index);
+        self.sent.push(SentBatch {
             partition,
-            built,
+            batch,
             offset: None,
             acknowledged: false,
-            is_stamped: false,
+            has_append_time: false,
         });
         index
     }
 
-    /// A client was told that these batches are kept, from this offset on.
+    /// Records that these batches were acknowledged, starting at `first_offset`.
     ///
     /// # Errors
-    /// If that contradicts what is known.
+    /// If the acknowledgement contradicts the history.
     pub fn acknowledge(
         &mut self,
-        batches: &[SentIndex],
+        batches: &[BatchIndex],
         first_offset: u64,
-        log_start: u64,
-    ) -> Checked {
+        log_start_offset: u64,
+    ) -> CheckResult {
         let mut offset = first_offset;
         for index in batches {
             let partition = self.sent[*index].partition;
-            self.place(partition, offset, *index)?;
+            self.record_offset(partition, offset, *index)?;
             self.sent[*index].acknowledged = true;
-            offset += self.sent[*index].built.stamps.len() as u64;
-            if let Some(known) = self.partitions.get_mut(&partition) {
-                hold(!known.is_deleted, "a deleted topic keeps nothing", || {
-                    format!("{partition} acknowledged offset {first_offset}")
-                })?;
-                known.acknowledged_end = known.acknowledged_end.max(offset);
+            offset += self.sent[*index].batch.timestamps.len() as u64;
+            if let Some(history) = self.partitions.get_mut(&partition) {
+                ensure(
+                    !history.is_deleted,
+                    "a deleted topic acknowledges no publishes",
+                    || format!("{partition} acknowledged offset {first_offset}"),
+                )?;
+                history.acknowledged_end = history.acknowledged_end.max(offset);
             }
         }
         let Some(partition) = batches.first().map(|index| self.sent[*index].partition) else {
             return Ok(());
         };
-        self.see_log_start(partition, log_start)
+        self.observe_log_start(partition, log_start_offset)
     }
 
-    /// Somebody was told a log start. Answers carry the one of the moment they were decided, which
-    /// may be older than others'.
-    fn see_log_start(&mut self, partition: PartitionId, log_start: u64) -> Checked {
-        if let Some(known) = self.partitions.get_mut(&partition) {
-            hold(
-                log_start == 0 || known.may_retain || known.is_internal,
-                "nothing is retained away that should be kept",
-                || format!("log start {log_start} of {partition}"),
+    /// Records a reported log start offset. It may be stale, because a response carries the value
+    /// from when it was prepared.
+    fn observe_log_start(&mut self, partition: PartitionId, log_start_offset: u64) -> CheckResult {
+        if let Some(history) = self.partitions.get_mut(&partition) {
+            ensure(
+                log_start_offset == 0 || history.has_retention || history.is_internal,
+                "no records are deleted without a retention limit",
+                || format!("log start {log_start_offset} of {partition}"),
             )?;
-            known.log_start = known.log_start.max(log_start);
+            history.log_start_offset = history.log_start_offset.max(log_start_offset);
         }
         Ok(())
     }
 
-    /// Somebody was told watermark and log start, as they are now.
+    /// Records the current log start offset and high watermark.
     ///
     /// # Errors
-    /// If one of them went back.
-    pub fn see_ends(&mut self, partition: PartitionId, log_start: u64, watermark: u64) -> Checked {
-        let Some(known) = self.partitions.get_mut(&partition) else {
+    /// If either decreased or otherwise contradicts the history.
+    pub fn observe_offsets(
+        &mut self,
+        partition: PartitionId,
+        log_start_offset: u64,
+        high_watermark: u64,
+    ) -> CheckResult {
+        let Some(history) = self.partitions.get_mut(&partition) else {
             return Ok(());
         };
-        if !known.damaged {
-            hold(
-                watermark >= known.watermark,
-                "a watermark never goes back",
-                || format!("{partition}: {watermark} after {}", known.watermark),
-            )?;
-            hold(
-                log_start >= known.log_start,
-                "a log start never goes back",
-                || format!("{partition}: {log_start} after {}", known.log_start),
-            )?;
-            hold(
-                watermark >= known.acknowledged_end,
-                "what is acknowledged lies below the watermark",
+        if !history.corrupted {
+            ensure(
+                high_watermark >= history.high_watermark,
+                "the high watermark never decreases",
                 || {
                     format!(
-                        "{partition}: watermark {watermark}, acknowledged up to {}",
-                        known.acknowledged_end
+                        "{partition}: {high_watermark} after {}",
+                        history.high_watermark
+                    )
+                },
+            )?;
+            ensure(
+                log_start_offset >= history.log_start_offset,
+                "the log start offset never decreases",
+                || {
+                    format!(
+                        "{partition}: {log_start_offset} after {}",
+                        history.log_start_offset
+                    )
+                },
+            )?;
+            ensure(
+                high_watermark >= history.acknowledged_end,
+                "acknowledged records are below the high watermark",
+                || {
+                    format!(
+                        "{partition}: high watermark {high_watermark}, acknowledged up to {}",
+                        history.acknowledged_end
                     )
                 },
             )?;
         }
-        hold(
-            log_start <= watermark,
-            "the log start is not above the watermark",
-            || format!("{partition}: {log_start} and {watermark}"),
+        ensure(
+            log_start_offset <= high_watermark,
+            "the log start offset does not exceed the high watermark",
+            || {
+                format!(
+                    "{partition}: log start offset {log_start_offset}, high watermark {high_watermark}"
+                )
+            },
         )?;
-        known.watermark = watermark;
-        self.see_log_start(partition, log_start)
+        history.high_watermark = high_watermark;
+        self.observe_log_start(partition, log_start_offset)
     }
 
-    /// As [`Ledger::see_ends`], for an answer whose parts were decided at several moments: they may
-    /// be older than what others were told, but never below what was acknowledged or served.
+    /// Like [`Ledger::observe_offsets`], for a response that was assembled over time. Its offsets
+    /// may be stale, so they are first raised to the largest known values.
     ///
     /// # Errors
-    /// If they went back behind that.
-    pub fn see_ends_lately(
+    /// If the log start offset advanced without a retention limit.
+    pub fn observe_stale_offsets(
         &mut self,
         partition: PartitionId,
-        log_start: u64,
-        watermark: u64,
-    ) -> Checked {
-        let Some(known) = self.partitions.get(&partition) else {
+        log_start_offset: u64,
+        high_watermark: u64,
+    ) -> CheckResult {
+        let Some(history) = self.partitions.get(&partition) else {
             return Ok(());
         };
-        let newest_start = known.log_start;
-        let newest = known.watermark.max(known.acknowledged_end);
-        self.see_ends(
+        let newest_start = history.log_start_offset;
+        let newest = history.high_watermark.max(history.acknowledged_end);
+        self.observe_offsets(
             partition,
-            log_start.max(newest_start).min(watermark.max(newest)),
-            watermark.max(newest),
+            log_start_offset
+                .max(newest_start)
+                .min(high_watermark.max(newest)),
+            high_watermark.max(newest),
         )
     }
 
-    /// A reader was served these bytes for `asked`; gives the offset behind them.
+    /// Checks the batches returned for `fetch_offset` and returns the next offset to fetch.
     ///
     /// # Errors
-    /// If they are not what stands there, or not one behind the other.
-    pub fn read(
+    /// If the batches are invalid, are not contiguous, or contradict the history.
+    pub fn check_read(
         &mut self,
         partition: PartitionId,
-        asked: u64,
-        watermark: u64,
-        pieces: &[Bytes],
+        fetch_offset: u64,
+        high_watermark: u64,
+        chunks: &[Bytes],
     ) -> Result<u64, Violation> {
         let mut next = None;
-        for piece in pieces {
-            for batch in corelog_batch::batches(piece.clone()) {
+        for chunk in chunks {
+            for batch in corelog_batch::batches(chunk.clone()) {
                 let (header, bytes) = batch.map_err(|error| {
                     Violation::new(
-                        "whole batches are served",
-                        format!("{partition} at {asked}: {error}"),
+                        "fetched batches are complete",
+                        format!("{partition} at {fetch_offset}: {error}"),
                     )
                 })?;
-                next = Some(self.read_batch(partition, asked, watermark, next, &header, &bytes)?);
+                next = Some(self.check_batch(
+                    partition,
+                    fetch_offset,
+                    high_watermark,
+                    next,
+                    &header,
+                    &bytes,
+                )?);
             }
         }
-        Ok(next.unwrap_or(asked))
+        Ok(next.unwrap_or(fetch_offset))
     }
 
-    fn read_batch(
+    fn check_batch(
         &mut self,
         partition: PartitionId,
-        asked: u64,
-        watermark: u64,
+        fetch_offset: u64,
+        high_watermark: u64,
         next: Option<u64>,
         header: &BatchHeader,
         bytes: &Bytes,
     ) -> Result<u64, Violation> {
         let base = header.base_offset as u64;
         let end = header.next_offset() as u64;
-        let at = || format!("{partition}: batch {base}..{end} for {asked}");
+        let context =
+            || format!("{partition}: batch {base}..{end} for fetch offset {fetch_offset}");
         corelog_batch::verify_stored_batch(bytes)
-            .map_err(|error| Violation::new("good batches are served", format!("{error}")))?;
+            .map_err(|error| Violation::new("fetched batches are valid", format!("{error}")))?;
         match next {
-            Some(next) => hold(base == next, "offsets are dense", at)?,
-            None => hold(
-                base <= asked && asked < end,
-                "the first batch contains the offset that was asked for",
-                at,
+            Some(next) => ensure(base == next, "offsets are contiguous", context)?,
+            None => ensure(
+                base <= fetch_offset && fetch_offset < end,
+                "the first batch contains the fetch offset",
+                context,
             )?,
         }
-        hold(
-            end <= watermark,
-            "only what is below the watermark is served",
-            || format!("{} above {watermark}", at()),
+        ensure(
+            end <= high_watermark,
+            "fetched records are below the high watermark",
+            || format!("{} above {high_watermark}", context()),
         )?;
-        if self.known(partition).is_some_and(|known| known.is_internal) {
-            self.see_internal(partition, base, bytes)?;
+        if self
+            .history(partition)
+            .is_some_and(|history| history.is_internal)
+        {
+            self.observe_internal_batch(partition, base, bytes)?;
             return Ok(end);
         }
         let index = self.find(partition, bytes).ok_or_else(|| {
             Violation::new(
-                "what is served was published there",
-                format!("{} was never sent", at()),
+                "fetched batches were published to the partition",
+                format!("{} was never sent", context()),
             )
         })?;
-        self.place(partition, base, index)?;
-        if self.known(partition).is_some_and(|known| known.is_stamped) {
-            self.stamp(&[index], header.max_timestamp_ms);
+        self.record_offset(partition, base, index)?;
+        if self
+            .history(partition)
+            .is_some_and(|history| history.uses_append_time)
+        {
+            self.set_append_time(&[index], header.max_timestamp_ms);
         }
         Ok(end)
     }
 
-    fn see_internal(&mut self, partition: PartitionId, base: u64, bytes: &Bytes) -> Checked {
-        let Some(known) = self.partitions.get_mut(&partition) else {
+    fn observe_internal_batch(
+        &mut self,
+        partition: PartitionId,
+        base: u64,
+        bytes: &Bytes,
+    ) -> CheckResult {
+        let Some(history) = self.partitions.get_mut(&partition) else {
             return Ok(());
         };
-        let seen = known.internal.get(&base);
-        let is_same = known.damaged || seen.is_none_or(|seen| seen == bytes);
-        hold(is_same, "whoever reads an offset reads the same", || {
-            format!("{partition} at {base} has changed")
-        })?;
-        known.internal.insert(base, bytes.clone());
+        let seen = history.internal.get(&base);
+        let is_same = history.corrupted || seen.is_none_or(|seen| seen == bytes);
+        ensure(
+            is_same,
+            "all reads of an offset return the same data",
+            || format!("{partition} at {base} has changed"),
+        )?;
+        history.internal.insert(base, bytes.clone());
         Ok(())
     }
 
-    fn find(&self, partition: PartitionId, bytes: &[u8]) -> Option<SentIndex> {
-        let is_stamped = self.known(partition)?.is_stamped;
-        let candidates = self.by_body.get(&body_print(bytes))?;
+    fn find(&self, partition: PartitionId, bytes: &[u8]) -> Option<BatchIndex> {
+        let uses_append_time = self.history(partition)?.uses_append_time;
+        let candidates = self.by_body.get(&body_fingerprint(bytes))?;
         candidates.iter().copied().find(|index| {
             let sent = &self.sent[*index];
-            sent.partition == partition && is_same(&sent.built.bytes, bytes, is_stamped)
+            sent.partition == partition && is_same(&sent.batch.bytes, bytes, uses_append_time)
         })
     }
 
-    /// The batch stands at this offset.
-    fn place(&mut self, partition: PartitionId, offset: u64, index: SentIndex) -> Checked {
-        let Some(known) = self.partitions.get_mut(&partition) else {
+    /// Records the offset of a batch and checks invariants 1 and 2.
+    fn record_offset(
+        &mut self,
+        partition: PartitionId,
+        offset: u64,
+        index: BatchIndex,
+    ) -> CheckResult {
+        let Some(history) = self.partitions.get_mut(&partition) else {
             return Ok(());
         };
-        let records = self.sent[index].built.stamps.len() as u64;
-        if known.damaged {
-            known.placed.insert(offset, index);
+        let records = self.sent[index].batch.timestamps.len() as u64;
+        if history.corrupted {
+            history.by_offset.insert(offset, index);
             self.sent[index].offset = Some(offset);
             return Ok(());
         }
-        let stands = self.sent[index].offset;
-        hold(
-            stands.is_none_or(|stands| stands == offset),
-            "a batch stands once",
-            || format!("{partition}: batch {index} at {offset} and {stands:?}"),
+        let previous_offset = self.sent[index].offset;
+        ensure(
+            previous_offset.is_none_or(|previous_offset| previous_offset == offset),
+            "a batch is stored only once",
+            || format!("{partition}: batch {index} at {offset} and {previous_offset:?}"),
         )?;
-        let before = known.placed.range(..=offset).next_back();
-        let is_clear = before.is_none_or(|(at, other)| {
-            *at + self.sent[*other].built.stamps.len() as u64 <= offset
-                || (*at == offset && *other == index)
+        let before = history.by_offset.range(..=offset).next_back();
+        let no_overlap = before.is_none_or(|(base_offset, other)| {
+            *base_offset + self.sent[*other].batch.timestamps.len() as u64 <= offset
+                || (*base_offset == offset && *other == index)
         });
-        let after = known.placed.range(offset + 1..).next();
-        let is_clear = is_clear && after.is_none_or(|(at, _)| offset + records <= *at);
-        hold(is_clear, "an offset is given once", || {
+        let after = history.by_offset.range(offset + 1..).next();
+        let no_overlap =
+            no_overlap && after.is_none_or(|(base_offset, _)| offset + records <= *base_offset);
+        ensure(no_overlap, "an offset is assigned only once", || {
             format!(
                 "{partition}: batch {index} ({records} records) at {offset}, between {before:?} and {after:?}"
             )
         })?;
-        known.placed.insert(offset, index);
+        history.by_offset.insert(offset, index);
         self.sent[index].offset = Some(offset);
         Ok(())
     }
 
-    /// The broker has stamped these.
-    pub fn stamp(&mut self, batches: &[SentIndex], stamp_ms: i64) {
+    /// Records the broker-assigned append time of these batches.
+    pub fn set_append_time(&mut self, batches: &[BatchIndex], append_time_ms: i64) {
         for index in batches {
             let sent = &mut self.sent[*index];
-            sent.built.stamps.fill(stamp_ms);
-            sent.is_stamped = true;
+            sent.batch.timestamps.fill(append_time_ms);
+            sent.has_append_time = true;
         }
     }
 
-    /// Whether everything from log start to watermark is known, batch by batch, stamps included.
-    pub fn is_whole_with_stamps(&self, partition: PartitionId, from: u64, to: u64) -> bool {
-        let Some(known) = self.known(partition) else {
+    /// Whether all batches in `from..to` and their timestamps are known.
+    pub fn covers_with_timestamps(&self, partition: PartitionId, from: u64, to: u64) -> bool {
+        let Some(history) = self.history(partition) else {
             return false;
         };
-        let mut placed = known.placed.values();
-        self.is_whole(partition, from, to)
-            && (!known.is_stamped || placed.all(|index| self.sent[*index].is_stamped))
+        let mut by_offset = history.by_offset.values();
+        self.covers(partition, from, to)
+            && (!history.uses_append_time
+                || by_offset.all(|index| self.sent[*index].has_append_time))
     }
 
-    /// Whether everything from log start to watermark is known, batch by batch.
-    pub fn is_whole(&self, partition: PartitionId, from: u64, to: u64) -> bool {
-        let Some(known) = self.known(partition) else {
+    /// Whether known batches cover `from..to` without gaps.
+    pub fn covers(&self, partition: PartitionId, from: u64, to: u64) -> bool {
+        let Some(history) = self.history(partition) else {
             return false;
         };
-        let containing = known.placed.range(..=from).next_back();
-        let begin = containing.map_or(from, |(at, _)| *at);
+        let containing = history.by_offset.range(..=from).next_back();
+        let begin = containing.map_or(from, |(base_offset, _)| *base_offset);
         let mut next = from;
-        for (at, index) in known.placed.range(begin..) {
-            if *at > next || next >= to {
+        for (base_offset, index) in history.by_offset.range(begin..) {
+            if *base_offset > next || next >= to {
                 break;
             }
-            next = next.max(at + self.sent[*index].built.stamps.len() as u64);
+            next = next.max(base_offset + self.sent[*index].batch.timestamps.len() as u64);
         }
         next >= to
     }
 
-    /// The records from `from` up to `to` with their stamps, as far as they are known.
-    pub fn stamps(
+    /// Returns the offset and timestamp of each known record in `from..to`.
+    pub fn timestamps(
         &self,
         partition: PartitionId,
         from: u64,
         to: u64,
     ) -> impl Iterator<Item = (u64, i64)> {
-        let placed = self
-            .known(partition)
+        let by_offset = self
+            .history(partition)
             .into_iter()
-            .flat_map(|known| &known.placed);
-        placed
-            .flat_map(|(at, index)| (*at..).zip(self.sent[*index].built.stamps.iter().copied()))
+            .flat_map(|history| &history.by_offset);
+        by_offset
+            .flat_map(|(base_offset, index)| {
+                (*base_offset..).zip(self.sent[*index].batch.timestamps.iter().copied())
+            })
             .filter(move |(offset, _)| (from..to).contains(offset))
     }
 
-    /// Every acknowledged batch of a partition was found in a reading of all of it, from `start` on:
-    /// the batches of each producer follow each other.
+    /// After a full read, checks that known batches cover `start..end` and that each producer's
+    /// sequences are consecutive.
     ///
     /// # Errors
-    /// If something is missing.
-    pub fn check_whole(&self, partition: PartitionId, start: u64, end: u64) -> Checked {
-        let Some(known) = self.known(partition) else {
+    /// If there is a gap in offsets or sequences.
+    pub fn check_complete(&self, partition: PartitionId, start: u64, end: u64) -> CheckResult {
+        let Some(history) = self.history(partition) else {
             return Ok(());
         };
-        if known.damaged || known.is_internal {
+        if history.corrupted || history.is_internal {
             return Ok(());
         }
-        hold(
-            self.is_whole(partition, start, end),
-            "offsets are dense",
+        ensure(
+            self.covers(partition, start, end),
+            "offsets are contiguous",
             || format!("{partition} from {start} to {end}"),
         )?;
         let mut newest: BTreeMap<(i64, i16), (i32, u64)> = BTreeMap::new();
-        for (at, index) in &known.placed {
-            let Some(signature) = self.sent[*index].built.signature else {
+        for (base_offset, index) in &history.by_offset {
+            let Some(producer_sequence) = self.sent[*index].batch.producer_sequence else {
                 continue;
             };
-            let Signature {
+            let ProducerSequence {
                 id,
                 epoch,
                 sequence,
-            } = signature;
-            let records = self.sent[*index].built.stamps.len();
+            } = producer_sequence;
+            let records = self.sent[*index].batch.timestamps.len();
             let next = sequence_after(sequence, records);
-            if let Some((expected, before)) = newest.insert((id, epoch), (next, *at)) {
-                // Those in between may have gone by retention before anybody saw them.
+            if let Some((expected, before)) = newest.insert((id, epoch), (next, *base_offset)) {
+                // Retention may have deleted the intervening batches before they were observed.
                 let is_next = expected == sequence || before < start;
-                hold(
+                ensure(
                     is_next,
-                    "a producer's batches stand in order, without a gap",
+                    "a producer's batches are stored in sequence order without gaps",
                     || {
                         format!(
-                            "{partition}: producer {id} epoch {epoch}: sequence {sequence} at {at} where {expected} belongs"
+                            "{partition}: producer {id} epoch {epoch}: sequence {sequence} at \
+                             offset {base_offset}, expected {expected}"
                         )
                     },
                 )?;

@@ -1,85 +1,86 @@
-//! The simulator of one broker: the engine's own core state on a virtual clock, a virtual disk and a
-//! stand-in for the control plane, with clients, crashes and faults that a seed decides.
+//! Deterministic single-broker simulator. Runs the real core state with a virtual clock, a virtual
+//! disk and a stub control plane. The seed determines the workload, crashes and faults.
 //!
-//! A run has two phases. In the first one things go wrong: the process is killed between any two
-//! effects, writes are torn and reordered, requests fail, the disk fills up, clocks step, topics go and
-//! come back; in the media mode stored bits turn over and writes are lost or land elsewhere. In the
-//! second nothing goes wrong any more, and everything must come right in bounded time.
+//! A run has two phases. The safety phase kills the process between any two effects, tears and
+//! reorders writes, fails disk requests, fills the disk, steps the clock, and deletes and recreates
+//! topics. Media mode adds bit flips and lost or misdirected writes. In the liveness phase faults
+//! stop, and the broker must recover in bounded time.
 //!
-//! The rules stand at the head of [`ledger`] and [`group_ledger`]. A partition that a media fault has
-//! touched may lose, refuse or stop; it never serves what was not published to it. All others keep
-//! every promise.
+//! The invariants are listed in [`ledger`] and [`group_ledger`]. A partition affected by a media
+//! fault may lose data, reject requests or stop, but must never serve data that was not published
+//! to it. All other partitions must satisfy every invariant.
 //!
-//! A seed replays exactly: the same seed gives the same [`Outcome::trace_hash`].
+//! Runs are reproducible: the same seed produces the same [`Outcome::trace_hash`].
 
-mod asked;
+mod pending;
 pub mod batches;
-pub mod chance;
+pub mod rng;
 mod clients;
 pub mod control_plane;
-pub(crate) mod describe;
+pub(crate) mod trace_format;
 pub mod disk;
-mod ending;
+mod liveness;
 pub mod faults;
 pub mod group_ledger;
 pub mod known_seeds;
 pub mod ledger;
-mod membership;
+mod groups;
 pub mod plan;
-pub(crate) mod producer;
-mod producing;
-mod reading;
-pub mod teeth;
+pub(crate) mod producer_state;
+mod producers;
+mod consumers;
+pub mod mutants;
 pub mod trace;
 pub mod violation;
 pub mod world;
 
 use std::ops::RangeInclusive;
 
-use chance::Chance;
 use plan::{Options, Plan};
+use rng::Rng;
 use trace::Trace;
 use violation::Violation;
 use world::World;
 
-/// What a run came to.
+/// The result of a run.
 #[derive(Debug)]
 pub struct Outcome {
-    /// Steps of the core.
+    /// Number of core steps.
     pub events: u64,
-    /// Equal for equal runs.
+    /// Hash of the trace. Identical runs have the same hash.
     pub trace_hash: u64,
-    /// The rule that did not hold.
+    /// The first invariant violation, if any.
     pub violation: Option<Violation>,
-    /// What happened, line by line, if that was asked for.
+    /// The trace lines. Empty unless requested.
     pub trace: Vec<String>,
 }
 
 impl Outcome {
-    /// Holds a run to having kept every rule.
+    /// Asserts that the run violated no invariant.
     ///
     /// # Panics
-    /// If one did not hold.
-    pub fn assert_holds(&self, seed: u64, why: &str) {
+    /// If the run has a violation.
+    pub fn assert_no_violation(&self, seed: u64, context: &str) {
         let violation = self.violation.as_ref().map(ToString::to_string);
-        assert_eq!(violation, None, "seed {seed} ({why})");
+        assert_eq!(violation, None, "seed {seed} ({context})");
     }
 }
 
-/// Holds a simulator to replaying exactly: `run` is to keep the trace.
+/// Asserts that a simulator is deterministic. `run` must keep the trace lines.
 ///
 /// # Panics
-/// If a seed gives two traces, does next to nothing, or gives the trace of the next one.
-pub fn assert_replays(seeds: RangeInclusive<u64>, run: impl Fn(u64) -> Outcome) {
+/// If a seed produces two different traces, runs 100 steps or fewer, or produces the same trace as
+/// the next seed.
+pub fn assert_deterministic(seeds: RangeInclusive<u64>, run: impl Fn(u64) -> Outcome) {
     for seed in seeds {
         let (first, second) = (run(seed), run(seed));
         assert_eq!(first.trace, second.trace, "seed {seed}");
         assert_eq!(first.trace_hash, second.trace_hash, "seed {seed}");
-        assert!(first.events > 100, "seed {seed} does next to nothing");
+        assert!(first.events > 100, "seed {seed} ran too few steps");
         let other = run(seed + 1);
         assert_ne!(
             first.trace_hash, other.trace_hash,
-            "seeds differ in nothing"
+            "consecutive seeds produced the same trace"
         );
     }
 }
@@ -87,12 +88,12 @@ pub fn assert_replays(seeds: RangeInclusive<u64>, run: impl Fn(u64) -> Outcome) 
 /// Runs one seed.
 ///
 /// # Panics
-/// If the engine does: an assertion of its own is a rule like any other.
+/// If an engine assertion fails.
 pub fn run(seed: u64, options: &Options) -> Outcome {
-    let mut chance = Chance::new(seed);
-    let plan = Plan::new(options, &mut chance);
-    let mut world = World::new(plan, chance, Trace::new(options.keeps_trace));
-    let violation = world.run().and_then(|()| world.end()).err();
+    let mut rng = Rng::new(seed);
+    let plan = Plan::new(options, &mut rng);
+    let mut world = World::new(plan, rng, Trace::new(options.keep_trace));
+    let violation = world.run().and_then(|()| world.check_liveness()).err();
     Outcome {
         events: world.trace.events(),
         trace_hash: world.trace.hash(),

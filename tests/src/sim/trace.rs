@@ -1,6 +1,6 @@
-//! What happened in a run, as lines for a reader and as one number for comparison.
+//! The event trace of a run, as readable lines and as a hash for comparing runs.
 
-/// The record of a run.
+/// The event trace of a run.
 #[derive(Debug)]
 pub struct Trace {
     hash: u64,
@@ -9,20 +9,20 @@ pub struct Trace {
 }
 
 impl Trace {
-    /// An empty one; lines are kept only if somebody wants to read them.
-    pub fn new(keeps_lines: bool) -> Self {
+    /// Creates an empty trace. Lines are stored only if `keep_lines` is set.
+    pub fn new(keep_lines: bool) -> Self {
         Self {
             hash: 0xcbf2_9ce4_8422_2325,
             events: 0,
-            lines: keeps_lines.then(Vec::new),
+            lines: keep_lines.then(Vec::new),
         }
     }
 
-    /// Takes note of an event: moment and `facts` go into the hash, `line` is only made where lines
-    /// are kept.
-    pub fn note(&mut self, at_us: u64, facts: &[u64], line: impl FnOnce() -> String) {
-        for fact in core::iter::once(&at_us).chain(facts) {
-            self.hash = (self.hash ^ fact)
+    /// Records an event by hashing its time and `hash_inputs`. Calls `line` only if lines are
+    /// stored.
+    pub fn record(&mut self, at_us: u64, hash_inputs: &[u64], line: impl FnOnce() -> String) {
+        for input in core::iter::once(&at_us).chain(hash_inputs) {
+            self.hash = (self.hash ^ input)
                 .wrapping_mul(0x0000_0100_0000_01b3)
                 .rotate_left(29);
         }
@@ -32,16 +32,16 @@ impl Trace {
     }
 
     /// Counts a step of the core.
-    pub fn count(&mut self) {
+    pub fn count_step(&mut self) {
         self.events += 1;
     }
 
-    /// Equal for equal runs.
+    /// Returns the trace hash. Identical runs have the same hash.
     pub fn hash(&self) -> u64 {
         self.hash
     }
 
-    /// Steps of the core.
+    /// Returns the number of core steps.
     pub fn events(&self) -> u64 {
         self.events
     }

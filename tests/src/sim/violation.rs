@@ -1,45 +1,49 @@
-//! A rule that did not hold.
+//! Invariant violations.
 
 use std::fmt;
 
-/// Which rule, and how it was broken.
+/// A violated invariant and the evidence.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Violation {
-    /// The rule, in the words of the checker that keeps it.
-    pub rule: &'static str,
-    /// What was seen.
-    pub what: String,
+    /// The statement of the invariant.
+    pub invariant: &'static str,
+    /// The observed values.
+    pub details: String,
 }
 
 impl Violation {
-    /// `rule` did not hold: `what` was seen.
-    pub fn new(rule: &'static str, what: impl Into<String>) -> Self {
+    /// Creates a violation of `invariant`.
+    pub fn new(invariant: &'static str, details: impl Into<String>) -> Self {
         Self {
-            rule,
-            what: what.into(),
+            invariant,
+            details: details.into(),
         }
     }
 }
 
 impl fmt::Display for Violation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}: {}", self.rule, self.what)
+        write!(f, "{}: {}", self.invariant, self.details)
     }
 }
 
 impl std::error::Error for Violation {}
 
 /// The outcome of a check.
-pub type Checked = Result<(), Violation>;
+pub type CheckResult = Result<(), Violation>;
 
-/// Holds `rule` against what was seen.
+/// Checks an invariant. Calls `details` only on failure.
 ///
 /// # Errors
-/// If it does not hold.
-pub fn hold(holds: bool, rule: &'static str, what: impl FnOnce() -> String) -> Checked {
-    if holds {
+/// If `condition` is false.
+pub fn ensure(
+    condition: bool,
+    invariant: &'static str,
+    details: impl FnOnce() -> String,
+) -> CheckResult {
+    if condition {
         Ok(())
     } else {
-        Err(Violation::new(rule, what()))
+        Err(Violation::new(invariant, details()))
     }
 }

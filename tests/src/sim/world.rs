@@ -1,132 +1,131 @@
-//! One broker with one core, its disk, its clients and the clock: what happens next, and what the core
-//! makes of it.
+//! The state and event loop of the single-broker simulator.
 //!
-//! Everything that will happen stands in one queue, by time and then by order of entry, so a seed
-//! has one future.
+//! All events are in one queue, ordered by time and then by insertion, which makes runs
+//! deterministic.
 
 use std::collections::BTreeMap;
 
 use corelog_engine::core_state::CoreState;
 use corelog_engine::disk::{DiskLevel, OperationId};
 use corelog_engine::effect::{Effect, Effects, Event, Report};
-use corelog_engine::identity::{LeaderEpoch, PartitionId, ProcessId};
+use corelog_engine::ids::{IncarnationId, LeaderEpoch, PartitionId};
 use corelog_engine::log::LogPhase;
 use corelog_engine::metadata::{MetadataRecord, OFFSETS_TOPIC};
 use corelog_engine::request::{Request, RequestId};
 use corelog_engine::time::{Monotonic, Now, Wall};
 
-use super::asked::Asked;
-use super::chance::Chance;
 use super::clients::Clients;
 use super::control_plane::ControlPlane;
-use super::describe;
 use super::disk::Disk;
 use super::group_ledger::GroupLedger;
 use super::ledger::Ledger;
+use super::mutants::Mutant;
+use super::pending::PendingRequest;
 use super::plan::Plan;
-use super::teeth::Tooth;
+use super::rng::Rng;
 use super::trace::Trace;
-use super::violation::{Checked, hold};
+use super::trace_format;
+use super::violation::{CheckResult, ensure};
 
-/// Something that will happen.
+/// A scheduled event.
 #[derive(Debug)]
-pub(super) enum Coming {
-    /// A disk request of this life completes.
+pub(super) enum SimEvent {
+    /// A disk request of the given incarnation completes.
     DiskDone(u64, OperationId),
-    /// The core of this life hears the next record of metadata.
+    /// The given incarnation receives the next metadata record.
     Metadata(u64),
-    /// A timer of the core of this life.
+    /// A timer of the given incarnation fires.
     Tick(u64),
     /// A proposal reaches the control plane.
     Proposal(MetadataRecord),
     /// A client acts.
-    Turn(usize),
+    ClientAction(usize),
     /// The process starts.
     Start,
-    /// There is room on the disk again.
-    Room,
+    /// The disk is no longer full.
+    DiskSpaceFreed,
 }
 
-/// One life of the process.
+/// The broker process, from start to exit.
 #[derive(Debug)]
-pub(super) struct Life {
+pub(super) struct Incarnation {
     pub core: CoreState,
-    /// Records of metadata that it has heard.
-    heard: usize,
-    /// Steps until it ends.
+    /// Number of metadata records applied.
+    applied_records: usize,
+    /// Core steps remaining until the process crashes or begins to shut down.
     steps_left: u64,
-    ends_in_order: bool,
+    stops_cleanly: bool,
     pub is_stopping: bool,
-    /// Whether the stop began when everything was in order.
-    stops_ready: bool,
-    /// By when a stop must have come to its end.
-    stops_until_us: u64,
+    /// Whether the core was ready when shutdown began.
+    was_ready_at_stop: bool,
+    /// The time by which shutdown must complete.
+    stop_deadline_us: u64,
     tick_at: u64,
-    /// When it was first seen ready.
+    /// The time at which the core first became ready.
     pub ready_at: Option<u64>,
-    /// A clean end went before: nothing should be left to scan.
+    /// Whether the previous incarnation shut down cleanly, so that recovery must scan no data.
     after_clean_stop: bool,
 }
 
-/// See the module.
+/// A simulated single-core broker with its disk, clock, clients and checkers.
 #[derive(Debug)]
 pub struct World {
     pub(super) plan: Plan,
-    pub(super) chance: Chance,
-    /// What happened.
+    pub(super) rng: Rng,
+    /// The event trace.
     pub trace: Trace,
     pub(super) now_us: u64,
     pub(super) wall_ms: u64,
-    queue: BTreeMap<(u64, u64), Coming>,
-    order: u64,
-    pub(super) life: Option<Life>,
-    lives: u64,
+    queue: BTreeMap<(u64, u64), SimEvent>,
+    next_sequence: u64,
+    pub(super) incarnation: Option<Incarnation>,
+    start_count: u64,
     pub(super) disk: Disk,
     pub(super) control: ControlPlane,
     pub(super) clients: Clients,
     pub(super) ledger: Ledger,
     pub(super) groups: GroupLedger,
-    /// The process and epoch in which each partition last took something.
+    /// The incarnation and leader epoch of each partition's last acknowledged append.
     pub(super) epochs: BTreeMap<PartitionId, (u64, LeaderEpoch)>,
-    pub(super) requests: BTreeMap<RequestId, Asked>,
+    pub(super) requests: BTreeMap<RequestId, PendingRequest>,
     last_request: u64,
     was_clean_stop: bool,
-    /// Nothing is done to the process any more.
-    pub(super) is_ending: bool,
-    /// Where the last reading of a whole partition goes on.
-    pub(super) read_answer: Option<u64>,
-    /// Questions for stored offsets that were answered with some, or none, but not refused.
-    pub(super) offsets_shown: u64,
+    /// Set when fault injection has stopped.
+    pub(super) in_liveness_phase: bool,
+    /// The next offset according to the last fetch response. Used to read an entire partition.
+    pub(super) next_fetch_offset: Option<u64>,
+    /// Number of successful offset fetches, including empty ones.
+    pub(super) offset_fetch_successes: u64,
 }
 
-/// Longest time that a stop in order may take, in microseconds.
-const STOP_US_MAX: u64 = 120_000_000;
+/// Timeout for a clean shutdown, in microseconds.
+const STOP_TIMEOUT_US: u64 = 120_000_000;
 
-/// What the wall's clock says at the start, in milliseconds.
+/// Initial wall-clock time, in milliseconds since the Unix epoch.
 const WALL_BASE_MS: u64 = 1_700_000_000_000;
 
-const RULE_STOPPED: &str = "a log stops only for a fault of its disk";
+const INVARIANT_LOG_FAILURE: &str = "a log stops only after a disk fault";
 
-impl Life {
-    /// It does not end by itself any more.
-    pub(super) fn live_on(&mut self) {
+impl Incarnation {
+    /// Cancels the planned crash or shutdown.
+    pub(super) fn cancel_exit(&mut self) {
         self.steps_left = u64::MAX;
     }
 }
 
 impl World {
-    /// The world before its first event.
-    pub fn new(plan: Plan, chance: Chance, trace: Trace) -> Self {
+    /// Creates the topics and clients and schedules the broker's first start.
+    pub fn new(plan: Plan, rng: Rng, trace: Trace) -> Self {
         let mut world = Self {
             clients: Clients::default(),
-            chance,
+            rng,
             trace,
             now_us: 1_000_000,
             wall_ms: WALL_BASE_MS,
             queue: BTreeMap::new(),
-            order: 0,
-            life: None,
-            lives: 0,
+            next_sequence: 0,
+            incarnation: None,
+            start_count: 0,
             disk: Disk::default(),
             control: ControlPlane::default(),
             ledger: Ledger::default(),
@@ -135,14 +134,14 @@ impl World {
             requests: BTreeMap::new(),
             last_request: 0,
             was_clean_stop: false,
-            is_ending: false,
-            read_answer: None,
-            offsets_shown: 0,
+            in_liveness_phase: false,
+            next_fetch_offset: None,
+            offset_fetch_successes: 0,
             plan,
         };
         world.disk.faults = world.plan.faults;
-        world.disk.lies.tooth = world.plan.tooth;
-        world.schedule(0, Coming::Start);
+        world.disk.mutator.mutant = world.plan.mutant;
+        world.schedule(0, SimEvent::Start);
         world.populate();
         world
     }
@@ -158,8 +157,8 @@ impl World {
     /// The clocks as the core sees them.
     fn core_now(&self) -> Now {
         let now = self.now();
-        let us = match self.plan.tooth {
-            Some(Tooth::StepsBack) => {
+        let us = match self.plan.mutant {
+            Some(Mutant::StepsBack) => {
                 let stepped_us = self.wall_ms as i64 - WALL_BASE_MS as i64;
                 self.now_us.saturating_add_signed(stepped_us * 1_000)
             }
@@ -171,339 +170,370 @@ impl World {
         }
     }
 
-    /// Whether a promise is broken in secret.
-    pub(super) fn breaks(&self, tooth: Tooth) -> bool {
-        self.plan.tooth == Some(tooth)
+    /// Whether this mutant is active.
+    pub(super) fn has_mutant(&self, mutant: Mutant) -> bool {
+        self.plan.mutant == Some(mutant)
     }
 
-    pub(super) fn schedule(&mut self, after_us: u64, coming: Coming) {
-        self.order += 1;
+    pub(super) fn schedule(&mut self, after_us: u64, event: SimEvent) {
+        self.next_sequence += 1;
         let at = self.now_us + after_us;
-        self.queue.insert((at, self.order), coming);
+        self.queue.insert((at, self.next_sequence), event);
     }
 
-    pub(super) fn note(&mut self, facts: &[u64], line: impl FnOnce() -> String) {
-        let (at_us, life) = (self.now_us, self.lives);
-        self.trace.note(at_us, facts, || {
-            format!("{at_us:>9} us, life {life}: {}", line())
+    pub(super) fn record_trace(&mut self, hash_inputs: &[u64], line: impl FnOnce() -> String) {
+        let (at_us, incarnation) = (self.now_us, self.start_count);
+        self.trace.record(at_us, hash_inputs, || {
+            format!("{at_us:>9} us, incarnation {incarnation}: {}", line())
         });
     }
 
-    /// Whether the broken rules of a partition count.
-    pub(super) fn is_strict(&mut self, partition: PartitionId) -> bool {
-        if self.disk.damaged.contains(&partition) {
-            self.ledger.damage(partition);
+    /// Whether the partition is uncorrupted. Also propagates corruption from the disk to the
+    /// ledger.
+    pub(super) fn is_intact(&mut self, partition: PartitionId) -> bool {
+        if self.disk.corrupted.contains(&partition) {
+            self.ledger.mark_corrupted(partition);
         }
-        self.ledger.is_strict(partition)
+        self.ledger.is_intact(partition)
     }
 
-    /// How often the process has started.
-    pub(super) fn lives(&self) -> u64 {
-        self.lives
+    pub(super) fn start_count(&self) -> u64 {
+        self.start_count
     }
 
-    /// Whether the core has heard every record.
-    pub(super) fn has_heard_all(&mut self) -> bool {
-        let life = self.life.as_ref();
-        life.is_some_and(|life| life.heard == self.control.len())
+    pub(super) fn has_applied_all_metadata(&mut self) -> bool {
+        let incarnation = self.incarnation.as_ref();
+        incarnation.is_some_and(|incarnation| incarnation.applied_records == self.control.len())
     }
 
-    /// Lets everything happen until the core has taken its steps.
+    /// Runs the safety phase for the planned number of core steps.
     ///
     /// # Errors
-    /// The first rule that did not hold.
-    pub fn run(&mut self) -> Checked {
+    /// Returns the first invariant violation.
+    pub fn run(&mut self) -> CheckResult {
         while self.trace.events() < self.plan.steps {
-            if !self.happen()? {
+            if !self.run_next_event()? {
                 break;
             }
-            self.interfere()?;
+            self.inject_faults()?;
         }
         Ok(())
     }
 
-    /// The next thing happens; false if nothing is left to happen.
+    /// Processes the next event. Returns `false` if the queue is empty.
     ///
     /// # Errors
-    /// If a rule did not hold.
-    pub(super) fn happen(&mut self) -> Result<bool, super::violation::Violation> {
-        let Some(((at, _), coming)) = self.queue.pop_first() else {
+    /// If an invariant is violated.
+    pub(super) fn run_next_event(&mut self) -> Result<bool, super::violation::Violation> {
+        let Some(((at, _), event)) = self.queue.pop_first() else {
             return Ok(false);
         };
         self.now_us = self.now_us.max(at);
-        match coming {
-            Coming::DiskDone(life, operation) if life == self.lives => {
-                let result = self.disk.complete(operation, &mut self.chance);
-                if let (Some(result), Some(_)) = (result, &self.life) {
-                    self.note(&[1, operation.0], || describe::result(operation, &result));
+        match event {
+            SimEvent::DiskDone(incarnation, operation) if incarnation == self.start_count => {
+                let result = self.disk.complete(operation, &mut self.rng);
+                if let (Some(result), Some(_)) = (result, &self.incarnation) {
+                    self.record_trace(&[1, operation.0], || {
+                        trace_format::result(operation, &result)
+                    });
                     self.step(Event::Disk { operation, result })?;
                 }
             }
-            Coming::Metadata(life) if life == self.lives => self.hear()?,
-            Coming::Tick(life) if life == self.lives && self.life.is_some() => {
-                self.note(&[2], || "tick".to_string());
-                if !self.breaks(Tooth::LosesTicks) {
-                    if let Some(life) = &mut self.life {
-                        life.tick_at = u64::MAX;
+            SimEvent::Metadata(incarnation) if incarnation == self.start_count => {
+                self.deliver_metadata()?
+            }
+            SimEvent::Tick(incarnation)
+                if incarnation == self.start_count && self.incarnation.is_some() =>
+            {
+                self.record_trace(&[2], || "tick".to_string());
+                if !self.has_mutant(Mutant::LosesTicks) {
+                    if let Some(incarnation) = &mut self.incarnation {
+                        incarnation.tick_at = u64::MAX;
                     }
                     self.step(Event::Tick)?;
                 }
             }
-            Coming::Proposal(record) => self.decide(record),
-            Coming::Turn(client) => self.turn(client)?,
-            Coming::Start if self.life.is_none() => self.start()?,
-            Coming::Room => self.make_room()?,
-            Coming::DiskDone(..) | Coming::Metadata(_) | Coming::Tick(_) | Coming::Start => {}
+            SimEvent::Proposal(record) => self.commit_proposal(record),
+            SimEvent::ClientAction(client) => self.run_client(client)?,
+            SimEvent::Start if self.incarnation.is_none() => self.start()?,
+            SimEvent::DiskSpaceFreed => self.free_disk_space()?,
+            SimEvent::DiskDone(..)
+            | SimEvent::Metadata(_)
+            | SimEvent::Tick(_)
+            | SimEvent::Start => {}
         }
         Ok(true)
     }
 
-    fn decide(&mut self, proposal: MetadataRecord) {
-        for record in self.control.decide(proposal) {
+    fn commit_proposal(&mut self, proposal: MetadataRecord) {
+        for record in self.control.resolve_proposal(proposal) {
             self.commit(record);
         }
     }
 
-    /// Orders a record of metadata; the core hears it later.
+    /// Commits a metadata record and schedules its delivery to the core.
     pub(super) fn commit(&mut self, record: MetadataRecord) {
-        self.note(&[3], || format!("metadata {}", describe::record(&record)));
-        if self.control.commit(record) && self.life.is_some() {
-            let after = self.chance.skewed(self.plan.metadata_us);
-            self.schedule(after, Coming::Metadata(self.lives));
+        self.record_trace(&[3], || {
+            format!("metadata {}", trace_format::record(&record))
+        });
+        if self.control.commit(record) && self.incarnation.is_some() {
+            let delay_us = self.rng.skewed(self.plan.metadata_delay_us);
+            self.schedule(delay_us, SimEvent::Metadata(self.start_count));
         }
-        self.open_new_partitions();
+        self.track_new_partitions();
     }
 
-    fn open_new_partitions(&mut self) {
+    fn track_new_partitions(&mut self) {
         for topic in self.control.image.topics() {
             for (id, _) in topic.iter() {
                 let settings = &topic.settings;
-                let retains = settings.retention_ms.is_some() || settings.retention_bytes.is_some();
+                let has_retention =
+                    settings.retention_ms.is_some() || settings.retention_bytes.is_some();
                 let is_internal = topic.name == OFFSETS_TOPIC;
-                self.ledger
-                    .open(id, is_internal, retains, settings.timestamp_type);
+                self.ledger.track_partition(
+                    id,
+                    is_internal,
+                    has_retention,
+                    settings.timestamp_type,
+                );
             }
         }
     }
 
-    /// The core hears the next record.
-    fn hear(&mut self) -> Checked {
-        let Some(life) = &mut self.life else {
+    /// Delivers the next metadata record to the core.
+    fn deliver_metadata(&mut self) -> CheckResult {
+        let Some(incarnation) = &mut self.incarnation else {
             return Ok(());
         };
-        let Some(record) = self.control.record(life.heard).cloned() else {
+        let Some(record) = self.control.record(incarnation.applied_records).cloned() else {
             return Ok(());
         };
-        life.heard += 1;
+        incarnation.applied_records += 1;
         let deleted = match &record {
             MetadataRecord::TopicDeleted { topic, .. } => Some(*topic),
             _ => None,
         };
-        self.note(&[4], || format!("hears {}", describe::record(&record)));
+        self.record_trace(&[4], || {
+            format!("applies {}", trace_format::record(&record))
+        });
         self.step(Event::Metadata(record))?;
-        let gone: Vec<PartitionId> = self
+        let deleted_partitions: Vec<PartitionId> = self
             .ledger
             .partitions()
             .map(|(id, _)| id)
             .filter(|id| Some(id.topic) == deleted)
             .collect();
-        gone.into_iter().for_each(|id| self.ledger.delete(id));
+        deleted_partitions
+            .into_iter()
+            .for_each(|id| self.ledger.mark_deleted(id));
         Ok(())
     }
 
-    /// The process starts on what the disk holds.
-    fn start(&mut self) -> Checked {
-        self.lives += 1;
+    /// Starts a new incarnation on the existing disk.
+    fn start(&mut self) -> CheckResult {
+        self.start_count += 1;
         self.groups.restart();
-        if !self.breaks(Tooth::KeepsEpochs) {
-            self.control.start_broker(&mut self.chance);
+        if !self.has_mutant(Mutant::KeepsEpochs) {
+            self.control.start_broker(&mut self.rng);
         }
-        self.open_new_partitions();
-        let gone: Vec<PartitionId> = self
+        self.track_new_partitions();
+        let deleted_partitions: Vec<PartitionId> = self
             .ledger
             .partitions()
             .map(|(id, _)| id)
             .filter(|id| self.control.image.partition(*id).is_none())
             .collect();
-        gone.into_iter().for_each(|id| self.ledger.delete(id));
+        deleted_partitions
+            .into_iter()
+            .for_each(|id| self.ledger.mark_deleted(id));
         let mut effects = Effects::new();
         let (mut settings, image) = (self.plan.core.clone(), self.control.image.clone());
-        let on_record = image.broker(settings.broker);
-        settings.process = on_record
-            .and_then(|broker| broker.process)
-            .unwrap_or(ProcessId::ZERO);
-        self.note(&[5], || "starts".to_string());
+        let registered = image.broker(settings.broker);
+        settings.incarnation = registered
+            .and_then(|broker| broker.incarnation)
+            .unwrap_or(IncarnationId::ZERO);
+        self.record_trace(&[5], || "starts".to_string());
         let core = CoreState::new(settings, image, self.core_now(), &mut effects);
-        let steps_left = match self.is_ending {
+        let steps_left = match self.in_liveness_phase {
             true => u64::MAX,
-            false => self.chance.between(1, 2 * self.plan.life_steps),
+            false => self.rng.between(1, 2 * self.plan.incarnation_steps),
         };
-        self.life = Some(Life {
+        self.incarnation = Some(Incarnation {
             core,
-            heard: self.control.len(),
+            applied_records: self.control.len(),
             steps_left,
-            ends_in_order: self.chance.one_in(self.plan.stop_one_in),
+            stops_cleanly: self.rng.one_in(self.plan.clean_stop_one_in),
             is_stopping: false,
-            stops_ready: false,
-            stops_until_us: u64::MAX,
+            was_ready_at_stop: false,
+            stop_deadline_us: u64::MAX,
             tick_at: u64::MAX,
             ready_at: None,
             after_clean_stop: std::mem::take(&mut self.was_clean_stop),
         });
-        if self.disk.is_full && self.chance.one_in(2) {
-            self.deal_all(effects)?;
+        if self.disk.is_full && self.rng.one_in(2) {
+            self.apply_effects(effects)?;
             return self.step(Event::DiskLevel(DiskLevel::Full));
         }
-        self.deal_all(effects)
+        self.apply_effects(effects)
     }
 
-    fn deal_all(&mut self, effects: Effects) -> Checked {
+    fn apply_effects(&mut self, effects: Effects) -> CheckResult {
         for effect in effects {
-            self.deal(effect)?;
+            self.apply_effect(effect)?;
         }
         self.arm_tick();
         Ok(())
     }
 
-    /// The core takes one step; then its effects are dealt out, all of them unless the process ends
-    /// in the middle.
-    pub(super) fn step(&mut self, event: Event) -> Checked {
+    /// Steps the core and applies its effects. If the process crashes in this step, only a random
+    /// prefix is applied.
+    pub(super) fn step(&mut self, event: Event) -> CheckResult {
         let now = self.core_now();
-        let Some(life) = &mut self.life else {
+        let Some(incarnation) = &mut self.incarnation else {
             return Ok(());
         };
         let mut effects = Effects::new();
-        life.core.step(event, now, &mut effects);
-        self.trace.count();
-        life.steps_left = life.steps_left.saturating_sub(1);
-        let budget = *life.core.budget();
-        hold(
+        incarnation.core.step(event, now, &mut effects);
+        self.trace.count_step();
+        incarnation.steps_left = incarnation.steps_left.saturating_sub(1);
+        let budget = *incarnation.core.budget();
+        ensure(
             budget.used_bytes() <= budget.limit_bytes()
-                && life.core.tail_cache_bytes() <= self.plan.core.tail_cache_bytes,
-            "a core keeps to its budget",
+                && incarnation.core.tail_cache_bytes() <= self.plan.core.tail_cache_bytes,
+            "a core stays within its memory budget",
             || format!("{budget:?}"),
         )?;
-        if life.ready_at.is_none() && life.core.is_ready() {
-            life.ready_at = Some(self.now_us);
+        if incarnation.ready_at.is_none() && incarnation.core.is_ready() {
+            incarnation.ready_at = Some(self.now_us);
         }
-        let is_over = life.steps_left == 0;
-        if is_over && life.ends_in_order && !life.is_stopping {
-            // Long enough to stop, or not.
-            let steps = match self.chance.one_in(3) {
-                true => self.chance.between(1, 30),
+        let should_exit = incarnation.steps_left == 0;
+        if should_exit && incarnation.stops_cleanly && !incarnation.is_stopping {
+            // Sometimes crash during the shutdown.
+            let steps = match self.rng.one_in(3) {
+                true => self.rng.between(1, 30),
                 false => u64::MAX,
             };
-            self.deal_all(effects)?;
+            self.apply_effects(effects)?;
             return self.stop(steps);
         }
-        if is_over {
-            let dealt = self.chance.below(effects.len() as u64 + 1) as usize;
-            effects.truncate(dealt);
+        if should_exit {
+            let applied = self.rng.below(effects.len() as u64 + 1) as usize;
+            effects.truncate(applied);
             for effect in effects {
-                self.deal(effect)?;
+                self.apply_effect(effect)?;
             }
             self.crash();
             return Ok(());
         }
-        self.deal_all(effects)?;
+        self.apply_effects(effects)?;
         self.finish_stop()
     }
 
-    /// The process is asked to stop, and has so many steps for it.
-    pub(super) fn stop(&mut self, steps: u64) -> Checked {
+    /// Begins a clean shutdown. The process crashes if it is still running after `steps` steps.
+    pub(super) fn stop(&mut self, steps: u64) -> CheckResult {
         let now_us = self.now_us;
-        if let Some(life) = &mut self.life {
-            life.is_stopping = true;
-            life.stops_ready = life.core.is_ready();
-            life.stops_until_us = now_us + STOP_US_MAX;
-            life.steps_left = steps;
+        if let Some(incarnation) = &mut self.incarnation {
+            incarnation.is_stopping = true;
+            incarnation.was_ready_at_stop = incarnation.core.is_ready();
+            incarnation.stop_deadline_us = now_us + STOP_TIMEOUT_US;
+            incarnation.steps_left = steps;
         }
-        self.note(&[6], || "stop".to_string());
+        self.record_trace(&[6], || "stop".to_string());
         self.step(Event::Stop)
     }
 
     fn arm_tick(&mut self) {
         let core_now_us = self.core_now().monotonic.0;
-        let Some(life) = &mut self.life else {
+        let Some(incarnation) = &mut self.incarnation else {
             return;
         };
-        let wakes_in = life.core.next_wake().0.saturating_sub(core_now_us);
+        let wakes_in = incarnation.core.next_wake().0.saturating_sub(core_now_us);
         let wake = self.now_us.saturating_add(wakes_in);
-        if wake < life.tick_at {
-            life.tick_at = wake;
-            let late = self.chance.skewed(20_000);
-            let after = wake - self.now_us + late;
-            self.schedule(after, Coming::Tick(self.lives));
+        if wake < incarnation.tick_at {
+            incarnation.tick_at = wake;
+            let late = self.rng.skewed(20_000);
+            let delay_us = wake - self.now_us + late;
+            self.schedule(delay_us, SimEvent::Tick(self.start_count));
         }
     }
 
-    fn deal(&mut self, effect: Effect) -> Checked {
+    fn apply_effect(&mut self, effect: Effect) -> CheckResult {
         match effect {
             Effect::Disk {
                 operation,
                 request,
                 background,
             } => {
-                self.note(&[7, operation.0, u64::from(background)], || {
-                    describe::request(operation, &request)
+                self.record_trace(&[7, operation.0, u64::from(background)], || {
+                    trace_format::request(operation, &request)
                 });
                 let partition = request.partition();
-                hold(
-                    self.ledger.known(partition).is_some(),
-                    "a core touches only what it owns",
-                    || describe::request(operation, &request),
+                ensure(
+                    self.ledger.history(partition).is_some(),
+                    "a core accesses only its own partitions",
+                    || trace_format::request(operation, &request),
                 )?;
-                self.disk.submit(operation, request, &mut self.chance);
-                let longest = self.plan.disk_us * if background { 4 } else { 1 };
-                let after = self.chance.skewed(longest);
-                self.schedule(after, Coming::DiskDone(self.lives, operation));
+                self.disk.submit(operation, request, &mut self.rng);
+                let max_latency_us = self.plan.disk_latency_us * if background { 4 } else { 1 };
+                let delay_us = self.rng.skewed(max_latency_us);
+                self.schedule(delay_us, SimEvent::DiskDone(self.start_count, operation));
                 Ok(())
             }
-            Effect::Reply { id, answer } => {
-                self.note(&[8, id.0], || {
-                    format!("answers {} {}", id.0, describe::answer(&answer))
+            Effect::Reply { id, response } => {
+                self.record_trace(&[8, id.0], || {
+                    format!("response {} {}", id.0, trace_format::response(&response))
                 });
-                let asked = self.requests.remove(&id);
-                hold(asked.is_some(), "a request is answered once", || {
-                    format!("request {}", id.0)
-                })?;
-                match asked {
-                    Some(asked) => self.on_answer(id, asked, answer),
+                let pending = self.requests.remove(&id);
+                ensure(
+                    pending.is_some(),
+                    "a request gets at most one response",
+                    || format!("request {}", id.0),
+                )?;
+                match pending {
+                    Some(pending) => self.on_response(id, pending, response),
                     None => Ok(()),
                 }
             }
             Effect::Propose(record) => {
-                self.note(&[9], || format!("proposes {}", describe::record(&record)));
-                let after = self.chance.skewed(self.plan.metadata_us);
-                self.schedule(after, Coming::Proposal(record));
+                self.record_trace(&[9], || {
+                    format!("proposes {}", trace_format::record(&record))
+                });
+                let delay_us = self.rng.skewed(self.plan.metadata_delay_us);
+                self.schedule(delay_us, SimEvent::Proposal(record));
                 Ok(())
             }
-            Effect::Send { .. } | Effect::TellControl(..) => {
-                hold(false, "a broker alone has nobody to talk to", String::new)
-            }
+            Effect::Send { .. } | Effect::ReportToController(..) => ensure(
+                false,
+                "a standalone broker sends no replication messages",
+                String::new,
+            ),
             Effect::Report(report) => self.on_report(&report),
         }
     }
 
-    fn on_report(&mut self, report: &Report) -> Checked {
-        self.note(&[10], || format!("reports {report:?}"));
+    fn on_report(&mut self, report: &Report) -> CheckResult {
+        self.record_trace(&[10], || format!("reports {report:?}"));
         match report {
-            Report::LogStopped(partition, what) => {
-                let excused = self.disk.refused.contains(partition) || !self.is_strict(*partition);
-                hold(excused, RULE_STOPPED, || format!("{partition}: {what}"))
+            Report::LogStopped(partition, description) => {
+                let had_disk_fault =
+                    self.disk.failed_partitions.contains(partition) || !self.is_intact(*partition);
+                ensure(had_disk_fault, INVARIANT_LOG_FAILURE, || {
+                    format!("{partition}: {description}")
+                })
             }
-            Report::BatchMended(..) => hold(
+            Report::BatchRepaired(..) => ensure(
                 false,
-                "a broker alone has nobody to get a batch from",
+                "a standalone broker repairs no batches from peers",
                 String::new,
             ),
-            Report::ProducersRebuilt(partition, what) => {
-                // A read of the snapshot that failed is such a fault, too.
-                let excused = self.disk.refused.contains(partition) || !self.is_strict(*partition);
-                hold(
-                    excused,
-                    "producers are rebuilt only after a fault of their disk",
-                    || format!("{partition}: {what}"),
+            Report::ProducersRebuilt(partition, description) => {
+                // A failed snapshot read also counts as a disk fault.
+                let had_disk_fault =
+                    self.disk.failed_partitions.contains(partition) || !self.is_intact(*partition);
+                ensure(
+                    had_disk_fault,
+                    "producer state is rebuilt only after a disk fault",
+                    || format!("{partition}: {description}"),
                 )
             }
             Report::Rebalance(_) => Ok(()),
@@ -512,129 +542,143 @@ impl World {
                 scanned_bytes,
                 ..
             } => {
-                let after_clean = self.life.as_ref().is_some_and(|life| life.after_clean_stop);
-                // A log that a fault has stopped since was opened a second time.
-                let excused = self.disk.refused.contains(partition) || !self.is_strict(*partition);
-                hold(
-                    *scanned_bytes == 0 || !after_clean || excused,
-                    "after a stop in order nothing is scanned",
+                let after_clean = self
+                    .incarnation
+                    .as_ref()
+                    .is_some_and(|incarnation| incarnation.after_clean_stop);
+                // A log that failed after startup is scanned when it reopens.
+                let had_disk_fault =
+                    self.disk.failed_partitions.contains(partition) || !self.is_intact(*partition);
+                ensure(
+                    *scanned_bytes == 0 || !after_clean || had_disk_fault,
+                    "recovery scans no data after a clean shutdown",
                     || format!("{partition}: {scanned_bytes} bytes"),
                 )
             }
         }
     }
 
-    /// Power goes, or the process is killed.
+    /// Simulates a power loss or process kill.
     pub(super) fn crash(&mut self) {
-        self.note(&[11], || "crashes".to_string());
-        self.disk.crash(&mut self.chance);
-        self.end_life();
+        self.record_trace(&[11], || "crashes".to_string());
+        self.disk.crash(&mut self.rng);
+        self.end_incarnation();
     }
 
-    /// The core of this life is no more. What it proposed may be on its way still.
-    fn end_life(&mut self) {
-        self.life = None;
-        let chance = &mut self.chance;
-        self.queue.retain(|_, coming| match coming {
-            Coming::Proposal(..) => chance.one_in(2),
-            Coming::DiskDone(..) | Coming::Metadata(_) | Coming::Tick(_) => false,
+    /// Drops the incarnation and schedules a restart. Its in-flight proposals may still commit.
+    fn end_incarnation(&mut self) {
+        self.incarnation = None;
+        let rng = &mut self.rng;
+        self.queue.retain(|_, event| match event {
+            SimEvent::Proposal(..) => rng.one_in(2),
+            SimEvent::DiskDone(..) | SimEvent::Metadata(_) | SimEvent::Tick(_) => false,
             _ => true,
         });
-        for (id, asked) in std::mem::take(&mut self.requests) {
-            self.on_lost(id, asked);
+        for (id, pending) in std::mem::take(&mut self.requests) {
+            self.on_request_lost(id, pending);
         }
-        let after = self.chance.skewed(2_000_000);
-        self.schedule(after, Coming::Start);
+        let delay_us = self.rng.skewed(2_000_000);
+        self.schedule(delay_us, SimEvent::Start);
     }
 
-    /// If a stop in order has come to its end the process ends.
-    fn finish_stop(&mut self) -> Checked {
-        let Some(life) = &self.life else {
+    /// Exits the process if a clean shutdown has completed.
+    fn finish_stop(&mut self) -> CheckResult {
+        let Some(incarnation) = &self.incarnation else {
             return Ok(());
         };
-        if !life.is_stopping {
+        if !incarnation.is_stopping {
             return Ok(());
         }
-        if !life.core.is_stopped() {
+        if !incarnation.core.is_stopped() {
             let phases = || {
-                let replicas = life.core.replicas();
-                let phases = replicas.map(|one| (one.partition().to_string(), one.log.phase()));
+                let replicas = incarnation.core.replicas();
+                let phases =
+                    replicas.map(|replica| (replica.partition().to_string(), replica.log.phase()));
                 format!("{:?}", phases.collect::<Vec<_>>())
             };
-            return hold(
-                self.now_us < life.stops_until_us,
-                "a stop in order comes to its end in bounded time",
+            return ensure(
+                self.now_us < incarnation.stop_deadline_us,
+                "a clean shutdown completes in bounded time",
                 phases,
             );
         }
-        let waiting = self.requests.iter().find(|(_, asked)| asked.is_fetch());
-        hold(
+        let waiting = self.requests.iter().find(|(_, pending)| pending.is_fetch());
+        ensure(
             waiting.is_none(),
-            "no fetch waits when a core has stopped",
+            "no fetch is pending after shutdown",
             || format!("{waiting:?}"),
         )?;
-        let all_clean = life
+        let all_clean = incarnation
             .core
             .replicas()
             .all(|replica| replica.log.phase() == LogPhase::Stopped);
-        self.was_clean_stop = life.stops_ready && all_clean && self.disk.refused.is_empty();
-        self.note(&[12], || "has stopped".to_string());
-        // Removals of deleted topics may still be on their way.
-        self.disk.crash(&mut self.chance);
-        self.end_life();
+        self.was_clean_stop =
+            incarnation.was_ready_at_stop && all_clean && self.disk.failed_partitions.is_empty();
+        self.record_trace(&[12], || "shutdown complete".to_string());
+        // File removals for deleted topics may still be in flight.
+        self.disk.crash(&mut self.rng);
+        self.end_incarnation();
         Ok(())
     }
 
-    fn make_room(&mut self) -> Checked {
+    fn free_disk_space(&mut self) -> CheckResult {
         self.disk.is_full = false;
-        self.note(&[13], || "there is room again".to_string());
+        self.record_trace(&[13], || "disk space freed".to_string());
         self.step(Event::PreallocationLimit(
             self.plan.core.preallocation.limit_bytes,
         ))?;
         self.step(Event::DiskLevel(DiskLevel::Normal))
     }
 
-    /// Something is done to disk, clock or topics, by chance.
-    fn interfere(&mut self) -> Checked {
-        if self.chance.one_in(self.plan.rot_one_in) && self.disk.rot(&mut self.chance) {
-            self.note(&[14], || "a stored byte rots".to_string());
+    /// Randomly injects disk faults, clock steps and topic changes.
+    fn inject_faults(&mut self) -> CheckResult {
+        if self.rng.one_in(self.plan.corruption_one_in) && self.disk.corrupt(&mut self.rng) {
+            self.record_trace(&[14], || "stored data corrupted".to_string());
         }
-        if self.chance.one_in(self.plan.full_one_in) && !self.disk.is_full {
+        if self.rng.one_in(self.plan.full_one_in) && !self.disk.is_full {
             self.disk.is_full = true;
-            self.note(&[15], || "the disk is full".to_string());
-            let after = self.chance.skewed(3_000_000);
-            self.schedule(after, Coming::Room);
-            if self.chance.one_in(2) {
+            self.record_trace(&[15], || "the disk is full".to_string());
+            let delay_us = self.rng.skewed(3_000_000);
+            self.schedule(delay_us, SimEvent::DiskSpaceFreed);
+            if self.rng.one_in(2) {
                 self.step(Event::PreallocationLimit(0))?;
                 self.step(Event::DiskLevel(DiskLevel::Full))?;
             }
         }
-        if self.chance.one_in(self.plan.wall_step_one_in) {
-            let step = self.chance.skewed(36 * 3_600_000);
-            self.wall_ms = match self.chance.one_in(2) {
+        if self.rng.one_in(self.plan.wall_step_one_in) {
+            let step = self.rng.skewed(36 * 3_600_000);
+            self.wall_ms = match self.rng.one_in(2) {
                 true => WALL_BASE_MS + step,
                 false => WALL_BASE_MS - step,
             };
-            self.note(&[16], || "the wall's clock steps".to_string());
+            self.record_trace(&[16], || "wall clock steps".to_string());
         }
-        if self.chance.one_in(self.plan.admin_one_in) {
-            self.administer();
+        if self.rng.one_in(self.plan.admin_one_in) {
+            self.alter_random_topic();
         }
         Ok(())
     }
 
-    /// The request goes to the core, if there is one.
-    pub(super) fn ask(&mut self, request: Request, asked: Asked) -> Checked {
-        if self.life.is_none() {
+    /// Delivers a request to the core if the process is running.
+    pub(super) fn send_request(
+        &mut self,
+        request: Request,
+        pending: PendingRequest,
+    ) -> CheckResult {
+        if self.incarnation.is_none() {
             return Ok(());
         }
         self.last_request += 1;
         let id = RequestId(self.last_request);
-        self.note(&[17, id.0], || {
-            format!("asks {} {}", id.0, describe::asked(&request))
+        self.record_trace(&[17, id.0], || {
+            format!(
+                "request {} {}",
+                id.0,
+                trace_format::client_request(&request)
+            )
         });
-        self.on_asking(id, &asked);
-        self.requests.insert(id, asked);
+        self.on_request_sent(id, &pending);
+        self.requests.insert(id, pending);
         self.step(Event::Request { id, request })
     }
 }

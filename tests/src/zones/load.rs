@@ -1,5 +1,5 @@
-//! A load on a cluster, and what must be true of it however brokers end: what was acknowledged stands where it was said,
-//! and everything stands once, in order.
+//! A producer workload for cluster failure tests. It verifies that every acknowledged record is
+//! stored at its acknowledged offset, exactly once and in order.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -13,89 +13,89 @@ use corelog_wire::ErrorCode;
 use super::leader;
 use crate::kafka::Connection;
 
-/// A record's bytes.
 const VALUE_BYTES: usize = 200;
 
-/// A broker that has not answered by then is asked no more: it may stand still.
-const PATIENCE: Duration = Duration::from_millis(500);
+/// After this time the broker is assumed to be paused, and the producer reconnects.
+const REQUEST_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// A healthy cluster takes records of every partition again within this time, on the slowest of machines.
-const HEALTHY_WITHIN: Duration = Duration::from_secs(60);
+/// Time within which a healthy cluster must accept records for every partition, even on a slow
+/// machine.
+const PROGRESS_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Whoever was not answered tries again after this time.
-const AGAIN: Duration = Duration::from_millis(10);
+const RETRY_BACKOFF: Duration = Duration::from_millis(10);
 
-/// What one producer saw; it publishes to one partition, a record at a time.
+/// The acknowledgements of one producer, which sends one record at a time to one partition.
 #[derive(Debug)]
-pub struct Published {
+pub struct ProducerHistory {
     partition: i32,
     /// The offset of each record that was acknowledged, in order.
     acknowledged: Vec<i64>,
-    /// When that was.
+    /// The time of each acknowledgement.
     times: Vec<Instant>,
 }
 
-impl Published {
+impl ProducerHistory {
     /// The longest time without an acknowledgement.
     pub fn longest_gap(&self) -> Duration {
         let pairs = self.times.iter().zip(self.times.iter().skip(1));
         pairs
-            .map(|(one, next)| next.duration_since(*one))
+            .map(|(previous, next)| next.duration_since(*previous))
             .max()
             .unwrap_or_default()
     }
 
-    /// The longest time without an acknowledgement that reached into the time between these two.
-    pub fn longest_gap_between(&self, begin: Instant, end: Instant) -> Duration {
-        let from = self.times.partition_point(|time| *time < begin);
+    /// The longest time without an acknowledgement from `start` until the first acknowledgement at
+    /// or after `end`, or until `end` if there is none.
+    pub fn longest_gap_between(&self, start: Instant, end: Instant) -> Duration {
+        let from = self.times.partition_point(|time| *time < start);
         let to = self.times.partition_point(|time| *time < end);
-        let within = self.times.iter().skip(from).take(to - from + 1);
-        let mut last = begin;
+        let times = self.times.iter().skip(from).take(to - from + 1);
+        let mut last = start;
         let mut longest = Duration::ZERO;
-        for time in within {
+        for time in times {
             longest = longest.max(time.duration_since(last));
             last = *time;
         }
         longest.max(end.saturating_duration_since(last))
     }
 
-    /// How many records were acknowledged between the two.
-    pub fn count_between(&self, begin: Instant, end: Instant) -> usize {
-        let before = |then| self.times.partition_point(|time| *time < then);
-        before(end).saturating_sub(before(begin))
+    /// The number of records acknowledged in `start..end`.
+    pub fn count_between(&self, start: Instant, end: Instant) -> usize {
+        let before = |instant| self.times.partition_point(|time| *time < instant);
+        before(end).saturating_sub(before(start))
     }
 
-    /// How long it took from then to the next acknowledgement.
-    pub fn next_after(&self, then: Instant) -> Option<Duration> {
-        let next = self.times.partition_point(|time| *time < then);
-        Some(self.times.get(next)?.duration_since(then))
+    /// The time from `instant` to the next acknowledgement.
+    pub fn time_to_next_acknowledgement(&self, instant: Instant) -> Option<Duration> {
+        let next = self.times.partition_point(|time| *time < instant);
+        Some(self.times.get(next)?.duration_since(instant))
     }
 }
 
-/// Producers that run.
+/// A set of running producers.
 #[derive(Debug)]
 pub struct Load {
-    is_over: Arc<AtomicBool>,
+    is_stopping: Arc<AtomicBool>,
     topic: String,
     addresses: Vec<String>,
     producers: Vec<Producer>,
 }
 
-/// A producer that runs.
+/// A producer thread.
 #[derive(Debug)]
 struct Producer {
     partition: i32,
-    /// How many of its records were acknowledged so far.
+    /// Number of records acknowledged so far.
     acknowledged: Arc<AtomicUsize>,
-    thread: JoinHandle<Published>,
+    thread: JoinHandle<ProducerHistory>,
 }
 
-/// What record `number` of a producer holds.
+/// The value of a producer's record `number`.
 pub fn value(number: usize) -> String {
     format!("{number:0width$}", width = VALUE_BYTES)
 }
 
-/// Record `number` of a producer, as a batch.
+/// Encodes a producer's record `number` as a batch.
 pub fn batch(producer: (i64, i16), number: usize) -> Bytes {
     let mut builder = BatchBuilder::new(BatchOptions {
         producer_id: producer.0,
@@ -104,22 +104,26 @@ pub fn batch(producer: (i64, i16), number: usize) -> Bytes {
         ..BatchOptions::default()
     });
     let appended = builder.append(1_700_000_000_000, None, Some(value(number).as_bytes()), &[]);
-    assert!(appended.is_ok(), "a record of the load fits: {appended:?}");
+    assert!(
+        appended.is_ok(),
+        "failed to add a record to the batch: {appended:?}"
+    );
     let built = builder.build();
     built.map(bytes::BytesMut::freeze).unwrap_or_default()
 }
 
 impl Load {
-    /// One producer for each of the topic's partitions.
+    /// Starts one producer per partition.
     pub fn start(addresses: &[String], topic: &str, partitions: i32) -> Self {
-        let is_over = Arc::new(AtomicBool::new(false));
+        let is_stopping = Arc::new(AtomicBool::new(false));
         let producers = (0..partitions).map(|partition| {
-            let (is_over, topic) = (Arc::clone(&is_over), topic.to_owned());
+            let (is_stopping, topic) = (Arc::clone(&is_stopping), topic.to_owned());
             let addresses = addresses.to_vec();
             let acknowledged = Arc::new(AtomicUsize::new(0));
-            let counted = Arc::clone(&acknowledged);
-            let thread =
-                thread::spawn(move || produce(&addresses, &topic, partition, &is_over, &counted));
+            let counter = Arc::clone(&acknowledged);
+            let thread = thread::spawn(move || {
+                produce(&addresses, &topic, partition, &is_stopping, &counter)
+            });
             Producer {
                 partition,
                 acknowledged,
@@ -128,58 +132,76 @@ impl Load {
         });
         let producers = producers.collect();
         Self {
-            is_over,
+            is_stopping,
             topic: topic.to_owned(),
             addresses: addresses.to_vec(),
             producers,
         }
     }
 
-    /// Comes back once every partition has taken another record.
+    /// Waits until every partition has acknowledged another record.
     ///
     /// # Panics
-    /// If one takes none for a minute.
-    pub fn wait_taken(&self) {
-        let begun = Instant::now();
-        let counts = |one: &Producer| one.acknowledged.load(Ordering::Relaxed);
-        let before: Vec<usize> = self.producers.iter().map(counts).collect();
-        for (one, before) in self.producers.iter().zip(before) {
-            while counts(one) == before {
+    /// If a partition makes no progress within a minute.
+    pub fn wait_for_progress(&self) {
+        let started_at = Instant::now();
+        let acknowledged_count =
+            |producer: &Producer| producer.acknowledged.load(Ordering::Relaxed);
+        let before: Vec<usize> = self.producers.iter().map(acknowledged_count).collect();
+        for (producer, before) in self.producers.iter().zip(before) {
+            while acknowledged_count(producer) == before {
                 assert!(
-                    begun.elapsed() < HEALTHY_WITHIN && !one.thread.is_finished(),
-                    "partition {} takes no record any more",
-                    one.partition
+                    started_at.elapsed() < PROGRESS_TIMEOUT && !producer.thread.is_finished(),
+                    "partition {} no longer accepts records",
+                    producer.partition
                 );
-                thread::sleep(AGAIN);
+                thread::sleep(RETRY_BACKOFF);
             }
         }
     }
 
-    /// Ends the load once every partition has taken another record, and reads everything back.
+    /// Waits for progress on every partition, stops the producers and verifies the stored records.
     ///
     /// # Panics
-    /// If a partition takes nothing any more, anything that was acknowledged is not where it was said to be, or anything
-    /// stands twice or out of order.
-    pub fn check(self) -> Vec<Published> {
-        self.wait_taken();
-        self.is_over.store(true, Ordering::Relaxed);
+    /// If a partition makes no progress, an acknowledged record is not at its offset, or a record
+    /// is duplicated or out of order.
+    pub fn check(self) -> Vec<ProducerHistory> {
+        self.wait_for_progress();
+        self.is_stopping.store(true, Ordering::Relaxed);
         let producers = self.producers.len();
-        let joined = self.producers.into_iter().map(|one| one.thread.join());
-        let published: Vec<Published> = joined.flatten().collect();
-        assert_eq!(published.len(), producers, "a producer failed");
-        for one in &published {
-            let end = one.acknowledged.last().map_or(0, |last| last + 1);
-            let stored = read(&self.addresses, &self.topic, one.partition, end);
-            for (number, (offset, found)) in stored.iter().enumerate() {
-                assert_eq!(found, &value(number), "at {offset} of {}", one.partition);
+        let joined = self
+            .producers
+            .into_iter()
+            .map(|producer| producer.thread.join());
+        let histories: Vec<ProducerHistory> = joined.flatten().collect();
+        assert_eq!(histories.len(), producers, "a producer failed");
+        for producer in &histories {
+            let end = producer.acknowledged.last().map_or(0, |last| last + 1);
+            let stored = read(&self.addresses, &self.topic, producer.partition, end);
+            for (number, (offset, actual)) in stored.iter().enumerate() {
+                assert_eq!(
+                    actual,
+                    &value(number),
+                    "offset {offset} of partition {}",
+                    producer.partition
+                );
             }
-            let expected = &one.acknowledged;
-            assert!(stored.len() >= expected.len(), "records are lost");
-            for (number, (said, (offset, _))) in expected.iter().zip(&stored).enumerate() {
-                assert_eq!(said, offset, "record {number} of {}", one.partition);
+            let expected = &producer.acknowledged;
+            assert!(
+                stored.len() >= expected.len(),
+                "acknowledged records were lost"
+            );
+            for (number, (acknowledged_offset, (offset, _))) in
+                expected.iter().zip(&stored).enumerate()
+            {
+                assert_eq!(
+                    acknowledged_offset, offset,
+                    "record {number} of partition {}",
+                    producer.partition
+                );
             }
         }
-        published
+        histories
     }
 }
 
@@ -187,72 +209,73 @@ fn produce(
     addresses: &[String],
     topic: &str,
     partition: i32,
-    is_over: &AtomicBool,
+    is_stopping: &AtomicBool,
     acknowledged: &AtomicUsize,
-) -> Published {
-    let mut published = Published {
+) -> ProducerHistory {
+    let mut history = ProducerHistory {
         partition,
         acknowledged: Vec::new(),
         times: Vec::new(),
     };
     let mut connection: Option<Connection> = None;
     let mut producer = None;
-    // Whoever was asked last is asked last: it may be cut off, and not know who leads now.
+    // Rotated after each lookup, because an isolated broker may report a stale leader.
     let mut addresses = addresses.to_vec();
-    while !is_over.load(Ordering::Relaxed) {
-        let Some(open) = &mut connection else {
+    while !is_stopping.load(Ordering::Relaxed) {
+        let Some(active) = &mut connection else {
             connection = leader(&addresses, topic, partition)
                 .and_then(|address| Connection::open(&address).ok());
-            if let Some(open) = &connection {
-                let _ = open.wait_at_most(PATIENCE);
+            if let Some(active) = &connection {
+                let _ = active.set_read_timeout(REQUEST_TIMEOUT);
             }
             addresses.rotate_left(1);
-            thread::sleep(AGAIN);
+            thread::sleep(RETRY_BACKOFF);
             continue;
         };
-        let Some(known) = producer else {
-            producer = open.init_producer().ok();
+        let Some(identity) = producer else {
+            producer = active.init_producer().ok();
             if producer.is_none() {
-                // The answer to the next request would be that to this one, come late.
+                // Reconnect, or a late response would be taken for the response to the next
+                // request.
                 connection = None;
             }
             continue;
         };
-        let number = published.acknowledged.len();
-        match open.produce(topic, partition, batch(known, number)) {
-            Ok(answer) if answer.error_code == ErrorCode::NONE => {
-                published.acknowledged.push(answer.base_offset);
-                published.times.push(Instant::now());
+        let number = history.acknowledged.len();
+        match active.produce(topic, partition, batch(identity, number)) {
+            Ok(response) if response.error_code == ErrorCode::NONE => {
+                history.acknowledged.push(response.base_offset);
+                history.times.push(Instant::now());
                 acknowledged.store(number + 1, Ordering::Relaxed);
             }
-            Ok(answer) => {
-                assert!(answer.error_code.is_retriable(), "{answer:?}");
+            Ok(response) => {
+                assert!(response.error_code.is_retriable(), "{response:?}");
                 connection = None;
             }
             Err(_) => connection = None,
         }
     }
-    published
+    history
 }
 
-/// Everything in a partition, by offset, at least as far as `end`.
+/// Reads all `(offset, value)` pairs of a partition, at least up to `end`.
 ///
 /// # Panics
-/// If it cannot be read within a minute.
+/// If reading takes more than a minute.
 pub fn read(addresses: &[String], topic: &str, partition: i32, end: i64) -> Vec<(i64, String)> {
-    let begun = Instant::now();
+    let started_at = Instant::now();
     let mut stored = Vec::new();
     let mut next = 0;
     loop {
         assert!(
-            begun.elapsed() < Duration::from_secs(60),
-            "{topic} cannot be read to {end}"
+            started_at.elapsed() < Duration::from_secs(60),
+            "timed out reading {topic} up to offset {end}"
         );
         let fetched = leader(addresses, topic, partition)
             .and_then(|address| Connection::open(&address).ok())
             .and_then(|mut connection| connection.fetch(topic, partition, next).ok());
         let Some(data) = fetched.filter(|data| data.error_code == ErrorCode::NONE) else {
-            thread::sleep(AGAIN);
+            thread::sleep(RETRY_BACKOFF);
             continue;
         };
         let bytes = data.records.to_bytes();
@@ -260,8 +283,10 @@ pub fn read(addresses: &[String], topic: &str, partition: i32, end: i64) -> Vec<
             return stored;
         }
         for batch in corelog_batch::batches(bytes) {
-            let Ok((header, whole)) = batch else { break };
-            let body = corelog_batch::open(&whole, 1 << 20).unwrap_or_default();
+            let Ok((header, batch_bytes)) = batch else {
+                break;
+            };
+            let body = corelog_batch::decompress(&batch_bytes, 1 << 20).unwrap_or_default();
             for record in corelog_batch::records(&header, body).flatten() {
                 let offset = record.offset(&header);
                 if offset >= next {

@@ -1,4 +1,4 @@
-//! Three brokers in three zones, as processes of their own, and what is held of them while they are killed.
+//! A multi-zone cluster of real broker processes for failure tests.
 
 pub mod load;
 pub mod network;
@@ -22,34 +22,34 @@ use crate::http;
 use crate::kafka::Connection;
 use crate::scratch::Scratch;
 
-/// How long anything may take that is to come right by itself.
-const PATIENCE: Duration = Duration::from_secs(60);
+/// Timeout for the cluster to reach an expected state.
+const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A broker that has not told the metadata by then may stand still, and another one is asked.
-const METADATA_PATIENCE: Duration = Duration::from_millis(500);
+/// After this time the broker is assumed to be paused, and the request is sent to the next one.
+const METADATA_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// Where a broker of a cluster under test stands, and on what.
+/// The configuration of one broker in a test cluster.
 #[derive(Clone, Debug, Default)]
-pub struct Place {
-    /// Its zone.
+pub struct BrokerSpec {
+    /// The broker's zone.
     pub zone: &'static str,
-    /// The host in a network under test; this one without it.
+    /// The test network host to run on. Defaults to the local host.
     pub host: Option<Host>,
-    /// Its data directory; one of its own without it.
+    /// Data directory. Defaults to a scratch directory.
     pub data_directory: Option<PathBuf>,
-    /// Another build than the one under test.
+    /// The executable. Defaults to the binary under test.
     pub program: Option<PathBuf>,
-    /// Cores that it runs on, at most [`CORES_MAX`]; 1 when 0.
+    /// Number of cores, at most [`CORES_MAX`]. 0 selects the default of 1.
     pub cores: usize,
-    /// Further arguments of `corelog serve`.
+    /// Extra arguments for `corelog serve`.
     pub arguments: Vec<String>,
 }
 
-/// How many cores a broker of a cluster under test may have.
+/// Maximum number of cores per broker in a test cluster.
 pub const CORES_MAX: usize = 2;
 
-impl Place {
-    /// This machine, in that zone.
+impl BrokerSpec {
+    /// A default broker on the local host in `zone`.
     pub fn in_zone(zone: &'static str) -> Self {
         Self {
             zone,
@@ -58,103 +58,100 @@ impl Place {
     }
 }
 
-/// A broker that has not answered by then is asked again, or another one.
-const HTTP_PATIENCE: Duration = Duration::from_secs(5);
+/// After this time an HTTP request is retried, possibly on another broker.
+const HTTP_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A cluster under test. Its processes are killed when it is dropped.
 #[derive(Debug)]
-pub struct Zones {
-    /// The brokers, by zone; broker n + 1 stands at n.
+pub struct TestCluster {
+    /// The brokers. Index `n` holds broker ID `n + 1`.
     pub brokers: Vec<Broker>,
-    /// Where the control plane of each broker listens for the others; its cores have the next ports.
+    /// Each broker's control plane port. Its cores listen on the following ports.
     pub control_ports: Vec<u16>,
     _scratch: Scratch,
 }
 
-impl Zones {
-    /// Starts three brokers, and waits until each of them is ready.
+impl TestCluster {
+    /// Starts three brokers in three zones and waits until all are ready.
     ///
     /// # Errors
-    /// As [`Broker::start`].
+    /// See [`Broker::start`].
     pub fn start() -> io::Result<Self> {
-        Self::start_with(None)
+        Self::start_with_program(None)
     }
 
-    /// As [`Zones::start`], with another build than the one under test.
+    /// Like [`TestCluster::start`], optionally with a different executable.
     ///
     /// # Errors
-    /// As [`Broker::start`].
-    pub fn start_with(program: Option<PathBuf>) -> io::Result<Self> {
-        let place = |zone| Place {
+    /// See [`Broker::start`].
+    pub fn start_with_program(program: Option<PathBuf>) -> io::Result<Self> {
+        let spec = |zone| BrokerSpec {
             program: program.clone(),
-            ..Place::in_zone(zone)
+            ..BrokerSpec::in_zone(zone)
         };
-        Self::start_at(["a", "b", "c"].map(place).to_vec())
+        Self::start_brokers(["a", "b", "c"].map(spec).to_vec())
     }
 
-    /// Starts a broker at each of these places, and waits until each of them is ready.
+    /// Starts one broker per element of `specs` and waits until all are ready.
     ///
     /// # Errors
-    /// As [`Broker::start`].
-    pub fn start_at(places: Vec<Place>) -> io::Result<Self> {
+    /// See [`Broker::start`].
+    pub fn start_brokers(specs: Vec<BrokerSpec>) -> io::Result<Self> {
         let scratch = Scratch::new("corelog-zones")?;
         let secret = scratch.path().join("secret");
         fs::write(&secret, "the secret of a cluster under test")?;
         let mut brokers: Vec<Broker> = Vec::new();
         let mut control_ports = Vec::new();
-        let mut first = String::new();
-        let count = places.len();
-        for (index, place) in places.into_iter().enumerate() {
-            // Each broker's cores listen behind its control plane.
+        let mut seed_address = String::new();
+        let count = specs.len();
+        for (index, spec) in specs.into_iter().enumerate() {
+            // The cores listen on the ports after the control plane port.
             let [control_port, ..] = free_ports::<{ 1 + CORES_MAX }>()?;
-            let address = place.host.as_ref().map(|host| host.address);
+            let address = spec.host.as_ref().map(|host| host.address);
             let address = address.unwrap_or(Ipv4Addr::LOCALHOST);
             let listen = format!("{address}:{control_port}");
             let settings = [
-                ("--broker", (index + 1).to_string()),
-                ("--zone", place.zone.to_owned()),
+                ("--broker-id", (index + 1).to_string()),
+                ("--zone", spec.zone.to_owned()),
                 ("--peer-listen", listen.clone()),
-                ("--join", first.clone()),
+                ("--seed-brokers", seed_address.clone()),
                 ("--cluster-secret-file", secret.display().to_string()),
                 ("--allow-unauthenticated", "true".to_owned()),
-                ("--disk-low-bytes", "2000000".to_owned()),
-                ("--disk-full-bytes", "1000000".to_owned()),
+                ("--disk-low-free-bytes", "2000000".to_owned()),
+                ("--disk-full-free-bytes", "1000000".to_owned()),
             ];
-            // As `corelog dev --zones` has it; earlier builds do not know it.
+            // Matches `corelog dev --zones`. Older builds do not support this flag.
             let share = format!("{}/{count}", index + 1);
-            let share = place
-                .program
-                .is_none()
-                .then_some(("--machine-share", share));
+            let share = spec.program.is_none().then_some(("--machine-share", share));
             let arguments = settings.into_iter().chain(share);
             let arguments = arguments.flat_map(|(flag, value)| [flag.to_owned(), value]);
             brokers.push(Broker::new(Options {
-                cores: place.cores.max(1),
-                is_member: true,
+                cores: spec.cores.max(1),
+                is_cluster_member: true,
                 setup: None,
-                program: place.program,
-                arguments: arguments.chain(place.arguments).collect(),
-                data_directory: place.data_directory,
-                host: place.host,
+                program: spec.program,
+                arguments: arguments.chain(spec.arguments).collect(),
+                data_directory: spec.data_directory,
+                host: spec.host,
             })?);
             control_ports.push(control_port);
             if index == 0 {
-                first = listen;
+                seed_address = listen;
             }
         }
-        let mut zones = Self {
+        let mut cluster = Self {
             brokers,
             control_ports,
             _scratch: scratch,
         };
-        zones.start_stopped()?;
-        Ok(zones)
+        cluster.start_stopped()?;
+        Ok(cluster)
     }
 
     /// Starts every broker that is not running, and waits until all are ready.
     ///
     /// # Errors
-    /// As [`Broker::start`].
+    /// See [`Broker::start`].
     pub fn start_stopped(&mut self) -> io::Result<()> {
         for broker in &mut self.brokers {
             if broker.process_id().is_none() {
@@ -164,40 +161,50 @@ impl Zones {
         self.brokers.iter_mut().try_for_each(Broker::wait_ready)
     }
 
-    /// Makes a topic with three copies, and waits until it has them.
+    /// Creates a topic with replication factor 3 and waits until it is fully replicated.
     ///
     /// # Errors
-    /// When it is refused, or late.
+    /// Fails if the request is rejected or the wait times out.
     pub fn create_topic(&self, name: &str, partitions: i32) -> io::Result<()> {
-        self.create_topic_with(name, partitions, 3)
+        self.create_topic_with_replicas(name, partitions, 3)
     }
 
-    /// As [`Zones::create_topic`], with so many copies.
+    /// Like [`TestCluster::create_topic`], with the given replication factor.
     ///
     /// # Errors
-    /// When it is refused, or late.
-    pub fn create_topic_with(&self, name: &str, partitions: i32, copies: i16) -> io::Result<()> {
-        self.order_topic(name, partitions, copies)?;
-        self.wait_whole()
+    /// Fails if the request is rejected or the wait times out.
+    pub fn create_topic_with_replicas(
+        &self,
+        name: &str,
+        partitions: i32,
+        replication_factor: i16,
+    ) -> io::Result<()> {
+        self.request_topic_creation(name, partitions, replication_factor)?;
+        self.wait_fully_replicated()
     }
 
-    /// As [`Zones::create_topic_with`], without waiting for more than the answer.
+    /// Creates a topic without waiting for its replicas.
     ///
     /// # Errors
-    /// When it is refused.
-    pub fn order_topic(&self, name: &str, partitions: i32, copies: i16) -> io::Result<()> {
+    /// Fails if the request is rejected.
+    pub fn request_topic_creation(
+        &self,
+        name: &str,
+        partitions: i32,
+        replication_factor: i16,
+    ) -> io::Result<()> {
         let request = CreateTopicsRequest {
             topics: vec![CreatableTopic {
                 name: name.into(),
                 num_partitions: partitions,
-                replication_factor: copies,
+                replication_factor,
                 ..CreatableTopic::default()
             }],
             timeout_ms: 30_000,
             ..CreateTopicsRequest::default()
         };
         let address = self.addresses().swap_remove(0);
-        let created = Connection::open(&address)?.ask(&request, 5)?;
+        let created = Connection::open(&address)?.request(&request, 5)?;
         if created
             .topics
             .iter()
@@ -208,59 +215,63 @@ impl Zones {
         Ok(())
     }
 
-    /// Where clients begin.
+    /// The Kafka bootstrap addresses.
     pub fn addresses(&self) -> Vec<String> {
         self.brokers.iter().map(Broker::kafka_address).collect()
     }
 
-    /// What `GET /v1/cluster` says at a broker that runs.
+    /// Returns `GET /v1/cluster` from the first broker that responds.
     pub fn status(&self) -> Option<Value> {
-        self.brokers.iter().find_map(status_at)
+        self.brokers.iter().find_map(cluster_status)
     }
 
-    /// Waits until all brokers agree that the cluster is whole, and every copy holds what was committed by then: one that was
-    /// cut off may believe that nothing has changed.
+    /// Waits until all brokers report the same fully replicated status and every replica of `topic`
+    /// has the records committed by then. One broker's status is not enough, because a recently
+    /// isolated broker may have a stale view.
     ///
     /// # Errors
-    /// `TimedOut`, with how it stands.
-    pub fn wait_agreed(&self, topic: &str) -> io::Result<()> {
-        let begun = Instant::now();
+    /// Returns `TimedOut` with the last observed status.
+    pub fn wait_converged(&self, topic: &str) -> io::Result<()> {
+        let started_at = Instant::now();
         let mut committed: Option<Vec<u64>> = None;
         loop {
-            let told: Vec<Option<Value>> = self.brokers.iter().map(status_at).collect();
-            let states = states_at(&self.brokers[0], topic).unwrap_or_default();
-            if told[0].as_ref().is_some_and(is_whole) && told.iter().all(|one| *one == told[0]) {
+            let statuses: Vec<Option<Value>> = self.brokers.iter().map(cluster_status).collect();
+            let states = partition_states(&self.brokers[0], topic).unwrap_or_default();
+            if statuses[0].as_ref().is_some_and(is_fully_replicated)
+                && statuses.iter().all(|status| *status == statuses[0])
+            {
                 if committed.is_none() && !states.is_empty() {
-                    let watermarks = states.iter().map(|state| state["watermark"].as_u64());
-                    committed = watermarks.collect();
+                    let high_watermarks =
+                        states.iter().map(|state| state["high_watermark"].as_u64());
+                    committed = high_watermarks.collect();
                 }
                 let mut pairs = states.iter().zip(committed.iter().flatten());
                 if committed.is_some()
                     && !states.is_empty()
-                    && pairs.all(|(state, end)| is_everywhere(state, *end))
+                    && pairs.all(|(state, end)| is_replicated_to(state, *end))
                 {
                     return Ok(());
                 }
             }
-            if begun.elapsed() > PATIENCE {
-                let what = format!("brokers do not agree: {told:?}, {states:?}");
-                return Err(io::Error::new(io::ErrorKind::TimedOut, what));
+            if started_at.elapsed() > TIMEOUT {
+                let description = format!("cluster did not converge: {statuses:?}, {states:?}");
+                return Err(io::Error::new(io::ErrorKind::TimedOut, description));
             }
             std::thread::sleep(Duration::from_millis(50));
         }
     }
 
-    /// The index in [`Zones::brokers`] of the controller.
+    /// The index in [`TestCluster::brokers`] of the controller.
     ///
     /// # Errors
     /// If no controller is known.
     pub fn controller_index(&self) -> io::Result<usize> {
         self.wait("a controller is elected", |status| {
-            status["control_leader"].is_u64()
+            status["controller_id"].is_u64()
         })?;
         let id = self
             .status()
-            .and_then(|status| status["control_leader"].as_u64());
+            .and_then(|status| status["controller_id"].as_u64());
         Ok(id.ok_or_else(|| io::Error::other("no controller"))? as usize - 1)
     }
 
@@ -274,91 +285,94 @@ impl Zones {
             let change = serde_json::json!({ "change": "move_leader", "topic": topic, "partition": partition, "to": to });
             self.wait("the leader moves", |_| {
                 // A rejected move is retried.
-                let _ = self.change(&change);
+                let _ = self.request_change(&change);
                 leader(&addresses, topic, partition).as_ref() == Some(address)
             })?;
         }
         Ok(())
     }
 
-    /// Asks for a change as `POST /v1/cluster/changes` takes it; comes back with the status.
+    /// Sends `POST /v1/cluster/changes` to the first broker and returns the HTTP status.
     ///
     /// # Errors
-    /// Of the connection.
-    pub fn change(&self, change: &Value) -> io::Result<u16> {
+    /// Fails on a connection error.
+    pub fn request_change(&self, change: &Value) -> io::Result<u16> {
         let address = self.brokers[0].http_address();
         let body = serde_json::to_vec(change)?;
         let mut connection = http::Connection::open(&address)?;
-        let answer = connection.request("POST", "/v1/cluster/changes", &body)?;
-        Ok(answer.status)
+        let response = connection.request("POST", "/v1/cluster/changes", &body)?;
+        Ok(response.status)
     }
 
-    /// Waits until every partition has a leader and all its replicas, or the time is over.
+    /// Waits until no partition is leaderless or under-replicated.
     ///
     /// # Errors
-    /// `TimedOut`, with how it stands.
-    pub fn wait_whole(&self) -> io::Result<()> {
-        self.wait("every partition is whole", is_whole)
+    /// Returns `TimedOut` with the last observed status.
+    pub fn wait_fully_replicated(&self) -> io::Result<()> {
+        self.wait("every partition is fully replicated", is_fully_replicated)
     }
 
-    /// Waits until the cluster stands as it should, or the time is over.
+    /// Waits until the cluster status satisfies `condition`.
     ///
     /// # Errors
-    /// `TimedOut`, with how it stands.
-    pub fn wait(&self, what: &str, is_so: impl Fn(&Value) -> bool) -> io::Result<()> {
-        let begun = Instant::now();
+    /// Returns `TimedOut` with the last observed status.
+    pub fn wait(&self, description: &str, condition: impl Fn(&Value) -> bool) -> io::Result<()> {
+        let started_at = Instant::now();
         loop {
             let status = self.status();
-            if status.as_ref().is_some_and(&is_so) {
+            if status.as_ref().is_some_and(&condition) {
                 return Ok(());
             }
-            if begun.elapsed() > PATIENCE {
-                let what = format!("{what}: {status:?}");
-                return Err(io::Error::new(io::ErrorKind::TimedOut, what));
+            if started_at.elapsed() > TIMEOUT {
+                let description = format!("timed out waiting until {description}: {status:?}");
+                return Err(io::Error::new(io::ErrorKind::TimedOut, description));
             }
             std::thread::sleep(Duration::from_millis(50));
         }
     }
 }
 
-fn is_whole(status: &Value) -> bool {
-    let none = |key: &str| status[key].as_u64() == Some(0);
-    none("leaderless") && none("under_replicated")
+fn is_fully_replicated(status: &Value) -> bool {
+    let is_zero = |key: &str| status[key].as_u64() == Some(0);
+    is_zero("leaderless") && is_zero("under_replicated")
 }
 
-/// Whether all copies of a partition hold everything below that offset.
-fn is_everywhere(state: &Value, end: u64) -> bool {
+/// Whether all replicas of a partition have reached offset `end`.
+fn is_replicated_to(state: &Value, end: u64) -> bool {
     let replicas = state["replicas"].as_array();
     replicas.is_some_and(|replicas| {
-        let mut ends = replicas.iter().map(|one| one["agreed_end"].as_u64());
-        ends.all(|agreed| agreed >= Some(end))
+        let mut ends = replicas
+            .iter()
+            .map(|replica| replica["match_offset"].as_u64());
+        ends.all(|match_offset| match_offset >= Some(end))
     })
 }
 
-/// What a broker answers, unless it takes too long.
-pub fn told(broker: &Broker, path: &str) -> Option<Value> {
+/// Sends a GET request and parses the JSON body. Returns `None` on a timeout, connection error or
+/// invalid JSON.
+pub fn get_json(broker: &Broker, path: &str) -> Option<Value> {
     let mut connection = http::Connection::open(&broker.http_address()).ok()?;
-    connection.wait_at_most(HTTP_PATIENCE).ok()?;
-    let answer = connection.request("GET", path, b"").ok()?;
-    serde_json::from_slice(&answer.body).ok()
+    connection.set_read_timeout(HTTP_TIMEOUT).ok()?;
+    let response = connection.request("GET", path, b"").ok()?;
+    serde_json::from_slice(&response.body).ok()
 }
 
-/// What `GET /v1/cluster` says there.
-pub fn status_at(broker: &Broker) -> Option<Value> {
+/// Returns `GET /v1/cluster` from `broker`.
+pub fn cluster_status(broker: &Broker) -> Option<Value> {
     // A starting broker responds with an error document.
-    told(broker, "/v1/cluster").filter(|status| status.get("brokers").is_some())
+    get_json(broker, "/v1/cluster").filter(|status| status.get("brokers").is_some())
 }
 
-/// How the partitions of a topic stand, as that broker is told.
-pub fn states_at(broker: &Broker, topic: &str) -> Option<Vec<Value>> {
-    let mut described = told(broker, &format!("/v1/topics/{topic}"))?;
+/// Returns a topic's partition states as reported by `broker`.
+pub fn partition_states(broker: &Broker, topic: &str) -> Option<Vec<Value>> {
+    let mut described = get_json(broker, &format!("/v1/topics/{topic}"))?;
     match described["partition_states"].take() {
         Value::Array(states) => Some(states),
         _ => None,
     }
 }
 
-/// Asks any of these brokers for all topics.
+/// Returns metadata for all topics from the first broker that responds.
 pub fn metadata(addresses: &[String]) -> Option<MetadataResponse> {
     addresses.iter().find_map(|address| {
         let request = MetadataRequest {
@@ -366,19 +380,19 @@ pub fn metadata(addresses: &[String]) -> Option<MetadataResponse> {
             ..MetadataRequest::default()
         };
         let mut connection = Connection::open(address).ok()?;
-        connection.wait_at_most(METADATA_PATIENCE).ok()?;
-        connection.ask(&request, 9).ok()
+        connection.set_read_timeout(METADATA_TIMEOUT).ok()?;
+        connection.request(&request, 9).ok()
     })
 }
 
-/// The address of whoever leads a partition, as any of these brokers has it.
+/// Returns the address of a partition's leader, according to the first broker that responds.
 pub fn leader(addresses: &[String], topic: &str, partition: i32) -> Option<String> {
-    let known = metadata(addresses)?;
-    let topics = known.topics.iter();
-    let found = topics.filter(|one| one.name.as_deref() == Some(topic));
-    let mut partitions = found.flat_map(|one| &one.partitions);
-    let led = partitions.find(|one| one.partition_index == partition)?;
-    let mut brokers = known.brokers.iter();
-    let broker = brokers.find(|broker| broker.node_id == led.leader_id)?;
+    let response = metadata(addresses)?;
+    let topics = response.topics.iter();
+    let matching = topics.filter(|entry| entry.name.as_deref() == Some(topic));
+    let mut partitions = matching.flat_map(|entry| &entry.partitions);
+    let partition_metadata = partitions.find(|entry| entry.partition_index == partition)?;
+    let mut brokers = response.brokers.iter();
+    let broker = brokers.find(|broker| broker.node_id == partition_metadata.leader_id)?;
     Some(format!("{}:{}", broker.host, broker.port))
 }

@@ -1,12 +1,12 @@
-//! A network under test: hosts of their own on one machine, between which links are cut, also in one direction and for
-//! some ports only.
+//! A virtual network on one machine, with two-way, one-way and per-port network partitions.
 //!
-//! Each host is a network namespace with one cable to a bridge, which this machine is on, too: a load here reaches every
-//! host whatever is cut between them. A packet that is cut is dropped where it would have arrived, so that its sender
-//! notices nothing, as with a real cable. It needs root, `ip` and `nft`.
+//! Each host is a network namespace connected to a bridge by a veth pair. The test process is also
+//! on the bridge, so it reaches every host during a partition. Blocked packets are dropped at the
+//! receiver, so the sender gets no error, as with a real link failure. Requires root, `ip` and
+//! `nft`.
 //!
-//! Everything carries the number of the process that made it, and goes when it is dropped. What a killed process has
-//! left behind is removed by the next one.
+//! Namespaces and devices are named after the creating process's ID and removed on drop. If that
+//! process is killed, the next run removes them.
 
 use std::ffi::OsStr;
 use std::fs;
@@ -16,28 +16,29 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicU32, Ordering};
 
-/// Where `ip` keeps the names of network namespaces.
+/// The directory in which `ip` registers network namespaces.
 const NAMESPACES: &str = "/run/netns";
 
-/// How names of namespaces, bridges and cables begin; the number of a process follows. Names of devices have at most 15
-/// characters.
-const NAME_START: &str = "cl";
+/// Prefix of namespace, bridge and veth names, followed by a process ID. Device names are limited
+/// to 15 characters.
+const NAME_PREFIX: &str = "cl";
 
-/// Networks are `10.64.0.0/24` and those after it.
-const FIRST_NETWORK: u32 = 0x0a40_0000;
-const NETWORKS: u32 = 64 * 256;
+/// Subnets are allocated starting at `10.64.0.0/24`.
+const FIRST_SUBNET: u32 = 0x0a40_0000;
+const SUBNET_COUNT: u32 = 64 * 256;
 
 /// One host of a network.
 #[derive(Clone, Debug)]
 pub struct Host {
-    /// Its network namespace.
+    /// Name of the network namespace.
     namespace: String,
-    /// Where it is reached.
+    /// The host's IP address.
     pub address: Ipv4Addr,
 }
 
 impl Host {
-    /// A command that runs this program there. Its process is the program's own.
+    /// Returns a command that runs `program` on this host. `nsenter` does not fork, so the child's
+    /// process ID is the program's.
     pub fn command(&self, program: impl AsRef<OsStr>) -> Command {
         let mut command = Command::new("nsenter");
         command
@@ -46,8 +47,8 @@ impl Host {
         command
     }
 
-    /// Has `nft` read these lines there.
-    pub(super) fn filter(&self, rules: &str) -> io::Result<()> {
+    /// Runs an `nft` script on this host.
+    pub(super) fn apply_rules(&self, rules: &str) -> io::Result<()> {
         let mut nft = self.command("nft");
         let mut nft = nft.args(["-f", "-"]).stdin(Stdio::piped()).spawn()?;
         if let Some(mut input) = nft.stdin.take() {
@@ -55,32 +56,32 @@ impl Host {
         }
         match nft.wait()?.success() {
             true => Ok(()),
-            false => Err(io::Error::other(format!("nft refused: {rules}"))),
+            false => Err(io::Error::other(format!("nft rejected the rules: {rules}"))),
         }
     }
 }
 
-/// Hosts that reach each other. See the module.
+/// A set of hosts connected by a bridge.
 #[derive(Debug)]
 pub struct Network {
     bridge: String,
-    /// Where this machine is reached from the hosts.
+    /// The address at which the hosts reach the test process.
     pub address: Ipv4Addr,
     hosts: Vec<Host>,
 }
 
 impl Network {
-    /// Makes a network with that many hosts.
+    /// Creates a network with the given number of hosts.
     ///
     /// # Errors
-    /// When this process may not, or a program is missing.
+    /// Fails if the process lacks privileges or a required program is missing.
     pub fn new(hosts: usize) -> io::Result<Self> {
         static NEXT: AtomicU32 = AtomicU32::new(0);
         remove_leftovers();
-        let (process, number) = (std::process::id(), NEXT.fetch_add(1, Ordering::Relaxed));
-        let begin = process.wrapping_mul(16).wrapping_add(number) % NETWORKS;
-        let address = |host: u32| Ipv4Addr::from_bits(FIRST_NETWORK + (begin << 8) + host);
-        let name = format!("{NAME_START}{process}n{number}");
+        let (pid, number) = (std::process::id(), NEXT.fetch_add(1, Ordering::Relaxed));
+        let subnet = pid.wrapping_mul(16).wrapping_add(number) % SUBNET_COUNT;
+        let address = |host: u32| Ipv4Addr::from_bits(FIRST_SUBNET + (subnet << 8) + host);
+        let name = format!("{NAME_PREFIX}{pid}n{number}");
         let mut network = Self {
             bridge: format!("{name}b"),
             address: address(1),
@@ -91,23 +92,25 @@ impl Network {
         ip(&format!("address add {}/24 dev {bridge}", address(1)))?;
         ip(&format!("link set {bridge} up"))?;
         for index in 0..hosts as u32 {
-            let cable = format!("{name}h{index}");
+            let veth = format!("{name}h{index}");
             let host = Host {
-                namespace: cable.clone(),
+                namespace: veth.clone(),
                 address: address(index + 2),
             };
-            ip(&format!("netns add {cable}"))?;
+            ip(&format!("netns add {veth}"))?;
             network.hosts.push(host.clone());
-            let there = format!("type veth peer name eth0 netns {cable}");
-            ip(&format!("link add {cable} {there}"))?;
-            ip(&format!("link set {cable} master {} up", network.bridge))?;
-            let within = format!("-n {cable}");
+            let peer_options = format!("type veth peer name eth0 netns {veth}");
+            ip(&format!("link add {veth} {peer_options}"))?;
+            ip(&format!("link set {veth} master {} up", network.bridge))?;
+            let namespace_option = format!("-n {veth}");
             let address = host.address;
-            ip(&format!("{within} address add {address}/24 dev eth0"))?;
-            ip(&format!("{within} link set eth0 up"))?;
-            ip(&format!("{within} link set lo up"))?;
-            host.filter(
-                "table inet corelog { chain heard { type filter hook input priority 0; }; }\n",
+            ip(&format!(
+                "{namespace_option} address add {address}/24 dev eth0"
+            ))?;
+            ip(&format!("{namespace_option} link set eth0 up"))?;
+            ip(&format!("{namespace_option} link set lo up"))?;
+            host.apply_rules(
+                "table inet corelog { chain inbound { type filter hook input priority 0; }; }\n",
             )?;
         }
         Ok(network)
@@ -118,28 +121,28 @@ impl Network {
         &self.hosts
     }
 
-    /// Nothing that one host sends reaches the other one any more. The way back stays open.
+    /// Drops all packets from host `from` to host `to`. The reverse direction is unaffected.
     ///
     /// # Errors
-    /// When there is no such rule to be had.
-    pub fn cut(&self, from: usize, to: usize) -> io::Result<()> {
+    /// Fails if `nft` fails.
+    pub fn block(&self, from: usize, to: usize) -> io::Result<()> {
         self.drop_packets(from, to, "")
     }
 
-    /// Neither of the two hears the other one any more.
+    /// Drops packets between two hosts in both directions.
     ///
     /// # Errors
-    /// As [`Network::cut`].
-    pub fn part(&self, one: usize, other: usize) -> io::Result<()> {
-        self.cut(one, other)?;
-        self.cut(other, one)
+    /// See [`Network::block`].
+    pub fn partition(&self, first: usize, second: usize) -> io::Result<()> {
+        self.block(first, second)?;
+        self.block(second, first)
     }
 
-    /// No host reaches any other one at these ports any more, over connections that are there or new ones.
+    /// Drops TCP traffic on `ports` between all hosts, for both existing and new connections.
     ///
     /// # Errors
-    /// As [`Network::cut`].
-    pub fn cut_ports(&self, ports: &[u16]) -> io::Result<()> {
+    /// See [`Network::block`].
+    pub fn block_ports(&self, ports: &[u16]) -> io::Result<()> {
         let ports: Vec<String> = ports.iter().map(u16::to_string).collect();
         let ports = ports.join(", ");
         for to in 0..self.hosts.len() {
@@ -151,19 +154,19 @@ impl Network {
         Ok(())
     }
 
-    fn drop_packets(&self, from: usize, to: usize, which: &str) -> io::Result<()> {
+    fn drop_packets(&self, from: usize, to: usize, selector: &str) -> io::Result<()> {
         let sender = self.hosts[from].address;
-        let rule = format!("add rule inet corelog heard ip saddr {sender} {which} drop\n");
-        self.hosts[to].filter(&rule)
+        let rule = format!("add rule inet corelog inbound ip saddr {sender} {selector} drop\n");
+        self.hosts[to].apply_rules(&rule)
     }
 
-    /// Every link is whole again.
+    /// Restores all links.
     ///
     /// # Errors
-    /// As [`Network::cut`].
+    /// See [`Network::block`].
     pub fn heal(&self) -> io::Result<()> {
         let mut hosts = self.hosts.iter();
-        hosts.try_for_each(|host| host.filter("flush chain inet corelog heard\n"))
+        hosts.try_for_each(|host| host.apply_rules("flush chain inet corelog inbound\n"))
     }
 }
 
@@ -176,45 +179,45 @@ impl Drop for Network {
     }
 }
 
-/// Runs `ip` with arguments that have no blanks in them.
+/// Runs `ip` with space-separated arguments.
 fn ip(arguments: &str) -> io::Result<()> {
     let output = Command::new("ip").args(arguments.split(' ')).output()?;
     if output.status.success() {
         return Ok(());
     }
-    let said = String::from_utf8_lossy(&output.stderr).into_owned();
-    Err(io::Error::other(format!("ip {arguments}: {said}")))
+    let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
+    Err(io::Error::other(format!("ip {arguments}: {stderr}")))
 }
 
-/// Ends what still runs there, and removes it together with its cable.
+/// Kills the processes in a namespace, then removes it and its veth pair.
 fn remove_namespace(name: &str) {
-    let inside = Command::new("ip").args(["netns", "pids", name]).output();
-    let inside = inside.map_or(Vec::new(), |output| output.stdout);
-    let processes = String::from_utf8_lossy(&inside).into_owned();
-    for process in processes.split_whitespace() {
-        let _ = Command::new("kill").args(["-KILL", process]).status();
+    let pids = Command::new("ip").args(["netns", "pids", name]).output();
+    let pids = pids.map_or(Vec::new(), |output| output.stdout);
+    let processes = String::from_utf8_lossy(&pids).into_owned();
+    for pid in processes.split_whitespace() {
+        let _ = Command::new("kill").args(["-KILL", pid]).status();
     }
-    // The namespace itself lives as long as its last socket; its cable must not.
+    // The namespace lives until its last socket closes, so delete the veth pair explicitly.
     let _ = ip(&format!("link del {name}"));
     let _ = ip(&format!("netns del {name}"));
 }
 
-/// The process that made something of this name, if it was one of ours.
-fn maker(name: &str) -> Option<u32> {
-    let rest = name.strip_prefix(NAME_START)?;
-    let (process, _) = rest.split_once('n')?;
-    process.parse().ok()
+/// Parses the creator's process ID from a name generated by this module.
+fn owner_pid(name: &str) -> Option<u32> {
+    let rest = name.strip_prefix(NAME_PREFIX)?;
+    let (pid, _) = rest.split_once('n')?;
+    pid.parse().ok()
 }
 
 fn remove_leftovers() {
     let names = |directory: &str| -> Vec<String> {
         let entries = fs::read_dir(directory).into_iter().flatten().flatten();
         let names = entries.map(|entry| entry.file_name().to_string_lossy().into_owned());
-        let is_left = |name: &String| {
-            let process = maker(name).map(|process| format!("/proc/{process}"));
-            process.is_some_and(|process| !Path::new(&process).exists())
+        let is_orphaned = |name: &String| {
+            let pid = owner_pid(name).map(|pid| format!("/proc/{pid}"));
+            pid.is_some_and(|pid| !Path::new(&pid).exists())
         };
-        names.filter(is_left).collect()
+        names.filter(is_orphaned).collect()
     };
     for namespace in names(NAMESPACES) {
         remove_namespace(&namespace);

@@ -1,28 +1,28 @@
-"""What schemathesis changes about its requests, so that none waits long and none is refused for what a schema cannot say."""
+"""Schemathesis hooks that shorten waits and apply constraints that the schema cannot express."""
 
 import schemathesis
 
-# The shortest lease there is, and the range in which a value is replaced by it.
+# Valid timeouts up to the maximum are replaced with the short value. LEASE_MS is the minimum lease.
 LEASE_MS, LEASE_MS_MAX = 500, 1_800_000
 WAIT_MS, WAIT_MS_MAX = 10, 300_000
 
 
-def whole(value):
-    """To JSON schema 7.0 is an integer; the broker reads whole numbers only where they are written as such."""
+def normalize_integers(value):
+    """Converts floats such as 7.0 to integers. JSON Schema treats them as integers, but the broker does not."""
     if isinstance(value, dict):
-        return {name: whole(member) for name, member in value.items()}
+        return {name: normalize_integers(member) for name, member in value.items()}
     if isinstance(value, list):
-        return [whole(member) for member in value]
+        return [normalize_integers(member) for member in value]
     return int(value) if isinstance(value, float) and value.is_integer() else value
 
 
-def is_within(value, least, most):
-    return value is None or (type(value) is int and least <= value <= most)
+def is_within(value, minimum, maximum):
+    return value is None or (type(value) is int and minimum <= value <= maximum)
 
 
 @schemathesis.hook
 def before_call(context, case, kwargs):
-    case.body = whole(case.body)
+    case.body = normalize_integers(case.body)
     if not isinstance(case.body, dict):
         return
     if case.operation.path.endswith("members:join"):

@@ -1,4 +1,4 @@
-//! Disks that are full, read-only, or hold damaged files.
+//! Full disks, read-only disks and corrupt files.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -10,9 +10,9 @@ use corelog_tests::http::Connection;
 use corelog_tests::scratch::Scratch;
 use corelog_tests::{message_api, power_cut};
 
-use super::{Disk, read_some};
+use super::{Disk, fetch_count};
 
-fn publish_until_refused(http: &mut Connection, topic: &str) -> usize {
+fn publish_until_rejected(http: &mut Connection, topic: &str) -> usize {
     let payload = "x".repeat(100_000);
     let messages: Vec<(&str, &str)> = (0..20).map(|_| ("key", payload.as_str())).collect();
     for published in 0..1_000 {
@@ -20,16 +20,16 @@ fn publish_until_refused(http: &mut Connection, topic: &str) -> usize {
             return published;
         }
     }
-    panic!("a full disk refuses nothing");
+    panic!("no publish was rejected on a full disk");
 }
 
-/// How many of the first messages of a topic a new group reads, once the partition is served; 0 if it never is.
-fn read_once_served(broker: &Broker, group: &str, topic: &str) -> usize {
+/// Retries until a fetch succeeds and returns its message count (at most 10), or 0 on timeout.
+fn count_when_available(broker: &Broker, group: &str, topic: &str) -> usize {
     for _ in 0..200 {
         std::thread::sleep(Duration::from_millis(50));
-        let read = Connection::open(&broker.http_address())
+        let result = Connection::open(&broker.http_address())
             .and_then(|mut http| message_api::fetch(&mut http, group, topic, 10, 200));
-        if let Ok(messages) = read {
+        if let Ok(messages) = result {
             return messages.len();
         }
     }
@@ -38,43 +38,47 @@ fn read_once_served(broker: &Broker, group: &str, topic: &str) -> usize {
 
 #[test]
 #[ignore = "needs the built program, /dev/fuse and the right to mount: ./test --only crashes"]
-fn full_disk_then_restart_serves_and_deletes() {
+fn full_disk_allows_restart_fetch_and_delete() {
     let disk = Disk::new(power_cut::Options::default());
     let mut broker = disk.start_broker();
     let mut http = Connection::open(&broker.http_address()).unwrap();
     message_api::create_topic(&mut http, "kept", 1).unwrap();
     message_api::create_topic(&mut http, "filler", 1).unwrap();
     message_api::publish(&mut http, "kept", &[("key", "before it was full")]).unwrap();
-    // So little that the last byte may be written before the broker looks at the room again.
+    // Small enough that the disk may fill up before the broker's next free-space check.
     disk.power().limit_free_bytes(Some(8 << 20));
-    let published = publish_until_refused(&mut http, "filler");
+    let published = publish_until_rejected(&mut http, "filler");
     disk.power().limit_free_bytes(Some(0));
-    eprintln!("refused after {published} publishes of 2 MB with 8 MiB free");
-    // A request that is refused before its body was read ends its connection.
+    eprintln!("rejected after {published} publishes of 2 MB with 8 MiB free");
+    // The broker closes the connection when it rejects a request before reading the body.
     let mut http = Connection::open(&broker.http_address()).unwrap();
     assert_eq!(
-        read_some(&mut http, "g1", "kept"),
+        fetch_count(&mut http, "g1", "kept"),
         1,
-        "a full broker serves"
+        "fetches must work on a full disk"
     );
 
-    // A full broker is not ready, which asks for publishes; it serves all the same.
+    // Readiness requires accepting publishes, so the broker serves fetches without becoming ready.
     broker.kill9().unwrap();
     broker.spawn().unwrap();
-    let kept = read_once_served(&broker, "g2", "kept");
-    assert_eq!(kept, 1, "a full broker starts and serves");
+    let count = count_when_available(&broker, "g2", "kept");
+    assert_eq!(count, 1, "fetches must work after a restart on a full disk");
     let mut http = Connection::open(&broker.http_address()).unwrap();
     if published > 0 {
-        assert!(read_once_served(&broker, "g2", "filler") > 0);
+        assert!(count_when_available(&broker, "g2", "filler") > 0);
     }
     let deleted = http.request("DELETE", "/v1/topics/filler", b"").unwrap();
-    assert_eq!(deleted.status, 204, "a full broker deletes");
+    assert_eq!(
+        deleted.status, 204,
+        "topic deletion must work on a full disk"
+    );
 
     disk.power().limit_free_bytes(None);
-    // A write that the full disk refused stops its log, which is opened again after a pause of half a minute at most.
+    // A failed write stops the log, which is reopened after a backoff of at most 30 seconds.
     let is_writable = (0..900).any(|_| {
         std::thread::sleep(Duration::from_millis(50));
-        let published = message_api::publish(&mut http, "kept", &[("key", "there is room again")]);
+        let published =
+            message_api::publish(&mut http, "kept", &[("key", "after space was freed")]);
         if published.is_err() {
             http = Connection::open(&broker.http_address()).unwrap();
         }
@@ -82,12 +86,12 @@ fn full_disk_then_restart_serves_and_deletes() {
     });
     assert!(
         is_writable,
-        "publishing goes on by itself once there is room"
+        "publishing must resume once space is available"
     );
-    assert_eq!(read_some(&mut http, "g3", "kept"), 2);
+    assert_eq!(fetch_count(&mut http, "g3", "kept"), 2);
 }
 
-/// The files below a directory of this name.
+/// Recursively finds the files called `name` under `directory`.
 fn files_named(directory: &Path, name: &str) -> Vec<PathBuf> {
     let mut found = Vec::new();
     for entry in fs::read_dir(directory).unwrap() {
@@ -102,24 +106,30 @@ fn files_named(directory: &Path, name: &str) -> Vec<PathBuf> {
     found
 }
 
-/// The broker does not start, and says why.
-fn assert_refuses_to_start(broker: &mut Broker, what: &str) {
+/// Asserts that startup fails without a panic and logs `expected_text`.
+fn assert_startup_fails(broker: &mut Broker, expected_text: &str) {
     let log_before = fs::metadata(broker.log_path()).map_or(0, |file| file.len()) as usize;
-    let refused = broker.restart();
-    assert!(refused.is_err(), "it started with a damaged {what}");
+    let result = broker.restart();
+    assert!(
+        result.is_err(),
+        "the broker started; expected an error containing {expected_text:?}"
+    );
     let _ = broker.kill9();
     let log = fs::read(broker.log_path()).unwrap();
-    let said = String::from_utf8_lossy(&log[log_before.min(log.len())..]).into_owned();
-    assert!(said.contains(what), "it did not name {what}:\n{said}");
+    let new_log = String::from_utf8_lossy(&log[log_before.min(log.len())..]).into_owned();
     assert!(
-        !said.contains("panicked"),
-        "it broke instead of refusing:\n{said}"
+        new_log.contains(expected_text),
+        "the log does not contain {expected_text:?}:\n{new_log}"
+    );
+    assert!(
+        !new_log.contains("panicked"),
+        "the broker panicked instead of reporting an error:\n{new_log}"
     );
 }
 
 #[test]
 #[ignore = "needs the built program: ./test --only crashes"]
-fn damaged_meta_is_refused_not_emptied() {
+fn corrupt_metadata_is_rejected_and_data_preserved() {
     let mut broker = Broker::start(Options::default()).unwrap();
     let mut http = Connection::open(&broker.http_address()).unwrap();
     message_api::create_topic(&mut http, "orders", 1).unwrap();
@@ -130,43 +140,47 @@ fn damaged_meta_is_refused_not_emptied() {
     assert!(broker.stop().unwrap().success());
     let data = broker.data_directory();
 
-    for (name, what) in [
+    for (name, expected_text) in [
         ("corelog.identity", "identity"),
         ("metadata.redb", "metadata"),
     ] {
         let [path] = files_named(&data, name).try_into().unwrap();
-        let good = fs::read(&path).unwrap();
-        for bad in [vec![0xff; good.len()], vec![0; good.len()], Vec::new()] {
-            fs::write(&path, bad).unwrap();
-            assert_refuses_to_start(&mut broker, what);
+        let original = fs::read(&path).unwrap();
+        for corrupt in [
+            vec![0xff; original.len()],
+            vec![0; original.len()],
+            Vec::new(),
+        ] {
+            fs::write(&path, corrupt).unwrap();
+            assert_startup_fails(&mut broker, expected_text);
         }
         fs::remove_file(&path).unwrap();
-        assert_refuses_to_start(&mut broker, what);
-        fs::write(&path, good).unwrap();
+        assert_startup_fails(&mut broker, expected_text);
+        fs::write(&path, original).unwrap();
     }
 
-    // One partition's state: that partition alone is out of service.
+    // A corrupt state file takes only its own partition offline.
     let states = files_named(&data.join("topics"), "state");
-    let good: Vec<_> = states
+    let original: Vec<_> = states
         .iter()
         .map(|path| (path, fs::read(path).unwrap()))
         .collect();
-    assert!(good.len() >= 2);
-    for (path, state) in &good {
+    assert!(original.len() >= 2);
+    for (path, state) in &original {
         fs::write(path, vec![0xff; state.len()]).unwrap();
         broker.restart().unwrap();
         let mut http = Connection::open(&broker.http_address()).unwrap();
         let served = ["orders", "other"].map(|topic| {
-            let read = message_api::fetch(&mut http, "group", topic, 10, 200);
-            read.is_ok_and(|messages| messages.len() == 1)
+            let result = message_api::fetch(&mut http, "group", topic, 10, 200);
+            result.is_ok_and(|messages| messages.len() == 1)
         });
-        let refused = served.iter().filter(|served| !**served).count();
-        assert!(refused <= 1, "one damaged file stopped both topics");
+        let rejected = served.iter().filter(|served| !**served).count();
+        assert!(rejected <= 1, "one corrupt file took both topics offline");
         broker.stop().unwrap();
         assert_eq!(
             fs::read(path).unwrap(),
             vec![0xff; state.len()],
-            "the damaged file was changed"
+            "the corrupt file was modified"
         );
         fs::write(path, state).unwrap();
     }
@@ -175,14 +189,14 @@ fn damaged_meta_is_refused_not_emptied() {
     let mut http = Connection::open(&broker.http_address()).unwrap();
     for topic in ["orders", "other"] {
         assert_eq!(
-            read_some(&mut http, "again", topic),
+            fetch_count(&mut http, "again", topic),
             1,
-            "{topic} was emptied"
+            "{topic} lost its records"
         );
     }
 }
 
-/// Mounts a directory onto itself, so that it can be made read-only, and takes that back when dropped.
+/// Bind-mounts a directory onto itself so that it can be remounted read-only. Unmounts on drop.
 struct BindMount<'p>(&'p Path);
 
 impl<'p> BindMount<'p> {
@@ -213,11 +227,11 @@ fn mount(arguments: &[&str]) {
 
 #[test]
 #[ignore = "needs the built program and the right to mount: ./test --only crashes"]
-fn a_read_only_data_directory_is_refused_not_emptied() {
+fn read_only_directory_fails_startup_and_preserves_data() {
     let scratch = Scratch::new("read-only").unwrap();
     let data = scratch.path().join("data");
     fs::create_dir(&data).unwrap();
-    let bound = BindMount::new(&data);
+    let bind_mount = BindMount::new(&data);
     let mut broker = Broker::start(Options {
         data_directory: Some(data.clone()),
         ..Options::default()
@@ -227,11 +241,11 @@ fn a_read_only_data_directory_is_refused_not_emptied() {
     message_api::create_topic(&mut http, "orders", 2).unwrap();
     message_api::publish(&mut http, "orders", &[("key", "payload")]).unwrap();
     broker.kill9().unwrap();
-    bound.remount("ro");
-    assert_refuses_to_start(&mut broker, "Read-only");
-    bound.remount("rw");
+    bind_mount.remount("ro");
+    assert_startup_fails(&mut broker, "Read-only");
+    bind_mount.remount("rw");
     broker.restart().unwrap();
     let mut http = Connection::open(&broker.http_address()).unwrap();
-    assert_eq!(read_some(&mut http, "group", "orders"), 1);
+    assert_eq!(fetch_count(&mut http, "group", "orders"), 1);
     drop(broker);
 }

@@ -1,12 +1,13 @@
-//! The broker dies at any moment, under load, and keeps what it promised: by SIGKILL, which loses the process, and by
-//! power cuts, which lose what was not made durable. Full, read-only and damaged disks, and packets that no client
-//! sends, stop no more than they must.
+//! Acknowledged writes must survive crashes at random times under load: SIGKILL, and power loss,
+//! which also discards unsynced data. Full, read-only or corrupt disks and malformed requests must
+//! not affect unrelated operations.
 //!
-//! `CORELOG_CRASHES` says how many kills and how many cuts (50); `CORELOG_SEED` what their moments follow from.
+//! `CORELOG_CRASHES` sets the number of kills and of power cuts (default 50). `CORELOG_SEED` seeds
+//! their timing.
 #![allow(clippy::unwrap_used, clippy::panic)]
 
 mod damaged_disks;
-mod kills_and_cuts;
+mod durability;
 mod malformed_frames;
 mod resource_limits;
 mod restarts;
@@ -19,7 +20,7 @@ use corelog_tests::message_api;
 use corelog_tests::power_cut::{self, PowerCut};
 use corelog_tests::scratch::Scratch;
 
-/// A power-cut disk in a directory of its own; unmounted before that goes.
+/// A power-cut file system in a scratch directory. It is unmounted before the directory is removed.
 struct Disk {
     power: Option<PowerCut>,
     scratch: Scratch,
@@ -57,8 +58,8 @@ impl Drop for Disk {
     }
 }
 
-/// How many of the first messages of a topic a new group reads.
-fn read_some(http: &mut Connection, group: &str, topic: &str) -> usize {
+/// Fetches up to 10 messages for `group` and returns their count.
+fn fetch_count(http: &mut Connection, group: &str, topic: &str) -> usize {
     message_api::fetch(http, group, topic, 10, 1_000)
         .unwrap()
         .len()

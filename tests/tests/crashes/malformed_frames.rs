@@ -1,5 +1,5 @@
-//! One packet does not stop a core: malformed frames in every state of a connection, on both ports, while others are
-//! served.
+//! Sends malformed frames to both ports, in every connection state, and checks that other clients
+//! are still served.
 
 use std::io::{Read, Write};
 use std::net::{Shutdown, TcpStream};
@@ -13,7 +13,7 @@ use corelog_wire::{API_VERSIONS, ErrorCode};
 
 const TOPIC: &str = "orders";
 
-/// A frame of one request: key, version, correlation id, an empty client id, then `body`.
+/// A request frame: API key, version, correlation id, an empty client id, then `body`.
 fn frame(api: i16, version: i16, body: &[u8]) -> Vec<u8> {
     let mut header = Vec::new();
     header.extend_from_slice(&api.to_be_bytes());
@@ -23,8 +23,7 @@ fn frame(api: i16, version: i16, body: &[u8]) -> Vec<u8> {
     [&length.to_be_bytes()[..], &header, body].concat()
 }
 
-/// Bytes for the Kafka port that no client sends.
-fn hostile_to_kafka() -> Vec<Vec<u8>> {
+fn malformed_kafka_packets() -> Vec<Vec<u8>> {
     let mut packets = vec![
         vec![0xff; 4],
         vec![0x7f, 0xff, 0xff, 0xff],
@@ -39,7 +38,7 @@ fn hostile_to_kafka() -> Vec<Vec<u8>> {
     ];
     for range in API_VERSIONS {
         let api = range.api.code();
-        for version in [range.built_min, range.max, range.max + 1, -1] {
+        for version in [range.supported_min, range.max, range.max + 1, -1] {
             for body in [
                 &[][..],
                 &[0xff; 40],
@@ -57,7 +56,7 @@ fn hostile_to_kafka() -> Vec<Vec<u8>> {
     packets
 }
 
-fn hostile_to_http() -> Vec<Vec<u8>> {
+fn malformed_http_packets() -> Vec<Vec<u8>> {
     let post = |path: &str, head: &str, body: &str| {
         format!("POST {path} HTTP/1.1\r\nhost: x\r\n{head}\r\n{body}").into_bytes()
     };
@@ -114,8 +113,8 @@ fn batch(codec: Codec) -> Bytes {
     builder.build().unwrap().freeze()
 }
 
-/// Sends bytes, waits a moment for whatever comes, and goes without a word.
-fn throw(address: &str, packet: &[u8], half_close: bool) {
+/// Sends `packet`, waits briefly for a response, and drops the connection.
+fn send_and_disconnect(address: &str, packet: &[u8], half_close: bool) {
     let mut stream = TcpStream::connect(address).unwrap();
     stream
         .set_read_timeout(Some(Duration::from_millis(30)))
@@ -129,77 +128,81 @@ fn throw(address: &str, packet: &[u8], half_close: bool) {
     let _ = stream.read(&mut [0; 4_096]);
 }
 
-/// Both faces still answer those who behave.
-struct Others {
+/// Well-behaved Kafka and HTTP clients, which the broker must keep serving.
+struct HealthyClients {
     kafka: kafka::Connection,
     http: http::Connection,
     published: i64,
 }
 
-impl Others {
+impl HealthyClients {
     fn assert_served(&mut self) {
-        let answer = self.kafka.produce(TOPIC, 0, batch(Codec::None)).unwrap();
+        let response = self.kafka.produce(TOPIC, 0, batch(Codec::None)).unwrap();
         assert_eq!(
-            (answer.error_code, answer.base_offset),
+            (response.error_code, response.base_offset),
             (ErrorCode::NONE, self.published)
         );
         self.published += 1;
-        let live = self.http.request("GET", "/health/ready", b"").unwrap();
-        assert_eq!(live.status, 200);
+        let ready = self.http.request("GET", "/health/ready", b"").unwrap();
+        assert_eq!(ready.status, 200);
     }
 }
 
 #[test]
 #[ignore = "needs the built program: ./test --only crashes"]
-fn one_packet_does_not_stop_a_core() {
+fn malformed_packets_do_not_stop_a_core() {
     let broker = Broker::start(Options::default()).unwrap();
-    let process = broker.process_id();
+    let pid = broker.process_id();
     let mut http = http::Connection::open(&broker.http_address()).unwrap();
     message_api::create_topic(&mut http, TOPIC, 1).unwrap();
     let kafka = kafka::Connection::open(&broker.kafka_address()).unwrap();
-    let mut others = Others {
+    let mut clients = HealthyClients {
         kafka,
         http,
         published: 0,
     };
-    others.assert_served();
+    clients.assert_served();
     let ports = [
-        (broker.kafka_address(), hostile_to_kafka()),
-        (broker.http_address(), hostile_to_http()),
+        (broker.kafka_address(), malformed_kafka_packets()),
+        (broker.http_address(), malformed_http_packets()),
     ];
     for (address, packets) in &ports {
         for (number, packet) in packets.iter().enumerate() {
-            throw(address, packet, number % 2 == 0);
-            // Cut off in the middle, and behind a good request.
-            throw(address, &packet[..packet.len() / 2], true);
-            throw(address, &[&frame(18, 0, &[]), &packet[..]].concat(), false);
+            send_and_disconnect(address, packet, number % 2 == 0);
+            // Also send the packet truncated, and after a valid request.
+            send_and_disconnect(address, &packet[..packet.len() / 2], true);
+            send_and_disconnect(address, &[&frame(18, 0, &[]), &packet[..]].concat(), false);
             if number % 10 == 0 {
-                others.assert_served();
+                clients.assert_served();
             }
         }
-        others.assert_served();
+        clients.assert_served();
     }
-    assert_eq!(broker.process_id(), process);
+    assert_eq!(broker.process_id(), pid);
 }
 
 #[test]
 #[ignore = "needs the built program: ./test --only crashes"]
-fn batches_that_do_not_verify_are_refused_and_the_connection_lives() {
+fn corrupt_batches_are_rejected_without_closing_the_connection() {
     let broker = Broker::start(Options::default()).unwrap();
     let mut http = http::Connection::open(&broker.http_address()).unwrap();
     message_api::create_topic(&mut http, TOPIC, 1).unwrap();
     let mut kafka = kafka::Connection::open(&broker.kafka_address()).unwrap();
     for codec in Codec::ALL {
-        let good = batch(codec);
-        for at in [8, 16, 17, 22, 23, 57, good.len() - 1] {
-            let mut bad = good.to_vec();
-            bad[at] ^= 0x55;
-            let answer = kafka.produce(TOPIC, 0, Bytes::from(bad)).unwrap();
-            assert_ne!(answer.error_code, ErrorCode::NONE, "{codec}, byte {at}");
+        let valid = batch(codec);
+        for position in [8, 16, 17, 22, 23, 57, valid.len() - 1] {
+            let mut corrupt = valid.to_vec();
+            corrupt[position] ^= 0x55;
+            let response = kafka.produce(TOPIC, 0, Bytes::from(corrupt)).unwrap();
+            assert_ne!(
+                response.error_code,
+                ErrorCode::NONE,
+                "{codec}, byte {position}"
+            );
         }
-        let answer = kafka.produce(TOPIC, 0, good).unwrap();
-        assert_eq!(answer.error_code, ErrorCode::NONE, "{codec}");
+        let response = kafka.produce(TOPIC, 0, valid).unwrap();
+        assert_eq!(response.error_code, ErrorCode::NONE, "{codec}");
     }
-    let read = kafka.fetch(TOPIC, 0, 0).unwrap();
-    assert_eq!(read.high_watermark, Codec::ALL.len() as i64);
+    let fetched = kafka.fetch(TOPIC, 0, 0).unwrap();
+    assert_eq!(fetched.high_watermark, Codec::ALL.len() as i64);
 }

@@ -1,4 +1,5 @@
-//! A broker fits the limits of its process, and serves health and admin requests when a resource runs out.
+//! A broker stays within its process limits, and serves health and admin requests when a resource
+//! runs out.
 
 use std::io::Write;
 use std::net::TcpStream;
@@ -23,7 +24,7 @@ const SMALL_BUDGET: &str = "export CORELOG_MEMORY_BYTES_PER_CORE=16777216";
 fn start(setup: &str, partitions: u32) -> Broker {
     let options = Options {
         cores: 1,
-        is_member: true,
+        is_cluster_member: true,
         setup: Some(setup.to_owned()),
         ..Options::default()
     };
@@ -63,7 +64,7 @@ fn exhaust_memory(broker: &Broker, bytes: &[u8]) -> Vec<TcpStream> {
         let mut stream = TcpStream::connect(broker.kafka_address()).unwrap();
         stream.write_all(bytes).unwrap();
         streams.push(stream);
-        broker.counter("corelog_budget_waits_total").unwrap() > 0
+        broker.counter("corelog_memory_budget_waits_total").unwrap() > 0
     });
     streams
 }
@@ -91,7 +92,9 @@ fn assert_admin_works(broker: &Broker, ready_status: u16) {
             response.json()
         );
     }
-    let metadata = kafka(broker).ask(&MetadataRequest::default(), 9).unwrap();
+    let metadata = kafka(broker)
+        .request(&MetadataRequest::default(), 9)
+        .unwrap();
     assert_eq!(metadata.brokers.len(), 1);
 }
 
@@ -107,7 +110,7 @@ fn many_partitions_fit_a_small_volume_and_release_preallocated_space() {
         peak = peak.max(preallocated());
     }
     assert!((1..=(256 << 20) / 20).contains(&peak), "{peak}");
-    wait::until("the release", || preallocated() == 0);
+    wait::until("preallocated space is released", || preallocated() == 0);
     assert_eq!(produce(&mut client, 0, 1), ErrorCode::NONE);
     assert_eq!(client.fetch("orders", 0, 0).unwrap().high_watermark, 7);
 }
@@ -121,7 +124,7 @@ fn full_volume_serves_admin_requests_and_recovers_after_a_deletion() {
         .take_while(|_| produce(&mut client, 0, 1) == ErrorCode::NONE)
         .count();
     assert!((2_300..2_700).contains(&stored), "{stored}");
-    wait::until("the full level", || !broker.is_ready());
+    wait::until("the disk is reported full", || !broker.is_ready());
     assert_admin_works(&broker, 503);
     let deleted = http(&broker).request("DELETE", "/v1/topics/orders", b"");
     assert_eq!(deleted.unwrap().status, 204);
@@ -168,7 +171,7 @@ fn stalled_producers_do_not_block_admin_requests() {
     let stalled = exhaust_memory(&broker, &partial_produce);
     assert_admin_works(&broker, 200);
     assert_eq!(
-        broker.counter("corelog_connections_ended_total").unwrap(),
+        broker.counter("corelog_connection_errors_total").unwrap(),
         0
     );
     drop(stalled);
@@ -242,7 +245,7 @@ fn request_larger_than_the_memory_budget_gets_an_error() {
     };
     let mut client = kafka(&broker);
     for version in [3, 9, 13] {
-        let response = client.ask(&request, version).unwrap();
+        let response = client.request(&request, version).unwrap();
         let partitions = response.responses[0].partition_responses.iter();
         let codes: Vec<_> = partitions.map(|partition| partition.error_code).collect();
         assert_eq!(codes, [ErrorCode::RECORD_LIST_TOO_LARGE; 2]);
@@ -255,12 +258,13 @@ fn request_larger_than_the_memory_budget_gets_an_error() {
 #[test]
 #[ignore = "needs the built program and the right to mount: ./test --only crashes"]
 fn memory_budget_follows_the_cgroup_limit() {
-    // The files of both cgroup versions, because the kernel decides which one the broker reads.
+    // Write the files of both cgroup versions, because the kernel determines which one the broker
+    // reads.
     let setup = "cd /sys/fs; mount -t tmpfs none cgroup; mkdir cgroup/memory; \
                  echo 268435456 | tee cgroup/memory.max > cgroup/memory/memory.limit_in_bytes; cd -";
     let broker = start(setup, 1);
     assert_eq!(
-        broker.counter("corelog_budget_limit_bytes").unwrap(),
+        broker.counter("corelog_memory_budget_limit_bytes").unwrap(),
         64 << 20
     );
     assert!(broker.log_tail().contains("memory_bytes_per_core=67108864"));

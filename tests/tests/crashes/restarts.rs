@@ -1,4 +1,5 @@
-//! How long a start takes, whatever is retained: a report. And what a start finishes.
+//! Reports restart time as retained data grows, and checks that startup completes interrupted
+//! deletions.
 
 use std::fs;
 use std::path::Path;
@@ -10,18 +11,18 @@ use corelog_tests::http::Connection;
 use corelog_tests::message_api;
 use corelog_tests::wait;
 
-use super::read_some;
+use super::fetch_count;
 
 #[test]
 #[ignore = "needs the built program: ./test --only crashes"]
-fn restart_is_quick_whatever_is_retained() {
+fn reports_restart_time_by_retained_size() {
     let mut broker = Broker::start(Options::default()).unwrap();
     let mut http = Connection::open(&broker.http_address()).unwrap();
     message_api::create_topic(&mut http, "history", 4).unwrap();
     let payload = "x".repeat(50_000);
     let mut retained_mb = 0;
-    for goal_mb in [1, 20, 200] {
-        while retained_mb < goal_mb {
+    for target_mb in [1, 20, 200] {
+        while retained_mb < target_mb {
             let keys: Vec<String> = (0..20).map(|key| format!("key{key}")).collect();
             let messages: Vec<(&str, &str)> = keys
                 .iter()
@@ -34,42 +35,45 @@ fn restart_is_quick_whatever_is_retained() {
         let after_kill = broker.restart().unwrap();
         broker.stop().unwrap();
         let after_stop = broker.restart().unwrap();
-        // A report: a busy machine does not fail the run.
+        // The times are not asserted, so that a busy machine does not fail the test.
         println!(
             "{retained_mb} MB retained: ready {after_kill:?} after a kill, {after_stop:?} after a stop"
         );
         http = Connection::open(&broker.http_address()).unwrap();
-        assert!(read_some(&mut http, &format!("group{goal_mb}"), "history") > 0);
+        assert!(fetch_count(&mut http, &format!("group{target_mb}"), "history") > 0);
     }
 }
 
 #[test]
 #[ignore = "needs the built program: ./test --only crashes"]
-fn a_topic_deleted_just_before_a_kill_leaves_nothing_on_the_disk() {
+fn topic_deletion_completes_after_kill() {
     let mut broker = Broker::start(Options::default()).unwrap();
     let topics = broker.data_directory().join("topics");
     let deleting = broker.data_directory().join("deleting");
-    let entries = |folder: &Path| match fs::read_dir(folder) {
+    let entries = |directory: &Path| match fs::read_dir(directory) {
         Ok(entries) => entries.count(),
         Err(_) => 0,
     };
     for round in 0..10 {
         let mut http = Connection::open(&broker.http_address()).unwrap();
         let before = entries(&topics);
-        message_api::create_topic(&mut http, "fleeting", 8).unwrap();
+        message_api::create_topic(&mut http, "temporary", 8).unwrap();
         let keys: Vec<String> = (0..40).map(|key| format!("key{key}")).collect();
         let messages: Vec<(&str, &str)> = keys.iter().map(|key| (key.as_str(), "gone")).collect();
-        message_api::publish(&mut http, "fleeting", &messages).unwrap();
+        message_api::publish(&mut http, "temporary", &messages).unwrap();
         assert_eq!(entries(&topics), before + 1);
-        let deleted = http.request("DELETE", "/v1/topics/fleeting", b"").unwrap();
+        let deleted = http.request("DELETE", "/v1/topics/temporary", b"").unwrap();
         assert!(deleted.status < 300, "{}", deleted.status);
         if round % 2 == 0 {
             broker.kill9().unwrap();
             broker.restart().unwrap();
         }
-        let until = Instant::now() + wait::TIMEOUT;
+        let deadline = Instant::now() + wait::TIMEOUT;
         while entries(&topics) + entries(&deleting) > before {
-            assert!(Instant::now() < until, "something of the topic is left");
+            assert!(
+                Instant::now() < deadline,
+                "files of the deleted topic remain"
+            );
             thread::sleep(Duration::from_millis(20));
         }
     }

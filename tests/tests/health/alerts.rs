@@ -18,7 +18,7 @@ const RULES: &str = concat!(
 pub struct Scrape(BTreeMap<String, String>);
 
 impl Scrape {
-    pub fn of(brokers: &[Broker]) -> Self {
+    pub fn collect(brokers: &[Broker]) -> Self {
         let mut samples = BTreeMap::new();
         for (broker, instance) in brokers.iter().zip(1..) {
             let target = format!("job=\"corelog\",instance=\"{instance}\"");
@@ -41,7 +41,7 @@ impl Scrape {
     /// test does not have to wait for their `for` clauses.
     #[track_caller]
     pub fn assert_alerts(&self, brokers: &[Broker], expected: &[&str], optional: &[&str]) {
-        let current = Self::of(brokers);
+        let current = Self::collect(brokers);
         let mut input = BTreeMap::new();
         for series in self.0.keys().chain(current.0.keys()) {
             let before = self

@@ -15,7 +15,7 @@ use corelog_tests::message_api;
 use corelog_tests::power_cut::{self, PowerCut};
 use corelog_tests::scratch::Scratch;
 use corelog_tests::zones::network::Network;
-use corelog_tests::zones::{Place, Zones, states_at};
+use corelog_tests::zones::{BrokerSpec, TestCluster, partition_states};
 use serde_json::{Value, json};
 
 use crate::alerts::Scrape;
@@ -84,14 +84,14 @@ fn wait_for_health(broker: &Broker, code: i32, text: &str) {
     );
 }
 
-fn log_of(broker: &Broker) -> String {
+fn read_log(broker: &Broker) -> String {
     std::fs::read_to_string(broker.log_path()).unwrap()
 }
 
 #[track_caller]
 fn wait_for_log(broker: &Broker, text: &str) {
     wait_for(
-        || (text, log_of(broker).contains(text)),
+        || (text, read_log(broker).contains(text)),
         |(_, found)| *found,
     );
 }
@@ -107,7 +107,7 @@ fn wait_for_in_sync(broker: &Broker, expected: &[usize]) {
         || list(&cli(&[broker], "topic describe orders").1["partitions"][0]["in_sync_replicas"]);
     wait_for(from_cli, matches);
     let from_http = || {
-        let states = states_at(broker, TOPIC).unwrap_or_default();
+        let states = partition_states(broker, TOPIC).unwrap_or_default();
         let replicas = states.iter().flat_map(|state| list(&state["replicas"]));
         replicas
             .filter(|replica| replica["in_sync"] == true)
@@ -117,7 +117,7 @@ fn wait_for_in_sync(broker: &Broker, expected: &[usize]) {
     wait_for(from_http, matches);
 }
 
-fn wait_until_healthy(zones: &Zones) {
+fn wait_until_healthy(zones: &TestCluster) {
     for broker in &zones.brokers {
         wait_for_metric(broker, "corelog_quorum_reachable_voters", 3);
         wait_for_health(broker, 0, "healthy");
@@ -125,22 +125,22 @@ fn wait_until_healthy(zones: &Zones) {
 }
 
 /// Starts three brokers with one partition that holds a record, and scrapes them once they are healthy.
-fn start(configure: impl Fn(usize, &mut Place)) -> (Zones, Scrape) {
-    let mut places = ["a", "b", "c"].map(Place::in_zone);
-    for (index, place) in places.iter_mut().enumerate() {
-        configure(index, place);
+fn start(configure: impl Fn(usize, &mut BrokerSpec)) -> (TestCluster, Scrape) {
+    let mut specs = ["a", "b", "c"].map(BrokerSpec::in_zone);
+    for (index, spec) in specs.iter_mut().enumerate() {
+        configure(index, spec);
     }
-    let zones = Zones::start_at(places.into()).unwrap();
+    let zones = TestCluster::start_brokers(specs.into()).unwrap();
     zones.create_topic(TOPIC, 1).unwrap();
     let mut http = Connection::open(&zones.brokers[0].http_address()).unwrap();
     message_api::publish(&mut http, TOPIC, &[("key", "value")]).unwrap();
     wait_until_healthy(&zones);
-    let baseline = Scrape::of(&zones.brokers);
+    let baseline = Scrape::collect(&zones.brokers);
     (zones, baseline)
 }
 
 /// The indexes of the three brokers, starting with the controller.
-fn controller_first(zones: &Zones) -> [usize; 3] {
+fn controller_first(zones: &TestCluster) -> [usize; 3] {
     let id = zones.brokers[0].counter("corelog_controller_id").unwrap() as usize;
     [id - 1, id % 3, (id + 1) % 3]
 }
@@ -156,7 +156,7 @@ fn assert_quorum_lost(broker: &Broker) {
     }
     assert_eq!(get(broker, "/health/live").0, 200);
     let (code, status) = cli(&[broker], "cluster status");
-    assert_eq!((code, &status["control_leader"]), (1, &Value::Null));
+    assert_eq!((code, &status["controller_id"]), (1, &Value::Null));
     assert_eq!(status["leaderless"], status["partitions"]);
     wait_for_metric(broker, LEADERLESS, status["partitions"].as_u64().unwrap());
     wait_for_metric(broker, "corelog_controller_active", 0);
@@ -262,10 +262,10 @@ fn surviving_follower_reports_quorum_loss() {
 #[ignore = "needs the built program, promtool and root; ./test --only health"]
 fn privileged_isolated_broker_is_unready_while_the_cluster_stays_available() {
     let network = Network::new(3).unwrap();
-    let (zones, baseline) = start(|index, place| place.host = Some(network.hosts()[index].clone()));
+    let (zones, baseline) = start(|index, spec| spec.host = Some(network.hosts()[index].clone()));
     let [isolated, others @ ..] = controller_first(&zones);
     for other in others {
-        network.part(isolated, other).unwrap();
+        network.partition(isolated, other).unwrap();
     }
     assert_quorum_lost(&zones.brokers[isolated]);
     for other in others {
@@ -287,13 +287,13 @@ fn privileged_isolated_broker_is_unready_while_the_cluster_stays_available() {
 #[ignore = "needs the built program, promtool and root; ./test --only health"]
 fn privileged_running_follower_that_cannot_replicate_is_out_of_sync() {
     let network = Network::new(3).unwrap();
-    let (zones, baseline) = start(|index, place| place.host = Some(network.hosts()[index].clone()));
+    let (zones, baseline) = start(|index, spec| spec.host = Some(network.hosts()[index].clone()));
     let (_, topic) = cli(&[&zones.brokers[0]], "topic describe orders");
     let leader = topic["partitions"][0]["leader"].as_u64().unwrap() as usize - 1;
     let (lagging, other) = ((leader + 1) % 3, (leader + 2) % 3);
     // Only the replication port is blocked, so the broker keeps its controller session.
     network
-        .cut_ports(&[zones.control_ports[lagging] + 1])
+        .block_ports(&[zones.control_ports[lagging] + 1])
         .unwrap();
     for observer in [leader, other] {
         wait_for_in_sync(&zones.brokers[observer], &[leader, other]);
@@ -318,8 +318,8 @@ fn privileged_running_follower_that_cannot_replicate_is_out_of_sync() {
 fn privileged_low_and_full_disks_are_reported() {
     let scratch = Scratch::new("health").unwrap();
     let disk = PowerCut::mount(scratch.path(), power_cut::Options::default()).unwrap();
-    let (zones, baseline) = start(|index, place| {
-        place.data_directory = (index == 2).then(|| disk.path().join("data"));
+    let (zones, baseline) = start(|index, spec| {
+        spec.data_directory = (index == 2).then(|| disk.path().join("data"));
     });
     let (observer, affected) = (&zones.brokers[0], &zones.brokers[2]);
     let free_bytes = || affected.counter("corelog_disk_free_bytes").unwrap();
@@ -346,7 +346,7 @@ fn privileged_low_and_full_disks_are_reported() {
 #[ignore = "needs the built program and promtool; ./test --only health"]
 fn standalone_broker_is_healthy_and_logs_changes_with_a_rate_limit() {
     let mut brokers = [Broker::start(Options::default()).unwrap()];
-    let baseline = Scrape::of(&brokers);
+    let baseline = Scrape::collect(&brokers);
     let mut http = Connection::open(&brokers[0].http_address()).unwrap();
     message_api::create_topic(&mut http, TOPIC, 1).unwrap();
     let join = json!({ "topics": [TOPIC], "session_timeout_ms": 500 });
@@ -382,7 +382,7 @@ fn standalone_broker_is_healthy_and_logs_changes_with_a_rate_limit() {
     }
     broker.stop().unwrap();
     let (mut written, mut suppressed) = (0, 0);
-    for line in log_of(broker)
+    for line in read_log(broker)
         .lines()
         .filter(|line| line.contains("settings changed"))
     {

@@ -1,4 +1,4 @@
-//! What administrators' tools ask: settings, more partitions, fewer records.
+//! Admin requests that alter configs, add partitions and delete records.
 
 use std::collections::BTreeMap;
 
@@ -11,12 +11,12 @@ use corelog_wire::{
     IncrementalAlterConfigsRequest, IncrementalAlterConfigsResource, IncrementalAlterableConfig,
 };
 
-use super::{Face, Nodes, TOPIC};
+use super::{Fixture, TOPIC, VirtualNodes};
 
 const TOPIC_RESOURCE: i8 = 2;
 
-/// What a topic's settings are, by name.
-fn settings(kafka: &mut Connection) -> BTreeMap<String, String> {
+/// The topic's config values, by name.
+fn describe_configs(kafka: &mut Connection) -> BTreeMap<String, String> {
     let request = DescribeConfigsRequest {
         resources: vec![DescribeConfigsResource {
             resource_type: TOPIC_RESOURCE,
@@ -25,7 +25,7 @@ fn settings(kafka: &mut Connection) -> BTreeMap<String, String> {
         }],
         ..DescribeConfigsRequest::default()
     };
-    let described = kafka.ask(&request, 4).unwrap().results.remove(0);
+    let described = kafka.request(&request, 4).unwrap().results.remove(0);
     assert_eq!(described.error_code, ErrorCode::NONE);
     let configs = described.configs.into_iter();
     configs
@@ -33,8 +33,8 @@ fn settings(kafka: &mut Connection) -> BTreeMap<String, String> {
         .collect()
 }
 
-/// One change of a topic's setting: operation 0 sets, 1 deletes.
-fn change(
+/// Alters one topic config. Operation 0 is SET and 1 is DELETE.
+fn alter_incrementally(
     kafka: &mut Connection,
     name: &str,
     config_operation: i8,
@@ -52,11 +52,16 @@ fn change(
         }],
         validate_only: false,
     };
-    let mut answer = kafka.ask(&request, 1).unwrap();
-    answer.responses.remove(0).error_code
+    let mut response = kafka.request(&request, 1).unwrap();
+    response.responses.remove(0).error_code
 }
 
-fn replace(kafka: &mut Connection, name: &str, value: &str, validate_only: bool) -> ErrorCode {
+fn replace_configs(
+    kafka: &mut Connection,
+    name: &str,
+    value: &str,
+    validate_only: bool,
+) -> ErrorCode {
     let request = AlterConfigsRequest {
         resources: vec![AlterConfigsResource {
             resource_type: TOPIC_RESOURCE,
@@ -68,58 +73,61 @@ fn replace(kafka: &mut Connection, name: &str, value: &str, validate_only: bool)
         }],
         validate_only,
     };
-    let mut answer = kafka.ask(&request, 2).unwrap();
-    answer.responses.remove(0).error_code
+    let mut response = kafka.request(&request, 2).unwrap();
+    response.responses.remove(0).error_code
 }
 
 #[test]
 #[ignore = "needs the built program: ./test --only kafka"]
-fn settings_of_a_topic_change_one_by_one_or_all_at_once() {
-    let mut face = Face::start();
-    let kafka = &mut face.kafka;
-    let before = settings(kafka);
+fn topic_configs_are_altered_incrementally_or_replaced() {
+    let mut fixture = Fixture::start();
+    let kafka = &mut fixture.kafka;
+    let before = describe_configs(kafka);
     assert_eq!(
-        change(kafka, "retention.ms", 0, Some("5000")),
+        alter_incrementally(kafka, "retention.ms", 0, Some("5000")),
         ErrorCode::NONE
     );
     assert_eq!(
-        change(kafka, "segment.ms", 0, Some("7000")),
+        alter_incrementally(kafka, "segment.ms", 0, Some("7000")),
         ErrorCode::NONE
     );
-    let both = settings(kafka);
+    let both = describe_configs(kafka);
     assert_eq!(
         (&*both["retention.ms"], &*both["segment.ms"]),
         ("5000", "7000")
     );
-    assert_eq!(change(kafka, "segment.ms", 1, None), ErrorCode::NONE);
-    assert_eq!(settings(kafka)["segment.ms"], before["segment.ms"]);
+    assert_eq!(
+        alter_incrementally(kafka, "segment.ms", 1, None),
+        ErrorCode::NONE
+    );
+    assert_eq!(describe_configs(kafka)["segment.ms"], before["segment.ms"]);
 
-    // What is only checked changes nothing; what is replaced leaves defaults behind.
-    let checked = replace(kafka, "segment.ms", "9000", true);
-    assert_eq!(checked, ErrorCode::NONE);
-    assert_eq!(settings(kafka)["retention.ms"], "5000");
-    let replaced = replace(kafka, "segment.ms", "9000", false);
+    // `validate_only` changes nothing. AlterConfigs resets omitted configs to their defaults.
+    let validated = replace_configs(kafka, "segment.ms", "9000", true);
+    assert_eq!(validated, ErrorCode::NONE);
+    assert_eq!(describe_configs(kafka)["retention.ms"], "5000");
+    let replaced = replace_configs(kafka, "segment.ms", "9000", false);
     assert_eq!(replaced, ErrorCode::NONE);
-    let after = settings(kafka);
+    let after = describe_configs(kafka);
     assert_eq!(after["segment.ms"], "9000");
     assert_eq!(after["retention.ms"], before["retention.ms"]);
 
-    let refused = [("no.such.setting", "1"), ("retention.ms", "soon")];
-    for (name, value) in refused {
-        let one = change(kafka, name, 0, Some(value));
-        assert_eq!(one, ErrorCode::INVALID_CONFIG, "{name}");
+    let invalid = [("no.such.setting", "1"), ("retention.ms", "soon")];
+    for (name, value) in invalid {
+        let error_code = alter_incrementally(kafka, name, 0, Some(value));
+        assert_eq!(error_code, ErrorCode::INVALID_CONFIG, "{name}");
         assert_eq!(
-            replace(kafka, name, value, false),
+            replace_configs(kafka, name, value, false),
             ErrorCode::INVALID_CONFIG
         );
     }
-    assert_eq!(settings(kafka), after);
+    assert_eq!(describe_configs(kafka), after);
 }
 
 #[test]
 #[ignore = "needs the built program: ./test --only kafka"]
-fn a_topic_gets_more_partitions_and_takes_records_there() {
-    let mut face = Face::start();
+fn added_partitions_accept_records() {
+    let mut fixture = Fixture::start();
     let mut grow = |count| {
         let request = CreatePartitionsRequest {
             topics: vec![CreatePartitionsTopic {
@@ -130,23 +138,26 @@ fn a_topic_gets_more_partitions_and_takes_records_there() {
             timeout_ms: 30_000,
             validate_only: false,
         };
-        let mut answer = face.kafka.ask(&request, 3).unwrap();
-        answer.results.remove(0).error_code
+        let mut response = fixture.kafka.request(&request, 3).unwrap();
+        response.results.remove(0).error_code
     };
     assert_eq!(grow(3), ErrorCode::NONE);
     for count in [3, 2, 0, -1] {
         assert_eq!(grow(count), ErrorCode::INVALID_PARTITIONS, "{count}");
     }
     for partition in 0..3 {
-        assert_eq!(face.publish_to(partition, 1), ErrorCode::NONE);
+        assert_eq!(fixture.publish_to(partition, 1), ErrorCode::NONE);
     }
-    assert_eq!(face.publish_to(3, 1), ErrorCode::UNKNOWN_TOPIC_OR_PARTITION);
+    assert_eq!(
+        fixture.publish_to(3, 1),
+        ErrorCode::UNKNOWN_TOPIC_OR_PARTITION
+    );
 }
 
 #[test]
 #[ignore = "needs the built program: ./test --only kafka"]
-fn a_new_partition_may_be_assigned_to_any_node_that_metadata_names() {
-    let nodes = Nodes::start();
+fn new_partition_can_be_assigned_to_any_advertised_node() {
+    let nodes = VirtualNodes::start();
     let mut http = http::Connection::open(&nodes.broker.http_address()).unwrap();
     message_api::create_topic(&mut http, TOPIC, 1).unwrap();
     for (node, count) in [(1, 2), (1_001, 3)] {
@@ -161,35 +172,40 @@ fn a_new_partition_may_be_assigned_to_any_node_that_metadata_names() {
             timeout_ms: 30_000,
             validate_only: false,
         };
-        let answer = nodes.connect(nodes.ports[0]).ask(&request, 3).unwrap();
-        assert_eq!(answer.results[0].error_code, ErrorCode::NONE, "{answer:?}");
+        let response = nodes.connect(nodes.ports[0]).request(&request, 3).unwrap();
+        assert_eq!(
+            response.results[0].error_code,
+            ErrorCode::NONE,
+            "{response:?}"
+        );
     }
 }
 
 #[test]
 #[ignore = "needs the built program: ./test --only kafka"]
-fn deleted_records_are_gone_also_after_a_restart() {
-    let mut face = Face::start();
-    // An offset is the first of a batch or within one: both end a deletion.
+fn record_deletion_survives_restart() {
+    let mut fixture = Fixture::start();
+    // A deletion can end at a batch boundary or inside a batch.
     for _ in 0..3 {
-        face.publish(2);
+        fixture.publish(2);
     }
-    assert_eq!(face.delete_before(3), (ErrorCode::NONE, 3));
-    assert_eq!(face.delete_before(1), (ErrorCode::NONE, 3));
-    assert_eq!(face.delete_before(7).0, ErrorCode::OFFSET_OUT_OF_RANGE);
-    let gone = face.kafka.fetch(TOPIC, 0, 2).unwrap();
-    assert_eq!(gone.error_code, ErrorCode::OFFSET_OUT_OF_RANGE);
-    face.kill_and_restart();
-    let first = face.kafka.fetch(TOPIC, 0, 3).unwrap();
+    assert_eq!(fixture.delete_before(3), (ErrorCode::NONE, 3));
+    assert_eq!(fixture.delete_before(1), (ErrorCode::NONE, 3));
+    assert_eq!(fixture.delete_before(7).0, ErrorCode::OFFSET_OUT_OF_RANGE);
+    let deleted = fixture.kafka.fetch(TOPIC, 0, 2).unwrap();
+    assert_eq!(deleted.error_code, ErrorCode::OFFSET_OUT_OF_RANGE);
+    fixture.kill_and_restart();
+    let first = fixture.kafka.fetch(TOPIC, 0, 3).unwrap();
     assert_eq!(
         (first.error_code, first.log_start_offset),
         (ErrorCode::NONE, 3)
     );
-    assert_eq!(face.delete_before(-1), (ErrorCode::NONE, 6));
+    assert_eq!(fixture.delete_before(-1), (ErrorCode::NONE, 6));
 }
 
-impl Face {
-    /// Deletes the topic's records before `offset`: the outcome, and where the log starts now.
+impl Fixture {
+    /// Deletes the topic's records before `offset`. Returns the error code and the new log start
+    /// offset.
     fn delete_before(&mut self, offset: i64) -> (ErrorCode, i64) {
         let request = DeleteRecordsRequest {
             topics: vec![DeleteRecordsTopic {
@@ -201,8 +217,8 @@ impl Face {
             }],
             timeout_ms: 30_000,
         };
-        let mut answer = self.kafka.ask(&request, 2).unwrap();
-        let outcome = answer.topics.remove(0).partitions.remove(0);
+        let mut response = self.kafka.request(&request, 2).unwrap();
+        let outcome = response.topics.remove(0).partitions.remove(0);
         (outcome.error_code, outcome.low_watermark)
     }
 }

@@ -1,4 +1,4 @@
-//! Consumer groups as their members see them: static members, rebalances in two steps, offsets that are removed.
+//! Consumer groups: static membership, cooperative rebalancing and offset deletion.
 
 use std::thread;
 
@@ -12,34 +12,34 @@ use corelog_wire::{
     OffsetDeleteRequestTopic, SyncGroupRequest, SyncGroupRequestAssignment,
 };
 
-use super::validation::create;
-use super::{Face, TOPIC};
+use super::validation::create_topic;
+use super::{Fixture, TOPIC};
 
 const GROUP: &str = "workers";
 
-/// A member of the group, on a connection of its own.
+/// A group member with its own connection.
 struct Member {
     kafka: Connection,
-    instance: Option<&'static str>,
+    instance_id: Option<&'static str>,
     protocols: Vec<(&'static str, Bytes)>,
     id: String,
     generation: i32,
 }
 
 impl Member {
-    fn new(broker: &Broker, instance: Option<&'static str>, protocols: &[&'static str]) -> Self {
+    fn new(broker: &Broker, instance_id: Option<&'static str>, protocols: &[&'static str]) -> Self {
         let metadata = encode_subscription([TOPIC].into_iter());
         let protocols = protocols.iter().map(|name| (*name, metadata.clone()));
         Self {
             kafka: Connection::open(&broker.kafka_address()).unwrap(),
-            instance,
+            instance_id,
             protocols: protocols.collect(),
             id: String::new(),
             generation: -1,
         }
     }
 
-    /// Joins, and once more where the coordinator gives it an id first.
+    /// Joins the group, retrying with the assigned id after `MEMBER_ID_REQUIRED`.
     fn join(&mut self) -> JoinGroupResponse {
         loop {
             let protocol = |(name, metadata): &(&str, Bytes)| JoinGroupRequestProtocol {
@@ -51,23 +51,27 @@ impl Member {
                 session_timeout_ms: 20_000,
                 rebalance_timeout_ms: 10_000,
                 member_id: self.id.as_str().into(),
-                group_instance_id: self.instance.map(Into::into),
+                group_instance_id: self.instance_id.map(Into::into),
                 protocol_type: "consumer".into(),
                 protocols: self.protocols.iter().map(protocol).collect(),
                 ..JoinGroupRequest::default()
             };
-            let joined = self.kafka.ask(&request, 9).unwrap();
+            let joined = self.kafka.request(&request, 9).unwrap();
             self.id = joined.member_id.to_string();
             self.generation = joined.generation_id;
             if joined.error_code != ErrorCode::MEMBER_ID_REQUIRED {
                 assert_eq!(joined.error_code, ErrorCode::NONE);
                 return joined;
             }
-            assert_eq!(self.instance, None, "a static member needs no id first");
+            assert_eq!(
+                self.instance_id, None,
+                "a static member must not get MEMBER_ID_REQUIRED"
+            );
         }
     }
 
-    /// Takes its assignment; a leader gives one to each member: its id.
+    /// Sends SyncGroup and returns the assignment. The group leader uses each member's id as its
+    /// assignment.
     fn sync(&mut self, joined: &JoinGroupResponse) -> Bytes {
         let assignment = |id: &str| SyncGroupRequestAssignment {
             member_id: id.into(),
@@ -77,7 +81,7 @@ impl Member {
             group_id: GROUP.into(),
             generation_id: self.generation,
             member_id: self.id.as_str().into(),
-            group_instance_id: self.instance.map(Into::into),
+            group_instance_id: self.instance_id.map(Into::into),
             protocol_type: joined.protocol_type.clone(),
             protocol_name: joined.protocol_name.clone(),
             assignments: match joined.skip_assignment {
@@ -89,7 +93,7 @@ impl Member {
                     .collect(),
             },
         };
-        let synced = self.kafka.ask(&request, 5).unwrap();
+        let synced = self.kafka.request(&request, 5).unwrap();
         assert_eq!(synced.error_code, ErrorCode::NONE);
         synced.assignment
     }
@@ -99,9 +103,9 @@ impl Member {
             group_id: GROUP.into(),
             generation_id: self.generation,
             member_id: self.id.as_str().into(),
-            group_instance_id: self.instance.map(Into::into),
+            group_instance_id: self.instance_id.map(Into::into),
         };
-        self.kafka.ask(&request, 4).unwrap().error_code
+        self.kafka.request(&request, 4).unwrap().error_code
     }
 
     fn leave(&mut self) {
@@ -109,19 +113,19 @@ impl Member {
             group_id: GROUP.into(),
             members: vec![MemberIdentity {
                 member_id: self.id.as_str().into(),
-                group_instance_id: self.instance.map(Into::into),
+                group_instance_id: self.instance_id.map(Into::into),
                 ..MemberIdentity::default()
             }],
             ..LeaveGroupRequest::default()
         };
-        let left = self.kafka.ask(&request, 5).unwrap();
-        assert_eq!(left.members[0].error_code, ErrorCode::NONE);
+        let response = self.kafka.request(&request, 5).unwrap();
+        assert_eq!(response.members[0].error_code, ErrorCode::NONE);
     }
 }
 
-/// All join and take their assignments; the protocol and the generation that they come to.
+/// Joins and syncs all members. Returns the resulting protocol and generation.
 fn rebalance(members: &mut [&mut Member]) -> (String, i32) {
-    let came = thread::scope(|scope| {
+    let outcomes = thread::scope(|scope| {
         let join = |member: &mut Member| {
             let joined = member.join();
             let assigned = member.sync(&joined);
@@ -131,90 +135,99 @@ fn rebalance(members: &mut [&mut Member]) -> (String, i32) {
                 joined.generation_id,
             )
         };
-        let started = members
+        let handles = members
             .iter_mut()
             .map(|member| scope.spawn(move || join(member)));
-        let started: Vec<_> = started.collect();
-        let ended = started.into_iter().map(|one| one.join().unwrap());
-        ended.collect::<Vec<_>>()
+        let handles: Vec<_> = handles.collect();
+        let results = handles.into_iter().map(|item| item.join().unwrap());
+        results.collect::<Vec<_>>()
     });
-    assert!(came.iter().all(|one| *one == came[0]), "{came:?}");
-    came[0].clone()
+    assert!(
+        outcomes.iter().all(|item| *item == outcomes[0]),
+        "{outcomes:?}"
+    );
+    outcomes[0].clone()
 }
 
 #[test]
 #[ignore = "needs the built program: ./test --only kafka"]
-fn a_static_member_returns_without_a_rebalance_and_fences_its_former_self() {
-    let face = Face::start();
-    let mut first = Member::new(&face.broker, Some("one"), &["range"]);
-    let mut other = Member::new(&face.broker, Some("two"), &["range"]);
+fn static_member_rejoins_without_rebalance_and_fences_old_instance() {
+    let fixture = Fixture::start();
+    let mut first = Member::new(&fixture.broker, Some("one"), &["range"]);
+    let mut other = Member::new(&fixture.broker, Some("two"), &["range"]);
     let (_, generation) = rebalance(&mut [&mut first, &mut other]);
 
-    let mut returned = Member::new(&face.broker, Some("one"), &["range"]);
-    let joined = returned.join();
+    let mut restarted = Member::new(&fixture.broker, Some("one"), &["range"]);
+    let joined = restarted.join();
     assert_eq!(joined.generation_id, generation);
-    assert_ne!(returned.id, first.id);
+    assert_ne!(restarted.id, first.id);
     assert_eq!(
-        returned.sync(&joined),
+        restarted.sync(&joined),
         first.id.as_bytes(),
-        "its share is the same"
+        "the assignment must not change"
     );
-    assert_eq!(returned.heartbeat(), ErrorCode::NONE);
+    assert_eq!(restarted.heartbeat(), ErrorCode::NONE);
     assert_eq!(
         other.heartbeat(),
         ErrorCode::NONE,
-        "nobody else is disturbed"
+        "other members must not rebalance"
     );
     assert_eq!(first.heartbeat(), ErrorCode::FENCED_INSTANCE_ID);
 }
 
 #[test]
 #[ignore = "needs the built program: ./test --only kafka"]
-fn a_group_goes_over_to_cooperative_rebalances_member_by_member() {
-    let face = Face::start();
+fn group_migrates_to_cooperative_rebalancing() {
+    let fixture = Fixture::start();
     let both = ["cooperative-sticky", "range"];
-    let mut old = Member::new(&face.broker, None, &["range"]);
-    let mut new = Member::new(&face.broker, None, &both);
+    let mut old = Member::new(&fixture.broker, None, &["range"]);
+    let mut new = Member::new(&fixture.broker, None, &both);
     let (protocol, first) = rebalance(&mut [&mut old, &mut new]);
-    assert_eq!(protocol, "range", "the one that both know");
+    assert_eq!(
+        protocol, "range",
+        "the only protocol that both members support"
+    );
     old.leave();
     assert_eq!(new.heartbeat(), ErrorCode::REBALANCE_IN_PROGRESS);
     let (protocol, second) = rebalance(&mut [&mut new]);
     assert_eq!(protocol, "cooperative-sticky");
     assert!(second > first);
 
-    // In the first step members only give up what others are to get; whoever has done so joins again, says what it has
-    // left, and all meet in a second generation.
-    let mut third = Member::new(&face.broker, None, &both);
-    let (_, gives_up) = thread::scope(|scope| {
-        let newcomer = scope.spawn(|| rebalance(&mut [&mut third]));
+    // In the first generation, members only revoke the partitions that will move. A member that
+    // revoked partitions rejoins with the ones it still owns, which starts a second generation.
+    let mut third = Member::new(&fixture.broker, None, &both);
+    let (_, revoke_generation) = thread::scope(|scope| {
+        let joiner = scope.spawn(|| rebalance(&mut [&mut third]));
         while new.heartbeat() != ErrorCode::REBALANCE_IN_PROGRESS {
             thread::sleep(std::time::Duration::from_millis(10));
         }
         rebalance(&mut [&mut new]);
-        newcomer.join().unwrap()
+        joiner.join().unwrap()
     });
     let owned = [&new.protocols[0].1[..], b"less"].concat();
     new.protocols[0].1 = owned.into();
-    let (protocol, takes_over) = thread::scope(|scope| {
-        let gave_up = scope.spawn(|| rebalance(&mut [&mut new]));
+    let (protocol, assign_generation) = thread::scope(|scope| {
+        let revoker = scope.spawn(|| rebalance(&mut [&mut new]));
         while third.heartbeat() != ErrorCode::REBALANCE_IN_PROGRESS {
             thread::sleep(std::time::Duration::from_millis(10));
         }
         rebalance(&mut [&mut third]);
-        gave_up.join().unwrap()
+        revoker.join().unwrap()
     });
-    assert_eq!((protocol.as_str(), takes_over), (both[0], gives_up + 1));
+    assert_eq!(
+        (protocol.as_str(), assign_generation),
+        (both[0], revoke_generation + 1)
+    );
 }
 
 #[test]
 #[ignore = "needs the built program: ./test --only kafka"]
-fn offsets_of_a_group_are_removed_unless_a_member_goes_by_them() {
-    const LEFT: &str = "left";
-    let mut face = Face::start();
-    create(&mut face.kafka, LEFT, &[]);
-    let kafka = &mut face.kafka;
-    let remove = |kafka: &mut Connection, topic: &str| {
+fn offsets_are_deleted_unless_topic_is_subscribed() {
+    const UNSUBSCRIBED: &str = "left";
+    let mut fixture = Fixture::start();
+    create_topic(&mut fixture.kafka, UNSUBSCRIBED, &[]);
+    let kafka = &mut fixture.kafka;
+    let delete_offset = |kafka: &mut Connection, topic: &str| {
         let request = OffsetDeleteRequest {
             group_id: GROUP.into(),
             topics: vec![OffsetDeleteRequestTopic {
@@ -222,23 +235,26 @@ fn offsets_of_a_group_are_removed_unless_a_member_goes_by_them() {
                 partitions: vec![OffsetDeleteRequestPartition { partition_index: 0 }],
             }],
         };
-        let told = kafka.ask(&request, 0).unwrap();
-        match told.error_code {
-            ErrorCode::NONE => told.topics[0].partitions[0].error_code,
-            refused => refused,
+        let response = kafka.request(&request, 0).unwrap();
+        match response.error_code {
+            ErrorCode::NONE => response.topics[0].partitions[0].error_code,
+            error_code => error_code,
         }
     };
-    assert_eq!(remove(kafka, TOPIC), ErrorCode::GROUP_ID_NOT_FOUND);
-    for topic in [TOPIC, LEFT] {
+    assert_eq!(delete_offset(kafka, TOPIC), ErrorCode::GROUP_ID_NOT_FOUND);
+    for topic in [TOPIC, UNSUBSCRIBED] {
         kafka.commit(GROUP, topic, 0, 0).unwrap();
     }
-    let mut member = Member::new(&face.broker, None, &["range"]);
+    let mut member = Member::new(&fixture.broker, None, &["range"]);
     rebalance(&mut [&mut member]);
-    assert_eq!(remove(kafka, TOPIC), ErrorCode::GROUP_SUBSCRIBED_TO_TOPIC);
-    assert_eq!(remove(kafka, LEFT), ErrorCode::NONE);
+    assert_eq!(
+        delete_offset(kafka, TOPIC),
+        ErrorCode::GROUP_SUBSCRIBED_TO_TOPIC
+    );
+    assert_eq!(delete_offset(kafka, UNSUBSCRIBED), ErrorCode::NONE);
     assert_eq!(kafka.committed(GROUP, TOPIC, 0).unwrap(), 0);
-    assert_eq!(kafka.committed(GROUP, LEFT, 0).unwrap(), -1);
+    assert_eq!(kafka.committed(GROUP, UNSUBSCRIBED, 0).unwrap(), -1);
     member.leave();
-    assert_eq!(remove(kafka, TOPIC), ErrorCode::NONE);
+    assert_eq!(delete_offset(kafka, TOPIC), ErrorCode::NONE);
     assert_eq!(kafka.committed(GROUP, TOPIC, 0).unwrap(), -1);
 }

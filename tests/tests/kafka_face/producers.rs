@@ -6,7 +6,7 @@ use corelog_tests::broker::{Broker, Options};
 use corelog_tests::{http, kafka, message_api};
 use corelog_wire::ErrorCode;
 
-use super::Face;
+use super::Fixture;
 
 fn batch((producer_id, producer_epoch): (i64, i16), base_sequence: i32) -> Bytes {
     let mut builder = BatchBuilder::new(BatchOptions {
@@ -21,18 +21,18 @@ fn batch((producer_id, producer_epoch): (i64, i16), base_sequence: i32) -> Bytes
 
 #[test]
 #[ignore = "needs the built program: ./test --only kafka"]
-fn a_batch_waits_for_one_that_was_refused_before_its_topic_was_there() {
-    let mut face = Face::start();
-    let producer = face.kafka.init_producer().unwrap();
+fn batch_cannot_overtake_one_rejected_before_topic_creation() {
+    let mut fixture = Fixture::start();
+    let producer = fixture.kafka.init_producer().unwrap();
     let mut produce = |sequence| {
-        let answer = face
+        let response = fixture
             .kafka
             .produce("late", 0, batch(producer, sequence))
             .unwrap();
-        (answer.error_code, answer.base_offset)
+        (response.error_code, response.base_offset)
     };
     assert_eq!(produce(0), (ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, -1));
-    let mut http = http::Connection::open(&face.broker.http_address()).unwrap();
+    let mut http = http::Connection::open(&fixture.broker.http_address()).unwrap();
     message_api::create_topic(&mut http, "late", 1).unwrap();
     assert_eq!(produce(1), (ErrorCode::OUT_OF_ORDER_SEQUENCE_NUMBER, -1));
     assert_eq!(produce(0), (ErrorCode::NONE, 0));
@@ -43,7 +43,7 @@ fn a_batch_waits_for_one_that_was_refused_before_its_topic_was_there() {
 #[ignore = "needs the built program: ./test --only kafka"]
 fn new_producers_are_throttled_on_kafka_and_http_at_the_memory_limit() {
     let broker = Broker::start(Options {
-        is_member: true,
+        is_cluster_member: true,
         arguments: vec!["--producer-state-bytes-per-core=320".to_owned()],
         ..Options::default()
     })

@@ -1,9 +1,9 @@
-//! Admin requests whose behaviour Kafka defines. The same checks run against Apache Kafka.
+//! Admin requests whose behavior Kafka defines. The same checks run against Apache Kafka.
 
 use corelog_tests::broker::{Broker, Options};
 use corelog_tests::kafka::Connection;
 use corelog_tests::wait;
-use corelog_tests::zones::Zones;
+use corelog_tests::zones::TestCluster;
 use corelog_wire::*;
 
 const TOPIC: &str = "administered";
@@ -21,7 +21,7 @@ pub fn check(address: &str) {
         ..Default::default()
     };
     assert_eq!(
-        kafka.ask(&create, 7).unwrap().topics[0].error_code,
+        kafka.request(&create, 7).unwrap().topics[0].error_code,
         ErrorCode::NONE
     );
     let pending_upload = ListOffsetsRequest {
@@ -35,7 +35,7 @@ pub fn check(address: &str) {
         ..Default::default()
     };
     wait::until("ListOffsets reports no pending upload", || {
-        let found = &kafka.ask(&pending_upload, 11).unwrap().topics[0].partitions[0];
+        let found = &kafka.request(&pending_upload, 11).unwrap().topics[0].partitions[0];
         (found.error_code, found.offset) == (ErrorCode::NONE, -1)
     });
 
@@ -43,13 +43,16 @@ pub fn check(address: &str) {
         let request = ListConfigResourcesRequest {
             resource_types: types.to_vec(),
         };
-        let response = kafka.ask(&request, version).unwrap();
+        let response = kafka.request(&request, version).unwrap();
         let listed = || response.config_resources.iter();
-        let has_topic = listed().any(|one| one.resource_type == 2 && one.resource_name == TOPIC);
+        let has_topic =
+            listed().any(|resource| resource.resource_type == 2 && resource.resource_name == TOPIC);
         (
             response.error_code,
             has_topic,
-            listed().filter(|one| one.resource_type == 4).count(),
+            listed()
+                .filter(|resource| resource.resource_type == 4)
+                .count(),
         )
     };
     assert_eq!(list(&[], 0), (ErrorCode::NONE, false, 0));
@@ -57,11 +60,13 @@ pub fn check(address: &str) {
     assert_eq!(list(&[4, 16], 1), (ErrorCode::NONE, false, 1));
     assert_eq!(list(&[2, 3], 1), (ErrorCode::UNSUPPORTED_VERSION, false, 0));
 
-    let directories = kafka.ask(&DescribeLogDirsRequest::default(), 4).unwrap();
-    let own = directories.results[0].log_dir.as_str();
+    let directories = kafka
+        .request(&DescribeLogDirsRequest::default(), 4)
+        .unwrap();
+    let log_dir = directories.results[0].log_dir.as_str();
     for (path, partition, expected) in [
-        (own, 0, ErrorCode::NONE),
-        (own, 1, ErrorCode::UNKNOWN_TOPIC_OR_PARTITION),
+        (log_dir, 0, ErrorCode::NONE),
+        (log_dir, 1, ErrorCode::UNKNOWN_TOPIC_OR_PARTITION),
         ("/elsewhere", 0, ErrorCode::LOG_DIR_NOT_FOUND),
     ] {
         let topics = vec![DescribableLogDirTopic {
@@ -75,7 +80,7 @@ pub fn check(address: &str) {
             }],
         };
         assert_eq!(
-            kafka.ask(&request, 2).unwrap().results[0].partitions[0].error_code,
+            kafka.request(&request, 2).unwrap().results[0].partitions[0].error_code,
             expected
         );
     }
@@ -102,7 +107,7 @@ fn describe_quorum(address: &str, partition_index: i32) -> Result<QuorumPartitio
     }];
     let mut response = Connection::open(address)
         .unwrap()
-        .ask(&DescribeQuorumRequest { topics }, 2)
+        .request(&DescribeQuorumRequest { topics }, 2)
         .unwrap();
     response
         .topics
@@ -117,7 +122,9 @@ fn broker_serves_admin_requests_and_reports_unsupported_ones() {
     let broker = Broker::start(Options::default()).unwrap();
     check(&broker.kafka_address());
     let mut kafka = Connection::open(&broker.kafka_address()).unwrap();
-    kafka.ask(&SaslHandshakeRequest::default(), 1).unwrap_err();
+    kafka
+        .request(&SaslHandshakeRequest::default(), 1)
+        .unwrap_err();
     wait::until("the request is counted and logged", || {
         broker
             .counter("corelog_kafka_unsupported_requests_total")
@@ -130,7 +137,7 @@ fn broker_serves_admin_requests_and_reports_unsupported_ones() {
 #[test]
 #[ignore = "needs the built program: ./test --only client"]
 fn every_broker_describes_the_quorum_until_it_is_lost() {
-    let mut zones = Zones::start().unwrap();
+    let mut zones = TestCluster::start().unwrap();
     for address in zones.addresses() {
         wait::until("three voters have caught up", || {
             describe_quorum(&address, 0).is_ok_and(|quorum| {

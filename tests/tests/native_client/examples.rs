@@ -1,4 +1,4 @@
-//! The examples of the client's documentation do what they say.
+//! Runs the client's examples and checks their output.
 
 use std::process::Command;
 
@@ -10,10 +10,10 @@ use crate::runtimes::on_tokio;
 #[test]
 #[ignore = "needs the built program: ./test --only client"]
 fn every_example_runs_against_a_fresh_broker() {
-    let broker = crate::start();
+    let broker = crate::start_broker();
     on_tokio(crate::create_topic::<Tokio>(&broker));
     let examples = binary().unwrap().with_file_name("examples");
-    for (name, told) in [
+    for (name, expected) in [
         ("topics", "partition 1: offsets 0 to 0"),
         ("publish", "at offset Some(0), durability: one-disk"),
         ("publish_many", "10000 records are stored"),
@@ -27,9 +27,9 @@ fn every_example_runs_against_a_fresh_broker() {
             .env("CORELOG_BOOTSTRAP", broker.kafka_address())
             .output()
             .unwrap();
-        let printed = String::from_utf8_lossy(&output.stdout);
-        let failed = String::from_utf8_lossy(&output.stderr);
-        assert!(output.status.success(), "{name}: {failed}");
-        assert!(printed.contains(told), "{name}: {printed}");
+        let stdout = String::from_utf8_lossy(&output.stdout);
+        let stderr = String::from_utf8_lossy(&output.stderr);
+        assert!(output.status.success(), "{name}: {stderr}");
+        assert!(stdout.contains(expected), "{name}: {stdout}");
     }
 }

@@ -1,4 +1,4 @@
-//! Members of a group: what they are given, and what they read again; readers whose topic goes.
+//! Consumer groups: assignment, redelivery, and topics that are expanded or deleted.
 
 use std::future::{Future, poll_fn};
 use std::pin::pin;
@@ -13,20 +13,23 @@ use corelog_tests::broker::Broker;
 use corelog_wire::{CreatePartitionsRequest, CreatePartitionsTopic};
 
 use super::runtimes::on_both_runtimes;
-use super::{PARTITIONS, TOPIC, all, connect, create_topic, number, publish, publish_to, read};
+use super::{
+    PARTITIONS, TOPIC, connect, create_topic, number, publish, publish_to, results, sorted,
+};
 
-/// A moment in which no group forms: the coordinator waits longer for further members.
-const MOMENT: Duration = Duration::from_millis(30);
-const PATIENCE: Duration = Duration::from_secs(30);
+/// Too short for a group to form, because the coordinator's initial rebalance delay is longer.
+const SHORT_TIMEOUT: Duration = Duration::from_millis(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
-async fn member<R: Runtime>(broker: &Broker, settings: GroupSettings) -> Consumer<R> {
+async fn join_group<R: Runtime>(broker: &Broker, settings: GroupSettings) -> Consumer<R> {
     let mut consumer = Consumer::new(connect(broker).await, ConsumerSettings::default());
     consumer.join(settings, StartAt::Earliest);
     consumer
 }
 
-/// A member that has read all of 700 records and committed nothing, and one that is about to join.
-async fn reader_and_newcomer<R: Runtime>(broker: &Broker) -> (Consumer<R>, Consumer<R>) {
+/// Returns a member that has read all 700 records without committing, and one that is about to
+/// join.
+async fn active_and_joining_members<R: Runtime>(broker: &Broker) -> (Consumer<R>, Consumer<R>) {
     create_topic::<R>(broker).await;
     let producer = Producer::<R>::start(connect(broker).await, ProducerSettings::default());
     publish(&producer, 0..700).await;
@@ -34,13 +37,16 @@ async fn reader_and_newcomer<R: Runtime>(broker: &Broker) -> (Consumer<R>, Consu
         heartbeat_interval_ms: 100,
         ..GroupSettings::new("billing", &[TOPIC])
     };
-    let mut first = member::<R>(broker, settings.clone()).await;
-    assert_eq!(all(read(&mut first, 700).await), Vec::from_iter(0..700));
-    (first, member(broker, settings).await)
+    let mut first = join_group::<R>(broker, settings.clone()).await;
+    assert_eq!(
+        sorted(results(&mut first, 700).await),
+        Vec::from_iter(0..700)
+    );
+    (first, join_group(broker, settings).await)
 }
 
 async fn add_partitions<R: Runtime>(client: &mut Client<R>) {
-    let wider = CreatePartitionsRequest {
+    let request = CreatePartitionsRequest {
         topics: vec![CreatePartitionsTopic {
             name: TOPIC.into(),
             count: 4 * PARTITIONS,
@@ -49,41 +55,47 @@ async fn add_partitions<R: Runtime>(client: &mut Client<R>) {
         timeout_ms: 10_000,
         ..CreatePartitionsRequest::default()
     };
-    client.call(&wider).await.unwrap();
+    client.call(&request).await.unwrap();
 }
 
-/// What a future gives within a moment. Then it is dropped.
-async fn in_a_moment<R: Runtime, F: Future>(future: F) -> Option<F::Output> {
+/// Returns the future's output, or drops the future after [`SHORT_TIMEOUT`].
+async fn with_short_timeout<R: Runtime, F: Future>(future: F) -> Option<F::Output> {
     let mut future = pin!(future);
-    let mut moment = pin!(R::sleep_until(Instant::now() + MOMENT));
+    let mut timer = pin!(R::sleep_until(Instant::now() + SHORT_TIMEOUT));
     poll_fn(|context| match future.as_mut().poll(context) {
         Poll::Ready(output) => Poll::Ready(Some(output)),
-        Poll::Pending => moment.as_mut().poll(context).map(|()| None),
+        Poll::Pending => timer.as_mut().poll(context).map(|()| None),
     })
     .await
 }
 
 on_both_runtimes!(
     #[ignore = "needs the built program: ./test --only client"]
-    whoever_drops_its_waits_joins_all_the_same(crate::start())
+    consumer_joins_despite_canceled_polls(crate::start_broker())
 );
-async fn whoever_drops_its_waits_joins_all_the_same<R: Runtime>(broker: Broker) {
+async fn consumer_joins_despite_canceled_polls<R: Runtime>(broker: Broker) {
     create_topic::<R>(&broker).await;
     let producer = Producer::<R>::start(connect(&broker).await, ProducerSettings::default());
     publish(&producer, 0..100).await;
-    let mut consumer = member::<R>(&broker, GroupSettings::new("billing", &[TOPIC])).await;
-    let (began, mut count) = (Instant::now(), 0);
+    let mut consumer = join_group::<R>(&broker, GroupSettings::new("billing", &[TOPIC])).await;
+    let (started_at, mut count) = (Instant::now(), 0);
     while count < 100 {
-        assert!(began.elapsed() < PATIENCE, "{count} records");
-        if let Some(batch) = in_a_moment::<R, _>(consumer.next(10_000)).await {
+        assert!(
+            started_at.elapsed() < TIMEOUT,
+            "timed out after {count} records"
+        );
+        if let Some(batch) = with_short_timeout::<R, _>(consumer.next(10_000)).await {
             count += batch.unwrap().map_or(0, |batch| batch.records.len());
         }
     }
-    // Those who do not wait at all get what is there, too.
+    // Polling with a zero timeout must also make progress.
     publish(&producer, 0..10).await;
     let mut count = 0;
     while count < 10 {
-        assert!(began.elapsed() < PATIENCE, "{count} records");
+        assert!(
+            started_at.elapsed() < TIMEOUT,
+            "timed out after {count} records"
+        );
         let batch = consumer.next(0).await.unwrap();
         count += batch.map_or(0, |batch| batch.records.len());
     }
@@ -91,13 +103,17 @@ async fn whoever_drops_its_waits_joins_all_the_same<R: Runtime>(broker: Broker) 
 
 on_both_runtimes!(
     #[ignore = "needs the built program: ./test --only client"]
-    what_was_not_committed_is_read_again_after_a_rebalance(crate::start())
+    uncommitted_records_are_redelivered_after_rebalance(crate::start_broker())
 );
-async fn what_was_not_committed_is_read_again_after_a_rebalance<R: Runtime>(broker: Broker) {
-    let (mut first, mut second) = reader_and_newcomer::<R>(&broker).await;
-    let (began, mut numbers) = (Instant::now(), Vec::new());
+async fn uncommitted_records_are_redelivered_after_rebalance<R: Runtime>(broker: Broker) {
+    let (mut first, mut second) = active_and_joining_members::<R>(&broker).await;
+    let (started_at, mut numbers) = (Instant::now(), Vec::new());
     while numbers.len() < 700 {
-        assert!(began.elapsed() < PATIENCE, "{} records", numbers.len());
+        assert!(
+            started_at.elapsed() < TIMEOUT,
+            "timed out after {} records",
+            numbers.len()
+        );
         for member in [&mut first, &mut second] {
             if let Some(batch) = member.next(50).await.unwrap() {
                 numbers.extend(batch.records.iter().map(number));
@@ -110,54 +126,63 @@ async fn what_was_not_committed_is_read_again_after_a_rebalance<R: Runtime>(brok
 
 on_both_runtimes!(
     #[ignore = "needs the built program: ./test --only client"]
-    whoever_commits_all_the_time_lets_others_join(crate::start())
+    frequent_commits_do_not_block_rebalance(crate::start_broker())
 );
-async fn whoever_commits_all_the_time_lets_others_join<R: Runtime>(broker: Broker) {
-    let (mut first, mut second) = reader_and_newcomer::<R>(&broker).await;
-    let began = Instant::now();
+async fn frequent_commits_do_not_block_rebalance<R: Runtime>(broker: Broker) {
+    let (mut first, mut second) = active_and_joining_members::<R>(&broker).await;
+    let started_at = Instant::now();
     while second.positions().next().is_none() {
-        assert!(began.elapsed() < PATIENCE, "the group does not form");
+        assert!(
+            started_at.elapsed() < TIMEOUT,
+            "timed out waiting for the rebalance"
+        );
         for _ in 0..10 {
             first.next(0).await.unwrap();
             match first.commit().await {
-                Ok(()) | Err(ClientError::Group(GroupError::LeftBehind { .. })) => {}
+                Ok(()) | Err(ClientError::Group(GroupError::StaleGeneration { .. })) => {}
                 Err(error) => panic!("{error}"),
             }
         }
         second.next(1).await.unwrap();
     }
-    // Each has its share, and none of the other's to commit for.
+    // Each member has an assignment and cannot commit for the other's partitions.
     while !(1..PARTITIONS as usize).contains(&first.positions().count()) {
-        assert!(began.elapsed() < PATIENCE, "the first member has no share");
+        assert!(
+            started_at.elapsed() < TIMEOUT,
+            "timed out waiting for the first member's assignment"
+        );
         first.next(1).await.unwrap();
     }
     let (topic, partition, _) = second.positions().next().unwrap();
-    let refused = first.commit_at(topic, partition, 0).await;
+    let rejected = first.commit_at(topic, partition, 0).await;
     let not_assigned = matches!(
-        &refused,
+        &rejected,
         Err(ClientError::Fetch(FetchError::NotAssigned { .. }))
     );
-    assert!(not_assigned, "{refused:?}");
+    assert!(not_assigned, "{rejected:?}");
 }
 
 on_both_runtimes!(
     #[ignore = "needs the built program: ./test --only client"]
-    a_group_reads_what_is_added_to_its_topics(crate::start())
+    group_consumes_new_partitions_and_topics(crate::start_broker())
 );
-async fn a_group_reads_what_is_added_to_its_topics<R: Runtime>(broker: Broker) {
+async fn group_consumes_new_partitions_and_topics<R: Runtime>(broker: Broker) {
     create_topic::<R>(&broker).await;
     let mut client: Client<R> = connect(&broker).await;
     let settings = GroupSettings {
         heartbeat_interval_ms: 100,
         metadata_max_age_ms: 200,
-        // The group forms anew while records are read, and no one of them comes twice.
-        commits_before_rebalance: true,
+        // The group rebalances during consumption, and no record may be delivered twice.
+        commit_before_rebalance: true,
         ..GroupSettings::new("billing", &[TOPIC, "late"])
     };
-    let mut consumer = member::<R>(&broker, settings).await;
+    let mut consumer = join_group::<R>(&broker, settings).await;
     let producer = Producer::<R>::start(connect(&broker).await, ProducerSettings::default());
     publish(&producer, 0..70).await;
-    assert_eq!(all(read(&mut consumer, 70).await), Vec::from_iter(0..70));
+    assert_eq!(
+        sorted(results(&mut consumer, 70).await),
+        Vec::from_iter(0..70)
+    );
     consumer.commit().await.unwrap();
 
     add_partitions(&mut client).await;
@@ -168,16 +193,16 @@ async fn a_group_reads_what_is_added_to_its_topics<R: Runtime>(broker: Broker) {
     let producer = Producer::<R>::start(client, ProducerSettings::default());
     publish(&producer, 70..170).await;
     publish_to("late", &producer, 170..180).await;
-    let numbers = read(&mut consumer, 110).await;
+    let numbers = results(&mut consumer, 110).await;
     assert!(numbers.len() > PARTITIONS as usize, "{numbers:?}");
-    assert_eq!(all(numbers), Vec::from_iter(70..180));
+    assert_eq!(sorted(numbers), Vec::from_iter(70..180));
 }
 
 on_both_runtimes!(
     #[ignore = "needs the built program: ./test --only client"]
-    a_reader_hears_that_its_topic_is_gone(crate::start())
+    consumer_reports_deleted_topic(crate::start_broker())
 );
-async fn a_reader_hears_that_its_topic_is_gone<R: Runtime>(broker: Broker) {
+async fn consumer_reports_deleted_topic<R: Runtime>(broker: Broker) {
     create_topic::<R>(&broker).await;
     let mut consumer = Consumer::<R>::new(connect(&broker).await, ConsumerSettings::default());
     consumer
@@ -187,16 +212,20 @@ async fn a_reader_hears_that_its_topic_is_gone<R: Runtime>(broker: Broker) {
     assert!(consumer.next(100).await.unwrap().is_none());
     let mut client: Client<R> = connect(&broker).await;
     client.delete_topic(TOPIC).await.unwrap();
-    let began = Instant::now();
-    while consumer.trouble() != Some("there is no topic orders") {
-        assert!(began.elapsed() < PATIENCE, "{:?}", consumer.trouble());
+    let started_at = Instant::now();
+    while consumer.stall_reason() != Some("there is no topic orders") {
+        assert!(
+            started_at.elapsed() < TIMEOUT,
+            "{:?}",
+            consumer.stall_reason()
+        );
         consumer.next(100).await.unwrap();
     }
 }
 
 on_both_runtimes!(
     #[ignore = "needs the built program: ./test --only client"]
-    added_partitions_are_read_from_their_beginning(crate::start())
+    added_partitions_are_read_from_their_beginning(crate::start_broker())
 );
 async fn added_partitions_are_read_from_their_beginning<R: Runtime>(broker: Broker) {
     create_topic::<R>(&broker).await;
@@ -215,30 +244,30 @@ async fn added_partitions_are_read_from_their_beginning<R: Runtime>(broker: Brok
     let mut in_group = Consumer::<R>::new(connect(&broker).await, settings);
     let group = GroupSettings {
         metadata_max_age_ms: 200,
-        commits_before_rebalance: true,
+        commit_before_rebalance: true,
         ..GroupSettings::new("billing", &[TOPIC])
     };
     in_group.join(group, StartAt::Latest);
     let mut consumers = [standalone, in_group];
-    let began = Instant::now();
+    let started_at = Instant::now();
     for consumer in &mut consumers {
         while !consumer.is_at_end() {
             assert!(consumer.next(100).await.unwrap().is_none());
-            assert!(began.elapsed() < PATIENCE);
+            assert!(started_at.elapsed() < TIMEOUT);
         }
     }
     add_partitions::<R>(&mut connect(&broker).await).await;
     publish(&start_producer().await, 70..170).await;
     for consumer in &mut consumers {
-        let numbers = read(consumer, 100).await;
+        let numbers = results(consumer, 100).await;
         assert!(numbers.keys().any(|partition| *partition >= PARTITIONS));
-        assert_eq!(all(numbers), Vec::from_iter(70..170));
+        assert_eq!(sorted(numbers), Vec::from_iter(70..170));
     }
 }
 
 on_both_runtimes!(
     #[ignore = "needs the built program: ./test --only client"]
-    topic_recreated_between_two_fetches_is_read_from_its_beginning(crate::start())
+    topic_recreated_between_two_fetches_is_read_from_its_beginning(crate::start_broker())
 );
 async fn topic_recreated_between_two_fetches_is_read_from_its_beginning<R: Runtime>(
     broker: Broker,
@@ -259,7 +288,7 @@ async fn topic_recreated_between_two_fetches_is_read_from_its_beginning<R: Runti
             consumer.assign(TOPIC, 0, StartAt::Earliest).await.unwrap();
         }
         assert_eq!(
-            all(read(&mut consumer, numbers.len()).await),
+            sorted(results(&mut consumer, numbers.len()).await),
             Vec::from_iter(numbers)
         );
         admin.delete_topic(TOPIC).await.unwrap();

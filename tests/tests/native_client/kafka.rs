@@ -1,4 +1,4 @@
-//! The client against Apache Kafka: any broker that speaks its wire will do, and this one has users and TLS.
+//! Tests the client against Apache Kafka, to cover protocol compatibility, SASL and TLS.
 
 use std::io::{BufRead, BufReader};
 use std::path::PathBuf;
@@ -16,11 +16,11 @@ use corelog_client::transport::{
 use corelog_tests::scratch::Scratch;
 use serde_json::Value;
 
-use super::{PARTITIONS, all, publish_to, read};
+use super::{PARTITIONS, publish_to, results, sorted};
 use crate::runtimes::{on_monoio, on_tokio};
 
-/// Names the program that starts Apache Kafka (`benches/peers/kafka.py`).
-const STARTER_VARIABLE: &str = "CORELOG_KAFKA";
+/// Environment variable with the path of the Apache Kafka launcher (`benches/peers/kafka.py`).
+const LAUNCHER_VARIABLE: &str = "CORELOG_KAFKA";
 const USER: &str = "alice";
 const PASSWORD: &str = "alice-secret";
 const MECHANISMS: [Mechanism; 3] = [
@@ -36,22 +36,22 @@ const CODECS: [Codec; 5] = [
     Codec::Zstd,
 ];
 
-/// One broker with a listener of each kind.
+/// An Apache Kafka broker with one listener per security protocol.
 pub struct Kafka {
     process: Child,
-    told: Value,
+    info: Value,
     _scratch: Scratch,
 }
 
 impl Kafka {
-    /// None, and a word about it, where nobody says how.
+    /// Prints a notice and returns `None` if no launcher is configured.
     pub fn start() -> Option<Self> {
-        let Some(starter) = std::env::var_os(STARTER_VARIABLE) else {
-            eprintln!("without Apache Kafka: {STARTER_VARIABLE} does not say what starts it");
+        let Some(launcher) = std::env::var_os(LAUNCHER_VARIABLE) else {
+            eprintln!("skipped Apache Kafka: {LAUNCHER_VARIABLE} is not set");
             return None;
         };
         let scratch = Scratch::new("corelog-kafka").unwrap();
-        let mut process = Command::new(starter)
+        let mut process = Command::new(launcher)
             .args(["--one", "--tls", "--user", &format!("{USER}:{PASSWORD}")])
             .arg("--folder")
             .arg(scratch.path().join("kafka"))
@@ -61,21 +61,22 @@ impl Kafka {
         let mut line = String::new();
         let mut output = BufReader::new(process.stdout.take().unwrap());
         output.read_line(&mut line).unwrap();
-        let told = serde_json::from_str(&line).expect("it tells where Kafka listens");
+        let info =
+            serde_json::from_str(&line).expect("the launcher must print Kafka's listeners as JSON");
         Some(Self {
             process,
-            told,
+            info,
             _scratch: scratch,
         })
     }
 
-    pub fn told(&self, name: &str) -> &str {
-        self.told[name].as_str().unwrap()
+    pub fn info(&self, name: &str) -> &str {
+        self.info[name].as_str().unwrap()
     }
 
     fn tls(&self) -> Tls {
         let settings = TlsSettings {
-            authorities_file: Some(PathBuf::from(self.told("certificate"))),
+            ca_file: Some(PathBuf::from(self.info("certificate"))),
             certificate: None,
         };
         Tls::new(&settings).unwrap()
@@ -83,7 +84,7 @@ impl Kafka {
 }
 
 impl Drop for Kafka {
-    /// Asks it to end, so that it ends what it started.
+    /// Sends SIGTERM, so that the launcher stops its child processes.
     fn drop(&mut self) {
         let id = self.process.id().to_string();
         let _ = Command::new("kill").arg(id).status();
@@ -91,7 +92,7 @@ impl Drop for Kafka {
     }
 }
 
-fn logged_in(mechanism: Mechanism, password: &str) -> ClientSettings {
+fn sasl_settings(mechanism: Mechanism, password: &str) -> ClientSettings {
     ClientSettings {
         credentials: Some(Credentials::new(mechanism, USER, password)),
         ..ClientSettings::default()
@@ -100,19 +101,19 @@ fn logged_in(mechanism: Mechanism, password: &str) -> ClientSettings {
 
 #[test]
 #[ignore = "needs Apache Kafka: ./test --only client"]
-fn apache_kafka_is_served_like_corelog_on_both_runtimes() {
+fn client_works_with_apache_kafka_on_both_runtimes() {
     let Some(kafka) = Kafka::start() else { return };
-    crate::admin_requests::check(kafka.told("plaintext"));
-    on_tokio(every_way_in_is_taken::<Tokio>(&kafka, "tokio"));
-    on_monoio(every_way_in_is_taken::<Monoio>(&kafka, "monoio"));
-    on_tokio(nobody_gets_in_without_a_password::<Tokio>(&kafka));
-    on_monoio(nobody_gets_in_without_a_password::<Monoio>(&kafka));
+    crate::admin_requests::check(kafka.info("plaintext"));
+    on_tokio(check_all_listeners::<Tokio>(&kafka, "tokio"));
+    on_monoio(check_all_listeners::<Monoio>(&kafka, "monoio"));
+    on_tokio(check_wrong_password_is_rejected::<Tokio>(&kafka));
+    on_monoio(check_wrong_password_is_rejected::<Monoio>(&kafka));
 }
 
-/// By each listener, as each kind of user and under each codec.
-async fn every_way_in_is_taken<R: Runtime>(kafka: &Kafka, topic: &str) {
+/// Produces and consumes with each listener, SASL mechanism and codec.
+async fn check_all_listeners<R: Runtime>(kafka: &Kafka, topic: &str) {
     let plain = ClientSettings::default();
-    let mut client = Client::<R>::connect(kafka.told("plaintext"), plain.clone())
+    let mut client = Client::<R>::connect(kafka.info("plaintext"), plain.clone())
         .await
         .unwrap();
     let new_topic = NewTopic::new(topic, PARTITIONS);
@@ -122,14 +123,14 @@ async fn every_way_in_is_taken<R: Runtime>(kafka: &Kafka, topic: &str) {
         tls: Some(kafka.tls()),
         ..settings
     };
-    let mut ways = vec![("plaintext", plain.clone()), ("ssl", over_tls(plain))];
+    let mut cases = vec![("plaintext", plain.clone()), ("ssl", over_tls(plain))];
     for mechanism in MECHANISMS {
-        let settings = logged_in(mechanism, PASSWORD);
-        ways.push(("sasl_plaintext", settings.clone()));
-        ways.push(("sasl_ssl", over_tls(settings)));
+        let settings = sasl_settings(mechanism, PASSWORD);
+        cases.push(("sasl_plaintext", settings.clone()));
+        cases.push(("sasl_ssl", over_tls(settings)));
     }
-    for (round, (listener, settings)) in (0_u32..).zip(ways) {
-        let connect = || Client::<R>::connect(kafka.told(listener), settings.clone());
+    for (round, (listener, settings)) in (0_u32..).zip(cases) {
+        let connect = || Client::<R>::connect(kafka.info(listener), settings.clone());
         let producer_settings = ProducerSettings {
             codec: CODECS[round as usize % CODECS.len()],
             ..ProducerSettings::default()
@@ -140,18 +141,21 @@ async fn every_way_in_is_taken<R: Runtime>(kafka: &Kafka, topic: &str) {
         let consumer_settings = ConsumerSettings::default();
         let mut consumer = Consumer::new(connect().await.unwrap(), consumer_settings);
         consumer.join(GroupSettings::new(topic, &[topic]), StartAt::Earliest);
-        let read = all(read(&mut consumer, 500).await);
-        assert_eq!(read, Vec::from_iter(numbers), "{listener} {settings:?}");
+        let consumed = sorted(results(&mut consumer, 500).await);
+        assert_eq!(consumed, Vec::from_iter(numbers), "{listener} {settings:?}");
         consumer.commit().await.unwrap();
         consumer.leave().await.unwrap();
     }
 }
 
-async fn nobody_gets_in_without_a_password<R: Runtime>(kafka: &Kafka) {
+async fn check_wrong_password_is_rejected<R: Runtime>(kafka: &Kafka) {
     for mechanism in MECHANISMS {
-        let settings = logged_in(mechanism, "guessed");
-        let refused = Client::<R>::connect(kafka.told("sasl_plaintext"), settings).await;
-        let error = refused.unwrap_err();
-        assert!(matches!(error, ClientError::Login { .. }), "{error}");
+        let settings = sasl_settings(mechanism, "guessed");
+        let rejected = Client::<R>::connect(kafka.info("sasl_plaintext"), settings).await;
+        let error = rejected.unwrap_err();
+        assert!(
+            matches!(error, ClientError::Authentication { .. }),
+            "{error}"
+        );
     }
 }

@@ -5,10 +5,10 @@ mod admin_requests;
 mod examples;
 mod groups;
 mod kafka;
-mod publishing;
+mod producer;
 #[path = "../../../client/tests/runtimes/mod.rs"]
 mod runtimes;
-mod secured;
+mod security;
 mod topic_settings;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -16,7 +16,7 @@ use std::ops::Range;
 
 use corelog_client::batch::Record;
 use corelog_client::core::{
-    ConsumerSettings, GroupSettings, ProducerSettings, RecordToPublish, StartAt,
+    ConsumerSettings, GroupSettings, ProducerRecord, ProducerSettings, StartAt,
 };
 use corelog_client::monoio::Monoio;
 use corelog_client::transport::{
@@ -30,14 +30,13 @@ const TOPIC: &str = "orders";
 const PARTITIONS: i32 = 3;
 const WAIT_MS: u64 = 20_000;
 
-/// What each test begins with.
-fn start() -> Broker {
+fn start_broker() -> Broker {
     Broker::start(Options::default()).unwrap()
 }
 
-/// A broker each core of which is a node to those who begin at this address. A node answers for its own partitions
-/// only, so whoever asks another one for them gets nowhere.
-fn start_with_cores_as_nodes() -> (Broker, String) {
+/// Starts a broker that advertises each core as a node, and returns the bootstrap address. A node
+/// serves only its own partitions, so misrouted requests fail.
+fn start_with_virtual_nodes() -> (Broker, String) {
     let [port, _] = free_ports().unwrap();
     let arguments = ["--virtual-nodes", "2", "--virtual-nodes-port"].map(str::to_owned);
     let options = Options {
@@ -73,10 +72,10 @@ async fn publish_to<R: Runtime>(topic: &str, producer: &Producer<R>, numbers: Ra
     let mut deliveries = Vec::new();
     for number in numbers {
         let (key, value) = ((number % 7).to_string(), number.to_string());
-        let record = RecordToPublish {
+        let record = ProducerRecord {
             key: Some(key.as_bytes()),
             value: Some(value.as_bytes()),
-            ..RecordToPublish::to(topic)
+            ..ProducerRecord::to(topic)
         };
         deliveries.push(producer.enqueue(&record).await.unwrap());
     }
@@ -85,13 +84,13 @@ async fn publish_to<R: Runtime>(topic: &str, producer: &Producer<R>, numbers: Ra
     }
 }
 
-/// Reads `count` numbers, by partition in the order in which they came.
-async fn read<R: Runtime>(consumer: &mut Consumer<R>, count: usize) -> BTreeMap<i32, Vec<u32>> {
+/// Consumes `count` numbers and groups them by partition, in arrival order.
+async fn results<R: Runtime>(consumer: &mut Consumer<R>, count: usize) -> BTreeMap<i32, Vec<u32>> {
     let mut numbers: BTreeMap<i32, Vec<u32>> = BTreeMap::new();
     while numbers.values().map(Vec::len).sum::<usize>() < count {
         let batch = consumer.next(WAIT_MS).await.unwrap().unwrap();
-        let of_partition = numbers.entry(batch.partition).or_default();
-        of_partition.extend(batch.records.iter().map(number));
+        let partition_numbers = numbers.entry(batch.partition).or_default();
+        partition_numbers.extend(batch.records.iter().map(number));
     }
     numbers
 }
@@ -101,17 +100,17 @@ fn number(record: &Record) -> u32 {
     std::str::from_utf8(value).unwrap().parse().unwrap()
 }
 
-fn all(numbers: BTreeMap<i32, Vec<u32>>) -> Vec<u32> {
-    let mut all: Vec<u32> = numbers.into_values().flatten().collect();
-    all.sort_unstable();
-    all
+fn sorted(numbers: BTreeMap<i32, Vec<u32>>) -> Vec<u32> {
+    let mut sorted: Vec<u32> = numbers.into_values().flatten().collect();
+    sorted.sort_unstable();
+    sorted
 }
 
 on_both_runtimes!(
     #[ignore = "needs the built program: ./test --only client"]
-    what_one_client_publishes_another_reads_in_order(crate::start())
+    published_records_are_consumed_in_order(crate::start_broker())
 );
-async fn what_one_client_publishes_another_reads_in_order<R: Runtime>(broker: Broker) {
+async fn published_records_are_consumed_in_order<R: Runtime>(broker: Broker) {
     create_topic::<R>(&broker).await;
     let producer = Producer::start(connect::<R>(&broker).await, ProducerSettings::default());
     publish(&producer, 0..5_000).await;
@@ -120,16 +119,16 @@ async fn what_one_client_publishes_another_reads_in_order<R: Runtime>(broker: Br
         .assign_topic(TOPIC, StartAt::Earliest)
         .await
         .unwrap();
-    let numbers = read(&mut consumer, 5_000).await;
+    let numbers = results(&mut consumer, 5_000).await;
     assert!(numbers.values().all(|numbers| numbers.is_sorted()));
-    assert_eq!(all(numbers), Vec::from_iter(0..5_000));
+    assert_eq!(sorted(numbers), Vec::from_iter(0..5_000));
 }
 
 on_both_runtimes!(
     #[ignore = "needs the built program: ./test --only client"]
-    a_group_goes_on_where_it_stopped(crate::start())
+    group_resumes_from_committed_offsets(crate::start_broker())
 );
-async fn a_group_goes_on_where_it_stopped<R: Runtime>(broker: Broker) {
+async fn group_resumes_from_committed_offsets<R: Runtime>(broker: Broker) {
     create_topic::<R>(&broker).await;
     let producer = Producer::start(connect::<R>(&broker).await, ProducerSettings::default());
     for round in 0..2 {
@@ -138,7 +137,7 @@ async fn a_group_goes_on_where_it_stopped<R: Runtime>(broker: Broker) {
         let mut consumer = Consumer::new(connect::<R>(&broker).await, ConsumerSettings::default());
         consumer.join(GroupSettings::new("billing", &[TOPIC]), StartAt::Earliest);
         assert_eq!(
-            all(read(&mut consumer, 1_000).await),
+            sorted(results(&mut consumer, 1_000).await),
             Vec::from_iter(numbers)
         );
         consumer.commit().await.unwrap();
@@ -148,9 +147,9 @@ async fn a_group_goes_on_where_it_stopped<R: Runtime>(broker: Broker) {
 
 on_both_runtimes!(
     #[ignore = "needs the built program: ./test --only client"]
-    a_client_goes_on_when_its_broker_was_killed(crate::start())
+    client_reconnects_after_broker_kill(crate::start_broker())
 );
-async fn a_client_goes_on_when_its_broker_was_killed<R: Runtime>(mut broker: Broker) {
+async fn client_reconnects_after_broker_kill<R: Runtime>(mut broker: Broker) {
     create_topic::<R>(&broker).await;
     let producer = Producer::start(connect::<R>(&broker).await, ProducerSettings::default());
     let mut consumer = Consumer::new(connect::<R>(&broker).await, ConsumerSettings::default());
@@ -161,7 +160,10 @@ async fn a_client_goes_on_when_its_broker_was_killed<R: Runtime>(mut broker: Bro
     for round in 0..3 {
         let numbers = round * 100..(round + 1) * 100;
         publish(&producer, numbers.clone()).await;
-        assert_eq!(all(read(&mut consumer, 100).await), Vec::from_iter(numbers));
+        assert_eq!(
+            sorted(results(&mut consumer, 100).await),
+            Vec::from_iter(numbers)
+        );
         broker.kill9().unwrap();
         broker.restart().unwrap();
     }
@@ -169,9 +171,9 @@ async fn a_client_goes_on_when_its_broker_was_killed<R: Runtime>(mut broker: Bro
 
 on_both_runtimes!(
     #[ignore = "needs the built program: ./test --only client"]
-    a_consumer_goes_where_it_is_told(crate::start())
+    consumer_seeks_pauses_and_resumes(crate::start_broker())
 );
-async fn a_consumer_goes_where_it_is_told<R: Runtime>(broker: Broker) {
+async fn consumer_seeks_pauses_and_resumes<R: Runtime>(broker: Broker) {
     create_topic::<R>(&broker).await;
     let producer = Producer::start(connect::<R>(&broker).await, ProducerSettings::default());
     publish(&producer, 0..700).await;
@@ -180,43 +182,44 @@ async fn a_consumer_goes_where_it_is_told<R: Runtime>(broker: Broker) {
         .assign_topic(TOPIC, StartAt::Earliest)
         .await
         .unwrap();
-    let mut numbers = read(&mut consumer, 700).await;
+    let mut numbers = results(&mut consumer, 700).await;
     let partition = *numbers.keys().next().unwrap();
-    let of_partition = numbers.remove(&partition).unwrap();
+    let partition_numbers = numbers.remove(&partition).unwrap();
 
     consumer.seek(TOPIC, partition, StartAt::Earliest).unwrap();
-    let again = read(&mut consumer, of_partition.len()).await;
-    assert_eq!(again, BTreeMap::from([(partition, of_partition.clone())]));
+    let replayed = results(&mut consumer, partition_numbers.len()).await;
+    assert_eq!(
+        replayed,
+        BTreeMap::from([(partition, partition_numbers.clone())])
+    );
     consumer.seek(TOPIC, partition, StartAt::Offset(5)).unwrap();
-    let again = read(&mut consumer, of_partition.len() - 5).await;
-    assert_eq!(again[&partition], of_partition[5..]);
+    let replayed = results(&mut consumer, partition_numbers.len() - 5).await;
+    assert_eq!(replayed[&partition], partition_numbers[5..]);
 
     consumer.pause(TOPIC, partition).unwrap();
     let before_ms = wall_ms();
     publish(&producer, 700..1_400).await;
-    let of_others = numbers.values().map(Vec::len).sum();
-    let others = read(&mut consumer, of_others).await;
+    let other_count = numbers.values().map(Vec::len).sum();
+    let others = results(&mut consumer, other_count).await;
     assert!(!others.contains_key(&partition));
     assert!(consumer.next(200).await.unwrap().is_none());
     consumer.resume(TOPIC, partition).unwrap();
-    let later = read(&mut consumer, of_partition.len()).await;
-    assert_eq!(all(later.clone()).len() + all(others).len(), 700);
+    let later = results(&mut consumer, partition_numbers.len()).await;
+    assert_eq!(sorted(later.clone()).len() + sorted(others).len(), 700);
 
     consumer
         .seek(TOPIC, partition, StartAt::Time(before_ms))
         .unwrap();
-    assert_eq!(read(&mut consumer, of_partition.len()).await, later);
+    assert_eq!(results(&mut consumer, partition_numbers.len()).await, later);
     consumer.seek(TOPIC, partition, StartAt::Latest).unwrap();
     assert!(consumer.next(200).await.unwrap().is_none());
 }
 
 on_both_runtimes!(
     #[ignore = "needs the built program: ./test --only client"]
-    a_client_of_the_cores_asks_each_for_its_own(crate::start_with_cores_as_nodes())
+    client_routes_requests_to_virtual_nodes(crate::start_with_virtual_nodes())
 );
-async fn a_client_of_the_cores_asks_each_for_its_own<R: Runtime>(
-    (broker, address): (Broker, String),
-) {
+async fn client_routes_requests_to_virtual_nodes<R: Runtime>((broker, address): (Broker, String)) {
     create_topic::<R>(&broker).await;
     let client = || Client::<R>::connect(&address, ClientSettings::default());
     let producer = Producer::start(client().await.unwrap(), ProducerSettings::default());
@@ -224,56 +227,64 @@ async fn a_client_of_the_cores_asks_each_for_its_own<R: Runtime>(
     let mut client = client().await.unwrap();
     let topic = client.topic(TOPIC).await.unwrap();
     let leaders = topic.partitions.values().filter_map(|it| it.leader);
-    assert_eq!(BTreeSet::from_iter(leaders).len(), 2, "each core is a node");
+    assert_eq!(
+        BTreeSet::from_iter(leaders).len(),
+        2,
+        "each core must be a separate node"
+    );
     let mut consumer = Consumer::new(client, ConsumerSettings::default());
     consumer
         .assign_topic(TOPIC, StartAt::Earliest)
         .await
         .unwrap();
     assert_eq!(
-        all(read(&mut consumer, 1_000).await),
+        sorted(results(&mut consumer, 1_000).await),
         Vec::from_iter(0..1_000)
     );
 }
 
 #[test]
 #[ignore = "needs the built program: ./test --only client"]
-fn each_core_of_a_program_has_a_client_of_its_own() {
+fn thread_per_core_clients_publish_and_consume() {
     const CORES: u32 = 3;
-    const EACH: u32 = 2_000;
-    let broker = start();
+    const RECORDS_PER_CORE: u32 = 2_000;
+    let broker = start_broker();
     on_monoio(create_topic::<Monoio>(&broker));
-    let publishes = |core: u32| {
+    let publisher = |core: u32| {
         let broker = &broker;
         move || {
             on_monoio(async move {
                 let client = connect::<Monoio>(broker).await;
                 let producer = Producer::start(client, ProducerSettings::default());
-                publish(&producer, core * EACH..(core + 1) * EACH).await;
+                publish(
+                    &producer,
+                    core * RECORDS_PER_CORE..(core + 1) * RECORDS_PER_CORE,
+                )
+                .await;
             });
         }
     };
     std::thread::scope(|scope| {
         for core in 0..CORES {
-            scope.spawn(publishes(core));
+            scope.spawn(publisher(core));
         }
     });
-    let read_by_each = std::thread::scope(|scope| {
+    let per_core = std::thread::scope(|scope| {
         let cores: Vec<_> = (0..PARTITIONS)
             .map(|partition| {
                 let broker = &broker;
                 scope.spawn(move || on_monoio(read_partition(broker, partition)))
             })
             .collect();
-        let read = cores.into_iter().map(|core| core.join().unwrap());
-        read.collect::<Vec<_>>()
+        let results = cores.into_iter().map(|core| core.join().unwrap());
+        results.collect::<Vec<_>>()
     });
-    let mut numbers = read_by_each.concat();
+    let mut numbers = per_core.concat();
     numbers.sort_unstable();
-    assert_eq!(numbers, Vec::from_iter(0..CORES * EACH));
+    assert_eq!(numbers, Vec::from_iter(0..CORES * RECORDS_PER_CORE));
 }
 
-/// All that a partition holds.
+/// Reads a partition from start to end.
 async fn read_partition(broker: &Broker, partition: i32) -> Vec<u32> {
     let client = connect::<Monoio>(broker).await;
     let mut consumer = Consumer::new(client, ConsumerSettings::default());

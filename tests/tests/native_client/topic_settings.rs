@@ -1,4 +1,5 @@
-//! Topic settings and large records, through every API. Where Kafka defines the behaviour, the same checks run against it.
+//! Topic settings and large records, through every API. Where Kafka defines the behavior, the same
+//! checks run against it.
 
 use std::collections::BTreeMap;
 use std::os::unix::fs::FileExt;
@@ -8,28 +9,31 @@ use std::time::{Duration, Instant};
 use std::{fs, thread};
 
 use bytes::Bytes;
-use corelog_batch::{BatchBuilder, BatchOptions, Codec, open, verify_stored_batch};
+use corelog_batch::{BatchBuilder, BatchOptions, Codec, decompress, verify_stored_batch};
 use corelog_client::tokio::Tokio;
 use corelog_client::transport::{Client, ClientError, ClientSettings, NewTopic, wall_ms};
 use corelog_engine::limits::{BATCH_BYTES_DEFAULT, BATCH_BYTES_MAX};
 use corelog_tests::broker::{Broker, binary};
 use corelog_tests::kafka::Connection;
 use corelog_tests::scratch::Scratch;
-use corelog_tests::zones::{Zones, leader, told};
+use corelog_tests::zones::{TestCluster, get_json, leader};
 use corelog_tests::{http, message_api};
 use corelog_wire::{DescribeConfigsRequest, DescribeConfigsResource, ErrorCode};
 use serde_json::{Value, json};
 
 use super::kafka::Kafka;
-use super::{TOPIC, start};
+use super::{TOPIC, start_broker};
 
-fn eventually<T>(what: &str, mut attempt: impl FnMut() -> Option<T>) -> T {
+fn eventually<T>(description: &str, mut attempt: impl FnMut() -> Option<T>) -> T {
     let deadline = Instant::now() + Duration::from_secs(120);
     loop {
         if let Some(result) = attempt() {
             return result;
         }
-        assert!(Instant::now() < deadline, "timed out waiting for {what}");
+        assert!(
+            Instant::now() < deadline,
+            "timed out waiting for {description}"
+        );
         thread::sleep(Duration::from_millis(50));
     }
 }
@@ -76,26 +80,26 @@ fn batch_of_size(bytes: usize) -> Bytes {
     batch
 }
 
-/// A single broker of either kind.
+/// A single corelog or Apache Kafka broker.
 struct Target {
     address: String,
-    wire: Connection,
-    topics: u32,
+    connection: Connection,
+    topic_count: u32,
 }
 
 impl Target {
     fn new(address: &str) -> Self {
         Self {
             address: address.into(),
-            wire: Connection::open(address).unwrap(),
-            topics: 0,
+            connection: Connection::open(address).unwrap(),
+            topic_count: 0,
         }
     }
 
     /// Creates a topic from space-separated `key=value` pairs and returns its name.
     fn create(&mut self, settings: &str) -> Result<String, ClientError> {
-        self.topics += 1;
-        let name = format!("topic-{}", self.topics);
+        self.topic_count += 1;
+        let name = format!("topic-{}", self.topic_count);
         let mut topic = NewTopic::new(&name, 1);
         let pairs = settings.split(' ').filter_map(|pair| pair.split_once('='));
         topic.configs = pairs
@@ -105,7 +109,8 @@ impl Target {
             client.create_topic(&topic).await
         })?;
         eventually("a leader", || {
-            (self.wire.fetch(&name, 0, 0).unwrap().error_code == ErrorCode::NONE).then_some(())
+            (self.connection.fetch(&name, 0, 0).unwrap().error_code == ErrorCode::NONE)
+                .then_some(())
         });
         Ok(name)
     }
@@ -113,8 +118,18 @@ impl Target {
     /// Publishes to a new topic and returns the stored batch.
     fn round_trip(&mut self, settings: &str, batch: Bytes) -> Result<Bytes, ErrorCode> {
         let topic = self.create(settings).unwrap();
-        match self.wire.produce(&topic, 0, batch).unwrap().error_code {
-            ErrorCode::NONE => Ok(self.wire.fetch(&topic, 0, 0).unwrap().records.to_bytes()),
+        match self
+            .connection
+            .produce(&topic, 0, batch)
+            .unwrap()
+            .error_code
+        {
+            ErrorCode::NONE => Ok(self
+                .connection
+                .fetch(&topic, 0, 0)
+                .unwrap()
+                .records
+                .to_bytes()),
             error => Err(error),
         }
     }
@@ -131,8 +146,8 @@ impl Target {
             ..DescribeConfigsRequest::default()
         };
         let configs = self
-            .wire
-            .ask(&request, 4)
+            .connection
+            .request(&request, 4)
             .unwrap()
             .results
             .remove(0)
@@ -172,7 +187,7 @@ impl Target {
             assert!(
                 matches!(
                     error,
-                    ClientError::Refused {
+                    ClientError::Rejected {
                         code: ErrorCode::INVALID_CONFIG,
                         ..
                     }
@@ -234,7 +249,7 @@ impl Target {
                 .unwrap();
             let header = verify_stored_batch(&stored).unwrap();
             assert_eq!((header.codec(), header.max_timestamp_ms), (Ok(to), 9));
-            assert!(open(&stored, 1 << 20).unwrap() == open(&sent, 1 << 20).unwrap());
+            assert!(decompress(&stored, 1 << 20).unwrap() == decompress(&sent, 1 << 20).unwrap());
         }
     }
 
@@ -256,35 +271,35 @@ impl Target {
 #[test]
 #[ignore = "needs the built program: ./test --only client"]
 fn settings_behave_as_in_kafka() {
-    let broker = start();
+    let broker = start_broker();
     let defaults = Target::new(&broker.kafka_address()).check_all();
     assert_eq!(defaults.len(), 37);
     if let Some(kafka) = Kafka::start() {
-        assert_eq!(Target::new(kafka.told("plaintext")).check_all(), defaults);
+        assert_eq!(Target::new(kafka.info("plaintext")).check_all(), defaults);
     }
 }
 
-fn http_to(broker: &Broker) -> http::Connection {
+fn connect_http(broker: &Broker) -> http::Connection {
     http::Connection::open(&broker.http_address()).unwrap()
 }
 
 #[test]
 #[ignore = "needs the built program: ./test --only client"]
 fn settings_survive_a_restart_and_apply_to_http() {
-    let mut broker = start();
+    let mut broker = start_broker();
     let settings =
         json!({ "compression.type": "zstd", "message.timestamp.before.max.ms": "3600000" });
     let topic = json!({ "name": TOPIC, "partitions": 1, "settings": settings });
-    http_to(&broker).post("/v1/topics", &topic).unwrap();
+    connect_http(&broker).post("/v1/topics", &topic).unwrap();
     broker.kill9().unwrap();
     broker.restart().unwrap();
     assert_eq!(
-        told(&broker, "/v1/topics/orders").unwrap()["settings"],
+        get_json(&broker, "/v1/topics/orders").unwrap()["settings"],
         settings
     );
     let body =
         json!({ "messages": [{ "payload": "old", "created_at_ms": 1 }, { "payload": "new" }] });
-    let response = http_to(&broker)
+    let response = connect_http(&broker)
         .post("/v1/topics/orders/messages:publish", &body)
         .unwrap();
     assert_eq!(
@@ -300,23 +315,23 @@ fn settings_survive_a_restart_and_apply_to_http() {
 }
 
 /// Three zones with one partition whose setting every broker has applied.
-fn zones_with(key: &str, value: &str) -> Zones {
-    let zones = Zones::start().unwrap();
+fn zones_with(key: &str, value: &str) -> TestCluster {
+    let zones = TestCluster::start().unwrap();
     zones.create_topic(TOPIC, 1).unwrap();
     alter(&zones.addresses()[0], TOPIC, &[(key, Some(value))]);
     wait_for_setting(&zones, key, value);
     zones
 }
 
-fn wait_for_setting(zones: &Zones, key: &str, value: &str) {
+fn wait_for_setting(zones: &TestCluster, key: &str, value: &str) {
     for broker in &zones.brokers {
         eventually(key, || {
-            told(broker, "/v1/topics/orders").filter(|it| it["settings"][key] == value)
+            get_json(broker, "/v1/topics/orders").filter(|it| it["settings"][key] == value)
         });
     }
 }
 
-fn leader_index(zones: &Zones) -> usize {
+fn leader_index(zones: &TestCluster) -> usize {
     let addresses = zones.addresses();
     eventually("a leader", || {
         let leader = leader(&addresses, TOPIC, 0)?;
@@ -324,11 +339,11 @@ fn leader_index(zones: &Zones) -> usize {
     })
 }
 
-fn connect_to_leader(zones: &Zones) -> Option<Connection> {
+fn connect_to_leader(zones: &TestCluster) -> Option<Connection> {
     Connection::open(&zones.addresses()[leader_index(zones)]).ok()
 }
 
-fn produce_until(zones: &Zones, batch: &Bytes, expected: ErrorCode) {
+fn produce_until(zones: &TestCluster, batch: &Bytes, expected: ErrorCode) {
     eventually(&format!("{expected:?}"), || {
         let response = connect_to_leader(zones)?
             .produce(TOPIC, 0, batch.clone())
@@ -347,7 +362,8 @@ fn min_insync_replicas_rejects_publishes_while_a_broker_is_down() {
     zones.brokers[(leader + 1) % 3].kill9().unwrap();
     produce_until(&zones, &batch, ErrorCode::NOT_ENOUGH_REPLICAS);
     let follower = &zones.brokers[(leader + 2) % 3];
-    let error = message_api::publish(&mut http_to(follower), TOPIC, &[("k", "v")]).unwrap_err();
+    let error =
+        message_api::publish(&mut connect_http(follower), TOPIC, &[("k", "v")]).unwrap_err();
     assert!(error.to_string().contains("not_enough_replicas"), "{error}");
 
     alter(
@@ -357,7 +373,7 @@ fn min_insync_replicas_rejects_publishes_while_a_broker_is_down() {
     );
     produce_until(&zones, &batch, ErrorCode::NONE);
     assert_eq!(
-        told(follower, "/v1/topics/orders").unwrap()["durability"],
+        get_json(follower, "/v1/topics/orders").unwrap()["durability"],
         "two-zones"
     );
 }
@@ -406,7 +422,7 @@ fn largest_batches_survive_catch_up_recovery_and_repair() {
     for broker in &mut zones.brokers {
         broker.wait_ready().unwrap();
     }
-    zones.wait_agreed(TOPIC).unwrap();
+    zones.wait_converged(TOPIC).unwrap();
 
     let leader = leader_index(&zones);
     let segments = zones.brokers[leader].segments().unwrap();
@@ -424,7 +440,7 @@ fn largest_batches_survive_catch_up_recovery_and_repair() {
         Some(fetched.records.to_bytes()).filter(|batch| !batch.is_empty())
     });
     assert!(stored[16..] == largest[16..]);
-    let repaired = zones.brokers[leader].counter("corelog_batches_mended_total");
+    let repaired = zones.brokers[leader].counter("corelog_batches_repaired_total");
     assert!(repaired.unwrap() == 1 || leader_index(&zones) != leader);
 
     let follower = &zones.brokers[(leader + 1) % 3];
@@ -434,7 +450,7 @@ fn largest_batches_survive_catch_up_recovery_and_repair() {
     );
     assert!(consumed.starts_with(lines.as_bytes()));
     let message = eventually("an HTTP fetch", || {
-        message_api::fetch(&mut http_to(follower), "group", TOPIC, 1, 1_000)
+        message_api::fetch(&mut connect_http(follower), "group", TOPIC, 1, 1_000)
             .ok()?
             .pop()
     });
@@ -442,11 +458,11 @@ fn largest_batches_survive_catch_up_recovery_and_repair() {
 }
 
 /// Sends one change through each broker at the same time, and returns the sorted statuses.
-fn patch_concurrently(zones: &Zones, headers: &str, settings: [Value; 3]) -> [u16; 3] {
+fn patch_concurrently(zones: &TestCluster, headers: &str, settings: [Value; 3]) -> [u16; 3] {
     let barrier = &Barrier::new(3);
     let mut statuses = thread::scope(|scope| {
         let requests = [0, 1, 2].map(|index| {
-            let mut http = http_to(&zones.brokers[index]);
+            let mut http = connect_http(&zones.brokers[index]);
             let body = json!({ "settings": settings[index] }).to_string();
             scope.spawn(move || {
                 barrier.wait();
@@ -473,7 +489,7 @@ fn concurrent_changes_are_not_lost_and_only_one_if_match_succeeds() {
         keys.iter()
             .for_each(|key| wait_for_setting(&zones, key, &value));
 
-        let topic = http_to(&zones.brokers[0])
+        let topic = connect_http(&zones.brokers[0])
             .request("GET", "/v1/topics/orders", b"")
             .unwrap();
         let if_match = format!("if-match: {}\r\n", topic.header("etag").unwrap());

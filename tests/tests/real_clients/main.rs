@@ -1,53 +1,57 @@
-//! Real clients, driven in their own languages, against one broker and against three in three zones, whose nodes are
-//! brokers, or cores.
+//! Runs third-party Kafka clients, each in its own language, against a single broker and a
+//! three-zone cluster, with and without a virtual node per core.
 #![allow(clippy::unwrap_used, clippy::panic)]
 
-mod asked;
-mod asking;
-mod moving;
-mod reading;
-mod sharing;
-mod stand;
+mod admin_checker;
+mod admin;
+mod leader_changes;
+mod interoperability;
+mod groups;
+mod cluster;
 
 use std::thread;
 use std::time::Instant;
 
-use corelog_tests::clients::{Client, present};
+use corelog_tests::clients::{Client, installed};
 
-use stand::Stand;
+use cluster::ClusterFixture;
 
-/// Does something with every client, side by side.
-fn with_each(does: &str, clients: &[&'static Client], what: impl Fn(&'static Client) + Sync) {
-    let begun = Instant::now();
+/// Runs `action` for all clients in parallel and prints the elapsed times.
+fn for_each_client(
+    label: &str,
+    clients: &[&'static Client],
+    action: impl Fn(&'static Client) + Sync,
+) {
+    let started_at = Instant::now();
     thread::scope(|scope| {
         for client in clients {
-            let what = &what;
+            let action = &action;
             scope.spawn(move || {
-                what(client);
-                let seconds = begun.elapsed().as_secs_f64();
-                eprintln!("  {} {does}: {seconds:.1} s", client.name);
+                action(client);
+                let seconds = started_at.elapsed().as_secs_f64();
+                eprintln!("  {} {label}: {seconds:.1} s", client.name);
             });
         }
     });
 }
 
-/// All that every client does while nothing moves.
-fn drive(stand: &Stand) {
-    let clients = present();
-    reading::every_client_reads_what_every_other_wrote(stand, &clients);
-    stand.create(asking::TIMED, 2);
-    asking::publish_at_their_times(stand);
+/// Runs all checks that do not involve leader changes.
+fn run_suite(cluster: &ClusterFixture) {
+    let clients = installed();
+    interoperability::check_cross_client_reads(cluster, &clients);
+    cluster.create_topic(admin::TIMESTAMP_TOPIC, 2);
+    admin::publish_timestamped_records(cluster);
     for client in &clients {
-        stand.create(&sharing::topic(client), 4);
+        cluster.create_topic(&groups::topic(client), 4);
     }
     thread::scope(|scope| {
         scope.spawn(|| {
-            with_each("administers", &clients, |client| {
-                asking::admins_hear_what_they_expect(client, stand);
+            for_each_client("admin", &clients, |client| {
+                admin::check_admin_operations(client, cluster);
             });
         });
-        with_each("shares", &clients, |client| {
-            sharing::a_group_of_two_goes_on_when_one_leaves(client, stand);
+        for_each_client("rebalance", &clients, |client| {
+            groups::check_rebalance_on_join_and_leave(client, cluster);
         });
     });
 }
@@ -55,35 +59,41 @@ fn drive(stand: &Stand) {
 #[test]
 #[ignore = "needs the built program and the clients: ./test --only clients"]
 fn clients_work_with_one_broker() {
-    drive(&Stand::one());
+    run_suite(&ClusterFixture::standalone());
 }
 
 #[test]
 #[ignore = "needs the built program and the clients: ./test --only clients"]
-fn clients_work_with_the_cores_of_one_broker() {
-    drive(&Stand::one_by_core());
+fn clients_work_with_cores_as_nodes_on_one_broker() {
+    run_suite(&ClusterFixture::standalone_with_virtual_nodes());
 }
 
 #[test]
 #[ignore = "needs the built program and the clients: ./test --only clients"]
 fn clients_work_with_three_zones() {
-    drive(&Stand::three());
+    run_suite(&ClusterFixture::three_zones());
 }
 
 #[test]
 #[ignore = "needs the built program and the clients: ./test --only clients"]
-fn clients_work_with_the_cores_of_three_zones() {
-    drive(&Stand::three_by_core());
+fn clients_work_with_cores_as_nodes_in_three_zones() {
+    run_suite(&ClusterFixture::three_zones_with_virtual_nodes());
 }
 
 #[test]
 #[ignore = "needs the built program and the clients: ./test --only clients"]
-fn nobody_notices_that_leaders_move() {
-    moving::nobody_notices_that_leaders_move(&Stand::three(), &present());
+fn clients_tolerate_leader_changes() {
+    leader_changes::check_clients_tolerate_leader_changes(
+        &ClusterFixture::three_zones(),
+        &installed(),
+    );
 }
 
 #[test]
 #[ignore = "needs the built program and the clients: ./test --only clients"]
-fn nobody_notices_that_leaders_move_between_cores() {
-    moving::nobody_notices_that_leaders_move(&Stand::three_by_core(), &present());
+fn clients_tolerate_leader_changes_with_cores_as_nodes() {
+    leader_changes::check_clients_tolerate_leader_changes(
+        &ClusterFixture::three_zones_with_virtual_nodes(),
+        &installed(),
+    );
 }

@@ -6,21 +6,21 @@ use corelog_tests::broker::free_ports;
 use corelog_tests::kafka::Connection;
 use corelog_tests::wait;
 use corelog_tests::zones::load::Load;
-use corelog_tests::zones::{Place, Zones, metadata};
+use corelog_tests::zones::{BrokerSpec, TestCluster, metadata};
 use corelog_wire::FindCoordinatorRequest;
 
 use super::recovery::corelog;
-use super::{PARTITIONS, TOPIC, started};
+use super::{PARTITIONS, TOPIC, start_cluster};
 
 /// Restarts all brokers with these peer addresses, and with all of them as seeds.
-fn restart_at(zones: &mut Zones, addresses: &[String]) {
+fn restart_at(zones: &mut TestCluster, addresses: &[String]) {
     for (broker, address) in zones.brokers.iter_mut().zip(addresses) {
         broker.kill9().unwrap();
         broker.set_argument("--peer-listen", address);
-        broker.set_argument("--join", &addresses.join(","));
+        broker.set_argument("--seed-brokers", &addresses.join(","));
     }
     zones.start_stopped().unwrap();
-    zones.wait_agreed(TOPIC).unwrap();
+    zones.wait_converged(TOPIC).unwrap();
 }
 
 fn free_address(host: &str) -> String {
@@ -31,7 +31,8 @@ fn free_address(host: &str) -> String {
 #[ignore = "needs the built program; ./test --only zones"]
 fn cluster_reforms_after_addresses_change_or_are_swapped() {
     // The fourth broker is a Raft learner.
-    let mut zones = Zones::start_at(["a", "b", "c", "a"].map(Place::in_zone).to_vec()).unwrap();
+    let mut zones =
+        TestCluster::start_brokers(["a", "b", "c", "a"].map(BrokerSpec::in_zone).to_vec()).unwrap();
     zones.create_topic(TOPIC, PARTITIONS).unwrap();
     let load = Load::start(&zones.addresses(), TOPIC, PARTITIONS);
     let mut addresses = vec![String::new(); 4];
@@ -42,7 +43,7 @@ fn cluster_reforms_after_addresses_change_or_are_swapped() {
         |all| all.rotate_left(1),
     ];
     for change in changes {
-        load.wait_taken();
+        load.wait_for_progress();
         change(&mut addresses);
         restart_at(&mut zones, &addresses);
     }
@@ -55,7 +56,7 @@ fn clients_receive_the_addresses_of_their_listener_over_ipv6() {
     if TcpListener::bind("[::1]:0").is_err() {
         return println!("skipped: this machine has no IPv6 loopback");
     }
-    let mut zones = started();
+    let mut zones = start_cluster();
     let external = ["127.0.0.1"; 3].map(free_address);
     for (index, broker) in zones.brokers.iter_mut().enumerate() {
         let wildcard = |address: String| address.replace("127.0.0.1", "[::]");
@@ -85,7 +86,7 @@ fn clients_receive_the_addresses_of_their_listener_over_ipv6() {
             ..FindCoordinatorRequest::default()
         };
         wait::until("an external coordinator", || {
-            connection.ask(&request, 3).unwrap().host.as_str() == "outside.example"
+            connection.request(&request, 3).unwrap().host.as_str() == "outside.example"
         });
         let nodes = metadata(&[external]).unwrap().brokers;
         let expected = [1, 2, 3].map(|port| ("outside.example", port));

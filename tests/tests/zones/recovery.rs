@@ -8,11 +8,11 @@ use corelog_tests::broker::{Broker, binary};
 use corelog_tests::kafka::Connection;
 use corelog_tests::wait;
 use corelog_tests::zones::load::{Load, batch, read, value};
-use corelog_tests::zones::{Place, Zones, leader, status_at};
+use corelog_tests::zones::{BrokerSpec, TestCluster, cluster_status, leader};
 use corelog_wire::ErrorCode;
 use serde_json::{Value, json};
 
-use super::{PARTITIONS, TOPIC, started};
+use super::{PARTITIONS, TOPIC, start_cluster};
 
 /// Runs a command and returns its standard output, or its standard error if it fails.
 pub fn corelog(arguments: &str, data_dir: Option<&Path>) -> Result<String, String> {
@@ -48,7 +48,7 @@ fn new_producer(broker: &Broker) -> (i64, i16) {
 }
 
 /// Publishes the producer's record `number` to every partition.
-fn publish(zones: &Zones, topic: &str, producer: (i64, i16), number: usize) {
+fn publish(zones: &TestCluster, topic: &str, producer: (i64, i16), number: usize) {
     for partition in 0..PARTITIONS {
         let attempt = || {
             let mut leader =
@@ -86,7 +86,7 @@ fn wipe(broker: &mut Broker) {
 #[test]
 #[ignore = "needs the built program; ./test --only zones"]
 fn stale_survivor_serves_its_data_and_rejects_former_members() {
-    let mut zones = started();
+    let mut zones = start_cluster();
     let producer = new_producer(&zones.brokers[0]);
     // With broker 3 down, every acknowledgement includes the survivor.
     zones.brokers[2].kill9().unwrap();
@@ -94,7 +94,7 @@ fn stale_survivor_serves_its_data_and_rejects_former_members() {
     let commit = |broker| connect(broker).commit("group", TOPIC, 0, 1).is_ok();
     wait::until("a commit", || zones.brokers[..2].iter().any(commit));
     zones.brokers[2].restart().unwrap();
-    zones.wait_agreed(TOPIC).unwrap();
+    zones.wait_converged(TOPIC).unwrap();
     let confirmed = "--accept-data-loss --reason fire";
     assert!(
         recover(&zones.brokers[0], confirmed)
@@ -106,7 +106,7 @@ fn stale_survivor_serves_its_data_and_rejects_former_members() {
     let missed = new_producer(&zones.brokers[1]);
     publish(&zones, TOPIC, producer, 1);
     let [survivor, second, third] = &mut zones.brokers[..] else {
-        panic!("three brokers")
+        panic!("expected three brokers")
     };
     second.kill9().unwrap();
     third.kill9().unwrap();
@@ -146,7 +146,8 @@ fn stale_survivor_serves_its_data_and_rejects_former_members() {
         connect(survivor).committed("group", TOPIC, 0).ok() == Some(1)
     });
     wait::until("health reports the rejected publishes", || {
-        let health = corelog_tests::zones::told(survivor, "/v1/cluster/health").unwrap_or_default();
+        let health =
+            corelog_tests::zones::get_json(survivor, "/v1/cluster/health").unwrap_or_default();
         health["status"] == "unavailable" && health.to_string().contains("corelog.durability")
     });
     let fresh = new_producer(survivor);
@@ -155,13 +156,13 @@ fn stale_survivor_serves_its_data_and_rejects_former_members() {
     wipe(second);
     wipe(third);
     zones.start_stopped().unwrap();
-    zones.wait_agreed(TOPIC).unwrap();
+    zones.wait_converged(TOPIC).unwrap();
     zones.brokers[0].kill9().unwrap();
     publish(&zones, TOPIC, fresh, 0);
     let replacement = &zones.brokers[1];
     assert_records(replacement, TOPIC, &[0, 0]);
     assert_eq!(
-        status_at(replacement).unwrap()["recoveries"],
+        cluster_status(replacement).unwrap()["recoveries"],
         json!([audit])
     );
     assert_eq!(
@@ -173,21 +174,21 @@ fn stale_survivor_serves_its_data_and_rejects_former_members() {
 #[test]
 #[ignore = "needs the built program; ./test --only zones"]
 fn replacements_with_new_ids_may_start_before_the_recovery() {
-    let mut zones = started();
+    let mut zones = start_cluster();
     zones.brokers[1..].iter_mut().for_each(wipe);
     for (broker, id) in zones.brokers[1..].iter_mut().zip(["4", "5"]) {
-        broker.set_argument("--broker", id);
+        broker.set_argument("--broker-id", id);
         broker.spawn().unwrap();
     }
     zones
         .wait("the quorum is lost", |status| {
-            status["control_leader"].is_null()
+            status["controller_id"].is_null()
         })
         .unwrap();
     zones.brokers[0].kill9().unwrap();
     recover(&zones.brokers[0], "--accept-data-loss").unwrap();
     zones.start_stopped().unwrap();
-    zones.wait_agreed(TOPIC).unwrap();
+    zones.wait_converged(TOPIC).unwrap();
     Load::start(&zones.addresses(), TOPIC, PARTITIONS).check();
     for command in ["decommission 2", "decommission 3", "wait"] {
         let address = zones.brokers[0].http_address();
@@ -198,10 +199,11 @@ fn replacements_with_new_ids_may_start_before_the_recovery() {
 #[test]
 #[ignore = "needs the built program; ./test --only zones"]
 fn other_survivors_rejoin_with_their_logs() {
-    let mut zones = Zones::start_at(["a", "b", "c", "a"].map(Place::in_zone).to_vec()).unwrap();
+    let mut zones =
+        TestCluster::start_brokers(["a", "b", "c", "a"].map(BrokerSpec::in_zone).to_vec()).unwrap();
     zones.create_topic(TOPIC, PARTITIONS).unwrap();
     publish(&zones, TOPIC, new_producer(&zones.brokers[0]), 0);
-    zones.wait_agreed(TOPIC).unwrap();
+    zones.wait_converged(TOPIC).unwrap();
     zones.brokers.iter_mut().for_each(|it| it.kill9().unwrap());
     let audit = recover(&zones.brokers[3], "--accept-data-loss --survivors 1").unwrap();
     let error = recover(&zones.brokers[3], "--accept-data-loss --survivors 1,2").unwrap_err();
@@ -217,10 +219,13 @@ fn other_survivors_rejoin_with_their_logs() {
             .restart()
             .unwrap_err()
             .to_string()
-            .contains("set `join`")
+            .contains("set `seed_brokers`")
     );
     other.kill9().unwrap();
-    other.set_argument("--join", &format!("127.0.0.1:{}", zones.control_ports[3]));
+    other.set_argument(
+        "--seed-brokers",
+        &format!("127.0.0.1:{}", zones.control_ports[3]),
+    );
     other.restart().unwrap();
     assert_records(other, TOPIC, &[0]);
 }
@@ -228,8 +233,10 @@ fn other_survivors_rejoin_with_their_logs() {
 #[test]
 #[ignore = "needs the built program; ./test --only zones"]
 fn partitions_without_a_surviving_replica_can_be_restarted_empty() {
-    let mut zones = started();
-    zones.create_topic_with("single", PARTITIONS, 1).unwrap();
+    let mut zones = start_cluster();
+    zones
+        .create_topic_with_replicas("single", PARTITIONS, 1)
+        .unwrap();
     publish(&zones, "single", new_producer(&zones.brokers[0]), 0);
     let host = |partition| {
         let address = leader(&zones.addresses(), "single", partition).unwrap();
@@ -250,7 +257,7 @@ fn partitions_without_a_surviving_replica_can_be_restarted_empty() {
     zones.start_stopped().unwrap();
     let address = zones.brokers[0].http_address();
     for (partition, id) in lost {
-        let flags = format!("--survivors {id} --lost-from 0 --http {address}");
+        let flags = format!("--survivors {id} --accept-loss-from 0 --http {address}");
         corelog(
             &format!("cluster unsafe-recover single {partition} {flags}"),
             None,
@@ -258,5 +265,5 @@ fn partitions_without_a_surviving_replica_can_be_restarted_empty() {
         .unwrap();
     }
     publish(&zones, "single", new_producer(&zones.brokers[0]), 0);
-    zones.wait_whole().unwrap();
+    zones.wait_fully_replicated().unwrap();
 }

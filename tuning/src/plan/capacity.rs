@@ -1,71 +1,73 @@
-//! What a partition and a broker carry: by hand, or as a calibration predicts it.
+//! Partition and broker capacity, either supplied by the user or predicted from a calibration.
 
 use super::demand::Demand;
-use super::figure::Bound;
-use super::quantity::{Unit, counted, grouped};
+use super::item::Bound;
+use super::quantity::{Unit, format_number, pluralize};
 use crate::calibration::{Calibration, Cell, Interval, Workload};
 
-/// What limits a cell whose brokers had more to give.
+/// The bottleneck of a cell in which the load generator saturated before the brokers.
 const GENERATOR: &str = "generator";
-/// Copies of a topic where there are brokers enough.
-const COPIES_MAX: u32 = 3;
+/// Replication factor of the calibration topic when there are enough brokers.
+const REPLICAS_MAX: u32 = 3;
 
-/// What carries the load. Each part is there, or the reason why nothing is claimed of it.
+/// The capacities that a plan is based on. An `Err` explains why a capacity is unknown.
 #[derive(Clone, Debug)]
 pub struct Capacity {
-    /// One partition.
+    /// The capacity of one partition.
     pub partition: Result<PartitionCapacity, String>,
-    /// Brokers that were measured together.
-    pub brokers: Result<BrokersCapacity, String>,
+    /// The combined capacity of the calibrated brokers.
+    pub brokers: Result<ClusterCapacity, String>,
 }
 
-/// What one partition carries.
+/// The maximum throughput of one partition.
 #[derive(Clone, Debug, PartialEq)]
 pub struct PartitionCapacity {
-    /// Bytes of values per second, if they are a limit.
+    /// The limit in record value bytes per second, if known.
     pub bytes_per_s: Option<Interval>,
-    /// Records per second, if they are a limit.
+    /// The limit in records per second, if known.
     pub records_per_s: Option<Interval>,
-    /// What limited the measurement; by hand it is bytes or records.
+    /// The bottleneck of the measurement, or `None` for user-supplied rates.
     pub limited_by: Option<String>,
-    /// What follows for a number of partitions.
+    /// The kind of bound that applies to partition counts derived from this capacity.
     pub bound: Bound,
-    /// What to know of it.
+    /// Caveats to show in the plan.
     pub notes: Vec<String>,
-    /// Different keys, if every record has one: they reach as many partitions at most.
+    /// Number of distinct keys, if all records are keyed. It limits the number of partitions that
+    /// receive records.
     pub keys: Option<u64>,
 }
 
-/// What the measured brokers carry together.
+/// The combined throughput of the calibrated brokers.
 #[derive(Clone, Debug, PartialEq)]
-pub struct BrokersCapacity {
+pub struct ClusterCapacity {
     /// Records per second.
     pub records_per_s: Interval,
-    /// How many brokers that were.
+    /// Number of brokers.
     pub count: u32,
-    /// Cores of each.
+    /// Cores per broker.
     pub cores: u32,
-    /// What limited them.
+    /// The bottleneck of the measurement.
     pub limited_by: String,
-    /// Whether they kept as many copies as are asked for: fewer are less work, and more are more.
-    pub copies: u32,
+    /// Replication factor during calibration. The work per record grows with the replication
+    /// factor.
+    pub measured_replicas: u32,
 }
 
-/// How producers publish, where it is known; otherwise as in the best of what was measured.
+/// Producer parameters. Unset fields default to those of the best measured workload.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Publishing {
-    /// Largest batch in bytes.
+pub struct ProducerProfile {
+    /// Maximum batch size, in bytes.
     pub batch_bytes: Option<u64>,
-    /// Producers, each with a connection of its own.
+    /// Number of producers, each with its own connection.
     pub producers: Option<u32>,
-    /// Different keys; 0 for none.
+    /// Number of distinct keys, or 0 for unkeyed records.
     pub keys: Option<u64>,
 }
 
 impl Capacity {
-    /// As somebody says who has measured a partition.
-    pub fn by_hand(bytes_per_s: Option<f64>, records_per_s: Option<f64>) -> Self {
-        let certain = |value: f64| Interval {
+    /// Creates a capacity from user-supplied per-partition rates.
+    pub fn from_rates(bytes_per_s: Option<f64>, records_per_s: Option<f64>) -> Self {
+        let exact = |value: f64| Interval {
             median: value,
             low: value,
             high: value,
@@ -75,18 +77,18 @@ impl Capacity {
             (None, Some(_)) => Some("bytes"),
             _ => None,
         };
-        let note = unknown.map(|what| {
-            format!("how many {what} a partition carries was not given, and may limit it further")
+        let note = unknown.map(|unit| {
+            format!("partition throughput in {unit} per second was not specified and may be the tighter limit")
         });
         let partition = match (bytes_per_s, records_per_s) {
             (None, None) => Err(
-                "it is not known what a partition carries: give --calibration, or \
-                                 --partition-mb-per-s and --partition-records-per-s"
+                "partition throughput is unknown; pass --calibration, or --partition-mb-per-s \
+                 and --partition-records-per-s"
                     .to_owned(),
             ),
             _ => Ok(PartitionCapacity {
-                bytes_per_s: bytes_per_s.map(certain),
-                records_per_s: records_per_s.map(certain),
+                bytes_per_s: bytes_per_s.map(exact),
+                records_per_s: records_per_s.map(exact),
                 limited_by: None,
                 bound: Bound::Exact,
                 notes: note.into_iter().collect(),
@@ -95,32 +97,32 @@ impl Capacity {
         };
         Self {
             partition,
-            brokers: Err("no broker was measured: give --calibration".to_owned()),
+            brokers: Err("broker throughput is unknown; pass --calibration".to_owned()),
         }
     }
 
-    /// As it was measured, for this demand.
-    pub fn of_calibration(
+    /// Predicts the capacity for `demand` from a calibration.
+    pub fn from_calibration(
         calibration: &Calibration,
         demand: &Demand,
-        publishing: Publishing,
+        profile: ProducerProfile,
     ) -> Self {
         let target_s = calibration.target_ack_p99_us as f64 / 1e6;
         if target_s > demand.ack_p99_s * (1.0 + 1e-9) {
-            let why = format!(
-                "the calibration let 99 of 100 acknowledgements take up to {} ms, and {} are asked for: calibrate with \
-                 that target",
-                grouped(target_s * 1e3),
-                grouped(demand.ack_p99_s * 1e3)
+            let reason = format!(
+                "the calibration used a p99 ack latency target of {} ms, but the plan requires \
+                 {} ms; recalibrate with that target",
+                format_number(target_s * 1e3),
+                format_number(demand.ack_p99_s * 1e3)
             );
             return Self {
-                partition: Err(why.clone()),
-                brokers: Err(why),
+                partition: Err(reason.clone()),
+                brokers: Err(reason),
             };
         }
         Self {
-            partition: partition(calibration, demand, publishing),
-            brokers: brokers(calibration, demand, publishing),
+            partition: partition(calibration, demand, profile),
+            brokers: brokers(calibration, demand, profile),
         }
     }
 }
@@ -128,18 +130,16 @@ impl Capacity {
 fn partition(
     calibration: &Calibration,
     demand: &Demand,
-    publishing: Publishing,
+    profile: ProducerProfile,
 ) -> Result<PartitionCapacity, String> {
-    let workload = workload(calibration, demand, publishing, |partitions| {
-        partitions == 1
-    })
-    .ok_or("no single partition was measured")?;
-    let (records_per_s, limited_by) = predicted(calibration, &workload)?;
-    let copies = calibration.brokers.count.min(COPIES_MAX);
+    let workload = workload(calibration, demand, profile, |partitions| partitions == 1)
+        .ok_or("the calibration has no single-partition workload")?;
+    let (records_per_s, limited_by) = predict_rate(calibration, &workload)?;
+    let measured_replicas = calibration.brokers.count.min(REPLICAS_MAX);
     let bytes = |records: f64| records * demand.record_bytes;
-    let (bound, mut notes) = bound(copies, demand.replicas, &limited_by);
-    notes.insert(0, told(&workload));
-    notes.extend(calibration.disturbance());
+    let (bound, mut notes) = bound(measured_replicas, demand.replicas, &limited_by);
+    notes.insert(0, describe(&workload));
+    notes.extend(calibration.disturbance_warning());
     Ok(PartitionCapacity {
         bytes_per_s: Some(Interval {
             median: bytes(records_per_s.median),
@@ -150,72 +150,71 @@ fn partition(
         limited_by: Some(limited_by),
         bound,
         notes,
-        keys: publishing.keys.filter(|keys| *keys > 0),
+        keys: profile.keys.filter(|keys| *keys > 0),
     })
 }
 
 fn brokers(
     calibration: &Calibration,
     demand: &Demand,
-    publishing: Publishing,
-) -> Result<BrokersCapacity, String> {
+    profile: ProducerProfile,
+) -> Result<ClusterCapacity, String> {
     let partitions = calibration
         .cells
         .iter()
         .map(|cell| cell.workload.partitions);
-    let most = partitions.max().ok_or("the calibration is empty")?;
-    let workload = workload(calibration, demand, publishing, |partitions| {
-        partitions == most
-    })
-    .ok_or("the calibration is empty")?;
-    let (records_per_s, limited_by) = predicted(calibration, &workload)?;
-    Ok(BrokersCapacity {
+    let max = partitions.max().ok_or("the calibration is empty")?;
+    let workload = workload(calibration, demand, profile, |partitions| partitions == max)
+        .ok_or("the calibration is empty")?;
+    let (records_per_s, limited_by) = predict_rate(calibration, &workload)?;
+    Ok(ClusterCapacity {
         records_per_s,
         count: calibration.brokers.count.max(1),
         cores: calibration.brokers.cores.max(1),
         limited_by,
-        copies: calibration.brokers.count.min(COPIES_MAX),
+        measured_replicas: calibration.brokers.count.min(REPLICAS_MAX),
     })
 }
 
-/// What follows for a number that was divided by a rate: with how many copies it was measured, and what limited it.
-pub fn bound(copies: u32, replicas: u32, limited_by: &str) -> (Bound, Vec<String>) {
+/// Returns the bound and caveats for a count derived from a measured rate, given the replication
+/// factor and bottleneck of the measurement.
+pub fn bound(measured_replicas: u32, replicas: u32, limited_by: &str) -> (Bound, Vec<String>) {
     let (mut bound, mut reasons) = (Bound::Exact, Vec::new());
-    if copies != replicas {
-        let (of_copies, word) = if copies < replicas {
+    if measured_replicas != replicas {
+        let (replica_bound, consequence) = if measured_replicas < replicas {
             (Bound::AtLeast, "more may be needed")
         } else {
-            (Bound::AtMost, "less may do")
+            (Bound::AtMost, "fewer may suffice")
         };
-        bound = of_copies;
+        bound = replica_bound;
         reasons.push(format!(
-            "measured with {} of each record, and {replicas} are asked for: {word}",
-            counted(copies.into(), "copy", "copies")
+            "measured with {}, but the plan requires {replicas}: {consequence}",
+            pluralize(measured_replicas.into(), "replica", "replicas")
         ));
     }
     if limited_by == GENERATOR {
-        bound = bound.and(Bound::AtMost);
+        bound = bound.combine(Bound::AtMost);
         reasons.push(
-            "the load generator was the limit of the measurement, not the brokers: less may do"
+            "the measurement was limited by the load generator, not the brokers: fewer may suffice"
                 .to_owned(),
         );
     }
     (bound, reasons)
 }
 
-/// The workload to ask the calibration for. What is not known of it is taken from the best cell with the nearest size of
-/// records.
+/// Builds the workload to predict. Unspecified parameters come from the fastest cell with the
+/// nearest record size.
 fn workload(
     calibration: &Calibration,
     demand: &Demand,
-    publishing: Publishing,
+    profile: ProducerProfile,
     partitions: impl Fn(u32) -> bool,
 ) -> Option<Workload> {
     let distance = |cell: &Cell| {
         let measured = cell.workload.record_bytes.max(1) as f64;
         (measured / demand.record_bytes).ln().abs()
     };
-    let suits = |cell: &&Cell| {
+    let matches_profile = |cell: &&Cell| {
         let Workload {
             batch_bytes,
             producers,
@@ -223,44 +222,49 @@ fn workload(
             ..
         } = cell.workload;
         partitions(cell.workload.partitions)
-            && publishing
+            && profile
                 .batch_bytes
-                .is_none_or(|asked| asked == batch_bytes)
-            && publishing.producers.is_none_or(|asked| asked == producers)
-            && publishing.keys.is_none_or(|asked| asked == keys)
+                .is_none_or(|requested| requested == batch_bytes)
+            && profile
+                .producers
+                .is_none_or(|requested| requested == producers)
+            && profile.keys.is_none_or(|requested| requested == keys)
     };
     let rate = |cell: &Cell| cell.records_per_s.median * cell.workload.record_bytes as f64;
-    let nearest = |one: &&Cell, other: &&Cell| {
-        let by_distance = distance(one).total_cmp(&distance(other));
-        by_distance.then_with(|| rate(other).total_cmp(&rate(one)))
+    let nearest = |left: &&Cell, right: &&Cell| {
+        let by_distance = distance(left).total_cmp(&distance(right));
+        by_distance.then_with(|| rate(right).total_cmp(&rate(left)))
     };
     let all = || calibration.cells.iter();
     let with_partitions = |cell: &&Cell| partitions(cell.workload.partitions);
     let cell = all()
-        .filter(suits)
+        .filter(matches_profile)
         .min_by(nearest)
         .or_else(|| all().filter(with_partitions).min_by(nearest))?;
     Some(Workload {
         record_bytes: demand.record_bytes as u64,
-        batch_bytes: publishing.batch_bytes.unwrap_or(cell.workload.batch_bytes),
-        producers: publishing.producers.unwrap_or(cell.workload.producers),
-        keys: publishing.keys.unwrap_or(cell.workload.keys),
+        batch_bytes: profile.batch_bytes.unwrap_or(cell.workload.batch_bytes),
+        producers: profile.producers.unwrap_or(cell.workload.producers),
+        keys: profile.keys.unwrap_or(cell.workload.keys),
         partitions: cell.workload.partitions,
     })
 }
 
-fn told(workload: &Workload) -> String {
+fn describe(workload: &Workload) -> String {
     format!(
         "with batches of up to {}, {} and {}",
-        Unit::Bytes.text(workload.batch_bytes as f64),
-        counted(workload.producers.into(), "producer", "producers"),
-        counted(workload.keys, "key", "keys")
+        Unit::Bytes.format(workload.batch_bytes as f64),
+        pluralize(workload.producers.into(), "producer", "producers"),
+        pluralize(workload.keys, "key", "keys")
     )
 }
 
-/// The rate of a workload, and what limits it.
-fn predicted(calibration: &Calibration, workload: &Workload) -> Result<(Interval, String), String> {
+/// Returns the predicted rate and bottleneck of a workload.
+fn predict_rate(
+    calibration: &Calibration,
+    workload: &Workload,
+) -> Result<(Interval, String), String> {
     let prediction = calibration.predict(workload);
-    let prediction = prediction.map_err(|why| why.to_string())?;
+    let prediction = prediction.map_err(|reason| reason.to_string())?;
     Ok((prediction.records_per_s, prediction.limited_by))
 }

@@ -1,46 +1,47 @@
-//! What is asked of a cluster.
+//! The workload requirements of a capacity plan.
 
 use serde::Serialize;
 
-use super::quantity::{Unit, grouped};
+use super::quantity::{Unit, format_number};
 
 /// The largest record that the capacity model covers.
 const RECORD_BYTES_MAX: f64 = 262_144.0;
-/// Bounds within which every figure can be counted exactly enough.
+/// Keeps all derived values within sufficient floating-point precision.
 const RECORDS_PER_S_MAX: f64 = 1e12;
-/// Ten times as much again: whoever asks for more meant a share of a hundred.
+/// 1000%. A larger value is probably a percentage without the `%` sign.
 const HEADROOM_MAX: f64 = 10.0;
-/// Beyond this somebody has left out the unit.
+/// A larger value probably lacks its unit.
 const ACK_P99_S_MAX: f64 = 5.0;
 const SECONDS_MAX: f64 = 100.0 * 366.0 * DAY_S;
 
-/// A day in seconds; the peak comes once in each.
+/// Seconds per day. The model assumes one peak per day.
 pub const DAY_S: f64 = 86_400.0;
 
-/// A workload as a whole: what is published, kept and read. Bytes are those of records' values.
+/// The publish, retention and consumption requirements of a cluster. Byte counts cover record
+/// values only.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct Demand {
     /// Records published per second outside the peak.
     pub steady_records_per_s: f64,
-    /// Records published per second during the peak, of which there is one a day.
+    /// Records published per second during the daily peak.
     pub peak_records_per_s: f64,
-    /// How long the peak lasts.
+    /// Peak duration, in seconds.
     pub peak_s: f64,
-    /// Bytes of a record.
+    /// Record size, in bytes.
     pub record_bytes: f64,
-    /// How long records are kept.
+    /// Retention time, in seconds.
     pub retention_s: f64,
-    /// Copies of each record, each in a zone of its own.
+    /// Replication factor. Each replica is in a separate zone.
     pub replicas: u32,
-    /// Groups that read everything, each for itself.
+    /// Number of consumer groups. Each group reads every record.
     pub consumer_groups: u32,
     /// Records that each group reads per second during the peak.
     pub peak_consumed_records_per_s: f64,
-    /// Records that each group reads per second afterwards, until it has caught up.
+    /// Records that each group reads per second after the peak, until it has caught up.
     pub catch_up_records_per_s: f64,
-    /// Room that is left at the peak, as a share of it.
+    /// Spare capacity, as a fraction of the peak rate.
     pub headroom: f64,
-    /// 99 of 100 acknowledgements have to come within this time.
+    /// The p99 ack latency target, in seconds.
     pub ack_p99_s: f64,
 }
 
@@ -63,58 +64,66 @@ impl Default for Demand {
 }
 
 impl Demand {
-    /// Whether it makes sense.
+    /// Checks that all parameters are in range.
     ///
     /// # Errors
-    /// What does not, and what to change.
-    pub fn check(&self) -> Result<(), String> {
+    /// Returns a message that names the invalid parameter and its valid range.
+    pub fn validate(&self) -> Result<(), String> {
         let rates = [
-            ("the steady rate", self.steady_records_per_s, true),
-            ("the rate of the peak", self.peak_records_per_s, true),
+            ("steady rate", self.steady_records_per_s, true),
+            ("peak rate", self.peak_records_per_s, true),
             (
-                "what consumers read",
+                "peak consumption rate",
                 self.peak_consumed_records_per_s,
                 false,
             ),
-            ("what consumers read", self.catch_up_records_per_s, false),
+            ("catch-up rate", self.catch_up_records_per_s, false),
         ];
-        for (what, rate, is_needed) in rates {
-            if !(0.0..=RECORDS_PER_S_MAX).contains(&rate) || is_needed && rate == 0.0 {
-                let above = if is_needed { "above 0 and " } else { "" };
+        for (name, rate, must_be_positive) in rates {
+            if !(0.0..=RECORDS_PER_S_MAX).contains(&rate) || must_be_positive && rate == 0.0 {
+                let lower_bound = if must_be_positive {
+                    "greater than 0 and "
+                } else {
+                    ""
+                };
                 return Err(format!(
-                    "{what}: give {above}at most 10^12 records per second"
+                    "invalid {name} {rate}: must be {lower_bound}at most 10^12 records per second"
                 ));
             }
         }
         if self.peak_records_per_s < self.steady_records_per_s {
             return Err(format!(
-                "the peak of {} records per second is below the steady rate of {}; without a peak give the same rate \
-                 for both",
-                grouped(self.peak_records_per_s),
-                grouped(self.steady_records_per_s)
+                "peak rate of {} records per second is below the steady rate of {}; use the \
+                 same rate for both if there is no peak",
+                format_number(self.peak_records_per_s),
+                format_number(self.steady_records_per_s)
             ));
         }
         if !(1.0..=RECORD_BYTES_MAX).contains(&self.record_bytes) {
             return Err(format!(
-                "a record of {}: the planner covers records of 1 byte to 256 KiB",
-                Unit::Bytes.text(self.record_bytes)
+                "record size {} is outside the supported range of 1 byte to 256 KiB",
+                Unit::Bytes.format(self.record_bytes)
             ));
         }
         if !(1.0..=SECONDS_MAX).contains(&self.retention_s) {
-            return Err("the retention: give a second to a hundred years".to_owned());
+            return Err("retention must be between 1 second and 100 years".to_owned());
         }
         if !(0.0..=DAY_S).contains(&self.peak_s) {
-            return Err("the peak lasts at most a day: there is one each day".to_owned());
+            return Err(
+                "peak duration must be at most one day, because the peak recurs daily".to_owned(),
+            );
         }
         if !(1..=9).contains(&self.replicas) || self.consumer_groups > 1_000_000 {
-            return Err("give 1 to 9 replicas and at most 1,000,000 groups".to_owned());
+            return Err("the number of replicas must be 1 to 9, and the number of consumer groups at most 1,000,000".to_owned());
         }
         if !(0.0..=HEADROOM_MAX).contains(&self.headroom) {
-            return Err("the headroom: give 0% to 1000% of the peak, such as 50%".to_owned());
+            return Err(
+                "headroom must be between 0% and 1000% of the peak rate, such as 50%".to_owned(),
+            );
         }
         if !(f64::MIN_POSITIVE..=ACK_P99_S_MAX).contains(&self.ack_p99_s) {
             return Err(
-                "the target of acknowledgements: give a time of 5 seconds at most, such as 50ms"
+                "p99 ack latency target must be greater than 0 and at most 5 seconds, such as 50ms"
                     .to_owned(),
             );
         }
@@ -137,20 +146,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nonsense_is_refused_with_a_way_out() {
-        let refusal = |change: fn(&mut Demand)| {
+    fn invalid_demand_is_rejected_with_remedy() {
+        let error_for = |change: fn(&mut Demand)| {
             let mut demand = Demand::default();
             change(&mut demand);
-            demand.check().err().unwrap_or_default()
+            demand.validate().err().unwrap_or_default()
         };
-        assert_eq!(refusal(|_| ()), "");
-        assert!(refusal(|demand| demand.peak_records_per_s = 1.0).contains("same rate"));
-        assert!(refusal(|demand| demand.record_bytes = 1e6).contains("256 KiB"));
-        assert!(refusal(|demand| demand.steady_records_per_s = 0.0).contains("above 0"));
-        assert!(refusal(|demand| demand.steady_records_per_s = f64::NAN).contains("above 0"));
-        assert!(refusal(|demand| demand.replicas = 0).contains("replicas"));
-        assert!(refusal(|demand| demand.peak_s = 1e6).contains("a day"));
-        assert!(refusal(|demand| demand.headroom = -1.0).contains("50%"));
-        assert!(refusal(|demand| demand.ack_p99_s = 0.0).contains("50ms"));
+        assert_eq!(error_for(|_| ()), "");
+        assert!(error_for(|demand| demand.peak_records_per_s = 1.0).contains("same rate"));
+        assert!(error_for(|demand| demand.record_bytes = 1e6).contains("256 KiB"));
+        assert!(error_for(|demand| demand.steady_records_per_s = 0.0).contains("greater than 0"));
+        assert!(
+            error_for(|demand| demand.steady_records_per_s = f64::NAN).contains("greater than 0")
+        );
+        assert!(error_for(|demand| demand.replicas = 0).contains("replicas"));
+        assert!(error_for(|demand| demand.peak_s = 1e6).contains("one day"));
+        assert!(error_for(|demand| demand.headroom = -1.0).contains("50%"));
+        assert!(error_for(|demand| demand.ack_p99_s = 0.0).contains("50ms"));
     }
 }

@@ -1,11 +1,12 @@
-//! `tune plan`: from a workload, and from what was measured, to the cluster that it needs.
+//! Capacity planning for `tune plan`: sizes a cluster from a workload and measurements.
 //!
-//! Each figure comes with its formula, what went into it and what limits it. What was measured with an interval gives a
-//! figure with one. Where nothing was measured nothing is claimed, and the figure says what to measure.
+//! Each plan item includes its formula, inputs and limiting factor. Measurement intervals propagate
+//! to the results as ranges. If a required measurement is missing, the item has no value and a note
+//! names the measurement.
 
 mod capacity;
 mod demand;
-mod figure;
+mod item;
 pub mod quantity;
 mod sizing;
 #[cfg(test)]
@@ -15,83 +16,84 @@ use std::collections::BTreeMap;
 
 use serde::Serialize;
 
-pub use self::capacity::{BrokersCapacity, Capacity, PartitionCapacity, Publishing};
+pub use self::capacity::{Capacity, ClusterCapacity, PartitionCapacity, ProducerProfile};
 pub use self::demand::Demand;
-pub use self::figure::{Bound, Estimate, Figure, Input};
+pub use self::item::{Bound, Estimate, Input, PlanItem};
 use self::quantity::Amount;
 
-/// What a cluster is made of, where it is known.
+/// The known hardware parameters of the planned cluster.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub struct Equipment {
-    /// Bytes that one disk holds.
+pub struct Hardware {
+    /// Capacity of one disk, in bytes.
     pub disk_bytes: Option<f64>,
-    /// Bytes per second that one disk writes durably.
+    /// Durable write throughput of one disk, in bytes per second.
     pub disk_bytes_per_s: Option<f64>,
-    /// Memory of each core, as in the brokers' configuration.
+    /// Memory per core in bytes, as in the broker configuration.
     pub memory_bytes_per_core: f64,
 }
 
-/// Figures that belong together.
+/// A group of related plan items.
 #[derive(Clone, Debug, Serialize)]
 pub struct Section {
-    /// What they are about.
+    /// The section heading.
     pub title: &'static str,
-    /// The figures.
-    pub figures: Vec<Figure>,
+    /// The items, in display order.
+    pub figures: Vec<PlanItem>,
 }
 
-/// A plan. As an object it has every figure by its name, and beside them how each came about.
+/// A capacity plan. It serializes as an object with one key per item, plus the workload and the
+/// derivations.
 #[derive(Clone, Debug, Serialize)]
 pub struct Plan {
-    /// Every figure by its name; none where nothing is claimed.
+    /// Item values by name. `None` means that the value cannot be estimated.
     #[serde(flatten)]
     values: BTreeMap<&'static str, Option<Amount>>,
-    /// What was asked for.
+    /// The required workload.
     pub workload: Demand,
-    /// How each figure came about.
+    /// The derivation of each item.
     pub sections: Vec<Section>,
 }
 
 impl Plan {
-    /// What this demand needs of what carries this much.
+    /// Sizes a cluster for `demand`.
     ///
     /// # Errors
-    /// If the demand or the equipment makes no sense.
-    pub fn new(demand: Demand, capacity: &Capacity, equipment: &Equipment) -> Result<Self, String> {
-        demand.check()?;
-        let of_disk = [equipment.disk_bytes, equipment.disk_bytes_per_s];
-        let by_hand = capacity.partition.iter().flat_map(|partition| {
+    /// Fails if the demand, the partition capacity or the hardware parameters are invalid.
+    pub fn new(demand: Demand, capacity: &Capacity, hardware: &Hardware) -> Result<Self, String> {
+        demand.validate()?;
+        let disk_values = [hardware.disk_bytes, hardware.disk_bytes_per_s];
+        let partition_rates = capacity.partition.iter().flat_map(|partition| {
             let rates = [partition.bytes_per_s, partition.records_per_s];
             rates.map(|rate| rate.map(|rate| rate.low))
         });
-        if of_disk
+        if disk_values
             .into_iter()
-            .chain(by_hand)
+            .chain(partition_rates)
             .flatten()
             .any(|value| !value.is_finite() || value <= 0.0)
         {
             return Err(
-                "what a partition carries, and a disk's size and speed, are numbers above 0"
+                "partition throughput, disk size and disk throughput must be greater than 0"
                     .to_owned(),
             );
         }
         let sections = vec![
             sizing::partitions(&demand, capacity),
-            sizing::processors(&demand, capacity, equipment),
-            sizing::disks(&demand, equipment),
+            sizing::processors(&demand, capacity, hardware),
+            sizing::disks(&demand, hardware),
             sizing::network(&demand),
             sizing::peak(&demand),
             sizing::object_storage(&demand),
         ];
-        let figures = sections.iter().flat_map(|section| &section.figures);
+        let items = sections.iter().flat_map(|section| &section.figures);
         Ok(Self {
-            values: figures.map(|figure| (figure.name, figure.value)).collect(),
+            values: items.map(|item| (item.name, item.value)).collect(),
             workload: demand,
             sections,
         })
     }
 
-    /// A figure's number; none where nothing is claimed, or there is no such figure.
+    /// Returns the value of an item, or `None` if the item does not exist or cannot be estimated.
     pub fn value(&self, name: &str) -> Option<f64> {
         self.values
             .get(name)

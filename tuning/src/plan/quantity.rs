@@ -1,12 +1,12 @@
-//! Quantities as people write them: `24h`, `7.68TB`, `1M`.
+//! Parsing and formatting of quantities such as `24h`, `7.68TB` and `1M`.
 
 use serde::{Serialize, Serializer};
 
-/// Above this a count of a floating-point number has gaps.
-const WHOLE_MAX: f64 = 9_007_199_254_740_992.0;
+/// 2^53, above which `f64` cannot represent every integer.
+const EXACT_INTEGER_MAX: f64 = 9_007_199_254_740_992.0;
 
-const COUNTS: &[(&str, f64)] = &[("", 1.0), ("k", 1e3), ("M", 1e6), ("G", 1e9)];
-const BYTES: &[(&str, f64)] = &[
+const COUNT_UNITS: &[(&str, f64)] = &[("", 1.0), ("k", 1e3), ("M", 1e6), ("G", 1e9)];
+const BYTE_UNITS: &[(&str, f64)] = &[
     ("", 1.0),
     ("B", 1.0),
     ("kB", 1e3),
@@ -19,7 +19,7 @@ const BYTES: &[(&str, f64)] = &[
     ("GiB", 1_073_741_824.0),
     ("TiB", 1_099_511_627_776.0),
 ];
-const TIMES: &[(&str, f64)] = &[
+const TIME_UNITS: &[(&str, f64)] = &[
     ("", 1.0),
     ("us", 1e-6),
     ("ms", 1e-3),
@@ -30,15 +30,15 @@ const TIMES: &[(&str, f64)] = &[
     ("d", 86_400.0),
 ];
 
-/// What a number counts.
+/// The unit of a quantity.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Unit {
-    /// Things.
+    /// A dimensionless count.
     Count,
-    /// Things per second.
+    /// A count per second.
     CountPerS,
-    /// Bytes; 10^3 are a kilobyte.
+    /// Bytes, formatted with decimal prefixes.
     Bytes,
     /// Bytes per second.
     BytesPerS,
@@ -47,29 +47,30 @@ pub enum Unit {
 }
 
 impl Unit {
-    /// The number with its unit, to four digits; counts whole.
-    pub fn text(self, value: f64) -> String {
+    /// Formats `value` with this unit, at the precision of [`format_number`].
+    pub fn format(self, value: f64) -> String {
         match self {
-            Self::Count => grouped(value),
-            Self::CountPerS => format!("{}/s", grouped(value)),
-            Self::Bytes => bytes_text(value),
-            Self::BytesPerS => format!("{}/s", bytes_text(value)),
-            Self::Seconds => format!("{} s", grouped(value)),
+            Self::Count => format_number(value),
+            Self::CountPerS => format!("{}/s", format_number(value)),
+            Self::Bytes => format_bytes(value),
+            Self::BytesPerS => format!("{}/s", format_bytes(value)),
+            Self::Seconds => format!("{} s", format_number(value)),
         }
     }
 }
 
-fn bytes_text(value: f64) -> String {
-    let decimal = BYTES.iter().skip(1).take(6);
+fn format_bytes(value: f64) -> String {
+    let decimal = BYTE_UNITS.iter().skip(1).take(6);
     let (name, size) = decimal
         .rev()
         .find(|(_, size)| value >= *size)
         .unwrap_or(&("B", 1.0));
-    format!("{} {name}", grouped(value / size))
+    format!("{} {name}", format_number(value / size))
 }
 
-/// A number to four digits, and all digits before the point, in groups of three.
-pub fn grouped(value: f64) -> String {
+/// Formats a number with thousands separators. Keeps all integer digits and adds decimals up to a
+/// total of four digits.
+pub fn format_number(value: f64) -> String {
     let digits = match value.abs() {
         large if large >= 1e3 => 0,
         large if large >= 1e2 => 1,
@@ -77,107 +78,115 @@ pub fn grouped(value: f64) -> String {
         _ => 3,
     };
     let text = format!("{value:.digits$}");
-    let (whole, fraction) = text.split_once('.').unwrap_or((&text, ""));
-    let mut grouped = String::new();
-    for (index, digit) in whole.char_indices() {
-        let left = whole.len() - index;
-        if index > 0 && left % 3 == 0 && !grouped.ends_with('-') {
-            grouped.push(',');
+    let (integer, fraction) = text.split_once('.').unwrap_or((&text, ""));
+    let mut formatted = String::new();
+    for (index, digit) in integer.char_indices() {
+        let remaining = integer.len() - index;
+        if index > 0 && remaining % 3 == 0 && !formatted.ends_with('-') {
+            formatted.push(',');
         }
-        grouped.push(digit);
+        formatted.push(digit);
     }
     let fraction = fraction.trim_end_matches('0');
     if !fraction.is_empty() {
-        grouped.push('.');
-        grouped.push_str(fraction);
+        formatted.push('.');
+        formatted.push_str(fraction);
     }
-    grouped
+    formatted
 }
 
-/// A number of things in words: `no keys`, `1 core`, `4 producers`.
-pub fn counted(count: u64, one: &str, more: &str) -> String {
+/// Formats a count with its noun: `no keys`, `1 core`, `4 producers`.
+pub fn pluralize(count: u64, singular: &str, plural: &str) -> String {
     match count {
-        0 => format!("no {more}"),
-        1 => format!("1 {one}"),
-        _ => format!("{} {more}", grouped(count as f64)),
+        0 => format!("no {plural}"),
+        1 => format!("1 {singular}"),
+        _ => format!("{} {plural}", format_number(count as f64)),
     }
 }
 
-/// A count, such as `1000000`, `1,000,000`, `250k` or `1M`.
+/// Parses a count such as `1000000`, `1,000,000`, `250k` or `1M`.
 ///
 /// # Errors
-/// If it is none; the text says what would be one.
+/// Returns a message with valid examples if `text` is malformed.
 pub fn parse_count(text: &str) -> Result<f64, String> {
-    parse(text, COUNTS, "a number such as 250k or 1M")
+    parse(text, COUNT_UNITS, "a number such as 250k or 1M")
 }
 
-/// Bytes, such as `1000`, `64kB`, `1GiB` or `7.68TB`.
+/// Parses a size such as `1000`, `64kB`, `1GiB` or `7.68TB` into bytes.
 ///
 /// # Errors
-/// If it is none; the text says what would be one.
+/// Returns a message with valid examples if `text` is malformed.
 pub fn parse_bytes(text: &str) -> Result<f64, String> {
-    parse(text, BYTES, "bytes such as 1000, 64kB, 1GiB or 7.68TB")
-}
-
-/// A length of time in seconds, such as `900`, `50ms`, `15min`, `24h` or `7d`.
-///
-/// # Errors
-/// If it is none; the text says what would be one.
-pub fn parse_seconds(text: &str) -> Result<f64, String> {
-    parse(text, TIMES, "a time such as 900s, 50ms, 15min, 24h or 7d")
-}
-
-/// A share, such as `50%` or `0.5`.
-///
-/// # Errors
-/// If it is none; the text says what would be one.
-pub fn parse_share(text: &str) -> Result<f64, String> {
     parse(
         text,
-        &[("", 1.0), ("%", 0.01)],
-        "a share such as 50% or 0.5",
+        BYTE_UNITS,
+        "a size such as 1000, 64kB, 1GiB or 7.68TB",
     )
 }
 
-fn parse(text: &str, units: &[(&str, f64)], wanted: &str) -> Result<f64, String> {
+/// Parses a duration such as `900`, `50ms`, `15min`, `24h` or `7d` into seconds.
+///
+/// # Errors
+/// Returns a message with valid examples if `text` is malformed.
+pub fn parse_seconds(text: &str) -> Result<f64, String> {
+    parse(
+        text,
+        TIME_UNITS,
+        "a duration such as 900s, 50ms, 15min, 24h or 7d",
+    )
+}
+
+/// Parses a fraction such as `50%` or `0.5`.
+///
+/// # Errors
+/// Returns a message with valid examples if `text` is malformed.
+pub fn parse_fraction(text: &str) -> Result<f64, String> {
+    parse(
+        text,
+        &[("", 1.0), ("%", 0.01)],
+        "a fraction such as 50% or 0.5",
+    )
+}
+
+fn parse(text: &str, units: &[(&str, f64)], expected: &str) -> Result<f64, String> {
     let text = text.trim();
-    let starts_unit = |one: char| one.is_ascii_alphabetic() || one == '%';
+    let starts_unit = |character: char| character.is_ascii_alphabetic() || character == '%';
     let (number, unit) = match text.find(starts_unit) {
-        // 1e6 is a number.
+        // The `e` in `1e6` does not start a unit.
         Some(_) if text.parse::<f64>().is_ok() => (text, ""),
-        Some(at) => text.split_at(at),
+        Some(index) => text.split_at(index),
         None => (text, ""),
     };
-    let plain: String = number
+    let digits: String = number
         .chars()
-        .filter(|one| !matches!(one, ',' | '_'))
+        .filter(|character| !matches!(character, ',' | '_'))
         .collect();
-    let value = plain
+    let value = digits
         .trim()
         .parse::<f64>()
         .ok()
         .filter(|value| value.is_finite() && *value >= 0.0);
     let exact = units.iter().find(|(name, _)| *name == unit);
-    // Nobody means millibytes.
+    // Accept an unambiguous case-insensitive match, so that `mb` means `MB`.
     let scale = exact.or_else(|| {
-        let mut alike = units
+        let mut candidates = units
             .iter()
             .filter(|(name, _)| name.eq_ignore_ascii_case(unit));
-        alike.next().filter(|_| alike.next().is_none())
+        candidates.next().filter(|_| candidates.next().is_none())
     });
     match (value, scale) {
         (Some(value), Some((_, scale))) => Ok(value * scale),
-        _ => Err(format!("give {wanted}")),
+        _ => Err(format!("expected {expected}")),
     }
 }
 
-/// A number that is written whole where it is whole.
+/// A number that serializes as an integer if it has no fractional part.
 #[derive(Clone, Copy, Debug, PartialEq, PartialOrd)]
 pub struct Amount(pub f64);
 
 impl Serialize for Amount {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        if self.0.fract() == 0.0 && (0.0..=WHOLE_MAX).contains(&self.0) {
+        if self.0.fract() == 0.0 && (0.0..=EXACT_INTEGER_MAX).contains(&self.0) {
             return serializer.serialize_u64(self.0 as u64);
         }
         serializer.serialize_f64(self.0)
@@ -189,8 +198,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn quantities_are_read_with_their_units() {
-        for (read, expected) in [
+    fn parses_quantities_with_units() {
+        for (parsed, expected) in [
             (parse_count("1,000,000"), 1e6),
             (parse_count("1e6"), 1e6),
             (parse_count("2.5M"), 2.5e6),
@@ -201,32 +210,32 @@ mod tests {
             (parse_seconds("24h"), 86_400.0),
             (parse_seconds("15min"), 900.0),
             (parse_seconds("50ms"), 0.05),
-            (parse_share("50%"), 0.5),
-            (parse_share("0.25"), 0.25),
+            (parse_fraction("50%"), 0.5),
+            (parse_fraction("0.25"), 0.25),
         ] {
-            assert_eq!(read, Ok(expected));
+            assert_eq!(parsed, Ok(expected));
         }
     }
 
     #[test]
-    fn what_is_no_quantity_is_refused_with_an_example() {
+    fn invalid_quantity_is_rejected_with_example() {
         for text in [
             "", "-1", "24x", "h", "NaN", "inf", "1e999", "1 2", "--", "1.5.2",
         ] {
-            let refused = parse_seconds(text);
-            assert!(refused.is_err_and(|why| why.contains("24h")), "{text}");
+            let result = parse_seconds(text);
+            assert!(result.is_err_and(|reason| reason.contains("24h")), "{text}");
         }
     }
 
     #[test]
-    fn numbers_are_written_to_four_digits_with_their_unit() {
-        assert_eq!(Unit::Bytes.text(86.4e12), "86.4 TB");
-        assert_eq!(Unit::BytesPerS.text(40e6), "40 MB/s");
-        assert_eq!(Unit::Bytes.text(0.0), "0 B");
-        assert_eq!(Unit::Seconds.text(3_600.0), "3,600 s");
-        assert_eq!(Unit::CountPerS.text(1_234_567.8), "1,234,568/s");
-        assert_eq!(grouped(-1_234.0), "-1,234");
-        assert_eq!(grouped(-123_456.0), "-123,456");
-        assert_eq!(grouped(0.333_33), "0.333");
+    fn formats_four_digits_with_unit() {
+        assert_eq!(Unit::Bytes.format(86.4e12), "86.4 TB");
+        assert_eq!(Unit::BytesPerS.format(40e6), "40 MB/s");
+        assert_eq!(Unit::Bytes.format(0.0), "0 B");
+        assert_eq!(Unit::Seconds.format(3_600.0), "3,600 s");
+        assert_eq!(Unit::CountPerS.format(1_234_567.8), "1,234,568/s");
+        assert_eq!(format_number(-1_234.0), "-1,234");
+        assert_eq!(format_number(-123_456.0), "-123,456");
+        assert_eq!(format_number(0.333_33), "0.333");
     }
 }

@@ -1,24 +1,24 @@
-//! A machine that is known in full is calibrated in part; the rest has to be predicted.
+//! Tests predictions against a synthetic machine with a known capacity function.
 
 #![allow(clippy::unwrap_used, clippy::panic)]
 
 use super::*;
 use crate::calibration::{Brokers, CALIBRATION_FORMAT, Machine, ServeSettings};
 
-/// A core, a disk and the producers' own waits, each with costs of its own: what takes longest limits.
-pub(crate) fn carried(workload: &Workload) -> f64 {
-    let point = Point::of(workload);
+/// Models separate core, disk and producer costs. The largest cost is the bottleneck.
+pub(crate) fn true_capacity(workload: &Workload) -> f64 {
+    let point = Point::from_workload(workload);
     let (records, bytes) = (point.batch_records, point.record_bytes);
     let core = 25e-6 / records + 0.2e-6 + 0.9e-9 * bytes;
     let disk = 60e-6 / records / point.partitions + 1.8e-9 * bytes;
     let producer = (400e-6 / records + 1e-9 * bytes) / 4.0 / point.producers;
-    // Close to where two meet, both are felt.
-    let together = core.powi(6) + disk.powi(6) + producer.powi(6);
-    1.0 / together.powf(1.0 / 6.0)
+    // A smooth maximum, so that two similar costs both contribute.
+    let combined = core.powi(6) + disk.powi(6) + producer.powi(6);
+    1.0 / combined.powf(1.0 / 6.0)
 }
 
-/// Even numbers from 0 to 1 that are always the same.
-fn numbers(seed: u64) -> impl FnMut() -> f64 {
+/// Returns a deterministic generator of uniform values from 0 to 1.
+fn uniform_rng(seed: u64) -> impl FnMut() -> f64 {
     let mut state = seed;
     move || {
         state = state
@@ -79,55 +79,55 @@ fn grid() -> Vec<Workload> {
     grid
 }
 
-/// Workloads within the grid and on none of its points.
-fn elsewhere(seed: u64, count: usize) -> Vec<Workload> {
-    let mut next = numbers(seed);
-    let mut between = |low: f64, high: f64| (low * (high / low).powf(next())).round() as u64;
-    let mut found = Vec::new();
-    while found.len() < count {
+/// Returns random workloads between the grid points.
+fn off_grid_workloads(seed: u64, count: usize) -> Vec<Workload> {
+    let mut rng = uniform_rng(seed);
+    let mut log_uniform = |low: f64, high: f64| (low * (high / low).powf(rng())).round() as u64;
+    let mut workloads = Vec::new();
+    while workloads.len() < count {
         let workload = Workload {
-            record_bytes: between(120.0, 9_000.0),
-            batch_bytes: between(18_000.0, 500_000.0),
-            producers: between(2.0, 8.0) as u32,
+            record_bytes: log_uniform(120.0, 9_000.0),
+            batch_bytes: log_uniform(18_000.0, 500_000.0),
+            producers: log_uniform(2.0, 8.0) as u32,
             keys: 0,
-            partitions: between(1.0, 8.0) as u32,
+            partitions: log_uniform(1.0, 8.0) as u32,
         };
-        found.push(workload);
+        workloads.push(workload);
     }
-    found
+    workloads
 }
 
 #[test]
-fn workloads_between_the_cells_are_predicted_within_15_percent_and_within_the_interval() {
-    let mut next = numbers(7);
+fn off_grid_predictions_are_within_15_percent_and_interval() {
+    let mut rng = uniform_rng(7);
     let cells = grid().into_iter().map(|workload| {
-        let noise = 0.95 + 0.1 * next();
-        cell(workload, carried(&workload) * noise)
+        let noise = 0.95 + 0.1 * rng();
+        cell(workload, true_capacity(&workload) * noise)
     });
     let calibration = calibration(cells.collect());
-    let (mut close, mut inside, mut all) = (0, 0, 0);
-    for workload in elsewhere(3, 200) {
+    let (mut close, mut inside, mut total) = (0, 0, 0);
+    for workload in off_grid_workloads(3, 200) {
         let Ok(predicted) = calibration.predict(&workload) else {
             continue;
         };
-        let (rate, truth) = (predicted.records_per_s, carried(&workload));
-        all += 1;
+        let (rate, truth) = (predicted.records_per_s, true_capacity(&workload));
+        total += 1;
         close += usize::from((rate.median / truth - 1.0).abs() <= 0.15);
         inside += usize::from((rate.low..=rate.high).contains(&truth));
     }
-    assert!(all > 100, "{all}");
-    assert!(close * 100 >= all * 90, "{close} of {all} within 15%");
+    assert!(total > 100, "{total}");
+    assert!(close * 100 >= total * 90, "{close} of {total} within 15%");
     assert!(
-        inside * 100 >= all * 85,
-        "{inside} of {all} within the interval"
+        inside * 100 >= total * 85,
+        "{inside} of {total} within the interval"
     );
 }
 
 #[test]
-fn one_spoilt_cell_spoils_no_prediction_elsewhere() {
+fn outlier_does_not_affect_distant_predictions() {
     let cells = grid().into_iter().enumerate().map(|(index, workload)| {
-        let spoilt = if index == 9 { 0.3 } else { 1.0 };
-        cell(workload, carried(&workload) * spoilt)
+        let factor = if index == 9 { 0.3 } else { 1.0 };
+        cell(workload, true_capacity(&workload) * factor)
     });
     let calibration = calibration(cells.collect());
     let far = Workload {
@@ -139,14 +139,16 @@ fn one_spoilt_cell_spoils_no_prediction_elsewhere() {
     };
     let predicted = calibration.predict(&far).unwrap().records_per_s.median;
     assert!(
-        (predicted / carried(&far) - 1.0).abs() < 0.15,
+        (predicted / true_capacity(&far) - 1.0).abs() < 0.15,
         "{predicted}"
     );
 }
 
 #[test]
-fn nothing_is_claimed_outside_of_what_was_measured() {
-    let cells = grid().into_iter().map(|one| cell(one, carried(&one)));
+fn rejects_workloads_outside_measured_range() {
+    let cells = grid()
+        .into_iter()
+        .map(|workload| cell(workload, true_capacity(&workload)));
     let calibration = calibration(cells.collect());
     let inside = Workload {
         record_bytes: 500,
@@ -178,23 +180,23 @@ fn nothing_is_claimed_outside_of_what_was_measured() {
             ..inside
         },
     ] {
-        let refused = calibration.predict(&outside).unwrap_err();
+        let error = calibration.predict(&outside).unwrap_err();
         assert!(
-            refused.to_string().contains("nothing is claimed"),
-            "{refused}"
+            error.to_string().contains("outside the measured range"),
+            "{error}"
         );
     }
 }
 
 #[test]
-fn a_measured_cell_predicts_itself_and_few_cells_nothing_else() {
+fn sparse_calibration_predicts_only_measured_cells() {
     let measured = grid()[0];
-    let few = calibration(vec![cell(measured, 1_000.0)]);
-    let itself = few.predict(&measured).unwrap();
-    assert_eq!(itself.records_per_s.median, 1_000.0);
+    let sparse = calibration(vec![cell(measured, 1_000.0)]);
+    let prediction = sparse.predict(&measured).unwrap();
+    assert_eq!(prediction.records_per_s.median, 1_000.0);
     let other = Workload {
         producers: 1,
         ..measured
     };
-    assert_eq!(few.predict(&other), Err(OutOfRange::TooFewCells(1)));
+    assert_eq!(sparse.predict(&other), Err(PredictionError::TooFewCells(1)));
 }

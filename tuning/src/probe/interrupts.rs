@@ -1,44 +1,44 @@
-//! Which CPUs hear of a device.
+//! The distribution of device interrupts across CPUs.
 
 use serde::Serialize;
 
 use super::readings::Readings;
 
-/// Below so many interrupts nothing is known of where they go.
+/// Minimum interrupt count for a meaningful distribution.
 const INTERRUPTS_MIN: u64 = 100;
 
-/// What one CPU serves of a device's interrupts.
+/// One CPU's share of a device's interrupts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
-pub struct Share {
+pub struct CpuShare {
     /// The CPU.
     pub cpu: usize,
-    /// Its share since the machine's start, in percent.
+    /// The share since boot, in percent.
     pub percent: u64,
 }
 
 /// The interrupts of a device.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct Interrupts {
-    /// Their numbers, those that have come at all.
+    /// The IRQ numbers that have fired at least once.
     pub numbers: Vec<u32>,
-    /// The CPUs that serve them, the busiest first. Empty if that is not known.
-    pub cpus: Vec<Share>,
+    /// The CPUs that handle the interrupts, busiest first. Empty if unknown.
+    pub cpus: Vec<CpuShare>,
 }
 
 impl Interrupts {
-    /// The CPU that serves nearly all of them.
-    pub fn only_cpu(&self) -> Option<usize> {
-        const MOST_PERCENT: u64 = 90;
+    /// Returns the CPU that handles at least 90% of the interrupts, if any.
+    pub fn dominant_cpu(&self) -> Option<usize> {
+        const DOMINANT_PERCENT: u64 = 90;
         let first = self.cpus.first()?;
-        (first.percent >= MOST_PERCENT).then_some(first.cpu)
+        (first.percent >= DOMINANT_PERCENT).then_some(first.cpu)
     }
 }
 
-/// Those of the device whose place under `/sys/devices` this is.
+/// Returns the interrupts of `device`, which is a path under `/sys/devices`.
 pub(super) fn interrupts(readings: &Readings, device: &str) -> Interrupts {
-    let mut found = Interrupts::default();
+    let mut result = Interrupts::default();
     let Some(table) = readings.text("/proc/interrupts") else {
-        return found;
+        return result;
     };
     let mut lines = table.lines();
     let cpus: Vec<usize> = lines
@@ -47,19 +47,19 @@ pub(super) fn interrupts(readings: &Readings, device: &str) -> Interrupts {
         .split_whitespace()
         .filter_map(|name| name.strip_prefix("CPU")?.parse().ok())
         .collect();
-    let belongs = Belongs::of(readings, device);
+    let matcher = IrqMatcher::for_device(readings, device);
     let mut sums = vec![0_u64; cpus.len()];
     for line in lines {
         let Some((number, rest)) = line.split_once(':') else {
             continue;
         };
-        if !belongs.has(number.trim(), rest) {
+        if !matcher.matches(number.trim(), rest) {
             continue;
         }
         let counts = rest.split_whitespace().map(|count| count.parse::<u64>());
         let counts: Vec<u64> = counts.take(cpus.len()).filter_map(Result::ok).collect();
         if counts.iter().any(|count| *count > 0) {
-            found.numbers.extend(number.trim().parse::<u32>());
+            result.numbers.extend(number.trim().parse::<u32>());
         }
         for (sum, count) in sums.iter_mut().zip(counts) {
             *sum = sum.saturating_add(count);
@@ -69,43 +69,43 @@ pub(super) fn interrupts(readings: &Readings, device: &str) -> Interrupts {
         .iter()
         .fold(0_u64, |total, sum| total.saturating_add(*sum));
     if total < INTERRUPTS_MIN {
-        return found;
+        return result;
     }
     let percent = |sum: u64| (100.0 * sum as f64 / total as f64).round() as u64;
-    let shares = cpus.iter().zip(&sums).map(|(cpu, sum)| Share {
+    let shares = cpus.iter().zip(&sums).map(|(cpu, sum)| CpuShare {
         cpu: *cpu,
         percent: percent(*sum),
     });
-    found.cpus = shares.filter(|share| share.percent > 0).collect();
-    found
+    result.cpus = shares.filter(|share| share.percent > 0).collect();
+    result
         .cpus
         .sort_by_key(|share| std::cmp::Reverse(share.percent));
-    found
+    result
 }
 
-/// How the interrupts of a device are known.
-enum Belongs {
-    /// By their numbers.
+/// Identifies a device's lines in `/proc/interrupts`.
+enum IrqMatcher {
+    /// Matches by IRQ number.
     Numbers(Vec<String>),
-    /// By the name of a virtual device that is on no bus with numbers.
+    /// Matches by name, for a virtio device that is not on the PCI bus.
     Named(String),
     Unknown,
 }
 
-impl Belongs {
-    fn of(readings: &Readings, device: &str) -> Self {
+impl IrqMatcher {
+    fn for_device(readings: &Readings, device: &str) -> Self {
         const PCI: &str = "/sys/bus/pci/devices";
-        // The last one: those before it are bridges, with interrupts of their own.
-        let on_pci = device
+        // Use the last PCI address in the path. Earlier ones are bridges with their own interrupts.
+        let pci_address = device
             .rsplit('/')
             .find(|part| readings.names(PCI).contains(part));
-        if let Some(address) = on_pci {
+        if let Some(address) = pci_address {
             let numbers = readings.names(&format!("{PCI}/{address}/msi_irqs"));
             if !numbers.is_empty() {
                 return Self::Numbers(numbers.into_iter().map(str::to_owned).collect());
             }
-            let one = readings.number::<u64>(&format!("{PCI}/{address}/irq"));
-            return one
+            let legacy_irq = readings.number::<u64>(&format!("{PCI}/{address}/irq"));
+            return legacy_irq
                 .filter(|number| *number > 0)
                 .map_or(Self::Unknown, |number| {
                     Self::Numbers(vec![number.to_string()])
@@ -119,9 +119,9 @@ impl Belongs {
         virtual_device.map_or(Self::Unknown, |name| Self::Named(name.to_owned()))
     }
 
-    fn has(&self, number: &str, rest: &str) -> bool {
+    fn matches(&self, number: &str, rest: &str) -> bool {
         match self {
-            Self::Numbers(numbers) => numbers.iter().any(|one| one == number),
+            Self::Numbers(numbers) => numbers.iter().any(|irq| irq == number),
             Self::Named(name) => rest.split_whitespace().next_back() == Some(name),
             Self::Unknown => false,
         }

@@ -1,7 +1,7 @@
-//! What a machine is, and what of it will hurt a broker.
+//! Describes the host and detects conditions that impair a broker.
 //!
-//! All here is computed from texts and from what was tried; the broker's own code reads and tries. What could not be
-//! read is `None` or empty, and nothing is concluded from it.
+//! This module performs no I/O. It interprets file contents and check results that the broker's own
+//! code collects. Unreadable values are `None` or empty and produce no findings.
 
 pub mod findings;
 mod interrupts;
@@ -16,103 +16,103 @@ mod tests;
 
 use serde::Serialize;
 
-pub use findings::{Finding, Grade};
-pub use interrupts::{Interrupts, Share};
+pub use findings::{Finding, Severity};
+pub use interrupts::{CpuShare, Interrupts};
 pub use network::Interface;
 pub use processors::{Cache, Processors};
 pub use readings::Readings;
-pub use ring::{Ring, RingAnswer};
+pub use ring::{RingProbe, RingSupport};
 pub use storage::{Disk, Storage};
 pub use system::{Memory, System};
 
-/// What was found out by trying, since no file tells it.
+/// The results of active checks, for properties that `/proc` and `/sys` do not expose.
 #[derive(Clone, Debug)]
-pub struct Tried {
-    /// The data folder.
-    pub folder: Folder,
-    /// Its device: major and minor number.
+pub struct RuntimeChecks {
+    /// The data directory.
+    pub directory: DataDirectory,
+    /// The major and minor device numbers of the data directory.
     pub device: (u32, u32),
-    /// What the kernel answered when it was asked for an io_uring.
-    pub io_uring: RingAnswer,
-    /// What the process may have.
+    /// The result of creating an io_uring instance.
+    pub io_uring: RingProbe,
+    /// The resource limits of the process.
     pub limits: Limits,
-    /// `/proc/stat` again, some time after the readings.
+    /// A second sample of `/proc/stat`, taken after the readings.
     pub stat_later: Option<String>,
 }
 
-/// The folder that a broker would keep its logs in. What is `None` is not known.
+/// The broker's data directory. `None` means unknown.
 #[derive(Clone, Debug, Serialize)]
-pub struct Folder {
-    /// Where it is, or the nearest one above it that is there, without links.
+pub struct DataDirectory {
+    /// The canonical path of the directory or its nearest existing ancestor.
     pub path: String,
-    /// Room on its file system in bytes.
+    /// File system size, in bytes.
     pub total_bytes: Option<u64>,
-    /// What this user may still use of it.
+    /// Free space available to the current user, in bytes.
     pub available_bytes: Option<u64>,
-    /// Below so many free bytes a broker makes no topics.
+    /// Free bytes below which a broker rejects topic creation.
     pub low_bytes: u64,
-    /// Below so many it refuses publishes.
+    /// Free bytes below which a broker rejects publishes.
     pub full_bytes: u64,
-    /// Whether files can be written past the page cache.
+    /// Whether the file system supports direct I/O.
     pub direct_io: DirectIo,
 }
 
-/// What came of opening a file past the page cache.
+/// The result of opening a file with `O_DIRECT`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[serde(tag = "state", rename_all = "lowercase")]
 pub enum DirectIo {
-    /// It could not be tried.
+    /// The check could not be performed.
     Unknown {
-        /// Why.
+        /// The error message.
         says: String,
     },
-    /// This user may not make files there.
+    /// The current user cannot create files in the directory.
     Forbidden {
-        /// The refusal.
+        /// The error message.
         says: String,
     },
-    /// The file system has none.
+    /// The file system does not support direct I/O.
     Refused {
-        /// The refusal.
+        /// The error message.
         says: String,
     },
-    /// It has; the alignment is known from Linux 6.1 on.
+    /// Direct I/O is supported. Linux 6.1 and later also report the alignment.
     Works {
-        /// Positions and lengths are multiples of this, in bytes.
+        /// Required alignment of file offsets and lengths, in bytes.
         offset_align_bytes: Option<u32>,
-        /// Memory starts at multiples of this, in bytes.
+        /// Required alignment of buffers, in bytes.
         memory_align_bytes: Option<u32>,
     },
 }
 
-/// What a broker would need and may have.
+/// The resource requirements and limits of a broker on this host.
 #[derive(Clone, Debug, Serialize)]
 pub struct Limits {
-    /// Cores that it would run on.
+    /// Number of cores that the broker would use.
     pub cores: usize,
-    /// Memory that each may take, in bytes.
+    /// Memory budget per core, in bytes.
     pub memory_bytes_per_core: u64,
-    /// What lacks of memory that may be locked.
+    /// Set if the locked memory limit is too low.
     pub locked_memory_shortfall: Option<Shortfall>,
-    /// Log files that each core may have open.
+    /// Maximum number of open log files per core.
     pub log_files_per_core: usize,
-    /// Connections that each core may have open.
+    /// Maximum number of connections per core.
     pub connections_per_core: usize,
 }
 
-/// Too little memory may be locked.
+/// A locked memory limit that is below the broker's requirement.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 pub struct Shortfall {
-    /// What the cores register, in bytes.
+    /// Total size of the buffers that the cores register, in bytes.
     pub needed_bytes: u64,
-    /// What may be locked, in bytes.
+    /// The locked memory limit, in bytes.
     pub limit_bytes: u64,
 }
 
-/// All that is known of a machine, and what of it will hurt.
+/// A description of the host and the problems found.
 #[derive(Clone, Debug, Serialize)]
 pub struct Report {
-    /// What will hurt, the worst first.
+    /// The problems found, most severe first.
     pub findings: Vec<Finding>,
     /// Processors.
     pub processors: Processors,
@@ -121,32 +121,32 @@ pub struct Report {
     /// Kernel, clock, hypervisor.
     pub system: System,
     /// io_uring.
-    pub io_uring: Ring,
+    pub io_uring: RingSupport,
     /// Limits of the process.
     pub limits: Limits,
-    /// The data folder.
-    pub folder: Folder,
-    /// What it stands on.
+    /// The data directory.
+    pub folder: DataDirectory,
+    /// The storage stack of the data directory.
     pub storage: Storage,
     /// Network interfaces.
     pub interfaces: Vec<Interface>,
 }
 
 impl Report {
-    /// What these readings and trials mean.
-    pub fn new(readings: &Readings, tried: Tried) -> Self {
+    /// Builds a report from the readings and check results.
+    pub fn new(readings: &Readings, checks: RuntimeChecks) -> Self {
         let mut report = Self {
             findings: Vec::new(),
-            processors: Processors::of(readings, tried.stat_later.as_deref()),
-            memory: Memory::of(readings),
-            system: System::of(readings),
-            io_uring: Ring::of(readings, tried.io_uring),
-            limits: tried.limits,
-            storage: Storage::of(readings, &tried.folder.path, tried.device),
-            folder: tried.folder,
+            processors: Processors::from_readings(readings, checks.stat_later.as_deref()),
+            memory: Memory::from_readings(readings),
+            system: System::from_readings(readings),
+            io_uring: RingSupport::from_probe(readings, checks.io_uring),
+            limits: checks.limits,
+            storage: Storage::from_readings(readings, &checks.directory.path, checks.device),
+            folder: checks.directory,
             interfaces: Interface::all(readings),
         };
-        report.findings = findings::judge(&report);
+        report.findings = findings::check(&report);
         report
     }
 }

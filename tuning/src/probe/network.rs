@@ -1,4 +1,4 @@
-//! Network interfaces that reach other machines.
+//! External network interfaces.
 
 use serde::Serialize;
 
@@ -7,64 +7,69 @@ use super::readings::Readings;
 
 const NET: &str = "/sys/class/net";
 
-/// One interface. What is `None` is not known.
+/// A network interface. `None` means unknown.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct Interface {
-    /// Its name.
+    /// The interface name.
     pub name: String,
-    /// `up`, `down`, `unknown`.
+    /// The operational state, such as `up`, `down` or `unknown`.
     pub state: Option<String>,
-    /// What drives it.
+    /// The driver name.
     pub driver: Option<String>,
-    /// 10^6 bits per second.
+    /// Link speed, in 10^6 bits per second.
     pub mbit_per_s: Option<u64>,
-    /// Whether it sends and receives at once.
+    /// Whether the link is full duplex.
     pub is_full_duplex: Option<bool>,
-    /// Largest packet in bytes.
+    /// The MTU, in bytes.
     pub mtu_bytes: Option<u64>,
-    /// Queues for what comes.
+    /// Number of receive queues.
     pub receive_queues: usize,
-    /// Queues for what goes.
+    /// Number of transmit queues.
     pub send_queues: usize,
-    /// Whether the kernel passes what comes on to other CPUs than those that heard of it.
+    /// Whether receive packet steering (RPS) is enabled.
     pub is_spread: Option<bool>,
-    /// CPUs that hear from it.
+    /// The interrupts of the device.
     pub interrupts: Interrupts,
 }
 
 impl Interface {
-    /// All that have a device, and bonds of such. A container without any shows what it was given.
+    /// Returns all device-backed and bonded interfaces. If there are none, as in a container,
+    /// returns the non-loopback interfaces that are up.
     pub fn all(readings: &Readings) -> Vec<Self> {
         let names = readings.names(NET);
-        let is_real = |name: &&&str| {
-            let has = |what: &str| !readings.names(&format!("{NET}/{name}/{what}")).is_empty();
+        let is_physical = |name: &&&str| {
+            let has = |attribute: &str| {
+                !readings
+                    .names(&format!("{NET}/{name}/{attribute}"))
+                    .is_empty()
+            };
             readings.link(&format!("{NET}/{name}/device")).is_some() || has("bonding")
         };
-        let mut chosen: Vec<_> = names.iter().filter(is_real).collect();
-        if chosen.is_empty() {
+        let mut selected: Vec<_> = names.iter().filter(is_physical).collect();
+        if selected.is_empty() {
             let is_up = |name: &&&str| {
                 **name != "lo" && readings.text(&format!("{NET}/{name}/operstate")) == Some("up")
             };
-            chosen = names.iter().filter(is_up).collect();
+            selected = names.iter().filter(is_up).collect();
         }
-        chosen
+        selected
             .into_iter()
-            .map(|name| Self::of(readings, name))
+            .map(|name| Self::from_readings(readings, name))
             .collect()
     }
 
-    fn of(readings: &Readings, name: &str) -> Self {
-        let path = |what: &str| format!("{NET}/{name}/{what}");
-        let text = |what: &str| readings.text(&path(what));
+    fn from_readings(readings: &Readings, name: &str) -> Self {
+        let path = |attribute: &str| format!("{NET}/{name}/{attribute}");
+        let text = |attribute: &str| readings.text(&path(attribute));
         let queues = readings.names(&path("queues"));
         let count = |kind: &str| queues.iter().filter(|name| name.starts_with(kind)).count();
-        let mut spread = queues
+        let mut rps_masks = queues
             .iter()
             .filter_map(|queue| text(&format!("queues/{queue}/rps_cpus")))
             .peekable();
-        let is_spread = spread.peek().is_some().then(|| {
-            // A mask of CPUs in hexadecimal; zeros for none.
-            spread.any(|mask| mask.contains(|one: char| !matches!(one, '0' | ',')))
+        let has_rps = rps_masks.peek().is_some().then(|| {
+            // A hexadecimal CPU mask. All zeros disables RPS.
+            rps_masks.any(|mask| mask.contains(|digit: char| !matches!(digit, '0' | ',')))
         });
         let driver = readings.link(&path("device/driver"));
         Self {
@@ -73,7 +78,7 @@ impl Interface {
             driver: driver
                 .and_then(|driver| driver.rsplit('/').next())
                 .map(str::to_owned),
-            // Minus one where the driver does not know.
+            // The driver reports -1 if the speed is unknown.
             mbit_per_s: readings.number(&path("speed")).filter(|speed| *speed > 0),
             is_full_duplex: match text("duplex") {
                 Some("full") => Some(true),
@@ -83,15 +88,15 @@ impl Interface {
             mtu_bytes: readings.number(&path("mtu")),
             receive_queues: count("rx-"),
             send_queues: count("tx-"),
-            is_spread,
+            is_spread: has_rps,
             interrupts: readings
                 .link(&format!("{NET}/{name}"))
-                .map(|place| interrupts(readings, place))
+                .map(|device_path| interrupts(readings, device_path))
                 .unwrap_or_default(),
         }
     }
 
-    /// Whether it carries anything.
+    /// Returns `true` unless the interface is reported as down.
     pub fn is_up(&self) -> bool {
         self.state.as_deref() != Some("down")
     }

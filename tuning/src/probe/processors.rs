@@ -1,93 +1,100 @@
-//! Processors: how many there are, what they share, how fast they may run, and what others take of them.
+//! CPU topology, caches, frequency scaling, quotas and steal time.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Serialize;
 
-use super::readings::{Readings, cpu_list};
+use super::readings::{Readings, parse_cpu_list};
 
 const CPUS: &str = "/sys/devices/system/cpu";
 
-/// The processors of a machine. What is `None` is not known.
+/// The processors of the host. `None` means unknown.
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
 pub struct Processors {
-    /// Name of the model.
+    /// The model name.
     pub model: Option<String>,
-    /// CPUs that run.
+    /// Number of online logical CPUs.
     pub online: Option<usize>,
     /// CPUs that this process may use.
     pub usable: Vec<usize>,
-    /// Cores among those that run; each has one CPU or several.
+    /// Number of online physical cores.
     pub cores: Option<usize>,
-    /// Sockets, as far as the kernel is told.
+    /// Number of sockets that the kernel reports.
     pub sockets: Option<usize>,
-    /// Caches, the nearest first.
+    /// The caches, lowest level first.
     pub caches: Vec<Cache>,
     /// CPUs of each NUMA node.
     pub numa_nodes: Vec<Vec<usize>>,
-    /// Who chooses the clock rate; several where CPUs differ.
+    /// The distinct frequency scaling governors in use.
     pub governors: Vec<String>,
-    /// What carries it out.
+    /// The frequency scaling driver.
     pub frequency_driver: Option<String>,
-    /// What the processor itself is told of speed against energy.
+    /// The energy performance preference (EPP).
     pub energy_preference: Option<String>,
     /// Whether there is an instruction for CRC-32C.
     pub has_crc32c: Option<bool>,
-    /// CPUs' worth of time that the process's control group may use; `None`: no limit was found.
+    /// The cgroup CPU quota, in CPUs. `None` if no limit was found.
     pub quota_cpus: Option<f64>,
-    /// Of the time since the start, the share that the host gave to others, in percent.
+    /// Steal time since boot, in percent.
     pub stolen_percent_since_start: Option<f64>,
-    /// The same while the probe watched.
+    /// Steal time during the probe, in percent.
     pub stolen_percent_now: Option<f64>,
 }
 
 /// One kind of cache.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 pub struct Cache {
-    /// 1 is the nearest.
+    /// The cache level, starting at 1.
     pub level: u32,
     /// `Data`, `Instruction` or `Unified`.
     pub kind: String,
-    /// Bytes of each.
+    /// Size of each instance, in bytes.
     pub bytes: u64,
-    /// How many there are.
+    /// Number of instances.
     pub count: usize,
 }
 
 impl Processors {
-    /// Those that the readings tell of. `stat_later` is `/proc/stat` once more, some time after.
-    pub fn of(readings: &Readings, stat_later: Option<&str>) -> Self {
+    /// Parses the processor information. `stat_later` is a second, later sample of `/proc/stat`.
+    pub fn from_readings(readings: &Readings, stat_later: Option<&str>) -> Self {
         let online = readings
             .text("/sys/devices/system/cpu/online")
-            .and_then(cpu_list);
+            .and_then(parse_cpu_list);
         let usable = readings.field("/proc/self/status", "Cpus_allowed_list");
-        let of_cpu = |cpu: &usize, what: &str| readings.text(&format!("{CPUS}/cpu{cpu}/{what}"));
-        let numbers = online.clone().unwrap_or_default();
-        let of_all = |what: &str| -> BTreeSet<&str> {
-            numbers.iter().filter_map(|cpu| of_cpu(cpu, what)).collect()
+        let cpu_attribute =
+            |cpu: &usize, attribute: &str| readings.text(&format!("{CPUS}/cpu{cpu}/{attribute}"));
+        let cpus = online.clone().unwrap_or_default();
+        let distinct_values = |attribute: &str| -> BTreeSet<&str> {
+            cpus.iter()
+                .filter_map(|cpu| cpu_attribute(cpu, attribute))
+                .collect()
         };
-        let cores: BTreeSet<_> = numbers
+        let cores: BTreeSet<_> = cpus
             .iter()
             .filter_map(|cpu| {
-                let package = of_cpu(cpu, "topology/physical_package_id")?;
-                Some((package, of_cpu(cpu, "topology/core_id")?))
+                let package = cpu_attribute(cpu, "topology/physical_package_id")?;
+                Some((package, cpu_attribute(cpu, "topology/core_id")?))
             })
             .collect();
         let count = |count: usize| Some(count).filter(|count| *count > 0);
-        let first = |what: &str| of_all(what).first().map(|text| (*text).to_owned());
-        let stat = readings.text("/proc/stat").and_then(CpuTimes::read);
-        let later = stat_later.and_then(CpuTimes::read);
+        let first = |attribute: &str| {
+            distinct_values(attribute)
+                .first()
+                .map(|text| (*text).to_owned())
+        };
+        let stat = readings.text("/proc/stat").and_then(CpuTimes::parse);
+        let later = stat_later.and_then(CpuTimes::parse);
         Self {
             model: readings
                 .field("/proc/cpuinfo", "model name")
                 .map(str::to_owned),
             online: online.as_ref().map(Vec::len),
-            usable: usable.and_then(cpu_list).unwrap_or_default(),
+            usable: usable.and_then(parse_cpu_list).unwrap_or_default(),
             cores: count(cores.len()),
-            sockets: count(of_all("topology/physical_package_id").len()),
-            caches: caches(readings, &numbers),
+            sockets: count(distinct_values("topology/physical_package_id").len()),
+            caches: caches(readings, &cpus),
             numa_nodes: numa_nodes(readings),
-            governors: of_all("cpufreq/scaling_governor")
+            governors: distinct_values("cpufreq/scaling_governor")
                 .into_iter()
                 .map(str::to_owned)
                 .collect(),
@@ -106,37 +113,37 @@ impl Processors {
 }
 
 fn caches(readings: &Readings, online: &[usize]) -> Vec<Cache> {
-    // Each is listed under every CPU that shares it.
-    let mut found: BTreeMap<(u32, &str, u64), BTreeSet<&str>> = BTreeMap::new();
+    // A cache is listed under every CPU that shares it.
+    let mut instances: BTreeMap<(u32, &str, u64), BTreeSet<&str>> = BTreeMap::new();
     for cpu in online {
-        let folder = format!("{CPUS}/cpu{cpu}/cache");
-        for index in readings.names(&folder) {
-            let text = |what: &str| readings.text(&format!("{folder}/{index}/{what}"));
+        let directory = format!("{CPUS}/cpu{cpu}/cache");
+        for index in readings.names(&directory) {
+            let text = |attribute: &str| readings.text(&format!("{directory}/{index}/{attribute}"));
             let level = text("level").and_then(|level| level.parse().ok());
-            let bytes = text("size").and_then(bytes_of);
+            let bytes = text("size").and_then(parse_size);
             let (Some(level), Some(bytes), Some(kind)) = (level, bytes, text("type")) else {
                 continue;
             };
-            let sharers = text("shared_cpu_list").unwrap_or_default();
-            found
+            let shared_cpus = text("shared_cpu_list").unwrap_or_default();
+            instances
                 .entry((level, kind, bytes))
                 .or_default()
-                .insert(sharers);
+                .insert(shared_cpus);
         }
     }
-    let caches = found
+    let caches = instances
         .into_iter()
-        .map(|((level, kind, bytes), sharers)| Cache {
+        .map(|((level, kind, bytes), shared_cpus)| Cache {
             level,
             kind: kind.to_owned(),
             bytes,
-            count: sharers.len(),
+            count: shared_cpus.len(),
         });
     caches.collect()
 }
 
-/// `512K` in bytes.
-fn bytes_of(size: &str) -> Option<u64> {
+/// Parses a size such as `512K` into bytes.
+fn parse_size(size: &str) -> Option<u64> {
     let digits = size.trim_end_matches(['K', 'M']);
     let number: u64 = digits.parse().ok()?;
     Some(match size.as_bytes().last()? {
@@ -151,39 +158,39 @@ fn numa_nodes(readings: &Readings) -> Vec<Vec<usize>> {
     let nodes = readings.names(NODES);
     let lists = nodes.iter().filter_map(|node| {
         let text = readings.text(&format!("{NODES}/{node}/cpulist"))?;
-        cpu_list(text)
+        parse_cpu_list(text)
     });
     lists.collect()
 }
 
 fn has_crc32c(readings: &Readings) -> Option<bool> {
-    let of_x86 = readings.field("/proc/cpuinfo", "flags");
-    let of_arm = readings.field("/proc/cpuinfo", "Features");
-    let has = |flags: &str, flag: &str| flags.split_whitespace().any(|one| one == flag);
-    of_x86
+    let x86_flags = readings.field("/proc/cpuinfo", "flags");
+    let arm_features = readings.field("/proc/cpuinfo", "Features");
+    let has = |flags: &str, flag: &str| flags.split_whitespace().any(|name| name == flag);
+    x86_flags
         .map(|flags| has(flags, "sse4_2"))
-        .or_else(|| of_arm.map(|flags| has(flags, "crc32")))
+        .or_else(|| arm_features.map(|flags| has(flags, "crc32")))
 }
 
-/// The narrowest limit of the process's group and those above it.
+/// Returns the lowest CPU quota of the process's cgroup and its ancestors.
 fn quota_cpus(readings: &Readings) -> Option<f64> {
-    let groups = super::readings::cgroup_limits(readings.text("/proc/self/cgroup")?);
+    let groups = super::readings::cgroup_limit_paths(readings.text("/proc/self/cgroup")?);
     let quotas = groups.iter().filter_map(|path| {
         let (quota, period): (f64, f64) = if path.ends_with("cpu.max") {
             let (quota, period) = readings.text(path)?.split_once(' ')?;
             (quota.parse().ok()?, period.parse().ok()?)
         } else {
-            let folder = path.strip_suffix("cpu.cfs_quota_us")?;
-            let period = readings.number(&format!("{folder}cpu.cfs_period_us"))?;
+            let directory = path.strip_suffix("cpu.cfs_quota_us")?;
+            let period = readings.number(&format!("{directory}cpu.cfs_period_us"))?;
             (readings.number(path)?, period)
         };
-        // Minus one stands for no limit.
+        // A quota of -1 means unlimited.
         (quota > 0.0 && period > 0.0).then(|| quota / period)
     });
     quotas.min_by(f64::total_cmp)
 }
 
-/// Time of all CPUs together, in ticks.
+/// CPU time summed over all CPUs, in ticks.
 #[derive(Clone, Copy, Debug, Default)]
 struct CpuTimes {
     total: u64,
@@ -191,17 +198,18 @@ struct CpuTimes {
 }
 
 impl CpuTimes {
-    fn read(stat: &str) -> Option<Self> {
-        /// User, nice, system, idle, waiting, interrupts (two kinds), stolen. What guests had is within the first two.
-        const KINDS: usize = 8;
+    fn parse(stat: &str) -> Option<Self> {
+        /// User, nice, system, idle, iowait, irq, softirq and steal. Guest time is included in the
+        /// first two.
+        const FIELDS: usize = 8;
         let line = stat.lines().find_map(|line| line.strip_prefix("cpu "))?;
-        let times = line.split_whitespace().take(KINDS).map(str::parse::<u64>);
+        let times = line.split_whitespace().take(FIELDS).map(str::parse::<u64>);
         let times: Vec<u64> = times.collect::<Result<_, _>>().ok()?;
         Some(Self {
             total: times
                 .iter()
                 .fold(0, |total, time| total.saturating_add(*time)),
-            stolen: *times.get(KINDS - 1)?,
+            stolen: *times.get(FIELDS - 1)?,
         })
     }
 

@@ -1,10 +1,12 @@
-//! What a machine says of itself under `/proc` and `/sys`, as texts by path, so that other machines can be judged here.
+//! A snapshot of files under `/proc` and `/sys`, which allows the analysis to run on data from any
+//! host.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::str::FromStr;
 
-/// What is read. A `*` stands for any one name. Where a path is a link, its target counts; else its text.
-pub const WANTED: &[&str] = &[
+/// The paths to read. `*` matches one path component. The snapshot stores the target of a symbolic
+/// link and the contents of a file.
+pub const PATH_PATTERNS: &[&str] = &[
     "/proc/cpuinfo",
     "/proc/interrupts",
     "/proc/meminfo",
@@ -65,11 +67,13 @@ pub const WANTED: &[&str] = &[
     "/sys/kernel/mm/transparent_hugepage/enabled",
 ];
 
-/// Longest text that is kept, in bytes. `/proc/interrupts` of a machine with a thousand CPUs has some megabytes.
+/// Maximum bytes stored per file. `/proc/interrupts` has several megabytes on a host with a
+/// thousand CPUs.
 pub const TEXT_BYTES_MAX: u64 = 16 << 20;
 
-/// Limits of the control groups that a process is in, from its `/proc/self/cgroup`, nearest first.
-pub fn cgroup_limits(cgroup: &str) -> Vec<String> {
+/// Returns the paths of the cgroup limit files, innermost first, given the contents of
+/// `/proc/self/cgroup`.
+pub fn cgroup_limit_paths(cgroup: &str) -> Vec<String> {
     let mut paths = Vec::new();
     for line in cgroup.lines() {
         let mut fields = line.splitn(3, ':').skip(1);
@@ -78,19 +82,20 @@ pub fn cgroup_limits(cgroup: &str) -> Vec<String> {
         };
         let (root, files): (&str, &[&str]) = match controllers {
             "" => ("/sys/fs/cgroup", &["cpu.max", "memory.max"]),
-            _ if controllers.split(',').any(|one| one == "cpu") => (
+            _ if controllers.split(',').any(|controller| controller == "cpu") => (
                 "/sys/fs/cgroup/cpu",
                 &["cpu.cfs_quota_us", "cpu.cfs_period_us"],
             ),
             "memory" => ("/sys/fs/cgroup/memory", &["memory.limit_in_bytes"]),
             _ => continue,
         };
-        // Inside a container the root is the group itself, while the path may be told as the host sees it.
+        // In a container, the mount root is the process's own cgroup, but the reported path may be
+        // relative to the host's root.
         let mut group = group.trim_end_matches('/');
         loop {
             paths.extend(files.iter().map(|file| format!("{root}{group}/{file}")));
             match group.rsplit_once('/') {
-                Some((above, _)) => group = above,
+                Some((parent, _)) => group = parent,
                 None => break,
             }
         }
@@ -98,7 +103,7 @@ pub fn cgroup_limits(cgroup: &str) -> Vec<String> {
     paths
 }
 
-/// Texts of files and targets of links, by path.
+/// File contents and symbolic link targets, by path.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Readings {
     texts: BTreeMap<String, String>,
@@ -106,57 +111,60 @@ pub struct Readings {
 }
 
 impl Readings {
-    /// Takes note of a file's text.
+    /// Stores the contents of a file.
     pub fn add_text(&mut self, path: impl Into<String>, text: impl Into<String>) {
         self.texts.insert(path.into(), text.into());
     }
 
-    /// Takes note of where a link leads: an absolute path without further links.
+    /// Stores the target of a symbolic link, which must be a canonical path.
     pub fn add_link(&mut self, path: impl Into<String>, target: impl Into<String>) {
         self.links.insert(path.into(), target.into());
     }
 
-    /// A file's text without the blanks around it; `None` if it could not be read, or says nothing.
+    /// Returns the trimmed contents of a file, or `None` if it was unreadable or empty.
     pub fn text(&self, path: &str) -> Option<&str> {
         let text = self.texts.get(path)?.trim();
         (!text.is_empty()).then_some(text)
     }
 
-    /// A number that is a file's whole text.
+    /// Parses the contents of a file as a number.
     pub fn number<N: FromStr>(&self, path: &str) -> Option<N> {
         self.text(path)?.parse().ok()
     }
 
-    /// Where a link leads.
+    /// Returns the target of a symbolic link.
     pub fn link(&self, path: &str) -> Option<&str> {
         self.links.get(path).map(String::as_str)
     }
 
-    /// Names directly below a folder, as far as anything was read there.
-    pub fn names(&self, folder: &str) -> BTreeSet<&str> {
-        let prefix = format!("{folder}/");
-        let texts = below(&self.texts, &prefix);
-        texts.chain(below(&self.links, &prefix)).collect()
+    /// Returns the entries of a directory that are present in the snapshot.
+    pub fn names(&self, directory: &str) -> BTreeSet<&str> {
+        let prefix = format!("{directory}/");
+        let texts = child_names(&self.texts, &prefix);
+        texts.chain(child_names(&self.links, &prefix)).collect()
     }
 
-    /// The value behind a name and a colon, as in `/proc/meminfo`.
+    /// Returns the value of a `name: value` line, as in `/proc/meminfo`.
     pub fn field(&self, path: &str, name: &str) -> Option<&str> {
         let lines = self.text(path)?.lines();
         let mut fields = lines.filter_map(|line| line.split_once(':'));
-        let (_, value) = fields.find(|(found, _)| found.trim() == name)?;
+        let (_, value) = fields.find(|(key, _)| key.trim() == name)?;
         Some(value.trim()).filter(|value| !value.is_empty())
     }
 }
 
-fn below<'a>(map: &'a BTreeMap<String, String>, prefix: &str) -> impl Iterator<Item = &'a str> {
+fn child_names<'a>(
+    map: &'a BTreeMap<String, String>,
+    prefix: &str,
+) -> impl Iterator<Item = &'a str> {
     map.range(prefix.to_owned()..)
         .map_while(move |(path, _)| path.strip_prefix(prefix))
         .filter_map(|rest| rest.split('/').next())
 }
 
-/// The numbers of a list as the kernel writes it: `0-3,8`. `None` for anything else.
-pub fn cpu_list(text: &str) -> Option<Vec<usize>> {
-    /// No kernel has more.
+/// Parses a kernel CPU list such as `0-3,8`. Returns `None` if it is empty or malformed.
+pub fn parse_cpu_list(text: &str) -> Option<Vec<usize>> {
+    /// Exceeds the CPU count that any kernel supports.
     const CPUS_MAX: usize = 1 << 16;
     let mut numbers = Vec::new();
     for range in text.trim().split(',').filter(|range| !range.is_empty()) {

@@ -1,55 +1,55 @@
-//! What the kernel has of io_uring, and what the broker's reactor needs of it.
+//! Compares the kernel's io_uring support with the reactor's requirements.
 
 use serde::Serialize;
 
 use super::readings::Readings;
 
-/// What the kernel answered when it was asked for an io_uring.
+/// The result of creating an io_uring instance.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum RingAnswer {
-    /// There is none.
-    Refused {
-        /// The refusal.
-        says: String,
-        /// Whether it is there and forbidden.
+pub enum RingProbe {
+    /// Setup failed.
+    Unavailable {
+        /// The error message.
+        error: String,
+        /// Whether setup failed with a permission error.
         is_forbidden: bool,
     },
-    /// There is one.
-    Given {
-        /// Bits of its features.
+    /// Setup succeeded.
+    Available {
+        /// The `IORING_FEAT_*` flags.
         features: u32,
-        /// Numbers of the operations that it knows; none if the kernel does not list them.
+        /// The supported opcodes. Empty if the kernel cannot list them.
         operations: Vec<u8>,
     },
 }
 
-/// io_uring on this machine.
+/// The io_uring support of the host.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[serde(tag = "state", rename_all = "lowercase")]
-pub enum Ring {
-    /// There is none.
+pub enum RingSupport {
+    /// io_uring is unavailable.
     Refused {
-        /// The refusal.
+        /// The error message.
         says: String,
-        /// Whether it is there and forbidden.
+        /// Whether setup failed with a permission error.
         is_forbidden: bool,
         /// The sysctl `kernel.io_uring_disabled`, where it exists.
         disabled: Option<u8>,
         /// Whether the process's system calls are filtered.
         has_seccomp: Option<bool>,
     },
-    /// There is one.
+    /// io_uring is available.
     Works {
-        /// Features that the kernel names.
+        /// The features that the kernel reports.
         features: Vec<&'static str>,
-        /// How many operations it knows.
+        /// Number of supported operations.
         operations: usize,
         /// Operations that the broker's reactor needs and the kernel lacks.
         missing: Vec<&'static str>,
     },
 }
 
-/// Names of features, by their bits from the lowest on.
+/// Feature names, indexed by bit position.
 const FEATURES: [&str; 18] = [
     "single_mmap",
     "nodrop",
@@ -71,8 +71,8 @@ const FEATURES: [&str; 18] = [
     "no_iowait",
 ];
 
-/// What a core asks of its ring.
-const NEEDED: [(u8, &str); 7] = [
+/// The opcodes that the reactor uses.
+const REQUIRED_OPERATIONS: [(u8, &str); 7] = [
     (3, "fsync"),
     (4, "read_fixed"),
     (5, "write_fixed"),
@@ -82,23 +82,26 @@ const NEEDED: [(u8, &str); 7] = [
     (23, "write"),
 ];
 
-impl Ring {
-    /// What the answer means on a machine with these readings.
-    pub fn of(readings: &Readings, answer: RingAnswer) -> Self {
-        match answer {
-            RingAnswer::Refused { says, is_forbidden } => Self::Refused {
-                says,
+impl RingSupport {
+    /// Combines the probe result with the sysctl and seccomp state.
+    pub fn from_probe(readings: &Readings, probe: RingProbe) -> Self {
+        match probe {
+            RingProbe::Unavailable {
+                error,
+                is_forbidden,
+            } => Self::Refused {
+                says: error,
                 is_forbidden,
                 disabled: readings.number("/proc/sys/kernel/io_uring_disabled"),
                 has_seccomp: readings
                     .field("/proc/self/status", "Seccomp")
                     .map(|mode| mode != "0"),
             },
-            RingAnswer::Given {
+            RingProbe::Available {
                 features,
                 operations,
             } => Self::Works {
-                features: names_of(features),
+                features: feature_names(features),
                 operations: operations.len(),
                 missing: missing(&operations),
             },
@@ -106,7 +109,7 @@ impl Ring {
     }
 }
 
-fn names_of(features: u32) -> Vec<&'static str> {
+fn feature_names(features: u32) -> Vec<&'static str> {
     let named = FEATURES.iter().enumerate();
     named
         .filter(|(bit, _)| features >> bit & 1 == 1)
@@ -116,12 +119,12 @@ fn names_of(features: u32) -> Vec<&'static str> {
 
 fn missing(operations: &[u8]) -> Vec<&'static str> {
     if operations.is_empty() {
-        // Such a kernel is older than the cores can use.
-        return vec!["a list of its operations"];
+        // A kernel without opcode probing is too old for the reactor.
+        return vec!["opcode probing"];
     }
-    NEEDED
+    REQUIRED_OPERATIONS
         .iter()
-        .filter(|(number, _)| !operations.contains(number))
+        .filter(|(opcode, _)| !operations.contains(opcode))
         .map(|(_, name)| *name)
         .collect()
 }

@@ -1,4 +1,4 @@
-//! What lies under a folder: its mount, and everything between the file system and the disks.
+//! The storage stack of a directory: its mount, intermediate block devices and disks.
 
 use std::collections::BTreeSet;
 
@@ -9,68 +9,68 @@ use super::readings::Readings;
 
 const BLOCK: &str = "/sys/class/block";
 
-/// Devices that may stand upon each other; more are a mistake in reading.
+/// Maximum depth of stacked block devices. A deeper stack indicates invalid readings.
 const LAYERS_MAX: usize = 16;
 
-/// The mount that holds the folder.
+/// The mount that contains the directory.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct Mount {
-    /// Where.
+    /// The mount point.
     pub at: String,
-    /// File system.
+    /// The file system type.
     pub kind: String,
-    /// What is mounted, as it was named.
+    /// The mount source, such as a device path.
     pub source: String,
     /// Options of the mount and of its file system.
     pub options: Vec<String>,
 }
 
-/// What the folder stands on.
+/// The storage stack of a directory.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct Storage {
     /// The mount.
     pub mount: Option<Mount>,
-    /// What stands between the file system and the disks, from above.
+    /// The block devices between the file system and the disks, from top to bottom.
     pub between: Vec<Layer>,
-    /// The disks below; none if they are not known.
+    /// The underlying disks. Empty if unknown.
     pub disks: Vec<Disk>,
 }
 
-/// A device that passes on to others.
+/// A block device that is backed by other devices or a file.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Layer {
-    /// Its name under `/sys/class/block`.
+    /// The device name under `/sys/class/block`.
     pub name: String,
-    /// What it is.
+    /// The device type.
     pub kind: LayerKind,
-    /// What the kernel calls it in particular: a volume's name, a RAID level, a file.
+    /// The volume name, RAID level or backing file.
     pub detail: Option<String>,
-    /// Members that are missing, of a RAID.
+    /// Number of missing RAID members.
     pub missing: u32,
 }
 
-/// Kinds of devices that pass on to others.
+/// The type of a stacked block device.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum LayerKind {
-    /// Part of a disk.
+    /// A disk partition.
     Partition,
     /// A logical volume.
     Lvm,
-    /// An encrypted one.
+    /// A dm-crypt volume.
     Crypt,
-    /// Several ways to one disk.
+    /// A multipath device.
     Multipath,
-    /// Another device of the device mapper.
+    /// Any other device mapper target.
     Mapped,
-    /// A RAID of the kernel's own.
+    /// A software RAID (md) array.
     Raid,
-    /// A file that plays a disk.
+    /// A loop device.
     Loop,
 }
 
 impl LayerKind {
-    /// As people call it.
+    /// The display name.
     pub fn name(self) -> &'static str {
         match self {
             Self::Partition => "partition",
@@ -84,142 +84,154 @@ impl LayerKind {
     }
 }
 
-/// One disk, as the kernel sees it. What is `None` is not known.
+/// A disk as reported by the kernel. `None` means unknown.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct Disk {
-    /// Its name under `/sys/class/block`.
+    /// The device name under `/sys/class/block`.
     pub name: String,
-    /// What it says that it is.
+    /// The model name.
     pub model: Option<String>,
-    /// Whether a hypervisor made it.
+    /// Whether the disk is a virtio device.
     pub is_virtio: bool,
-    /// Whether it turns. Virtual disks are not believed.
+    /// Whether the disk is rotational. `None` for virtio disks, which report this unreliably.
     pub rotational: Option<bool>,
-    /// Smallest piece that it takes, in bytes.
+    /// Logical block size, in bytes.
     pub logical_block_bytes: Option<u64>,
-    /// Smallest piece that it writes, in bytes.
+    /// Physical block size, in bytes.
     pub physical_block_bytes: Option<u64>,
-    /// `write back`: what it has taken may be lost without a flush. `write through`: it may not.
+    /// `write back` if completed writes can be lost without a flush, otherwise `write through`.
     pub write_cache: Option<String>,
-    /// Whether a single write can be made durable without flushing all others.
+    /// Whether the disk supports force unit access, which makes one write durable without a cache
+    /// flush.
     pub fua: Option<bool>,
-    /// Who orders its requests.
+    /// The I/O scheduler.
     pub scheduler: Option<String>,
-    /// Requests that may wait for it.
+    /// The request queue size (`nr_requests`).
     pub requests: Option<u64>,
-    /// Queues that it has of its own.
+    /// Number of hardware queues.
     pub queues: Option<usize>,
-    /// CPUs that hear from it.
+    /// The interrupts of the device.
     pub interrupts: Interrupts,
 }
 
 impl Storage {
-    /// What is under the folder `path`, which has no links in it and lies on the device `number` (major and minor).
-    pub fn of(readings: &Readings, path: &str, number: (u32, u32)) -> Self {
+    /// Resolves the storage stack of the canonical `path`, which is on the device with the given
+    /// major and minor numbers.
+    pub fn from_readings(readings: &Readings, path: &str, device_number: (u32, u32)) -> Self {
         let mounts = readings
             .text("/proc/self/mountinfo")
             .map(mounts)
             .unwrap_or_default();
-        let number = format!("{}:{}", number.0, number.1);
-        let Some(found) = mount_of(mounts, path, &number) else {
+        let device_number = format!("{}:{}", device_number.0, device_number.1);
+        let Some(entry) = find_mount(mounts, path, &device_number) else {
             return Self::default();
         };
         let mut storage = Self::default();
-        if let Some(device) = block_device(readings, &[&number, &found.number], &found.mount.source)
-        {
+        if let Some(device) = block_device(
+            readings,
+            &[&device_number, &entry.device_number],
+            &entry.mount.source,
+        ) {
             storage.descend(readings, &device, 0);
         }
-        storage.mount = Some(found.mount);
+        storage.mount = Some(entry.mount);
         storage
     }
 
     fn descend(&mut self, readings: &Readings, name: &str, depth: usize) {
-        let known = self.disks.iter().any(|disk| disk.name == name)
+        let is_visited = self.disks.iter().any(|disk| disk.name == name)
             || self.between.iter().any(|layer| layer.name == name);
-        if known || depth == LAYERS_MAX {
+        if is_visited || depth == LAYERS_MAX {
             return;
         }
-        let Some(layer) = Layer::of(readings, name) else {
-            return self.disks.push(Disk::of(readings, name));
+        let Some(layer) = Layer::from_readings(readings, name) else {
+            return self.disks.push(Disk::from_readings(readings, name));
         };
-        let below = match layer.kind {
-            LayerKind::Partition => whole_disk(readings, name).into_iter().collect(),
+        let children = match layer.kind {
+            LayerKind::Partition => parent_disk(readings, name).into_iter().collect(),
             LayerKind::Loop => BTreeSet::new(),
             _ => readings.names(&format!("{BLOCK}/{name}/slaves")),
         };
-        let below: Vec<String> = below.into_iter().map(str::to_owned).collect();
+        let children: Vec<String> = children.into_iter().map(str::to_owned).collect();
         self.between.push(layer);
-        for name in below {
+        for name in children {
             self.descend(readings, &name, depth + 1);
         }
     }
 }
 
-struct FoundMount {
-    number: String,
+struct MountEntry {
+    device_number: String,
     mount: Mount,
 }
 
-fn mounts(mountinfo: &str) -> Vec<FoundMount> {
+fn mounts(mountinfo: &str) -> Vec<MountEntry> {
     let mounts = mountinfo.lines().filter_map(|line| {
         // The fields in the middle are optional, and a dash ends them.
-        let (of_mount, of_system) = line.split_once(" - ")?;
-        let of_mount: Vec<&str> = of_mount.split(' ').collect();
-        let [_, _, number, _, at, options, ..] = of_mount[..] else {
+        let (mount_fields, fs_fields) = line.split_once(" - ")?;
+        let mount_fields: Vec<&str> = mount_fields.split(' ').collect();
+        let [_, _, device_number, _, mount_point, options, ..] = mount_fields[..] else {
             return None;
         };
-        let mut of_system = of_system.split(' ');
-        let (kind, source) = (of_system.next()?, of_system.next()?);
-        let of_system = of_system.next().unwrap_or_default();
-        let mut all: Vec<String> = Vec::new();
-        for option in options.split(',').chain(of_system.split(',')) {
-            if !option.is_empty() && !all.iter().any(|one| one == option) {
-                all.push(option.to_owned());
+        let mut fs_fields = fs_fields.split(' ');
+        let (kind, source) = (fs_fields.next()?, fs_fields.next()?);
+        let fs_fields = fs_fields.next().unwrap_or_default();
+        let mut merged: Vec<String> = Vec::new();
+        for option in options.split(',').chain(fs_fields.split(',')) {
+            if !option.is_empty() && !merged.iter().any(|existing| existing == option) {
+                merged.push(option.to_owned());
             }
         }
-        Some(FoundMount {
-            number: number.to_owned(),
+        Some(MountEntry {
+            device_number: device_number.to_owned(),
             mount: Mount {
-                at: without_escapes(at),
+                at: unescape(mount_point),
                 kind: kind.to_owned(),
-                source: without_escapes(source),
-                options: all,
+                source: unescape(source),
+                options: merged,
             },
         })
     });
     mounts.collect()
 }
 
-/// The kernel writes blanks in paths as `\040`.
-fn without_escapes(text: &str) -> String {
+/// Decodes octal escapes in paths, such as `\040` for a space.
+fn unescape(text: &str) -> String {
     let escapes = [
         ("\\040", " "),
         ("\\011", "\t"),
         ("\\012", "\n"),
         ("\\134", "\\"),
     ];
-    escapes.iter().fold(text.to_owned(), |text, (escape, one)| {
-        text.replace(escape, one)
-    })
+    escapes
+        .iter()
+        .fold(text.to_owned(), |text, (escape, replacement)| {
+            text.replace(escape, replacement)
+        })
 }
 
-/// The innermost mount above the path, of several at one place the last; on the path's own device if there is one.
-fn mount_of(mounts: Vec<FoundMount>, path: &str, number: &str) -> Option<FoundMount> {
-    let holds = |at: &str| {
-        let rest = path.strip_prefix(at.trim_end_matches('/'));
+/// Finds the innermost mount that contains `path`, preferring mounts of the path's device. Among
+/// mounts at the same point, the last one wins.
+fn find_mount(mounts: Vec<MountEntry>, path: &str, device_number: &str) -> Option<MountEntry> {
+    let contains_path = |mount_point: &str| {
+        let rest = path.strip_prefix(mount_point.trim_end_matches('/'));
         rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
     };
-    let above = mounts.into_iter().filter(|found| holds(&found.mount.at));
-    // `max_by_key` takes the last of equals.
-    above.max_by_key(|found| (found.number == number, found.mount.at.len()))
+    let ancestors = mounts
+        .into_iter()
+        .filter(|entry| contains_path(&entry.mount.at));
+    // `max_by_key` returns the last element on ties.
+    ancestors.max_by_key(|entry| (entry.device_number == device_number, entry.mount.at.len()))
 }
 
-/// The block device of a file system. Some give their files a device number of their own, which no disk has.
-fn block_device(readings: &Readings, numbers: &[&str], source: &str) -> Option<String> {
+/// Finds the block device of a file system. Falls back to the mount source, because some file
+/// systems use anonymous device numbers.
+fn block_device(readings: &Readings, device_numbers: &[&str], source: &str) -> Option<String> {
     let names = readings.names(BLOCK);
-    let by_number = |number: &&str| {
-        let is_it = |name: &&&str| readings.text(&format!("{BLOCK}/{name}/dev")) == Some(*number);
-        names.iter().find(is_it)
+    let by_number = |device_number: &&str| {
+        let has_number =
+            |name: &&&str| readings.text(&format!("{BLOCK}/{name}/dev")) == Some(*device_number);
+        names.iter().find(has_number)
     };
     let by_name = || {
         let mapped = source.strip_prefix("/dev/mapper/");
@@ -228,20 +240,20 @@ fn block_device(readings: &Readings, numbers: &[&str], source: &str) -> Option<S
             None => source.strip_prefix("/dev/") == Some(**name),
         })
     };
-    let found = numbers.iter().find_map(by_number).or_else(by_name)?;
-    Some((*found).to_owned())
+    let entry = device_numbers.iter().find_map(by_number).or_else(by_name)?;
+    Some((*entry).to_owned())
 }
 
-/// The disk that a partition is part of: the folder above it.
-fn whole_disk<'a>(readings: &'a Readings, partition: &str) -> Option<&'a str> {
-    let place = readings.link(&format!("{BLOCK}/{partition}"))?;
-    place.rsplit('/').nth(1)
+/// Returns the disk that contains a partition, which is its parent directory in sysfs.
+fn parent_disk<'a>(readings: &'a Readings, partition: &str) -> Option<&'a str> {
+    let device_path = readings.link(&format!("{BLOCK}/{partition}"))?;
+    device_path.rsplit('/').nth(1)
 }
 
 impl Layer {
-    /// `None` for a disk.
-    fn of(readings: &Readings, name: &str) -> Option<Self> {
-        let text = |what: &str| readings.text(&format!("{BLOCK}/{name}/{what}"));
+    /// Returns `None` if the device is a disk.
+    fn from_readings(readings: &Readings, name: &str) -> Option<Self> {
+        let text = |attribute: &str| readings.text(&format!("{BLOCK}/{name}/{attribute}"));
         let (kind, detail) = if text("partition").is_some() {
             (LayerKind::Partition, None)
         } else if let Some(file) = text("loop/backing_file") {
@@ -271,16 +283,16 @@ impl Layer {
 }
 
 impl Disk {
-    fn of(readings: &Readings, name: &str) -> Self {
-        let path = |what: &str| format!("{BLOCK}/{name}/{what}");
-        let text = |what: &str| readings.text(&path(what));
-        let flag = |what: &str| match text(what)? {
+    fn from_readings(readings: &Readings, name: &str) -> Self {
+        let path = |attribute: &str| format!("{BLOCK}/{name}/{attribute}");
+        let text = |attribute: &str| readings.text(&path(attribute));
+        let flag = |attribute: &str| match text(attribute)? {
             "0" => Some(false),
             "1" => Some(true),
             _ => None,
         };
-        let place = readings.link(&format!("{BLOCK}/{name}"));
-        let is_virtio = place.is_some_and(|place| place.contains("/virtio"));
+        let device_path = readings.link(&format!("{BLOCK}/{name}"));
+        let is_virtio = device_path.is_some_and(|device_path| device_path.contains("/virtio"));
         Self {
             name: name.to_owned(),
             model: text("device/model").map(str::to_owned),
@@ -290,20 +302,20 @@ impl Disk {
             physical_block_bytes: readings.number(&path("queue/physical_block_size")),
             write_cache: text("queue/write_cache").map(str::to_owned),
             fua: flag("queue/fua"),
-            scheduler: text("queue/scheduler").map(chosen),
+            scheduler: text("queue/scheduler").map(selected_option),
             requests: readings.number(&path("queue/nr_requests")),
             queues: Some(readings.names(&path("mq")).len()).filter(|queues| *queues > 0),
-            interrupts: place
-                .map(|place| interrupts(readings, place))
+            interrupts: device_path
+                .map(|device_path| interrupts(readings, device_path))
                 .unwrap_or_default(),
         }
     }
 }
 
-/// The one in brackets, where the kernel lists what could be chosen.
-pub(super) fn chosen(list: &str) -> String {
-    let chosen = list
+/// Returns the active choice from a kernel option list such as `[none] mq-deadline`.
+pub(super) fn selected_option(list: &str) -> String {
+    let selected = list
         .split_once('[')
         .and_then(|(_, rest)| rest.split_once(']'));
-    chosen.map_or(list, |(chosen, _)| chosen).to_owned()
+    selected.map_or(list, |(selected, _)| selected).to_owned()
 }

@@ -1,30 +1,30 @@
-//! Memory, kernel and clock, and what a hypervisor says of itself.
+//! Memory, kernel, clock source and hypervisor information.
 
 use serde::Serialize;
 
-use super::readings::{Readings, cgroup_limits};
-use super::storage::chosen;
+use super::readings::{Readings, cgroup_limit_paths};
+use super::storage::selected_option;
 
-/// Memory of the machine. What is `None` is not known.
+/// The memory of the host. `None` means unknown.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct Memory {
-    /// All of it, in bytes.
+    /// Total memory, in bytes.
     pub total_bytes: Option<u64>,
-    /// What programs may still take without swapping, in bytes.
+    /// Memory available without swapping, in bytes.
     pub available_bytes: Option<u64>,
-    /// What the process's control group may take, in bytes; `None`: no limit was found.
+    /// The cgroup memory limit, in bytes. `None` if no limit was found.
     pub limit_bytes: Option<u64>,
-    /// Disk space to which memory may go, in bytes.
+    /// Swap space, in bytes.
     pub swap_bytes: Option<u64>,
-    /// How readily it does, 0 to 200.
+    /// The sysctl `vm.swappiness`, from 0 to 200.
     pub swappiness: Option<u64>,
-    /// Who gets huge pages: `always`, `madvise` (who asks for them), `never`.
+    /// The transparent huge page mode: `always`, `madvise` or `never`.
     pub huge_pages: Option<String>,
 }
 
 impl Memory {
-    /// As the readings tell.
-    pub fn of(readings: &Readings) -> Self {
+    /// Parses the memory information.
+    pub fn from_readings(readings: &Readings) -> Self {
         let bytes = |name: &str| {
             let value = readings.field("/proc/meminfo", name)?;
             let kib: u64 = value.strip_suffix(" kB")?.trim().parse().ok()?;
@@ -33,53 +33,53 @@ impl Memory {
         let total_bytes = bytes("MemTotal");
         let groups = readings
             .text("/proc/self/cgroup")
-            .map(cgroup_limits)
+            .map(cgroup_limit_paths)
             .unwrap_or_default();
-        let of_memory = |path: &&String| path.contains("/memory.");
-        let limits = groups.iter().filter(of_memory);
+        let is_memory_limit = |path: &&String| path.contains("/memory.");
+        let limits = groups.iter().filter(is_memory_limit);
         let limit_bytes = limits.filter_map(|path| readings.number(path)).min();
         Self {
             total_bytes,
             available_bytes: bytes("MemAvailable"),
-            // Older kernels write a number beyond all memory for none.
+            // cgroup v1 represents the absence of a limit as a very large value.
             limit_bytes: limit_bytes
                 .filter(|limit| total_bytes.is_none_or(|total_bytes| *limit < total_bytes)),
             swap_bytes: bytes("SwapTotal"),
             swappiness: readings.number("/proc/sys/vm/swappiness"),
             huge_pages: readings
                 .text("/sys/kernel/mm/transparent_hugepage/enabled")
-                .map(chosen),
+                .map(selected_option),
         }
     }
 }
 
-/// The kernel and what it runs on. What is `None` is not known.
+/// The kernel and platform. `None` means unknown.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct System {
-    /// Release of the kernel.
+    /// The kernel release.
     pub kernel: Option<String>,
-    /// Where it gets the time from.
+    /// The current clock source.
     pub clock: Option<String>,
-    /// Where it could get it from.
+    /// The available clock sources.
     pub clocks: Vec<String>,
-    /// Whether it runs as a guest.
+    /// Whether the host is a virtual machine.
     pub is_virtual: Option<bool>,
-    /// Who made the machine, and which one it is.
+    /// The DMI vendor and product name.
     pub machine: Option<String>,
-    /// Connections that may wait to be accepted, at most.
+    /// The maximum listen backlog (`net.core.somaxconn`).
     pub connections_waiting_max: Option<u64>,
 }
 
 impl System {
-    /// As the readings tell.
-    pub fn of(readings: &Readings) -> Self {
+    /// Parses the kernel and platform information.
+    pub fn from_readings(readings: &Readings) -> Self {
         const CLOCK: &str = "/sys/devices/system/clocksource/clocksource0";
         let owned = |path: &str| readings.text(path).map(str::to_owned);
         let clocks = owned(&format!("{CLOCK}/available_clocksource")).unwrap_or_default();
         let vendor = readings.text("/sys/class/dmi/id/sys_vendor");
         let product = readings.text("/sys/class/dmi/id/product_name");
         let parts: Vec<&str> = vendor.into_iter().chain(product).collect();
-        // Only x86 tells it among the flags of the processor.
+        // Only x86 has a CPU flag for virtualization guests.
         let flags = readings.field("/proc/cpuinfo", "flags");
         let is_guest = flags.map(|flags| flags.split(' ').any(|flag| flag == "hypervisor"));
         let hypervisor = readings.text("/sys/hypervisor/type").map(|_| true);
@@ -93,7 +93,7 @@ impl System {
         }
     }
 
-    /// Major and minor version.
+    /// The major and minor kernel version.
     pub fn kernel_version(&self) -> Option<(u32, u32)> {
         let mut parts = self.kernel.as_ref()?.split(['.', '-', '+', '_']);
         let (major, minor) = (parts.next()?, parts.next()?);

@@ -1,124 +1,129 @@
-//! Axes: where a value stands between two ends, and which values are named.
+//! Chart axes: scales and tick labels.
 
-/// How values are spread.
+/// The mapping from values to positions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Spread {
-    /// Evenly.
-    Even,
-    /// By their ratios.
-    Ratios,
+enum Scale {
+    Linear,
+    Logarithmic,
 }
 
 /// One axis of a plot.
 #[derive(Clone, Debug)]
 pub struct Axis {
-    /// What it counts, with its unit.
+    /// The axis title, including the unit.
     pub title: String,
-    /// The values that are named, in order, and how.
+    /// Tick values and labels, in ascending order.
     pub ticks: Vec<(f64, String)>,
-    spread: Spread,
-    ends: (f64, f64),
+    scale: Scale,
+    bounds: (f64, f64),
 }
 
-/// As many steps as an axis has at most.
+/// Maximum number of tick intervals on a linear axis.
 const STEPS_MAX: f64 = 6.0;
 
 impl Axis {
-    /// From 0 to beyond the highest value.
-    pub fn even(title: &str, values: &[f64], text: fn(f64) -> String) -> Self {
-        let most = values.iter().copied().fold(f64::MIN_POSITIVE, f64::max);
-        let step = round_step(most / STEPS_MAX);
-        let steps = (most / step).ceil().clamp(1.0, STEPS_MAX) as u32;
+    /// Creates a linear axis from 0 to at least the maximum value.
+    pub fn linear(title: &str, values: &[f64], format_label: fn(f64) -> String) -> Self {
+        let max = values.iter().copied().fold(f64::MIN_POSITIVE, f64::max);
+        let step = round_step(max / STEPS_MAX);
+        let steps = (max / step).ceil().clamp(1.0, STEPS_MAX) as u32;
         let ticks = (0..=steps).map(|index| f64::from(index) * step);
         Self {
             title: title.to_owned(),
-            ticks: ticks.map(|value| (value, text(value))).collect(),
-            spread: Spread::Even,
-            ends: (0.0, f64::from(steps) * step),
+            ticks: ticks.map(|value| (value, format_label(value))).collect(),
+            scale: Scale::Linear,
+            bounds: (0.0, f64::from(steps) * step),
         }
     }
 
-    /// Around values that lie close together, from below the least to above the highest.
-    pub fn around(title: &str, values: &[f64], text: fn(f64) -> String) -> Self {
-        /// Of values that are all the same, so much is shown around them.
+    /// Creates a linear axis fitted to the range of closely spaced values.
+    pub fn linear_fitted(title: &str, values: &[f64], format_label: fn(f64) -> String) -> Self {
+        /// Minimum span as a fraction of the maximum value, for values that are nearly equal.
         const RANGE_MIN: f64 = 0.1;
-        let (least, most) = ends(values);
-        let step = round_step((most - least).max(most * RANGE_MIN) / (STEPS_MAX - 2.0));
-        let (first, last) = ((least / step).floor(), (most / step).ceil());
+        let (min, max) = bounds(values);
+        let step = round_step((max - min).max(max * RANGE_MIN) / (STEPS_MAX - 2.0));
+        let (first, last) = ((min / step).floor(), (max / step).ceil());
         let steps = (last - first).clamp(1.0, STEPS_MAX) as u32;
         let ticks = (0..=steps).map(|index| (first + f64::from(index)) * step);
         Self {
             title: title.to_owned(),
-            ticks: ticks.map(|value| (value, text(value))).collect(),
-            spread: Spread::Even,
-            ends: (first * step, (first + f64::from(steps)) * step),
+            ticks: ticks.map(|value| (value, format_label(value))).collect(),
+            scale: Scale::Linear,
+            bounds: (first * step, (first + f64::from(steps)) * step),
         }
     }
 
-    /// By ratios, between powers of ten.
-    pub fn powers(title: &str, values: &[f64], text: fn(f64) -> String) -> Self {
-        let (least, most) = ends(values);
-        let first = least.log10().floor() as i32;
-        let last = (most.log10().ceil() as i32).max(first + 1);
+    /// Creates a logarithmic axis with ticks at powers of ten.
+    pub fn logarithmic(title: &str, values: &[f64], format_label: fn(f64) -> String) -> Self {
+        let (min, max) = bounds(values);
+        let first = min.log10().floor() as i32;
+        let last = (max.log10().ceil() as i32).max(first + 1);
         let ticks = (first..=last).map(|power| 10.0_f64.powi(power));
         Self {
             title: title.to_owned(),
-            ticks: ticks.map(|value| (value, text(value))).collect(),
-            spread: Spread::Ratios,
-            ends: (10.0_f64.powi(first), 10.0_f64.powi(last)),
+            ticks: ticks.map(|value| (value, format_label(value))).collect(),
+            scale: Scale::Logarithmic,
+            bounds: (10.0_f64.powi(first), 10.0_f64.powi(last)),
         }
     }
 
-    /// By ratios, with a name at each value that was measured, as far as there is room.
-    pub fn measured(title: &str, values: &[f64], text: fn(f64) -> String) -> Self {
-        /// Part of the axis that one name takes.
-        const NAME_SHARE: f64 = 0.16;
-        let (least, most) = ends(values);
-        // Half a name of room at each end.
-        let margin = (most / least).powf(NAME_SHARE / 2.0).max(1.1);
+    /// Creates a logarithmic axis with a tick at each value, omitting labels that would overlap.
+    pub fn logarithmic_at_values(
+        title: &str,
+        values: &[f64],
+        format_label: fn(f64) -> String,
+    ) -> Self {
+        /// The fraction of the axis that one label occupies.
+        const LABEL_FRACTION: f64 = 0.16;
+        let (min, max) = bounds(values);
+        // Leave a margin of half a label at each end.
+        let margin = (max / min).powf(LABEL_FRACTION / 2.0).max(1.1);
         let mut axis = Self {
             title: title.to_owned(),
             ticks: Vec::new(),
-            spread: Spread::Ratios,
-            ends: (least / margin, most * margin),
+            scale: Scale::Logarithmic,
+            bounds: (min / margin, max * margin),
         };
         let mut sorted = values.to_vec();
         sorted.sort_by(f64::total_cmp);
         for value in sorted {
-            let place = axis.place(value);
-            let before = axis.ticks.last().map(|(before, _)| axis.place(*before));
-            if before.is_none_or(|before| place - before >= NAME_SHARE) {
-                axis.ticks.push((value, text(value)));
+            let position = axis.position(value);
+            let previous = axis
+                .ticks
+                .last()
+                .map(|(previous, _)| axis.position(*previous));
+            if previous.is_none_or(|previous| position - previous >= LABEL_FRACTION) {
+                axis.ticks.push((value, format_label(value)));
             }
         }
         axis
     }
 
-    /// Where a value stands: 0 at the lower end, 1 at the upper; what lies outside stands at the end.
-    pub fn place(&self, value: f64) -> f64 {
-        let (least, most) = self.ends;
-        let place = match self.spread {
-            Spread::Even => (value - least) / (most - least),
-            Spread::Ratios => (value.max(least) / least).ln() / (most / least).ln(),
+    /// Maps a value to a position from 0 to 1, clamping values outside the axis.
+    pub fn position(&self, value: f64) -> f64 {
+        let (min, max) = self.bounds;
+        let position = match self.scale {
+            Scale::Linear => (value - min) / (max - min),
+            Scale::Logarithmic => (value.max(min) / min).ln() / (max / min).ln(),
         };
-        place.clamp(0.0, 1.0)
+        position.clamp(0.0, 1.0)
     }
 }
 
-/// The least and the highest value, both above 0.
-fn ends(values: &[f64]) -> (f64, f64) {
-    let above = values.iter().copied().filter(|value| *value > 0.0);
-    let ends = above.fold((f64::INFINITY, 0.0_f64), |(least, most), value| {
-        (least.min(value), most.max(value))
+/// Returns the minimum and maximum positive values, or `(1.0, 1.0)` if there are none.
+fn bounds(values: &[f64]) -> (f64, f64) {
+    let positive = values.iter().copied().filter(|value| *value > 0.0);
+    let bounds = positive.fold((f64::INFINITY, 0.0_f64), |(min, max), value| {
+        (min.min(value), max.max(value))
     });
-    if ends.1 > 0.0 { ends } else { (1.0, 1.0) }
+    if bounds.1 > 0.0 { bounds } else { (1.0, 1.0) }
 }
 
-/// The next of 1, 2, 2.5, 5 and 10 times a power of ten.
-fn round_step(least: f64) -> f64 {
-    let power = 10.0_f64.powf(least.log10().floor());
+/// Rounds up to 1, 2, 2.5, 5 or 10 times a power of ten.
+fn round_step(min: f64) -> f64 {
+    let power = 10.0_f64.powf(min.log10().floor());
     let steps = [1.0, 2.0, 2.5, 5.0].map(|step| step * power);
-    let fits = |step: &f64| *step >= least * (1.0 - 1e-9);
+    let fits = |step: &f64| *step >= min * (1.0 - 1e-9);
     steps.into_iter().find(fits).unwrap_or(10.0 * power)
 }
 
@@ -126,35 +131,40 @@ fn round_step(least: f64) -> f64 {
 mod tests {
     use super::*;
 
-    fn names(axis: &Axis) -> Vec<&str> {
-        axis.ticks.iter().map(|(_, name)| name.as_str()).collect()
+    fn labels(axis: &Axis) -> Vec<&str> {
+        axis.ticks.iter().map(|(_, label)| label.as_str()).collect()
     }
 
     #[test]
-    fn every_value_lies_on_its_axis_and_ticks_are_round() {
-        let text: fn(f64) -> String = |value| format!("{value}");
-        let even = Axis::even("", &[12.0, 87.0], text);
-        assert_eq!(names(&even), ["0", "20", "40", "60", "80", "100"]);
-        assert!((even.place(50.0) - 0.5).abs() < 1e-9);
-        let around = Axis::around("", &[910.0, 1_140.0, 1_010.0], text);
-        assert_eq!(names(&around), ["900", "1000", "1100", "1200"]);
-        assert!((around.place(1_050.0) - 0.5).abs() < 1e-9);
-        let powers = Axis::powers("", &[0.4, 30.0], text);
-        assert_eq!(names(&powers), ["0.1", "1", "10", "100"]);
-        assert!((powers.place(1.0) - 1.0 / 3.0).abs() < 1e-9);
-        let measured = Axis::measured("", &[1.0, 8.0, 64.0, 65.0], text);
-        assert_eq!(names(&measured), ["1", "8", "64"]);
-        for axis in [even, powers, measured] {
-            assert!(axis.place(30.0) > axis.place(12.0));
+    fn axes_cover_values_with_round_ticks() {
+        let format_label: fn(f64) -> String = |value| format!("{value}");
+        let linear = Axis::linear("", &[12.0, 87.0], format_label);
+        assert_eq!(labels(&linear), ["0", "20", "40", "60", "80", "100"]);
+        assert!((linear.position(50.0) - 0.5).abs() < 1e-9);
+        let linear_fitted = Axis::linear_fitted("", &[910.0, 1_140.0, 1_010.0], format_label);
+        assert_eq!(labels(&linear_fitted), ["900", "1000", "1100", "1200"]);
+        assert!((linear_fitted.position(1_050.0) - 0.5).abs() < 1e-9);
+        let logarithmic = Axis::logarithmic("", &[0.4, 30.0], format_label);
+        assert_eq!(labels(&logarithmic), ["0.1", "1", "10", "100"]);
+        assert!((logarithmic.position(1.0) - 1.0 / 3.0).abs() < 1e-9);
+        let at_values = Axis::logarithmic_at_values("", &[1.0, 8.0, 64.0, 65.0], format_label);
+        assert_eq!(labels(&at_values), ["1", "8", "64"]);
+        for axis in [linear, logarithmic, at_values] {
+            assert!(axis.position(30.0) > axis.position(12.0));
         }
     }
 
     #[test]
-    fn no_values_and_equal_values_make_an_axis_all_the_same() {
+    fn empty_or_equal_values_produce_valid_axis() {
         for values in [&[][..], &[0.0], &[7.0], &[7.0, 7.0]] {
-            for make in [Axis::even, Axis::around, Axis::powers, Axis::measured] {
+            for make in [
+                Axis::linear,
+                Axis::linear_fitted,
+                Axis::logarithmic,
+                Axis::logarithmic_at_values,
+            ] {
                 let axis = make("", values, |value| format!("{value}"));
-                assert!((0.0..=1.0).contains(&axis.place(7.0)), "{axis:?}");
+                assert!((0.0..=1.0).contains(&axis.position(7.0)), "{axis:?}");
             }
         }
     }

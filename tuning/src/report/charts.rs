@@ -1,22 +1,23 @@
-//! Which plots a calibration gives.
+//! Builds the charts of a calibration report.
 
 use std::collections::BTreeMap;
 
 use super::axis::Axis;
 use super::chart::{Chart, Point, SERIES_MAX, Series};
 use crate::calibration::{Calibration, Cell, Run, Workload};
-use crate::plan::quantity::{Unit, counted, grouped};
-use crate::search::is_spoilt;
+use crate::plan::quantity::{Unit, format_number, pluralize};
+use crate::search::is_disturbed;
 
-/// Runs whose scheduled rates differ by less are one point: searches begin where earlier ones ended, never quite the same.
-const SAME_RATE: f64 = 0.03;
+/// Runs whose offered rates differ by at most this fraction share a point. Each search starts from
+/// an earlier result, so rates rarely repeat exactly.
+const RATE_TOLERANCE: f64 = 0.03;
 
-/// One part of a workload.
-type Part = fn(&Workload) -> u64;
-/// A part of all acknowledgements, and how long they took at most, in microseconds.
+/// Returns one parameter of a workload.
+type Dimension = fn(&Workload) -> u64;
+/// A percentile label and an accessor for its ack latency, in microseconds.
 type Percentile = (&'static str, fn(&Run) -> u64);
 
-/// Latencies against the rate: for each size of records the cell that carried most.
+/// Plots latency against rate for the fastest cell of each record size.
 pub fn latencies(calibration: &Calibration) -> Vec<Chart> {
     let sizes = sizes(calibration.cells.iter());
     let best = sizes.iter().filter_map(|size| {
@@ -24,10 +25,10 @@ pub fn latencies(calibration: &Calibration) -> Vec<Chart> {
             .cells
             .iter()
             .filter(|cell| cell.workload.record_bytes == *size);
-        cells.max_by(|one, other| {
-            one.records_per_s
+        cells.max_by(|left, right| {
+            left.records_per_s
                 .median
-                .total_cmp(&other.records_per_s.median)
+                .total_cmp(&right.records_per_s.median)
         })
     });
     best.filter_map(|cell| latency(cell, calibration.target_ack_p99_us))
@@ -35,7 +36,7 @@ pub fn latencies(calibration: &Calibration) -> Vec<Chart> {
 }
 
 fn latency(cell: &Cell, target_us: u64) -> Option<Chart> {
-    let rates = by_rate(&cell.runs);
+    let rates = group_by_rate(&cell.runs);
     if rates.len() < 2 {
         return None;
     }
@@ -49,16 +50,16 @@ fn latency(cell: &Cell, target_us: u64) -> Option<Chart> {
             let mut latencies: Vec<u64> = runs.iter().map(|run| latency_us(run)).collect();
             latencies.sort_unstable();
             let ms = |us: Option<&u64>| us.map_or(0.0, |us| *us as f64 / 1e3);
-            let middle = ms(latencies.get(latencies.len() / 2));
-            let of_runs = counted(runs.len() as u64, "run", "runs");
+            let median = ms(latencies.get(latencies.len() / 2));
+            let run_count = pluralize(runs.len() as u64, "run", "runs");
             Point {
                 x: *rate,
-                y: middle,
+                y: median,
                 range: (runs.len() > 1).then(|| (ms(latencies.first()), ms(latencies.last()))),
-                told: format!(
-                    "{} ms at {} records/s ({of_runs})",
-                    grouped(middle),
-                    grouped(*rate)
+                tooltip: format!(
+                    "{} ms at {} records/s ({run_count})",
+                    format_number(median),
+                    format_number(*rate)
                 ),
             }
         });
@@ -75,77 +76,79 @@ fn latency(cell: &Cell, target_us: u64) -> Option<Chart> {
     let latency_values: Vec<f64> = latency_values.chain([target_ms]).collect();
     Some(Chart {
         title: format!(
-            "Latency against rate, records of {}",
-            Unit::Bytes.text(cell.workload.record_bytes as f64)
+            "Latency by rate, records of {}",
+            Unit::Bytes.format(cell.workload.record_bytes as f64)
         ),
-        about: about(
+        subtitle: describe_dimensions(
             &cell.workload,
             &["batch", "producers", "keys", "partitions"],
-        ) + &left_out(&cell.runs, &rates),
-        x: Axis::around("records/s on schedule", &rate_values, short),
-        y: Axis::powers("ms until acknowledged", &latency_values, grouped),
+        ) + &omitted_runs_note(&cell.runs, &rates),
+        x: Axis::linear_fitted("offered records/s", &rate_values, format_compact),
+        y: Axis::logarithmic("ack latency (ms)", &latency_values, format_number),
         series: series.into(),
-        level: Some((
+        reference_line: Some((
             target_ms,
-            format!("target of p99: {} ms", grouped(target_ms)),
+            format!("p99 target: {} ms", format_number(target_ms)),
         )),
     })
 }
 
-fn on_schedule(runs: &[Run]) -> impl Iterator<Item = &Run> {
+fn open_loop_runs(runs: &[Run]) -> impl Iterator<Item = &Run> {
     runs.iter().filter(|run| run.scheduled_records_per_s > 0.0)
 }
 
-/// How many runs on schedule are not plotted.
-fn left_out(runs: &[Run], rates: &[(f64, Vec<&Run>)]) -> String {
+/// Describes how many open-loop runs are not plotted.
+fn omitted_runs_note(runs: &[Run], rates: &[(f64, Vec<&Run>)]) -> String {
     let plotted: usize = rates.iter().map(|(_, runs)| runs.len()).sum();
-    match on_schedule(runs).count() - plotted {
+    match open_loop_runs(runs).count() - plotted {
         0 => String::new(),
         disturbed => format!(
-            "; without {} that other programs disturbed",
-            counted(disturbed as u64, "run", "runs")
+            "; excludes {} disturbed by other processes",
+            pluralize(disturbed as u64, "run", "runs")
         ),
     }
 }
 
-/// Runs on schedule, by their rate. Those without one tell nothing of latencies: each record waits for the one before. Nor do
-/// those that others disturbed, unless there are no other ones.
-fn by_rate(runs: &[Run]) -> Vec<(f64, Vec<&Run>)> {
-    let mut sorted: Vec<&Run> = on_schedule(runs).filter(|run| !is_spoilt(run)).collect();
+/// Groups open-loop runs by offered rate. Closed-loop runs are excluded because queuing dominates
+/// their latency. Disturbed runs are excluded unless there are no others.
+fn group_by_rate(runs: &[Run]) -> Vec<(f64, Vec<&Run>)> {
+    let mut sorted: Vec<&Run> = open_loop_runs(runs)
+        .filter(|run| !is_disturbed(run))
+        .collect();
     if sorted.is_empty() {
-        sorted = on_schedule(runs).collect();
+        sorted = open_loop_runs(runs).collect();
     }
-    sorted.sort_by(|one, other| {
-        one.scheduled_records_per_s
-            .total_cmp(&other.scheduled_records_per_s)
+    sorted.sort_by(|left, right| {
+        left.scheduled_records_per_s
+            .total_cmp(&right.scheduled_records_per_s)
     });
     let rate = |run: &Run| run.scheduled_records_per_s;
     let mut rates: Vec<(f64, Vec<&Run>)> = Vec::new();
     for run in sorted {
         match rates.last_mut() {
-            Some((least, runs)) if rate(run) <= *least * (1.0 + SAME_RATE) => runs.push(run),
+            Some((min, runs)) if rate(run) <= *min * (1.0 + RATE_TOLERANCE) => runs.push(run),
             _ => rates.push((rate(run), vec![run])),
         }
     }
-    for (of_all, runs) in &mut rates {
+    for (mean_rate, runs) in &mut rates {
         let sum: f64 = runs.iter().copied().map(rate).sum();
-        *of_all = sum / runs.len() as f64;
+        *mean_rate = sum / runs.len() as f64;
     }
     rates
 }
 
-/// What was carried, and what it took of the processors, by the size of batches and by the number of partitions.
+/// Plots throughput and CPU cost by batch size, and throughput by partition count.
 pub fn throughput(calibration: &Calibration) -> Vec<Chart> {
-    let batch: Part = |workload| workload.batch_bytes;
-    let partitions: Part = |workload| workload.partitions.into();
-    let of_batches = alike(&calibration.cells, batch, |workload| {
+    let batch: Dimension = |workload| workload.batch_bytes;
+    let partitions: Dimension = |workload| workload.partitions.into();
+    let batch_cells = comparable_cells(&calibration.cells, batch, |workload| {
         (
             workload.producers.into(),
             workload.keys,
             workload.partitions.into(),
         )
     });
-    let of_partitions = alike(&calibration.cells, partitions, |workload| {
+    let partition_cells = comparable_cells(&calibration.cells, partitions, |workload| {
         (
             workload.producers.into(),
             workload.keys,
@@ -153,120 +156,133 @@ pub fn throughput(calibration: &Calibration) -> Vec<Chart> {
         )
     });
     let mut charts = Vec::new();
-    if let Some(first) = of_batches.first() {
-        let values: Vec<f64> = of_batches
+    if let Some(first) = batch_cells.first() {
+        let values: Vec<f64> = batch_cells
             .iter()
             .map(|cell| batch(&cell.workload) as f64)
             .collect();
-        let axis = Axis::measured("largest batch", &values, |value| Unit::Bytes.text(value));
-        let about = about(&first.workload, &["producers", "keys", "partitions"]);
-        charts.push(carried(
-            "Throughput against batch size",
-            about.clone(),
+        let axis = Axis::logarithmic_at_values("maximum batch size", &values, |value| {
+            Unit::Bytes.format(value)
+        });
+        let subtitle = describe_dimensions(&first.workload, &["producers", "keys", "partitions"]);
+        charts.push(throughput_chart(
+            "Throughput by batch size",
+            subtitle.clone(),
             axis.clone(),
-            &of_batches,
+            &batch_cells,
             batch,
         ));
-        charts.push(processor_time(about, axis, &of_batches, batch));
+        charts.push(cpu_chart(subtitle, axis, &batch_cells, batch));
     }
-    if let Some(first) = of_partitions.first() {
-        let values: Vec<f64> = of_partitions
+    if let Some(first) = partition_cells.first() {
+        let values: Vec<f64> = partition_cells
             .iter()
             .map(|cell| partitions(&cell.workload) as f64)
             .collect();
-        let axis = Axis::measured("partitions", &values, grouped);
-        let about = about(&first.workload, &["batch", "producers", "keys"]);
-        charts.push(carried(
-            "Throughput against partitions",
-            about,
+        let axis = Axis::logarithmic_at_values("partitions", &values, format_number);
+        let subtitle = describe_dimensions(&first.workload, &["batch", "producers", "keys"]);
+        charts.push(throughput_chart(
+            "Throughput by partition count",
+            subtitle,
             axis,
-            &of_partitions,
+            &partition_cells,
             partitions,
         ));
     }
     charts
 }
 
-/// Throughput against cores, for two calibrations of different numbers of them and the same number of copies.
+/// Plots throughput by core count for two calibrations with the same number of brokers and
+/// different core counts.
 pub fn cores(this: &Calibration, other: &Calibration) -> Option<Chart> {
-    let cores = |of: &Calibration| f64::from(of.brokers.count) * f64::from(of.brokers.cores);
+    let cores = |calibration: &Calibration| {
+        f64::from(calibration.brokers.count) * f64::from(calibration.brokers.cores)
+    };
     if cores(this) == cores(other) || this.brokers.count != other.brokers.count {
         return None;
     }
-    let both = this.cells.iter().filter_map(|cell| {
-        let same = other
+    let pairs = this.cells.iter().filter_map(|cell| {
+        let counterpart = other
             .cells
             .iter()
-            .find(|one| one.workload == cell.workload)?;
-        Some((cell, same))
+            .find(|item| item.workload == cell.workload)?;
+        Some((cell, counterpart))
     });
-    // One workload for each size of records, so that a line joins what is alike.
+    // Use one workload per record size, so that each line connects comparable points.
     let mut best: BTreeMap<u64, (&Cell, &Cell)> = BTreeMap::new();
-    for (cell, same) in both {
-        let known = best
+    for (cell, counterpart) in pairs {
+        let entry = best
             .entry(cell.workload.record_bytes)
-            .or_insert((cell, same));
-        if cell.records_per_s.median > known.0.records_per_s.median {
-            *known = (cell, same);
+            .or_insert((cell, counterpart));
+        if cell.records_per_s.median > entry.0.records_per_s.median {
+            *entry = (cell, counterpart);
         }
     }
     let sizes = sizes(best.values().map(|(cell, _)| *cell));
     let series: Vec<Series> = sizes
         .iter()
         .filter_map(|size| {
-            let (cell, same) = best.get(size)?;
+            let (cell, counterpart) = best.get(size)?;
             let mut points = vec![
                 rate_point(cores(this), cell),
-                rate_point(cores(other), same),
+                rate_point(cores(other), counterpart),
             ];
-            points.sort_by(|one, other| one.x.total_cmp(&other.x));
+            points.sort_by(|item, other| item.x.total_cmp(&other.x));
             Some(Series {
-                name: Unit::Bytes.text(*size as f64),
+                name: Unit::Bytes.format(*size as f64),
                 points,
             })
         })
         .collect();
-    let values = heights(&series);
+    let values = y_values(&series);
     (!series.is_empty()).then(|| Chart {
-        title: "Throughput against cores".to_owned(),
-        about: "by the size of records; cores of all brokers".to_owned(),
-        x: Axis::measured("cores", &[cores(this), cores(other)], grouped),
-        y: Axis::even("MB/s of values", &values, grouped),
+        title: "Throughput by core count".to_owned(),
+        subtitle: "one line per record size; total cores of all brokers".to_owned(),
+        x: Axis::logarithmic_at_values("cores", &[cores(this), cores(other)], format_number),
+        y: Axis::linear("payload MB/s", &values, format_number),
         series,
-        level: None,
+        reference_line: None,
     })
 }
 
-fn carried(title: &str, about: String, x: Axis, cells: &[&Cell], part: Part) -> Chart {
-    let series = by_size(cells, |cell| rate_point(part(&cell.workload) as f64, cell));
+fn throughput_chart(
+    title: &str,
+    subtitle: String,
+    x: Axis,
+    cells: &[&Cell],
+    dimension: Dimension,
+) -> Chart {
+    let series = series_by_record_size(cells, |cell| {
+        rate_point(dimension(&cell.workload) as f64, cell)
+    });
     Chart {
         title: title.to_owned(),
-        about: format!("by the size of records; {about}"),
+        subtitle: format!("one line per record size; {subtitle}"),
         x,
-        y: Axis::even("MB/s of values", &heights(&series), grouped),
+        y: Axis::linear("payload MB/s", &y_values(&series), format_number),
         series,
-        level: None,
+        reference_line: None,
     }
 }
 
-fn processor_time(about: String, x: Axis, cells: &[&Cell], part: Part) -> Chart {
-    let series = by_size(cells, |cell| Point {
-        x: part(&cell.workload) as f64,
+fn cpu_chart(subtitle: String, x: Axis, cells: &[&Cell], dimension: Dimension) -> Chart {
+    let series = series_by_record_size(cells, |cell| Point {
+        x: dimension(&cell.workload) as f64,
         y: cell.broker_cpu_s_per_gb,
         range: None,
-        told: format!(
-            "{} s for each GB, {}",
-            grouped(cell.broker_cpu_s_per_gb),
+        tooltip: format!(
+            "{} s per GB, {}",
+            format_number(cell.broker_cpu_s_per_gb),
             workload_text(&cell.workload)
         ),
     });
     Chart {
-        title: "What it takes of the cores".to_owned(),
-        about: format!("by the size of records; {about}"),
+        title: "CPU cost by batch size".to_owned(),
+        subtitle: format!("one line per record size; {subtitle}"),
         x,
-        y: Axis::even("processor seconds for each GB", &heights(&series), grouped),
+        y: Axis::linear("CPU seconds per GB", &y_values(&series), format_number),
         series,
-        level: None,
+        reference_line: None,
     }
 }
 
@@ -277,42 +293,42 @@ fn rate_point(x: f64, cell: &Cell) -> Point {
         x,
         y: mb_per_s(rate.median),
         range: Some((mb_per_s(rate.low), mb_per_s(rate.high))),
-        told: format!(
+        tooltip: format!(
             "{} MB/s ({}..{}), {} records/s, {}",
-            grouped(mb_per_s(rate.median)),
-            grouped(mb_per_s(rate.low)),
-            grouped(mb_per_s(rate.high)),
-            grouped(rate.median),
+            format_number(mb_per_s(rate.median)),
+            format_number(mb_per_s(rate.low)),
+            format_number(mb_per_s(rate.high)),
+            format_number(rate.median),
             workload_text(&cell.workload)
         ),
     }
 }
 
-/// A line for each size of records.
-fn by_size(cells: &[&Cell], point: impl Fn(&Cell) -> Point) -> Vec<Series> {
+fn series_by_record_size(cells: &[&Cell], point: impl Fn(&Cell) -> Point) -> Vec<Series> {
     let sizes = sizes(cells.iter().copied());
     let series = sizes.iter().map(|size| {
-        let of_size = cells
+        let matching = cells
             .iter()
             .filter(|cell| cell.workload.record_bytes == *size);
-        let mut points: Vec<Point> = of_size.map(|cell| point(cell)).collect();
-        points.sort_by(|one, other| one.x.total_cmp(&other.x));
+        let mut points: Vec<Point> = matching.map(|cell| point(cell)).collect();
+        points.sort_by(|left, right| left.x.total_cmp(&right.x));
         Series {
-            name: Unit::Bytes.text(*size as f64),
+            name: Unit::Bytes.format(*size as f64),
             points,
         }
     });
     series.collect()
 }
 
-fn heights(series: &[Series]) -> Vec<f64> {
+fn y_values(series: &[Series]) -> Vec<f64> {
     let points = series.iter().flat_map(|series| &series.points);
     points
         .map(|point| point.range.map_or(point.y, |(_, high)| high))
         .collect()
 }
 
-/// Sizes of records, smallest first; of more than a plot can tell apart, the ends and some between.
+/// Returns the record sizes in ascending order. If there are more than [`SERIES_MAX`], returns an
+/// evenly spaced subset that includes both extremes.
 fn sizes<'a>(cells: impl Iterator<Item = &'a Cell>) -> Vec<u64> {
     let mut sizes: Vec<u64> = cells.map(|cell| cell.workload.record_bytes).collect();
     sizes.sort_unstable();
@@ -326,63 +342,72 @@ fn sizes<'a>(cells: impl Iterator<Item = &'a Cell>) -> Vec<u64> {
         .collect()
 }
 
-/// Cells that differ in this part and in the size of records only: as many as there are, and of as many the best.
-fn alike(cells: &[Cell], part: Part, rest: fn(&Workload) -> (u64, u64, u64)) -> Vec<&Cell> {
+/// Returns the largest group of cells that differ only in `dimension` and record size. Ties go to
+/// the group with the highest throughput.
+fn comparable_cells(
+    cells: &[Cell],
+    dimension: Dimension,
+    rest: fn(&Workload) -> (u64, u64, u64),
+) -> Vec<&Cell> {
     let mut groups: BTreeMap<(u64, u64, u64), Vec<&Cell>> = BTreeMap::new();
     for cell in cells {
         groups.entry(rest(&cell.workload)).or_default().push(cell);
     }
-    let of_lines = groups.into_values().map(|group| {
-        let in_line = |cell: &&Cell| {
-            let is_next = |other: &&Cell| {
+    let plottable_groups = groups.into_values().map(|group| {
+        let has_neighbor = |cell: &&Cell| {
+            let is_neighbor = |other: &&Cell| {
                 other.workload.record_bytes == cell.workload.record_bytes
-                    && part(&other.workload) != part(&cell.workload)
+                    && dimension(&other.workload) != dimension(&cell.workload)
             };
-            group.iter().any(is_next)
+            group.iter().any(is_neighbor)
         };
-        group.iter().copied().filter(in_line).collect::<Vec<_>>()
+        group
+            .iter()
+            .copied()
+            .filter(has_neighbor)
+            .collect::<Vec<_>>()
     });
-    let most = |cells: &Vec<&Cell>| {
+    let max_throughput = |cells: &Vec<&Cell>| {
         let rates = cells
             .iter()
             .map(|cell| cell.records_per_s.median * cell.workload.record_bytes as f64);
         rates.fold(0.0, f64::max)
     };
-    let best = of_lines.max_by(|one, other| {
-        one.len()
+    let best = plottable_groups.max_by(|left, other| {
+        left.len()
             .cmp(&other.len())
-            .then(most(one).total_cmp(&most(other)))
+            .then(max_throughput(left).total_cmp(&max_throughput(other)))
     });
     best.unwrap_or_default()
 }
 
-/// A workload in words.
+/// Formats a workload for display.
 pub fn workload_text(workload: &Workload) -> String {
-    let size = Unit::Bytes.text(workload.record_bytes as f64);
+    let size = Unit::Bytes.format(workload.record_bytes as f64);
     format!(
         "records of {size}, {}",
-        about(workload, &["batch", "producers", "keys", "partitions"])
+        describe_dimensions(workload, &["batch", "producers", "keys", "partitions"])
     )
 }
 
-fn about(workload: &Workload, parts: &[&str]) -> String {
-    let told = parts.iter().map(|part| match *part {
+fn describe_dimensions(workload: &Workload, dimensions: &[&str]) -> String {
+    let descriptions = dimensions.iter().map(|dimension| match *dimension {
         "batch" => format!(
             "batches of {}",
-            Unit::Bytes.text(workload.batch_bytes as f64)
+            Unit::Bytes.format(workload.batch_bytes as f64)
         ),
-        "producers" => counted(workload.producers.into(), "producer", "producers"),
-        "keys" => counted(workload.keys, "key", "keys"),
-        _ => counted(workload.partitions.into(), "partition", "partitions"),
+        "producers" => pluralize(workload.producers.into(), "producer", "producers"),
+        "keys" => pluralize(workload.keys, "key", "keys"),
+        _ => pluralize(workload.partitions.into(), "partition", "partitions"),
     });
-    told.collect::<Vec<_>>().join(", ")
+    descriptions.collect::<Vec<_>>().join(", ")
 }
 
-/// A count short enough for an axis: `250k`, `1.5M`.
-fn short(value: f64) -> String {
+/// Formats a count for an axis label: `250k`, `1.5M`.
+fn format_compact(value: f64) -> String {
     match value {
-        large if large >= 1e6 => format!("{}M", grouped(large / 1e6)),
-        large if large >= 1e3 => format!("{}k", grouped(large / 1e3)),
-        small => grouped(small),
+        large if large >= 1e6 => format!("{}M", format_number(large / 1e6)),
+        large if large >= 1e3 => format!("{}k", format_number(large / 1e3)),
+        small => format_number(small),
     }
 }

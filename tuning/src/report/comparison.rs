@@ -1,58 +1,58 @@
-//! Two calibrations beside each other: what differs by more than repetitions do.
+//! Compares two calibrations to find differences that exceed run-to-run variation.
 
 use crate::calibration::{Calibration, Cell, Interval, Workload};
 
-/// A workload that both have measured.
+/// A workload that both calibrations measured.
 #[derive(Clone, Copy, Debug)]
 pub struct Pair<'a> {
-    /// The load.
+    /// The shared workload.
     pub workload: &'a Workload,
-    /// In the calibration that is reported.
+    /// The result in the reported calibration.
     pub this: &'a Cell,
-    /// In the one that it is compared with.
+    /// The result in the baseline calibration.
     pub other: &'a Cell,
-    /// How many times the other's rate this one's is.
+    /// The ratio of the reported rate to the baseline rate.
     pub ratio: Interval,
-    /// What follows.
+    /// Whether the difference is significant.
     pub verdict: Verdict,
 }
 
-/// What two intervals say.
+/// The result of comparing two intervals.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verdict {
-    /// This one carried more: even its lower end lies above the other's upper end.
-    More,
-    /// This one carried less.
-    Less,
-    /// The intervals meet: a repetition might turn the difference around.
+    /// The reported interval is entirely above the baseline interval.
+    Faster,
+    /// The reported interval is entirely below the baseline interval.
+    Slower,
+    /// The intervals overlap, so a repetition could reverse the difference.
     NoDifference,
 }
 
-/// The workloads that both have measured, in the order of the first.
+/// Pairs the workloads that both calibrations measured, in the order of `this`.
 pub fn pairs<'a>(this: &'a Calibration, other: &'a Calibration) -> Vec<Pair<'a>> {
     let pairs = this.cells.iter().filter_map(|cell| {
-        let same = other
+        let counterpart = other
             .cells
             .iter()
-            .find(|one| one.workload == cell.workload)?;
-        Some(pair(cell, same))
+            .find(|candidate| candidate.workload == cell.workload)?;
+        Some(pair(cell, counterpart))
     });
     pairs.collect()
 }
 
 fn pair<'a>(this: &'a Cell, other: &'a Cell) -> Pair<'a> {
-    let (one, two) = (this.records_per_s, other.records_per_s);
-    let verdict = if one.low > two.high {
-        Verdict::More
-    } else if one.high < two.low {
-        Verdict::Less
+    let (this_rate, other_rate) = (this.records_per_s, other.records_per_s);
+    let verdict = if this_rate.low > other_rate.high {
+        Verdict::Faster
+    } else if this_rate.high < other_rate.low {
+        Verdict::Slower
     } else {
         Verdict::NoDifference
     };
     let ratio = Interval {
-        median: one.median / two.median,
-        low: one.low / two.high,
-        high: one.high / two.low,
+        median: this_rate.median / other_rate.median,
+        low: this_rate.low / other_rate.high,
+        high: this_rate.high / other_rate.low,
     };
     Pair {
         workload: &this.workload,
@@ -63,17 +63,17 @@ fn pair<'a>(this: &'a Cell, other: &'a Cell) -> Pair<'a> {
     }
 }
 
-/// In what the two were made differently, in words: differences between their rates may come from that.
-pub fn conditions(this: &Calibration, other: &Calibration) -> Vec<&'static str> {
+/// Lists the test conditions that differ between the calibrations and may explain different rates.
+pub fn differing_conditions(this: &Calibration, other: &Calibration) -> Vec<&'static str> {
     let conditions = [
-        ("the machine", this.machine != other.machine),
-        ("the brokers", this.brokers != other.brokers),
+        ("machine", this.machine != other.machine),
+        ("broker configuration", this.brokers != other.brokers),
         (
-            "the version of corelog",
+            "corelog version",
             this.corelog_version != other.corelog_version,
         ),
         (
-            "the target of acknowledgements",
+            "ack latency target",
             this.target_ack_p99_us != other.target_ack_p99_us,
         ),
     ];

@@ -1,6 +1,7 @@
-//! `tune report`: a calibration as one page that needs nothing beside itself: no scripts, no fonts, no pictures.
+//! Renders a calibration for `tune report` as a self-contained HTML page without scripts, external
+//! fonts or images.
 //!
-//! Whatever comes out of a file goes through the template's escaping; nothing is put in as it stands.
+//! The template escapes all values that come from a calibration file.
 
 mod axis;
 mod chart;
@@ -13,26 +14,26 @@ mod tests;
 use maud::{DOCTYPE, Markup, PreEscaped, html};
 
 use crate::calibration::{Calibration, Cell};
-use crate::plan::quantity::{counted, grouped};
+use crate::plan::quantity::{format_number, pluralize};
 
-/// Nothing is fetched and no script runs, whatever a file says.
-const POLICY: &str = "default-src 'none'; style-src 'unsafe-inline'";
+/// Blocks external resources and scripts, regardless of the calibration file's contents.
+const CONTENT_SECURITY_POLICY: &str = "default-src 'none'; style-src 'unsafe-inline'";
 
-/// A calibration and where it came from.
+/// A calibration and its source file.
 #[derive(Clone, Copy, Debug)]
 pub struct Source<'a> {
     /// The file's name.
     pub name: &'a str,
-    /// The file's text, which goes into the page.
+    /// The file's contents, which are embedded in the page.
     pub text: &'a str,
-    /// What it says.
+    /// The parsed calibration.
     pub calibration: &'a Calibration,
 }
 
-/// The page of a calibration, beside another one if there is one.
+/// Renders the report, including a comparison with `other` if given.
 pub fn page(this: Source<'_>, other: Option<Source<'_>>) -> String {
     let calibration = this.calibration;
-    let title = format!("What corelog carries on {}", machine(calibration));
+    let title = format!("corelog performance on {}", machine(calibration));
     let mut charts = charts::throughput(calibration);
     charts.extend(other.and_then(|other| charts::cores(calibration, other.calibration)));
     let latencies = charts::latencies(calibration);
@@ -41,7 +42,7 @@ pub fn page(this: Source<'_>, other: Option<Source<'_>>) -> String {
         html lang="en" {
             head {
                 meta charset="utf-8";
-                meta http-equiv="Content-Security-Policy" content=(POLICY);
+                meta http-equiv="Content-Security-Policy" content=(CONTENT_SECURITY_POLICY);
                 meta name="viewport" content="width=device-width, initial-scale=1";
                 title { (title) }
                 style { (PreEscaped(include_str!("style.css"))) }
@@ -49,22 +50,23 @@ pub fn page(this: Source<'_>, other: Option<Source<'_>>) -> String {
             body {
                 main {
                     h1 { (title) }
-                    p class="soft" { (made(calibration)) }
-                    @if let Some(disturbance) = calibration.disturbance() { p { (disturbance) "." } }
-                    (facts(calibration))
+                    p class="soft" { (subtitle(calibration)) }
+                    @if let Some(disturbance) = calibration.disturbance_warning() { p { (disturbance) "." } }
+                    (highlights(calibration))
                     @if let Some(other) = other { (tables::comparison(this, other)) }
                     h2 { "Throughput" }
                     p {
-                        "The highest rate at which 99 of 100 acknowledgements came within "
-                        (target_ms(calibration)) " ms. Upright lines are what repetitions showed."
+                        "The highest rate with a p99 ack latency of at most "
+                        (target_ms(calibration)) " ms. Error bars show the variation between repetitions."
                     }
                     @if charts.is_empty() {
-                        p { "No two workloads were measured that differ in the size of batches, or in the number of partitions, only." }
+                        p { "No two workloads differ only in batch size or only in partition count." }
                     }
                     div class="charts" { @for chart in &charts { (chart.draw()) } }
                     @if !latencies.is_empty() {
                         h2 { "Latency" }
-                        p { "From when a record was due until it was acknowledged, at rates below and above what is carried." }
+                        p { "Time from a record's scheduled send time to its acknowledgment, at \
+                         rates below and above the sustained maximum." }
                         div class="charts" { @for chart in &latencies { (chart.draw()) } }
                     }
                     h2 { "Configuration" }
@@ -89,47 +91,52 @@ fn machine(calibration: &Calibration) -> &str {
     }
 }
 
-fn made(calibration: &Calibration) -> String {
+fn subtitle(calibration: &Calibration) -> String {
     let brokers = &calibration.brokers;
     let each = if brokers.count == 1 { "" } else { " each" };
     format!(
-        "{} with {}{each}, corelog {}, {}. Nothing is claimed for more cores than these.",
-        counted(brokers.count.into(), "broker", "brokers"),
-        counted(brokers.cores.into(), "core", "cores"),
+        "{} with {}{each}, corelog {}, {}. The results do not extrapolate to higher core counts.",
+        pluralize(brokers.count.into(), "broker", "brokers"),
+        pluralize(brokers.cores.into(), "core", "cores"),
         calibration.corelog_version,
         calibration.made_at
     )
 }
 
 fn target_ms(calibration: &Calibration) -> String {
-    grouped(calibration.target_ack_p99_us as f64 / 1e3)
+    format_number(calibration.target_ack_p99_us as f64 / 1e3)
 }
 
-/// What most readers want to know first.
-fn facts(calibration: &Calibration) -> Markup {
+/// Renders the headline results.
+fn highlights(calibration: &Calibration) -> Markup {
     let cells = || calibration.cells.iter();
     let mb_per_s =
         |cell: &Cell| cell.records_per_s.median * cell.workload.record_bytes as f64 / 1e6;
-    let most_bytes = cells().max_by(|one, other| mb_per_s(one).total_cmp(&mb_per_s(other)));
-    let most_records = cells().max_by(|one, other| {
-        one.records_per_s
+    let most_bytes = cells().max_by(|left, right| mb_per_s(left).total_cmp(&mb_per_s(right)));
+    let most_records = cells().max_by(|left, right| {
+        left.records_per_s
             .median
-            .total_cmp(&other.records_per_s.median)
+            .total_cmp(&right.records_per_s.median)
     });
-    let of_one = cells().filter(|cell| cell.workload.partitions == 1);
-    let of_partition = of_one.max_by(|one, other| mb_per_s(one).total_cmp(&mb_per_s(other)));
-    let facts = [
-        ("Most bytes", most_bytes, "MB/s"),
-        ("Most records", most_records, "records/s"),
-        ("Most bytes in one partition", of_partition, "MB/s"),
+    let single_partition = cells().filter(|cell| cell.workload.partitions == 1);
+    let best_partition =
+        single_partition.max_by(|left, right| mb_per_s(left).total_cmp(&mb_per_s(right)));
+    let highlights = [
+        ("Highest throughput", most_bytes, "MB/s"),
+        ("Highest record rate", most_records, "records/s"),
+        (
+            "Highest single-partition throughput",
+            best_partition,
+            "MB/s",
+        ),
     ];
     html! {
         dl class="facts" {
-            @for (name, cell, unit) in facts {
+            @for (name, cell, unit) in highlights {
                 @if let Some(cell) = cell {
                     div {
                         dt { (name) }
-                        dd { (grouped(if unit == "MB/s" { mb_per_s(cell) } else { cell.records_per_s.median })) " " (unit) }
+                        dd { (format_number(if unit == "MB/s" { mb_per_s(cell) } else { cell.records_per_s.median })) " " (unit) }
                         dd { (charts::workload_text(&cell.workload)) "; limited by: " (cell.limited_by) }
                     }
                 }

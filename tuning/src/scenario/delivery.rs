@@ -1,23 +1,25 @@
-//! Whether readers got what was published: each acknowledged record in each group, in order, and as it was written.
+//! Verifies that every group receives every acknowledged record, in order and unmodified.
 //!
-//! Records of one producer are in order within a partition, and so are those of each key, which has one partition. What
-//! was read again is no fault: after the loss of a reader or of a coordinator a group goes on from its last commit, and
-//! meets the same offsets once more. One record at two offsets is a fault: it was stored twice.
+//! A producer's records must be ordered within each partition, which also orders them per key.
+//! Redelivery at the same offset is allowed, because a group resumes from its last commit after a
+//! consumer or coordinator failure. The same record at two offsets is an error, because it was
+//! stored twice.
 
 use std::collections::VecDeque;
 
 const BITS: u64 = u64::BITS as u64;
 
-/// Sequences that were met, of one producer. It takes a bit for each one from the first that is missing on.
+/// A set of one producer's sequence numbers. It stores one bit per sequence, starting at the first
+/// gap.
 #[derive(Clone, Debug, Default)]
 pub struct SequenceSet {
-    /// Words before those that are kept; all sequences in them were met.
+    /// Number of leading words that were dropped because all their bits were set.
     full_words: u64,
     words: VecDeque<u64>,
 }
 
 impl SequenceSet {
-    /// Takes note of one; `false` if it was met before.
+    /// Inserts a sequence. Returns `false` if it was already present.
     pub fn insert(&mut self, sequence: u64) -> bool {
         let Some(index) = (sequence / BITS).checked_sub(self.full_words) else {
             return false;
@@ -38,198 +40,203 @@ impl SequenceSet {
         is_new
     }
 
-    /// How many of these are not among `others`.
-    pub fn not_in(&self, others: &Self) -> u64 {
+    /// Counts the sequences in this set that are not in `others`.
+    pub fn count_missing_from(&self, others: &Self) -> u64 {
         let end = self.full_words + self.words.len() as u64;
         let words = others.full_words..end;
-        let missing = words.map(|at| (self.word(at) & !others.word(at)).count_ones());
+        let missing =
+            words.map(|word_index| (self.word(word_index) & !others.word(word_index)).count_ones());
         missing.map(u64::from).sum()
     }
 
-    fn word(&self, at: u64) -> u64 {
-        match at.checked_sub(self.full_words) {
+    fn word(&self, word_index: u64) -> u64 {
+        match word_index.checked_sub(self.full_words) {
             Some(index) => self.words.get(index as usize).copied().unwrap_or(0),
             None => u64::MAX,
         }
     }
 }
 
-/// What a record that was read turned out to be.
+/// The classification of a consumed record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Seen {
-    /// The group had not read it yet.
+pub enum ReadOutcome {
+    /// The group read the record for the first time.
     New,
-    /// The group had read it before, and meets its offset once more.
-    Again,
-    /// The group had read it at another offset.
-    StoredTwice,
-    /// It is new, and came behind a later one of its producer and partition.
+    /// The group read the record again at the same offset.
+    Redelivered,
+    /// The group already read the record at a different offset.
+    Duplicate,
+    /// The record is new, but arrived after a later record from the same producer and partition.
     OutOfOrder,
-    /// It is none that was published.
-    Changed,
+    /// The record does not match any published record.
+    Corrupt,
 }
 
 /// One producer's records.
 #[derive(Clone, Debug, Default)]
-struct Published {
-    taken: u64,
+struct ProducerState {
+    sent: u64,
     acknowledged: SequenceSet,
 }
 
-/// What one group has read.
+/// The records that one group has consumed.
 #[derive(Clone, Debug)]
-struct Reading {
-    met: Vec<SequenceSet>,
-    /// For each producer and partition the sequence that must come next, or a later one.
-    next: Vec<u64>,
-    /// For each partition the offset behind the last one that was met.
-    reached: Vec<i64>,
+struct GroupState {
+    seen: Vec<SequenceSet>,
+    /// The lowest sequence that may come next, per producer and partition.
+    next_sequences: Vec<u64>,
+    /// The offset after the highest consumed offset, per partition.
+    positions: Vec<i64>,
     new: u64,
-    again: u64,
-    stored_twice: u64,
+    redelivered: u64,
+    duplicates: u64,
     out_of_order: u64,
-    changed: u64,
+    corrupt: u64,
 }
 
-/// The records of all producers, and what every group has of them.
+/// Tracks the records that each producer published and each group consumed.
 #[derive(Clone, Debug)]
-pub struct Delivery {
+pub struct DeliveryTracker {
     partitions: usize,
-    producers: Vec<Published>,
+    producers: Vec<ProducerState>,
     acknowledged: u64,
-    groups: Vec<Reading>,
+    groups: Vec<GroupState>,
 }
 
-impl Delivery {
-    /// Nothing is published yet.
+impl DeliveryTracker {
+    /// Creates an empty tracker.
     pub fn new(producers: usize, partitions: usize, groups: usize) -> Self {
-        let reading = Reading {
-            met: vec![SequenceSet::default(); producers],
-            next: vec![0; producers * partitions],
-            reached: vec![0; partitions],
+        let state = GroupState {
+            seen: vec![SequenceSet::default(); producers],
+            next_sequences: vec![0; producers * partitions],
+            positions: vec![0; partitions],
             new: 0,
-            again: 0,
-            stored_twice: 0,
+            redelivered: 0,
+            duplicates: 0,
             out_of_order: 0,
-            changed: 0,
+            corrupt: 0,
         };
         Self {
             partitions,
-            producers: vec![Published::default(); producers],
+            producers: vec![ProducerState::default(); producers],
             acknowledged: 0,
-            groups: vec![reading; groups],
+            groups: vec![state; groups],
         }
     }
 
-    /// A producer is about to send its next record. The answer is its sequence.
-    pub fn take(&mut self, producer: usize) -> u64 {
+    /// Allocates the sequence number of a producer's next record.
+    pub fn next_sequence(&mut self, producer: usize) -> u64 {
         let Some(published) = self.producers.get_mut(producer) else {
             return 0;
         };
-        published.taken += 1;
-        published.taken - 1
+        published.sent += 1;
+        published.sent - 1
     }
 
-    /// How many records a producer has sent.
-    pub fn taken(&self, producer: usize) -> u64 {
-        self.producers.get(producer).map_or(0, |one| one.taken)
+    /// The number of records that a producer has sent.
+    pub fn sent(&self, producer: usize) -> u64 {
+        self.producers.get(producer).map_or(0, |entry| entry.sent)
     }
 
-    /// A record was acknowledged.
+    /// Marks a record as acknowledged.
     pub fn acknowledge(&mut self, producer: usize, sequence: u64) {
         let published = self.producers.get_mut(producer);
-        if published.is_some_and(|one| one.acknowledged.insert(sequence)) {
+        if published.is_some_and(|entry| entry.acknowledged.insert(sequence)) {
             self.acknowledged += 1;
         }
     }
 
-    /// A group has read what stands at this offset: producer and sequence as its value tells them, `None` if it tells none.
-    pub fn read(
+    /// Tracks and classifies a record that a group consumed. `record` holds the producer and
+    /// sequence decoded from the value, or `None` if the value is invalid.
+    pub fn record_read(
         &mut self,
         group: usize,
         (partition, offset): (usize, i64),
         record: Option<(u32, u64)>,
-    ) -> Seen {
-        let Some(reading) = self.groups.get_mut(group) else {
-            return Seen::Changed;
+    ) -> ReadOutcome {
+        let Some(state) = self.groups.get_mut(group) else {
+            return ReadOutcome::Corrupt;
         };
         let record = record.map(|(producer, sequence)| (producer as usize, sequence));
-        // Nothing is reserved for a sequence that nobody gave.
+        // Reject sequences that were never issued before the set allocates memory for them.
         let known = record.filter(|(producer, sequence)| {
             let published = self.producers.get(*producer);
-            published.is_some_and(|one| *sequence < one.taken) && partition < self.partitions
+            published.is_some_and(|entry| *sequence < entry.sent) && partition < self.partitions
         });
         let Some((producer, sequence)) = known else {
-            reading.changed += 1;
-            return Seen::Changed;
+            state.corrupt += 1;
+            return ReadOutcome::Corrupt;
         };
         let mut is_known_offset = false;
-        if let Some(reached) = reading.reached.get_mut(partition) {
-            is_known_offset = offset < *reached;
-            *reached = (*reached).max(offset.saturating_add(1));
+        if let Some(position) = state.positions.get_mut(partition) {
+            is_known_offset = offset < *position;
+            *position = (*position).max(offset.saturating_add(1));
         }
-        let met = reading.met.get_mut(producer);
-        match met.is_some_and(|met| met.insert(sequence)) {
+        let seen = state.seen.get_mut(producer);
+        match seen.is_some_and(|seen| seen.insert(sequence)) {
             true => {}
             false if is_known_offset => {
-                reading.again += 1;
-                return Seen::Again;
+                state.redelivered += 1;
+                return ReadOutcome::Redelivered;
             }
             false => {
-                reading.stored_twice += 1;
-                return Seen::StoredTwice;
+                state.duplicates += 1;
+                return ReadOutcome::Duplicate;
             }
         }
-        reading.new += 1;
-        let next = reading.next.get_mut(producer * self.partitions + partition);
-        match next {
-            Some(next) if sequence >= *next => {
-                *next = sequence + 1;
-                Seen::New
+        state.new += 1;
+        let next_sequence = state
+            .next_sequences
+            .get_mut(producer * self.partitions + partition);
+        match next_sequence {
+            Some(next_sequence) if sequence >= *next_sequence => {
+                *next_sequence = sequence + 1;
+                ReadOutcome::New
             }
             _ => {
-                reading.out_of_order += 1;
-                Seen::OutOfOrder
+                state.out_of_order += 1;
+                ReadOutcome::OutOfOrder
             }
         }
     }
 
-    /// Records that were acknowledged, of all producers.
+    /// The total number of acknowledged records.
     pub fn acknowledged(&self) -> u64 {
         self.acknowledged
     }
 
     /// The offset after the last record that a group has read from a partition.
     pub fn position(&self, group: usize, partition: usize) -> Option<i64> {
-        self.groups.get(group)?.reached.get(partition).copied()
+        self.groups.get(group)?.positions.get(partition).copied()
     }
 
-    /// How many records a group has read, each counted once.
+    /// The number of distinct records that a group has read.
     pub fn records_read(&self, group: usize) -> u64 {
-        self.groups.get(group).map_or(0, |one| one.new)
+        self.groups.get(group).map_or(0, |entry| entry.new)
     }
 
-    /// How many acknowledged records a group has not read yet, about: some may have been read before their
-    /// acknowledgement.
+    /// The number of acknowledged records that a group has not read. This is approximate, because a
+    /// record can be read before its acknowledgment arrives.
     pub fn backlog(&self, group: usize) -> u64 {
         self.acknowledged.saturating_sub(self.records_read(group))
     }
 
-    /// What a group has of all that was acknowledged.
-    pub fn judge(&self, group: usize) -> super::ReadingResult {
-        let Some(reading) = self.groups.get(group) else {
-            return super::ReadingResult::default();
+    /// Compares the records that a group consumed with the acknowledged records.
+    pub fn summarize(&self, group: usize) -> super::DeliveryResult {
+        let Some(state) = self.groups.get(group) else {
+            return super::DeliveryResult::default();
         };
-        let unread = self.producers.iter().zip(&reading.met);
-        let unread = unread.map(|(published, met)| published.acknowledged.not_in(met));
-        super::ReadingResult {
-            records: reading.new,
-            read_again: reading.again,
+        let unread = self.producers.iter().zip(&state.seen);
+        let unread =
+            unread.map(|(published, seen)| published.acknowledged.count_missing_from(seen));
+        super::DeliveryResult {
+            records: state.new,
+            read_again: state.redelivered,
             unread: unread.sum(),
             expired: 0,
-            stored_twice: reading.stored_twice,
-            out_of_order: reading.out_of_order,
-            changed: reading.changed,
+            stored_twice: state.duplicates,
+            out_of_order: state.out_of_order,
+            changed: state.corrupt,
         }
     }
 }

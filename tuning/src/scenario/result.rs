@@ -1,4 +1,4 @@
-//! What a scenario found, as it is printed and kept.
+//! The serializable results of a scenario run.
 
 use std::collections::BTreeMap;
 
@@ -8,7 +8,7 @@ use super::Scenario;
 use crate::calibration::Machine;
 use crate::latency::Latencies;
 
-/// Version of the result's form; a newer one is refused by name.
+/// The result format version. Results with a newer version are rejected.
 pub const SCENARIO_FORMAT: u32 = 1;
 
 /// One run of a scenario.
@@ -18,28 +18,28 @@ pub struct ScenarioResult {
     pub format: u32,
     /// Name of the scenario.
     pub name: String,
-    /// When it began: UTC, as in `2026-12-19T08:30:00Z`.
+    /// Start time in UTC, such as `2026-12-19T08:30:00Z`.
     pub made_at: String,
-    /// Version of this program, which made the load and, without `bootstrap`, ran the brokers.
+    /// Version of the load generator and, unless `bootstrap` is set, of the brokers.
     pub corelog_version: String,
-    /// What it ran on.
+    /// The machine that ran the scenario.
     pub machine: Machine,
-    /// Brokers that ran already, and carried the load.
+    /// The bootstrap address, if the scenario ran against an existing cluster.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub bootstrap: Option<String>,
-    /// Settings of the brokers that were started, beyond their defaults.
+    /// Non-default settings of the brokers that the scenario started.
     pub broker_settings: BTreeMap<String, String>,
-    /// What an acknowledgement stood for.
+    /// The durability guarantee of an acknowledgment.
     pub durability: String,
-    /// The scenario with its times as they were run.
+    /// The scenario after time scaling.
     pub scenario: Scenario,
     /// The steady rate, in records per second.
     pub steady_records_per_s: f64,
-    /// Whether that was measured before, and not given.
+    /// Whether the steady rate was measured instead of configured.
     pub is_steady_measured: bool,
-    /// Each phase in turn.
+    /// The result of each phase, in order.
     pub phases: Vec<PhaseResult>,
-    /// What each group has read in the end.
+    /// The final result of each consumer group.
     pub groups: Vec<GroupResult>,
     /// Records that were acknowledged.
     pub acknowledged: u64,
@@ -51,100 +51,104 @@ pub struct ScenarioResult {
     /// Records that the brokers deleted before their retention had ended.
     #[serde(default)]
     pub deleted_early: u64,
-    /// What happened to brokers, and when, in seconds from the beginning.
+    /// The broker events, as seconds since the start and a description.
     pub events: Vec<(f64, String)>,
-    /// Whether it was ended before its time.
+    /// Whether the run was interrupted.
     pub is_cut_short: bool,
-    /// What is wrong with the data; empty if all is well.
+    /// The correctness violations. Empty if the run passed.
     pub faults: Vec<String>,
 }
 
-/// One phase.
+/// The result of one phase.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct PhaseResult {
-    /// Its name.
+    /// The phase name.
     pub name: String,
-    /// How long it lasted.
+    /// The actual duration, in seconds.
     pub seconds: f64,
-    /// Records per second that were due.
+    /// The offered rate, in records per second.
     pub scheduled_records_per_s: f64,
-    /// Records per second that were acknowledged.
+    /// The acknowledged rate, in records per second.
     pub records_per_s: f64,
-    /// The same in 10^6 bytes of values.
+    /// The acknowledged rate, in 10^6 bytes of record values per second.
     pub mb_per_s: f64,
-    /// From when records of this phase were due to their acknowledgement.
+    /// Latency from scheduled send time to acknowledgment, for the records of this phase.
     pub acknowledged_after: LatencySummary,
-    /// What each group did, by its name.
-    pub groups: BTreeMap<String, PhaseReading>,
-    /// Processor seconds of all brokers for 10^9 bytes of values; `None` if their processes are not known.
+    /// The result of each consumer group, by name.
+    pub groups: BTreeMap<String, GroupPhaseResult>,
+    /// Total broker CPU seconds per 10^9 bytes of record values. `None` if the broker processes are
+    /// unknown.
     pub broker_cpu_s_per_gb: Option<f64>,
-    /// Most memory that they had together, in 10^6 bytes.
+    /// Peak total memory of the brokers, in 10^6 bytes.
     pub broker_memory_mb: Option<f64>,
-    /// Share of one processor that the load took. Near 1 it was itself the limit.
+    /// The fraction of one CPU that the load generator used. A value near 1 means that the
+    /// generator was the bottleneck.
     pub generator_cpu: f64,
-    /// Records that were not stored, or perhaps not, and other trouble, by what was said of it.
+    /// Counts of failed records, unconfirmed records and other errors, by message.
     pub errors: BTreeMap<String, u64>,
 }
 
-/// What a group did in a phase.
+/// The result of one consumer group in one phase.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub struct PhaseReading {
+pub struct GroupPhaseResult {
     /// Records read per second.
     pub records_per_s: f64,
-    /// From when records of this phase were due until the group had them, also if that was in a later phase.
+    /// Latency from scheduled send time to consumption for the records of this phase, including
+    /// those consumed in a later phase.
     pub read_after: LatencySummary,
-    /// Most records that it was behind.
+    /// The maximum lag, in records.
     pub backlog_max: u64,
-    /// Records that it was behind when the phase ended.
+    /// The lag at the end of the phase, in records.
     pub backlog_at_end: u64,
 }
 
-/// What a group has read in the end.
+/// The final result of a consumer group.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GroupResult {
-    /// Its name.
+    /// The group name.
     pub name: String,
-    /// What it has.
+    /// The delivery counts.
     #[serde(flatten)]
-    pub reading: ReadingResult,
+    pub reading: DeliveryResult,
 }
 
-/// What was read, beside what was published.
+/// A comparison of the consumed records with the published records.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ReadingResult {
-    /// Records, each counted once.
+pub struct DeliveryResult {
+    /// Distinct records consumed.
     pub records: u64,
-    /// Records that came once more, from the same offset: a group goes on from its last commit.
+    /// Records redelivered at the same offset, which happens when a group resumes from its last
+    /// commit.
     pub read_again: u64,
     /// Acknowledged records that the group did not read and that had not expired.
     pub unread: u64,
     /// Acknowledged records that retention deleted before the group read them.
     #[serde(default)]
     pub expired: u64,
-    /// Records that came once more from another offset.
+    /// Records that appeared again at a different offset.
     pub stored_twice: u64,
-    /// Records that came behind later ones of their producer and partition.
+    /// Records that arrived after a later record from the same producer and partition.
     pub out_of_order: u64,
-    /// Records that are none of those that were published.
+    /// Records that do not match any published record.
     pub changed: u64,
 }
 
-/// Latencies in microseconds, over records.
+/// Per-record latency percentiles, in microseconds.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LatencySummary {
-    /// Half took at most this.
+    /// The median.
     pub p50_us: u64,
-    /// 99 of 100 took at most this.
+    /// The 99th percentile.
     pub p99_us: u64,
-    /// 999 of 1,000 took at most this.
+    /// The 99.9th percentile.
     pub p999_us: u64,
-    /// The longest.
+    /// The maximum.
     pub max_us: u64,
 }
 
 impl LatencySummary {
-    /// Of these latencies; zeros without any.
-    pub fn of(latencies: &Latencies) -> Self {
+    /// Summarizes a histogram. All values are zero if it is empty.
+    pub fn from_latencies(latencies: &Latencies) -> Self {
         Self {
             p50_us: latencies.at_quantile(0.5),
             p99_us: latencies.at_quantile(0.99),
@@ -155,14 +159,14 @@ impl LatencySummary {
 }
 
 impl ScenarioResult {
-    /// What is wrong with the data that groups have read. Records that were not read yet are no fault of a run that was
-    /// cut short.
-    pub fn find_faults(&self) -> Vec<String> {
-        let mut faults = Vec::new();
+    /// Lists the delivery and retention violations. Unread records are not a violation if the run
+    /// was interrupted.
+    pub fn find_violations(&self) -> Vec<String> {
+        let mut violations = Vec::new();
         if self.acknowledged == 0 {
-            faults.push("nothing was acknowledged".to_owned());
+            violations.push("no records were acknowledged".to_owned());
         }
-        for (records, what) in [
+        for (records, description) in [
             (self.retention_overdue, "expired records were not deleted"),
             (
                 self.deleted_early,
@@ -170,22 +174,22 @@ impl ScenarioResult {
             ),
         ] {
             if records > 0 {
-                faults.push(format!("{records} {what}"));
+                violations.push(format!("{records} {description}"));
             }
         }
         for GroupResult { name, reading } in &self.groups {
             let unread = if self.is_cut_short { 0 } else { reading.unread };
-            for (records, what) in [
-                (unread, "acknowledged records never came"),
-                (reading.stored_twice, "records are stored twice"),
-                (reading.out_of_order, "records came out of order"),
-                (reading.changed, "records are not as they were published"),
+            for (records, description) in [
+                (unread, "acknowledged records were never delivered"),
+                (reading.stored_twice, "records were stored twice"),
+                (reading.out_of_order, "records were delivered out of order"),
+                (reading.changed, "records were corrupt"),
             ] {
                 if records > 0 {
-                    faults.push(format!("group {name}: {records} {what}"));
+                    violations.push(format!("group {name}: {records} {description}"));
                 }
             }
         }
-        faults
+        violations
     }
 }

@@ -6,7 +6,7 @@
 
 use std::ops::Range;
 
-use super::TopicForm;
+use super::TopicSpec;
 
 /// The number of samples per partition and retention period, which sets the precision of the bounds.
 const SAMPLES_PER_PERIOD: f64 = 50.0;
@@ -22,7 +22,7 @@ struct Sample {
 #[derive(Clone, Debug, Default)]
 struct History {
     samples: Vec<Sample>,
-    log_start: i64,
+    log_start_offset: i64,
     observed_s: f64,
 }
 
@@ -36,7 +36,7 @@ pub struct Retention {
 
 impl Retention {
     /// Returns `None` unless the topic sets `retention.ms` and has no size limit.
-    pub fn of(topic: &TopicForm) -> Option<Self> {
+    pub fn for_topic(topic: &TopicSpec) -> Option<Self> {
         let setting = |name: &str| topic.settings.get(name)?.parse::<u64>().ok();
         let seconds = |name| setting(name).map(|ms| ms as f64 / 1e3);
         setting("retention.bytes").is_none().then_some(Self {
@@ -46,7 +46,7 @@ impl Retention {
         })
     }
 
-    /// Records the acknowledgement, at `now_s`, of a record that was scheduled for `scheduled_s`.
+    /// Records the acknowledgment, at `now_s`, of a record that was scheduled for `scheduled_s`.
     pub fn acknowledge(&mut self, partition: usize, offset: i64, scheduled_s: f64, now_s: f64) {
         let Some(History { samples, .. }) = self.partitions.get_mut(partition) else {
             return;
@@ -66,11 +66,11 @@ impl Retention {
     }
 
     /// Records a log start offset that the leader reported before `now_s`.
-    pub fn observe(&mut self, partition: usize, log_start: i64, now_s: f64) {
+    pub fn observe(&mut self, partition: usize, log_start_offset: i64, now_s: f64) {
         if let Some(history) = self.partitions.get_mut(partition)
-            && log_start > history.log_start
+            && log_start_offset > history.log_start_offset
         {
-            (history.log_start, history.observed_s) = (log_start, now_s);
+            (history.log_start_offset, history.observed_s) = (log_start_offset, now_s);
         }
     }
 
@@ -78,7 +78,7 @@ impl Retention {
     pub fn expired(&self, partition: usize, offsets: Range<i64>, at_s: f64) -> u64 {
         self.partitions.get(partition).map_or(0, |history| {
             let deletable = self.deletable_end(history, at_s.min(history.observed_s));
-            count(offsets.start..offsets.end.min(history.log_start).min(deletable))
+            count(offsets.start..offsets.end.min(history.log_start_offset).min(deletable))
         })
     }
 
@@ -86,7 +86,10 @@ impl Retention {
     pub fn overdue(&self, at_s: f64) -> u64 {
         let before_s = at_s - self.retention_s - self.segment_s;
         let overdue = |history: &History| {
-            count(history.log_start..history.end_of(|sample| sample.acknowledged_by_s <= before_s))
+            count(
+                history.log_start_offset
+                    ..history.end_of(|sample| sample.acknowledged_by_s <= before_s),
+            )
         };
         self.partitions.iter().map(overdue).sum()
     }
@@ -94,7 +97,7 @@ impl Retention {
     /// The number of acknowledged records that were deleted before their retention had ended.
     pub fn deleted_early(&self) -> u64 {
         let early = |history: &History| {
-            let deleted_end = history.log_start.min(history.end_of(|_| true));
+            let deleted_end = history.log_start_offset.min(history.end_of(|_| true));
             count(self.deletable_end(history, history.observed_s)..deleted_end)
         };
         self.partitions.iter().map(early).sum()
@@ -135,16 +138,16 @@ mod tests {
         let settings = settings
             .map(|(name, value)| (name.into(), value.into()))
             .into();
-        let mut retention = Retention::of(&TopicForm {
+        let mut retention = Retention::for_topic(&TopicSpec {
             partitions: 2,
             settings,
         })
         .unwrap();
-        for (partition, log_start) in log_starts.into_iter().enumerate() {
+        for (partition, log_start_offset) in log_starts.into_iter().enumerate() {
             for offset in 0..100 {
                 retention.acknowledge(partition, offset, offset as f64, offset as f64 + 0.5);
             }
-            retention.observe(partition, log_start, 100.0);
+            retention.observe(partition, log_start_offset, 100.0);
         }
         retention
     }

@@ -1,86 +1,91 @@
-//! When each record of a producer is due.
+//! The send schedule of a producer.
 //!
-//! The schedule is an open loop: it goes on whatever the brokers do, and a record that cannot be sent in time is late,
-//! which counts as latency.
+//! The schedule is open-loop: it advances regardless of broker progress, and any delay in sending a
+//! record counts as latency.
 
-/// When a record is due.
+/// The scheduled send time of a record.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub struct Due {
-    /// The phase by which it is due.
+pub struct SendTime {
+    /// The phase that scheduled the record.
     pub phase: usize,
-    /// Seconds from the beginning of the run.
+    /// Seconds since the start of the run.
     pub at_s: f64,
 }
 
-/// One rate for a while.
+/// A period with a constant rate.
 #[derive(Clone, Copy, Debug)]
-struct Stretch {
+struct RatePeriod {
     phase: usize,
-    begins_s: f64,
-    /// `None`: as fast as there is room.
+    start_s: f64,
+    /// `None` means unthrottled.
     records_per_s: Option<f64>,
-    /// Number of its first record.
-    first: u64,
+    /// Index of the period's first record.
+    first_record: u64,
 }
 
-/// The records of one producer, counted from 0 over all phases.
+/// The schedule of one producer. Records are numbered from 0 across all phases.
 #[derive(Clone, Debug)]
 pub struct Schedule {
-    /// Where in the pause between two records its own are, so that producers of one rate do not all send at once: above
-    /// 0, up to 1.
-    share: f64,
-    stretches: Vec<Stretch>,
+    /// This producer's offset within the send interval, in `(0, 1]`. It prevents producers with the
+    /// same rate from sending simultaneously.
+    stagger: f64,
+    periods: Vec<RatePeriod>,
 }
 
 impl Schedule {
-    /// Nothing is due yet. Of `producers` this one is number `index`.
+    /// Creates an empty schedule for producer `index` of `producers`.
     pub fn new(index: u32, producers: u32) -> Self {
         Self {
-            share: f64::from(index + 1) / f64::from(producers.max(1)),
-            stretches: Vec::new(),
+            stagger: f64::from(index + 1) / f64::from(producers.max(1)),
+            periods: Vec::new(),
         }
     }
 
-    /// From here on this rate holds; `None`: as fast as there is room. `taken` records were sent so far.
-    pub fn begin(&mut self, phase: usize, at_s: f64, records_per_s: Option<f64>, taken: u64) {
-        let was_open = self
-            .stretches
+    /// Changes the rate at `at_s`. `None` means unthrottled. `sent` is the number of records sent
+    /// so far.
+    pub fn set_rate(&mut self, phase: usize, at_s: f64, records_per_s: Option<f64>, sent: u64) {
+        let was_unthrottled = self
+            .periods
             .last()
             .is_some_and(|last| last.records_per_s.is_none());
-        // What was due and is late stays due.
-        let first = if was_open { taken } else { self.due_by(at_s) };
-        self.stretches.push(Stretch {
+        // Overdue records keep their original send times.
+        let first_record = if was_unthrottled {
+            sent
+        } else {
+            self.due_by(at_s)
+        };
+        self.periods.push(RatePeriod {
             phase,
-            begins_s: at_s,
+            start_s: at_s,
             records_per_s,
-            first,
+            first_record,
         });
     }
 
-    /// How many records are due by then; every further one while there is no rate.
+    /// Returns the number of records due by `at_s`, or `u64::MAX` while unthrottled.
     pub fn due_by(&self, at_s: f64) -> u64 {
-        let Some(last) = self.stretches.last() else {
+        let Some(last) = self.periods.last() else {
             return 0;
         };
         let Some(rate) = last.records_per_s else {
             return u64::MAX;
         };
-        let due = (at_s - last.begins_s) * rate + 1.0 - self.share;
-        last.first + due.max(0.0) as u64
+        let due = (at_s - last.start_s) * rate + 1.0 - self.stagger;
+        last.first_record + due.max(0.0) as u64
     }
 
-    /// When this record is due; `None` if it has no time of its own.
-    pub fn due(&self, record: u64) -> Option<Due> {
-        let stretch = self
-            .stretches
+    /// Returns the send time of a record, or `None` if its period is unthrottled or paused.
+    pub fn send_time(&self, record: u64) -> Option<SendTime> {
+        let period = self
+            .periods
             .iter()
             .rev()
-            .find(|stretch| stretch.first <= record)?;
-        let rate = stretch.records_per_s.filter(|rate| *rate > 0.0)?;
-        let within = (record - stretch.first) as f64 + self.share;
-        Some(Due {
-            phase: stretch.phase,
-            at_s: stretch.begins_s + within / rate,
+            .find(|period| period.first_record <= record)?;
+        let rate = period.records_per_s.filter(|rate| *rate > 0.0)?;
+        let intervals = (record - period.first_record) as f64 + self.stagger;
+        Some(SendTime {
+            phase: period.phase,
+            at_s: period.start_s + intervals / rate,
         })
     }
 }

@@ -1,87 +1,95 @@
-//! Which workloads are measured, and how often.
+//! The workloads of a calibration and the number of repetitions of each.
 
-use super::rate::carried;
+use super::rate::best_run;
 use crate::calibration::{Cell, Interval, Run, Workload};
 
-/// Bytes of a record: from a reading of a sensor to a document.
+/// Record sizes, from a sensor reading to a document.
 const RECORD_BYTES: [u64; 3] = [100, 1_000, 10_000];
-/// Bytes of a batch: from what Kafka's clients do by default to what they do in bulk.
+/// Batch sizes, from the Kafka client default to bulk loading.
 const BATCH_BYTES: [u64; 3] = [16_000, 100_000, 500_000];
-/// Producers, keys and partitions that are measured together: what one partition carries, and what a core does.
-const SPREADS: [(u32, u64, u32); 4] = [(4, 0, 1), (16, 0, 8), (4, 50, 8), (16, 0, 1)];
-/// Searches of each cell, in three of which the interval may be tight, or else in this many.
+/// Combinations of producer, key and partition counts. They cover both per-partition and per-core
+/// capacity.
+const TOPOLOGIES: [(u32, u64, u32); 4] = [(4, 0, 1), (16, 0, 8), (4, 50, 8), (16, 0, 1)];
+/// Minimum and maximum searches per cell. A cell stops before the maximum once its interval is
+/// tight.
 const REPETITIONS: (u32, u32) = (3, 5);
-/// An interval is tight that is at most this wide to each side, as a share.
-const TIGHT: f64 = 0.1;
-/// How far apart searches are where there was only one, as a share.
-const DEVIATION_OF_ONE: f64 = 0.1;
-/// What no interval is narrower than to each side, as a share: the search tells rates no better apart.
-const DEVIATION_MIN: f64 = 0.03;
-/// Runs of a search, in the mean, and one more of the first of a workload.
-const RUNS_OF_SEARCH: f64 = 3.5;
+/// Maximum relative half-width of a tight interval.
+const TIGHT_HALF_WIDTH: f64 = 0.1;
+/// The relative standard deviation assumed for a single sample.
+const SINGLE_SAMPLE_DEVIATION: f64 = 0.1;
+/// Minimum relative half-width of an interval, which is the resolution of the rate search.
+const HALF_WIDTH_MIN: f64 = 0.03;
+/// Average number of runs per search. The first search of a workload needs one more.
+const RUNS_PER_SEARCH: f64 = 3.5;
 
-/// What a calibration measures.
+/// The set of workloads to calibrate.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Grid {
-    /// The workloads, in this order.
+    /// The workloads, in measurement order.
     pub workloads: Vec<Workload>,
-    /// Searches for the highest rate of each of them: at least, and at most.
+    /// Minimum and maximum number of rate searches per workload.
     pub repetitions: (u32, u32),
 }
 
 impl Grid {
-    /// Every size of records in every size of batches, spread in four ways.
+    /// Every combination of record size and batch size, in four topologies.
     pub fn full() -> Self {
-        let spreads = SPREADS.into_iter().flat_map(|spread| {
+        let workloads = TOPOLOGIES.into_iter().flat_map(|topology| {
             let records = RECORD_BYTES.into_iter();
-            records.flat_map(move |record| BATCH_BYTES.map(|batch| workload(record, batch, spread)))
+            records
+                .flat_map(move |record| BATCH_BYTES.map(|batch| workload(record, batch, topology)))
         });
         Self {
-            workloads: spreads.collect(),
+            workloads: workloads.collect(),
             repetitions: REPETITIONS,
         }
     }
 
-    /// The ends and the middle of it, twice each.
+    /// The corners and center of the full grid, in two topologies, with two searches each.
     pub fn quick() -> Self {
         let [small, middle, large] = RECORD_BYTES;
         let [short, medium, long] = BATCH_BYTES;
         let corners = [(small, short), (small, long), (large, short), (large, long)];
         let corners = corners.into_iter().chain([(middle, medium)]);
-        let spread = |spread| {
+        let topology = |topology| {
             let corners = corners.clone();
-            corners.map(move |(record, batch)| workload(record, batch, spread))
+            corners.map(move |(record, batch)| workload(record, batch, topology))
         };
-        let [one, all, ..] = SPREADS;
+        let [single_partition, multi_partition, ..] = TOPOLOGIES;
         Self {
-            workloads: spread(one).chain(spread(all)).collect(),
+            workloads: topology(single_partition)
+                .chain(topology(multi_partition))
+                .collect(),
             repetitions: (2, 2),
         }
     }
 
-    /// The workload whose highest rate is searched next; `None`: all is measured. All have their first search before any has its
-    /// second, so that a change of the machine shows in every interval and spoils no workload alone.
+    /// Returns the next workload to search, or `None` when the calibration is complete. Workloads
+    /// are searched round-robin, so that machine drift widens every interval instead of biasing one
+    /// workload.
     pub fn next(&self, cells: &[Cell]) -> Option<Workload> {
-        let (least, most) = self.repetitions;
-        let open = self.workloads.iter().filter_map(|workload| {
+        let (min, max) = self.repetitions;
+        let pending = self.workloads.iter().filter_map(|workload| {
             let cell = cells.iter().find(|cell| cell.workload == *workload);
-            let made = cell.map_or(0, Cell::repetitions);
-            let is_enough = made >= least && cell.is_some_and(|cell| cell.records_per_s.is_tight());
-            (made < most && !is_enough).then_some((made, workload))
+            let completed = cell.map_or(0, Cell::repetitions);
+            let has_converged =
+                completed >= min && cell.is_some_and(|cell| cell.records_per_s.is_tight());
+            (completed < max && !has_converged).then_some((completed, workload))
         });
-        open.min_by_key(|(made, _)| *made)
+        pending
+            .min_by_key(|(completed, _)| *completed)
             .map(|(_, workload)| *workload)
     }
 
-    /// How many runs are still to come, about.
+    /// Estimates the number of remaining runs.
     pub fn runs_left(&self, cells: &[Cell]) -> f64 {
-        let left = self.workloads.iter().map(|workload| {
+        let remaining = self.workloads.iter().map(|workload| {
             let cell = cells.iter().find(|cell| cell.workload == *workload);
-            let made = cell.map_or(0, Cell::repetitions);
-            let first = if made == 0 { 1.0 } else { 0.0 };
-            first + f64::from(self.repetitions.0.saturating_sub(made)) * RUNS_OF_SEARCH
+            let completed = cell.map_or(0, Cell::repetitions);
+            let first = if completed == 0 { 1.0 } else { 0.0 };
+            first + f64::from(self.repetitions.0.saturating_sub(completed)) * RUNS_PER_SEARCH
         });
-        left.sum()
+        remaining.sum()
     }
 }
 
@@ -100,35 +108,35 @@ fn workload(
 }
 
 impl Cell {
-    /// What these runs come to; `None` if no rate kept to the target.
-    pub fn of(workload: Workload, runs: Vec<Run>, target_ack_p99_us: u64) -> Option<Self> {
-        let searches = runs.chunk_by(|one, next| one.repetition == next.repetition);
-        let mut found: Vec<&Run> = searches
-            .filter_map(|search| carried(search, target_ack_p99_us))
+    /// Summarizes the runs of a workload. Returns `None` if no rate met the latency target.
+    pub fn from_runs(workload: Workload, runs: Vec<Run>, target_ack_p99_us: u64) -> Option<Self> {
+        let searches = runs.chunk_by(|run, next| run.repetition == next.repetition);
+        let mut best_runs: Vec<&Run> = searches
+            .filter_map(|search| best_run(search, target_ack_p99_us))
             .collect();
         let rate = |run: &Run| run.scheduled_records_per_s;
-        found.sort_by(|one, other| rate(one).total_cmp(&rate(other)));
-        let middle = **found.get(found.len() / 2)?;
-        let rates: Vec<f64> = found.into_iter().map(rate).collect();
+        best_runs.sort_by(|run, other| rate(run).total_cmp(&rate(other)));
+        let middle = **best_runs.get(best_runs.len() / 2)?;
+        let rates: Vec<f64> = best_runs.into_iter().map(rate).collect();
         Some(Self {
             workload,
-            records_per_s: Interval::of(&rates)?,
+            records_per_s: Interval::from_samples(&rates)?,
             ack_p50_us: middle.ack_p50_us,
             ack_p99_us: middle.ack_p99_us,
             broker_cpu_s_per_gb: middle.broker_cpu_s_per_gb,
-            limited_by: limit(&middle).to_owned(),
+            limited_by: bottleneck(&middle).to_owned(),
             runs,
         })
     }
 
-    /// How often its highest rate was searched.
+    /// The number of completed rate searches.
     pub fn repetitions(&self) -> u32 {
         self.runs.last().map_or(0, |run| run.repetition)
     }
 }
 
-/// What kept the load from more than in this run.
-fn limit(run: &Run) -> &'static str {
+/// Identifies the resource that limited a run.
+fn bottleneck(run: &Run) -> &'static str {
     let busy = &run.busy;
     match () {
         () if busy.generator > 0.9 => "generator",
@@ -139,8 +147,9 @@ fn limit(run: &Run) -> &'static str {
 }
 
 impl Interval {
-    /// The median of these, and where the median of five more will nearly always lie. `None` of none.
-    pub fn of(values: &[f64]) -> Option<Self> {
+    /// Returns the median of `values` and a prediction interval for the median of five further
+    /// samples, or `None` if `values` is empty.
+    pub fn from_samples(values: &[f64]) -> Option<Self> {
         let mut values = values.to_vec();
         values.sort_by(f64::total_cmp);
         let middle = *values.get(values.len() / 2)?;
@@ -148,7 +157,7 @@ impl Interval {
             0 => (middle + values.get(values.len() / 2 - 1)?) / 2.0,
             _ => middle,
         };
-        // The one that lies farthest off may be an accident, where there are enough others.
+        // With enough samples, drop the one farthest from the median as a possible outlier.
         if let [first, .., last] = *values
             && values.len() >= 5
         {
@@ -159,32 +168,34 @@ impl Interval {
             };
             values.remove(farthest);
         }
-        let deviation = deviation(&values).unwrap_or(DEVIATION_OF_ONE * median);
+        let deviation = deviation(&values).unwrap_or(SINGLE_SAMPLE_DEVIATION * median);
         let count = values.len() as f64;
-        // The median of n values deviates 1.25 / sqrt(n) times as much as one of them.
-        let of_medians = 1.25 * deviation * (1.0 / count + 1.0 / 5.0).sqrt();
-        let to_each_side = (2.0 * of_medians).max(DEVIATION_MIN * median);
+        // The standard error of the median of n samples is 1.25 / sqrt(n) standard deviations.
+        let standard_error = 1.25 * deviation * (1.0 / count + 1.0 / 5.0).sqrt();
+        let half_width = (2.0 * standard_error).max(HALF_WIDTH_MIN * median);
         Some(Self {
             median,
-            // It stays above nothing, which no brokers carry.
-            low: (median - to_each_side).max(median / 10.0),
-            high: median + to_each_side,
+            // Keep the lower bound positive, because capacity is never zero.
+            low: (median - half_width).max(median / 10.0),
+            high: median + half_width,
         })
     }
 
-    /// Whether it needs no more repetitions.
+    /// Whether the interval is narrow enough to need no more repetitions.
     pub fn is_tight(&self) -> bool {
-        self.high - self.low <= 2.0 * TIGHT * self.median
+        self.high - self.low <= 2.0 * TIGHT_HALF_WIDTH * self.median
     }
 }
 
-/// The standard deviation, from how far a few sorted values are apart; `None` of fewer than two.
+/// Estimates the standard deviation from the range of a small sorted sample. Returns `None` for
+/// fewer than two values.
 fn deviation(sorted: &[f64]) -> Option<f64> {
-    /// How many deviations the ends of two, three, four and more normal values are apart, in the mean.
-    const APART: [f64; 4] = [1.128, 1.693, 2.059, 2.326];
+    /// The expected range of two to five normal samples, in standard deviations. Larger samples use
+    /// the last value.
+    const D2: [f64; 4] = [1.128, 1.693, 2.059, 2.326];
     let [first, .., last] = sorted else {
         return None;
     };
-    let apart = APART.get(sorted.len() - 2).or(APART.last())?;
-    Some((last - first) / apart)
+    let d2 = D2.get(sorted.len() - 2).or(D2.last())?;
+    Some((last - first) / d2)
 }

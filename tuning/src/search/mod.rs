@@ -1,5 +1,5 @@
-//! The decisions of a calibration: out of the results so far, what is run next. Whoever performs them may be ended at any
-//! time and go on from what was written.
+//! Selects the next run of a calibration from the results so far. The search has no other state, so
+//! an interrupted calibration can resume from its saved results.
 
 pub mod grid;
 pub mod rate;
@@ -8,4 +8,4 @@ pub mod settings;
 pub(crate) mod tests;
 
 pub use grid::Grid;
-pub use rate::{Next, carried, is_spoilt, next_run};
+pub use rate::{NextRun, best_run, is_disturbed, next_run};

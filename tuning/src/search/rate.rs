@@ -1,115 +1,121 @@
-//! One search for the highest rate that keeps to the target: which run comes next, out of those that were made.
+//! The search for the highest rate that meets the latency target.
 //!
-//! It climbs until a rate misses the target, or falls until one keeps to it, and then narrows down what lies between. A
-//! single run that the disk held up costs a few parts of a hundred, never the search.
+//! The search raises the rate until a run misses the target, or lowers it until a run meets the
+//! target, and then bisects. A disk stall in a single run lowers the result by only a few percent.
 
 use crate::calibration::{Calibration, Run};
 
-/// Rates that lie this close together need none between them.
+/// The search ends when the ratio of the failing rate to the passing rate is at most this.
 const RESOLUTION: f64 = 1.06;
-/// The first step up or down. Each further one in the same direction is the square of the last.
+/// The initial step factor. It is squared for each further step in the same direction.
 const STEP: f64 = 1.1;
-/// The largest one.
+/// The maximum step factor.
 const STEP_MAX: f64 = 2.0;
-/// Where a search begins, as a share of what was carried with as much in flight as there is room for.
-const OF_SATURATED: f64 = 0.95;
-/// Runs after which a search ends with what it has.
+/// The starting rate, as a fraction of the closed-loop throughput.
+const SATURATION_FRACTION: f64 = 0.95;
+/// Maximum number of runs per search.
 const RUNS_MAX: usize = 14;
-/// More than this of all processors in the hands of others spoils a run.
-const OTHERS_MAX: f64 = 0.1;
-/// A larger share of spoilt runs is worth telling.
-const SPOILT_MAX: f64 = 0.25;
-/// So many spoilt runs are made again; should there be more, it will not get better, and they count.
-const MADE_AGAIN_MAX: usize = 2;
+/// A run is disturbed if other processes use more than this fraction of total CPU time.
+const FOREIGN_CPU_MAX: f64 = 0.1;
+/// The fraction of disturbed runs above which a warning is reported.
+const DISTURBED_FRACTION_MAX: f64 = 0.25;
+/// Maximum number of disturbed runs to retry. After that, the interference is assumed to persist
+/// and disturbed runs count.
+const RETRIES_MAX: usize = 2;
 
-/// What to run next.
+/// The next step of a rate search.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub enum Next {
-    /// As many records as there is room for in flight.
+pub enum NextRun {
+    /// A closed-loop run, bounded only by the in-flight limit.
     Saturated,
-    /// So many records per second, on schedule.
+    /// An open-loop run at the given number of records per second.
     Scheduled(f64),
-    /// Nothing: the search is over.
+    /// The search is complete.
     Done,
 }
 
-/// What a search does after these runs of its own. `start`: the rate that an earlier search found, in records per second.
-pub fn next_run(start: Option<f64>, runs: &[Run], target_ack_p99_us: u64) -> Next {
+/// Selects the next step from the runs of the current search. `start` is the result of an earlier
+/// search, in records per second.
+pub fn next_run(start: Option<f64>, runs: &[Run], target_ack_p99_us: u64) -> NextRun {
     if runs.len() >= RUNS_MAX {
-        return Next::Done;
+        return NextRun::Done;
     }
-    let mut judged = judged(runs);
-    let saturated = judged.next_if(|run| run.scheduled_records_per_s <= 0.0);
-    let start = start.or(saturated.map(|run| run.records_per_s * OF_SATURATED));
+    let mut counted = counted_runs(runs);
+    let saturated = counted.next_if(|run| run.scheduled_records_per_s <= 0.0);
+    let start = start.or(saturated.map(|run| run.records_per_s * SATURATION_FRACTION));
     let Some(start) = start.filter(|start| *start >= 1.0) else {
-        return Next::Saturated;
+        return NextRun::Saturated;
     };
-    let mut kept: Option<f64> = None;
-    let mut missed: Option<&Run> = None;
+    let mut passed: Option<f64> = None;
+    let mut failed: Option<&Run> = None;
     let mut step = 1.0;
-    for run in judged {
-        match keeps(run, target_ack_p99_us) {
-            true => kept = Some(run.scheduled_records_per_s),
-            false => missed = Some(run),
+    for run in counted {
+        match meets_target(run, target_ack_p99_us) {
+            true => passed = Some(run.scheduled_records_per_s),
+            false => failed = Some(run),
         }
         step = if step == 1.0 { STEP } else { step * step };
         step = step.min(STEP_MAX);
     }
-    match (kept, missed.map(|run| run.scheduled_records_per_s)) {
-        (None, None) => Next::Scheduled(start),
-        (Some(kept), None) => Next::Scheduled(kept * step),
+    match (passed, failed.map(|run| run.scheduled_records_per_s)) {
+        (None, None) => NextRun::Scheduled(start),
+        (Some(passed), None) => NextRun::Scheduled(passed * step),
         (None, Some(rate)) => {
-            // What came through although it was too much is close to what may be asked.
-            let came_through = missed.map_or(0.0, |run| run.records_per_s) * OF_SATURATED;
-            Next::Scheduled(came_through.clamp(rate / STEP_MAX, rate / step))
+            // The throughput achieved under overload approximates the sustainable rate.
+            let achieved = failed.map_or(0.0, |run| run.records_per_s) * SATURATION_FRACTION;
+            NextRun::Scheduled(achieved.clamp(rate / STEP_MAX, rate / step))
         }
-        (Some(kept), Some(missed)) if missed <= kept * RESOLUTION => Next::Done,
-        (Some(kept), Some(missed)) => Next::Scheduled((kept * missed).sqrt()),
+        (Some(passed), Some(failed)) if failed <= passed * RESOLUTION => NextRun::Done,
+        (Some(passed), Some(failed)) => NextRun::Scheduled((passed * failed).sqrt()),
     }
 }
 
-/// The run at the highest rate that kept to the target, if any did.
-pub fn carried(runs: &[Run], target_ack_p99_us: u64) -> Option<&Run> {
-    judged(runs)
-        .filter(|run| run.scheduled_records_per_s > 0.0 && keeps(run, target_ack_p99_us))
-        .max_by(|one, other| {
+/// Returns the run with the highest offered rate that met the target, if any.
+pub fn best_run(runs: &[Run], target_ack_p99_us: u64) -> Option<&Run> {
+    counted_runs(runs)
+        .filter(|run| run.scheduled_records_per_s > 0.0 && meets_target(run, target_ack_p99_us))
+        .max_by(|left, right| {
             let rate = |run: &Run| run.scheduled_records_per_s;
-            rate(one).total_cmp(&rate(other))
+            rate(left).total_cmp(&rate(right))
         })
 }
 
-/// Records that were not sent in time count as errors, and their delay as latency: so this says that the rate was carried.
-fn keeps(run: &Run, target_ack_p99_us: u64) -> bool {
+/// Whether the offered rate was sustained. Unsent records count as errors and send delays as
+/// latency, so throughput needs no separate check.
+fn meets_target(run: &Run, target_ack_p99_us: u64) -> bool {
     run.errors == 0 && run.ack_p99_us <= target_ack_p99_us
 }
 
-/// Whether others had so much of the machine that the run says little of the brokers.
-pub fn is_spoilt(run: &Run) -> bool {
-    run.busy.others > OTHERS_MAX
+/// Whether other processes used enough CPU time to make the run unreliable.
+pub fn is_disturbed(run: &Run) -> bool {
+    run.busy.others > FOREIGN_CPU_MAX
 }
 
 impl Calibration {
-    /// That the machine carries more than the figures say, if others used it in many of their runs.
-    pub fn disturbance(&self) -> Option<String> {
+    /// Returns a warning that the results understate capacity if many runs were disturbed.
+    pub fn disturbance_warning(&self) -> Option<String> {
         let runs = || self.cells.iter().flat_map(|cell| &cell.runs);
-        let (all, spoilt) = (runs().count(), runs().filter(|run| is_spoilt(run)).count());
-        let share = spoilt as f64 / all.max(1) as f64;
-        (share > SPOILT_MAX).then(|| {
+        let (total, disturbed) = (
+            runs().count(),
+            runs().filter(|run| is_disturbed(run)).count(),
+        );
+        let fraction = disturbed as f64 / total.max(1) as f64;
+        (fraction > DISTURBED_FRACTION_MAX).then(|| {
             format!(
-                "other programs used this machine in {spoilt} of {all} runs, so alone it carries more than these figures say: \
-                 calibrate anew when it is quiet"
+                "other processes disturbed {disturbed} of {total} runs, so the results \
+                 understate this machine's capacity; recalibrate when it is idle"
             )
         })
     }
 }
 
-/// The runs that count.
-fn judged(runs: &[Run]) -> std::iter::Peekable<impl Iterator<Item = &Run>> {
-    let mut made_again = 0;
+/// Iterates over the runs, skipping disturbed runs that were retried.
+fn counted_runs(runs: &[Run]) -> std::iter::Peekable<impl Iterator<Item = &Run>> {
+    let mut retries = 0;
     let counts = move |run: &&Run| {
-        let is_left_out = is_spoilt(run) && made_again < MADE_AGAIN_MAX;
-        made_again += usize::from(is_left_out);
-        !is_left_out
+        let is_discarded = is_disturbed(run) && retries < RETRIES_MAX;
+        retries += usize::from(is_discarded);
+        !is_discarded
     };
     runs.iter().filter(counts).peekable()
 }

@@ -1,21 +1,22 @@
-//! Which settings of a broker suit the machine: a few values of each are tried on one workload, one setting after the other.
+//! Tunes broker settings one at a time by running a few candidate values against a fixed workload.
 //!
-//! Each setting has its values in an order of preference. The first of them is taken that the best one does not beat by
-//! more than the noise.
+//! Candidates are listed in order of preference. The first candidate whose throughput is within the
+//! noise of the best one is selected.
 
 use crate::calibration::{Run, ServeSettings, Trial, Workload};
 
-/// Runs of each value, in turns with the others.
+/// Runs per candidate value, interleaved with the other candidates.
 const ROUNDS: usize = 3;
-/// Differences below this are noise, as a share.
+/// Relative differences below this always count as noise.
 const NOISE_MIN: f64 = 0.03;
-/// How far medians may be apart by chance, in parts of how far the runs of one value are.
-const OF_SPREAD: f64 = 1.5;
+/// The noise threshold for medians, as a multiple of the range of one candidate's runs.
+const NOISE_RANGE_FACTOR: f64 = 1.5;
 const KIB: u64 = 1 << 10;
 const MIB: u64 = 1 << 20;
 
-/// The load that settings are tried with: large enough to keep the disk busy, small enough that each batch costs something.
-pub const TRIED_WITH: Workload = Workload {
+/// The workload for setting trials. Its batches are large enough to keep the disk busy and small
+/// enough for per-batch costs to matter.
+pub const TRIAL_WORKLOAD: Workload = Workload {
     record_bytes: 1_000,
     batch_bytes: 100_000,
     producers: 8,
@@ -23,54 +24,55 @@ pub const TRIED_WITH: Workload = Workload {
     partitions: 8,
 };
 
-/// A setting and what is tried of it.
+/// A setting and its candidate values.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Question {
+pub struct Tunable {
     /// The setting's name.
     pub setting: &'static str,
-    /// What it is without a calibration.
+    /// The value used without a calibration.
     pub default: u64,
-    /// The values that are tried, the preferred one first.
+    /// The candidate values, in order of preference.
     pub values: &'static [u64],
-    /// Requests of each producer that may wait for their answers meanwhile.
+    /// Maximum in-flight requests per producer during the trials.
     pub in_flight: u16,
 }
 
-/// What is tried, in this order: each with what was chosen before.
-pub const QUESTIONS: [Question; 6] = [
-    Question {
+/// The settings, in tuning order. Each trial uses the values selected for earlier settings.
+pub const TUNABLES: [Tunable; 6] = [
+    Tunable {
         setting: "writes_in_flight_per_partition",
         default: 4,
         values: &[4, 2, 8],
         in_flight: 4,
     },
-    Question {
-        setting: "gather_bytes",
+    Tunable {
+        setting: "write_coalesce_bytes",
         default: 256 * KIB,
         values: &[256 * KIB, 64 * KIB, MIB],
         in_flight: 4,
     },
-    Question {
+    Tunable {
         setting: "write_bytes_max",
         default: 8 * MIB,
         values: &[8 * MIB, MIB],
         in_flight: 4,
     },
-    Question {
-        setting: "spin_us",
+    Tunable {
+        setting: "busy_poll_us",
         default: 0,
         values: &[0, 50],
         in_flight: 4,
     },
-    // Many requests at once, as impatient clients send them: only then does the limit count.
-    Question {
+    // This limit matters only when clients pipeline many requests.
+    Tunable {
         setting: "request_bytes_per_connection",
         default: 32 * MIB,
         values: &[32 * MIB, 4 * MIB],
         in_flight: 64,
     },
-    // The larger one, if it costs nothing: consumers may then be further behind and still cost no read of the disk.
-    Question {
+    // Prefer the larger cache if it costs no throughput, because consumers can then lag further
+    // without causing disk reads.
+    Tunable {
         setting: "tail_cache_bytes_per_core",
         default: 256 * MIB,
         values: &[512 * MIB, 256 * MIB],
@@ -78,63 +80,64 @@ pub const QUESTIONS: [Question; 6] = [
     },
 ];
 
-/// What is tried next: a question and one of its values; `None` once all are answered.
-pub fn next_trial(trials: &[Trial]) -> Option<(Question, u64)> {
-    QUESTIONS.into_iter().find_map(|question| {
-        let made = |value: u64| runs(trials, &question, value).len();
-        let value = question
+/// Returns the next setting and value to run, or `None` when all trials are complete.
+pub fn next_trial(trials: &[Trial]) -> Option<(Tunable, u64)> {
+    TUNABLES.into_iter().find_map(|tunable| {
+        let completed = |value: u64| runs(trials, &tunable, value).len();
+        let value = tunable
             .values
             .iter()
             .copied()
-            .min_by_key(|value| made(*value))?;
-        (made(value) < ROUNDS).then_some((question, value))
+            .min_by_key(|value| completed(*value))?;
+        (completed(value) < ROUNDS).then_some((tunable, value))
     })
 }
 
-/// How many runs are still to come.
+/// The number of remaining trial runs.
 pub fn trials_left(trials: &[Trial]) -> usize {
-    let left = QUESTIONS.iter().flat_map(|question| {
-        let made = |value: &u64| runs(trials, question, *value).len();
-        question
+    let remaining = TUNABLES.iter().flat_map(|tunable| {
+        let completed = |value: &u64| runs(trials, tunable, *value).len();
+        tunable
             .values
             .iter()
-            .map(move |value| ROUNDS.saturating_sub(made(value)))
+            .map(move |value| ROUNDS.saturating_sub(completed(value)))
     });
-    left.sum()
+    remaining.sum()
 }
 
-/// The settings that differ from their defaults, out of all questions that are answered.
-pub fn chosen(trials: Vec<Trial>) -> ServeSettings {
-    let answer = |setting: &str| {
-        let question = QUESTIONS.iter().find(|one| one.setting == setting)?;
-        let answer = answer(&trials, question)?;
-        (answer != question.default).then_some(answer)
+/// Returns the selected values that differ from their defaults, for all settings with complete
+/// trials.
+pub fn select_settings(trials: Vec<Trial>) -> ServeSettings {
+    let selected = |setting: &str| {
+        let tunable = TUNABLES.iter().find(|tunable| tunable.setting == setting)?;
+        let selected = select_value(&trials, tunable)?;
+        (selected != tunable.default).then_some(selected)
     };
     ServeSettings {
-        tail_cache_bytes_per_core: answer("tail_cache_bytes_per_core"),
-        spin_us: answer("spin_us"),
-        writes_in_flight_per_partition: answer("writes_in_flight_per_partition"),
-        write_bytes_max: answer("write_bytes_max"),
-        gather_bytes: answer("gather_bytes"),
-        request_bytes_per_connection: answer("request_bytes_per_connection"),
+        tail_cache_bytes_per_core: selected("tail_cache_bytes_per_core"),
+        busy_poll_us: selected("busy_poll_us"),
+        writes_in_flight_per_partition: selected("writes_in_flight_per_partition"),
+        write_bytes_max: selected("write_bytes_max"),
+        write_coalesce_bytes: selected("write_coalesce_bytes"),
+        request_bytes_per_connection: selected("request_bytes_per_connection"),
         trials,
     }
 }
 
-fn runs<'a>(trials: &'a [Trial], question: &Question, value: u64) -> &'a [Run] {
-    let is_asked = |trial: &&Trial| trial.setting == question.setting && trial.value == value;
+fn runs<'a>(trials: &'a [Trial], tunable: &Tunable, value: u64) -> &'a [Run] {
+    let is_match = |trial: &&Trial| trial.setting == tunable.setting && trial.value == value;
     trials
         .iter()
-        .find(is_asked)
+        .find(is_match)
         .map_or(&[], |trial| &trial.runs)
 }
 
-/// The value to take; `None` while not all were tried often enough.
-fn answer(trials: &[Trial], question: &Question) -> Option<u64> {
+/// Returns the value to use, or `None` until every candidate has enough runs.
+fn select_value(trials: &[Trial], tunable: &Tunable) -> Option<u64> {
     let mut medians = Vec::new();
     let mut noise = NOISE_MIN;
-    for value in question.values {
-        let runs = runs(trials, question, *value);
+    for value in tunable.values {
+        let runs = runs(trials, tunable, *value);
         let mut rates: Vec<f64> = runs.iter().map(|run| run.records_per_s).collect();
         rates.sort_by(f64::total_cmp);
         if rates.len() < ROUNDS {
@@ -142,7 +145,7 @@ fn answer(trials: &[Trial], question: &Question) -> Option<u64> {
         }
         let (first, last) = (rates.first()?, rates.last()?);
         let median = *rates.get(rates.len() / 2)?;
-        noise = noise.max(OF_SPREAD * (last - first) / median.max(1.0));
+        noise = noise.max(NOISE_RANGE_FACTOR * (last - first) / median.max(1.0));
         medians.push((*value, median));
     }
     let best = medians
@@ -156,17 +159,17 @@ fn answer(trials: &[Trial], question: &Question) -> Option<u64> {
 }
 
 impl ServeSettings {
-    /// What it sets, by name.
+    /// Returns the name and value of each setting that is present.
     pub fn values(&self) -> Vec<(&'static str, u64)> {
         let all = [
             ("tail_cache_bytes_per_core", self.tail_cache_bytes_per_core),
-            ("spin_us", self.spin_us),
+            ("busy_poll_us", self.busy_poll_us),
             (
                 "writes_in_flight_per_partition",
                 self.writes_in_flight_per_partition,
             ),
             ("write_bytes_max", self.write_bytes_max),
-            ("gather_bytes", self.gather_bytes),
+            ("write_coalesce_bytes", self.write_coalesce_bytes),
             (
                 "request_bytes_per_connection",
                 self.request_bytes_per_connection,

@@ -1,15 +1,16 @@
-//! The consumer: positions to fetches, answers to records.
+//! The consumer state machine: builds fetch requests from positions and decodes the responses.
 //!
 //! Invariants:
-//! 1. A partition's records are handed out in the order of their offsets, each at most once for each
-//!    assignment, and none below the position it started from.
+//! 1. A partition's records are delivered in offset order, at most once per assignment, and never
+//!    from below the start position.
 //! 2. A partition is in at most one request at a time.
-//! 3. No fetch goes out while [`ConsumerSettings::buffered_bytes_max`] bytes wait to be handed out.
-//! 4. A position is never applied to a recreated topic of the same name: fetches identify topics by id (KIP-516). With
-//!    brokers that lack Fetch 13, this holds only if the consumer refreshes its metadata between the two topics.
+//! 3. No fetch is sent while [`ConsumerSettings::buffered_bytes_max`] bytes are buffered.
+//! 4. A position is never applied to a recreated topic of the same name: fetches identify topics by
+//!    id (KIP-516). With brokers that lack Fetch 13, this holds only if the consumer refreshes its
+//!    metadata between the two topics.
 //!
-//! Batches that hold no records for the reader (control batches, batches emptied by compaction) move the
-//! position on all the same.
+//! Control batches and batches emptied by compaction yield no records but still advance the
+//! position.
 
 mod partitions;
 mod settings;
@@ -18,35 +19,35 @@ mod tests;
 
 use std::collections::{BTreeMap, VecDeque};
 
-use corelog_batch::{BatchError, Record, batches, open, records, verify_stored_batch};
+use corelog_batch::{BatchError, Record, batches, decompress, records, verify_stored_batch};
 use corelog_wire::{
     ErrorCode, FetchPartition, FetchPartitionData, FetchRequest, FetchResponse, FetchTopic,
     ListOffsetsPartition, ListOffsetsRequest, ListOffsetsResponse, ListOffsetsTopic, Uuid,
     WireString,
 };
 
-use self::partitions::Position;
+use self::partitions::PartitionState;
 pub use self::settings::{
-    ConsumedBatch, ConsumedRecords, ConsumerSettings, FetchError, FetchId, FetchToSend, StartAt,
+    ConsumedBatch, ConsumedRecords, ConsumerSettings, FetchError, FetchId, OutgoingFetch, StartAt,
 };
 use super::metadata::Metadata;
-use super::{Chance, rest_ms};
+use super::{Rng, backoff_ms};
 
 const LATEST: i64 = -1;
 const EARLIEST: i64 = -2;
 
-/// Reads partitions.
+/// A sans-I/O consumer for a set of assigned partitions.
 ///
 /// ```no_run
 /// use corelog_client::core::{ConsumerCore, ConsumerSettings, Metadata, StartAt};
 ///
 /// # fn main() -> Result<(), Box<dyn std::error::Error>> {
 /// # let metadata = Metadata::default();
-/// # let random = 0;
-/// let mut consumer = ConsumerCore::new(ConsumerSettings::default(), random);
+/// # let seed = 0;
+/// let mut consumer = ConsumerCore::new(ConsumerSettings::default(), seed);
 /// consumer.assign("orders", 0, StartAt::Offset(42));
 /// while let Some(fetch) = consumer.next_fetch(&metadata, 0, |_| true) {
-///     // Give `fetch.request` to the connection of `fetch.broker`, and its answer to `on_fetch`.
+///     // Send `fetch.request` to `fetch.broker` and pass the response to `on_fetch`.
 ///     # let _ = fetch;
 /// }
 /// while let Some(batch) = consumer.next_records()? {
@@ -58,27 +59,27 @@ const EARLIEST: i64 = -2;
 #[derive(Debug)]
 pub struct ConsumerCore {
     settings: ConsumerSettings,
-    positions: BTreeMap<(WireString, i32), Position>,
+    positions: BTreeMap<(WireString, i32), PartitionState>,
     requests: BTreeMap<FetchId, (i32, Vec<(WireString, i32)>)>,
-    /// Partitions with fetched batches, in the order of their arrival.
-    arrived: VecDeque<(WireString, i32)>,
+    /// Partitions with buffered batches, in arrival order.
+    ready_partitions: VecDeque<(WireString, i32)>,
     buffered_bytes: usize,
-    next_request: u64,
-    metadata_wanted: bool,
-    /// How often leaders were asked for in a row, and before when they are not again.
-    metadata_asks: u32,
-    metadata_rests_until_ms: u64,
-    /// When leaders were asked for last, and topics looked at with them.
-    looked_at_ms: u64,
+    next_request_id: u64,
+    needs_metadata: bool,
+    /// The number of consecutive metadata refreshes, which determines their backoff.
+    metadata_attempts: u32,
+    metadata_retry_at_ms: u64,
+    /// When the last metadata refresh started. A refresh also validates topic ids.
+    metadata_refreshed_at_ms: u64,
     errors: VecDeque<FetchError>,
-    chance: Chance,
+    rng: Rng,
 }
 
 impl ConsumerCore {
-    /// A consumer that reads nothing yet. `random`: a number that others do not have, so that consumers which lost
-    /// the same broker do not come back together.
-    pub fn new(settings: ConsumerSettings, random: u64) -> Self {
-        // With none of these nothing would ever come, and nobody would say why.
+    /// Creates a consumer with no assigned partitions. `seed` drives the backoff jitter and should
+    /// differ between consumers, so that they do not retry in lockstep.
+    pub fn new(settings: ConsumerSettings, seed: u64) -> Self {
+        // A limit of zero would stall the consumer without an error.
         let settings = ConsumerSettings {
             fetch_bytes_max: settings.fetch_bytes_max.max(1),
             partition_bytes_max: settings.partition_bytes_max.max(1),
@@ -89,56 +90,63 @@ impl ConsumerCore {
             settings,
             positions: BTreeMap::new(),
             requests: BTreeMap::new(),
-            arrived: VecDeque::new(),
+            ready_partitions: VecDeque::new(),
             buffered_bytes: 0,
-            next_request: 0,
-            metadata_wanted: false,
-            metadata_asks: 0,
-            metadata_rests_until_ms: 0,
-            looked_at_ms: 0,
+            next_request_id: 0,
+            needs_metadata: false,
+            metadata_attempts: 0,
+            metadata_retry_at_ms: 0,
+            metadata_refreshed_at_ms: 0,
             errors: VecDeque::new(),
-            chance: Chance::new(random),
+            rng: Rng::new(seed),
         }
     }
 
-    /// Whether leaders must be asked for now. Says so once for each reason, and ever more rarely while reasons go on.
-    pub fn take_metadata_wanted(&mut self, now_ms: u64) -> bool {
-        if !self.metadata_wanted || now_ms < self.metadata_rests_until_ms {
+    /// Returns whether the caller must refresh the metadata now, and clears the flag if so.
+    /// Consecutive refreshes back off exponentially.
+    pub fn take_metadata_refresh(&mut self, now_ms: u64) -> bool {
+        if !self.needs_metadata || now_ms < self.metadata_retry_at_ms {
             return false;
         }
-        self.metadata_wanted = false;
-        let calm_ms = now_ms - self.metadata_rests_until_ms;
-        if calm_ms > self.settings.retry_backoff_ms_max {
-            self.metadata_asks = 0;
+        self.needs_metadata = false;
+        let idle_ms = now_ms - self.metadata_retry_at_ms;
+        if idle_ms > self.settings.retry_backoff_ms_max {
+            self.metadata_attempts = 0;
         }
-        self.metadata_asks = self.metadata_asks.saturating_add(1);
-        self.metadata_rests_until_ms = now_ms.saturating_add(self.rest_ms(self.metadata_asks));
-        self.looked_at_ms = now_ms;
+        self.metadata_attempts = self.metadata_attempts.saturating_add(1);
+        self.metadata_retry_at_ms = now_ms.saturating_add(self.backoff_ms(self.metadata_attempts));
+        self.metadata_refreshed_at_ms = now_ms;
         true
     }
 
-    /// Asks for leaders: those that are known cannot be reached.
-    pub fn want_metadata(&mut self) {
-        self.metadata_wanted = true;
+    /// Requests a metadata refresh, for example because a leader is unreachable.
+    pub fn request_metadata_refresh(&mut self) {
+        self.needs_metadata = true;
     }
 
-    /// The next look-up of where to begin. Call until `None`. `is_ready`: whether this broker takes a request now;
-    /// partitions of others wait.
+    /// Returns the next ListOffsets request for unresolved start positions. Call until it returns
+    /// `None`. `is_ready` reports whether a broker can accept a request; partitions led by other
+    /// brokers are skipped.
     pub fn next_offset_query(
         &mut self,
         metadata: &Metadata,
         now_ms: u64,
         is_ready: impl FnMut(i32) -> bool,
-    ) -> Option<FetchToSend<ListOffsetsRequest>> {
-        self.begin_renewed(metadata);
-        let (broker, due) = self.due(metadata, now_ms, is_ready, Position::is_to_be_found)?;
+    ) -> Option<OutgoingFetch<ListOffsetsRequest>> {
+        self.reset_recreated_topics(metadata);
+        let (broker, due) = self.due_partitions(
+            metadata,
+            now_ms,
+            is_ready,
+            PartitionState::needs_offset_lookup,
+        )?;
         let mut topics: Vec<ListOffsetsTopic> = Vec::new();
         for (topic, partition) in &due {
             let start = self
                 .positions
                 .get(&(topic.clone(), *partition))
                 .and_then(|position| position.start);
-            let asked = ListOffsetsPartition {
+            let requested = ListOffsetsPartition {
                 partition_index: *partition,
                 current_leader_epoch: metadata.leader_epoch(topic.as_str(), *partition),
                 timestamp: match start {
@@ -148,10 +156,10 @@ impl ConsumerCore {
                 },
             };
             match topics.last_mut() {
-                Some(last) if last.name == *topic => last.partitions.push(asked),
+                Some(last) if last.name == *topic => last.partitions.push(requested),
                 _ => topics.push(ListOffsetsTopic {
                     name: topic.clone(),
-                    partitions: vec![asked],
+                    partitions: vec![requested],
                 }),
             }
         }
@@ -160,55 +168,57 @@ impl ConsumerCore {
             timeout_ms: 30_000,
             ..ListOffsetsRequest::default()
         };
-        Some(self.send(broker, due, request, metadata, now_ms))
+        Some(self.register_request(broker, due, request, metadata, now_ms))
     }
 
-    /// A look-up was answered.
+    /// Handles a ListOffsets response.
     pub fn on_offsets(&mut self, id: FetchId, response: &ListOffsetsResponse, now_ms: u64) {
-        for key in self.answered(id, now_ms) {
-            let found = response
+        for key in self.complete_request(id, now_ms) {
+            let result = response
                 .topics
                 .iter()
                 .filter(|topic| topic.name == key.0)
                 .flat_map(|topic| &topic.partitions)
                 .find(|partition| partition.partition_index == key.1);
-            let (Some(found), Some(position)) = (found, self.positions.get_mut(&key)) else {
+            let (Some(result), Some(position)) = (result, self.positions.get_mut(&key)) else {
                 continue;
             };
-            match (found.error_code, position.start) {
-                // No record is that young: the end.
-                (ErrorCode::NONE, Some(StartAt::Time(_))) if found.offset < 0 => {
+            match (result.error_code, position.start) {
+                // No record is at or after the timestamp, so start at the end of the log.
+                (ErrorCode::NONE, Some(StartAt::Time(_))) if result.offset < 0 => {
                     position.start = Some(StartAt::Latest);
-                    position.goes_on();
+                    position.reset_backoff();
                 }
                 (ErrorCode::NONE, Some(_)) => {
                     position.start = None;
-                    position.next_offset = found.offset;
-                    position.fetch_offset = found.offset;
-                    position.goes_on();
+                    position.next_offset = result.offset;
+                    position.fetch_offset = result.offset;
+                    position.reset_backoff();
                 }
                 (ErrorCode::NONE, None) => {}
-                (code, _) => self.on_refusal(&key, code, now_ms),
+                (code, _) => self.on_error(&key, code, now_ms),
             }
         }
     }
 
-    /// The next fetch. Call until `None`. `is_ready`: as for [`ConsumerCore::next_offset_query`].
+    /// Returns the next Fetch request. Call until it returns `None`. See
+    /// [`ConsumerCore::next_offset_query`] for `is_ready`.
     pub fn next_fetch(
         &mut self,
         metadata: &Metadata,
         now_ms: u64,
         is_ready: impl FnMut(i32) -> bool,
-    ) -> Option<FetchToSend<FetchRequest>> {
-        self.begin_renewed(metadata);
-        if !self.has_room() {
+    ) -> Option<OutgoingFetch<FetchRequest>> {
+        self.reset_recreated_topics(metadata);
+        if !self.reclaim_buffer_space() {
             return None;
         }
-        let (broker, due) = self.due(metadata, now_ms, is_ready, Position::is_to_be_fetched)?;
+        let (broker, due) =
+            self.due_partitions(metadata, now_ms, is_ready, PartitionState::is_fetchable)?;
         let mut topics: Vec<FetchTopic> = Vec::new();
         for (topic, partition) in &due {
             let position = self.positions.get(&(topic.clone(), *partition));
-            let asked = FetchPartition {
+            let requested = FetchPartition {
                 partition: *partition,
                 current_leader_epoch: metadata.leader_epoch(topic.as_str(), *partition),
                 fetch_offset: position.map_or(0, |position| position.fetch_offset),
@@ -216,13 +226,13 @@ impl ConsumerCore {
                 ..FetchPartition::default()
             };
             match topics.last_mut() {
-                Some(last) if last.topic == *topic => last.partitions.push(asked),
+                Some(last) if last.topic == *topic => last.partitions.push(requested),
                 _ => topics.push(FetchTopic {
                     topic: topic.clone(),
                     topic_id: metadata
                         .topic(topic.as_str())
-                        .map_or(Uuid::ZERO, |known| known.id),
-                    partitions: vec![asked],
+                        .map_or(Uuid::ZERO, |cached| cached.id),
+                    partitions: vec![requested],
                 }),
             }
         }
@@ -233,13 +243,13 @@ impl ConsumerCore {
             topics,
             ..FetchRequest::default()
         };
-        Some(self.send(broker, due, request, metadata, now_ms))
+        Some(self.register_request(broker, due, request, metadata, now_ms))
     }
 
-    /// A fetch was answered.
+    /// Handles a Fetch response.
     pub fn on_fetch(&mut self, id: FetchId, response: FetchResponse, now_ms: u64) {
-        let asked = self.answered(id, now_ms);
-        self.metadata_wanted |= !response.error_code.is_none();
+        let requested = self.complete_request(id, now_ms);
+        self.needs_metadata |= !response.error_code.is_none();
         for topic in response.responses {
             let is_topic = |key: &&(WireString, i32)| match topic.topic_id {
                 Uuid::ZERO => key.0 == topic.topic,
@@ -248,37 +258,37 @@ impl ConsumerCore {
                     .get(key)
                     .is_some_and(|position| position.topic_id == id),
             };
-            let Some((name, _)) = asked.iter().find(is_topic) else {
+            let Some((name, _)) = requested.iter().find(is_topic) else {
                 continue;
             };
             for data in topic.partitions {
                 let key = (name.clone(), data.partition_index);
-                if asked.contains(&key) {
-                    self.on_fetched(key, data, now_ms);
+                if requested.contains(&key) {
+                    self.on_partition_data(key, data, now_ms);
                 }
             }
         }
     }
 
-    /// A request has no answer: its connection ended.
+    /// Handles a request whose connection closed before the response arrived.
     pub fn on_failed(&mut self, id: FetchId, now_ms: u64) {
-        self.metadata_wanted = true;
-        self.answered(id, now_ms);
+        self.needs_metadata = true;
+        self.complete_request(id, now_ms);
     }
 
-    /// The records of the next batch that has any for this reader, or `None` until more is fetched.
+    /// Returns the records of the next non-empty batch, or `None` if no records are buffered.
     ///
     /// # Errors
-    /// What stops a partition; the others go on.
+    /// The [`FetchError`] that stopped a partition. Other partitions are unaffected.
     pub fn next_records(&mut self) -> Result<Option<ConsumedRecords>, FetchError> {
         while let Some(batch) = self.next_batch()? {
             let records = match read_batch(&batch, &self.settings) {
                 Ok(records) if records.is_empty() => continue,
                 Ok(records) => records,
-                Err(error) => return Err(self.on_unreadable(batch, error)),
+                Err(error) => return Err(self.on_invalid_batch(batch, error)),
             };
             return Ok(Some(ConsumedRecords {
-                next_offset: batch.header.next_offset().max(batch.from),
+                next_offset: batch.header.next_offset().max(batch.start_offset),
                 topic: batch.topic,
                 partition: batch.partition,
                 header: batch.header,
@@ -288,24 +298,25 @@ impl ConsumerCore {
         Ok(None)
     }
 
-    /// The next batch as it came, neither verified nor opened, or `None` until more is fetched.
+    /// Returns the next batch without verifying or decompressing it, or `None` if no batch is
+    /// buffered.
     ///
     /// # Errors
-    /// As [`ConsumerCore::next_records`].
+    /// See [`ConsumerCore::next_records`].
     pub fn next_batch(&mut self) -> Result<Option<ConsumedBatch>, FetchError> {
         if let Some(error) = self.errors.pop_front() {
             return Err(error);
         }
-        while let Some(key) = self.arrived.front() {
+        while let Some(key) = self.ready_partitions.front() {
             let position = self.positions.get_mut(key);
             let next = position.and_then(|position| {
                 let (header, batch) = position.fetched.pop_front()?;
-                let from = position.next_offset;
-                position.next_offset = header.next_offset().max(from);
-                Some((header, batch, from))
+                let start_offset = position.next_offset;
+                position.next_offset = header.next_offset().max(start_offset);
+                Some((header, batch, start_offset))
             });
-            let Some((header, batch, from)) = next else {
-                self.arrived.pop_front();
+            let Some((header, batch, start_offset)) = next else {
+                self.ready_partitions.pop_front();
                 continue;
             };
             self.buffered_bytes -= batch.len();
@@ -314,42 +325,46 @@ impl ConsumerCore {
                 partition: key.1,
                 header,
                 batch,
-                from,
+                start_offset,
             }));
         }
         Ok(None)
     }
 
-    /// When to ask for fetches again if nothing else happens; `None`: not by time.
+    /// The time at which the next request becomes due, or `None` if no timer is needed.
     pub fn wake_at_ms(&self) -> Option<u64> {
         self.positions
             .values()
-            .filter(|position| !position.in_request)
-            .filter(|position| position.is_to_be_found() || position.is_to_be_fetched())
-            .map(|position| position.rests_until_ms)
+            .filter(|position| !position.in_flight)
+            .filter(|position| position.needs_offset_lookup() || position.is_fetchable())
+            .map(|position| position.retry_at_ms)
             .min()
     }
 
-    /// A broker that is ready, without a request in flight, and its partitions that are due.
-    fn due(
+    /// Selects a ready broker with no request in flight, and returns it with its due partitions.
+    fn due_partitions(
         &mut self,
         metadata: &Metadata,
         now_ms: u64,
         mut is_ready: impl FnMut(i32) -> bool,
-        is_due: impl Fn(&Position) -> bool,
+        is_due: impl Fn(&PartitionState) -> bool,
     ) -> Option<(i32, Vec<(WireString, i32)>)> {
         let mut chosen: Option<(i32, Vec<(WireString, i32)>)> = None;
         for (key, position) in &self.positions {
-            let rests = position.in_request || position.rests_until_ms > now_ms;
-            if rests || !is_due(position) {
+            let is_waiting = position.in_flight || position.retry_at_ms > now_ms;
+            if is_waiting || !is_due(position) {
                 continue;
             }
-            if !position.is_sure(self.looked_at_ms, now_ms, self.settings.max_wait_ms) {
-                self.metadata_wanted = true;
+            if !position.is_topic_id_fresh(
+                self.metadata_refreshed_at_ms,
+                now_ms,
+                self.settings.max_wait_ms,
+            ) {
+                self.needs_metadata = true;
                 continue;
             }
             let Some(leader) = metadata.leader(key.0.as_str(), key.1) else {
-                self.metadata_wanted = true;
+                self.needs_metadata = true;
                 continue;
             };
             match &mut chosen {
@@ -363,32 +378,33 @@ impl ConsumerCore {
         chosen
     }
 
-    fn send<R>(
+    fn register_request<R>(
         &mut self,
         broker: i32,
         partitions: Vec<(WireString, i32)>,
         request: R,
         metadata: &Metadata,
         now_ms: u64,
-    ) -> FetchToSend<R> {
-        let id = FetchId(self.next_request);
-        self.next_request += 1;
+    ) -> OutgoingFetch<R> {
+        let id = FetchId(self.next_request_id);
+        self.next_request_id += 1;
         for key in &partitions {
             if let Some(position) = self.positions.get_mut(key) {
                 let topic = metadata.topic(key.0.as_str());
-                position.asked(topic.map_or(Uuid::ZERO, |topic| topic.id), now_ms);
+                position.on_request_sent(topic.map_or(Uuid::ZERO, |topic| topic.id), now_ms);
             }
         }
         self.requests.insert(id, (broker, partitions));
-        FetchToSend {
+        OutgoingFetch {
             id,
             broker,
             request,
         }
     }
 
-    /// The partitions of a request that is over. They rest, together, unless the answer says otherwise.
-    fn answered(&mut self, id: FetchId, now_ms: u64) -> Vec<(WireString, i32)> {
+    /// Completes a request and returns its partitions. They share one backoff deadline, which a
+    /// successful response clears.
+    fn complete_request(&mut self, id: FetchId, now_ms: u64) -> Vec<(WireString, i32)> {
         let partitions = self
             .requests
             .remove(&id)
@@ -400,27 +416,28 @@ impl ConsumerCore {
                 attempts = attempts.max(position.attempts);
             }
         }
-        let rests_until_ms = now_ms.saturating_add(self.rest_ms(attempts));
+        let retry_at_ms = now_ms.saturating_add(self.backoff_ms(attempts));
         for key in &partitions {
             if let Some(position) = self.positions.get_mut(key) {
-                position.in_request = false;
-                position.rests_until_ms = rests_until_ms;
+                position.in_flight = false;
+                position.retry_at_ms = retry_at_ms;
             }
         }
         partitions
     }
 
-    fn rest_ms(&mut self, attempts: u32) -> u64 {
-        let (first_ms, longest_ms) = (
+    fn backoff_ms(&mut self, attempts: u32) -> u64 {
+        let (initial_ms, max_ms) = (
             self.settings.retry_backoff_ms,
             self.settings.retry_backoff_ms_max,
         );
-        rest_ms(first_ms, longest_ms, attempts, &mut self.chance)
+        backoff_ms(initial_ms, max_ms, attempts, &mut self.rng)
     }
 
-    fn on_fetched(&mut self, key: (WireString, i32), data: FetchPartitionData, now_ms: u64) {
+    fn on_partition_data(&mut self, key: (WireString, i32), data: FetchPartitionData, now_ms: u64) {
         let position = self.positions.get_mut(&key);
-        // What was asked for before the partition stopped lies behind the place where it did.
+        // A response that was in flight when the partition stopped contains only data after the
+        // failure.
         let Some(position) = position.filter(|position| !position.stopped) else {
             return;
         };
@@ -428,21 +445,22 @@ impl ConsumerCore {
             return self.on_out_of_range(&key, &data);
         }
         if !data.error_code.is_none() {
-            return self.on_refusal(&key, data.error_code, now_ms);
+            return self.on_error(&key, data.error_code, now_ms);
         }
-        position.goes_on();
+        position.reset_backoff();
         position.high_watermark = Some(data.high_watermark);
         let was_empty = position.fetched.is_empty();
         for batch in batches(data.records.to_bytes()) {
             match batch {
-                // Batches below the position come when it lies inside a batch; whole ones below it are old.
+                // Keep a batch that contains the fetch offset. Skip batches that are entirely below
+                // it.
                 Ok((header, batch)) if header.next_offset() > position.fetch_offset => {
                     position.fetch_offset = header.next_offset();
                     self.buffered_bytes += batch.len();
                     position.fetched.push_back((header, batch));
                 }
                 Ok(_) => {}
-                // The broker cuts the last batch where the answer is full.
+                // The broker may truncate the last batch at the response size limit.
                 Err(error) if error.is_incomplete() => break,
                 Err(error) => {
                     position.stopped = true;
@@ -457,7 +475,7 @@ impl ConsumerCore {
             }
         }
         if was_empty && !position.fetched.is_empty() && !position.paused {
-            self.arrived.push_back(key);
+            self.ready_partitions.push_back(key);
         }
     }
 
@@ -472,27 +490,27 @@ impl ConsumerCore {
             }
             Some(start) => {
                 position.start = Some(start);
-                position.goes_on();
+                position.reset_backoff();
                 return;
             }
             None => position.stopped = true,
         }
-        let told = |offset: i64| Some(offset).filter(|offset| *offset >= 0);
+        let non_negative = |offset: i64| Some(offset).filter(|offset| *offset >= 0);
         self.errors.push_back(FetchError::OutOfRange {
             topic: key.0.clone(),
             partition: key.1,
             offset: position.fetch_offset,
-            log_start: told(data.log_start_offset),
-            end: told(data.high_watermark),
+            log_start_offset: non_negative(data.log_start_offset),
+            high_watermark: non_negative(data.high_watermark),
         });
     }
 
-    /// A batch that cannot be read stops its partition where the batch begins.
-    fn on_unreadable(&mut self, batch: ConsumedBatch, error: BatchError) -> FetchError {
+    /// Stops the partition and rewinds its position to the invalid batch.
+    fn on_invalid_batch(&mut self, batch: ConsumedBatch, error: BatchError) -> FetchError {
         let key = (batch.topic, batch.partition);
         if let Some(position) = self.positions.get_mut(&key) {
             position.stopped = true;
-            position.next_offset = batch.from;
+            position.next_offset = batch.start_offset;
             for (_, later) in position.fetched.drain(..) {
                 self.buffered_bytes -= later.len();
             }
@@ -500,27 +518,27 @@ impl ConsumerCore {
         FetchError::Batch {
             topic: key.0,
             partition: key.1,
-            offset: batch.from,
+            offset: batch.start_offset,
             error,
         }
     }
 
-    /// A refusal that passes makes the partition rest; another one stops it.
-    fn on_refusal(&mut self, key: &(WireString, i32), code: ErrorCode, now_ms: u64) {
+    /// A retriable error leaves the partition in backoff. Any other error stops it.
+    fn on_error(&mut self, key: &(WireString, i32), code: ErrorCode, now_ms: u64) {
         let position = self.positions.get_mut(key);
         if code.is_retriable() {
-            self.metadata_wanted = true;
+            self.needs_metadata = true;
             if code == ErrorCode::UNKNOWN_TOPIC_OR_PARTITION
                 && let Some(position) = position
             {
-                position.doubt(now_ms);
+                position.invalidate_topic_id(now_ms);
             }
             return;
         }
         if let Some(position) = position {
             position.stopped = true;
         }
-        self.errors.push_back(FetchError::Refused {
+        self.errors.push_back(FetchError::Rejected {
             topic: key.0.clone(),
             partition: key.1,
             code,
@@ -528,7 +546,7 @@ impl ConsumerCore {
     }
 }
 
-/// The records of a batch for a reader that stands at `batch.from`.
+/// Decodes the records at or after `batch.start_offset`.
 fn read_batch(
     batch: &ConsumedBatch,
     settings: &ConsumerSettings,
@@ -539,9 +557,9 @@ fn read_batch(
     if batch.header.attributes.is_control() {
         return Ok(Vec::new());
     }
-    let is_old = |record: &Record| record.offset(&batch.header) < batch.from;
-    let body = open(&batch.batch, settings.opened_bytes_max)?;
+    let is_before_start = |record: &Record| record.offset(&batch.header) < batch.start_offset;
+    let body = decompress(&batch.batch, settings.decompressed_bytes_max)?;
     records(&batch.header, body)
-        .filter(|record| !record.as_ref().is_ok_and(is_old))
+        .filter(|record| !record.as_ref().is_ok_and(is_before_start))
         .collect()
 }

@@ -1,4 +1,4 @@
-//! Which partitions are read, from where on, and which of them are paused.
+//! Per-partition consumer state: assignment, position and pausing.
 
 use std::collections::VecDeque;
 
@@ -10,37 +10,38 @@ use super::ConsumerCore;
 use super::settings::{FetchError, StartAt};
 use crate::core::Metadata;
 
-/// How long the broker's answer may be on its way. A partition that nobody has asked about for longer than that and the broker's own
-/// wait may be that of another topic by now.
-const ANSWER_MS: u64 = 300;
+/// Allowance for response latency. If a partition has not been requested for longer than this plus
+/// the maximum fetch wait, its topic may have been recreated.
+const RESPONSE_LATENCY_MS: u64 = 300;
 
-/// Where one partition stands.
+/// The fetch state of an assigned partition.
 #[derive(Debug, Default)]
-pub(super) struct Position {
-    /// Where it begins, until that has been found out.
+pub(super) struct PartitionState {
+    /// The start position, until it is resolved to an offset.
     pub start: Option<StartAt>,
-    /// The next offset to hand out.
+    /// The next offset to deliver.
     pub next_offset: i64,
     /// The next offset to fetch.
     pub fetch_offset: i64,
     pub high_watermark: Option<i64>,
     pub fetched: VecDeque<(BatchHeader, Bytes)>,
-    pub in_request: bool,
-    pub rests_until_ms: u64,
-    /// Requests in a row that came to nothing.
+    pub in_flight: bool,
+    pub retry_at_ms: u64,
+    /// The number of consecutive failed requests.
     pub attempts: u32,
     pub stopped: bool,
     pub paused: bool,
-    /// The topic that it belongs to, once it was asked about; zero where brokers do not tell.
+    /// The topic id as of the last request. Zero before that, or if the broker does not support
+    /// topic ids.
     pub topic_id: Uuid,
-    /// When it was asked about last.
-    asked_at_ms: Option<u64>,
-    /// The broker has said that there is no such partition: whoever looked before that knows nothing.
-    doubted_at_ms: u64,
+    /// When the last request for this partition was sent.
+    requested_at_ms: Option<u64>,
+    /// When the broker last reported the partition as unknown. Earlier metadata is stale.
+    invalidated_at_ms: u64,
 }
 
-impl Position {
-    fn at(start: StartAt) -> Self {
+impl PartitionState {
+    fn new(start: StartAt) -> Self {
         let offset = match start {
             StartAt::Offset(offset) => Some(offset),
             StartAt::Earliest | StartAt::Latest | StartAt::Time(_) => None,
@@ -53,46 +54,48 @@ impl Position {
         }
     }
 
-    /// Whether its beginning is to be looked up. That goes on while it is paused.
-    pub fn is_to_be_found(&self) -> bool {
+    /// Whether the start offset must be resolved. This also applies to paused partitions.
+    pub fn needs_offset_lookup(&self) -> bool {
         !self.stopped && self.start.is_some()
     }
 
-    /// Whether records of it are wanted.
-    pub fn is_to_be_fetched(&self) -> bool {
+    /// Whether the partition should be included in fetches.
+    pub fn is_fetchable(&self) -> bool {
         !self.stopped && self.start.is_none() && !self.paused
     }
 
-    /// Whether its topic is the one that it was, as far as a look at `looked_at_ms` tells. An offset of a topic that was
-    /// deleted means nothing in one of the same name.
-    pub fn is_sure(&self, looked_at_ms: u64, now_ms: u64, max_wait_ms: i32) -> bool {
-        let Some(asked_at_ms) = self.asked_at_ms.filter(|_| self.topic_id != Uuid::ZERO) else {
+    /// Whether the topic id can still be trusted, given a metadata refresh at `refreshed_at_ms`.
+    /// Offsets of a deleted topic are invalid in a recreated topic of the same name.
+    pub fn is_topic_id_fresh(&self, refreshed_at_ms: u64, now_ms: u64, max_wait_ms: i32) -> bool {
+        let Some(requested_at_ms) = self.requested_at_ms.filter(|_| self.topic_id != Uuid::ZERO)
+        else {
             return true;
         };
-        let silent_ms = now_ms.saturating_sub(asked_at_ms.max(looked_at_ms));
-        let silent_ms_max = u64::try_from(max_wait_ms).unwrap_or(0) + ANSWER_MS;
-        looked_at_ms >= self.doubted_at_ms && silent_ms <= silent_ms_max
+        let idle_ms = now_ms.saturating_sub(requested_at_ms.max(refreshed_at_ms));
+        let idle_ms_max = u64::try_from(max_wait_ms).unwrap_or(0) + RESPONSE_LATENCY_MS;
+        refreshed_at_ms >= self.invalidated_at_ms && idle_ms <= idle_ms_max
     }
 
-    /// It is asked about.
-    pub fn asked(&mut self, topic_id: Uuid, now_ms: u64) {
-        self.in_request = true;
+    /// Marks the partition as in flight.
+    pub fn on_request_sent(&mut self, topic_id: Uuid, now_ms: u64) {
+        self.in_flight = true;
         self.topic_id = topic_id;
-        self.asked_at_ms = Some(now_ms);
+        self.requested_at_ms = Some(now_ms);
     }
 
-    /// There is no such partition now.
-    pub fn doubt(&mut self, now_ms: u64) {
-        self.doubted_at_ms = now_ms;
+    /// Records that the broker reported the partition as unknown.
+    pub fn invalidate_topic_id(&mut self, now_ms: u64) {
+        self.invalidated_at_ms = now_ms;
     }
 
-    /// A request was answered well.
-    pub fn goes_on(&mut self) {
+    /// Clears the backoff after a successful response.
+    pub fn reset_backoff(&mut self) {
         self.attempts = 0;
-        self.rests_until_ms = 0;
+        self.retry_at_ms = 0;
     }
 
-    /// Drops what was fetched and not handed out; it is fetched again. Returns its size in bytes.
+    /// Discards the buffered batches and rewinds the fetch offset. Returns the number of bytes
+    /// freed.
     pub fn drop_fetched(&mut self) -> usize {
         self.fetch_offset = self.next_offset;
         self.fetched.drain(..).map(|(_, batch)| batch.len()).sum()
@@ -100,65 +103,66 @@ impl Position {
 }
 
 impl ConsumerCore {
-    /// Begins to read a partition, or begins it anew elsewhere.
+    /// Assigns a partition at `start`, replacing any previous assignment of it.
     pub fn assign(&mut self, topic: &str, partition: i32, start: StartAt) {
         self.unassign(topic, partition);
         let key = (WireString::from(topic), partition);
-        self.positions.insert(key, Position::at(start));
+        self.positions.insert(key, PartitionState::new(start));
     }
 
-    /// Goes on elsewhere in a partition that is assigned. One that is paused stays so.
+    /// Changes the position of an assigned partition. A paused partition stays paused.
     ///
     /// # Errors
     /// [`FetchError::NotAssigned`].
     pub fn seek(&mut self, topic: &str, partition: i32, start: StartAt) -> Result<(), FetchError> {
-        let paused = self.assigned(topic, partition)?.paused;
+        let paused = self.state_mut(topic, partition)?.paused;
         self.assign(topic, partition, start);
-        self.assigned(topic, partition)?.paused = paused;
+        self.state_mut(topic, partition)?.paused = paused;
         Ok(())
     }
 
-    /// Hands out nothing more of a partition until [`ConsumerCore::resume`]. What was fetched of it is kept, unless
-    /// others need the room.
+    /// Suspends delivery from a partition until [`ConsumerCore::resume`]. Its buffered batches are
+    /// kept unless other partitions need the space.
     ///
     /// # Errors
     /// [`FetchError::NotAssigned`].
     pub fn pause(&mut self, topic: &str, partition: i32) -> Result<(), FetchError> {
-        self.assigned(topic, partition)?.paused = true;
-        let is_it = |key: &(WireString, i32)| key.0 == *topic && key.1 == partition;
-        self.arrived.retain(|key| !is_it(key));
+        self.state_mut(topic, partition)?.paused = true;
+        let is_target = |key: &(WireString, i32)| key.0 == *topic && key.1 == partition;
+        self.ready_partitions.retain(|key| !is_target(key));
         Ok(())
     }
 
-    /// Reads a paused partition again, from where it stood.
+    /// Resumes a paused partition at its current position.
     ///
     /// # Errors
     /// [`FetchError::NotAssigned`].
     pub fn resume(&mut self, topic: &str, partition: i32) -> Result<(), FetchError> {
-        let position = self.assigned(topic, partition)?;
+        let position = self.state_mut(topic, partition)?;
         if std::mem::take(&mut position.paused) && !position.fetched.is_empty() {
-            self.arrived.push_back((topic.into(), partition));
+            self.ready_partitions.push_back((topic.into(), partition));
         }
         Ok(())
     }
 
-    /// Reads a partition no more; what was fetched of it is dropped, and answers that are still to come are
+    /// Unassigns a partition. Its buffered batches are discarded and in-flight responses for it are
     /// ignored.
     pub fn unassign(&mut self, topic: &str, partition: i32) {
         let key = (WireString::from(topic), partition);
         if let Some(mut position) = self.positions.remove(&key) {
             self.buffered_bytes -= position.drop_fetched();
         }
-        self.arrived.retain(|arrived| *arrived != key);
+        self.ready_partitions.retain(|ready| *ready != key);
         for (_, partitions) in self.requests.values_mut() {
-            partitions.retain(|asked| *asked != key);
+            partitions.retain(|requested| *requested != key);
         }
     }
 
-    /// Partitions of topics that were deleted and made anew are read from their beginning: nobody here has read any of it.
-    pub(super) fn begin_renewed(&mut self, metadata: &Metadata) {
+    /// Resets the partitions of recreated topics to the earliest offset, because all their records
+    /// are unread.
+    pub(super) fn reset_recreated_topics(&mut self, metadata: &Metadata) {
         for ((topic, partition), position) in &mut self.positions {
-            if position.in_request || position.topic_id == Uuid::ZERO {
+            if position.in_flight || position.topic_id == Uuid::ZERO {
                 continue;
             }
             let id = metadata.topic(topic.as_str()).map(|topic| topic.id);
@@ -166,25 +170,26 @@ impl ConsumerCore {
                 continue;
             }
             self.buffered_bytes -= position.drop_fetched();
-            self.arrived
+            self.ready_partitions
                 .retain(|key| key.0 != *topic || key.1 != *partition);
             let paused = position.paused;
-            *position = Position::at(StartAt::Earliest);
+            *position = PartitionState::new(StartAt::Earliest);
             position.paused = paused;
         }
     }
 
-    /// Reads nothing any more.
+    /// Unassigns all partitions.
     pub fn unassign_all(&mut self) {
         self.positions.clear();
-        self.arrived.clear();
+        self.ready_partitions.clear();
         self.buffered_bytes = 0;
         for (_, partitions) in self.requests.values_mut() {
             partitions.clear();
         }
     }
 
-    /// Where each partition stands: the next offset to hand out, unless the start is still to be found.
+    /// The topic, partition and next offset to deliver, for each partition whose start offset is
+    /// resolved.
     pub fn positions(&self) -> impl Iterator<Item = (&str, i32, i64)> {
         self.positions
             .iter()
@@ -194,8 +199,8 @@ impl ConsumerCore {
             })
     }
 
-    /// The partitions that are assigned, wherever they stand.
-    pub(crate) fn all(&self) -> impl Iterator<Item = (&str, i32)> {
+    /// All assigned partitions, including those with an unresolved start offset.
+    pub(crate) fn assignment(&self) -> impl Iterator<Item = (&str, i32)> {
         let assigned = self.positions.keys();
         assigned.map(|(topic, partition)| (topic.as_str(), *partition))
     }
@@ -208,7 +213,7 @@ impl ConsumerCore {
             .map(|((topic, partition), _)| (topic.as_str(), *partition))
     }
 
-    /// The topics of which partitions are assigned.
+    /// The topics that have assigned partitions.
     pub fn topics(&self) -> Vec<String> {
         let mut topics: Vec<String> = self
             .positions
@@ -219,27 +224,28 @@ impl ConsumerCore {
         topics
     }
 
-    /// Whether everything below the high watermark that the broker last told has been handed out, in every
-    /// partition. One that an error has stopped is not at its end.
+    /// Whether every partition has been consumed up to its last reported high watermark. Returns
+    /// `false` if an error has stopped a partition.
     pub fn is_at_end(&self) -> bool {
         self.positions.values().all(|position| {
             let end = position.high_watermark;
-            let is_read = end.is_some_and(|end| position.next_offset >= end);
-            !position.stopped && position.start.is_none() && is_read
+            let is_consumed = end.is_some_and(|end| position.next_offset >= end);
+            !position.stopped && position.start.is_none() && is_consumed
         })
     }
 
-    /// Whether an error has stopped a partition: it is read again once it was sought in or assigned anew.
-    pub fn has_stopped(&self) -> bool {
+    /// Whether an error has stopped any partition. Seeking or assigning the partition restarts it.
+    pub fn has_stopped_partition(&self) -> bool {
         self.positions.values().any(|position| position.stopped)
     }
 
-    /// Whether more may be fetched. Paused partitions give up their room first, but not while an answer is on its way
-    /// that goes on behind what they hold.
-    pub(super) fn has_room(&mut self) -> bool {
+    /// Evicts batches of paused partitions until the buffer is below its limit, and returns whether
+    /// it is. Partitions with a fetch in flight are skipped, because the response continues after
+    /// their buffered batches.
+    pub(super) fn reclaim_buffer_space(&mut self) -> bool {
         let buffered_bytes_max = self.settings.buffered_bytes_max;
-        let can_give = |position: &&mut Position| position.paused && !position.in_request;
-        let mut paused = self.positions.values_mut().filter(can_give);
+        let is_evictable = |position: &&mut PartitionState| position.paused && !position.in_flight;
+        let mut paused = self.positions.values_mut().filter(is_evictable);
         while self.buffered_bytes >= buffered_bytes_max {
             match paused.next() {
                 Some(position) => self.buffered_bytes -= position.drop_fetched(),
@@ -249,7 +255,11 @@ impl ConsumerCore {
         true
     }
 
-    fn assigned(&mut self, topic: &str, partition: i32) -> Result<&mut Position, FetchError> {
+    fn state_mut(
+        &mut self,
+        topic: &str,
+        partition: i32,
+    ) -> Result<&mut PartitionState, FetchError> {
         let key = (WireString::from(topic), partition);
         match self.positions.get_mut(&key) {
             Some(position) => Ok(position),

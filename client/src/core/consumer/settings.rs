@@ -1,4 +1,4 @@
-//! What a consumer is told and what it tells.
+//! Consumer settings, errors and result types.
 
 use std::fmt;
 
@@ -6,31 +6,34 @@ use bytes::Bytes;
 use corelog_batch::{BatchError, BatchHeader, Record};
 use corelog_wire::{ErrorCode, WireString};
 
-/// How a consumer reads.
+/// Consumer settings.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ConsumerSettings {
     /// How long the broker may wait for records, in milliseconds.
     pub max_wait_ms: i32,
-    /// How many bytes the broker waits for.
+    /// Minimum number of bytes that the broker waits for before responding.
     pub min_bytes: i32,
-    /// Most bytes in one answer; one batch comes even if it is larger.
+    /// Maximum bytes per fetch response. The first batch is returned even if it is larger.
     pub fetch_bytes_max: i32,
-    /// Most bytes of one partition in one answer; one batch comes even if it is larger.
+    /// Maximum bytes per partition in a fetch response. The first batch is returned even if it is
+    /// larger.
     pub partition_bytes_max: i32,
-    /// Most bytes that may wait to be handed out before fetching pauses; with 0 one answer is fetched at a time.
+    /// Fetching pauses while this many bytes are buffered. With 0, the consumer fetches only when
+    /// the buffer is empty.
     pub buffered_bytes_max: usize,
-    /// Largest size that a compressed batch may open to, in bytes.
-    pub opened_bytes_max: usize,
+    /// Maximum decompressed size of a batch, in bytes.
+    pub decompressed_bytes_max: usize,
     /// Whether the checksum of each batch is verified.
     pub verify_checksums: bool,
-    /// Where to go on when the position is not in the log any more, since retention or a deletion has passed it; `None` hands out the error,
-    /// and the partition is read on once it is sought in.
+    /// The position to reset to when an offset is out of range, for example after retention or
+    /// record deletion. With `None`, the consumer returns [`FetchError::OutOfRange`] and stops the
+    /// partition until the next seek.
     pub reset_to: Option<StartAt>,
-    /// How long a partition rests after the first refusal that may pass or lost connection, in milliseconds. The rest
-    /// doubles with each further one, and up to half of it is left out by chance, so that consumers do not come back
-    /// together.
+    /// Initial backoff after a retriable error or a disconnect, in milliseconds. It doubles with
+    /// each failure, and jitter reduces it by up to half so that consumers do not retry in
+    /// lockstep.
     pub retry_backoff_ms: u64,
-    /// The longest rest, in milliseconds.
+    /// Maximum backoff, in milliseconds.
     pub retry_backoff_ms_max: u64,
     /// How often a consumer that reads whole topics without a group checks for added partitions, in milliseconds.
     pub metadata_max_age_ms: u64,
@@ -44,7 +47,7 @@ impl Default for ConsumerSettings {
             fetch_bytes_max: 16 << 20,
             partition_bytes_max: 4 << 20,
             buffered_bytes_max: 32 << 20,
-            opened_bytes_max: 64 << 20,
+            decompressed_bytes_max: 64 << 20,
             verify_checksums: true,
             reset_to: None,
             retry_backoff_ms: 100,
@@ -54,72 +57,72 @@ impl Default for ConsumerSettings {
     }
 }
 
-/// Where to begin reading.
+/// The position at which to start consuming a partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum StartAt {
-    /// The oldest record there is.
+    /// The log start offset.
     Earliest,
-    /// The end: records that come from now on.
+    /// The end of the log: only new records are consumed.
     Latest,
-    /// This offset.
+    /// A specific offset.
     Offset(i64),
-    /// The first record with this timestamp or a later one, in milliseconds since 1970; the end if there is
-    /// none.
+    /// The first record at or after this timestamp, in milliseconds since the Unix epoch, or the
+    /// end of the log if there is none.
     Time(i64),
 }
 
-/// Names a request of one consumer.
+/// Identifies a Fetch or ListOffsets request within one consumer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct FetchId(pub u64);
 
-/// A request that is to go out now.
+/// A Fetch or ListOffsets request that is ready to send.
 #[derive(Debug)]
-pub struct FetchToSend<R> {
-    /// Its name, for the answer.
+pub struct OutgoingFetch<R> {
+    /// The id to pass back with the response.
     pub id: FetchId,
-    /// The broker that it goes to.
+    /// The id of the destination broker.
     pub broker: i32,
     /// The request.
     pub request: R,
 }
 
-/// Why a partition cannot be read on. It is not fetched again until it is assigned anew.
+/// An error on one partition. The partition is not fetched again until the next seek or assignment.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum FetchError {
-    /// The position is not in the log.
+    /// The fetch offset is outside the log.
     OutOfRange {
         /// The topic.
         topic: WireString,
         /// The partition.
         partition: i32,
-        /// The position.
+        /// The requested offset.
         offset: i64,
-        /// The oldest offset there is, if the broker told it.
-        log_start: Option<i64>,
-        /// The end, if the broker told it.
-        end: Option<i64>,
+        /// The log start offset, if the broker reported it.
+        log_start_offset: Option<i64>,
+        /// The high watermark, if the broker reported it.
+        high_watermark: Option<i64>,
     },
-    /// What came cannot be read.
+    /// A fetched batch could not be verified or decoded.
     Batch {
         /// The topic.
         topic: WireString,
         /// The partition.
         partition: i32,
-        /// Where reading stopped.
+        /// The offset at which consumption stopped.
         offset: i64,
-        /// Why.
+        /// The underlying error.
         error: BatchError,
     },
-    /// The broker refused for good.
-    Refused {
+    /// The broker returned a non-retriable error.
+    Rejected {
         /// The topic.
         topic: WireString,
         /// The partition.
         partition: i32,
-        /// Its code.
+        /// The error code.
         code: ErrorCode,
     },
-    /// The partition is not one of this consumer's.
+    /// The partition is not assigned to this consumer.
     NotAssigned {
         /// The topic.
         topic: WireString,
@@ -135,14 +138,19 @@ impl fmt::Display for FetchError {
                 topic,
                 partition,
                 offset,
-                log_start,
-                end,
+                log_start_offset,
+                high_watermark,
             } => {
-                write!(f, "{topic}/{partition} has no offset {offset}")?;
-                if let (Some(log_start), Some(end)) = (log_start, end) {
-                    write!(f, "; it holds {log_start} up to {end}")?;
+                write!(f, "offset {offset} is out of range for {topic}/{partition}")?;
+                if let (Some(log_start_offset), Some(high_watermark)) =
+                    (log_start_offset, high_watermark)
+                {
+                    write!(
+                        f,
+                        " (log start offset {log_start_offset}, high watermark {high_watermark})"
+                    )?;
                 }
-                f.write_str("; start from an offset that is there, from earliest or from latest")
+                f.write_str("; start from a valid offset, earliest or latest")
             }
             Self::Batch {
                 topic,
@@ -151,17 +159,18 @@ impl fmt::Display for FetchError {
                 error,
             } => write!(
                 f,
-                "{topic}/{partition} at offset {offset} cannot be read: {error}; check the broker's log, \
-                 or start behind it"
+                "invalid batch in {topic}/{partition} at offset {offset}: {error}; check the \
+                 broker log, or seek past the batch"
             ),
-            Self::Refused {
+            Self::Rejected {
                 topic,
                 partition,
                 code,
-            } => write!(f, "the broker refuses {topic}/{partition}: {code}"),
+            } => write!(f, "failed to fetch {topic}/{partition}: {code}"),
             Self::NotAssigned { topic, partition } => write!(
                 f,
-                "{topic}/{partition} is not assigned to this consumer; assign it, or wait until its group does"
+                "{topic}/{partition} is not assigned to this consumer; assign it, or wait for \
+                 the group to assign it"
             ),
         }
     }
@@ -169,32 +178,32 @@ impl fmt::Display for FetchError {
 
 impl std::error::Error for FetchError {}
 
-/// Records of one batch.
+/// The decoded records of one batch.
 #[derive(Clone, Debug)]
 pub struct ConsumedRecords {
     /// The topic.
     pub topic: WireString,
     /// The partition.
     pub partition: i32,
-    /// The batch that they came in.
+    /// The batch header.
     pub header: BatchHeader,
-    /// The records, oldest first; they share the batch's memory.
+    /// The records in offset order. They share the batch's memory.
     pub records: Vec<Record>,
-    /// Where reading goes on behind them; what to commit once they are processed.
+    /// The offset after this batch. Commit it once the records are processed.
     pub next_offset: i64,
 }
 
-/// One batch as it came, not opened.
+/// A raw batch that has not been verified or decompressed.
 #[derive(Clone, Debug)]
 pub struct ConsumedBatch {
     /// The topic.
     pub topic: WireString,
     /// The partition.
     pub partition: i32,
-    /// Its header.
+    /// The batch header.
     pub header: BatchHeader,
-    /// All of it.
+    /// The encoded batch, including the header.
     pub batch: Bytes,
-    /// The position: records of the batch that lie below it are not the reader's.
-    pub from: i64,
+    /// The consumer's position before this batch. The caller must skip records below it.
+    pub start_offset: i64,
 }

@@ -1,7 +1,7 @@
-//! Who a client is, and how it proves it (SASL): PLAIN (RFC 4616), and SCRAM with SHA-256 or SHA-512.
+//! SASL authentication: PLAIN (RFC 4616), SCRAM-SHA-256 and SCRAM-SHA-512.
 //!
-//! The life of a login: [`Login::handshake`] names the mechanism → [`Login::next_request`] until there is none, each
-//! answered to [`Login::on_answer`].
+//! Send [`SaslSession::handshake`] to select the mechanism. Then send each request from
+//! [`SaslSession::next_request`] and pass its response to [`SaslSession::on_response`].
 
 mod scram;
 
@@ -15,19 +15,19 @@ use corelog_wire::{
 
 use self::scram::{Hash, Scram};
 
-/// How a password is proved.
+/// A SASL mechanism.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Mechanism {
-    /// The password itself goes to the broker: over TLS only.
+    /// Sends the password in clear text. Use only with TLS.
     Plain,
-    /// Both sides prove that they know it, and nobody who listens learns it.
+    /// SCRAM with SHA-256: mutual authentication without sending the password.
     ScramSha256,
-    /// As [`Mechanism::ScramSha256`], with a longer hash.
+    /// Like [`Mechanism::ScramSha256`], with SHA-512.
     ScramSha512,
 }
 
 impl Mechanism {
-    /// Its name on the wire.
+    /// The mechanism name used in SaslHandshake.
     pub const fn name(self) -> &'static str {
         match self {
             Self::Plain => "PLAIN",
@@ -37,19 +37,19 @@ impl Mechanism {
     }
 }
 
-/// A user and a password.
+/// SASL credentials.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Credentials {
-    /// How the password is proved.
+    /// The SASL mechanism.
     pub mechanism: Mechanism,
-    /// The user.
+    /// The user name.
     pub user: String,
     /// The password.
     pub password: String,
 }
 
 impl Credentials {
-    /// A user's password, and how it is proved.
+    /// Creates credentials for the given mechanism.
     pub fn new(mechanism: Mechanism, user: &str, password: &str) -> Self {
         Self {
             mechanism,
@@ -59,146 +59,146 @@ impl Credentials {
     }
 }
 
-/// Without the password, which has no place in logs.
+/// Omits the password to keep it out of logs.
 impl fmt::Debug for Credentials {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} by {}", self.user, self.mechanism.name())
+        write!(f, "{} via {}", self.user, self.mechanism.name())
     }
 }
 
-/// Why a login did not succeed.
+/// A SASL authentication failure.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum LoginError {
-    /// The broker does not take the mechanism.
-    NotServed {
-        /// The mechanism.
+pub enum SaslError {
+    /// The broker does not support the mechanism.
+    UnsupportedMechanism {
+        /// The requested mechanism.
         mechanism: Mechanism,
-        /// Those that it takes.
-        served: Vec<String>,
+        /// The mechanisms that the broker supports.
+        supported: Vec<String>,
     },
-    /// The broker refused the user or the password.
-    Refused {
-        /// Its code.
+    /// The broker rejected the credentials.
+    Rejected {
+        /// The error code.
         code: ErrorCode,
-        /// Its words.
+        /// The broker's error message.
         message: Option<String>,
     },
-    /// What the broker said is not SCRAM, or would cost too much to answer.
+    /// The broker's SCRAM message is malformed, or its iteration count is out of range.
     Malformed(&'static str),
-    /// The broker does not know the password, so it is not the one that it says it is.
-    NotTheBroker,
+    /// The SCRAM server signature is missing or incorrect, so the broker is not authenticated.
+    InvalidServerSignature,
 }
 
-impl fmt::Display for LoginError {
+impl fmt::Display for SaslError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::NotServed { mechanism, served } => write!(
+            Self::UnsupportedMechanism { mechanism, supported } => write!(
                 f,
-                "the broker does not take {}; it takes {}",
+                "the broker does not support {}; supported mechanisms: {}",
                 mechanism.name(),
-                served.join(", ")
+                supported.join(", ")
             ),
-            Self::Refused {
+            Self::Rejected {
                 code,
                 message: Some(message),
             } => write!(f, "{code}: {message}; check the user and the password"),
-            Self::Refused {
+            Self::Rejected {
                 code,
                 message: None,
             } => write!(f, "{code}; check the user and the password"),
-            Self::Malformed(what) => write!(f, "the broker answers with {what}; is it a broker?"),
-            Self::NotTheBroker => f.write_str(
-                "the broker does not prove that it knows the password: somebody else may answer in its place",
+            Self::Malformed(reason) => write!(f, "invalid SCRAM message from the broker: {reason}; check the broker address"),
+            Self::InvalidServerSignature => f.write_str(
+                "SCRAM server signature is missing or invalid; the peer may be impersonating the broker",
             ),
         }
     }
 }
 
-impl std::error::Error for LoginError {}
+impl std::error::Error for SaslError {}
 
 #[derive(Debug)]
-enum Proof {
+enum MechanismState {
     Plain(Option<Bytes>),
     Scram(Box<Scram>),
 }
 
-/// One login on one connection.
+/// The state of the SASL exchange on one connection.
 #[derive(Debug)]
-pub struct Login {
+pub struct SaslSession {
     mechanism: Mechanism,
-    proof: Proof,
+    state: MechanismState,
 }
 
-impl Login {
-    /// A login that has not begun. `random`: a number that nobody can foretell.
-    pub fn new(credentials: &Credentials, random: u128) -> Self {
-        let scram = |hash| Proof::Scram(Box::new(Scram::new(hash, credentials, random)));
-        let proof = match credentials.mechanism {
+impl SaslSession {
+    /// Creates a session. `nonce` must come from a cryptographically secure random source.
+    pub fn new(credentials: &Credentials, nonce: u128) -> Self {
+        let scram = |hash| MechanismState::Scram(Box::new(Scram::new(hash, credentials, nonce)));
+        let state = match credentials.mechanism {
             Mechanism::Plain => {
                 let message = format!("\0{}\0{}", credentials.user, credentials.password);
-                Proof::Plain(Some(message.into()))
+                MechanismState::Plain(Some(message.into()))
             }
             Mechanism::ScramSha256 => scram(Hash::Sha256),
             Mechanism::ScramSha512 => scram(Hash::Sha512),
         };
         Self {
             mechanism: credentials.mechanism,
-            proof,
+            state,
         }
     }
 
-    /// The first request: does the broker take the mechanism?
+    /// Builds the SaslHandshake request, which selects the mechanism.
     pub fn handshake(&self) -> SaslHandshakeRequest {
         SaslHandshakeRequest {
             mechanism: WireString::from_static(self.mechanism.name()),
         }
     }
 
-    /// Takes the answer to [`Login::handshake`].
+    /// Handles the response to [`SaslSession::handshake`].
     ///
     /// # Errors
-    /// [`LoginError::NotServed`] or [`LoginError::Refused`].
-    pub fn on_handshake(&self, response: &SaslHandshakeResponse) -> Result<(), LoginError> {
+    /// [`SaslError::UnsupportedMechanism`] or [`SaslError::Rejected`].
+    pub fn on_handshake(&self, response: &SaslHandshakeResponse) -> Result<(), SaslError> {
         match response.error_code {
             ErrorCode::NONE => Ok(()),
-            ErrorCode::UNSUPPORTED_SASL_MECHANISM => Err(LoginError::NotServed {
+            ErrorCode::UNSUPPORTED_SASL_MECHANISM => Err(SaslError::UnsupportedMechanism {
                 mechanism: self.mechanism,
-                served: response
+                supported: response
                     .mechanisms
                     .iter()
                     .map(ToString::to_string)
                     .collect(),
             }),
-            code => Err(LoginError::Refused {
+            code => Err(SaslError::Rejected {
                 code,
                 message: None,
             }),
         }
     }
 
-    /// What is to be said next; `None`: the client is logged in.
+    /// Returns the next SaslAuthenticate request, or `None` when authentication is complete.
     pub fn next_request(&mut self) -> Option<SaslAuthenticateRequest> {
-        let auth_bytes = match &mut self.proof {
-            Proof::Plain(message) => message.take()?,
-            Proof::Scram(scram) => scram.next_message()?.into(),
+        let auth_bytes = match &mut self.state {
+            MechanismState::Plain(message) => message.take()?,
+            MechanismState::Scram(scram) => scram.next_message()?.into(),
         };
         Some(SaslAuthenticateRequest { auth_bytes })
     }
 
-    /// Takes the answer to what was said.
+    /// Handles a SaslAuthenticate response.
     ///
     /// # Errors
-    /// [`LoginError`]; the connection must then be closed.
-    pub fn on_answer(&mut self, response: &SaslAuthenticateResponse) -> Result<(), LoginError> {
+    /// See [`SaslError`]. The connection must then be closed.
+    pub fn on_response(&mut self, response: &SaslAuthenticateResponse) -> Result<(), SaslError> {
         if !response.error_code.is_none() {
-            return Err(LoginError::Refused {
+            return Err(SaslError::Rejected {
                 code: response.error_code,
                 message: response.error_message.as_ref().map(ToString::to_string),
             });
         }
-        match &mut self.proof {
-            Proof::Plain(_) => Ok(()),
-            Proof::Scram(scram) => scram.on_message(&response.auth_bytes),
+        match &mut self.state {
+            MechanismState::Plain(_) => Ok(()),
+            MechanismState::Scram(scram) => scram.on_message(&response.auth_bytes),
         }
     }
 }
@@ -210,42 +210,43 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_password_stands_in_no_log() {
+    fn debug_output_omits_password() {
         let credentials = Credentials::new(Mechanism::Plain, "alice", "a secret");
-        assert_eq!(format!("{credentials:?}"), "alice by PLAIN");
-        let login = Login::new(
+        assert_eq!(format!("{credentials:?}"), "alice via PLAIN");
+        let session = SaslSession::new(
             &Credentials {
                 mechanism: Mechanism::ScramSha256,
                 ..credentials
             },
             1,
         );
-        assert!(!format!("{login:?}").contains("a secret"));
+        assert!(!format!("{session:?}").contains("a secret"));
     }
 
     #[test]
-    fn plain_says_user_and_password_once() {
-        let mut login = Login::new(&Credentials::new(Mechanism::Plain, "alice", "secret"), 1);
-        assert_eq!(login.handshake().mechanism, *"PLAIN");
-        let said = login.next_request().unwrap().auth_bytes;
-        assert_eq!(said, "\0alice\0secret");
-        login
-            .on_answer(&SaslAuthenticateResponse::default())
+    fn plain_sends_credentials_in_one_message() {
+        let mut session =
+            SaslSession::new(&Credentials::new(Mechanism::Plain, "alice", "secret"), 1);
+        assert_eq!(session.handshake().mechanism, *"PLAIN");
+        let auth_bytes = session.next_request().unwrap().auth_bytes;
+        assert_eq!(auth_bytes, "\0alice\0secret");
+        session
+            .on_response(&SaslAuthenticateResponse::default())
             .unwrap();
-        assert!(login.next_request().is_none());
+        assert!(session.next_request().is_none());
     }
 
     #[test]
-    fn a_mechanism_that_is_not_served_is_told_with_those_that_are() {
-        let login = Login::new(&Credentials::new(Mechanism::Plain, "alice", "secret"), 1);
+    fn unsupported_mechanism_error_lists_alternatives() {
+        let session = SaslSession::new(&Credentials::new(Mechanism::Plain, "alice", "secret"), 1);
         let response = SaslHandshakeResponse {
             error_code: ErrorCode::UNSUPPORTED_SASL_MECHANISM,
             mechanisms: vec!["SCRAM-SHA-512".into()],
         };
-        let error = login.on_handshake(&response).unwrap_err();
+        let error = session.on_handshake(&response).unwrap_err();
         assert_eq!(
             error.to_string(),
-            "the broker does not take PLAIN; it takes SCRAM-SHA-512"
+            "the broker does not support PLAIN; supported mechanisms: SCRAM-SHA-512"
         );
     }
 }

@@ -1,7 +1,7 @@
-//! SCRAM (RFC 5802, RFC 7677), the client's side, without channel binding.
+//! The client side of SCRAM (RFC 5802, RFC 7677), without channel binding.
 //!
-//! The client says who it is → the broker answers with salt and iterations → the client proves that it knows the
-//! password → the broker does, too.
+//! The exchange has four messages: client-first (user name), server-first (salt and iteration
+//! count), client-final (client proof) and server-final (server signature).
 
 use std::fmt;
 
@@ -11,17 +11,19 @@ use hmac::{Hmac, KeyInit, Mac};
 use pbkdf2::pbkdf2_hmac_array;
 use sha2::{Digest, Sha256, Sha512};
 
-use super::{Credentials, LoginError};
+use super::{Credentials, SaslError};
 
-/// Most iterations that a broker may ask for: about a second of work. Kafka's default is 4,096.
+/// Maximum accepted iteration count, about one second of CPU time. Kafka's default is 4,096.
 const ITERATIONS_MAX: u32 = 1_000_000;
-/// Fewest, below which a proof that somebody overheard gives the password away (RFC 7677).
+/// Minimum accepted iteration count. Lower counts make an offline attack on a captured proof too
+/// cheap (RFC 7677).
 const ITERATIONS_MIN: u32 = 4_096;
-/// "No channel binding", which opens the first message, and the same in base 64 for the last one.
-const NO_BINDING: &str = "n,,";
-const NO_BINDING_BASE64: &str = "biws";
+/// The GS2 header for "no channel binding". It prefixes client-first and appears base64-encoded in
+/// client-final.
+const GS2_HEADER: &str = "n,,";
+const GS2_HEADER_BASE64: &str = "biws";
 
-/// The hash beneath.
+/// The hash function of a SCRAM mechanism.
 #[derive(Clone, Copy, Debug)]
 pub enum Hash {
     Sha256,
@@ -49,19 +51,19 @@ impl Hash {
         }
     }
 
-    /// Whether this is the HMAC, without telling by the time it takes how much of it is.
-    fn is_hmac(self, key: &[u8], message: &[u8], claimed: &[u8]) -> bool {
+    /// Verifies an HMAC in constant time.
+    fn verify_hmac(self, key: &[u8], message: &[u8], signature: &[u8]) -> bool {
         match self {
             Self::Sha256 => mac::<Hmac<Sha256>>(key, message)
-                .verify_slice(claimed)
+                .verify_slice(signature)
                 .is_ok(),
             Self::Sha512 => mac::<Hmac<Sha512>>(key, message)
-                .verify_slice(claimed)
+                .verify_slice(signature)
                 .is_ok(),
         }
     }
 
-    fn stretch(self, password: &str, salt: &[u8], iterations: u32) -> Vec<u8> {
+    fn salted_password(self, password: &str, salt: &[u8], iterations: u32) -> Vec<u8> {
         let password = password.as_bytes();
         match self {
             Self::Sha256 => pbkdf2_hmac_array::<Sha256, 32>(password, salt, iterations).to_vec(),
@@ -72,44 +74,43 @@ impl Hash {
 
 fn mac<M: Mac + KeyInit>(key: &[u8], message: &[u8]) -> M {
     let mac = <M as KeyInit>::new_from_slice(key);
-    let mut mac = mac.unwrap_or_else(|_| unreachable!("an HMAC takes keys of every length"));
+    let mut mac = mac.unwrap_or_else(|_| unreachable!("HMAC accepts keys of any length"));
     mac.update(message);
     mac
 }
 
 enum State {
-    /// To say who the client is.
-    Begins,
-    /// Waits for salt and iterations.
-    Introduced,
-    /// To say this proof.
-    Proves {
-        last: String,
+    SendClientFirst,
+    /// Waiting for the salt and iteration count.
+    AwaitServerFirst,
+    /// The client proof is ready to send.
+    SendClientFinal {
+        client_final: String,
         server_key: Vec<u8>,
-        said: String,
+        auth_message: String,
     },
-    /// Waits for the broker's proof.
-    Proved {
+    /// Waiting for the server signature.
+    AwaitServerFinal {
         server_key: Vec<u8>,
-        said: String,
+        auth_message: String,
     },
     Done,
 }
 
-/// One exchange.
+/// The state of one SCRAM exchange.
 pub struct Scram {
     hash: Hash,
     password: String,
     nonce: String,
-    /// The first message without its head.
-    introduction: String,
+    /// The client-first message without the GS2 header.
+    client_first_bare: String,
     state: State,
 }
 
-/// Without anything that a password could be found from.
+/// Omits the password and all values derived from it.
 impl fmt::Debug for Scram {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:?} {}", self.hash, self.introduction)
+        write!(f, "{:?} {}", self.hash, self.client_first_bare)
     }
 }
 
@@ -123,24 +124,30 @@ impl Scram {
         Self {
             hash,
             password: credentials.password.clone(),
-            introduction: format!("n={user},r={nonce}"),
+            client_first_bare: format!("n={user},r={nonce}"),
             nonce,
-            state: State::Begins,
+            state: State::SendClientFirst,
         }
     }
 
-    /// What to say next, if anything.
+    /// Returns the next message to send, if any.
     pub fn next_message(&mut self) -> Option<String> {
         let (message, next) = match std::mem::replace(&mut self.state, State::Done) {
-            State::Begins => (
-                format!("{NO_BINDING}{}", self.introduction),
-                State::Introduced,
+            State::SendClientFirst => (
+                format!("{GS2_HEADER}{}", self.client_first_bare),
+                State::AwaitServerFirst,
             ),
-            State::Proves {
-                last,
+            State::SendClientFinal {
+                client_final,
                 server_key,
-                said,
-            } => (last, State::Proved { server_key, said }),
+                auth_message,
+            } => (
+                client_final,
+                State::AwaitServerFinal {
+                    server_key,
+                    auth_message,
+                },
+            ),
             state => {
                 self.state = state;
                 return None;
@@ -150,61 +157,69 @@ impl Scram {
         Some(message)
     }
 
-    /// Takes what the broker said.
-    pub fn on_message(&mut self, message: &[u8]) -> Result<(), LoginError> {
-        let message = std::str::from_utf8(message)
-            .map_err(|_| LoginError::Malformed("something other than text"))?;
+    /// Handles a message from the broker.
+    pub fn on_message(&mut self, message: &[u8]) -> Result<(), SaslError> {
+        let message =
+            std::str::from_utf8(message).map_err(|_| SaslError::Malformed("not valid UTF-8"))?;
         self.state = match &self.state {
-            State::Introduced => self.prove(message)?,
-            State::Proved { server_key, said } => {
-                let claimed = field(message, "v=").ok_or(LoginError::NotTheBroker)?;
-                let claimed = BASE64_STANDARD.decode(claimed);
-                let claimed =
-                    claimed.map_err(|_| LoginError::Malformed("a proof that is not base 64"))?;
-                if !self.hash.is_hmac(server_key, said.as_bytes(), &claimed) {
-                    return Err(LoginError::NotTheBroker);
+            State::AwaitServerFirst => self.on_server_first(message)?,
+            State::AwaitServerFinal {
+                server_key,
+                auth_message,
+            } => {
+                let signature = field(message, "v=").ok_or(SaslError::InvalidServerSignature)?;
+                let signature = BASE64_STANDARD.decode(signature);
+                let signature = signature
+                    .map_err(|_| SaslError::Malformed("server signature is not valid base64"))?;
+                if !self
+                    .hash
+                    .verify_hmac(server_key, auth_message.as_bytes(), &signature)
+                {
+                    return Err(SaslError::InvalidServerSignature);
                 }
                 State::Done
             }
-            State::Begins | State::Proves { .. } | State::Done => {
-                return Err(LoginError::Malformed("more than was asked"));
+            State::SendClientFirst | State::SendClientFinal { .. } | State::Done => {
+                return Err(SaslError::Malformed("unexpected message"));
             }
         };
         Ok(())
     }
 
-    fn prove(&self, message: &str) -> Result<State, LoginError> {
-        let nonce = field(message, "r=").ok_or(LoginError::Malformed("no nonce"))?;
+    fn on_server_first(&self, message: &str) -> Result<State, SaslError> {
+        let nonce = field(message, "r=").ok_or(SaslError::Malformed("missing nonce"))?;
         if nonce.len() <= self.nonce.len() || !nonce.starts_with(&self.nonce) {
-            return Err(LoginError::Malformed("another nonce than it was given"));
+            return Err(SaslError::Malformed(
+                "server nonce does not extend the client nonce",
+            ));
         }
         let salt = field(message, "s=").and_then(|salt| BASE64_STANDARD.decode(salt).ok());
-        let salt = salt.ok_or(LoginError::Malformed("no salt"))?;
+        let salt = salt.ok_or(SaslError::Malformed("missing or invalid salt"))?;
         let iterations = field(message, "i=").and_then(|count| count.parse::<u32>().ok());
         let iterations = iterations
             .filter(|count| (ITERATIONS_MIN..=ITERATIONS_MAX).contains(count))
-            .ok_or(LoginError::Malformed(
-                "a number of iterations that is not within 4,096 and 1,000,000",
+            .ok_or(SaslError::Malformed(
+                "iteration count is not between 4,096 and 1,000,000",
             ))?;
-        let (hash, unproved) = (self.hash, format!("c={NO_BINDING_BASE64},r={nonce}"));
-        let said = format!("{},{message},{unproved}", self.introduction);
-        let salted = hash.stretch(&self.password, &salt, iterations);
+        let (hash, without_proof) = (self.hash, format!("c={GS2_HEADER_BASE64},r={nonce}"));
+        let auth_message = format!("{},{message},{without_proof}", self.client_first_bare);
+        let salted = hash.salted_password(&self.password, &salt, iterations);
         let client_key = hash.hmac(&salted, b"Client Key");
-        let signature = hash.hmac(&hash.digest(&client_key), said.as_bytes());
+        let signature = hash.hmac(&hash.digest(&client_key), auth_message.as_bytes());
         let proof: Vec<u8> = client_key
             .iter()
             .zip(&signature)
             .map(|(key, sign)| key ^ sign)
             .collect();
-        Ok(State::Proves {
-            last: format!("{unproved},p={}", BASE64_STANDARD.encode(proof)),
+        Ok(State::SendClientFinal {
+            client_final: format!("{without_proof},p={}", BASE64_STANDARD.encode(proof)),
             server_key: hash.hmac(&salted, b"Server Key"),
-            said,
+            auth_message,
         })
     }
 }
 
-/// The value of the field that begins like this.
+/// Returns the value of the attribute with the prefix `name`.
 fn field<'a>(message: &'a str, name: &str) -> Option<&'a str> {
     message
         .split(',')
@@ -221,26 +236,27 @@ mod tests {
     use super::*;
 
     const NONCE: &str = "rOprNGfwEbeRWgbNEkqO";
-    const FIRST: &str =
+    const SERVER_FIRST: &str =
         "r=rOprNGfwEbeRWgbNEkqO%hvYDpWUa2RaTCAfuxFIlj)hNlF$k0,s=W22ZaJ0SNY7soEsUEjb6gQ==,i=4096";
 
-    /// An exchange in which the client has said who it is.
-    fn introduced(password: &str) -> Scram {
+    fn after_client_first(password: &str) -> Scram {
         let credentials = Credentials::new(Mechanism::ScramSha256, "user", password);
         let mut scram = Scram::with_nonce(Hash::Sha256, &credentials, NONCE.to_owned());
         assert_eq!(
             scram.next_message().unwrap(),
             format!("n,,n=user,r={NONCE}")
         );
-        assert!(scram.next_message().is_none(), "the broker's turn");
+        assert!(
+            scram.next_message().is_none(),
+            "the client must wait for server-first"
+        );
         scram
     }
 
-    /// The example of RFC 7677.
     #[test]
-    fn the_standards_own_exchange_succeeds() {
-        let mut scram = introduced("pencil");
-        scram.on_message(FIRST.as_bytes()).unwrap();
+    fn rfc_7677_example_succeeds() {
+        let mut scram = after_client_first("pencil");
+        scram.on_message(SERVER_FIRST.as_bytes()).unwrap();
         assert_eq!(
             scram.next_message().unwrap(),
             "c=biws,r=rOprNGfwEbeRWgbNEkqO%hvYDpWUa2RaTCAfuxFIlj)hNlF$k0,\
@@ -253,20 +269,26 @@ mod tests {
     }
 
     #[test]
-    fn a_broker_that_does_not_know_the_password_is_found_out() {
-        let mut scram = introduced("pencil");
-        scram.on_message(FIRST.as_bytes()).unwrap();
+    fn invalid_server_signature_is_rejected() {
+        let mut scram = after_client_first("pencil");
+        scram.on_message(SERVER_FIRST.as_bytes()).unwrap();
         scram.next_message().unwrap();
-        let claimed = b"v=7rriTRBi23WpRR/wtup+mMhUZUn/dB5nLTJRsjl95G4=";
-        assert_eq!(scram.on_message(claimed), Err(LoginError::NotTheBroker));
-        let mut scram = introduced("pencil");
-        scram.on_message(FIRST.as_bytes()).unwrap();
+        let signature = b"v=7rriTRBi23WpRR/wtup+mMhUZUn/dB5nLTJRsjl95G4=";
+        assert_eq!(
+            scram.on_message(signature),
+            Err(SaslError::InvalidServerSignature)
+        );
+        let mut scram = after_client_first("pencil");
+        scram.on_message(SERVER_FIRST.as_bytes()).unwrap();
         scram.next_message().unwrap();
-        assert_eq!(scram.on_message(b""), Err(LoginError::NotTheBroker));
+        assert_eq!(
+            scram.on_message(b""),
+            Err(SaslError::InvalidServerSignature)
+        );
     }
 
     #[test]
-    fn a_broker_can_ask_neither_for_too_much_work_nor_for_too_little() {
+    fn out_of_range_iteration_count_is_rejected() {
         for iterations in [
             "1",
             "4095",
@@ -276,64 +298,67 @@ mod tests {
             "-1",
             "",
         ] {
-            let asked = FIRST.replace("i=4096", &format!("i={iterations}"));
-            let refused = introduced("pencil").on_message(asked.as_bytes());
+            let server_first = SERVER_FIRST.replace("i=4096", &format!("i={iterations}"));
+            let result = after_client_first("pencil").on_message(server_first.as_bytes());
             assert!(
-                matches!(refused, Err(LoginError::Malformed(_))),
+                matches!(result, Err(SaslError::Malformed(_))),
                 "{iterations}"
             );
         }
     }
 
     #[test]
-    fn a_nonce_must_go_on_where_the_clients_ends() {
+    fn server_nonce_must_extend_client_nonce() {
         for nonce in [NONCE, "another", ""] {
-            let answer = format!("r={nonce},s=W22ZaJ0SNY7soEsUEjb6gQ==,i=4096");
-            let refused = introduced("pencil").on_message(answer.as_bytes());
-            assert!(matches!(refused, Err(LoginError::Malformed(_))), "{nonce}");
+            let server_first = format!("r={nonce},s=W22ZaJ0SNY7soEsUEjb6gQ==,i=4096");
+            let result = after_client_first("pencil").on_message(server_first.as_bytes());
+            assert!(matches!(result, Err(SaslError::Malformed(_))), "{nonce}");
         }
     }
 
-    /// A broker that keeps what SCRAM lets it keep; its last message, if the client has proved itself.
-    fn judge(hash: Hash, scram: &mut Scram, password: &str) -> Option<String> {
+    /// Runs the server side of the exchange. Returns server-final if the client proof is valid.
+    fn run_server(hash: Hash, scram: &mut Scram, password: &str) -> Option<String> {
         let (salt, iterations) = (b"salt", ITERATIONS_MIN);
-        let salted = hash.stretch(password, salt, iterations);
+        let salted = hash.salted_password(password, salt, iterations);
         let stored_key = hash.digest(&hash.hmac(&salted, b"Client Key"));
         let server_key = hash.hmac(&salted, b"Server Key");
 
-        let introduction = scram.next_message()?.strip_prefix(NO_BINDING)?.to_owned();
-        let nonce = format!("{}more", field(&introduction, "r=")?);
+        let client_first_bare = scram.next_message()?.strip_prefix(GS2_HEADER)?.to_owned();
+        let nonce = format!("{}more", field(&client_first_bare, "r=")?);
         let salt = BASE64_STANDARD.encode(salt);
-        let first = format!("r={nonce},s={salt},i={iterations}");
-        scram.on_message(first.as_bytes()).ok()?;
+        let server_first = format!("r={nonce},s={salt},i={iterations}");
+        scram.on_message(server_first.as_bytes()).ok()?;
 
-        let last = scram.next_message()?;
-        let (unproved, proof) = last.split_once(",p=")?;
-        let said = format!("{introduction},{first},{unproved}");
-        let signature = hash.hmac(&stored_key, said.as_bytes());
+        let client_final = scram.next_message()?;
+        let (without_proof, proof) = client_final.split_once(",p=")?;
+        let auth_message = format!("{client_first_bare},{server_first},{without_proof}");
+        let signature = hash.hmac(&stored_key, auth_message.as_bytes());
         let proof = BASE64_STANDARD.decode(proof).ok()?;
         let client_key: Vec<u8> = std::iter::zip(proof, signature)
             .map(|(proof, sign)| proof ^ sign)
             .collect();
-        let signature = BASE64_STANDARD.encode(hash.hmac(&server_key, said.as_bytes()));
+        let signature = BASE64_STANDARD.encode(hash.hmac(&server_key, auth_message.as_bytes()));
         (hash.digest(&client_key) == stored_key).then(|| format!("v={signature}"))
     }
 
     #[test]
-    fn whoever_knows_the_password_is_let_in_under_either_hash() {
+    fn only_correct_password_authenticates_with_either_hash() {
         for hash in [Hash::Sha256, Hash::Sha512] {
             let credentials = Credentials::new(Mechanism::ScramSha512, "a=l,ice", "pencil");
             let mut scram = Scram::new(hash, &credentials, 7);
-            let proved = judge(hash, &mut scram, "pencil").unwrap();
-            scram.on_message(proved.as_bytes()).unwrap();
+            let server_final = run_server(hash, &mut scram, "pencil").unwrap();
+            scram.on_message(server_final.as_bytes()).unwrap();
             let mut scram = Scram::new(hash, &credentials, 7);
-            assert!(judge(hash, &mut scram, "pencils").is_none(), "{hash:?}");
+            assert!(
+                run_server(hash, &mut scram, "pencils").is_none(),
+                "{hash:?}"
+            );
         }
     }
 
     proptest! {
         #[test]
-        fn whatever_a_broker_says_is_taken_without_a_panic(
+        fn arbitrary_server_messages_do_not_panic(
             messages in prop::collection::vec(
                 prop_oneof![
                     prop::collection::vec(any::<u8>(), 0..80),
@@ -343,7 +368,7 @@ mod tests {
                 0..4,
             ),
         ) {
-            let mut scram = introduced("pencil");
+            let mut scram = after_client_first("pencil");
             for message in messages {
                 let _ = scram.on_message(&message);
                 let _ = scram.next_message();

@@ -1,20 +1,21 @@
-//! Who reads what: the members' blobs and the range assignor.
+//! Consumer protocol encoding and the range assignor.
 //!
-//! The blobs are those of Kafka's own consumers, so that members of either kind share a group.
-//! Sources: Kafka's `ConsumerProtocolSubscription` and `ConsumerProtocolAssignment` (KIP-429), and its
-//! range assignor.
+//! The encoding matches Kafka's consumers, so both kinds of client can share a group. Sources:
+//! Kafka's `ConsumerProtocolSubscription` and `ConsumerProtocolAssignment` (KIP-429), and its range
+//! assignor.
 
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use corelog_wire::{DecodeError, DecodeLimits, EncodeError, Reader, WireString, Writer};
 
-/// Written version of both blobs. Later versions add what the range assignor does not read.
-const BLOB_VERSION: i16 = 0;
-/// An array element with a string takes at least its length.
+/// The version used to encode subscriptions and assignments. The range assignor needs no fields
+/// from later versions.
+const PROTOCOL_VERSION: i16 = 0;
+/// Minimum encoded size of a string: its length prefix.
 const STRING_BYTES_MIN: usize = 2;
 
-/// What a member wants to read.
+/// The topics to which a member subscribes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Subscription {
     /// The topics.
@@ -22,13 +23,13 @@ pub struct Subscription {
 }
 
 impl Subscription {
-    /// The blob for JoinGroup.
+    /// Encodes the subscription as JoinGroup member metadata.
     ///
     /// # Errors
-    /// A topic name that is too long.
+    /// Fails if a topic name is too long.
     pub fn encode(&self) -> Result<Bytes, EncodeError> {
         let mut writer = Writer::body();
-        writer.write_i16(BLOB_VERSION);
+        writer.write_i16(PROTOCOL_VERSION);
         writer.write_length(Some(self.topics.len()), false);
         for topic in &self.topics {
             writer.write_nullable_string(Some(topic.as_bytes()), false);
@@ -37,12 +38,12 @@ impl Subscription {
         Ok(writer.finish()?.into_bytes())
     }
 
-    /// Reads another member's blob; what later versions add is skipped.
+    /// Decodes a member's subscription, ignoring fields added by later versions.
     ///
     /// # Errors
-    /// Bytes that are no such blob.
-    pub fn decode(blob: Bytes) -> Result<Self, DecodeError> {
-        let mut reader = Reader::new(blob, DecodeLimits::RESPONSE);
+    /// Fails if the input is malformed.
+    pub fn decode(encoded: Bytes) -> Result<Self, DecodeError> {
+        let mut reader = Reader::new(encoded, DecodeLimits::RESPONSE);
         reader.read_i16()?;
         let count = reader
             .read_array_length(false, STRING_BYTES_MIN)?
@@ -60,25 +61,25 @@ impl Subscription {
 pub struct TopicPartitions {
     /// The topic.
     pub topic: String,
-    /// The partitions, rising.
+    /// The partition indexes in ascending order.
     pub partitions: Vec<i32>,
 }
 
-/// What a member reads.
+/// The partitions assigned to a member.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Assignment {
-    /// By topic.
+    /// The partitions, grouped by topic.
     pub topics: Vec<TopicPartitions>,
 }
 
 impl Assignment {
-    /// The blob for SyncGroup.
+    /// Encodes the assignment for SyncGroup.
     ///
     /// # Errors
-    /// A topic name that is too long.
+    /// Fails if a topic name is too long.
     pub fn encode(&self) -> Result<Bytes, EncodeError> {
         let mut writer = Writer::body();
-        writer.write_i16(BLOB_VERSION);
+        writer.write_i16(PROTOCOL_VERSION);
         writer.write_length(Some(self.topics.len()), false);
         for topic in &self.topics {
             writer.write_nullable_string(Some(topic.topic.as_bytes()), false);
@@ -91,15 +92,15 @@ impl Assignment {
         Ok(writer.finish()?.into_bytes())
     }
 
-    /// Reads the blob that the leader made. An empty one assigns nothing.
+    /// Decodes an assignment from the group leader. Empty input is an empty assignment.
     ///
     /// # Errors
-    /// Bytes that are no such blob.
-    pub fn decode(blob: Bytes) -> Result<Self, DecodeError> {
-        if blob.is_empty() {
+    /// Fails if the input is malformed.
+    pub fn decode(encoded: Bytes) -> Result<Self, DecodeError> {
+        if encoded.is_empty() {
             return Ok(Self::default());
         }
-        let mut reader = Reader::new(blob, DecodeLimits::RESPONSE);
+        let mut reader = Reader::new(encoded, DecodeLimits::RESPONSE);
         reader.read_i16()?;
         let count = reader
             .read_array_length(false, STRING_BYTES_MIN)?
@@ -117,7 +118,7 @@ impl Assignment {
         Ok(Self { topics })
     }
 
-    /// Topic and partition of each.
+    /// Iterates over the assigned `(topic, partition)` pairs.
     pub fn partitions(&self) -> impl Iterator<Item = (&str, i32)> {
         self.topics.iter().flat_map(|topic| {
             let partitions = topic.partitions.iter();
@@ -132,19 +133,19 @@ fn read_name(reader: &mut Reader) -> Result<WireString, DecodeError> {
         .ok_or(DecodeError::UnexpectedNull)
 }
 
-/// The range assignor: of each topic, the members that want it get neighbouring partitions, the first ones
-/// in the order of their ids one more where the count does not divide. Topics that are not known
-/// (`partition_count` gives `None`) are left out.
+/// The range assignor. Each subscriber of a topic receives a contiguous range of its partitions. If
+/// the count does not divide evenly, the first members in id order receive one extra partition.
+/// Topics for which `partition_count` returns `None` are skipped.
 pub fn assign_ranges(
     members: &BTreeMap<String, Subscription>,
     partition_count: impl Fn(&str) -> Option<u32>,
 ) -> BTreeMap<String, Assignment> {
-    let mut readers: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
+    let mut subscribers: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
     for (member, subscription) in members {
         for topic in &subscription.topics {
-            let of_topic = readers.entry(topic).or_default();
-            if of_topic.last() != Some(&member.as_str()) {
-                of_topic.push(member);
+            let topic_subscribers = subscribers.entry(topic).or_default();
+            if topic_subscribers.last() != Some(&member.as_str()) {
+                topic_subscribers.push(member);
             }
         }
     }
@@ -152,16 +153,16 @@ pub fn assign_ranges(
         .keys()
         .map(|member| (member.clone(), Assignment::default()))
         .collect();
-    for (topic, members) in readers {
+    for (topic, members) in subscribers {
         let Some(count) = partition_count(topic) else {
             continue;
         };
         let count = i32::try_from(count).unwrap_or(i32::MAX);
         let member_count = i32::try_from(members.len()).unwrap_or(i32::MAX);
-        let (each, one_more) = (count / member_count, count % member_count);
+        let (per_member, remainder) = (count / member_count, count % member_count);
         let mut next = 0;
         for (index, member) in (0_i32..).zip(members) {
-            let end = next + each + i32::from(index < one_more);
+            let end = next + per_member + i32::from(index < remainder);
             let partitions: Vec<i32> = (next..end).collect();
             next = end;
             if let (Some(assignment), false) = (assignments.get_mut(member), partitions.is_empty())
@@ -184,18 +185,18 @@ mod tests {
 
     use super::*;
 
-    fn members(topics_of: &[&[&str]]) -> BTreeMap<String, Subscription> {
+    fn members(subscriptions: &[&[&str]]) -> BTreeMap<String, Subscription> {
         let subscription = |topics: &&[&str]| Subscription {
             topics: topics.iter().map(ToString::to_string).collect(),
         };
         (0..)
-            .zip(topics_of)
+            .zip(subscriptions)
             .map(|(index, topics): (u32, _)| (format!("m{index}"), subscription(topics)))
             .collect()
     }
 
     #[test]
-    fn the_first_members_get_one_more_where_the_count_does_not_divide() {
+    fn remainder_goes_to_first_members() {
         let assigned = assign_ranges(&members(&[&["t"], &["t"], &["t"]]), |_| Some(7));
         let counts: Vec<usize> = assigned
             .values()
@@ -206,7 +207,7 @@ mod tests {
     }
 
     #[test]
-    fn a_member_gets_only_topics_that_it_wants_and_that_exist() {
+    fn only_subscribed_existing_topics_are_assigned() {
         let assigned = assign_ranges(&members(&[&["a", "gone"], &["b"]]), |topic| {
             (topic != "gone").then_some(2)
         });
@@ -221,16 +222,16 @@ mod tests {
     }
 
     #[test]
-    fn a_subscription_of_a_later_version_is_read_up_to_what_is_known() {
-        let mut blob = Subscription {
+    fn newer_subscription_fields_are_ignored() {
+        let mut encoded = Subscription {
             topics: vec!["t".into()],
         }
         .encode()
         .unwrap()
         .to_vec();
-        blob[1] = 3;
-        blob.extend([0, 0, 0, 0, 0, 0, 0, 7]);
-        assert_eq!(Subscription::decode(blob.into()).unwrap().topics, ["t"]);
+        encoded[1] = 3;
+        encoded.extend([0, 0, 0, 0, 0, 0, 0, 7]);
+        assert_eq!(Subscription::decode(encoded.into()).unwrap().topics, ["t"]);
     }
 
     proptest! {
@@ -247,13 +248,13 @@ mod tests {
         }
 
         #[test]
-        fn blobs_of_others_never_panic(blob in proptest::collection::vec(any::<u8>(), 0..200)) {
-            let _ = Subscription::decode(blob.clone().into());
-            let _ = Assignment::decode(blob.into());
+        fn decoding_arbitrary_bytes_does_not_panic(encoded in proptest::collection::vec(any::<u8>(), 0..200)) {
+            let _ = Subscription::decode(encoded.clone().into());
+            let _ = Assignment::decode(encoded.into());
         }
 
         #[test]
-        fn an_assignment_is_read_as_it_was_written(partitions in proptest::collection::vec(any::<i32>(), 0..50)) {
+        fn assignment_round_trips(partitions in proptest::collection::vec(any::<i32>(), 0..50)) {
             let assignment = Assignment {
                 topics: vec![TopicPartitions { topic: "t".into(), partitions }],
             };

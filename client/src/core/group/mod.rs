@@ -1,16 +1,16 @@
-//! A member of a consumer group, by the classic protocol: join, sync, heartbeat, commit.
+//! A consumer group member that uses the classic rebalance protocol.
 //!
-//! The life of a member: [`GroupMember::next_action`] asks for the coordinator → for a join, which the
-//! coordinator holds back until all members have come → for a sync, to which the leader brings everyone's
-//! assignment → [`GroupMember::take_assignment`] gives this member's → heartbeats, until one says that
-//! the group forms anew, and so on from the join.
+//! [`GroupMember::next_action`] first returns FindCoordinator, then JoinGroup, which the
+//! coordinator delays until all members have joined, then SyncGroup, in which the group leader
+//! submits all assignments. [`GroupMember::take_assignment`] returns this member's partitions. The
+//! member then sends heartbeats, and rejoins when a response signals a rebalance.
 //!
 //! Invariants:
-//! 1. One request is asked for at a time; the next one comes after its answer or its loss.
-//! 2. A commit carries the member and generation of the assignment that it belongs to, so a member that was
-//!    left behind cannot move positions of others.
-//! 3. A coordinator that moves takes the group along: its members find it, and go on in their generation.
-//! 4. A coordinator that has said nothing for a while is looked up again, also while it keeps a member waiting.
+//! 1. One request is outstanding at a time. The next follows its response or failure.
+//! 2. A commit carries the member id and generation of its assignment, so a stale member cannot
+//!    overwrite the offsets of other members.
+//! 3. When the coordinator moves, members rediscover it and keep their generation.
+//! 4. An unresponsive coordinator is rediscovered after a timeout, even while a request is pending.
 
 mod assignment;
 mod settings;
@@ -30,67 +30,68 @@ use corelog_wire::{
 pub use self::assignment::{Assignment, Subscription, TopicPartitions, assign_ranges};
 pub use self::settings::{GroupError, GroupSettings};
 use super::metadata::{BrokerAddress, Metadata};
-use super::{Chance, rest_ms};
+use super::{Rng, backoff_ms};
 
-/// What the groups of consumers are called among those that Kafka knows.
+/// The Kafka protocol type of consumer groups.
 pub(crate) const CONSUMER_PROTOCOL_TYPE: WireString = WireString::from_static("consumer");
 const RANGE: WireString = WireString::from_static("range");
-const COORDINATOR_OF_GROUP: i8 = 0;
-/// After how many intervals of heartbeats a silent coordinator may be gone.
-const SILENT_INTERVALS_MAX: u64 = 2;
-/// Before that it may only be slow, in milliseconds.
-const SILENT_MS_MIN: u64 = 1_000;
-/// How often a topic that is not there is looked for, in milliseconds.
-const MISSING_LOOK_MS: u64 = 2_000;
+const GROUP_KEY_TYPE: i8 = 0;
+/// Heartbeat intervals without a response after which the coordinator is rediscovered.
+const COORDINATOR_TIMEOUT_INTERVALS: u64 = 2;
+/// Lower bound of the coordinator timeout, to tolerate a slow coordinator.
+const COORDINATOR_TIMEOUT_MS_MIN: u64 = 1_000;
+/// Metadata refresh interval while a subscribed topic does not exist.
+const MISSING_TOPIC_REFRESH_MS: u64 = 2_000;
 
-/// What to do next.
+/// An action that the transport must perform for a [`GroupMember`].
 #[derive(Clone, Debug, PartialEq)]
 pub enum GroupAction {
-    /// Ask any broker, then [`GroupMember::on_coordinator`].
+    /// Send to any broker, then call [`GroupMember::on_coordinator`].
     FindCoordinator(FindCoordinatorRequest),
-    /// Ask the coordinator, then [`GroupMember::on_join`]. The answer may take as long as the rebalance
-    /// timeout.
+    /// Send to the coordinator, then call [`GroupMember::on_join`]. The response can take up to the
+    /// rebalance timeout.
     Join(JoinGroupRequest),
-    /// This member leads and needs these topics' partitions: refresh the metadata, then [`GroupMember::on_metadata`].
+    /// The group leader needs the partition counts of these topics. Refresh the metadata, then call
+    /// [`GroupMember::on_metadata`].
     NeedMetadata(Vec<String>),
-    /// Ask the coordinator, then [`GroupMember::on_sync`].
+    /// Send to the coordinator, then call [`GroupMember::on_sync`].
     Sync(SyncGroupRequest),
-    /// Ask the coordinator, then [`GroupMember::on_heartbeat`].
+    /// Send to the coordinator, then call [`GroupMember::on_heartbeat`].
     Heartbeat(HeartbeatRequest),
-    /// Nothing until then.
+    /// No action is due before this time, in milliseconds.
     WaitUntil(u64),
 }
 
 #[derive(Debug)]
 enum State {
-    /// To join.
+    /// JoinGroup is due or in flight.
     Joining,
-    /// Joined; a leader has the members' subscriptions.
+    /// Joined. Only the group leader has the members' subscriptions.
     Syncing {
         members: Option<BTreeMap<String, Subscription>>,
     },
-    /// In a generation with an assignment.
+    /// The member has an assignment in the current generation.
     Stable { heartbeat_at_ms: u64 },
 }
 
-/// What a leader assigns, and goes by to notice when there is more.
+/// The metadata on which the group leader based its assignment. A change triggers a rebalance.
 #[derive(Debug)]
-struct Assigned {
-    /// How many partitions each topic has that somebody wants; none for one that is not there.
-    partitions: BTreeMap<String, u32>,
-    looks_again_ms: u64,
+struct MetadataSnapshot {
+    /// The partition count of each subscribed topic; zero if the topic does not exist.
+    partition_counts: BTreeMap<String, u32>,
+    refresh_at_ms: u64,
 }
 
-/// One member.
+/// The state machine of a consumer group member.
 ///
 /// ```no_run
 /// use corelog_client::core::{GroupAction, GroupMember, GroupSettings};
 ///
 /// # fn main() -> Result<(), Box<dyn std::error::Error>> {
-/// # let random = 0;
-/// let mut member = GroupMember::new(GroupSettings::new("billing", &["orders"]), random);
+/// # let seed = 0;
+/// let mut member = GroupMember::new(GroupSettings::new("billing", &["orders"]), seed);
 /// match member.next_action(0)? {
-///     GroupAction::FindCoordinator(request) => { /* ask, then `on_coordinator` */ }
+///     GroupAction::FindCoordinator(request) => { /* send, then call `on_coordinator` */ }
 ///     GroupAction::WaitUntil(at_ms) => { /* read and process records */ }
 ///     _ => { /* likewise */ }
 /// }
@@ -102,52 +103,53 @@ pub struct GroupMember {
     settings: GroupSettings,
     state: State,
     coordinator: Option<BrokerAddress>,
-    /// Nobody is asked for anything before.
-    rests_until_ms: u64,
-    /// When the coordinator has been silent for too long.
-    silent_at_ms: u64,
+    /// No request is sent before this time.
+    retry_at_ms: u64,
+    /// The coordinator is rediscovered if it has not responded by this time.
+    coordinator_deadline_ms: u64,
     member_id: WireString,
     generation: i32,
     protocol: WireString,
     assignment: Option<Assignment>,
-    /// While it leads and knows the topics of its generation.
-    assigned: Option<Assigned>,
-    /// Rests since the coordinator last answered well.
+    /// Set on the group leader once it has the metadata for this generation.
+    snapshot: Option<MetadataSnapshot>,
+    /// Failures since the last successful sync, heartbeat or commit.
     attempts: u32,
-    chance: Chance,
+    rng: Rng,
 }
 
 impl GroupMember {
-    /// A member that has not joined. `random`: a number that others do not have, for its rests.
-    pub fn new(settings: GroupSettings, random: u64) -> Self {
+    /// Creates a member that has not joined yet. `seed` drives the backoff jitter and should differ
+    /// between members.
+    pub fn new(settings: GroupSettings, seed: u64) -> Self {
         Self {
             settings,
             state: State::Joining,
             coordinator: None,
-            rests_until_ms: 0,
-            silent_at_ms: 0,
+            retry_at_ms: 0,
+            coordinator_deadline_ms: 0,
             member_id: WireString::default(),
             generation: -1,
             protocol: RANGE,
             assignment: None,
-            assigned: None,
+            snapshot: None,
             attempts: 0,
-            chance: Chance::new(random),
+            rng: Rng::new(seed),
         }
     }
 
-    /// Where the coordinator listens, once it is known.
+    /// The coordinator's address, if it is known.
     pub fn coordinator(&self) -> Option<&BrokerAddress> {
         self.coordinator.as_ref()
     }
 
-    /// The generation, or -1 outside of one.
+    /// The generation id, or -1 if the member has none.
     pub fn generation(&self) -> i32 {
         self.generation
     }
 
-    /// Whether the group forms anew: what this member was given before may be somebody else's soon.
-    pub fn is_forming(&self) -> bool {
+    /// Whether a rebalance is in progress, in which case the previous assignment may be revoked.
+    pub fn is_rebalancing(&self) -> bool {
         matches!(self.state, State::Joining | State::Syncing { .. })
     }
 
@@ -156,14 +158,14 @@ impl GroupMember {
         matches!(self.state, State::Stable { .. })
     }
 
-    /// The next thing to do.
+    /// Returns the next action to perform.
     ///
     /// # Errors
-    /// [`GroupError::Refused`] if the assignment cannot be written, which topic names that brokers accept
-    /// never cause.
+    /// [`GroupError`] if the subscription or assignment cannot be encoded. This cannot happen with
+    /// valid topic names.
     pub fn next_action(&mut self, now_ms: u64) -> Result<GroupAction, GroupError> {
-        if let Some(first) = self.before_coordinator(now_ms) {
-            return Ok(first);
+        if let Some(action) = self.discovery_action(now_ms) {
+            return Ok(action);
         }
         match &self.state {
             State::Joining => self.join_request().map(GroupAction::Join),
@@ -173,25 +175,25 @@ impl GroupMember {
             State::Syncing {
                 members: Some(members),
             } => {
-                let Some(assigned) = &self.assigned else {
-                    let topics = wanted(members).into_iter().cloned().collect();
+                let Some(snapshot) = &self.snapshot else {
+                    let topics = subscribed_topics(members).into_iter().cloned().collect();
                     return Ok(GroupAction::NeedMetadata(topics));
                 };
                 let assignments = assign_ranges(members, |topic| {
-                    let count = assigned.partitions.get(topic).copied();
+                    let count = snapshot.partition_counts.get(topic).copied();
                     count.filter(|count| *count > 0)
                 });
                 self.sync_request(&assignments).map(GroupAction::Sync)
             }
             State::Stable { heartbeat_at_ms } if *heartbeat_at_ms > now_ms => {
-                let Some(assigned) = &self.assigned else {
+                let Some(snapshot) = &self.snapshot else {
                     return Ok(GroupAction::WaitUntil(*heartbeat_at_ms));
                 };
-                if assigned.looks_again_ms <= now_ms {
-                    let topics = assigned.partitions.keys().cloned().collect();
+                if snapshot.refresh_at_ms <= now_ms {
+                    let topics = snapshot.partition_counts.keys().cloned().collect();
                     return Ok(GroupAction::NeedMetadata(topics));
                 }
-                let next_ms = assigned.looks_again_ms.min(*heartbeat_at_ms);
+                let next_ms = snapshot.refresh_at_ms.min(*heartbeat_at_ms);
                 Ok(GroupAction::WaitUntil(next_ms))
             }
             State::Stable { .. } => Ok(GroupAction::Heartbeat(HeartbeatRequest {
@@ -203,58 +205,60 @@ impl GroupMember {
         }
     }
 
-    /// How long the coordinator may be silent before it is looked up again, in milliseconds.
-    pub fn patience_ms(&self) -> u64 {
+    /// The time without a response after which the coordinator is rediscovered, in milliseconds.
+    pub fn coordinator_timeout_ms(&self) -> u64 {
         let interval_ms = self.settings.heartbeat_interval_ms;
-        let patience_ms = interval_ms.saturating_mul(SILENT_INTERVALS_MAX);
-        patience_ms.max(SILENT_MS_MIN)
+        let timeout_ms = interval_ms.saturating_mul(COORDINATOR_TIMEOUT_INTERVALS);
+        timeout_ms.max(COORDINATOR_TIMEOUT_MS_MIN)
     }
 
-    /// What comes before the coordinator is asked for anything: a rest, or finding it. `None`: it may be asked now.
-    pub fn before_coordinator(&self, now_ms: u64) -> Option<GroupAction> {
-        if self.rests_until_ms > now_ms {
-            return Some(GroupAction::WaitUntil(self.rests_until_ms));
+    /// Returns the backoff or FindCoordinator request that must precede any request to the
+    /// coordinator, or `None` if the coordinator is available.
+    pub fn discovery_action(&self, now_ms: u64) -> Option<GroupAction> {
+        if self.retry_at_ms > now_ms {
+            return Some(GroupAction::WaitUntil(self.retry_at_ms));
         }
-        if self.coordinator.is_some() && now_ms < self.silent_at_ms {
+        if self.coordinator.is_some() && now_ms < self.coordinator_deadline_ms {
             return None;
         }
         Some(GroupAction::FindCoordinator(FindCoordinatorRequest {
             key: self.settings.group.as_str().into(),
-            key_type: COORDINATOR_OF_GROUP,
+            key_type: GROUP_KEY_TYPE,
             ..FindCoordinatorRequest::default()
         }))
     }
 
-    /// The metadata was refreshed, or could not be. A leader whose topics have other partitions than it has assigned joins
-    /// again, upon which the group forms anew.
+    /// Handles the end of a metadata refresh, even a failed one. If the partition counts have
+    /// changed since the assignment, the group leader rejoins to trigger a rebalance.
     pub fn on_metadata(&mut self, metadata: &Metadata, now_ms: u64) {
-        let looks_again_ms = |partitions: &BTreeMap<String, u32>| {
+        let refresh_at_ms = |partition_counts: &BTreeMap<String, u32>| {
             let max_age_ms = self.settings.metadata_max_age_ms;
-            // A topic that is not there may be made at any moment.
-            let is_missing = partitions.values().any(|count| *count == 0);
+            // A missing topic may be created at any time, so refresh sooner.
+            let is_missing = partition_counts.values().any(|count| *count == 0);
             now_ms.saturating_add(if is_missing {
-                max_age_ms.min(MISSING_LOOK_MS)
+                max_age_ms.min(MISSING_TOPIC_REFRESH_MS)
             } else {
                 max_age_ms
             })
         };
-        match (&self.state, &mut self.assigned) {
+        match (&self.state, &mut self.snapshot) {
             (
                 State::Syncing {
                     members: Some(members),
                 },
-                assigned,
+                snapshot,
             ) => {
-                let partitions = partitions(metadata, wanted(members).into_iter());
-                *assigned = Some(Assigned {
-                    looks_again_ms: looks_again_ms(&partitions),
-                    partitions,
+                let partition_counts =
+                    partition_counts(metadata, subscribed_topics(members).into_iter());
+                *snapshot = Some(MetadataSnapshot {
+                    refresh_at_ms: refresh_at_ms(&partition_counts),
+                    partition_counts,
                 });
             }
-            (State::Stable { .. }, Some(assigned)) => {
-                let found = partitions(metadata, assigned.partitions.keys());
-                assigned.looks_again_ms = looks_again_ms(&found);
-                if found != assigned.partitions {
+            (State::Stable { .. }, Some(snapshot)) => {
+                let current = partition_counts(metadata, snapshot.partition_counts.keys());
+                snapshot.refresh_at_ms = refresh_at_ms(&current);
+                if current != snapshot.partition_counts {
                     self.state = State::Joining;
                 }
             }
@@ -262,19 +266,19 @@ impl GroupMember {
         }
     }
 
-    /// The coordinator was looked up.
+    /// Handles a FindCoordinator response.
     ///
     /// # Errors
-    /// A refusal that does not pass.
+    /// [`GroupError::Rejected`] for a non-retriable error code.
     pub fn on_coordinator(
         &mut self,
         response: &FindCoordinatorResponse,
         now_ms: u64,
     ) -> Result<(), GroupError> {
         if !response.error_code.is_none() {
-            return self.on_refusal("FindCoordinator", response.error_code, now_ms);
+            return self.on_error("FindCoordinator", response.error_code, now_ms);
         }
-        self.hear(now_ms);
+        self.reset_coordinator_deadline(now_ms);
         self.coordinator = Some(BrokerAddress {
             host: response.host.to_string(),
             port: u16::try_from(response.port).unwrap_or(0),
@@ -283,26 +287,28 @@ impl GroupMember {
         Ok(())
     }
 
-    /// The join was answered.
+    /// Handles a JoinGroup response.
     ///
     /// # Errors
-    /// A refusal that does not pass, or another member's blob that cannot be read.
+    /// [`GroupError::Rejected`] for a non-retriable error code, or [`GroupError::Malformed`] if a
+    /// member's subscription cannot be decoded.
     pub fn on_join(&mut self, response: JoinGroupResponse, now_ms: u64) -> Result<(), GroupError> {
-        self.hear(now_ms);
+        self.reset_coordinator_deadline(now_ms);
         match response.error_code {
             ErrorCode::NONE => {}
-            // The coordinator gives the id first, so that a lost answer leaves no ghost (KIP-394).
+            // The coordinator assigns the id first, so that a lost response leaves no orphaned
+            // member (KIP-394).
             ErrorCode::MEMBER_ID_REQUIRED => {
                 self.member_id = response.member_id.detached();
                 return Ok(());
             }
-            code => return self.on_refusal("JoinGroup", code, now_ms),
+            code => return self.on_error("JoinGroup", code, now_ms),
         }
         self.member_id = response.member_id.detached();
         self.generation = response.generation_id;
         self.protocol = response.protocol_name.map_or(RANGE, |name| name.detached());
-        let leads = response.leader == self.member_id;
-        let members = if leads {
+        let is_leader = response.leader == self.member_id;
+        let members = if is_leader {
             let mut members = BTreeMap::new();
             for member in response.members {
                 let subscription =
@@ -313,19 +319,20 @@ impl GroupMember {
         } else {
             None
         };
-        self.assigned = None;
+        self.snapshot = None;
         self.state = State::Syncing { members };
         Ok(())
     }
 
-    /// The sync was answered.
+    /// Handles a SyncGroup response.
     ///
     /// # Errors
-    /// A refusal that does not pass, or an assignment that cannot be read.
+    /// [`GroupError::Rejected`] for a non-retriable error code, or [`GroupError::Malformed`] if the
+    /// assignment cannot be decoded.
     pub fn on_sync(&mut self, response: SyncGroupResponse, now_ms: u64) -> Result<(), GroupError> {
-        self.hear(now_ms);
+        self.reset_coordinator_deadline(now_ms);
         if !response.error_code.is_none() {
-            return self.on_refusal("SyncGroup", response.error_code, now_ms);
+            return self.on_error("SyncGroup", response.error_code, now_ms);
         }
         let assignment =
             Assignment::decode(response.assignment).map_err(|_| GroupError::Malformed)?;
@@ -337,14 +344,14 @@ impl GroupMember {
         Ok(())
     }
 
-    /// A heartbeat was answered.
+    /// Handles a Heartbeat response.
     ///
     /// # Errors
-    /// A refusal that does not pass.
+    /// [`GroupError::Rejected`] for a non-retriable error code.
     pub fn on_heartbeat(&mut self, code: ErrorCode, now_ms: u64) -> Result<(), GroupError> {
-        self.hear(now_ms);
+        self.reset_coordinator_deadline(now_ms);
         if !code.is_none() {
-            return self.on_refusal("Heartbeat", code, now_ms);
+            return self.on_error("Heartbeat", code, now_ms);
         }
         self.attempts = 0;
         if let State::Stable { heartbeat_at_ms } = &mut self.state {
@@ -353,73 +360,74 @@ impl GroupMember {
         Ok(())
     }
 
-    /// A commit was answered.
+    /// Handles an OffsetCommit response.
     ///
     /// # Errors
-    /// The first partition's that was not stored: [`GroupError::LeftBehind`] when the group has moved on,
-    /// [`GroupError::Refused`] for anything else.
+    /// The error of the first failed partition: [`GroupError::StaleGeneration`] if the member's
+    /// generation has ended, otherwise [`GroupError::Rejected`].
     pub fn on_commit(
         &mut self,
         response: &OffsetCommitResponse,
         now_ms: u64,
     ) -> Result<(), GroupError> {
-        self.hear(now_ms);
+        self.reset_coordinator_deadline(now_ms);
         let partitions = response.topics.iter().flat_map(|topic| &topic.partitions);
         let mut codes = partitions.map(|partition| partition.error_code);
         let Some(code) = codes.find(|code| !code.is_none()) else {
             self.attempts = 0;
             return Ok(());
         };
-        match (code, &mut self.assigned) {
-            // Deleted, or too new for the coordinator. Whoever leads the group looks what there is.
-            (ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, Some(assigned)) => {
-                assigned.looks_again_ms = now_ms;
+        match (code, &mut self.snapshot) {
+            // The topic was deleted, or is not yet known to the coordinator. The group leader
+            // refreshes its metadata.
+            (ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, Some(snapshot)) => {
+                snapshot.refresh_at_ms = now_ms;
             }
             (ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, None) => {}
-            _ => self.on_refusal("OffsetCommit", code, now_ms)?,
+            _ => self.on_error("OffsetCommit", code, now_ms)?,
         }
         Err(match code {
             ErrorCode::UNKNOWN_MEMBER_ID
             | ErrorCode::ILLEGAL_GENERATION
-            | ErrorCode::REBALANCE_IN_PROGRESS => GroupError::LeftBehind { code },
-            code => GroupError::Refused {
+            | ErrorCode::REBALANCE_IN_PROGRESS => GroupError::StaleGeneration { code },
+            code => GroupError::Rejected {
                 request: "OffsetCommit",
                 code,
             },
         })
     }
 
-    /// The request to leave was answered.
+    /// Handles a LeaveGroup response.
     ///
     /// # Errors
-    /// [`GroupError::Refused`], but not for a member that had gone already.
+    /// [`GroupError::Rejected`]. It is not an error if the member was already removed.
     pub fn on_leave(
         &mut self,
         response: &LeaveGroupResponse,
         now_ms: u64,
     ) -> Result<(), GroupError> {
-        self.hear(now_ms);
+        self.reset_coordinator_deadline(now_ms);
         let code = response.error_code;
         if code.is_none() || code == ErrorCode::UNKNOWN_MEMBER_ID {
             return Ok(());
         }
         let request = "LeaveGroup";
-        self.on_refusal(request, code, now_ms)?;
-        Err(GroupError::Refused { request, code })
+        self.on_error(request, code, now_ms)?;
+        Err(GroupError::Rejected { request, code })
     }
 
-    /// The coordinator's connection ended, or it has moved: it is looked up again.
+    /// Handles a disconnect or a coordinator change: backs off, then rediscovers the coordinator.
     pub fn on_connection_lost(&mut self, now_ms: u64) {
         self.coordinator = None;
-        self.rest(now_ms);
+        self.back_off(now_ms);
     }
 
-    /// The assignment of a new generation, once.
+    /// Takes the assignment of a new generation. Each assignment is returned once.
     pub fn take_assignment(&mut self) -> Option<Assignment> {
         self.assignment.take()
     }
 
-    /// The request for the positions that are stored for these partitions.
+    /// Builds the request for the committed offsets of the assigned partitions.
     pub fn offset_fetch_request(&self, assignment: &Assignment) -> OffsetFetchRequest {
         let topics = assignment
             .topics
@@ -435,11 +443,12 @@ impl GroupMember {
         }
     }
 
-    /// The request that stores positions: the offset behind the last record that was processed. `None` without any.
+    /// Builds an OffsetCommit request, or returns `None` if `positions` is empty. Each position is
+    /// the offset after the last processed record.
     ///
     /// # Errors
-    /// [`GroupError::LeftBehind`] where the generation is over in which the positions were reached: the coordinator would take
-    /// them for those of the next one.
+    /// [`GroupError::StaleGeneration`] if the positions belong to a generation that has ended. The
+    /// coordinator would otherwise attribute them to the next generation.
     pub fn commit_request<'a>(
         &self,
         positions: impl Iterator<Item = (&'a str, i32, i64)>,
@@ -465,7 +474,7 @@ impl GroupMember {
         }
         if self.generation < 0 || matches!(self.state, State::Syncing { .. }) {
             let code = ErrorCode::REBALANCE_IN_PROGRESS;
-            return Err(GroupError::LeftBehind { code });
+            return Err(GroupError::StaleGeneration { code });
         }
         Ok(Some(OffsetCommitRequest {
             group_id: self.settings.group.as_str().into(),
@@ -476,7 +485,8 @@ impl GroupMember {
         }))
     }
 
-    /// The request to leave, if the member ever joined: its partitions then pass on at once.
+    /// Builds a LeaveGroup request if the member has an id. Leaving lets the group reassign its
+    /// partitions immediately.
     pub fn leave_request(&self) -> Option<LeaveGroupRequest> {
         if self.member_id.is_empty() {
             return None;
@@ -492,7 +502,7 @@ impl GroupMember {
         let subscription = Subscription {
             topics: self.settings.topics.clone(),
         };
-        let metadata = subscription.encode().map_err(|_| GroupError::Refused {
+        let metadata = subscription.encode().map_err(|_| GroupError::Rejected {
             request: "JoinGroup",
             code: ErrorCode::INVALID_TOPIC_EXCEPTION,
         })?;
@@ -533,15 +543,15 @@ impl GroupMember {
         })
     }
 
-    fn on_refusal(
+    fn on_error(
         &mut self,
         request: &'static str,
         code: ErrorCode,
         now_ms: u64,
     ) -> Result<(), GroupError> {
         match code {
-            // It will know the group in a moment.
-            ErrorCode::COORDINATOR_LOAD_IN_PROGRESS => self.rest(now_ms),
+            // The coordinator is still loading the group, so retry on the same broker.
+            ErrorCode::COORDINATOR_LOAD_IN_PROGRESS => self.back_off(now_ms),
             ErrorCode::UNKNOWN_MEMBER_ID => {
                 self.member_id = WireString::default();
                 self.generation = -1;
@@ -551,35 +561,35 @@ impl GroupMember {
                 self.state = State::Joining;
             }
             code if code.is_retriable() => self.on_connection_lost(now_ms),
-            code => return Err(GroupError::Refused { request, code }),
+            code => return Err(GroupError::Rejected { request, code }),
         }
         Ok(())
     }
 
-    /// Whatever it says, the coordinator is there.
-    fn hear(&mut self, now_ms: u64) {
-        self.silent_at_ms = now_ms.saturating_add(self.patience_ms());
+    /// Any response, including an error, shows that the coordinator is alive.
+    fn reset_coordinator_deadline(&mut self, now_ms: u64) {
+        self.coordinator_deadline_ms = now_ms.saturating_add(self.coordinator_timeout_ms());
     }
 
-    fn rest(&mut self, now_ms: u64) {
+    fn back_off(&mut self, now_ms: u64) {
         self.attempts = self.attempts.saturating_add(1);
         let settings = &self.settings;
-        let (first_ms, longest_ms) = (settings.retry_backoff_ms, settings.retry_backoff_ms_max);
-        let rest_ms = rest_ms(first_ms, longest_ms, self.attempts, &mut self.chance);
-        self.rests_until_ms = now_ms.saturating_add(rest_ms);
+        let (initial_ms, max_ms) = (settings.retry_backoff_ms, settings.retry_backoff_ms_max);
+        let backoff_ms = backoff_ms(initial_ms, max_ms, self.attempts, &mut self.rng);
+        self.retry_at_ms = now_ms.saturating_add(backoff_ms);
     }
 }
 
-/// The topics that any of these members wants.
-fn wanted(members: &BTreeMap<String, Subscription>) -> BTreeSet<&String> {
+/// The union of the members' subscriptions.
+fn subscribed_topics(members: &BTreeMap<String, Subscription>) -> BTreeSet<&String> {
     let subscriptions = members.values();
     subscriptions
         .flat_map(|subscription| &subscription.topics)
         .collect()
 }
 
-/// How many partitions each of these topics has; none if it is not there.
-fn partitions<'t>(
+/// The partition count of each topic; zero if the topic does not exist.
+fn partition_counts<'t>(
     metadata: &Metadata,
     topics: impl Iterator<Item = &'t String>,
 ) -> BTreeMap<String, u32> {

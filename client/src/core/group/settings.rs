@@ -1,39 +1,42 @@
-//! How a member behaves, and why it may have to stop.
+//! Consumer group settings and errors.
 
 use std::fmt;
 
 use corelog_wire::ErrorCode;
 
-/// How a member behaves.
+/// Settings of a consumer group member.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct GroupSettings {
-    /// The group.
+    /// The group id.
     pub group: String,
-    /// The topics that the member wants to read.
+    /// The topics to subscribe to.
     pub topics: Vec<String>,
-    /// After how long without a heartbeat the member counts as gone, in milliseconds.
+    /// Time without a heartbeat after which the coordinator removes the member, in milliseconds.
     pub session_timeout_ms: i32,
-    /// How long the group waits for its members when it forms anew, in milliseconds.
+    /// Maximum time that the coordinator waits for members to rejoin in a rebalance, in
+    /// milliseconds.
     pub rebalance_timeout_ms: i32,
-    /// How often a heartbeat goes out, in milliseconds.
+    /// Interval between heartbeats, in milliseconds.
     pub heartbeat_interval_ms: u64,
-    /// How long the member that leads the group goes by what it knows of topics, in milliseconds: then it looks whether there
-    /// are new ones, or more partitions, and the group forms anew if so. A topic that is not there is looked for every two seconds.
+    /// Interval at which the group leader refreshes topic metadata, in milliseconds. New topics or
+    /// partitions trigger a rebalance. While a subscribed topic does not exist, the interval is at
+    /// most two seconds.
     pub metadata_max_age_ms: u64,
-    /// Whether all records that were handed out count as processed when the group forms anew, and are committed before.
-    /// That is right for programs which are done with one batch before they ask for the next. Otherwise others read again
-    /// what was not committed. Leaving commits nothing: whoever leaves knows what of the last batch is done.
-    pub commits_before_rebalance: bool,
-    /// How long the member rests after the first refusal that may pass or lost connection, in milliseconds. The rest
-    /// doubles with each further one, and up to half of it is left out by chance, so that members do not come back
-    /// together.
+    /// Whether to commit all delivered records before a rebalance. Enable this if the application
+    /// finishes each batch before polling for the next. Otherwise, uncommitted records are
+    /// redelivered. Leaving the group never commits, because only the caller knows how much of the
+    /// last batch was processed.
+    pub commit_before_rebalance: bool,
+    /// Initial backoff after a retriable error or a disconnect, in milliseconds. It doubles with
+    /// each failure, and jitter reduces it by up to half so that members do not retry in lockstep.
     pub retry_backoff_ms: u64,
-    /// The longest rest, in milliseconds.
+    /// Maximum backoff, in milliseconds.
     pub retry_backoff_ms_max: u64,
 }
 
 impl GroupSettings {
-    /// Kafka's own defaults, but for topics, which are looked at every half a minute.
+    /// Creates settings with Kafka's default session timeout and heartbeat interval, a 60 s
+    /// rebalance timeout and a 30 s metadata refresh interval.
     pub fn new(group: &str, topics: &[&str]) -> Self {
         Self {
             group: group.to_owned(),
@@ -42,46 +45,47 @@ impl GroupSettings {
             rebalance_timeout_ms: 60_000,
             heartbeat_interval_ms: 3_000,
             metadata_max_age_ms: 30_000,
-            commits_before_rebalance: false,
+            commit_before_rebalance: false,
             retry_backoff_ms: 100,
             retry_backoff_ms_max: 1_000,
         }
     }
 }
 
-/// Why a member cannot go on.
+/// A consumer group error.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum GroupError {
-    /// The coordinator refuses: for good, or longer than was waited ([`ErrorCode::is_retriable`]).
-    Refused {
-        /// What was asked.
+    /// The coordinator returned a non-retriable error, or a retriable one that outlasted the
+    /// timeout (see [`ErrorCode::is_retriable`]).
+    Rejected {
+        /// The API name of the request.
         request: &'static str,
-        /// Its code.
+        /// The error code.
         code: ErrorCode,
     },
-    /// The member is no longer in the generation that it commits for: what it read since the last commit is
-    /// read again by others.
-    LeftBehind {
-        /// The coordinator's code, or the one that it would give.
+    /// The commit belongs to a generation that has ended. Records consumed since the last commit
+    /// will be redelivered.
+    StaleGeneration {
+        /// The coordinator's error code, or the equivalent code if the client detected the error.
         code: ErrorCode,
     },
-    /// Another member's blob, or the assignment, cannot be read.
+    /// A subscription or an assignment is malformed.
     Malformed,
 }
 
 impl fmt::Display for GroupError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Refused { request, code } => {
-                write!(f, "the group's coordinator refuses {request}: {code}")
+            Self::Rejected { request, code } => {
+                write!(f, "the group coordinator rejected {request}: {code}")
             }
-            Self::LeftBehind { code } => write!(
+            Self::StaleGeneration { code } => write!(
                 f,
-                "this member is no longer in the group's generation ({code}); poll again to rejoin, \
-                 and process faster than the session timeout"
+                "this member is not in the group's current generation ({code}); poll again to \
+                 rejoin, and keep the time between polls below the session timeout"
             ),
             Self::Malformed => f.write_str(
-                "what members of the group say to each other cannot be read; do all use the range assignor?",
+                "malformed group subscription or assignment; check that all members use the range assignor",
             ),
         }
     }

@@ -25,8 +25,7 @@ fn metadata(partitions: i32) -> Metadata {
     metadata
 }
 
-/// A member that has found its coordinator.
-fn found() -> GroupMember {
+fn member_with_coordinator() -> GroupMember {
     let mut member = GroupMember::new(GroupSettings::new("g", &["t"]), 0);
     let action = member.next_action(0).unwrap();
     assert!(matches!(action, GroupAction::FindCoordinator(request) if request.key == *"g"));
@@ -47,7 +46,7 @@ fn join_request(member: &mut GroupMember) -> JoinGroupRequest {
     }
 }
 
-fn joined(leader: &str, members: &[&str], generation_id: i32) -> JoinGroupResponse {
+fn join_response(leader: &str, members: &[&str], generation_id: i32) -> JoinGroupResponse {
     let metadata = Subscription {
         topics: vec!["t".into()],
     };
@@ -69,9 +68,9 @@ fn joined(leader: &str, members: &[&str], generation_id: i32) -> JoinGroupRespon
 }
 
 /// A member in generation 7 with partitions 2 and 3.
-fn stable() -> GroupMember {
-    let mut member = found();
-    member.on_join(joined("other", &[], 7), 0).unwrap();
+fn stable_member() -> GroupMember {
+    let mut member = member_with_coordinator();
+    member.on_join(join_response("other", &[], 7), 0).unwrap();
     let assignment = Assignment {
         topics: vec![TopicPartitions {
             topic: "t".into(),
@@ -84,13 +83,17 @@ fn stable() -> GroupMember {
     };
     member.on_sync(response, 0).unwrap();
     assert_eq!(member.take_assignment(), Some(assignment));
-    assert_eq!(member.take_assignment(), None, "told once");
+    assert_eq!(
+        member.take_assignment(),
+        None,
+        "the assignment is returned only once"
+    );
     member
 }
 
 #[test]
-fn a_member_takes_the_id_that_it_is_given_and_joins_again() {
-    let mut member = found();
+fn member_rejoins_with_assigned_id() {
+    let mut member = member_with_coordinator();
     assert!(join_request(&mut member).member_id.is_empty());
     let response = JoinGroupResponse {
         error_code: ErrorCode::MEMBER_ID_REQUIRED,
@@ -102,12 +105,12 @@ fn a_member_takes_the_id_that_it_is_given_and_joins_again() {
 }
 
 #[test]
-fn the_leader_brings_everybodys_assignment() {
-    let mut member = found();
+fn leader_submits_all_assignments() {
+    let mut member = member_with_coordinator();
     member
-        .on_join(joined("me", &["me", "other"], 7), 0)
+        .on_join(join_response("me", &["me", "other"], 7), 0)
         .unwrap();
-    // Also of topics that it knows: they may have more partitions by now.
+    // The leader refreshes cached topics too, because partitions may have been added.
     let action = member.next_action(0).unwrap();
     assert_eq!(action, GroupAction::NeedMetadata(vec!["t".into()]));
     member.on_metadata(&metadata(4), 0);
@@ -119,10 +122,10 @@ fn the_leader_brings_everybodys_assignment() {
     let assigned: Vec<(String, Vec<i32>)> = request
         .assignments
         .into_iter()
-        .map(|one| {
-            let assignment = Assignment::decode(one.assignment).unwrap();
+        .map(|entry| {
+            let assignment = Assignment::decode(entry.assignment).unwrap();
             (
-                one.member_id.to_string(),
+                entry.member_id.to_string(),
                 assignment.topics[0].partitions.clone(),
             )
         })
@@ -134,17 +137,17 @@ fn the_leader_brings_everybodys_assignment() {
 }
 
 #[test]
-fn a_leader_goes_on_without_a_topic_until_it_is_there() {
-    let mut member = found();
-    member.on_join(joined("me", &["me"], 7), 0).unwrap();
-    let nothing = Metadata::default();
+fn leader_rebalances_when_missing_topic_is_created() {
+    let mut member = member_with_coordinator();
+    member.on_join(join_response("me", &["me"], 7), 0).unwrap();
+    let no_topics = Metadata::default();
     let action = member.next_action(0).unwrap();
     assert_eq!(action, GroupAction::NeedMetadata(vec!["t".into()]));
-    member.on_metadata(&nothing, 0);
+    member.on_metadata(&no_topics, 0);
     let action = member.next_action(0).unwrap();
     assert!(matches!(action, GroupAction::Sync(_)));
     member.on_sync(SyncGroupResponse::default(), 0).unwrap();
-    member.on_metadata(&nothing, 0);
+    member.on_metadata(&no_topics, 0);
     assert!(member.is_stable());
     member.on_metadata(&metadata(1), 0);
     let action = member.next_action(0).unwrap();
@@ -152,9 +155,9 @@ fn a_leader_goes_on_without_a_topic_until_it_is_there() {
 }
 
 #[test]
-fn a_leader_looks_for_new_partitions_between_heartbeats() {
-    let mut member = found();
-    member.on_join(joined("me", &["me"], 7), 0).unwrap();
+fn leader_detects_added_partitions_between_heartbeats() {
+    let mut member = member_with_coordinator();
+    member.on_join(join_response("me", &["me"], 7), 0).unwrap();
     member.on_metadata(&metadata(4), 0);
     member.next_action(0).unwrap();
     let assignment = Assignment { topics: Vec::new() }.encode().unwrap();
@@ -171,20 +174,20 @@ fn a_leader_looks_for_new_partitions_between_heartbeats() {
     let action = member.next_action(age_ms).unwrap();
     assert!(matches!(action, GroupAction::WaitUntil(_)), "{action:?}");
     member.on_metadata(&metadata(5), age_ms);
-    assert!(member.is_forming());
+    assert!(member.is_rebalancing());
 }
 
 #[test]
-fn a_follower_brings_nothing() {
-    let mut member = found();
-    member.on_join(joined("other", &[], 7), 0).unwrap();
+fn follower_submits_no_assignments() {
+    let mut member = member_with_coordinator();
+    member.on_join(join_response("other", &[], 7), 0).unwrap();
     let action = member.next_action(0).unwrap();
     assert!(matches!(action, GroupAction::Sync(request) if request.assignments.is_empty()));
 }
 
 #[test]
-fn heartbeats_go_out_at_their_interval() {
-    let mut member = stable();
+fn heartbeats_follow_configured_interval() {
+    let mut member = stable_member();
     let next = |member: &mut GroupMember, now_ms| member.next_action(now_ms).unwrap();
     assert_eq!(next(&mut member, 2_999), GroupAction::WaitUntil(3_000));
     assert!(
@@ -196,8 +199,8 @@ fn heartbeats_go_out_at_their_interval() {
 }
 
 #[test]
-fn a_rebalance_makes_the_member_join_again_under_its_id() {
-    let mut member = stable();
+fn member_keeps_id_across_rebalance() {
+    let mut member = stable_member();
     member
         .on_heartbeat(ErrorCode::REBALANCE_IN_PROGRESS, 0)
         .unwrap();
@@ -205,8 +208,8 @@ fn a_rebalance_makes_the_member_join_again_under_its_id() {
 }
 
 #[test]
-fn an_expired_member_joins_as_a_new_one() {
-    let mut member = stable();
+fn expired_member_rejoins_without_id() {
+    let mut member = stable_member();
     member
         .on_heartbeat(ErrorCode::UNKNOWN_MEMBER_ID, 0)
         .unwrap();
@@ -215,8 +218,8 @@ fn an_expired_member_joins_as_a_new_one() {
 }
 
 #[test]
-fn a_commit_carries_its_generation_and_one_left_behind_is_told() {
-    let mut member = stable();
+fn commit_includes_generation_and_fails_when_stale() {
+    let mut member = stable_member();
     let positions = [("t", 2, 10), ("t", 3, 11)];
     let request = member.commit_request(positions.into_iter());
     let request = request.unwrap().unwrap();
@@ -225,14 +228,14 @@ fn a_commit_carries_its_generation_and_one_left_behind_is_told() {
     assert_eq!(request.topics.len(), 1);
     assert_eq!(request.topics[0].partitions[1].committed_offset, 11);
     let error = member
-        .on_commit(&committed(ErrorCode::ILLEGAL_GENERATION), 0)
+        .on_commit(&commit_response(ErrorCode::ILLEGAL_GENERATION), 0)
         .unwrap_err();
-    assert!(matches!(error, GroupError::LeftBehind { .. }));
+    assert!(matches!(error, GroupError::StaleGeneration { .. }));
     assert!(!member.is_stable());
 }
 
-/// An answer to a commit for two partitions; the second one has this code.
-fn committed(error_code: ErrorCode) -> OffsetCommitResponse {
+/// A response for two partitions, with `error_code` on the second.
+fn commit_response(error_code: ErrorCode) -> OffsetCommitResponse {
     let partition = |partition_index, error_code| OffsetCommitResponsePartition {
         partition_index,
         error_code,
@@ -248,12 +251,12 @@ fn committed(error_code: ErrorCode) -> OffsetCommitResponse {
 }
 
 #[test]
-fn a_member_finds_a_moved_coordinator_and_goes_on_in_its_generation() {
-    let mut member = stable();
+fn member_keeps_generation_when_coordinator_moves() {
+    let mut member = stable_member();
     let error = member
-        .on_commit(&committed(ErrorCode::NOT_COORDINATOR), 1_000)
+        .on_commit(&commit_response(ErrorCode::NOT_COORDINATOR), 1_000)
         .unwrap_err();
-    assert!(matches!(error, GroupError::Refused { code, .. } if code.is_retriable()));
+    assert!(matches!(error, GroupError::Rejected { code, .. } if code.is_retriable()));
     assert!(member.coordinator().is_none());
     let action = member.next_action(1_000).unwrap();
     assert!(
@@ -262,11 +265,11 @@ fn a_member_finds_a_moved_coordinator_and_goes_on_in_its_generation() {
     );
     let action = member.next_action(1_100).unwrap();
     assert!(matches!(action, GroupAction::FindCoordinator(_)));
-    let elsewhere = FindCoordinatorResponse {
+    let new_coordinator = FindCoordinatorResponse {
         host: "elsewhere".into(),
         ..FindCoordinatorResponse::default()
     };
-    member.on_coordinator(&elsewhere, 1_100).unwrap();
+    member.on_coordinator(&new_coordinator, 1_100).unwrap();
     assert!(member.is_stable());
     let action = member.next_action(3_000).unwrap();
     assert!(
@@ -276,38 +279,38 @@ fn a_member_finds_a_moved_coordinator_and_goes_on_in_its_generation() {
 }
 
 #[test]
-fn positions_of_a_generation_that_is_over_are_not_sent() {
-    let left_behind = GroupError::LeftBehind {
+fn offsets_of_stale_generation_are_not_committed() {
+    let stale = GroupError::StaleGeneration {
         code: ErrorCode::REBALANCE_IN_PROGRESS,
     };
     let commit = |member: &GroupMember| member.commit_request([("t", 2, 10)].into_iter());
-    let mut member = stable();
+    let mut member = stable_member();
     let rebalance = ErrorCode::REBALANCE_IN_PROGRESS;
     member.on_heartbeat(rebalance, 0).unwrap();
-    // The coordinator takes them until all members have come.
+    // The coordinator accepts commits of the old generation until all members have rejoined.
     let request = commit(&member).unwrap().unwrap();
     assert_eq!(request.generation_id_or_member_epoch, 7);
-    member.on_join(joined("other", &[], 8), 0).unwrap();
-    assert_eq!(commit(&member), Err(left_behind.clone()));
+    member.on_join(join_response("other", &[], 8), 0).unwrap();
+    assert_eq!(commit(&member), Err(stale.clone()));
 
-    let mut expired = stable();
+    let mut expired = stable_member();
     let unknown = ErrorCode::UNKNOWN_MEMBER_ID;
     expired.on_heartbeat(unknown, 0).unwrap();
-    assert_eq!(commit(&expired), Err(left_behind));
+    assert_eq!(commit(&expired), Err(stale));
     assert_eq!(expired.commit_request([].into_iter()), Ok(None));
 }
 
 #[test]
-fn a_deleted_topic_does_not_cost_the_coordinator() {
-    let mut member = stable();
-    let deleted = committed(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION);
+fn commit_to_deleted_topic_keeps_coordinator() {
+    let mut member = stable_member();
+    let deleted = commit_response(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION);
     assert!(member.on_commit(&deleted, 1_000).is_err());
-    assert_eq!(member.before_coordinator(1_000), None);
+    assert_eq!(member.discovery_action(1_000), None);
 }
 
 #[test]
-fn a_coordinator_that_keeps_a_member_waiting_is_looked_up_now_and_then() {
-    let mut member = found();
+fn coordinator_is_rediscovered_during_long_join() {
+    let mut member = member_with_coordinator();
     assert!(matches!(
         member.next_action(5_999),
         Ok(GroupAction::Join(_))
@@ -317,8 +320,8 @@ fn a_coordinator_that_keeps_a_member_waiting_is_looked_up_now_and_then() {
         matches!(action, GroupAction::FindCoordinator(_)),
         "{action:?}"
     );
-    let same = FindCoordinatorResponse::default();
-    member.on_coordinator(&same, 6_000).unwrap();
+    let same_coordinator = FindCoordinatorResponse::default();
+    member.on_coordinator(&same_coordinator, 6_000).unwrap();
     assert!(matches!(
         member.next_action(6_000),
         Ok(GroupAction::Join(_))
@@ -326,8 +329,8 @@ fn a_coordinator_that_keeps_a_member_waiting_is_looked_up_now_and_then() {
 }
 
 #[test]
-fn a_coordinator_that_still_loads_is_asked_again_after_a_rest() {
-    let mut member = stable();
+fn loading_coordinator_is_retried_after_backoff() {
+    let mut member = stable_member();
     let loading = ErrorCode::COORDINATOR_LOAD_IN_PROGRESS;
     member.on_heartbeat(loading, 3_000).unwrap();
     let action = member.next_action(3_000).unwrap();
@@ -340,15 +343,15 @@ fn a_coordinator_that_still_loads_is_asked_again_after_a_rest() {
 }
 
 #[test]
-fn a_refusal_that_does_not_pass_is_an_error() {
-    let mut member = found();
+fn non_retriable_error_is_returned() {
+    let mut member = member_with_coordinator();
     let response = JoinGroupResponse {
         error_code: ErrorCode::INCONSISTENT_GROUP_PROTOCOL,
         ..JoinGroupResponse::default()
     };
     assert_eq!(
         member.on_join(response, 0).unwrap_err(),
-        GroupError::Refused {
+        GroupError::Rejected {
             request: "JoinGroup",
             code: ErrorCode::INCONSISTENT_GROUP_PROTOCOL
         }
@@ -356,21 +359,21 @@ fn a_refusal_that_does_not_pass_is_an_error() {
 }
 
 #[test]
-fn only_a_member_that_joined_leaves() {
+fn leave_requires_membership() {
     assert!(
         GroupMember::new(GroupSettings::new("g", &["t"]), 0)
             .leave_request()
             .is_none()
     );
-    let mut member = stable();
+    let mut member = stable_member();
     assert_eq!(member.leave_request().unwrap().member_id, *"me");
-    let answer = |error_code| LeaveGroupResponse {
+    let response = |error_code| LeaveGroupResponse {
         error_code,
         ..LeaveGroupResponse::default()
     };
-    let expired = answer(ErrorCode::UNKNOWN_MEMBER_ID);
+    let expired = response(ErrorCode::UNKNOWN_MEMBER_ID);
     assert_eq!(member.on_leave(&expired, 0), Ok(()));
-    let moved = answer(ErrorCode::NOT_COORDINATOR);
-    assert!(member.on_leave(&moved, 0).is_err());
+    let not_coordinator = response(ErrorCode::NOT_COORDINATOR);
+    assert!(member.on_leave(&not_coordinator, 0).is_err());
     assert!(member.coordinator().is_none());
 }

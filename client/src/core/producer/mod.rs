@@ -1,23 +1,24 @@
-//! The producer: records to batches, batches to requests, answers to outcomes.
+//! The producer state machine: batching, sequencing, retries and delivery outcomes.
 //!
-//! The life of a record: [`ProducerCore::publish`] puts it into the open batch of its partition →
-//! [`ProducerCore::next_request`] closes batches that are full or have lingered, gives them sequences and
-//! packs them for one broker → [`ProducerCore::on_response`] or [`ProducerCore::on_send_failed`] settles
-//! them or lets them wait for another attempt → [`ProducerCore::next_outcome`] tells what came of them.
+//! [`ProducerCore::publish`] appends a record to its partition's open batch.
+//! [`ProducerCore::next_request`] closes batches that are full or past their linger time, assigns
+//! sequences, and builds a request for one broker. [`ProducerCore::on_response`] and
+//! [`ProducerCore::on_send_failed`] complete the batches or schedule retries.
+//! [`ProducerCore::next_outcome`] returns the results.
 //!
 //! Invariants:
-//! 1. Every record that was taken gets exactly one outcome, and not much later than its deadline.
-//! 2. `No` is said only when no attempt can have been stored: each one was refused by an answer that
-//!    excludes it, or none was made. Otherwise the outcome is `Yes` or `Unknown`.
-//! 3. Bytes whose outcome is open never exceed [`ProducerSettings::buffered_bytes_max`], but for a single record that is
-//!    larger by itself.
-//! 4. A batch that may be stored is never sent under another producer id or epoch.
-//! 5. A message keeps its id over every attempt.
+//! 1. Every accepted record gets exactly one outcome, at the latest shortly after its deadline.
+//! 2. The outcome is `Failed` only if no attempt can have been stored: the batch was never sent, or
+//!    every attempt was definitely rejected. Otherwise it is `Stored` or `Unknown`.
+//! 3. Pending bytes never exceed [`ProducerSettings::buffered_bytes_max`], except for a single
+//!    oversized record.
+//! 4. A batch that may have been stored is never resent with a different producer id or epoch.
+//! 5. A message keeps its id across retries.
 //!
-//! Sources: KIP-98 (idempotent producers), KIP-360 (starting over after lost state), KIP-480 (records
-//! without a key stay with one partition until its batch is full).
+//! Sources: KIP-98 (idempotent producer), KIP-360 (epoch bump after lost state), KIP-480 (sticky
+//! partitioning).
 
-mod answers;
+mod responses;
 mod message_id;
 mod outcome;
 mod partition_queue;
@@ -38,85 +39,83 @@ use corelog_wire::{
 
 use self::message_id::MESSAGE_ID_BYTES_MAX;
 pub use self::message_id::{MESSAGE_ID_HEADER, MessageId};
-use self::outcome::Published;
+use self::outcome::PendingRecord;
 pub use self::outcome::{
     BatchOutcome, Durability, Outcome, PublishError, PublishFailure, PublishId, Receipt,
     RecordOutcome,
 };
-use self::partition_queue::{Appending, PartitionQueue, ProducerIdentity};
-pub use self::record::{PublishRefusal, RecordToPublish};
-use self::settings::BATCHES_REMEMBERED;
+use self::partition_queue::{AppendContext, PartitionQueue, ProducerIdentity};
+pub use self::record::{EnqueueError, ProducerRecord};
+use self::settings::DEDUPLICATION_WINDOW_BATCHES;
 pub use self::settings::ProducerSettings;
 use self::topic::TopicQueues;
-use super::{Chance, Metadata, rest_ms};
+use super::{Metadata, Rng, backoff_ms};
 
-/// Acknowledged when the topic's own contract is met.
+/// The broker acknowledges once the topic's durability requirement is met.
 const ACKS_ALL: i16 = -1;
 
-/// What a record may need beside its own bytes: a batch's header, and the name and lengths of an id's.
-const BATCH_FIELDS_BYTES_MAX: usize = HEADER_BYTES + MESSAGE_ID_HEADER.len() + 10;
+/// Maximum overhead of adding a record: a batch header, plus the key and length fields of the
+/// message id header.
+const BATCH_OVERHEAD_BYTES_MAX: usize = HEADER_BYTES + MESSAGE_ID_HEADER.len() + 10;
 
-/// Names a request of one producer.
+/// Identifies a Produce request within one producer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct SendId(pub u64);
 
-/// A request that is to go out now.
+/// A Produce request that is ready to send.
 #[derive(Debug)]
-pub struct ProduceToSend {
-    /// Its name, for the answer.
+pub struct OutgoingProduce {
+    /// The id to pass back with the response.
     pub id: SendId,
-    /// The broker that it goes to.
+    /// The id of the destination broker.
     pub broker: i32,
     /// The request.
     pub request: ProduceRequest,
 }
 
-/// A request without an answer yet.
 #[derive(Debug)]
-struct Send {
+struct InFlightRequest {
     broker: i32,
-    batches: Vec<Place>,
+    batches: Vec<PartitionKey>,
 }
 
-/// A partition by its places in the producer's lists.
+/// Indexes of a topic and one of its partition queues.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Place {
+struct PartitionKey {
     topic: usize,
     partition: usize,
 }
 
-/// How it stands with the producer id.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Identity {
-    /// To be asked for.
-    Wanted,
-    /// Asked for.
-    Asked,
-    /// In use.
-    Known(ProducerIdentity),
-    /// Taken over by another producer, or closed.
-    Ended,
+enum ProducerIdState {
+    /// InitProducerId must be sent.
+    Needed,
+    /// InitProducerId is in flight.
+    Requested,
+    Assigned(ProducerIdentity),
+    /// The producer was fenced or closed.
+    Closed,
 }
 
-/// One producer.
+/// A sans-I/O idempotent producer.
 ///
 /// ```no_run
-/// use corelog_client::core::{Metadata, ProducerCore, ProducerSettings, RecordToPublish};
+/// use corelog_client::core::{Metadata, ProducerCore, ProducerSettings, ProducerRecord};
 ///
 /// # fn main() -> Result<(), Box<dyn std::error::Error>> {
 /// # let metadata = Metadata::default();
-/// # let random = 0;
-/// let mut producer = ProducerCore::new(ProducerSettings::default(), random);
+/// # let seed = 0;
+/// let mut producer = ProducerCore::new(ProducerSettings::default(), seed);
 /// producer.set_topic("orders", 4.try_into()?);
-/// let record = RecordToPublish {
+/// let record = ProducerRecord {
 ///     key: Some(b"customer-7"),
 ///     value: Some(b"one tea"),
-///     ..RecordToPublish::to("orders")
+///     ..ProducerRecord::to("orders")
 /// };
 /// let tag = 17;
 /// producer.publish(&record, tag, 0)?;
 /// while let Some(send) = producer.next_request(&metadata, 5) {
-///     // Give `send.request` to the connection of `send.broker`, and its answer to `on_response`.
+///     // Send `send.request` to `send.broker` and pass the response to `on_response`.
 ///     # let _ = send;
 /// }
 /// while let Some(batch) = producer.next_outcome() {
@@ -133,64 +132,65 @@ pub struct ProducerCore {
     in_flight_max: usize,
     topics: Vec<TopicQueues>,
     topics_by_name: BTreeMap<String, usize>,
-    /// Where the last record went: most producers have one topic.
+    /// The topic index of the last record. Avoids a lookup, since most producers use one topic.
     last_topic: usize,
-    sends: BTreeMap<SendId, Send>,
+    in_flight_requests: BTreeMap<SendId, InFlightRequest>,
     outcomes: VecDeque<BatchOutcome>,
-    identity: Identity,
+    identity: ProducerIdState,
     buffered_bytes: usize,
-    next_publish: u64,
-    next_send: u64,
-    /// Records before this one do not linger.
+    next_publish_id: u64,
+    next_send_id: u64,
+    /// Records with a lower id are sent without lingering.
     flushed: PublishId,
-    /// A batch was begun since somebody asked.
-    has_begun_batch: bool,
-    leaders: Leaders,
-    chance: Chance,
-    /// The id of the first message; the others count on from there.
-    message_id_first: u128,
-    /// Turned after each request, so that no partition starves.
+    /// Whether a batch was opened since the last `take_new_batch_flag`.
+    has_new_batch: bool,
+    metadata_refresh: MetadataRefresh,
+    rng: Rng,
+    /// Generated message ids are this value plus the publish id.
+    first_message_id: u128,
+    /// Advances after each request, so that no partition starves.
     first_queue: usize,
 }
 
-/// When leaders are asked for.
+/// Backoff state for metadata refreshes.
 #[derive(Debug, Default)]
-struct Leaders {
-    wanted: bool,
-    /// Since something was stored.
-    times_asked: u32,
-    rests_until_ms: u64,
+struct MetadataRefresh {
+    needed: bool,
+    /// Refreshes since the last acknowledged batch.
+    attempts: u32,
+    retry_at_ms: u64,
 }
 
 impl ProducerCore {
-    /// A producer that knows no topic. `random`: 128 bits that no other producer has. The ids of messages count
-    /// on from them, and they decide by how much rests differ.
-    pub fn new(settings: ProducerSettings, random: u128) -> Self {
+    /// Creates a producer with no topics. `seed` must be 128 random bits unique to this producer.
+    /// It is the first generated message id and also drives the backoff jitter.
+    pub fn new(settings: ProducerSettings, seed: u128) -> Self {
         Self {
             in_flight_max: settings
                 .batches_in_flight_per_partition_max
-                .clamp(1, BATCHES_REMEMBERED),
+                .clamp(1, DEDUPLICATION_WINDOW_BATCHES),
             settings,
             topics: Vec::new(),
             topics_by_name: BTreeMap::new(),
             last_topic: 0,
-            sends: BTreeMap::new(),
+            in_flight_requests: BTreeMap::new(),
             outcomes: VecDeque::new(),
-            identity: Identity::Wanted,
+            identity: ProducerIdState::Needed,
             buffered_bytes: 0,
-            next_publish: 0,
-            next_send: 0,
+            next_publish_id: 0,
+            next_send_id: 0,
             flushed: PublishId(0),
-            has_begun_batch: false,
-            leaders: Leaders::default(),
-            chance: Chance::new((random >> 64) as u64 ^ random as u64),
-            message_id_first: random,
+            has_new_batch: false,
+            metadata_refresh: MetadataRefresh::default(),
+            rng: Rng::new((seed >> 64) as u64 ^ seed as u64),
+            first_message_id: seed,
             first_queue: 0,
         }
     }
 
-    /// Tells how many partitions a topic has. Fewer than before is ignored: topics do not shrink. With more, keys
-    /// move, and each partition keeps the order of what it was given.
+    /// Registers a topic or raises its partition count. A lower count is ignored, because topics do
+    /// not shrink. A higher count remaps keys, but each partition keeps the order of its queued
+    /// records.
     pub fn set_topic(&mut self, name: &str, partition_count: NonZeroU32) {
         let index = match self.topics_by_name.get(name) {
             Some(index) => *index,
@@ -206,19 +206,19 @@ impl ProducerCore {
         }
     }
 
-    /// Tells that a topic was deleted and made anew, perhaps with fewer partitions: records go to these from now on. Those that
-    /// are under way to others come to their deadline.
-    pub fn renew_topic(&mut self, name: &str, partition_count: NonZeroU32) {
+    /// Handles a topic that was deleted and recreated, possibly with fewer partitions. New records
+    /// use the new count. Records queued for removed partitions time out.
+    pub fn on_topic_recreated(&mut self, name: &str, partition_count: NonZeroU32) {
         let index = self.topics_by_name.get(name);
         if let Some(topic) = index.and_then(|index| self.topics.get_mut(*index)) {
-            topic.renew(partition_count);
+            topic.on_recreated(partition_count);
         }
         self.set_topic(name, partition_count);
     }
 
-    /// Tells a known topic's settings, by name and value, as DescribeConfigs answers them: what an
-    /// acknowledgement stands for, and how keys find their partitions. Until then nothing is promised, and keys go
-    /// where Kafka's clients put them.
+    /// Applies the durability and partitioner settings of a registered topic, given as name-value
+    /// pairs from DescribeConfigs. Until then, the durability is unspecified and keys use Kafka's
+    /// default partitioner.
     pub fn set_topic_settings<'s>(
         &mut self,
         name: &str,
@@ -226,61 +226,62 @@ impl ProducerCore {
     ) {
         let index = self.topics_by_name.get(name);
         if let Some(topic) = index.and_then(|index| self.topics.get_mut(*index)) {
-            topic.take_settings(settings);
+            topic.apply_settings(settings);
         }
     }
 
-    /// Whether the topic's partitions are known.
-    pub fn knows_topic(&self, name: &str) -> bool {
+    /// Whether the topic has been registered with [`ProducerCore::set_topic`].
+    pub fn has_topic(&self, name: &str) -> bool {
         self.topics_by_name.contains_key(name)
     }
 
-    /// The topics whose partitions are known.
+    /// The names of the registered topics.
     pub fn topics(&self) -> impl Iterator<Item = &str> {
         self.topics_by_name.keys().map(String::as_str)
     }
 
-    /// Takes a record. Its outcome comes from [`ProducerCore::next_outcome`] under the id and with `tag`, a number
-    /// of the caller's own.
+    /// Enqueues a record. [`ProducerCore::next_outcome`] later reports its outcome with the
+    /// returned id and the caller-defined `tag`.
     ///
     /// # Errors
-    /// See [`PublishRefusal`]; nothing is kept then.
+    /// See [`EnqueueError`]. The record is not buffered.
     pub fn publish(
         &mut self,
-        record: &RecordToPublish<'_>,
+        record: &ProducerRecord<'_>,
         tag: u64,
         now_ms: u64,
-    ) -> Result<PublishId, PublishRefusal> {
-        if self.identity == Identity::Ended {
-            return Err(PublishRefusal::Ended);
+    ) -> Result<PublishId, EnqueueError> {
+        if self.identity == ProducerIdState::Closed {
+            return Err(EnqueueError::Closed);
         }
         let last = self.topics.get(self.last_topic);
         if last.is_none_or(|topic| topic.name != record.topic) {
-            let known = self.topics_by_name.get(record.topic);
-            self.last_topic = *known.ok_or_else(|| PublishRefusal::unknown(record.topic))?;
+            let index = self.topics_by_name.get(record.topic);
+            self.last_topic =
+                *index.ok_or_else(|| EnqueueError::for_unknown_topic(record.topic))?;
         }
         let topic = self
             .topics
             .get_mut(self.last_topic)
-            .ok_or(PublishRefusal::TopicUnknown)?;
-        let id = PublishId(self.next_publish);
-        let (id_text, has_made_id);
+            .ok_or(EnqueueError::UnknownTopic)?;
+        let id = PublishId(self.next_publish_id);
+        let (id_text, has_generated_id);
         let id_value = match record.message_id {
-            Some(given) if (1..=MESSAGE_ID_BYTES_MAX).contains(&given.len()) => {
-                has_made_id = false;
-                Some(given.as_bytes())
+            Some(supplied) if (1..=MESSAGE_ID_BYTES_MAX).contains(&supplied.len()) => {
+                has_generated_id = false;
+                Some(supplied.as_bytes())
             }
-            Some(given) => {
-                return Err(PublishRefusal::MessageId {
-                    message_id_bytes: given.len(),
+            Some(supplied) => {
+                return Err(EnqueueError::InvalidMessageId {
+                    message_id_bytes: supplied.len(),
                 });
             }
             None => {
-                // A record that is passed on has its id among its headers.
+                // A forwarded record already has a message id header.
                 let has_id = |header: &HeaderRef<'_>| header.key == MESSAGE_ID_HEADER.as_bytes();
-                has_made_id = self.settings.message_ids && !record.headers.iter().any(has_id);
-                id_text = MessageId(self.message_id_first.wrapping_add(id.0.into())).text();
-                has_made_id.then_some(id_text.as_slice())
+                has_generated_id = self.settings.message_ids && !record.headers.iter().any(has_id);
+                id_text = MessageId(self.first_message_id.wrapping_add(id.0.into())).to_hex();
+                has_generated_id.then_some(id_text.as_slice())
             }
         };
         let id_header = id_value.map(|value| HeaderRef {
@@ -288,143 +289,145 @@ impl ProducerCore {
             value: Some(value),
         });
         let bytes_max =
-            BATCH_FIELDS_BYTES_MAX + id_value.map_or(0, <[u8]>::len) + record.bytes_max();
+            BATCH_OVERHEAD_BYTES_MAX + id_value.map_or(0, <[u8]>::len) + record.bytes_max();
         if self.buffered_bytes + bytes_max > self.settings.buffered_bytes_max
             && self.buffered_bytes > 0
         {
-            return Err(PublishRefusal::Full {
+            return Err(EnqueueError::BufferFull {
                 buffered_bytes_max: self.settings.buffered_bytes_max,
             });
         }
         let partition = match (record.partition, record.key) {
-            (None, None) => topic.partition_with_room(bytes_max, &self.settings, &mut self.chance),
+            (None, None) => topic.sticky_partition(bytes_max, &self.settings, &mut self.rng),
             _ => topic.partition_of(record)?,
         };
         let queue = topic
             .queues
             .get_mut(partition as usize)
-            .ok_or(PublishRefusal::TopicUnknown)?;
-        let published = Published {
+            .ok_or(EnqueueError::UnknownTopic)?;
+        let pending = PendingRecord {
             id,
             tag,
-            has_made_id,
+            has_generated_id,
         };
-        let to = Appending {
+        let context = AppendContext {
             settings: &self.settings,
-            room_bytes_max: topic.room_bytes_max,
+            reserve_bytes_max: topic.reserve_bytes_max,
             id_header,
             now_ms,
         };
-        let appended = queue.append(record, published, &to)?;
-        self.next_publish += 1;
+        let appended = queue.append(record, pending, &context)?;
+        self.next_publish_id += 1;
         self.buffered_bytes += appended.bytes;
-        self.has_begun_batch |= appended.began_batch;
+        self.has_new_batch |= appended.is_new_batch;
         Ok(id)
     }
 
-    /// Records taken so far.
-    pub fn published(&self) -> u64 {
-        self.next_publish
+    /// The number of records accepted so far.
+    pub fn published_count(&self) -> u64 {
+        self.next_publish_id
     }
 
-    /// Bytes whose outcome is open.
+    /// The size of all pending records, in bytes.
     pub fn buffered_bytes(&self) -> usize {
         self.buffered_bytes
     }
 
-    /// Whether a batch was begun since this was last asked: [`ProducerCore::wake_after_ms`] may be earlier then.
-    pub fn take_begun_batch(&mut self) -> bool {
-        std::mem::take(&mut self.has_begun_batch)
+    /// Returns whether a batch was opened since the last call. If so,
+    /// [`ProducerCore::wake_after_ms`] may return an earlier time.
+    pub fn take_new_batch_flag(&mut self) -> bool {
+        std::mem::take(&mut self.has_new_batch)
     }
 
-    /// Nothing that was taken so far lingers any longer. Returns the id of the next record: when no open one is
-    /// before it ([`ProducerCore::first_open`]), all that was flushed is settled.
+    /// Ends the linger time of all accepted records and returns the next publish id. The flush is
+    /// complete when [`ProducerCore::oldest_pending`] is `None` or at least that id.
     pub fn flush(&mut self) -> PublishId {
-        self.flushed = PublishId(self.next_publish);
+        self.flushed = PublishId(self.next_publish_id);
         self.flushed
     }
 
-    /// The first record whose outcome is open.
-    pub fn first_open(&self) -> Option<PublishId> {
+    /// The id of the oldest record that has no outcome yet.
+    pub fn oldest_pending(&self) -> Option<PublishId> {
         let queues = self.topics.iter().flat_map(|topic| &topic.queues);
-        queues.filter_map(PartitionQueue::first_open).min()
+        queues.filter_map(PartitionQueue::oldest_pending).min()
     }
 
-    /// Whether every record has its outcome.
-    pub fn is_settled(&self) -> bool {
+    /// Whether every accepted record has an outcome.
+    pub fn is_drained(&self) -> bool {
         self.buffered_bytes == 0
     }
 
-    /// Whether leaders must be asked for now. The first time is at once; as long as nothing can be stored the
-    /// next times come after growing rests.
-    pub fn take_metadata_wanted(&mut self, now_ms: u64) -> bool {
-        if !self.leaders.wanted || now_ms < self.leaders.rests_until_ms {
+    /// Returns whether the caller must refresh the metadata now, and clears the flag if so. The
+    /// first refresh is immediate; later ones back off until a batch is acknowledged.
+    pub fn take_metadata_refresh(&mut self, now_ms: u64) -> bool {
+        if !self.metadata_refresh.needed || now_ms < self.metadata_refresh.retry_at_ms {
             return false;
         }
-        self.leaders.wanted = false;
-        self.leaders.times_asked = self.leaders.times_asked.saturating_add(1);
-        let rest_ms = self.rest_ms(self.leaders.times_asked);
-        self.leaders.rests_until_ms = now_ms.saturating_add(rest_ms);
+        self.metadata_refresh.needed = false;
+        self.metadata_refresh.attempts = self.metadata_refresh.attempts.saturating_add(1);
+        let backoff_ms = self.backoff_ms(self.metadata_refresh.attempts);
+        self.metadata_refresh.retry_at_ms = now_ms.saturating_add(backoff_ms);
         true
     }
 
-    /// The request for a producer id, if one is needed now. Any broker answers it.
+    /// Returns an InitProducerId request if one is needed. It can be sent to any broker.
     pub fn producer_id_request(&mut self) -> Option<InitProducerIdRequest> {
-        if self.identity != Identity::Wanted {
+        if self.identity != ProducerIdState::Needed {
             return None;
         }
-        self.identity = Identity::Asked;
+        self.identity = ProducerIdState::Requested;
         Some(InitProducerIdRequest {
             transaction_timeout_ms: i32::MAX,
             ..InitProducerIdRequest::default()
         })
     }
 
-    /// The request for a producer id got this answer: the id and its epoch, or why there is none. For a reason that
-    /// may pass records wait; any other one is told to all that are there.
-    pub fn on_producer_id(&mut self, answer: Result<(i64, i16), ErrorCode>) {
-        if self.identity == Identity::Ended {
+    /// Handles the result of InitProducerId: a producer id and epoch, or an error code. Pending
+    /// records stay queued after a retriable error and fail after any other.
+    pub fn on_producer_id(&mut self, result: Result<(i64, i16), ErrorCode>) {
+        if self.identity == ProducerIdState::Closed {
             return;
         }
-        self.identity = match answer {
-            Ok((id, epoch)) => Identity::Known(ProducerIdentity { id, epoch }),
-            Err(_) => Identity::Wanted,
+        self.identity = match result {
+            Ok((id, epoch)) => ProducerIdState::Assigned(ProducerIdentity { id, epoch }),
+            Err(_) => ProducerIdState::Needed,
         };
-        if let Err(code) = answer
+        if let Err(code) = result
             && !code.is_retriable()
         {
             let message = None;
-            self.settle_all(&PublishFailure::Refused { code, message });
+            self.fail_all(&PublishFailure::Rejected { code, message });
         }
     }
 
-    /// Leaders are to be asked for, since one is silent.
-    pub fn want_leaders(&mut self) {
-        self.leaders.wanted = true;
+    /// Requests a metadata refresh, for example because a leader is unresponsive.
+    pub fn request_metadata_refresh(&mut self) {
+        self.metadata_refresh.needed = true;
     }
 
-    /// Whether a partition in this request has another leader now.
-    pub fn is_led_elsewhere(&self, id: SendId, metadata: &Metadata) -> bool {
-        let Some(send) = self.sends.get(&id) else {
+    /// Whether the leader of any partition in the request has changed.
+    pub fn has_leader_changed(&self, id: SendId, metadata: &Metadata) -> bool {
+        let Some(send) = self.in_flight_requests.get(&id) else {
             return false;
         };
-        send.batches.iter().any(|place| {
-            let topic = self.topics.get(place.topic);
-            let partition = i32::try_from(place.partition).unwrap_or(i32::MAX);
+        send.batches.iter().any(|key| {
+            let topic = self.topics.get(key.topic);
+            let partition = i32::try_from(key.partition).unwrap_or(i32::MAX);
             let leader = topic.and_then(|topic| metadata.leader(&topic.name, partition));
             leader.is_some_and(|leader| leader != send.broker)
         })
     }
 
-    /// The next request to send, to a broker that has room for one. Call until `None`.
-    pub fn next_request(&mut self, metadata: &Metadata, now_ms: u64) -> Option<ProduceToSend> {
+    /// Returns the next request for a broker that is below its in-flight limit. Call until it
+    /// returns `None`.
+    pub fn next_request(&mut self, metadata: &Metadata, now_ms: u64) -> Option<OutgoingProduce> {
         self.expire(now_ms);
-        let Identity::Known(identity) = self.identity else {
+        let ProducerIdState::Assigned(identity) = self.identity else {
             return None;
         };
-        self.start_over(identity);
-        // Its epochs are used up.
-        if self.identity != Identity::Known(identity) {
+        self.bump_epochs(identity);
+        // The epochs of this producer id are exhausted.
+        if self.identity != ProducerIdState::Assigned(identity) {
             return None;
         }
         for topic in &mut self.topics {
@@ -433,25 +436,25 @@ impl ProducerCore {
             }
         }
         let (broker, due) = self.due_partitions(metadata, now_ms)?;
-        let id = SendId(self.next_send);
+        let id = SendId(self.next_send_id);
         let mut batches = Vec::with_capacity(due.len());
         let mut topic_data: Vec<TopicProduceData> = Vec::new();
         let mut request_bytes = 0;
-        for place in due {
-            let Some(topic) = self.topics.get_mut(place.topic) else {
+        for key in due {
+            let Some(topic) = self.topics.get_mut(key.topic) else {
                 continue;
             };
-            let Some(queue) = topic.queues.get_mut(place.partition) else {
+            let Some(queue) = topic.queues.get_mut(key.partition) else {
                 continue;
             };
             let index = queue.partition;
-            let Some(batch) = queue.take_for(id, identity) else {
+            let Some(batch) = queue.next_batch(id, identity) else {
                 continue;
             };
             request_bytes += batch.bytes();
             let data = PartitionProduceData {
                 index,
-                records: Records::from(batch.share()),
+                records: Records::from(batch.to_bytes()),
             };
             match topic_data.last_mut() {
                 Some(last) if last.name == topic.name => last.partition_data.push(data),
@@ -461,7 +464,7 @@ impl ProducerCore {
                     ..TopicProduceData::default()
                 }),
             }
-            batches.push(place);
+            batches.push(key);
             if request_bytes >= self.settings.request_bytes_max {
                 break;
             }
@@ -469,10 +472,11 @@ impl ProducerCore {
         if batches.is_empty() {
             return None;
         }
-        self.next_send += 1;
+        self.next_send_id += 1;
         self.first_queue = self.first_queue.wrapping_add(batches.len());
-        self.sends.insert(id, Send { broker, batches });
-        Some(ProduceToSend {
+        self.in_flight_requests
+            .insert(id, InFlightRequest { broker, batches });
+        Some(OutgoingProduce {
             id,
             broker,
             request: ProduceRequest {
@@ -484,57 +488,65 @@ impl ProducerCore {
         })
     }
 
-    /// The next outcome.
+    /// Returns the outcome of the next completed batch.
     pub fn next_outcome(&mut self) -> Option<BatchOutcome> {
         self.outcomes.pop_front()
     }
 
-    /// When to call [`ProducerCore::next_request`] again after it gave nothing at `now_ms`, if nothing else happens;
-    /// `None`: not by time. What is due already waits for something else: an answer, a leader or an id.
+    /// The time at which to call [`ProducerCore::next_request`] again after it returned `None` at
+    /// `now_ms`, or `None` if no timer is needed. Batches that are already due need no timer: they
+    /// are waiting for a response, a leader or a producer id.
     pub fn wake_after_ms(&self, now_ms: u64) -> Option<u64> {
-        let can_send = matches!(self.identity, Identity::Known(_));
+        let can_send = matches!(self.identity, ProducerIdState::Assigned(_));
         let due = |queue: &PartitionQueue| {
             can_send.then(|| queue.due_ms(&self.settings, self.in_flight_max))?
         };
-        let leaders_ms = self.leaders.wanted.then_some(self.leaders.rests_until_ms);
+        let refresh_at_ms = self
+            .metadata_refresh
+            .needed
+            .then_some(self.metadata_refresh.retry_at_ms);
         self.topics
             .iter()
             .flat_map(|topic| &topic.queues)
             .filter(|queue| !queue.is_empty())
-            .flat_map(|queue| [due(queue), Some(queue.no_deadline_before_ms())])
+            .flat_map(|queue| [due(queue), Some(queue.earliest_deadline_ms())])
             .flatten()
-            .chain(leaders_ms)
+            .chain(refresh_at_ms)
             .filter(|wake_ms| *wake_ms > now_ms)
             .min()
     }
 
-    /// Ends the producer: what is open becomes `No` or `Unknown`.
+    /// Closes the producer. Pending records complete as `Failed` or `Unknown`.
     pub fn close(&mut self) {
-        self.identity = Identity::Ended;
-        self.sends.clear();
-        self.settle_all(&PublishFailure::Ended);
+        self.identity = ProducerIdState::Closed;
+        self.in_flight_requests.clear();
+        self.fail_all(&PublishFailure::Closed);
     }
 
-    fn settle_all(&mut self, failure: &PublishFailure) {
+    fn fail_all(&mut self, failure: &PublishFailure) {
         for topic in 0..self.topics.len() {
-            self.settle_of_topic(topic, failure, PartitionQueue::take_all);
+            self.fail_batches(topic, failure, PartitionQueue::take_all);
         }
     }
 
-    fn rest_ms(&mut self, attempts: u32) -> u64 {
+    fn backoff_ms(&mut self, attempts: u32) -> u64 {
         let settings = &self.settings;
-        rest_ms(
+        backoff_ms(
             settings.retry_backoff_ms,
             settings.retry_backoff_ms_max,
             attempts,
-            &mut self.chance,
+            &mut self.rng,
         )
     }
 
-    /// A broker with room and its partitions that have something to send, beginning with another one each
-    /// time.
-    fn due_partitions(&mut self, metadata: &Metadata, now_ms: u64) -> Option<(i32, Vec<Place>)> {
-        let mut due: Vec<(i32, Place)> = Vec::new();
+    /// Selects a broker below its in-flight limit and returns it with its due partitions. The first
+    /// partition rotates between requests.
+    fn due_partitions(
+        &mut self,
+        metadata: &Metadata,
+        now_ms: u64,
+    ) -> Option<(i32, Vec<PartitionKey>)> {
+        let mut due: Vec<(i32, PartitionKey)> = Vec::new();
         let mut leaderless = false;
         for (topic_index, topic) in self.topics.iter().enumerate() {
             for (index, queue) in topic.queues.iter().enumerate() {
@@ -545,37 +557,37 @@ impl ProducerCore {
                 if due_ms.is_none_or(|due_ms| due_ms > now_ms) {
                     continue;
                 }
-                let place = Place {
+                let key = PartitionKey {
                     topic: topic_index,
                     partition: index,
                 };
                 match metadata.leader(&topic.name, queue.partition) {
-                    Some(leader) => due.push((leader, place)),
+                    Some(leader) => due.push((leader, key)),
                     None => leaderless = true,
                 }
             }
         }
-        self.leaders.wanted |= leaderless;
-        let mut full: BTreeMap<i32, usize> = BTreeMap::new();
-        for send in self.sends.values() {
-            *full.entry(send.broker).or_default() += 1;
+        self.metadata_refresh.needed |= leaderless;
+        let mut saturated: BTreeMap<i32, usize> = BTreeMap::new();
+        for send in self.in_flight_requests.values() {
+            *saturated.entry(send.broker).or_default() += 1;
         }
-        let most = self.settings.requests_in_flight_per_broker_max.max(1);
-        full.retain(|_, in_flight| *in_flight >= most);
-        due.retain(|(broker, _)| !full.contains_key(broker));
+        let limit = self.settings.requests_in_flight_per_broker_max.max(1);
+        saturated.retain(|_, in_flight| *in_flight >= limit);
+        due.retain(|(broker, _)| !saturated.contains_key(broker));
         if due.is_empty() {
             return None;
         }
         let first = self.first_queue % due.len();
         due.rotate_left(first);
         let broker = due.first()?.0;
-        let mut places: Vec<Place> = due
+        let mut keys: Vec<PartitionKey> = due
             .into_iter()
             .filter(|(leader, _)| *leader == broker)
-            .map(|(_, place)| place)
+            .map(|(_, key)| key)
             .collect();
-        // One entry for each topic in the request; the rotation within a topic stays.
-        places.sort_by_key(|place| place.topic);
-        Some((broker, places))
+        // Group by topic for the request. The stable sort keeps the rotation within each topic.
+        keys.sort_by_key(|key| key.topic);
+        Some((broker, keys))
     }
 }

@@ -1,36 +1,36 @@
-//! What came of records.
+//! Delivery outcomes of records and batches.
 
 use std::fmt;
 
 use corelog_wire::{ErrorCode, WireString};
 
 use super::message_id::MessageId;
-use super::record::PublishRefusal;
+use super::record::EnqueueError;
 
-/// Names a publish of one producer; rises from 0.
+/// Identifies a record within one producer. Ids increase from 0.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct PublishId(pub u64);
 
-/// What an acknowledgement of a topic stands for, as its settings say (`corelog.durability`).
+/// The guarantee of an acknowledgment, from the topic's `corelog.durability` setting.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum Durability {
-    /// The broker does not tell, or in words that this client does not know. It may have acknowledged what no
-    /// disk has yet.
+    /// The broker reported no durability level, or an unrecognized one. Acknowledged records may
+    /// not be on disk yet.
     #[default]
-    NotTold,
-    /// On stable storage of one broker.
+    Unspecified,
+    /// On stable storage on one broker.
     OneDisk,
     /// On stable storage in two zones.
     TwoZones,
 }
 
 impl Durability {
-    pub(super) fn named(name: &str) -> Self {
+    pub(super) fn from_name(name: &str) -> Self {
         match name {
             "one-disk" => Self::OneDisk,
             "two-zones" => Self::TwoZones,
-            _ => Self::NotTold,
+            _ => Self::Unspecified,
         }
     }
 }
@@ -38,110 +38,110 @@ impl Durability {
 impl fmt::Display for Durability {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Self::NotTold => "not told",
+            Self::Unspecified => "unspecified",
             Self::OneDisk => "one-disk",
             Self::TwoZones => "two-zones",
         })
     }
 }
 
-/// Why records were not stored, or perhaps not. Copied without an allocation.
+/// The cause of a failed or unconfirmed publish. Cloning does not allocate.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum PublishFailure {
-    /// The producer did not take the record.
-    NotTaken(PublishRefusal),
-    /// The broker refused.
-    Refused {
-        /// Its code.
+    /// The producer did not accept the record.
+    NotEnqueued(EnqueueError),
+    /// The broker returned a non-retriable error.
+    Rejected {
+        /// The error code.
         code: ErrorCode,
-        /// Its words.
+        /// The broker's error message.
         message: Option<WireString>,
     },
-    /// The record's time was up.
+    /// The delivery timeout expired.
     TimedOut {
-        /// The last refusal, if there was one.
-        last: Option<ErrorCode>,
+        /// The last error returned by the broker, if any.
+        last_error: Option<ErrorCode>,
     },
-    /// The broker lost what it knew of this producer, so a repeat could not be told from a new record.
+    /// The broker lost this producer's state, so it could not deduplicate a retry.
     ProducerStateLost,
-    /// Another producer took over, or this one was closed.
-    Ended,
+    /// The producer was fenced or closed.
+    Closed,
 }
 
 impl fmt::Display for PublishFailure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::NotTaken(refusal) => fmt::Display::fmt(refusal, f),
-            Self::Refused {
+            Self::NotEnqueued(error) => fmt::Display::fmt(error, f),
+            Self::Rejected {
                 code,
                 message: Some(message),
-            } => write!(f, "the broker refused: {code}: {message}"),
-            Self::Refused {
+            } => write!(f, "rejected by the broker: {code}: {message}"),
+            Self::Rejected {
                 code,
                 message: None,
-            } => write!(f, "the broker refused: {code}"),
-            Self::TimedOut { last: Some(code) } => {
+            } => write!(f, "rejected by the broker: {code}"),
+            Self::TimedOut { last_error: Some(code) } => {
                 write!(
                     f,
-                    "not stored before the delivery timeout; last answer: {code}"
+                    "delivery timeout expired; last error: {code}"
                 )
             }
-            Self::TimedOut { last: None } => {
-                f.write_str("not stored before the delivery timeout; is the leader reachable?")
+            Self::TimedOut { last_error: None } => {
+                f.write_str("delivery timeout expired; check that the partition leader is reachable")
             }
             Self::ProducerStateLost => f.write_str(
-                "the broker no longer knows this producer; check before publishing again",
+                "the broker lost this producer's state; check whether the record was stored before retrying",
             ),
-            Self::Ended => f.write_str("the producer was fenced or closed"),
+            Self::Closed => f.write_str("the producer was fenced or closed"),
         }
     }
 }
 
-/// What came of a batch: stored, not stored, or not known.
+/// The outcome of a batch.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Outcome {
-    /// Stored, as durably as the topic promises.
-    Yes {
-        /// Offset of the batch's first record. `None`: the broker recognised a repeat and no longer knew
-        /// where it stands.
+    /// The batch is stored with the topic's durability.
+    Stored {
+        /// The offset of the first record. `None` if the broker detected a duplicate but no longer
+        /// had its offset.
         base_offset: Option<i64>,
-        /// What the topic promised when the producer last asked for its settings.
+        /// The topic's durability as of the producer's last settings refresh.
         durability: Durability,
     },
-    /// Not stored, and it will not be.
-    No(PublishFailure),
-    /// An attempt may have been stored and its answer was lost.
+    /// The batch was not stored and will not be.
+    Failed(PublishFailure),
+    /// The batch may have been stored, but no attempt was confirmed.
     Unknown(PublishFailure),
 }
 
-/// Where a record is stored, and how safely.
+/// The location and durability of a stored record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Receipt {
     /// The partition.
     pub partition: i32,
-    /// The offset. `None`: the broker recognised a repeat and no longer knew where it stands.
+    /// The offset. `None` if the broker detected a duplicate but no longer had its offset.
     pub offset: Option<i64>,
-    /// What the acknowledgement stands for.
+    /// The guarantee of the acknowledgment.
     pub durability: Durability,
-    /// The id that the producer made for the message. `None`: the caller gave one, or ids are left out.
+    /// The generated message id. `None` if the caller supplied an id or generation is disabled.
     pub message_id: Option<MessageId>,
 }
 
-/// Why there is no receipt for a record: it is not stored, or nobody knows.
+/// A publish that failed or has an unknown outcome.
 #[derive(Clone, PartialEq, Eq)]
 pub enum PublishError {
-    /// Not stored, and it will not be: it may be published again.
-    No(PublishFailure),
-    /// An attempt may have been stored and its answer was lost: publishing it again may double it.
+    /// The record was not stored and will not be. It is safe to publish it again.
+    Failed(PublishFailure),
+    /// The record may have been stored. Publishing it again may create a duplicate.
     Unknown(PublishFailure),
 }
 
 impl PublishError {
-    /// Why.
+    /// The underlying cause.
     pub fn failure(&self) -> &PublishFailure {
         match self {
-            Self::No(failure) | Self::Unknown(failure) => failure,
+            Self::Failed(failure) | Self::Unknown(failure) => failure,
         }
     }
 }
@@ -149,13 +149,13 @@ impl PublishError {
 impl fmt::Display for PublishError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::No(failure) => write!(f, "not stored: {failure}"),
-            Self::Unknown(failure) => write!(f, "perhaps stored: {failure}"),
+            Self::Failed(failure) => write!(f, "not stored: {failure}"),
+            Self::Unknown(failure) => write!(f, "outcome unknown: {failure}"),
         }
     }
 }
 
-/// The same words: a `main` that returns the error prints this.
+/// Delegates to `Display`, because an error returned from `main` is printed with `Debug`.
 impl fmt::Debug for PublishError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         fmt::Display::fmt(self, f)
@@ -164,72 +164,72 @@ impl fmt::Debug for PublishError {
 
 impl std::error::Error for PublishError {}
 
-impl From<PublishRefusal> for PublishError {
-    fn from(refusal: PublishRefusal) -> Self {
-        Self::No(PublishFailure::NotTaken(refusal))
+impl From<EnqueueError> for PublishError {
+    fn from(error: EnqueueError) -> Self {
+        Self::Failed(PublishFailure::NotEnqueued(error))
     }
 }
 
-/// What is kept of a record beside its bytes.
+/// Per-record state needed to report the outcome.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Published {
+pub(super) struct PendingRecord {
     pub id: PublishId,
     pub tag: u64,
-    /// Whether the producer made an id for the message.
-    pub has_made_id: bool,
+    /// Whether the producer generated the message id.
+    pub has_generated_id: bool,
 }
 
-/// What came of one record.
+/// The outcome of one record.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RecordOutcome {
-    /// The publish.
+    /// The id returned when the record was enqueued.
     pub id: PublishId,
-    /// The caller's own number, as it was published with.
+    /// The tag that the caller supplied with the record.
     pub tag: u64,
-    /// Where it is stored, or why it is not or perhaps not.
+    /// The receipt or the error.
     pub result: Result<Receipt, PublishError>,
 }
 
-/// What came of one batch. [`BatchOutcome::records`] tells it for each record.
+/// A completed batch. [`BatchOutcome::records`] returns the outcome of each record.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BatchOutcome {
     /// The topic.
     pub topic: WireString,
     /// The partition.
     pub partition: i32,
-    /// What came of all its records.
+    /// The outcome shared by all records in the batch.
     pub outcome: Outcome,
-    pub(super) published: Vec<Published>,
-    pub(super) message_id_first: u128,
+    pub(super) entries: Vec<PendingRecord>,
+    pub(super) first_message_id: u128,
 }
 
 impl BatchOutcome {
-    /// How many records.
+    /// The number of records in the batch.
     pub fn record_count(&self) -> usize {
-        self.published.len()
+        self.entries.len()
     }
 
-    /// Each record's own outcome, in the order of their offsets. Nothing is allocated for it.
+    /// Iterates over the record outcomes in offset order, without allocating.
     pub fn records(&self) -> impl ExactSizeIterator<Item = RecordOutcome> + '_ {
-        self.published.iter().enumerate().map(|(index, published)| {
+        self.entries.iter().enumerate().map(|(index, entry)| {
             let result = match &self.outcome {
-                Outcome::Yes {
+                Outcome::Stored {
                     base_offset,
                     durability,
                 } => Ok(Receipt {
                     partition: self.partition,
                     offset: base_offset.map(|base| base.saturating_add(index as i64)),
                     durability: *durability,
-                    message_id: published.has_made_id.then(|| {
-                        MessageId(self.message_id_first.wrapping_add(published.id.0.into()))
-                    }),
+                    message_id: entry
+                        .has_generated_id
+                        .then(|| MessageId(self.first_message_id.wrapping_add(entry.id.0.into()))),
                 }),
-                Outcome::No(failure) => Err(PublishError::No(failure.clone())),
+                Outcome::Failed(failure) => Err(PublishError::Failed(failure.clone())),
                 Outcome::Unknown(failure) => Err(PublishError::Unknown(failure.clone())),
             };
             RecordOutcome {
-                id: published.id,
-                tag: published.tag,
+                id: entry.id,
+                tag: entry.tag,
                 result,
             }
         })

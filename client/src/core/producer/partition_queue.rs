@@ -1,62 +1,63 @@
-//! The batches of one partition on their way.
+//! The pending batches of one partition.
 //!
 //! Invariants:
-//! 1. Batches go out in the order of their records, and those in flight stand in the order of their
-//!    sequences.
-//! 2. While a batch waits to be sent again, no later one is sent for the first time.
-//! 3. A batch's sequence is given when it is first sent and stays for all repeats under the same producer
-//!    id and epoch.
-//! 4. A new epoch begins only when no batch is in a request, so that none is stored under the old epoch after
-//!    its records have moved to the new one.
-//! 5. Until a batch of an identity was acknowledged here, one is on its way alone. A partition takes a producer that it does not
-//!    know at any sequence, so if it refused the first one for a moment and took the second one, they would change places.
+//! 1. Batches are sent in record order, and in-flight batches are ordered by sequence.
+//! 2. While a batch awaits a retry, no later batch is sent for the first time.
+//! 3. A batch gets its sequence when first sent and keeps it for all retries under the same
+//!    producer id and epoch.
+//! 4. The epoch is bumped only when no batch awaits a response, so that records moved to the new
+//!    epoch cannot also be stored under the old one.
+//! 5. Only one batch is in flight until the partition has acknowledged a batch of the current
+//!    producer id and epoch. A partition accepts any sequence from an unknown producer, so a
+//!    transient rejection of the first batch could otherwise reorder it with the second.
 
 use std::collections::VecDeque;
 
 use bytes::{Bytes, BytesMut};
 use corelog_batch::{
-    BatchBuilder, BatchHeader, BatchOptions, BuildError, HEADER_BYTES, HeaderRef, open, record_refs,
+    BatchBuilder, BatchHeader, BatchOptions, BuildError, HEADER_BYTES, HeaderRef, decompress,
+    record_refs,
 };
 use corelog_wire::ErrorCode;
 
 use super::SendId;
-use super::outcome::{PublishId, Published};
-use super::record::{BATCH_BYTES_MAX, PublishRefusal, RecordToPublish};
+use super::outcome::{PendingRecord, PublishId};
+use super::record::{BATCH_BYTES_MAX, EnqueueError, ProducerRecord};
 use super::settings::ProducerSettings;
-use crate::core::prepared::stamp_producer;
+use crate::core::prepared_batch::stamp_producer;
 
-/// A batch that still takes records.
+/// A batch that still accepts records.
 #[derive(Debug)]
 struct OpenBatch {
     builder: BatchBuilder,
-    published: Vec<Published>,
-    opened_ms: u64,
+    entries: Vec<PendingRecord>,
+    opened_at_ms: u64,
     deadline_ms: u64,
 }
 
-/// Where a batch in flight is.
+/// The send state of a closed batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum BatchState {
-    /// To be sent, for the first time or again.
+    /// Waiting for the first send or a retry.
     Waiting,
-    /// In this request.
+    /// Awaiting the response to this request.
     Sent(SendId),
 }
 
-/// A batch that takes no more records.
+/// An encoded batch that accepts no more records.
 #[derive(Debug)]
 pub(super) struct ClosedBatch {
     bytes: Bytes,
-    pub published: Vec<Published>,
+    pub entries: Vec<PendingRecord>,
     deadline_ms: u64,
-    /// What it counts for in the producer's buffer.
+    /// The bytes charged against the producer's buffer limit.
     pub buffered_bytes: usize,
     pub state: BatchState,
-    /// Whether an attempt may have been stored without an answer.
+    /// Whether an unconfirmed attempt may have been stored.
     pub may_be_stored: bool,
-    /// Attempts that came to nothing.
+    /// The number of failed attempts.
     pub attempts: u32,
-    pub last_refusal: Option<ErrorCode>,
+    pub last_error: Option<ErrorCode>,
 }
 
 impl ClosedBatch {
@@ -65,13 +66,13 @@ impl ClosedBatch {
         self.bytes.len()
     }
 
-    /// The batch, by reference.
-    pub fn share(&self) -> Bytes {
+    /// Returns the encoded batch without copying it.
+    pub fn to_bytes(&self) -> Bytes {
         self.bytes.clone()
     }
 
-    /// Nobody waits for the answer any more: what is in a request may be stored.
-    fn give_up(mut self) -> Self {
+    /// Stops waiting for the response. A batch in an outstanding request may have been stored.
+    fn abandon(mut self) -> Self {
         self.may_be_stored |= self.state != BatchState::Waiting;
         self
     }
@@ -84,46 +85,48 @@ pub(super) struct ProducerIdentity {
     pub epoch: i16,
 }
 
-/// What a record is appended under.
+/// Parameters of [`PartitionQueue::append`].
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Appending<'a> {
+pub(super) struct AppendContext<'a> {
     pub settings: &'a ProducerSettings,
-    pub room_bytes_max: usize,
-    /// The header with the message's id, unless the record has one or ids are left out.
+    pub reserve_bytes_max: usize,
+    /// The message id header to add. `None` if the record already has one or generation is
+    /// disabled.
     pub id_header: Option<HeaderRef<'a>>,
     pub now_ms: u64,
 }
 
-/// What became of an append.
+/// The result of [`PartitionQueue::append`].
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Appended {
+pub(super) struct AppendResult {
     /// Bytes added to the buffer.
     pub bytes: usize,
     /// The record is the first of its batch.
-    pub began_batch: bool,
+    pub is_new_batch: bool,
 }
 
-/// One partition's batches: one open, some closed and never sent, some in flight.
+/// The open, ready and in-flight batches of one partition.
 #[derive(Debug)]
 pub(super) struct PartitionQueue {
     pub partition: i32,
     open: Option<OpenBatch>,
     ready: VecDeque<ClosedBatch>,
     pub in_flight: VecDeque<ClosedBatch>,
-    /// Who the broker thinks publishes here. An epoch of this partition's own lets it start over without a word
-    /// to the others.
+    /// The producer id and epoch used for this partition. Epochs are per partition, so a bump does
+    /// not affect other partitions.
     identity: Option<ProducerIdentity>,
-    /// Something of this identity was acknowledged (invariant 5).
-    is_known: bool,
+    /// Whether a batch of this producer id and epoch was acknowledged (invariant 5).
+    is_epoch_confirmed: bool,
     next_sequence: i32,
-    /// The broker expects a sequence that will not come: the rest needs another epoch.
-    pub starts_over: bool,
+    /// The broker expects a sequence that will never be sent, so the remaining batches need a new
+    /// epoch.
+    pub needs_epoch_bump: bool,
     retry_at_ms: u64,
-    /// No deadline here is earlier.
-    no_deadline_before_ms: u64,
-    /// Size of the last batch, before compression: the next one will probably be like it.
-    last_bytes: usize,
-    last_records: usize,
+    /// A lower bound on the deadlines of all batches.
+    earliest_deadline_ms: u64,
+    /// The uncompressed size of the last batch, used to preallocate the next one.
+    last_batch_bytes: usize,
+    last_batch_records: usize,
 }
 
 impl PartitionQueue {
@@ -134,134 +137,139 @@ impl PartitionQueue {
             ready: VecDeque::new(),
             in_flight: VecDeque::new(),
             identity: None,
-            is_known: false,
+            is_epoch_confirmed: false,
             next_sequence: 0,
-            starts_over: false,
+            needs_epoch_bump: false,
             retry_at_ms: 0,
-            no_deadline_before_ms: u64::MAX,
-            last_bytes: 0,
-            last_records: 0,
+            earliest_deadline_ms: u64::MAX,
+            last_batch_bytes: 0,
+            last_batch_records: 0,
         }
     }
 
-    /// Whether nothing is on its way.
+    /// Whether the queue has no pending batches.
     pub fn is_empty(&self) -> bool {
         self.open.is_none() && self.ready.is_empty() && self.in_flight.is_empty()
     }
 
-    fn has_sent(&self) -> bool {
+    fn is_awaiting_response(&self) -> bool {
         let sent = |batch: &ClosedBatch| matches!(batch.state, BatchState::Sent(_));
         self.in_flight.iter().any(sent)
     }
 
-    /// Adds a record; the batch before it is closed if it is full.
+    /// Appends a record. Opens a new batch if the record's size, timestamp or deadline does not fit
+    /// the open one.
     pub fn append(
         &mut self,
-        record: &RecordToPublish<'_>,
-        published: Published,
-        to: &Appending<'_>,
-    ) -> Result<Appended, PublishRefusal> {
-        let settings = to.settings;
+        record: &ProducerRecord<'_>,
+        entry: PendingRecord,
+        context: &AppendContext<'_>,
+    ) -> Result<AppendResult, EnqueueError> {
+        let settings = context.settings;
         let timeout_ms = record.timeout_ms.unwrap_or(settings.delivery_timeout_ms);
-        let deadline_ms = to.now_ms.saturating_add(timeout_ms);
+        let deadline_ms = context.now_ms.saturating_add(timeout_ms);
         if let Some(open) = &mut self.open {
-            let later_ms = deadline_ms.checked_sub(open.deadline_ms);
-            let near_ms = settings.linger_ms.saturating_add(timeout_ms / 16);
-            if later_ms.is_some_and(|later_ms| later_ms <= near_ms) {
-                let before = open.builder.bytes();
-                match append_to(&mut open.builder, record, to.id_header) {
+            let delta_ms = deadline_ms.checked_sub(open.deadline_ms);
+            let tolerance_ms = settings.linger_ms.saturating_add(timeout_ms / 16);
+            if delta_ms.is_some_and(|delta_ms| delta_ms <= tolerance_ms) {
+                let bytes_before = open.builder.bytes();
+                match append_to(&mut open.builder, record, context.id_header) {
                     Ok(()) => {
-                        open.published.push(published);
-                        return Ok(Appended {
-                            bytes: open.builder.bytes() - before,
-                            began_batch: false,
+                        open.entries.push(entry);
+                        return Ok(AppendResult {
+                            bytes: open.builder.bytes() - bytes_before,
+                            is_new_batch: false,
                         });
                     }
-                    // Full, or too far from the first timestamp: either way the next batch takes it.
+                    // The batch is full or the timestamp delta is too large, so open a new batch.
                     Err(BuildError::Full { .. } | BuildError::Timestamp { .. }) => {}
-                    Err(_) => return Err(PublishRefusal::Ended),
+                    Err(_) => return Err(EnqueueError::Closed),
                 }
             }
         }
-        // As much as the last one, and a little more, so that equal ones need no growth.
-        let room_bytes = self.last_bytes + self.last_bytes / 8;
-        let mut builder =
-            BatchBuilder::with_capacity(settings.batch(), room_bytes.min(to.room_bytes_max));
-        let mut result = append_to(&mut builder, record, to.id_header);
+        // Reserve slightly more than the last batch, so that similar batches do not reallocate.
+        let reserve_bytes = self.last_batch_bytes + self.last_batch_bytes / 8;
+        let mut builder = BatchBuilder::with_capacity(
+            settings.batch_options(),
+            reserve_bytes.min(context.reserve_bytes_max),
+        );
+        let mut result = append_to(&mut builder, record, context.id_header);
         if let Err(BuildError::Full { bytes_with, .. }) = result {
             // An oversized record gets a batch that it fills exactly.
             let options = BatchOptions {
                 batch_bytes_max: bytes_with.min(BATCH_BYTES_MAX),
-                ..settings.batch()
+                ..settings.batch_options()
             };
             builder = BatchBuilder::with_capacity(options, bytes_with);
-            result = append_to(&mut builder, record, to.id_header);
+            result = append_to(&mut builder, record, context.id_header);
         }
         result.map_err(|error| match error {
             BuildError::Full {
                 bytes_with,
                 batch_bytes_max,
-            } => PublishRefusal::TooLarge {
+            } => EnqueueError::TooLarge {
                 batch_bytes: bytes_with,
                 batch_bytes_max,
             },
-            BuildError::Timestamp { timestamp_ms } => PublishRefusal::Timestamp { timestamp_ms },
-            BuildError::Empty | BuildError::Compress { .. } => PublishRefusal::Ended,
+            BuildError::Timestamp { timestamp_ms } => {
+                EnqueueError::InvalidTimestamp { timestamp_ms }
+            }
+            BuildError::Empty | BuildError::Compress { .. } => EnqueueError::Closed,
         })?;
-        let appended = Appended {
+        let appended = AppendResult {
             bytes: builder.bytes(),
-            began_batch: true,
+            is_new_batch: true,
         };
-        self.close_open();
-        let mut all = Vec::with_capacity(self.last_records.max(1));
-        all.push(published);
-        self.no_deadline_before_ms = self.no_deadline_before_ms.min(deadline_ms);
+        self.close_batch();
+        let mut entries = Vec::with_capacity(self.last_batch_records.max(1));
+        entries.push(entry);
+        self.earliest_deadline_ms = self.earliest_deadline_ms.min(deadline_ms);
         self.open = Some(OpenBatch {
             builder,
-            published: all,
-            opened_ms: to.now_ms,
+            entries,
+            opened_at_ms: context.now_ms,
             deadline_ms,
         });
         Ok(appended)
     }
 
-    /// Whether the open batch has room for a record of this size. One that is too full is closed.
-    pub fn keeps_open_for(&mut self, record_bytes: usize, settings: &ProducerSettings) -> bool {
+    /// Returns whether a record of this size fits in the open batch, and closes the batch if not.
+    pub fn fits_or_close(&mut self, record_bytes: usize, settings: &ProducerSettings) -> bool {
         let Some(open) = &self.open else { return false };
         if open.builder.bytes() + record_bytes <= settings.batch_bytes_max {
             return true;
         }
-        self.close_open();
+        self.close_batch();
         false
     }
 
-    /// Closes the open batch if it began before this record.
+    /// Closes the open batch if its first record precedes `before`.
     pub fn flush(&mut self, before: PublishId) {
         let is_before =
-            |open: &OpenBatch| open.published.first().is_some_and(|one| one.id < before);
+            |open: &OpenBatch| open.entries.first().is_some_and(|entry| entry.id < before);
         if self.open.as_ref().is_some_and(is_before) {
-            self.close_open();
+            self.close_batch();
         }
     }
 
-    /// The oldest record here.
-    pub fn first_open(&self) -> Option<PublishId> {
+    /// The id of the oldest record in the queue.
+    pub fn oldest_pending(&self) -> Option<PublishId> {
         let closed = self.in_flight.front().or(self.ready.front());
-        let published = match closed {
-            Some(batch) => &batch.published,
-            None => &self.open.as_ref()?.published,
+        let entries = match closed {
+            Some(batch) => &batch.entries,
+            None => &self.open.as_ref()?.entries,
         };
-        published.first().map(|first| first.id)
+        entries.first().map(|first| first.id)
     }
 
     /// Closes the open batch, if there is one.
-    fn close_open(&mut self) {
+    fn close_batch(&mut self) {
         let Some(open) = self.open.take() else { return };
         let buffered_bytes = open.builder.bytes();
-        self.last_bytes = buffered_bytes;
-        self.last_records = open.published.len();
-        // The only failure left is a codec without memory; the batch is then refused by its emptiness when
-        // it is sent, which names it to the caller.
+        self.last_batch_bytes = buffered_bytes;
+        self.last_batch_records = open.entries.len();
+        // Building can fail only if the codec runs out of memory. The batch is then sent empty, and
+        // the broker's rejection reports the failure to the caller.
         let bytes = open
             .builder
             .build()
@@ -269,24 +277,29 @@ impl PartitionQueue {
             .unwrap_or_default();
         self.ready.push_back(ClosedBatch {
             bytes,
-            published: open.published,
+            entries: open.entries,
             deadline_ms: open.deadline_ms,
             buffered_bytes,
             state: BatchState::Waiting,
             may_be_stored: false,
             attempts: 0,
-            last_refusal: None,
+            last_error: None,
         });
     }
 
-    /// When something may be sent: `None` if nothing is there or all room in flight is taken.
+    /// The time at which the next batch can be sent. `None` if there is none or the in-flight limit
+    /// is reached.
     pub fn due_ms(&self, settings: &ProducerSettings, in_flight_max: usize) -> Option<u64> {
-        let in_flight_max = if self.is_known { in_flight_max } else { 1 };
-        if self.starts_over {
-            return (!self.has_sent()).then_some(self.retry_at_ms);
+        let in_flight_max = if self.is_epoch_confirmed {
+            in_flight_max
+        } else {
+            1
+        };
+        if self.needs_epoch_bump {
+            return (!self.is_awaiting_response()).then_some(self.retry_at_ms);
         }
         if let Some(waiting) = self.first_waiting() {
-            // Earlier ones are in a request: this one may follow them.
+            // All earlier batches have been sent, so this one can follow.
             return (waiting < in_flight_max).then_some(self.retry_at_ms);
         }
         if self.in_flight.len() >= in_flight_max {
@@ -296,26 +309,26 @@ impl PartitionQueue {
             return Some(0);
         }
         let open = self.open.as_ref()?;
-        // Whatever is set, half of its time is left for sending.
-        let half_ms = open.deadline_ms.saturating_sub(open.opened_ms) / 2;
+        // Cap the linger time to leave half of the delivery timeout for sending.
+        let half_ms = open.deadline_ms.saturating_sub(open.opened_at_ms) / 2;
         Some(
-            open.opened_ms
+            open.opened_at_ms
                 .saturating_add(settings.linger_ms.min(half_ms)),
         )
     }
 
-    /// Takes the next batch to send into request `send`, and returns it by reference. [`Self::due_ms`] must
-    /// have said that there is one.
-    pub fn take_for(&mut self, send: SendId, producer: ProducerIdentity) -> Option<&ClosedBatch> {
+    /// Returns the next batch and marks it as sent in request `send`. Call only when
+    /// [`Self::due_ms`] reports a due batch.
+    pub fn next_batch(&mut self, send: SendId, producer: ProducerIdentity) -> Option<&ClosedBatch> {
         let index = match self.first_waiting() {
             Some(index) => index,
             None => {
                 if self.ready.is_empty() {
-                    self.close_open();
+                    self.close_batch();
                 }
                 let mut batch = self.ready.pop_front()?;
-                let identity = self.identity_under(producer);
-                let records = i32::try_from(batch.published.len()).unwrap_or(i32::MAX);
+                let identity = self.select_identity(producer);
+                let records = i32::try_from(batch.entries.len()).unwrap_or(i32::MAX);
                 batch.bytes = stamped(batch.bytes, identity, self.next_sequence);
                 self.next_sequence = self.next_sequence.wrapping_add(records) & i32::MAX;
                 self.in_flight.push_back(batch);
@@ -327,30 +340,31 @@ impl PartitionQueue {
         Some(batch)
     }
 
-    /// Who publishes here next. Another producer id takes over only between batches.
-    fn identity_under(&mut self, producer: ProducerIdentity) -> ProducerIdentity {
+    /// Returns the identity for the next batch. A new producer id takes effect only when no batch
+    /// is in flight.
+    fn select_identity(&mut self, producer: ProducerIdentity) -> ProducerIdentity {
         match self.identity {
-            Some(own) if own.id == producer.id || !self.in_flight.is_empty() => own,
+            Some(current) if current.id == producer.id || !self.in_flight.is_empty() => current,
             _ => {
                 self.next_sequence = 0;
-                self.is_known = false;
+                self.is_epoch_confirmed = false;
                 *self.identity.insert(producer)
             }
         }
     }
 
-    /// The batch in request `send`.
-    pub fn sent_in(&self, send: SendId) -> Option<usize> {
+    /// The index of the in-flight batch that was sent in request `send`.
+    pub fn index_of_request(&self, send: SendId) -> Option<usize> {
         let sent = BatchState::Sent(send);
         self.in_flight.iter().position(|batch| batch.state == sent)
     }
 
-    /// The broker has acknowledged a batch that is in a request, and so knows who publishes.
-    pub fn acknowledged(&mut self) {
-        self.is_known = true;
+    /// Records that the broker has accepted the current producer id and epoch.
+    pub fn on_acknowledged(&mut self) {
+        self.is_epoch_confirmed = true;
     }
 
-    /// Lets a batch wait until it is sent again.
+    /// Schedules a retry of an in-flight batch.
     pub fn retry(&mut self, index: usize, retry_at_ms: u64) {
         if let Some(batch) = self.in_flight.get_mut(index) {
             batch.state = BatchState::Waiting;
@@ -358,77 +372,78 @@ impl PartitionQueue {
         }
     }
 
-    /// Makes two batches of a refused one, which go again in another epoch: what is wrong with one record then refuses fewer
-    /// others, and in the end that one alone. `false`: it holds a single record, or may be stored.
-    pub fn halve(&mut self, index: usize, options: BatchOptions) -> bool {
+    /// Splits a rejected batch into halves, which are resent in a new epoch. Repeated splitting
+    /// isolates an invalid record. Returns `false` if the batch has only one record or may have
+    /// been stored.
+    pub fn split_batch(&mut self, index: usize, options: BatchOptions) -> bool {
         let Some(batch) = self.in_flight.get_mut(index) else {
             return false;
         };
-        if batch.may_be_stored || batch.published.len() < 2 {
+        if batch.may_be_stored || batch.entries.len() < 2 {
             return false;
         }
-        let Some([first, second]) = halves(&batch.bytes, options) else {
+        let Some([first, second]) = split_records(&batch.bytes, options) else {
             return false;
         };
-        let later = ClosedBatch {
+        let second_half = ClosedBatch {
             bytes: second,
-            published: batch.published.split_off(batch.published.len() / 2),
+            entries: batch.entries.split_off(batch.entries.len() / 2),
             deadline_ms: batch.deadline_ms,
             buffered_bytes: batch.buffered_bytes / 2,
             state: BatchState::Waiting,
             may_be_stored: false,
             attempts: 0,
-            last_refusal: batch.last_refusal,
+            last_error: batch.last_error,
         };
         batch.bytes = first;
-        batch.buffered_bytes -= later.buffered_bytes;
+        batch.buffered_bytes -= second_half.buffered_bytes;
         batch.state = BatchState::Waiting;
-        self.in_flight.insert(index + 1, later);
-        self.starts_over = true;
+        self.in_flight.insert(index + 1, second_half);
+        self.needs_epoch_bump = true;
         true
     }
 
-    /// Begins another epoch once no batch is in a request. Batches that may be stored are handed out, since a
-    /// repeat of them would not be recognised; the others go back to the front. `None`: the epochs of this
-    /// producer id are used up.
-    pub fn start_over(&mut self, producer: ProducerIdentity) -> Option<Vec<ClosedBatch>> {
-        if self.has_sent() {
+    /// Bumps the epoch once no batch awaits a response. Returns the batches that may have been
+    /// stored, because the broker could not deduplicate them in the new epoch. The others are
+    /// requeued at the front. Returns `None` if the epochs of this producer id are exhausted.
+    pub fn bump_epoch(&mut self, producer: ProducerIdentity) -> Option<Vec<ClosedBatch>> {
+        if self.is_awaiting_response() {
             return Some(Vec::new());
         }
         let next = match self.identity {
-            Some(own) if own.epoch < i16::MAX => ProducerIdentity {
-                id: own.id,
-                epoch: own.epoch + 1,
+            Some(current) if current.epoch < i16::MAX => ProducerIdentity {
+                id: current.id,
+                epoch: current.epoch + 1,
             },
-            Some(own) if own.id == producer.id => return None,
+            Some(current) if current.id == producer.id => return None,
             _ => producer,
         };
-        let mut lost = Vec::new();
+        let mut unconfirmed = Vec::new();
         for batch in std::mem::take(&mut self.in_flight).into_iter().rev() {
             if batch.may_be_stored {
-                lost.push(batch);
+                unconfirmed.push(batch);
             } else {
                 self.ready.push_front(batch);
             }
         }
         self.identity = Some(next);
-        self.is_known = false;
+        self.is_epoch_confirmed = false;
         self.next_sequence = 0;
-        self.starts_over = false;
-        lost.reverse();
-        Some(lost)
+        self.needs_epoch_bump = false;
+        unconfirmed.reverse();
+        Some(unconfirmed)
     }
 
-    /// Batches whose time is up.
+    /// Removes and returns the batches that are past their deadline.
     pub fn take_expired(&mut self, now_ms: u64) -> Vec<ClosedBatch> {
-        if now_ms < self.no_deadline_before_ms {
+        if now_ms < self.earliest_deadline_ms {
             return Vec::new();
         }
         let is_expired = |deadline_ms: u64| deadline_ms <= now_ms;
         if let Some(open) = &self.open
             && is_expired(open.deadline_ms)
         {
-            self.close_open();
+            self.close_batch();
         }
         let mut expired = Vec::new();
         for mut batch in std::mem::take(&mut self.in_flight) {
@@ -436,9 +451,10 @@ impl PartitionQueue {
                 self.in_flight.push_back(batch);
                 continue;
             }
-            batch = batch.give_up();
-            // Its sequence is missing for certain. If it may be stored, the broker's next answer tells.
-            self.starts_over |= !batch.may_be_stored;
+            batch = batch.abandon();
+            // A batch that was not stored leaves a sequence gap. If the outcome is unknown, the
+            // next response reveals any gap.
+            self.needs_epoch_bump |= !batch.may_be_stored;
             expired.push(batch);
         }
         for batch in std::mem::take(&mut self.ready) {
@@ -451,25 +467,25 @@ impl PartitionQueue {
         let closed = self.in_flight.iter().chain(&self.ready);
         let deadlines = closed.map(|batch| batch.deadline_ms);
         let open = self.open.as_ref().map(|open| open.deadline_ms);
-        self.no_deadline_before_ms = deadlines.chain(open).min().unwrap_or(u64::MAX);
+        self.earliest_deadline_ms = deadlines.chain(open).min().unwrap_or(u64::MAX);
         expired
     }
 
-    /// Everything on its way, in order; nothing is left.
+    /// Removes and returns all batches in order.
     pub fn take_all(&mut self) -> Vec<ClosedBatch> {
-        self.close_open();
+        self.close_batch();
         let in_flight = std::mem::take(&mut self.in_flight);
-        self.starts_over |= !in_flight.is_empty();
-        let all = in_flight.into_iter().chain(std::mem::take(&mut self.ready));
-        all.map(ClosedBatch::give_up).collect()
+        self.needs_epoch_bump |= !in_flight.is_empty();
+        let batches = in_flight.into_iter().chain(std::mem::take(&mut self.ready));
+        batches.map(ClosedBatch::abandon).collect()
     }
 
-    /// When to look for batches whose time is up.
-    pub fn no_deadline_before_ms(&self) -> u64 {
-        self.no_deadline_before_ms
+    /// The time of the next expiration check.
+    pub fn earliest_deadline_ms(&self) -> u64 {
+        self.earliest_deadline_ms
     }
 
-    /// Index of the first batch that is to be sent again.
+    /// The index of the first batch that awaits a retry.
     fn first_waiting(&self) -> Option<usize> {
         let waiting = |batch: &ClosedBatch| batch.state == BatchState::Waiting;
         self.in_flight.iter().position(waiting)
@@ -478,7 +494,7 @@ impl PartitionQueue {
 
 fn append_to(
     builder: &mut BatchBuilder,
-    record: &RecordToPublish<'_>,
+    record: &ProducerRecord<'_>,
     id_header: Option<HeaderRef<'_>>,
 ) -> Result<(), BuildError> {
     let headers = record.headers.iter().copied().chain(id_header);
@@ -487,10 +503,10 @@ fn append_to(
         .map(|_| ())
 }
 
-/// The records of a batch in two; the first has the smaller half.
-fn halves(batch: &Bytes, options: BatchOptions) -> Option<[Bytes; 2]> {
+/// Re-encodes a batch as two halves. With an odd record count, the first is smaller.
+fn split_records(batch: &Bytes, options: BatchOptions) -> Option<[Bytes; 2]> {
     let header = BatchHeader::parse(batch).ok()?;
-    let body = open(batch, options.batch_bytes_max).ok()?;
+    let body = decompress(batch, options.batch_bytes_max).ok()?;
     let mut records = record_refs(&header, &body);
     let mut build = |records_max| {
         let mut builder = BatchBuilder::new(options);
@@ -507,13 +523,17 @@ fn halves(batch: &Bytes, options: BatchOptions) -> Option<[Bytes; 2]> {
     Some([build(half)?, build(usize::MAX)?])
 }
 
-/// The batch with this identity. Copied only when a request still holds it.
+/// Sets the producer id, epoch and sequence. Copies the batch only if a request still references
+/// it.
 fn stamped(batch: Bytes, identity: ProducerIdentity, sequence: i32) -> Bytes {
     let mut bytes = BytesMut::from(batch);
     if bytes.len() >= HEADER_BYTES {
-        // Built here, so its header can be read.
+        // The header was built by this module, so parsing cannot fail.
         let stamped = stamp_producer(&mut bytes, identity.id, identity.epoch, sequence);
-        assert!(stamped.is_ok(), "a batch that was built here can be read");
+        assert!(
+            stamped.is_ok(),
+            "locally built batch must have a valid header"
+        );
     }
     bytes.freeze()
 }

@@ -1,4 +1,4 @@
-//! A record to publish, and why it may not be taken.
+//! Producer records and enqueue errors.
 
 use std::fmt;
 
@@ -13,39 +13,41 @@ pub(super) const BATCH_BYTES_MAX: usize = 32 << 20;
 /// A record to publish. Its bytes are copied into the batch.
 ///
 /// ```
-/// use corelog_client::core::RecordToPublish;
+/// use corelog_client::core::ProducerRecord;
 ///
-/// let record = RecordToPublish {
+/// let record = ProducerRecord {
 ///     key: Some(b"customer-7"),
 ///     value: Some(b"one tea"),
-///     ..RecordToPublish::to("orders")
+///     ..ProducerRecord::to("orders")
 /// };
 /// # assert_eq!(record.topic, "orders");
 /// ```
 #[derive(Clone, Copy, Debug)]
-pub struct RecordToPublish<'a> {
+pub struct ProducerRecord<'a> {
     /// The topic.
     pub topic: &'a str,
-    /// The partition; `None` leaves it to the key, and without a key to the producer.
+    /// The partition. If `None`, it is derived from the key, or chosen by the producer if there is
+    /// no key.
     pub partition: Option<i32>,
-    /// The key: records of one key keep their order.
+    /// The key. Records with the same key are stored in order.
     pub key: Option<&'a [u8]>,
     /// The value.
     pub value: Option<&'a [u8]>,
     /// Headers.
     pub headers: &'a [HeaderRef<'a>],
-    /// When it was made, in milliseconds since 1970. -1: now, as the producer on sockets sees it.
+    /// The creation time in milliseconds since the Unix epoch. The transport's producer replaces -1
+    /// with the current time.
     pub timestamp_ms: i64,
-    /// The message's id, where the caller has one: 1 to 256 bytes. `None`: the producer makes one, if its
-    /// settings say so.
+    /// A message id of 1 to 256 bytes. If `None`, the producer generates one unless its settings
+    /// disable that.
     pub message_id: Option<&'a str>,
-    /// How long the outcome may take, in milliseconds; `None`: as the producer's settings say. Records of one
-    /// partition share batches only if their ends lie close together, so alternating ones cost throughput.
+    /// Overrides the producer's delivery timeout, in milliseconds. Records share a batch only if
+    /// their deadlines are close, so mixing timeouts within a partition reduces throughput.
     pub timeout_ms: Option<u64>,
 }
 
-impl<'a> RecordToPublish<'a> {
-    /// An empty record for this topic; set the fields that it has.
+impl<'a> ProducerRecord<'a> {
+    /// Creates an empty record for `topic`. Set other fields with struct update syntax.
     pub const fn to(topic: &'a str) -> Self {
         Self {
             topic,
@@ -59,11 +61,11 @@ impl<'a> RecordToPublish<'a> {
         }
     }
 
-    /// The most bytes that it takes in a batch, without an id that is made for it.
+    /// An upper bound on the encoded size in bytes, excluding the message id header.
     pub(super) fn bytes_max(&self) -> usize {
         /// Lengths, attributes, timestamp and offset of a record.
         const FIELDS_BYTES_MAX: usize = 40;
-        /// Two lengths.
+        /// The key length and the value length.
         const HEADER_FIELDS_BYTES_MAX: usize = 10;
         let length = |bytes: Option<&[u8]>| bytes.map_or(0, <[u8]>::len);
         let headers: usize = self
@@ -75,92 +77,93 @@ impl<'a> RecordToPublish<'a> {
     }
 }
 
-/// Longest name of a topic, here and in Kafka.
+/// Maximum length of a topic name, as in Kafka.
 const TOPIC_NAME_BYTES_MAX: usize = 249;
 
-/// Why a record was not taken. Nothing of it is kept.
+/// The reason that the producer did not accept a record. The record is not buffered.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
-pub enum PublishRefusal {
-    /// Too many bytes wait for their outcome: wait for some, then try again.
-    Full {
+pub enum EnqueueError {
+    /// The buffer is full. Retry after pending records complete.
+    BufferFull {
         /// The limit.
         buffered_bytes_max: usize,
     },
-    /// The topic's partitions are not known yet: tell them with [`super::ProducerCore::set_topic`].
-    TopicUnknown,
-    /// No topic can have this name.
-    TopicName {
-        /// Its length.
+    /// The producer has no metadata for the topic. See [`super::ProducerCore::set_topic`].
+    UnknownTopic,
+    /// The topic name is empty or too long.
+    InvalidTopicName {
+        /// The length of the name in bytes.
         name_bytes: usize,
     },
     /// The topic has no such partition.
-    PartitionUnknown {
-        /// The partition asked for.
+    UnknownPartition {
+        /// The requested partition.
         partition: i32,
-        /// Partitions that there are.
+        /// The topic's partition count.
         partitions: u32,
     },
-    /// The topic places keys in a way that this client does not know.
-    PartitionerUnknown {
-        /// Its name, as the topic's `corelog.partitioner` says it.
+    /// The topic uses a partitioner that this client does not implement.
+    UnsupportedPartitioner {
+        /// The value of the topic's `corelog.partitioner` setting.
         partitioner: WireString,
     },
-    /// The record alone is larger than a batch may be.
+    /// The record exceeds the maximum batch size.
     TooLarge {
         /// Size of a batch with only this record.
         batch_bytes: usize,
         /// The limit.
         batch_bytes_max: usize,
     },
-    /// The timestamp is below -1 or too far from others.
-    Timestamp {
+    /// The timestamp is below -1, or its delta within the batch is too large.
+    InvalidTimestamp {
         /// The timestamp.
         timestamp_ms: i64,
     },
-    /// The message's id is empty or too long.
-    MessageId {
-        /// Its length.
+    /// The message id is empty or too long.
+    InvalidMessageId {
+        /// The length of the id in bytes.
         message_id_bytes: usize,
     },
-    /// The producer was fenced or closed; make a new one.
-    Ended,
+    /// The producer was fenced or closed. Create a new producer.
+    Closed,
 }
 
-impl PublishRefusal {
-    /// That of a topic which is not known. Names that no request could carry are not looked up: they would keep all others
-    /// from it.
-    pub(super) fn unknown(topic: &str) -> Self {
+impl EnqueueError {
+    /// The error for an unregistered topic. A name of invalid length must not be looked up, because
+    /// it could fail the Metadata request for all topics.
+    pub(super) fn for_unknown_topic(topic: &str) -> Self {
         match topic.len() {
-            1..=TOPIC_NAME_BYTES_MAX => Self::TopicUnknown,
-            name_bytes => Self::TopicName { name_bytes },
+            1..=TOPIC_NAME_BYTES_MAX => Self::UnknownTopic,
+            name_bytes => Self::InvalidTopicName { name_bytes },
         }
     }
 }
 
-impl fmt::Display for PublishRefusal {
+impl fmt::Display for EnqueueError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Full { buffered_bytes_max } => write!(
+            Self::BufferFull { buffered_bytes_max } => write!(
                 f,
-                "{buffered_bytes_max} bytes wait for their outcome already; wait for some"
+                "producer buffer is full (limit {buffered_bytes_max} bytes); wait for pending \
+                 records to complete"
             ),
-            Self::TopicUnknown => f.write_str("the topic is not known; create it first"),
-            Self::TopicName { name_bytes } => write!(
+            Self::UnknownTopic => f.write_str("unknown topic; create it first"),
+            Self::InvalidTopicName { name_bytes } => write!(
                 f,
-                "a topic's name has 1 to {TOPIC_NAME_BYTES_MAX} bytes, and this one has {name_bytes}"
+                "topic name must be 1 to {TOPIC_NAME_BYTES_MAX} bytes long, got {name_bytes}"
             ),
-            Self::PartitionUnknown {
+            Self::UnknownPartition {
                 partition,
                 partitions,
             } => write!(
                 f,
-                "there is no partition {partition}; the topic has {partitions}"
+                "partition {partition} does not exist; the topic's partition count is {partitions}"
             ),
-            Self::PartitionerUnknown { partitioner } => write!(
+            Self::UnsupportedPartitioner { partitioner } => write!(
                 f,
-                "the topic places keys by \"{partitioner}\", which this client does not know; name the \
-                 partition, or take a newer client"
+                "the topic uses the unsupported partitioner \"{partitioner}\"; specify a \
+                 partition or upgrade the client"
             ),
             Self::TooLarge {
                 batch_bytes,
@@ -169,19 +172,19 @@ impl fmt::Display for PublishRefusal {
                 f,
                 "the record needs a batch of {batch_bytes} bytes, but the limit is {batch_bytes_max}; split the record"
             ),
-            Self::Timestamp { timestamp_ms } => {
+            Self::InvalidTimestamp { timestamp_ms } => {
                 write!(
                     f,
-                    "timestamp {timestamp_ms} is out of range; give milliseconds since 1970"
+                    "timestamp {timestamp_ms} is out of range; use milliseconds since the Unix epoch"
                 )
             }
-            Self::MessageId { message_id_bytes } => write!(
+            Self::InvalidMessageId { message_id_bytes } => write!(
                 f,
-                "a message's id has 1 to {MESSAGE_ID_BYTES_MAX} bytes, and this one has {message_id_bytes}"
+                "message id must be 1 to {MESSAGE_ID_BYTES_MAX} bytes long, got {message_id_bytes}"
             ),
-            Self::Ended => f.write_str("the producer was fenced or closed; make a new one"),
+            Self::Closed => f.write_str("the producer was fenced or closed; create a new producer"),
         }
     }
 }
 
-impl std::error::Error for PublishRefusal {}
+impl std::error::Error for EnqueueError {}

@@ -1,40 +1,42 @@
-//! How a producer behaves.
+//! Producer settings and their defaults.
 
 use corelog_batch::{BatchOptions, Codec};
 
-/// How a producer behaves.
+/// Producer settings.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ProducerSettings {
-    /// Largest batch in bytes, header included and before compression. A larger record is sent in its own
-    /// batch, which the topic's `max.message.bytes` limits.
+    /// Maximum uncompressed batch size in bytes, including the header. A larger record is sent in
+    /// its own batch, subject to the topic's `max.message.bytes`.
     pub batch_bytes_max: usize,
     /// How long a batch that is not full waits for more records, in milliseconds.
     pub linger_ms: u64,
-    /// Most bytes of records whose outcome is not known yet; beyond it publishes are refused. One record is
-    /// taken even if it is larger.
+    /// Maximum size of all pending records, in bytes. An empty buffer accepts one record even if it
+    /// is larger.
     pub buffered_bytes_max: usize,
-    /// Largest request in bytes of batches; one batch goes out even if it is larger.
+    /// No more batches are added to a request once it holds this many bytes. A request always holds
+    /// at least one batch.
     pub request_bytes_max: usize,
-    /// Most requests to one broker that wait for their answers.
+    /// Maximum number of in-flight requests per broker.
     pub requests_in_flight_per_broker_max: usize,
-    /// Most batches of one partition that wait for their answers. At most 5 are used, which is what brokers
-    /// remember.
+    /// Maximum number of in-flight batches per partition. Capped at 5, the broker's deduplication
+    /// window.
     pub batches_in_flight_per_partition_max: usize,
-    /// How long a batch rests after the first refusal that may pass, in milliseconds. The rest doubles with each
-    /// further one, and up to half of it is left out by chance, so that producers do not come back together.
+    /// Initial backoff after a retriable error, in milliseconds. It doubles with each failure, and
+    /// jitter reduces it by up to half so that producers do not retry in lockstep.
     pub retry_backoff_ms: u64,
-    /// The longest rest, in milliseconds.
+    /// Maximum backoff, in milliseconds.
     pub retry_backoff_ms_max: u64,
-    /// How long a record's outcome may take, in milliseconds; then it is `No` or `Unknown`. Records that share a
-    /// batch share its end, which comes up to a sixteenth earlier.
+    /// Time after which a pending record completes as `Failed` or `Unknown`, in milliseconds.
+    /// Records in a batch share one deadline, so a record can expire early by up to 1/16 of the
+    /// timeout plus the linger time.
     pub delivery_timeout_ms: u64,
     /// How long the broker may wait for replicas, in milliseconds.
     pub request_timeout_ms: i32,
-    /// Whether each message without an id gets one, in the record header `corelog.message-id`. It follows the
-    /// message over every face of corelog and over each resend, and costs 52 bytes a record. Without, ids that
-    /// the caller gives are stored all the same.
+    /// Whether to generate a `corelog.message-id` header for records that have no id. The id is
+    /// stable across retries, is visible in all corelog APIs, and adds 52 bytes per record. Ids
+    /// supplied by the caller are always stored.
     pub message_ids: bool,
-    /// How batches are compressed.
+    /// The compression codec.
     pub codec: Codec,
 }
 
@@ -58,8 +60,8 @@ impl Default for ProducerSettings {
 }
 
 impl ProducerSettings {
-    /// What its batches have in common.
-    pub(super) fn batch(&self) -> BatchOptions {
+    /// The options for building this producer's batches.
+    pub(super) fn batch_options(&self) -> BatchOptions {
         BatchOptions {
             codec: self.codec,
             batch_bytes_max: self.batch_bytes_max,
@@ -68,5 +70,5 @@ impl ProducerSettings {
     }
 }
 
-/// Batches of one producer and partition that a broker recognises as repeats (KIP-98).
-pub(super) const BATCHES_REMEMBERED: usize = 5;
+/// The number of recent batches per producer and partition that a broker can deduplicate (KIP-98).
+pub(super) const DEDUPLICATION_WINDOW_BATCHES: usize = 5;

@@ -1,4 +1,4 @@
-//! One topic as its producer sees it: partitions, and what its settings promise.
+//! Per-topic producer state: partition queues, partitioning and durability.
 
 use std::num::NonZeroU32;
 
@@ -7,16 +7,16 @@ use corelog_wire::WireString;
 
 use super::outcome::Durability;
 use super::partition_queue::PartitionQueue;
-use super::record::{PublishRefusal, RecordToPublish};
+use super::record::{EnqueueError, ProducerRecord};
 use super::settings::ProducerSettings;
-use crate::core::Chance;
+use crate::core::Rng;
 
-/// The setting that says how keys find their partitions, and its one value that clients know: the hash of
-/// Kafka's own clients.
+/// The topic setting that selects the partitioner. This client supports only murmur2, Kafka's
+/// default.
 const PARTITIONER_SETTING: &str = "corelog.partitioner";
-const PARTITIONER_KNOWN: &str = "murmur2";
+const SUPPORTED_PARTITIONER: &str = "murmur2";
 
-/// The setting that says what an acknowledgement stands for.
+/// The topic setting that defines the guarantee of an acknowledgment.
 const DURABILITY_SETTING: &str = "corelog.durability";
 
 #[derive(Debug)]
@@ -24,13 +24,13 @@ pub(super) struct TopicQueues {
     pub name: WireString,
     pub queues: Vec<PartitionQueue>,
     pub durability: Durability,
-    /// Room that a new batch may reserve in the hope of records: all partitions together stay below the
-    /// producer's buffer.
-    pub room_bytes_max: usize,
+    /// Maximum preallocation for a new batch, so that all partitions together stay within the
+    /// producer's buffer limit.
+    pub reserve_bytes_max: usize,
     partition_count: NonZeroU32,
-    /// The topic places keys in a way that has this name, which means nothing here.
-    partitioner_unknown: Option<WireString>,
-    /// Where records without a key go; not chosen before the first of them.
+    /// The name of the topic's partitioner, if this client does not implement it.
+    unsupported_partitioner: Option<WireString>,
+    /// The current partition for keyless records, chosen on first use.
     sticky: Option<u32>,
 }
 
@@ -39,84 +39,85 @@ impl TopicQueues {
         Self {
             name: name.into(),
             queues: Vec::new(),
-            durability: Durability::NotTold,
-            room_bytes_max: 0,
+            durability: Durability::Unspecified,
+            reserve_bytes_max: 0,
             partition_count: NonZeroU32::MIN,
-            partitioner_unknown: None,
+            unsupported_partitioner: None,
             sticky: None,
         }
     }
 
-    /// There are so many partitions now. Fewer than before is ignored: topics do not shrink.
+    /// Raises the partition count. A lower count is ignored, because topics do not shrink.
     pub fn grow(&mut self, partition_count: NonZeroU32, settings: &ProducerSettings) {
         self.partition_count = self.partition_count.max(partition_count);
-        let known = self.queues.len() as i32;
+        let existing = self.queues.len() as i32;
         let count = i32::try_from(self.partition_count.get()).unwrap_or(i32::MAX);
-        self.queues.extend((known..count).map(PartitionQueue::new));
-        self.room_bytes_max = settings.buffered_bytes_max / self.queues.len().max(1);
+        self.queues
+            .extend((existing..count).map(PartitionQueue::new));
+        self.reserve_bytes_max = settings.buffered_bytes_max / self.queues.len().max(1);
     }
 
-    /// The topic is another one of the same name.
-    pub fn renew(&mut self, partition_count: NonZeroU32) {
+    /// Resets the partition count after the topic was recreated.
+    pub fn on_recreated(&mut self, partition_count: NonZeroU32) {
         self.partition_count = partition_count;
         self.sticky = None;
     }
 
-    /// Takes what matters here from the topic's settings. Brokers that are no corelog have none of these: they
-    /// place no keys themselves, so the hash of their own clients is right.
-    pub fn take_settings<'s>(&mut self, settings: impl Iterator<Item = (&'s str, &'s str)>) {
-        self.durability = Durability::NotTold;
-        self.partitioner_unknown = None;
+    /// Applies the durability and partitioner settings. Other Kafka-compatible brokers have neither
+    /// and leave partitioning to clients, so murmur2 is the correct default.
+    pub fn apply_settings<'s>(&mut self, settings: impl Iterator<Item = (&'s str, &'s str)>) {
+        self.durability = Durability::Unspecified;
+        self.unsupported_partitioner = None;
         for (name, value) in settings {
             match name {
-                DURABILITY_SETTING => self.durability = Durability::named(value),
-                PARTITIONER_SETTING if value != PARTITIONER_KNOWN => {
-                    self.partitioner_unknown = Some(value.into());
+                DURABILITY_SETTING => self.durability = Durability::from_name(value),
+                PARTITIONER_SETTING if value != SUPPORTED_PARTITIONER => {
+                    self.unsupported_partitioner = Some(value.into());
                 }
                 _ => {}
             }
         }
     }
 
-    /// The partition that a record names, or its key's.
-    pub fn partition_of(&self, record: &RecordToPublish<'_>) -> Result<u32, PublishRefusal> {
+    /// Returns the record's explicit partition, or the partition for its key.
+    pub fn partition_of(&self, record: &ProducerRecord<'_>) -> Result<u32, EnqueueError> {
         let partitions = self.partition_count;
         if let Some(partition) = record.partition {
-            let known = u32::try_from(partition).ok();
-            return known.filter(|known| *known < partitions.get()).ok_or(
-                PublishRefusal::PartitionUnknown {
+            let index = u32::try_from(partition).ok();
+            return index.filter(|index| *index < partitions.get()).ok_or(
+                EnqueueError::UnknownPartition {
                     partition,
                     partitions: partitions.get(),
                 },
             );
         }
-        match &self.partitioner_unknown {
+        match &self.unsupported_partitioner {
             None => Ok(partition_for_key(
                 record.key.unwrap_or_default(),
                 partitions,
             )),
-            Some(partitioner) => Err(PublishRefusal::PartitionerUnknown {
+            Some(partitioner) => Err(EnqueueError::UnsupportedPartitioner {
                 partitioner: partitioner.clone(),
             }),
         }
     }
 
-    /// Where a record without a key goes: with those before it, until their batch is full or on its way. Then
-    /// the next partition has its turn (KIP-480).
-    pub fn partition_with_room(
+    /// Selects the partition for a keyless record. Stays on one partition until its batch is full
+    /// or sent, then moves to the next (KIP-480).
+    pub fn sticky_partition(
         &mut self,
         record_bytes: usize,
         settings: &ProducerSettings,
-        chance: &mut Chance,
+        rng: &mut Rng,
     ) -> u32 {
         let partitions = self.partition_count.get();
         let Some(last) = self.sticky else {
-            // Many producers that live for one record each use all partitions.
-            let first = chance.draw() % u64::from(partitions);
+            // A random start spreads short-lived producers over all partitions.
+            let first = rng.next_u64() % u64::from(partitions);
             return *self.sticky.insert(u32::try_from(first).unwrap_or(0));
         };
         let queue = self.queues.get_mut(last as usize);
-        if queue.is_some_and(|queue| queue.keeps_open_for(record_bytes, settings)) {
+        if queue.is_some_and(|queue| queue.fits_or_close(record_bytes, settings)) {
             return last;
         }
         *self.sticky.insert((last + 1) % partitions)

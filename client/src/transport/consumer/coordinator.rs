@@ -1,10 +1,10 @@
-//! The conversation with a group's coordinator.
+//! The connection to a group coordinator.
 //!
-//! A coordinator holds back its answer to a join until all members have come. Whoever waits for records only so long cannot wait
-//! for that, and asks again later.
+//! The coordinator delays a JoinGroup response until all members have joined. This can outlast the
+//! caller's poll timeout, so one request may span several calls.
 //!
-//! Invariant: dropping the future of an answer loses nothing. The connection stays, and whoever asks the same again goes on
-//! waiting for the answer that is under way.
+//! Invariant: calls are cancel safe. The connection stays open, and repeating a membership request
+//! resumes waiting for the pending response.
 
 use std::fmt;
 use std::future::poll_fn;
@@ -13,74 +13,75 @@ use std::pin::Pin;
 
 use corelog_wire::{ApiKey, Request};
 
-use crate::core::Answer;
+use crate::core::ResponseFrame;
 use crate::transport::client::Client;
 use crate::transport::connection::BrokerConnection;
 use crate::transport::error::ClientError;
 use crate::transport::runtime::{Runtime, timeout_at};
 
-/// A connection to a coordinator, opened when something is asked.
+/// A coordinator connection that is opened on first use.
 #[derive(Debug)]
-pub(super) struct Coordinator<R: Runtime> {
-    /// Where it listens.
+pub(super) struct CoordinatorConnection<R: Runtime> {
     address: String,
-    link: Link<R>,
-    /// What was asked and not answered yet.
-    asked: Option<Asked>,
+    state: ConnectionState<R>,
+    /// The in-flight request, if any.
+    pending: Option<PendingRequest>,
 }
 
-enum Link<R: Runtime> {
+enum ConnectionState<R: Runtime> {
     Closed,
-    Opening(R::Opening),
+    Connecting(R::Connecting),
     Open(Box<BrokerConnection<R>>),
 }
 
-impl<R: Runtime> fmt::Debug for Link<R> {
+impl<R: Runtime> fmt::Debug for ConnectionState<R> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Closed => f.write_str("Closed"),
-            Self::Opening(_) => f.write_str("Opening"),
+            Self::Connecting(_) => f.write_str("Opening"),
             Self::Open(connection) => connection.fmt(f),
         }
     }
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Asked {
+struct PendingRequest {
     api: ApiKey,
     timeout_ms: u64,
-    give_up_ms: u64,
+    deadline_ms: u64,
 }
 
-/// These say where a member stands in its group. Asked again, they ask the same.
-fn is_of_membership(api: ApiKey) -> bool {
+/// Whether the API maintains group membership. A repeat of such a request is identical, so it can
+/// reuse the pending response.
+fn is_membership_api(api: ApiKey) -> bool {
     matches!(
         api,
         ApiKey::JoinGroup | ApiKey::SyncGroup | ApiKey::Heartbeat
     )
 }
 
-impl<R: Runtime> Coordinator<R> {
-    /// No connection yet.
+impl<R: Runtime> CoordinatorConnection<R> {
+    /// Creates an unconnected instance.
     pub fn new() -> Self {
         Self {
             address: String::new(),
-            link: Link::Closed,
-            asked: None,
+            state: ConnectionState::Closed,
+            pending: None,
         }
     }
 
-    /// Whether a join waits for its answer.
+    /// Whether a JoinGroup request is in flight.
     pub fn is_joining(&self) -> bool {
-        self.asked
-            .is_some_and(|asked| asked.api == ApiKey::JoinGroup)
+        self.pending
+            .is_some_and(|pending| pending.api == ApiKey::JoinGroup)
     }
 
-    /// Asks the coordinator at this address. `None`: it has not answered at `until_ms`, and may still do so.
+    /// Sends a request to the coordinator at `address`. Returns `None` if the response is still
+    /// pending at `until_ms`.
     ///
     /// # Errors
-    /// What the call met; after a lost connection the next call opens another one.
-    pub async fn ask<Q: Request>(
+    /// A connection or protocol error. The next call reconnects.
+    pub async fn call<Q: Request>(
         &mut self,
         client: &Client<R>,
         address: &str,
@@ -92,87 +93,96 @@ impl<R: Runtime> Coordinator<R> {
             address.clone_into(&mut self.address);
         }
         let until = client.clock.instant(until_ms);
-        let is_held_back = self
-            .asked
-            .is_some_and(|asked| matches!(asked.api, ApiKey::JoinGroup | ApiKey::SyncGroup));
-        if is_held_back && !is_of_membership(Q::API) {
-            let beside = async {
-                let mut beside = client.connect_address(address).await?;
-                beside.call(request, timeout_ms).await
+        let is_blocked = self
+            .pending
+            .is_some_and(|pending| matches!(pending.api, ApiKey::JoinGroup | ApiKey::SyncGroup));
+        if is_blocked && !is_membership_api(Q::API) {
+            let secondary = async {
+                let mut secondary = client.connect_address(address).await?;
+                secondary.call(request, timeout_ms).await
             };
-            return timeout_at::<R, _>(until, beside).await.transpose();
+            return timeout_at::<R, _>(until, secondary).await.transpose();
         }
-        let answer = self.converse(client, address, request, timeout_ms);
-        let Some(answer) = timeout_at::<R, _>(until, answer).await else {
+        let response = self.round_trip(client, address, request, timeout_ms);
+        let Some(response) = timeout_at::<R, _>(until, response).await else {
             return Ok(None);
         };
-        if answer.is_err() {
+        if response.is_err() {
             *self = Self::new();
         }
-        answer.map(Some)
+        response.map(Some)
     }
 
-    async fn converse<Q: Request>(
+    async fn round_trip<Q: Request>(
         &mut self,
         client: &Client<R>,
         address: &str,
         request: &Q,
         timeout_ms: u64,
     ) -> Result<Q::Response, ClientError> {
-        self.open(client, address).await?;
-        while let Some(asked) = self.asked
-            && !(asked.api == Q::API && is_of_membership(Q::API))
+        self.ensure_connected(client, address).await?;
+        while let Some(pending) = self.pending
+            && !(pending.api == Q::API && is_membership_api(Q::API))
         {
-            // Nobody waits for that any more.
-            self.answer(client, address).await?;
+            // Discard the response to an abandoned request.
+            self.receive(client, address).await?;
         }
-        if self.asked.is_none() {
+        if self.pending.is_none() {
             self.connection(address)?.send(request)?;
-            self.asked = Some(Asked {
+            self.pending = Some(PendingRequest {
                 api: Q::API,
                 timeout_ms,
-                give_up_ms: client.clock.now_ms().saturating_add(timeout_ms),
+                deadline_ms: client.clock.now_ms().saturating_add(timeout_ms),
             });
         }
-        let answer = self.answer(client, address).await?;
-        self.connection(address)?.decode::<Q>(answer)
+        let response = self.receive(client, address).await?;
+        self.connection(address)?.decode::<Q>(response)
     }
 
-    async fn open(&mut self, client: &Client<R>, address: &str) -> Result<(), ClientError> {
-        if matches!(self.link, Link::Closed) {
-            self.link = Link::Opening(R::open(address.to_owned(), client.settings().clone()));
+    async fn ensure_connected(
+        &mut self,
+        client: &Client<R>,
+        address: &str,
+    ) -> Result<(), ClientError> {
+        if matches!(self.state, ConnectionState::Closed) {
+            self.state =
+                ConnectionState::Connecting(R::open(address.to_owned(), client.settings().clone()));
         }
-        if let Link::Opening(opening) = &mut self.link {
-            let connection = poll_fn(|context| Pin::new(&mut *opening).poll(context)).await?;
-            self.link = Link::Open(Box::new(connection));
+        if let ConnectionState::Connecting(connecting) = &mut self.state {
+            let connection = poll_fn(|context| Pin::new(&mut *connecting).poll(context)).await?;
+            self.state = ConnectionState::Open(Box::new(connection));
         }
         Ok(())
     }
 
-    async fn answer(&mut self, client: &Client<R>, address: &str) -> Result<Answer, ClientError> {
-        let asked = self.asked.ok_or_else(|| not_connected(address))?;
-        let give_up = client.clock.instant(asked.give_up_ms);
-        let answer = timeout_at::<R, _>(give_up, self.connection(address)?.answer()).await;
-        self.asked = None;
-        answer.unwrap_or_else(|| {
+    async fn receive(
+        &mut self,
+        client: &Client<R>,
+        address: &str,
+    ) -> Result<ResponseFrame, ClientError> {
+        let pending = self.pending.ok_or_else(|| not_connected(address))?;
+        let deadline = client.clock.instant(pending.deadline_ms);
+        let response = timeout_at::<R, _>(deadline, self.connection(address)?.receive()).await;
+        self.pending = None;
+        response.unwrap_or_else(|| {
             Err(ClientError::Timeout {
                 address: address.to_owned(),
-                what: asked.api.name(),
-                waited_ms: asked.timeout_ms,
+                operation: pending.api.name(),
+                timeout_ms: pending.timeout_ms,
             })
         })
     }
 
     fn connection(&mut self, address: &str) -> Result<&mut BrokerConnection<R>, ClientError> {
-        match &mut self.link {
-            Link::Open(connection) => Ok(connection),
-            Link::Closed | Link::Opening(_) => Err(not_connected(address)),
+        match &mut self.state {
+            ConnectionState::Open(connection) => Ok(connection),
+            ConnectionState::Closed | ConnectionState::Connecting(_) => Err(not_connected(address)),
         }
     }
 }
 
 fn not_connected(address: &str) -> ClientError {
-    ClientError::Broken {
+    ClientError::Disconnected {
         address: address.to_owned(),
         error: io::ErrorKind::NotConnected.into(),
     }

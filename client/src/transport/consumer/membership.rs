@@ -1,6 +1,6 @@
-//! The consumer as a member of a group.
+//! Group membership of the async consumer.
 //!
-//! Invariant: dropping a future loses neither an answer of the coordinator nor an assignment.
+//! Invariant: canceling a future loses neither a coordinator response nor an assignment.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -10,33 +10,33 @@ use corelog_wire::{
     Request, SyncGroupRequest,
 };
 
-use super::coordinator::Coordinator;
-use super::{Consumer, start_of_added};
+use super::coordinator::CoordinatorConnection;
+use super::{Consumer, added_partition_start};
 use crate::core::{
     Assignment, FetchError, GroupAction, GroupError, GroupMember, GroupSettings, Metadata, StartAt,
 };
-use crate::transport::client::PATIENCE_MS;
+use crate::transport::client::LOOKUP_TIMEOUT_MS;
 use crate::transport::error::ClientError;
 use crate::transport::randomness::random;
 use crate::transport::runtime::Runtime;
 
-/// The longest that a member that leaves looks for a coordinator to tell, in milliseconds: whoever stops may do so because
-/// the cluster is down, and the group notices by the session timeout.
-const LEAVING_MS_MAX: u64 = 5_000;
-/// What errors call it as long as its address is not known.
-const COORDINATOR: &str = "the group's coordinator";
+/// Maximum time spent leaving a group. The application may be stopping because the cluster is down,
+/// and the session timeout removes the member anyway.
+const LEAVE_TIMEOUT_MS_MAX: u64 = 5_000;
+/// Stands in for the coordinator's address in errors when the address is unknown.
+const COORDINATOR: &str = "the group coordinator";
 
 #[derive(Debug)]
 pub(super) struct Membership<R: Runtime> {
     pub member: GroupMember,
     settings: GroupSettings,
-    coordinator: Coordinator<R>,
-    /// Where partitions begin for which the group has stored nothing.
+    coordinator: CoordinatorConnection<R>,
+    /// The start position of partitions without a committed offset.
     start: StartAt,
     /// The number of partitions of each topic at this member's first assignment.
     initial_partitions: BTreeMap<String, u32>,
-    /// What this member was given and has not begun to read.
-    to_begin: Option<Assignment>,
+    /// An assignment whose committed offsets have not been fetched yet.
+    pending_assignment: Option<Assignment>,
 }
 
 impl<R: Runtime> Membership<R> {
@@ -58,85 +58,91 @@ impl<R: Runtime> Membership<R> {
     /// Where a partition without a committed offset starts.
     fn default_start(&self, topic: &str, partition: i32) -> StartAt {
         match self.initial_partitions.get(topic) {
-            Some(count) if i64::from(partition) >= i64::from(*count) => start_of_added(self.start),
+            Some(count) if i64::from(partition) >= i64::from(*count) => {
+                added_partition_start(self.start)
+            }
             _ => self.start,
         }
     }
 
-    /// Whether this member waits for the others.
+    /// Whether a JoinGroup request is in flight.
     pub fn is_joining(&self) -> bool {
         self.coordinator.is_joining()
     }
 
-    /// Whether this member reads what it was given.
-    pub fn is_reading(&self) -> bool {
-        self.member.is_stable() && self.to_begin.is_none()
+    /// Whether the member is stable and has applied its assignment.
+    pub fn is_consuming(&self) -> bool {
+        self.member.is_stable() && self.pending_assignment.is_none()
     }
 }
 
 impl<R: Runtime> Consumer<R> {
-    /// Joins a group, which gives this consumer its partitions. `start`: where partitions begin for which
-    /// the group has stored no position. Partitions that are added while this consumer is a member are read from their
-    /// beginning, or from `start` if that is a time.
+    /// Joins a group, which assigns partitions to this consumer. Partitions without a committed
+    /// offset are consumed from `start`. Partitions added while the consumer is a member are
+    /// consumed from the earliest offset, or from `start` if it is a timestamp.
     pub fn join(&mut self, settings: GroupSettings, start: StartAt) {
         self.whole_topics.clear();
         self.membership = Some(Membership {
             member: GroupMember::new(settings.clone(), random()),
             settings,
-            coordinator: Coordinator::new(),
+            coordinator: CoordinatorConnection::new(),
             start,
             initial_partitions: BTreeMap::new(),
-            to_begin: None,
+            pending_assignment: None,
         });
     }
 
-    /// Stores in the group how far this consumer has read. Without a group nothing happens. A coordinator that has moved is
-    /// found, until the request timeout.
+    /// Commits the current positions. Does nothing outside a group. If the coordinator moves,
+    /// retries until the request timeout.
     ///
     /// # Errors
-    /// [`ClientError::Group`] when the group has moved on or refuses, or what the call met; the records
-    /// since the last commit are then read again.
+    /// [`ClientError::Group`] if the generation is stale or the coordinator rejects the commit, or
+    /// a connection error. Records since the last commit may then be redelivered.
     pub async fn commit(&mut self) -> Result<(), ClientError> {
         let request = self.commit_request(|_, _, position| position)?;
-        self.store(request).await
+        self.send_commit(request).await
     }
 
-    /// Stores in the group how far this consumer has read, but `next_offset` for this partition: for those who
-    /// processed only part of a batch.
+    /// Commits the current positions, but with `next_offset` for the given partition. Use this
+    /// after processing only part of a batch.
     ///
     /// # Errors
-    /// [`FetchError::NotAssigned`], or as [`Consumer::commit`].
+    /// [`FetchError::NotAssigned`], or any error from [`Consumer::commit`].
     pub async fn commit_at(
         &mut self,
         topic: &str,
         partition: i32,
         next_offset: i64,
     ) -> Result<(), ClientError> {
-        let is_it = |name: &str, index| name == topic && index == partition;
-        if !(self.core.positions()).any(|(name, index, _)| is_it(name, index)) {
+        let is_target = |name: &str, index| name == topic && index == partition;
+        if !(self.core.positions()).any(|(name, index, _)| is_target(name, index)) {
             let topic = topic.into();
             return Err(FetchError::NotAssigned { topic, partition }.into());
         }
         let request = self.commit_request(|name, index, position| {
-            if is_it(name, index) {
+            if is_target(name, index) {
                 next_offset
             } else {
                 position
             }
         })?;
-        self.store(request).await
+        self.send_commit(request).await
     }
 
-    async fn store(&mut self, request: Option<OffsetCommitRequest>) -> Result<(), ClientError> {
+    async fn send_commit(
+        &mut self,
+        request: Option<OffsetCommitRequest>,
+    ) -> Result<(), ClientError> {
         let Some(request) = request else {
             return Ok(());
         };
         let timeout_ms = self.client.settings.request_timeout_ms;
-        self.insist(&request, GroupMember::on_commit, timeout_ms)
+        self.call_with_retry(&request, GroupMember::on_commit, timeout_ms)
             .await
     }
 
-    /// `None` where there is nothing to store. `next_offset`: what is stored for a partition that stands at this position.
+    /// Returns `None` if there is nothing to commit. `next_offset` maps a partition's position to
+    /// the offset to commit.
     fn commit_request(
         &self,
         next_offset: impl Fn(&str, i32, i64) -> i64,
@@ -150,92 +156,99 @@ impl<R: Runtime> Consumer<R> {
         membership.member.commit_request(positions)
     }
 
-    /// Leaves the group, so that its other members need not wait for the session timeout.
+    /// Leaves the group, so that the other members need not wait for the session timeout.
     ///
     /// # Errors
-    /// What the call met; the group notices by the timeout then.
+    /// A group or connection error. The member is then removed when its session expires.
     pub async fn leave(&mut self) -> Result<(), ClientError> {
         let membership = self.membership.as_ref();
         let request = membership.and_then(|membership| membership.member.leave_request());
-        let left = match request {
+        let result = match request {
             Some(request) => {
-                let timeout_ms = self.client.settings.request_timeout_ms.min(LEAVING_MS_MAX);
-                self.insist(&request, GroupMember::on_leave, timeout_ms)
+                let timeout_ms = self
+                    .client
+                    .settings
+                    .request_timeout_ms
+                    .min(LEAVE_TIMEOUT_MS_MAX);
+                self.call_with_retry(&request, GroupMember::on_leave, timeout_ms)
                     .await
             }
             None => Ok(()),
         };
         self.membership = None;
-        left
+        result
     }
 
-    /// Asks until the coordinator has answered for good or the time is over, wherever it moves meanwhile.
-    async fn insist<Q: Request>(
+    /// Retries a request across coordinator changes until it gets a final response or times out.
+    async fn call_with_retry<Q: Request>(
         &mut self,
         request: &Q,
-        take: Take<Q>,
+        handler: ResponseHandler<Q>,
         timeout_ms: u64,
     ) -> Result<(), ClientError> {
-        let give_up_ms = self.client.clock.now_ms().saturating_add(timeout_ms);
+        let deadline_ms = self.client.clock.now_ms().saturating_add(timeout_ms);
         loop {
-            let error = match self.ask_once(request, take, give_up_ms).await {
+            let error = match self.call_once(request, handler, deadline_ms).await {
                 Ok(true) => return Ok(()),
                 Ok(false) => ClientError::Timeout {
                     address: COORDINATOR.to_owned(),
-                    what: Q::API.name(),
-                    waited_ms: timeout_ms,
+                    operation: Q::API.name(),
+                    timeout_ms,
                 },
                 Err(error) => error,
             };
-            if !self.reach_coordinator(give_up_ms).await? {
+            if !self.recover_coordinator(deadline_ms).await? {
                 return Err(error);
             }
         }
     }
 
-    /// Asks the coordinator once, and lets the member take the answer; `false`: there was none, and it may be gone.
-    async fn ask_once<Q: Request>(
+    /// Sends a request once and passes the response to `handler`. Returns `false` if no response
+    /// arrived in time.
+    async fn call_once<Q: Request>(
         &mut self,
         request: &Q,
-        take: Take<Q>,
-        give_up_ms: u64,
+        handler: ResponseHandler<Q>,
+        deadline_ms: u64,
     ) -> Result<bool, ClientError> {
-        let times = (self.client.settings.request_timeout_ms, give_up_ms);
-        let response = self.ask_coordinator(request, times).await?;
+        let timeouts = (self.client.settings.request_timeout_ms, deadline_ms);
+        let response = self.send_to_coordinator(request, timeouts).await?;
         let now_ms = self.client.clock.now_ms();
         let (Some(response), Some(membership)) = (response, &mut self.membership) else {
             return Ok(false);
         };
-        take(&mut membership.member, &response, now_ms)?;
+        handler(&mut membership.member, &response, now_ms)?;
         Ok(true)
     }
 
-    /// Rests and finds the coordinator, if it is for that that it has not answered well; `false`: it is not, or the time is over.
-    async fn reach_coordinator(&mut self, give_up_ms: u64) -> Result<bool, ClientError> {
-        let mut was_away = false;
+    /// Backs off and rediscovers the coordinator as needed. Returns whether to retry: `false` if
+    /// the coordinator was available or the deadline has passed.
+    async fn recover_coordinator(&mut self, deadline_ms: u64) -> Result<bool, ClientError> {
+        let mut was_unavailable = false;
         while let Some(membership) = &self.membership {
             let now_ms = self.client.clock.now_ms();
-            match membership.member.before_coordinator(now_ms) {
-                Some(_) if now_ms >= give_up_ms => return Ok(false),
+            match membership.member.discovery_action(now_ms) {
+                Some(_) if now_ms >= deadline_ms => return Ok(false),
                 Some(GroupAction::FindCoordinator(request)) => {
                     self.find_coordinator(&request).await?;
                 }
                 Some(GroupAction::WaitUntil(at_ms)) => {
-                    let wake = self.client.clock.instant(at_ms.min(give_up_ms));
+                    let wake = self.client.clock.instant(at_ms.min(deadline_ms));
                     R::sleep_until(wake).await;
                 }
                 _ => break,
             }
-            was_away = true;
+            was_unavailable = true;
         }
-        Ok(was_away)
+        Ok(was_unavailable)
     }
 
-    /// Does what the group asks for now. What takes longer than `give_up_ms` goes on with the next call.
-    pub(super) async fn take_part(&mut self, give_up_ms: u64) -> Result<(), ClientError> {
+    /// Performs the due group actions. The next call resumes any action that outlasts
+    /// `deadline_ms`.
+    pub(super) async fn drive_group(&mut self, deadline_ms: u64) -> Result<(), ClientError> {
         let mut has_acted = false;
         loop {
-            if has_acted && self.client.clock.now_ms() >= give_up_ms {
+            if has_acted && self.client.clock.now_ms() >= deadline_ms {
                 return Ok(());
             }
             let now_ms = self.client.clock.now_ms();
@@ -243,23 +256,24 @@ impl<R: Runtime> Consumer<R> {
                 return Ok(());
             };
             let action = membership.member.next_action(now_ms)?;
-            // Once found, the coordinator is asked at least once: whoever calls rarely and never waits would only find it.
+            // Always send one request after discovery. Otherwise, infrequent polls with a zero wait
+            // would only ever rediscover the coordinator.
             has_acted = !matches!(action, GroupAction::FindCoordinator(_));
             match action {
                 GroupAction::WaitUntil(_) => {
-                    let Some(assignment) = membership.to_begin.clone() else {
+                    let Some(assignment) = membership.pending_assignment.clone() else {
                         return Ok(());
                     };
-                    let is_reached = membership.member.before_coordinator(now_ms).is_none();
-                    if !(is_reached && membership.member.is_stable()) {
+                    let has_coordinator = membership.member.discovery_action(now_ms).is_none();
+                    if !(has_coordinator && membership.member.is_stable()) {
                         return Ok(());
                     }
-                    self.begin(&assignment, give_up_ms).await?;
+                    self.apply_assignment(&assignment, deadline_ms).await?;
                 }
                 GroupAction::NeedMetadata(topics) => {
                     let topics: Vec<&str> = topics.iter().map(String::as_str).collect();
-                    // Without an answer the group goes by what is known, and looks again later.
-                    self.look_for(&topics).await;
+                    // If the refresh fails, the member uses cached metadata and retries later.
+                    self.refresh_topics(&topics).await;
                     let now_ms = self.client.clock.now_ms();
                     if let Some(membership) = &mut self.membership {
                         let metadata = self.client.metadata();
@@ -267,11 +281,11 @@ impl<R: Runtime> Consumer<R> {
                     }
                 }
                 GroupAction::FindCoordinator(request) => self.find_coordinator(&request).await?,
-                GroupAction::Join(request) => self.join_generation(&request, give_up_ms).await?,
-                GroupAction::Sync(request) => self.sync(&request, give_up_ms).await?,
+                GroupAction::Join(request) => self.join_group(&request, deadline_ms).await?,
+                GroupAction::Sync(request) => self.sync_group(&request, deadline_ms).await?,
                 GroupAction::Heartbeat(request) => {
-                    let times = (membership.member.patience_ms(), give_up_ms);
-                    let response = self.call_coordinator(&request, times).await?;
+                    let timeouts = (membership.member.coordinator_timeout_ms(), deadline_ms);
+                    let response = self.try_call_coordinator(&request, timeouts).await?;
                     if let (Some(response), Some(membership)) = (response, &mut self.membership) {
                         let now_ms = self.client.clock.now_ms();
                         let code = response.error_code;
@@ -286,19 +300,19 @@ impl<R: Runtime> Consumer<R> {
         &mut self,
         request: &FindCoordinatorRequest,
     ) -> Result<(), ClientError> {
-        self.client.doubt();
-        let answer = self.client.ask_any(request).await;
+        self.client.report_stale_metadata();
+        let result = self.client.call_with_failover(request).await;
         let now_ms = self.client.clock.now_ms();
         let Some(membership) = &mut self.membership else {
             return Ok(());
         };
-        let had_none = membership.member.coordinator().is_none();
-        match answer {
+        let was_unknown = membership.member.coordinator().is_none();
+        match result {
             Ok(response) => Ok(membership.member.on_coordinator(&response, now_ms)?),
-            Err(error) if error.is_of_connection() => {
+            Err(error) if error.is_connection_error() => {
                 membership.member.on_connection_lost(now_ms);
-                // A first connection that fails is told at once; later ones are tried again.
-                if had_none && membership.member.generation() < 0 {
+                // Report a failure before the first join immediately. Later failures are retried.
+                if was_unknown && membership.member.generation() < 0 {
                     return Err(error);
                 }
                 Ok(())
@@ -307,20 +321,21 @@ impl<R: Runtime> Consumer<R> {
         }
     }
 
-    /// Joins the next generation. What was handed out in the one that ends is stored before, if it counts as processed.
-    async fn join_generation(
+    /// Joins the next generation, committing first if `commit_before_rebalance` is set.
+    async fn join_group(
         &mut self,
         request: &JoinGroupRequest,
-        give_up_ms: u64,
+        deadline_ms: u64,
     ) -> Result<(), ClientError> {
         let membership = self.membership.as_ref();
         if membership.is_some_and(|membership| {
-            membership.settings.commits_before_rebalance && !membership.coordinator.is_joining()
+            membership.settings.commit_before_rebalance && !membership.coordinator.is_joining()
         }) {
-            // Once only, since the others wait. What is not stored they read again.
+            // Try only once, because the other members are waiting. Uncommitted records are
+            // redelivered.
             if let Ok(Some(request)) = self.commit_request(|_, _, position| position)
                 && let Ok(true) = self
-                    .ask_once(&request, GroupMember::on_commit, u64::MAX)
+                    .call_once(&request, GroupMember::on_commit, u64::MAX)
                     .await
             {
                 self.core.unassign_all();
@@ -333,14 +348,14 @@ impl<R: Runtime> Consumer<R> {
         if !still_joining {
             return Ok(());
         }
-        let waits_ms = u64::try_from(request.rebalance_timeout_ms).unwrap_or(0);
+        let rebalance_ms = u64::try_from(request.rebalance_timeout_ms).unwrap_or(0);
         let timeout_ms = self
             .client
             .settings
             .request_timeout_ms
-            .saturating_add(waits_ms);
-        let times = (timeout_ms, give_up_ms);
-        let response = self.call_coordinator(request, times).await?;
+            .saturating_add(rebalance_ms);
+        let timeouts = (timeout_ms, deadline_ms);
+        let response = self.try_call_coordinator(request, timeouts).await?;
         let now_ms = self.client.clock.now_ms();
         if let (Some(response), Some(membership)) = (response, &mut self.membership) {
             membership.member.on_join(response, now_ms)?;
@@ -348,25 +363,30 @@ impl<R: Runtime> Consumer<R> {
         Ok(())
     }
 
-    /// Takes this member's assignment. What it read before is its no more.
-    async fn sync(
+    /// Fetches the new assignment and revokes the previous one.
+    async fn sync_group(
         &mut self,
         request: &SyncGroupRequest,
-        give_up_ms: u64,
+        deadline_ms: u64,
     ) -> Result<(), ClientError> {
-        let times = (self.client.settings.request_timeout_ms, give_up_ms);
-        let response = self.call_coordinator(request, times).await?;
+        let timeouts = (self.client.settings.request_timeout_ms, deadline_ms);
+        let response = self.try_call_coordinator(request, timeouts).await?;
         let now_ms = self.client.clock.now_ms();
         if let (Some(response), Some(membership)) = (response, &mut self.membership) {
             membership.member.on_sync(response, now_ms)?;
-            membership.to_begin = membership.member.take_assignment();
+            membership.pending_assignment = membership.member.take_assignment();
             self.core.unassign_all();
         }
         Ok(())
     }
 
-    /// Begins each partition where the group stopped, unless the coordinator cannot tell yet where that is.
-    async fn begin(&mut self, assignment: &Assignment, give_up_ms: u64) -> Result<(), ClientError> {
+    /// Assigns each partition at its committed offset. The assignment stays pending if the offsets
+    /// are not available yet.
+    async fn apply_assignment(
+        &mut self,
+        assignment: &Assignment,
+        deadline_ms: u64,
+    ) -> Result<(), ClientError> {
         let Some(membership) = &mut self.membership else {
             return Ok(());
         };
@@ -376,112 +396,114 @@ impl<R: Runtime> Consumer<R> {
             .iter()
             .map(String::as_str)
             .collect();
-        self.client.refresh(Some(&topics)).await?;
+        self.client.refresh_metadata(Some(&topics)).await?;
         membership.record_initial_partitions(self.client.metadata());
         let fetch = membership.member.offset_fetch_request(assignment);
-        // Whoever never waits would ask for ever.
-        let patience_ms = self.client.clock.now_ms().saturating_add(PATIENCE_MS);
-        let until_ms = give_up_ms.max(patience_ms);
-        let times = (self.client.settings.request_timeout_ms, until_ms);
-        let stored = self.call_coordinator(&fetch, times).await?;
-        let (Some(stored), Some(membership)) = (stored, &mut self.membership) else {
+        // Wait for a minimum time, or a caller with a zero wait would resend the request forever.
+        let min_deadline_ms = self.client.clock.now_ms().saturating_add(LOOKUP_TIMEOUT_MS);
+        let until_ms = deadline_ms.max(min_deadline_ms);
+        let timeouts = (self.client.settings.request_timeout_ms, until_ms);
+        let committed = self.try_call_coordinator(&fetch, timeouts).await?;
+        let (Some(committed), Some(membership)) = (committed, &mut self.membership) else {
             return Ok(());
         };
         let default_start = |topic: &str, partition| membership.default_start(topic, partition);
-        let starts = match starts(assignment, &stored, default_start) {
-            Ok(starts) => starts,
+        let start_positions = match start_positions(assignment, &committed, default_start) {
+            Ok(start_positions) => start_positions,
             Err((_, code)) if code.is_retriable() => {
                 let now_ms = self.client.clock.now_ms();
                 membership.member.on_connection_lost(now_ms);
                 return Ok(());
             }
-            Err((what, code)) => {
+            Err((scope, code)) => {
                 let group = &membership.settings.group;
-                return Err(ClientError::Refused {
-                    what: format!("position of group {group} in {what}"),
+                return Err(ClientError::Rejected {
+                    operation: format!("fetching offsets of group {group} for {scope}"),
                     code,
                     message: None,
                 });
             }
         };
-        membership.to_begin = None;
-        for (topic, partition, start) in starts {
+        membership.pending_assignment = None;
+        for (topic, partition, start) in start_positions {
             self.core.assign(topic, partition, start);
         }
         Ok(())
     }
 
-    /// Asks the coordinator; `None` if it has not answered in time, or if its connection was lost, after which it is looked up
-    /// again.
-    async fn call_coordinator<Q: Request>(
+    /// Sends a request to the coordinator. Returns `None` if the response is still pending or the
+    /// connection failed. A failure triggers rediscovery.
+    async fn try_call_coordinator<Q: Request>(
         &mut self,
         request: &Q,
-        times: (u64, u64),
+        timeouts: (u64, u64),
     ) -> Result<Option<Q::Response>, ClientError> {
-        match self.ask_coordinator(request, times).await {
-            Err(error) if error.is_of_connection() => Ok(None),
-            answer => answer,
+        match self.send_to_coordinator(request, timeouts).await {
+            Err(error) if error.is_connection_error() => Ok(None),
+            result => result,
         }
     }
 
-    /// `times`: how long the answer may take, and until when it is waited for now: no longer than the coordinator may be
-    /// silent.
-    async fn ask_coordinator<Q: Request>(
+    /// `timeout_ms` is the request timeout. `until_ms` limits this call's wait and is capped by the
+    /// coordinator timeout.
+    async fn send_to_coordinator<Q: Request>(
         &mut self,
         request: &Q,
         (timeout_ms, until_ms): (u64, u64),
     ) -> Result<Option<Q::Response>, ClientError> {
         let now_ms = self.client.clock.now_ms();
-        let known = self.membership.as_mut().and_then(|membership| {
+        let target = self.membership.as_mut().and_then(|membership| {
             let address = membership.member.coordinator()?.host_port();
             Some((membership, address))
         });
-        let Some((membership, address)) = known else {
-            return Err(ClientError::Broken {
+        let Some((membership, address)) = target else {
+            return Err(ClientError::Disconnected {
                 address: COORDINATOR.to_owned(),
                 error: io::ErrorKind::NotConnected.into(),
             });
         };
-        let silent_at_ms = now_ms.saturating_add(membership.member.patience_ms());
-        let times = (timeout_ms, until_ms.min(silent_at_ms));
+        let coordinator_deadline_ms =
+            now_ms.saturating_add(membership.member.coordinator_timeout_ms());
+        let timeouts = (timeout_ms, until_ms.min(coordinator_deadline_ms));
         let coordinator = &mut membership.coordinator;
-        let answer = coordinator
-            .ask(&self.client, &address, request, times)
+        let result = coordinator
+            .call(&self.client, &address, request, timeouts)
             .await;
-        if let Err(error) = &answer
-            && error.is_of_connection()
+        if let Err(error) = &result
+            && error.is_connection_error()
         {
             let now_ms = self.client.clock.now_ms();
             membership.member.on_connection_lost(now_ms);
         }
-        answer
+        result
     }
 }
 
-/// How a member takes an answer.
-type Take<Q> =
+/// A [`GroupMember`] method that handles the response to `Q`.
+type ResponseHandler<Q> =
     fn(&mut GroupMember, &<Q as Request>::Response, now_ms: u64) -> Result<(), GroupError>;
 
-/// Topic, partition, and where it begins.
-type Start<'a> = (&'a str, i32, StartAt);
+/// Topic, partition and start position.
+type StartPosition<'a> = (&'a str, i32, StartAt);
 
-/// Where each partition begins: where the group stopped, or at `unless_stored`. An error names the partition.
-fn starts<'a>(
+/// Returns each partition's committed offset, or its `default_start` if there is none. An error
+/// identifies the partition.
+fn start_positions<'a>(
     assignment: &'a Assignment,
-    stored: &OffsetFetchResponse,
-    unless_stored: impl Fn(&str, i32) -> StartAt,
-) -> Result<Vec<Start<'a>>, (String, ErrorCode)> {
-    if !stored.error_code.is_none() {
-        return Err(("any partition".to_owned(), stored.error_code));
+    committed: &OffsetFetchResponse,
+    default_start: impl Fn(&str, i32) -> StartAt,
+) -> Result<Vec<StartPosition<'a>>, (String, ErrorCode)> {
+    if !committed.error_code.is_none() {
+        return Err(("all partitions".to_owned(), committed.error_code));
     }
-    let mut starts = Vec::new();
+    let mut start_positions = Vec::new();
     for (topic, partition) in assignment.partitions() {
-        let found = stored
+        let found = committed
             .topics
             .iter()
-            .filter(|stored| stored.name == *topic)
-            .flat_map(|stored| &stored.partitions)
-            .find(|stored| stored.partition_index == partition);
+            .filter(|committed| committed.name == *topic)
+            .flat_map(|committed| &committed.partitions)
+            .find(|committed| committed.partition_index == partition);
         let code = found.map_or(ErrorCode::NONE, |found| found.error_code);
         if !code.is_none() {
             return Err((format!("{topic}/{partition}"), code));
@@ -489,9 +511,9 @@ fn starts<'a>(
         let offset = found.map(|found| found.committed_offset);
         let start = match offset.filter(|offset| *offset >= 0) {
             Some(offset) => StartAt::Offset(offset),
-            None => unless_stored(topic, partition),
+            None => default_start(topic, partition),
         };
-        starts.push((topic, partition, start));
+        start_positions.push((topic, partition, start));
     }
-    Ok(starts)
+    Ok(start_positions)
 }

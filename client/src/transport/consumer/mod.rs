@@ -1,4 +1,4 @@
-//! The consumer on sockets, alone or in a group.
+//! The async consumer, with manual or group assignment.
 
 mod coordinator;
 mod membership;
@@ -11,7 +11,7 @@ use corelog_wire::{ApiKey, ErrorCode, FetchRequest, ListOffsetsRequest};
 use self::membership::Membership;
 use super::client::Client;
 use super::error::ClientError;
-use super::leaders::{Happened, Leaders};
+use super::leaders::{ConnectionEvent, LeaderConnections};
 use super::randomness::random;
 use super::runtime::{Runtime, timeout_at};
 use crate::core::{
@@ -19,11 +19,12 @@ use crate::core::{
     GroupAction, StartAt,
 };
 
-/// Reads partitions, chosen by the caller or by a group.
+/// Consumes partitions that are assigned manually or by a consumer group.
 ///
-/// It works while one of its futures is polled; dropping one loses nothing, so [`Consumer::next`] may stand in a `select!`. In a
-/// group, heartbeats leave from there: call it again before the session timeout has passed. Records that were handed out before a call of `next`
-/// count as processed by then; [`Consumer::commit`] stores how far that is.
+/// The consumer makes progress only while one of its futures is polled. The futures are cancel
+/// safe, so [`Consumer::next`] can be used in `select!`. In a group, `next` also sends heartbeats
+/// and must be called again within the session timeout. Calling `next` marks the previously
+/// returned records as processed; [`Consumer::commit`] commits the current positions.
 ///
 /// ```no_run
 /// use corelog_client::core::{ConsumerSettings, GroupSettings, StartAt};
@@ -47,15 +48,15 @@ use crate::core::{
 pub struct Consumer<R: Runtime> {
     client: Client<R>,
     core: ConsumerCore,
-    leaders: Leaders<R, FetchId>,
+    leaders: LeaderConnections<R, FetchId>,
     membership: Option<Membership<R>>,
     fetch_timeout_ms: u64,
-    /// Why brokers could not be asked, until they answer.
-    silent: BTreeMap<i32, String>,
-    /// Why nobody tells who leads, until any broker answers.
-    trouble: Option<String>,
-    /// That a topic was not there when it was looked for last.
-    missing: Option<String>,
+    /// The last error of each broker, cleared by its next response.
+    broker_errors: BTreeMap<i32, String>,
+    /// The last metadata refresh error, cleared by a response from any broker.
+    stall_reason: Option<String>,
+    /// Set if a topic was missing in the last metadata refresh.
+    missing_topic_error: Option<String>,
     /// Topics from [`Consumer::assign_topic`], and where their added partitions start.
     whole_topics: BTreeMap<String, StartAt>,
     metadata_max_age_ms: u64,
@@ -64,32 +65,33 @@ pub struct Consumer<R: Runtime> {
 }
 
 impl<R: Runtime> Consumer<R> {
-    /// A consumer that reads nothing yet.
+    /// Creates a consumer with no assigned partitions.
     pub fn new(client: Client<R>, settings: ConsumerSettings) -> Self {
-        let broker_ms = u64::try_from(settings.max_wait_ms).unwrap_or(0);
+        let max_wait_ms = u64::try_from(settings.max_wait_ms).unwrap_or(0);
         Self {
             fetch_timeout_ms: client
                 .settings()
                 .request_timeout_ms
-                .saturating_add(broker_ms),
+                .saturating_add(max_wait_ms),
             client,
             core: ConsumerCore::new(settings, random()),
-            leaders: Leaders::new(),
+            leaders: LeaderConnections::new(),
             membership: None,
-            silent: BTreeMap::new(),
-            trouble: None,
-            missing: None,
+            broker_errors: BTreeMap::new(),
+            stall_reason: None,
+            missing_topic_error: None,
             whole_topics: BTreeMap::new(),
             metadata_max_age_ms: settings.metadata_max_age_ms,
             refresh_at_ms: u64::MAX,
         }
     }
 
-    /// Reads all partitions of a topic from `start` on. Partitions that are added later are found within
-    /// [`ConsumerSettings::metadata_max_age_ms`] and read from their beginning, or from `start` if that is a time.
+    /// Assigns all partitions of a topic at `start`. Partitions added later are discovered within
+    /// [`ConsumerSettings::metadata_max_age_ms`] and consumed from the earliest offset, or from
+    /// `start` if it is a timestamp.
     ///
     /// # Errors
-    /// [`ClientError::NoTopic`], [`ClientError::NoLeader`], or what the call met.
+    /// [`ClientError::UnknownTopic`], [`ClientError::NoLeader`], or a connection error.
     pub async fn assign_topic(&mut self, topic: &str, start: StartAt) -> Result<(), ClientError> {
         let metadata = self.client.topic(topic).await?;
         let partitions: Vec<i32> = metadata.partitions.keys().copied().collect();
@@ -97,25 +99,26 @@ impl<R: Runtime> Consumer<R> {
             self.core.assign(topic, partition, start);
         }
         self.whole_topics
-            .insert(topic.to_owned(), start_of_added(start));
+            .insert(topic.to_owned(), added_partition_start(start));
         self.schedule_refresh();
         Ok(())
     }
 
-    /// Reads one partition from `start` on.
+    /// Assigns one partition at `start`.
     ///
     /// # Errors
-    /// As [`Consumer::assign_topic`], or [`ClientError::Refused`] if the topic has no such partition.
+    /// [`ClientError::Rejected`] if the partition does not exist, or any error from
+    /// [`Consumer::assign_topic`].
     pub async fn assign(
         &mut self,
         topic: &str,
         partition: i32,
         start: StartAt,
     ) -> Result<(), ClientError> {
-        let known = self.client.topic(topic).await?;
-        if !known.partitions.contains_key(&partition) {
-            return Err(ClientError::Refused {
-                what: format!("partition {partition} of topic {topic}"),
+        let metadata = self.client.topic(topic).await?;
+        if !metadata.partitions.contains_key(&partition) {
+            return Err(ClientError::Rejected {
+                operation: format!("partition {partition} of topic {topic}"),
                 code: ErrorCode::UNKNOWN_TOPIC_OR_PARTITION,
                 message: None,
             });
@@ -124,17 +127,17 @@ impl<R: Runtime> Consumer<R> {
         Ok(())
     }
 
-    /// Goes on elsewhere in a partition that is assigned: at an offset, at a time, at the beginning or at the end. What
-    /// was fetched of it is dropped; one that is paused stays so.
+    /// Moves an assigned partition to an offset, a timestamp, or either end of the log. Buffered
+    /// records are discarded. A paused partition stays paused.
     ///
     /// # Errors
     /// [`FetchError::NotAssigned`].
-    pub fn seek(&mut self, topic: &str, partition: i32, to: StartAt) -> Result<(), FetchError> {
-        self.core.seek(topic, partition, to)
+    pub fn seek(&mut self, topic: &str, partition: i32, start: StartAt) -> Result<(), FetchError> {
+        self.core.seek(topic, partition, start)
     }
 
-    /// Hands out nothing more of a partition until [`Consumer::resume`], while the others go on and the group keeps
-    /// it: for work that has to wait. A group that forms anew forgets which partitions were paused.
+    /// Suspends delivery from a partition until [`Consumer::resume`]. The partition stays assigned,
+    /// and other partitions are unaffected. A rebalance clears the paused state.
     ///
     /// # Errors
     /// [`FetchError::NotAssigned`].
@@ -142,7 +145,7 @@ impl<R: Runtime> Consumer<R> {
         self.core.pause(topic, partition)
     }
 
-    /// Reads a paused partition again, from where it stood.
+    /// Resumes a paused partition at its current position.
     ///
     /// # Errors
     /// [`FetchError::NotAssigned`].
@@ -155,137 +158,155 @@ impl<R: Runtime> Consumer<R> {
         self.core.paused()
     }
 
-    /// The records of the next batch; `None` when `wait_ms` have passed without any. In a group that need not be the end of
-    /// them ([`Consumer::is_at_end`]): a group that forms anew waits for its members, and for one that has died until its
-    /// session is over. Where no broker answers at all, looking for one may take longer than `wait_ms`, by the client's timeouts.
+    /// Returns the records of the next batch, or `None` if no records arrive within `wait_ms`.
+    ///
+    /// `None` does not imply the end of the log (see [`Consumer::is_at_end`]): a rebalance waits
+    /// until every member rejoins or its session expires. If no broker is reachable, the call can
+    /// exceed `wait_ms` by the client's timeouts.
     ///
     /// # Errors
-    /// What stops a partition, the group or the client. Other partitions go on in the next call.
+    /// A partition, group or client error. After a partition error, the next call continues with
+    /// the other partitions.
     pub async fn next(&mut self, wait_ms: u64) -> Result<Option<ConsumedRecords>, ClientError> {
-        self.until_taken(wait_ms, ConsumerCore::next_records).await
+        self.poll_until(wait_ms, ConsumerCore::next_records).await
     }
 
-    /// As [`Consumer::next`], with the batch as it came, neither verified nor opened.
+    /// Like [`Consumer::next`], but returns the raw batch without verifying or decompressing it.
     ///
     /// # Errors
-    /// As [`Consumer::next`].
+    /// See [`Consumer::next`].
     pub async fn next_batch(&mut self, wait_ms: u64) -> Result<Option<ConsumedBatch>, ClientError> {
-        self.until_taken(wait_ms, ConsumerCore::next_batch).await
+        self.poll_until(wait_ms, ConsumerCore::next_batch).await
     }
 
-    /// Works until there is something to take or the time is over. Nothing is waited for once it was taken, so that whoever drops
-    /// this loses nothing.
-    async fn until_taken<T>(
+    /// Drives the consumer until `take` returns an item or the wait expires. There is no await
+    /// after a successful `take`, which makes this cancel safe.
+    async fn poll_until<T>(
         &mut self,
         wait_ms: u64,
         take: fn(&mut ConsumerCore) -> Result<Option<T>, FetchError>,
     ) -> Result<Option<T>, ClientError> {
-        let give_up_ms = self.client.clock.now_ms().saturating_add(wait_ms);
-        let mut is_over = false;
+        let deadline_ms = self.client.clock.now_ms().saturating_add(wait_ms);
+        let mut is_expired = false;
         loop {
-            self.take_part(give_up_ms).await?;
-            if self.may_hand_out()
-                && let Some(taken) = take(&mut self.core)?
+            self.drive_group(deadline_ms).await?;
+            if self.can_deliver()
+                && let Some(item) = take(&mut self.core)?
             {
-                return Ok(Some(taken));
+                return Ok(Some(item));
             }
-            if is_over {
+            if is_expired {
                 return Ok(None);
             }
-            is_over = !self.work(give_up_ms).await?;
+            is_expired = !self.drive_io(deadline_ms).await?;
         }
     }
 
-    /// Whether every partition has been read up to the end that its broker last told.
+    /// Whether every partition has been consumed up to its last reported high watermark.
     pub fn is_at_end(&self) -> bool {
-        self.core.is_at_end() && (self.membership.as_ref()).is_none_or(Membership::is_reading)
+        self.core.is_at_end() && (self.membership.as_ref()).is_none_or(Membership::is_consuming)
     }
 
-    /// Why no records can come at present, until a leader answers again, a topic is there or the group has formed:
-    /// [`Consumer::next`] goes on trying, and whoever waits may want to know.
-    pub fn trouble(&self) -> Option<&str> {
-        let forms = self.membership.as_ref().is_some_and(Membership::is_joining);
-        let forming = forms.then_some(
-            "the group forms anew and waits for its other members, for one that has died until its session is over (45 s by default)",
+    /// Describes why the consumer is stalled, if it is: an unreachable broker, a missing topic, a
+    /// rebalance or a stopped partition. [`Consumer::next`] retries the first three silently, so
+    /// callers may want to log this.
+    pub fn stall_reason(&self) -> Option<&str> {
+        let is_joining = self.membership.as_ref().is_some_and(Membership::is_joining);
+        let rebalancing = is_joining.then_some(
+            "the group is rebalancing and waiting for its members; a failed member is removed \
+             after its session timeout (45 s by default)",
         );
         let metadata = self.client.metadata();
-        let leads = |broker: i32| {
-            let mut partitions = self.core.all();
+        let is_leader = |broker: i32| {
+            let mut partitions = self.core.assignment();
             partitions.any(|(topic, partition)| metadata.leader(topic, partition) == Some(broker))
         };
-        let silent = self.silent.iter().find(|(broker, _)| leads(**broker));
-        let trouble = (self.trouble.as_deref()).or(silent.map(|(_, why)| why.as_str()));
-        let stopped = self.core.has_stopped().then_some(
-            "an error has stopped a partition: it is read again once it is sought in or assigned anew",
-        );
-        trouble.or(self.missing.as_deref()).or(forming).or(stopped)
+        let broker_error = self
+            .broker_errors
+            .iter()
+            .find(|(broker, _)| is_leader(**broker));
+        let error =
+            (self.stall_reason.as_deref()).or(broker_error.map(|(_, reason)| reason.as_str()));
+        let stopped = self
+            .core
+            .has_stopped_partition()
+            .then_some("a partition is stopped after an error; seek or reassign it to resume");
+        error
+            .or(self.missing_topic_error.as_deref())
+            .or(rebalancing)
+            .or(stopped)
     }
 
-    /// Where each partition stands: topic, partition and the next offset to hand out.
+    /// The topic, partition and next offset to deliver, for each partition whose start offset is
+    /// resolved.
     pub fn positions(&self) -> impl Iterator<Item = (&str, i32, i64)> {
         self.core.positions()
     }
 
-    /// What was read before the group forms anew may be somebody else's soon.
-    fn may_hand_out(&self) -> bool {
+    /// Buffered records are withheld during a rebalance, because their partitions may be revoked.
+    fn can_deliver(&self) -> bool {
         let membership = self.membership.as_ref();
-        membership.is_none_or(|membership| !membership.member.is_forming())
+        membership.is_none_or(|membership| !membership.member.is_rebalancing())
     }
 
-    /// Sends what is due and waits for one thing to happen, the group's next act or `give_up_ms`; `false`: the last. What has
-    /// happened already is taken in any case.
-    async fn work(&mut self, give_up_ms: u64) -> Result<bool, ClientError> {
+    /// Sends due requests, then waits for a connection event, the next group action or
+    /// `deadline_ms`. Returns `false` if the deadline had already passed; a ready event is still
+    /// processed.
+    async fn drive_io(&mut self, deadline_ms: u64) -> Result<bool, ClientError> {
         self.send_due().await?;
         let now_ms = self.client.clock.now_ms();
-        let is_over = now_ms >= give_up_ms;
-        let act_ms = match &mut self.membership {
+        let is_expired = now_ms >= deadline_ms;
+        let group_action_ms = match &mut self.membership {
             Some(membership) => match membership.member.next_action(now_ms)? {
                 GroupAction::WaitUntil(at_ms) => at_ms,
-                _ => return Ok(!is_over),
+                _ => return Ok(!is_expired),
             },
             None => u64::MAX,
         };
         let due_ms = match self.core.wake_at_ms() {
             Some(at_ms) if at_ms > now_ms => at_ms,
-            // Due already and not sent: it waits for a leader.
+            // A request that is due but unsent is waiting for a leader.
             Some(_) => now_ms.saturating_add(self.client.settings.retry_backoff_ms),
             None => u64::MAX,
         };
-        let deadline_ms = self.leaders.deadline_ms().unwrap_or(u64::MAX);
-        let wake_ms = give_up_ms.min(act_ms).min(due_ms).min(deadline_ms);
+        let request_deadline_ms = self.leaders.deadline_ms().unwrap_or(u64::MAX);
+        let wake_ms = deadline_ms
+            .min(group_action_ms)
+            .min(due_ms)
+            .min(request_deadline_ms);
         let wake_ms = wake_ms.min(now_ms.saturating_add(self.fetch_timeout_ms));
         let wake = self.client.clock.instant(wake_ms);
         let polled = poll_fn(|context| self.leaders.poll(&mut self.client, context));
-        if let Some(happened) = timeout_at::<R, _>(wake, polled).await {
-            self.take(happened)?;
+        if let Some(event) = timeout_at::<R, _>(wake, polled).await {
+            self.on_event(event)?;
         }
-        while let Some(overdue) = self.leaders.close_overdue(self.client.clock.now_ms()) {
-            self.take(overdue)?;
+        while let Some(overdue) = self.leaders.close_timed_out(self.client.clock.now_ms()) {
+            self.on_event(overdue)?;
         }
-        Ok(!is_over)
+        Ok(!is_expired)
     }
 
-    /// Queues every request that is due.
+    /// Refreshes the metadata if needed and queues all due requests.
     async fn send_due(&mut self) -> Result<(), ClientError> {
         let now_ms = self.client.clock.now_ms();
-        if self.leaders.is_slow(now_ms) || now_ms >= self.refresh_at_ms {
-            self.core.want_metadata();
+        if self.leaders.has_slow_connect(now_ms) || now_ms >= self.refresh_at_ms {
+            self.core.request_metadata_refresh();
         }
-        let mut is_wanted = self.core.take_metadata_wanted(now_ms);
+        let mut needs_refresh = self.core.take_metadata_refresh(now_ms);
         loop {
-            if is_wanted {
-                self.learn_leaders().await;
+            if needs_refresh {
+                self.refresh_leaders().await;
             }
-            self.send_known()?;
-            is_wanted = self.core.take_metadata_wanted(self.client.clock.now_ms());
-            if !is_wanted {
+            self.send_requests()?;
+            needs_refresh = self.core.take_metadata_refresh(self.client.clock.now_ms());
+            if !needs_refresh {
                 return Ok(());
             }
         }
     }
 
-    /// Queues what is due by the leaders that are known.
-    fn send_known(&mut self) -> Result<(), ClientError> {
+    /// Queues due requests using the cached metadata.
+    fn send_requests(&mut self) -> Result<(), ClientError> {
         let now_ms = self.client.clock.now_ms();
         let deadline_ms = now_ms.saturating_add(self.fetch_timeout_ms);
         let Self {
@@ -313,58 +334,65 @@ impl<R: Runtime> Consumer<R> {
         }
     }
 
-    fn take(&mut self, happened: Happened<FetchId>) -> Result<(), ClientError> {
+    fn on_event(&mut self, event: ConnectionEvent<FetchId>) -> Result<(), ClientError> {
         let now_ms = self.client.clock.now_ms();
-        match happened {
-            Happened::Opened => {}
-            Happened::Unreachable { broker, error } if error.is_of_connection() => {
-                self.silent.insert(broker, error.to_string());
-                self.core.want_metadata();
+        match event {
+            ConnectionEvent::Connected => {}
+            ConnectionEvent::Unreachable { broker, error } if error.is_connection_error() => {
+                self.broker_errors.insert(broker, error.to_string());
+                self.core.request_metadata_refresh();
             }
-            Happened::Unreachable { error, .. } => return Err(error),
-            Happened::Lost(requests) => {
+            ConnectionEvent::Unreachable { error, .. } => return Err(error),
+            ConnectionEvent::Disconnected(requests) => {
                 for id in requests {
                     self.core.on_failed(id, now_ms);
                 }
             }
-            Happened::Answered { broker, id, answer } => {
-                let readable = if answer.api == ApiKey::Fetch {
-                    let response = answer.decode::<FetchRequest>();
+            ConnectionEvent::Response {
+                broker,
+                id,
+                response,
+            } => {
+                let decoded = if response.api == ApiKey::Fetch {
+                    let response = response.decode::<FetchRequest>();
                     response.map(|response| self.core.on_fetch(id, response, now_ms))
                 } else {
-                    let response = answer.decode::<ListOffsetsRequest>();
+                    let response = response.decode::<ListOffsetsRequest>();
                     response.map(|response| self.core.on_offsets(id, &response, now_ms))
                 };
-                if let Err(error) = readable {
-                    self.silent.insert(broker, error.to_string());
+                if let Err(error) = decoded {
+                    self.broker_errors.insert(broker, error.to_string());
                     self.core.on_failed(id, now_ms);
                     if let Some(lost) = self.leaders.close(broker) {
-                        self.take(lost)?;
+                        self.on_event(lost)?;
                     }
                 } else {
-                    self.silent.remove(&broker);
-                    self.trouble = None;
+                    self.broker_errors.remove(&broker);
+                    self.stall_reason = None;
                 }
             }
         }
         Ok(())
     }
 
-    async fn learn_leaders(&mut self) {
-        self.client.doubt();
+    async fn refresh_leaders(&mut self) {
+        self.client.report_stale_metadata();
         let topics: Vec<String> = self.core.topics();
         let names: Vec<&str> = topics.iter().map(String::as_str).collect();
-        self.look_for(&names).await;
+        self.refresh_topics(&names).await;
         self.assign_added_partitions();
         self.schedule_refresh();
     }
 
     fn assign_added_partitions(&mut self) {
         for (topic, start) in &self.whole_topics {
-            let assigned = self.core.all().filter(|(name, _)| name == topic);
+            let assigned = self.core.assignment().filter(|(name, _)| name == topic);
             let assigned: BTreeSet<i32> = assigned.map(|(_, partition)| partition).collect();
-            let known = self.client.metadata().topic(topic);
-            for partition in known.iter().flat_map(|known| known.partitions.keys()) {
+            let metadata = self.client.metadata().topic(topic);
+            for partition in metadata
+                .iter()
+                .flat_map(|metadata| metadata.partitions.keys())
+            {
                 if !assigned.contains(partition) {
                     self.core.assign(topic, *partition, *start);
                 }
@@ -380,31 +408,33 @@ impl<R: Runtime> Consumer<R> {
         };
     }
 
-    /// Asks for these topics and their leaders. A failure is not the end: the partitions wait for the broker.
-    async fn look_for(&mut self, names: &[&str]) {
-        if let Err(error) = self.client.refresh(Some(names)).await {
-            self.trouble = Some(error.to_string());
+    /// Refreshes the metadata of these topics. A failure is recorded as a stall reason and retried
+    /// later.
+    async fn refresh_topics(&mut self, names: &[&str]) {
+        if let Err(error) = self.client.refresh_metadata(Some(names)).await {
+            self.stall_reason = Some(error.to_string());
             return;
         }
-        self.trouble = None;
+        self.stall_reason = None;
         let metadata = self.client.metadata();
         let missing = names.iter().find(|name| metadata.topic(name).is_none());
-        self.missing = missing.map(|name| format!("there is no topic {name}"));
+        self.missing_topic_error = missing.map(|name| format!("topic {name} does not exist"));
     }
 }
 
-/// The start for a partition that was added after reading began at `start`. All its records are new to the consumer.
-fn start_of_added(start: StartAt) -> StartAt {
+/// The start position of a partition that was added after consumption started at `start`. All its
+/// records are new to the consumer.
+fn added_partition_start(start: StartAt) -> StartAt {
     match start {
         StartAt::Time(_) => start,
         StartAt::Earliest | StartAt::Latest | StartAt::Offset(_) => StartAt::Earliest,
     }
 }
 
-/// Does not build if tokio could not move a consumer's work between threads.
+/// Fails to compile unless the consumer's futures are `Send` on tokio.
 #[cfg(all(test, feature = "tokio"))]
 #[allow(dead_code)]
-fn a_task_can_have_a_consumer(mut consumer: crate::tokio::Consumer) -> impl Future + Send {
+fn assert_consumer_futures_are_send(mut consumer: crate::tokio::Consumer) -> impl Future + Send {
     async move {
         let records = consumer.next(0).await;
         (records, consumer.commit().await, consumer.leave().await)

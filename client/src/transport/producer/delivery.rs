@@ -1,4 +1,4 @@
-//! What comes of one record, as a future.
+//! A future for the outcome of one record.
 
 use std::fmt;
 use std::future::Future;
@@ -10,15 +10,15 @@ use super::state::Shared;
 use crate::core::{PublishError, Receipt};
 use crate::transport::runtime::Runtime;
 
-/// What will come of one record that was taken: its place, or why it has none. It comes to an end soon after the record's
-/// deadline at the latest.
+/// A future that resolves to the receipt or error of an enqueued record, at the latest shortly
+/// after the record's deadline.
 ///
-/// The record is published whether or not anybody waits: whoever drops this does not hear of it. Polled again after its
-/// end, it stays pending.
-#[must_use = "dropping it means not to hear what came of the record"]
+/// Dropping it discards the outcome but does not cancel the publish. If polled after completion, it
+/// stays pending.
+#[must_use = "dropping a Delivery discards the record's outcome"]
 pub struct Delivery<R: Runtime> {
     shared: Arc<Shared<R>>,
-    /// `None` once it was told.
+    /// `None` once the outcome has been returned.
     slot: Option<usize>,
 }
 
@@ -30,12 +30,12 @@ impl<R: Runtime> Delivery<R> {
         }
     }
 
-    /// What came of the record, if that is known already. Told once.
+    /// Takes the outcome if it is available. The outcome is returned only once.
     pub fn take_outcome(&mut self) -> Option<Result<Receipt, PublishError>> {
         let slot = self.slot?;
-        let told = self.shared.with(|state| state.take_told(slot, None))?;
+        let outcome = self.shared.with(|state| state.take_outcome(slot, None))?;
         self.slot = None;
-        Some(told)
+        Some(outcome)
     }
 }
 
@@ -47,18 +47,18 @@ impl<R: Runtime> Future for Delivery<R> {
             return Poll::Pending;
         };
         let waker = Some(context.waker());
-        let Some(told) = self.shared.with(|state| state.take_told(slot, waker)) else {
+        let Some(outcome) = self.shared.with(|state| state.take_outcome(slot, waker)) else {
             return Poll::Pending;
         };
         self.slot = None;
-        Poll::Ready(told)
+        Poll::Ready(outcome)
     }
 }
 
 impl<R: Runtime> Drop for Delivery<R> {
     fn drop(&mut self) {
         if let Some(slot) = self.slot {
-            self.shared.with(|state| state.stop_listening(slot));
+            self.shared.with(|state| state.drop_delivery(slot));
         }
     }
 }
@@ -66,7 +66,7 @@ impl<R: Runtime> Drop for Delivery<R> {
 impl<R: Runtime> fmt::Debug for Delivery<R> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Delivery")
-            .field("is_told", &self.slot.is_none())
+            .field("is_finished", &self.slot.is_none())
             .finish_non_exhaustive()
     }
 }

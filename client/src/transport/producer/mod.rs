@@ -1,14 +1,14 @@
-//! The producer on sockets: handles that tasks share, and one driver behind them.
+//! The async producer: cloneable handles and one background driver.
 //!
-//! [`Producer::enqueue`] writes a record into the open batch of its partition, under the producer's lock if the
-//! runtime has threads. The driver (`driver.rs`) takes batches that are due, keeps a connection to each leader
-//! (`leaders.rs`), asks for ids, leaders and topics meanwhile (`questions.rs`), and tells each [`Delivery`] what came
-//! of its record (`state.rs`).
+//! [`Producer::enqueue`] appends a record to its partition's open batch, under a lock on
+//! multi-threaded runtimes. The driver (`driver.rs`) sends due batches over one connection per
+//! leader (`leaders.rs`), concurrently fetches the producer id and metadata (`lookups.rs`), and
+//! completes each [`Delivery`] (`state.rs`).
 
 mod delivery;
 mod driver;
 mod leaders;
-mod questions;
+mod lookups;
 mod state;
 
 use std::fmt;
@@ -21,27 +21,27 @@ use self::state::{Shared, State};
 use super::client::Client;
 use super::runtime::{Runtime, timeout_at};
 use crate::core::{
-    ProducerSettings, PublishError, PublishFailure, PublishRefusal, Receipt, RecordToPublish,
+    EnqueueError, ProducerRecord, ProducerSettings, PublishError, PublishFailure, Receipt,
 };
 
-/// Publishes records. Clones are handles of the same producer, for as many tasks as there are.
+/// Publishes records. Clones are handles to the same producer and can be used from different tasks.
 ///
-/// Records of one key keep the order in which they were taken, whichever task they came from. When the last handle is
-/// dropped, what was taken is still sent, as long as the runtime goes on: call [`Producer::flush`] before a program
-/// ends.
+/// Records with the same key are stored in enqueue order, regardless of the task. After the last
+/// handle is dropped, pending records are sent only while the runtime keeps running, so call
+/// [`Producer::flush`] before exiting.
 ///
 /// ```no_run
-/// use corelog_client::core::{ProducerSettings, RecordToPublish};
+/// use corelog_client::core::{ProducerSettings, ProducerRecord};
 /// use corelog_client::tokio::{Client, Producer};
 /// use corelog_client::transport::ClientSettings;
 ///
 /// # async fn example() -> Result<(), corelog_client::transport::ClientError> {
 /// let client = Client::connect("127.0.0.1:9092", ClientSettings::default()).await?;
 /// let producer = Producer::start(client, ProducerSettings::default());
-/// let order = RecordToPublish {
+/// let order = ProducerRecord {
 ///     key: Some(b"customer-7"),
 ///     value: Some(b"one tea"),
-///     ..RecordToPublish::to("orders")
+///     ..ProducerRecord::to("orders")
 /// };
 /// let receipt = producer.publish(&order).await?;
 /// println!("partition {}, offset {:?}", receipt.partition, receipt.offset);
@@ -53,124 +53,128 @@ pub struct Producer<R: Runtime> {
 }
 
 impl<R: Runtime> Producer<R> {
-    /// Starts a producer over this client. Its driver is spawned on the runtime that runs now.
+    /// Starts a producer and spawns its driver on the current runtime.
     ///
     /// # Panics
-    /// Outside the runtime.
+    /// If called outside the runtime.
     pub fn start(client: Client<R>, settings: ProducerSettings) -> Self {
         let shared = Arc::new(Shared::new(&client, settings));
         R::spawn_driver(ProducerDriver::new(client, shared.clone()));
         Self { shared }
     }
 
-    /// Publishes a record and waits until it is stored, as durably as its topic promises.
+    /// Publishes a record and waits until it is stored with the topic's durability.
     ///
-    /// One task that waits for each record publishes one batch at a time: to publish many, let many tasks do so, or
-    /// keep what [`Producer::enqueue`] gives and wait for it later.
+    /// A task that awaits each record sends one batch at a time. For higher throughput, publish
+    /// from many tasks, or call [`Producer::enqueue`] and await the deliveries later.
     ///
     /// # Errors
-    /// [`PublishError::No`]: it is not stored. [`PublishError::Unknown`]: it may be.
-    pub async fn publish(&self, record: &RecordToPublish<'_>) -> Result<Receipt, PublishError> {
+    /// [`PublishError::Failed`] if the record was not stored, or [`PublishError::Unknown`] if it
+    /// may have been.
+    pub async fn publish(&self, record: &ProducerRecord<'_>) -> Result<Receipt, PublishError> {
         self.enqueue(record).await?.await
     }
 
-    /// Takes a record, and waits before that while the buffer is full or the topic is looked up. What comes of it is
-    /// for the [`Delivery`] to tell.
+    /// Enqueues a record, waiting for buffer space and topic metadata if necessary. The returned
+    /// [`Delivery`] resolves to the outcome.
     ///
     /// # Errors
-    /// [`PublishError::No`]: the record was refused, or its time was up before there was room.
-    pub async fn enqueue(&self, record: &RecordToPublish<'_>) -> Result<Delivery<R>, PublishError> {
+    /// [`PublishError::Failed`] if the record is rejected or times out before it can be enqueued.
+    pub async fn enqueue(&self, record: &ProducerRecord<'_>) -> Result<Delivery<R>, PublishError> {
         match self.try_enqueue(record) {
             Err(
-                PublishRefusal::Full { .. }
-                | PublishRefusal::TopicUnknown
-                | PublishRefusal::PartitionUnknown { .. },
+                EnqueueError::BufferFull { .. }
+                | EnqueueError::UnknownTopic
+                | EnqueueError::UnknownPartition { .. },
             ) => {}
-            taken => return taken.map_err(PublishError::from),
+            result => return result.map_err(PublishError::from),
         }
         let clock = self.shared.clock;
         let timeout_ms = record.timeout_ms.unwrap_or(self.shared.delivery_timeout_ms);
-        let give_up_ms = clock.now_ms().saturating_add(timeout_ms);
-        let taken = self.enqueue_when_possible(record, give_up_ms);
-        timeout_at::<R, _>(clock.instant(give_up_ms), taken)
+        let deadline_ms = clock.now_ms().saturating_add(timeout_ms);
+        let result = self.enqueue_with_retry(record, deadline_ms);
+        timeout_at::<R, _>(clock.instant(deadline_ms), result)
             .await
-            .unwrap_or(Err(PublishError::No(PublishFailure::TimedOut {
-                last: None,
+            .unwrap_or(Err(PublishError::Failed(PublishFailure::TimedOut {
+                last_error: None,
             })))
     }
 
-    /// Takes a record now or not at all.
+    /// Enqueues a record without waiting.
     ///
     /// # Errors
-    /// [`PublishRefusal::Full`] while too much is on its way. [`PublishRefusal::TopicUnknown`] also means that the
-    /// topic is being looked up: a later try may be taken.
-    pub fn try_enqueue(&self, record: &RecordToPublish<'_>) -> Result<Delivery<R>, PublishRefusal> {
-        let slot = self.shared.take(record)?;
+    /// [`EnqueueError::BufferFull`] if the buffer is full. [`EnqueueError::UnknownTopic`] also
+    /// starts a metadata lookup, so a later call may succeed.
+    pub fn try_enqueue(&self, record: &ProducerRecord<'_>) -> Result<Delivery<R>, EnqueueError> {
+        let slot = self.shared.enqueue(record)?;
         Ok(Delivery::new(self.shared.clone(), slot))
     }
 
-    /// Sends what lingers, and waits until everything that was taken before has come to its end. The
-    /// [`Delivery`] of each record tells which.
+    /// Sends lingering batches and waits until all previously enqueued records have completed. Each
+    /// record's [`Delivery`] reports its outcome.
     pub async fn flush(&self) {
         let flushed = self.shared.flush();
-        self.until(|shared| shared.is_settled_before(flushed)).await;
+        self.wait_until(|shared| shared.is_complete_before(flushed))
+            .await;
     }
 
-    /// Bytes of records whose outcome is open.
+    /// The size of all pending records, in bytes.
     pub fn buffered_bytes(&self) -> usize {
         self.shared.with(|state| state.core.buffered_bytes())
     }
 
-    async fn enqueue_when_possible(
+    async fn enqueue_with_retry(
         &self,
-        record: &RecordToPublish<'_>,
-        give_up_ms: u64,
+        record: &ProducerRecord<'_>,
+        deadline_ms: u64,
     ) -> Result<Delivery<R>, PublishError> {
-        let mut knows_partitions = false;
+        let mut has_refreshed = false;
         loop {
-            let left_ms = give_up_ms.saturating_sub(self.shared.clock.now_ms());
-            let hurried = RecordToPublish {
-                timeout_ms: Some(left_ms),
+            let remaining_ms = deadline_ms.saturating_sub(self.shared.clock.now_ms());
+            let attempt = ProducerRecord {
+                timeout_ms: Some(remaining_ms),
                 ..*record
             };
-            match self.try_enqueue(&hurried) {
-                Err(PublishRefusal::Full { .. }) => self.shared.room.notified().await,
-                Err(PublishRefusal::TopicUnknown) => self.look_up(record.topic).await?,
-                // It may have been added since.
-                Err(PublishRefusal::PartitionUnknown { .. }) if !knows_partitions => {
-                    self.look_up(record.topic).await?;
-                    knows_partitions = true;
+            match self.try_enqueue(&attempt) {
+                Err(EnqueueError::BufferFull { .. }) => {
+                    self.shared.space_available.notified().await
                 }
-                taken => {
-                    // There may be room for whoever waits next, too.
-                    self.shared.room.notify_one();
-                    return taken.map_err(PublishError::from);
+                Err(EnqueueError::UnknownTopic) => self.look_up(record.topic).await?,
+                // The partition may have been added since the last refresh.
+                Err(EnqueueError::UnknownPartition { .. }) if !has_refreshed => {
+                    self.look_up(record.topic).await?;
+                    has_refreshed = true;
+                }
+                result => {
+                    // Pass the notification on, because there may be space for the next waiter too.
+                    self.shared.space_available.notify_one();
+                    return result.map_err(PublishError::from);
                 }
             }
         }
     }
 
-    async fn look_up(&self, topic: &str) -> Result<(), PublishRefusal> {
+    async fn look_up(&self, topic: &str) -> Result<(), EnqueueError> {
         let lookup = self.shared.look_up(topic);
-        self.until(|shared| shared.with(|state| !state.is_looking_up(topic, lookup)))
+        self.wait_until(|shared| shared.with(|state| !state.is_looking_up(topic, lookup)))
             .await;
-        let is_known = |state: &mut State| state.core.knows_topic(topic) || state.is_ended;
+        let is_known = |state: &mut State| state.core.has_topic(topic) || state.is_closed;
         if self.shared.with(is_known) {
             return Ok(());
         }
-        Err(PublishRefusal::TopicUnknown)
+        Err(EnqueueError::UnknownTopic)
     }
 
-    /// Waits for a condition that the driver brings about.
-    async fn until(&self, is_met: impl Fn(&Shared<R>) -> bool) {
+    /// Waits until `condition` holds, checking it whenever the driver makes progress.
+    async fn wait_until(&self, condition: impl Fn(&Shared<R>) -> bool) {
         loop {
-            let mut news = pin!(self.shared.news.notified());
-            // News that comes between the look and the wait counts.
-            news.as_mut().enable();
-            if is_met(&self.shared) {
+            let mut notified = pin!(self.shared.progress.notified());
+            // Register before checking, to avoid a lost wakeup.
+            notified.as_mut().enable();
+            if condition(&self.shared) {
                 return;
             }
-            news.await;
+            notified.await;
         }
     }
 }
@@ -186,7 +190,7 @@ impl<R: Runtime> Clone for Producer<R> {
 
 impl<R: Runtime> Drop for Producer<R> {
     fn drop(&mut self) {
-        self.shared.let_go();
+        self.shared.release_handle();
     }
 }
 

@@ -1,6 +1,6 @@
-//! What handles, deliveries and the driver share.
+//! State shared by producer handles, deliveries and the driver.
 //!
-//! Invariant: nothing waits, and nobody is woken, while the state is held.
+//! Invariant: no code awaits or wakes a task while the state is locked.
 
 use std::collections::BTreeMap;
 use std::mem;
@@ -11,64 +11,63 @@ use slab::Slab;
 use tokio::sync::Notify;
 
 use crate::core::{
-    Metadata, ProducerCore, ProducerSettings, PublishError, PublishId, PublishRefusal, Receipt,
-    RecordToPublish,
+    EnqueueError, Metadata, ProducerCore, ProducerRecord, ProducerSettings, PublishError,
+    PublishId, Receipt,
 };
 use crate::transport::client::Client;
 use crate::transport::clock::{Clock, wall_ms};
 use crate::transport::randomness::random;
 use crate::transport::runtime::{Exclusive, Runtime};
 
-/// What handles, deliveries and the driver share.
+/// The producer's state and its notifications.
 pub(super) struct Shared<R: Runtime> {
     state: R::Exclusive<State>,
-    /// Bytes have left the buffer. One waiting publish hears of it, and passes it on.
-    pub room: Notify,
-    /// Records have come to their end, or topics were looked up.
-    pub news: Notify,
+    /// Notified when buffer space is freed. Wakes one waiter, which passes the notification on.
+    pub space_available: Notify,
+    /// Notified when records or topic lookups complete.
+    pub progress: Notify,
     pub clock: Clock,
     pub delivery_timeout_ms: u64,
 }
 
-/// Changed by one at a time.
+/// The state that requires exclusive access.
 pub(super) struct State {
     pub core: ProducerCore,
     pub metadata: Metadata,
-    /// One for each record whose outcome is open or not taken yet; the record's tag is its place.
-    deliveries: Slab<Listening>,
-    /// Topics that are to be looked up.
+    /// One entry per record whose outcome is pending or unread. The slab key is the record's tag.
+    deliveries: Slab<DeliveryState>,
+    /// Pending topic lookups.
     pub lookups: BTreeMap<String, Lookup>,
-    lookups_made: u64,
-    /// Wakes the driver, while it sleeps.
-    pub driver: Option<Waker>,
-    /// Nobody looks anything up or sends anything any more.
-    pub is_ended: bool,
+    last_lookup_id: u64,
+    /// Set while the driver is asleep.
+    pub driver_waker: Option<Waker>,
+    /// Whether the driver has stopped.
+    pub is_closed: bool,
     pub handles: usize,
 }
 
-/// Who hears what comes of a record.
-enum Listening {
-    /// Somebody who may be waiting.
-    Somebody(Option<Waker>),
-    Nobody,
-    /// It came, and was not taken yet.
-    Told(Result<Receipt, PublishError>),
+enum DeliveryState {
+    /// No outcome yet. Holds the waker once the delivery has been polled.
+    Pending(Option<Waker>),
+    Dropped,
+    /// The outcome is available and unread.
+    Completed(Result<Receipt, PublishError>),
 }
 
-/// A topic that is being looked up.
+/// A pending topic lookup.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Lookup {
-    /// No other lookup that somebody waits for has it, also not a later one of the same topic.
-    number: u64,
-    pub began_ms: u64,
+    /// Distinguishes this lookup from later ones for the same topic. Zero for a periodic refresh.
+    id: u64,
+    pub started_at_ms: u64,
 }
 
 impl Lookup {
-    /// One for a topic that is known; nobody waits for it.
-    pub fn renewing(began_ms: u64) -> Self {
+    /// Creates a periodic refresh of a known topic, which has no waiter.
+    pub fn periodic(started_at_ms: u64) -> Self {
         Self {
-            number: 0,
-            began_ms,
+            id: 0,
+            started_at_ms,
         }
     }
 }
@@ -88,173 +87,185 @@ impl<R: Runtime> Shared<R> {
                 metadata: client.metadata().clone(),
                 deliveries: Slab::new(),
                 lookups: BTreeMap::new(),
-                lookups_made: 0,
-                driver: None,
-                is_ended: false,
+                last_lookup_id: 0,
+                driver_waker: None,
+                is_closed: false,
                 handles: 1,
             }),
-            room: Notify::new(),
-            news: Notify::new(),
+            space_available: Notify::new(),
+            progress: Notify::new(),
             clock: client.clock,
             delivery_timeout_ms: settings.delivery_timeout_ms,
         }
     }
 
-    pub fn with<O>(&self, act: impl FnOnce(&mut State) -> O) -> O {
-        self.state.with(act)
+    pub fn with<O>(&self, action: impl FnOnce(&mut State) -> O) -> O {
+        self.state.with(action)
     }
 
-    /// As [`Shared::with`], for the driver: what has come to its end is told afterwards.
-    pub fn settle<O>(&self, woken: &mut Vec<Waker>, act: impl FnOnce(&mut State) -> O) -> O {
-        let (output, has_told) = self.with(|state| {
-            let output = act(state);
-            (output, state.tell(woken))
+    /// Like [`Shared::with`], but then dispatches new outcomes and wakes their waiters.
+    pub fn with_and_notify<O>(
+        &self,
+        wakers: &mut Vec<Waker>,
+        action: impl FnOnce(&mut State) -> O,
+    ) -> O {
+        let (output, has_outcomes) = self.with(|state| {
+            let output = action(state);
+            (output, state.dispatch_outcomes(wakers))
         });
-        if has_told {
-            woken.drain(..).for_each(Waker::wake);
-            self.room.notify_one();
-            self.news.notify_waiters();
+        if has_outcomes {
+            wakers.drain(..).for_each(Waker::wake);
+            self.space_available.notify_one();
+            self.progress.notify_waiters();
         }
         output
     }
 
-    /// Takes a record, and tells where its outcome will stand.
-    pub fn take(&self, record: &RecordToPublish<'_>) -> Result<usize, PublishRefusal> {
+    /// Enqueues a record and returns its delivery slot.
+    pub fn enqueue(&self, record: &ProducerRecord<'_>) -> Result<usize, EnqueueError> {
         let now_ms = self.clock.now_ms();
         let timestamp_ms = match record.timestamp_ms {
             NO_TIMESTAMP => wall_ms(),
-            given => given,
+            explicit => explicit,
         };
-        let record = RecordToPublish {
+        let record = ProducerRecord {
             timestamp_ms,
             ..*record
         };
-        let (taken, driver) = self.with(|state| {
-            let taken = state.take(&record, now_ms);
-            let is_news = state.core.take_begun_batch();
-            (taken, if is_news { state.driver.take() } else { None })
+        let (result, driver) = self.with(|state| {
+            let result = state.enqueue(&record, now_ms);
+            let has_new_batch = state.core.take_new_batch_flag();
+            (
+                result,
+                if has_new_batch {
+                    state.driver_waker.take()
+                } else {
+                    None
+                },
+            )
         });
         driver.into_iter().for_each(Waker::wake);
-        if taken == Err(PublishRefusal::TopicUnknown) {
+        if result == Err(EnqueueError::UnknownTopic) {
             self.look_up(record.topic);
         }
-        taken
+        result
     }
 
-    /// Lets a topic be looked up, if that is not under way.
+    /// Starts a topic lookup unless one is pending, and returns its id.
     pub fn look_up(&self, topic: &str) -> u64 {
-        let began_ms = self.clock.now_ms();
-        let (number, driver) = self.with(|state| {
+        let started_at_ms = self.clock.now_ms();
+        let (id, driver) = self.with(|state| {
             if let Some(lookup) = state.lookups.get(topic) {
-                return (lookup.number, None);
+                return (lookup.id, None);
             }
-            state.lookups_made += 1;
-            let number = state.lookups_made;
-            let lookup = Lookup { number, began_ms };
+            state.last_lookup_id += 1;
+            let id = state.last_lookup_id;
+            let lookup = Lookup { id, started_at_ms };
             state.lookups.insert(topic.to_owned(), lookup);
-            (number, state.driver.take())
+            (id, state.driver_waker.take())
         });
         driver.into_iter().for_each(Waker::wake);
-        number
+        id
     }
 
     pub fn wake_driver(&self) {
-        let driver = self.with(|state| state.driver.take());
+        let driver = self.with(|state| state.driver_waker.take());
         driver.into_iter().for_each(Waker::wake);
     }
 
     pub fn flush(&self) -> PublishId {
-        let (flushed, driver) = self.with(|state| (state.core.flush(), state.driver.take()));
+        let (flushed, driver) = self.with(|state| (state.core.flush(), state.driver_waker.take()));
         driver.into_iter().for_each(Waker::wake);
         flushed
     }
 
-    pub fn is_settled_before(&self, id: PublishId) -> bool {
-        let first_open = self.with(|state| state.core.first_open());
-        first_open.is_none_or(|first| first >= id)
+    pub fn is_complete_before(&self, id: PublishId) -> bool {
+        let oldest_pending = self.with(|state| state.core.oldest_pending());
+        oldest_pending.is_none_or(|first| first >= id)
     }
 
-    /// One handle less. Without any the driver ends once it has nothing left to do.
-    pub fn let_go(&self) {
+    /// Releases a handle. After the last one, the driver stops once all records have completed.
+    pub fn release_handle(&self) {
         let driver = self.with(|state| {
             state.handles -= 1;
-            (state.handles == 0).then(|| state.driver.take())?
+            (state.handles == 0).then(|| state.driver_waker.take())?
         });
         driver.into_iter().for_each(Waker::wake);
     }
 }
 
 impl State {
-    fn take(&mut self, record: &RecordToPublish<'_>, now_ms: u64) -> Result<usize, PublishRefusal> {
+    fn enqueue(&mut self, record: &ProducerRecord<'_>, now_ms: u64) -> Result<usize, EnqueueError> {
         let entry = self.deliveries.vacant_entry();
         let slot = entry.key();
         self.core.publish(record, slot as u64, now_ms)?;
-        entry.insert(Listening::Somebody(None));
+        entry.insert(DeliveryState::Pending(None));
         Ok(slot)
     }
 
-    pub fn is_looking_up(&self, topic: &str, number: u64) -> bool {
+    pub fn is_looking_up(&self, topic: &str, id: u64) -> bool {
         let lookup = self.lookups.get(topic);
-        lookup.is_some_and(|lookup| lookup.number == number) && !self.is_ended
+        lookup.is_some_and(|lookup| lookup.id == id) && !self.is_closed
     }
 
-    /// What came of a record. Before it is known, `waker` is kept for it.
-    pub fn take_told(
+    /// Takes a record's outcome, or registers `waker` if it is still pending.
+    pub fn take_outcome(
         &mut self,
         slot: usize,
         waker: Option<&Waker>,
     ) -> Option<Result<Receipt, PublishError>> {
         match self.deliveries.get_mut(slot)? {
-            Listening::Told(_) => match self.deliveries.remove(slot) {
-                Listening::Told(result) => Some(result),
+            DeliveryState::Completed(_) => match self.deliveries.remove(slot) {
+                DeliveryState::Completed(result) => Some(result),
                 _ => None,
             },
-            Listening::Somebody(kept) => {
-                match (kept, waker) {
-                    (Some(kept), Some(waker)) => kept.clone_from(waker),
-                    (kept, Some(waker)) => *kept = Some(waker.clone()),
+            DeliveryState::Pending(registered) => {
+                match (registered, waker) {
+                    (Some(registered), Some(waker)) => registered.clone_from(waker),
+                    (registered, Some(waker)) => *registered = Some(waker.clone()),
                     (_, None) => {}
                 }
                 None
             }
-            Listening::Nobody => None,
+            DeliveryState::Dropped => None,
         }
     }
 
-    pub fn stop_listening(&mut self, slot: usize) {
+    pub fn drop_delivery(&mut self, slot: usize) {
         match self.deliveries.get_mut(slot) {
-            Some(Listening::Told(_)) => {
+            Some(DeliveryState::Completed(_)) => {
                 self.deliveries.remove(slot);
             }
-            Some(listening) => *listening = Listening::Nobody,
+            Some(delivery) => *delivery = DeliveryState::Dropped,
             None => {}
         }
     }
 
-    /// Tells what has come to its end, and whether anything has.
-    fn tell(&mut self, woken: &mut Vec<Waker>) -> bool {
-        let mut has_told = false;
+    /// Moves new outcomes into their delivery slots and collects the wakers. Returns whether there
+    /// were any outcomes.
+    fn dispatch_outcomes(&mut self, wakers: &mut Vec<Waker>) -> bool {
+        let mut has_outcomes = false;
         while let Some(batch) = self.core.next_outcome() {
-            has_told = true;
+            has_outcomes = true;
             for record in batch.records() {
                 let slot = usize::try_from(record.tag).unwrap_or(usize::MAX);
-                let Some(listening) = self.deliveries.get_mut(slot) else {
+                let Some(delivery) = self.deliveries.get_mut(slot) else {
                     continue;
                 };
-                match mem::replace(listening, Listening::Told(record.result)) {
-                    // One task may wait for many records.
-                    Listening::Somebody(Some(waker))
-                        if woken.last().is_none_or(|last| !last.will_wake(&waker)) =>
+                match mem::replace(delivery, DeliveryState::Completed(record.result)) {
+                    // One task may await many records, so skip consecutive duplicate wakers.
+                    DeliveryState::Pending(Some(waker))
+                        if wakers.last().is_none_or(|last| !last.will_wake(&waker)) =>
                     {
-                        woken.push(waker);
+                        wakers.push(waker);
                     }
-                    Listening::Somebody(_) | Listening::Told(_) => {}
-                    Listening::Nobody => {
+                    DeliveryState::Pending(_) | DeliveryState::Completed(_) => {}
+                    DeliveryState::Dropped => {
                         self.deliveries.remove(slot);
                     }
                 }
             }
         }
-        has_told
+        has_outcomes
     }
 }

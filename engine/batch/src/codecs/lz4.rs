@@ -1,29 +1,29 @@
-//! The LZ4 frame format (version 1.6.x), read block by block.
+//! A block-by-block decoder for the LZ4 frame format (version 1.6.x).
 //!
-//! The frame is walked here and only its blocks go to the library, because the library's frame reader
-//! reserves 4 to 12 MiB on the word of a 7-byte header and takes a frame that ends between two blocks for
-//! complete.
+//! This module parses the frame and uses `lz4_flex` only for the blocks. That library's frame
+//! decoder allocates 4 to 12 MiB based on an untrusted 7-byte header, and accepts a frame that is
+//! truncated at a block boundary.
 //!
 //! Invariants:
 //!
-//! 1. A block is given room for at most what its bytes can expand to (255 times), the frame's block size, and
-//!    one byte more than the output limit allows; whichever is least.
-//! 2. A frame without an end mark is truncated, whatever was read.
+//! 1. The output buffer for a block is the smallest of 255 times its compressed size, the frame's
+//!    block size, and the remaining output limit plus one byte.
+//! 2. A frame without an end mark is always reported as truncated.
 
 use lz4_flex::block::{DecompressError, decompress_into_with_dict};
 
 use super::xxhash32::xxhash32;
-use crate::error::BodyFault;
-use crate::open::{Output, StepFault};
+use crate::decompression::{Output, StepError};
+use crate::error::BodyError;
 
 const FRAME_MAGIC: u32 = 0x184d_2204;
-/// How far back a match can reach.
+/// Maximum match distance.
 const WINDOW_BYTES: usize = 64 * 1024;
-/// No LZ4 block expands further.
+/// Maximum compression ratio of an LZ4 block.
 const RATIO_MAX: usize = 255;
 const STORED_BIT: u32 = 1 << 31;
 
-/// Where the reading of one frame stands.
+/// The parameters from a frame header.
 #[derive(Debug)]
 pub(crate) struct Lz4Frame {
     block_bytes_max: usize,
@@ -34,40 +34,40 @@ pub(crate) struct Lz4Frame {
 }
 
 impl Lz4Frame {
-    /// Reads the frame header and returns it with the bytes it took.
-    pub(crate) fn start(input: &[u8]) -> Result<(Lz4Frame, usize), BodyFault> {
-        let mut input_left = input;
-        let magic = u32::from_le_bytes(take(&mut input_left)?);
+    /// Parses the frame header and returns it with the number of bytes consumed.
+    pub(crate) fn read_header(input: &[u8]) -> Result<(Lz4Frame, usize), BodyError> {
+        let mut remaining = input;
+        let magic = u32::from_le_bytes(take(&mut remaining)?);
         if magic != FRAME_MAGIC {
-            return Err(BodyFault::Malformed("no LZ4 frame starts here"));
+            return Err(BodyError::Malformed("invalid LZ4 frame magic"));
         }
-        let [flags, block_descriptor] = take(&mut input_left)?;
+        let [flags, block_descriptor] = take(&mut remaining)?;
         if flags >> 6 != 1 || flags & 0b10 != 0 {
-            return Err(BodyFault::Malformed("unknown LZ4 frame version"));
+            return Err(BodyError::Malformed("unknown LZ4 frame version"));
         }
         if flags & 1 != 0 {
-            return Err(BodyFault::Malformed("LZ4 dictionaries are not supported"));
+            return Err(BodyError::Malformed("LZ4 dictionaries are not supported"));
         }
         if block_descriptor & 0b1000_1111 != 0 {
-            return Err(BodyFault::Malformed("reserved LZ4 frame bits are set"));
+            return Err(BodyError::Malformed("reserved LZ4 frame bits are set"));
         }
         let block_bytes_max = match block_descriptor >> 4 {
             4 => 64 * 1024,
             5 => 256 * 1024,
             6 => 1024 * 1024,
             7 => 4 * 1024 * 1024,
-            _ => return Err(BodyFault::Malformed("unknown LZ4 block size")),
+            _ => return Err(BodyError::Malformed("unknown LZ4 block size")),
         };
         let content_bytes = if flags & (1 << 3) != 0 {
-            Some(u64::from_le_bytes(take(&mut input_left)?))
+            Some(u64::from_le_bytes(take(&mut remaining)?))
         } else {
             None
         };
-        let descriptor_end = input.len() - input_left.len();
-        let [checksum] = take(&mut input_left)?;
+        let descriptor_end = input.len() - remaining.len();
+        let [checksum] = take(&mut remaining)?;
         let descriptor = input.get(4..descriptor_end).unwrap_or_default();
         if (xxhash32(descriptor) >> 8) as u8 != checksum {
-            return Err(BodyFault::Malformed("LZ4 frame header checksum"));
+            return Err(BodyError::Malformed("LZ4 frame header checksum mismatch"));
         }
         let frame = Lz4Frame {
             block_bytes_max,
@@ -76,74 +76,75 @@ impl Lz4Frame {
             content_checksum: flags & (1 << 2) != 0,
             content_bytes,
         };
-        Ok((frame, input.len() - input_left.len()))
+        Ok((frame, input.len() - remaining.len()))
     }
 
-    /// Reads one block, or the end of the frame. Returns the bytes taken and whether the frame has ended.
-    pub(crate) fn block(
+    /// Decodes one block or the end mark. Returns the number of bytes consumed and whether the
+    /// frame has ended.
+    pub(crate) fn read_block(
         &self,
         input: &[u8],
         output: &mut Output,
-    ) -> Result<(usize, bool), StepFault> {
-        let mut input_left = input;
-        let mark = u32::from_le_bytes(take(&mut input_left)?);
-        if mark == 0 {
-            self.check_end(&mut input_left, output)?;
-            return Ok((input.len() - input_left.len(), true));
+    ) -> Result<(usize, bool), StepError> {
+        let mut remaining = input;
+        let block_header = u32::from_le_bytes(take(&mut remaining)?);
+        if block_header == 0 {
+            self.check_end(&mut remaining, output)?;
+            return Ok((input.len() - remaining.len(), true));
         }
-        let stored = mark & STORED_BIT != 0;
-        let block_bytes = (mark & !STORED_BIT) as usize;
+        let stored = block_header & STORED_BIT != 0;
+        let block_bytes = (block_header & !STORED_BIT) as usize;
         if block_bytes > self.block_bytes_max {
-            return Err(BodyFault::Malformed("LZ4 block above the frame's block size").into());
+            return Err(BodyError::Malformed("LZ4 block exceeds the frame's block size").into());
         }
-        let (block, rest) = input_left
+        let (block, rest) = remaining
             .split_at_checked(block_bytes)
-            .ok_or(BodyFault::Truncated)?;
-        input_left = rest;
-        if self.block_checksums && u32::from_le_bytes(take(&mut input_left)?) != xxhash32(block) {
-            return Err(BodyFault::Malformed("LZ4 block checksum").into());
+            .ok_or(BodyError::Truncated)?;
+        remaining = rest;
+        if self.block_checksums && u32::from_le_bytes(take(&mut remaining)?) != xxhash32(block) {
+            return Err(BodyError::Malformed("LZ4 block checksum mismatch").into());
         }
         if stored {
             output.extend(block)?;
         } else {
             self.decompress(block, output)?;
         }
-        Ok((input.len() - input_left.len(), false))
+        Ok((input.len() - remaining.len(), false))
     }
 
-    fn decompress(&self, block: &[u8], output: &mut Output) -> Result<(), StepFault> {
-        let room_wanted = self.block_bytes_max.min(block.len() * RATIO_MAX);
+    fn decompress(&self, block: &[u8], output: &mut Output) -> Result<(), StepError> {
+        let requested_bytes = self.block_bytes_max.min(block.len() * RATIO_MAX);
         let window_bytes = if self.linked_blocks { WINDOW_BYTES } else { 0 };
-        let (window, room) = output.window_and_room(window_bytes, room_wanted);
-        let room_bytes = room.len();
-        let written = match decompress_into_with_dict(block, room, window) {
+        let (window, buffer) = output.window_and_buffer(window_bytes, requested_bytes);
+        let buffer_bytes = buffer.len();
+        let written = match decompress_into_with_dict(block, buffer, window) {
             Ok(written) => written,
-            Err(DecompressError::OutputTooSmall { .. }) if room_bytes < room_wanted => {
-                return Err(StepFault::OutputLimit);
+            Err(DecompressError::OutputTooSmall { .. }) if buffer_bytes < requested_bytes => {
+                return Err(StepError::OutputLimit);
             }
-            Err(_) => return Err(BodyFault::Malformed("LZ4 block").into()),
+            Err(_) => return Err(BodyError::Malformed("invalid LZ4 block").into()),
         };
-        output.commit(room_bytes, written)
+        output.commit(buffer_bytes, written)
     }
 
-    fn check_end(&self, input_left: &mut &[u8], output: &Output) -> Result<(), BodyFault> {
+    fn check_end(&self, remaining: &mut &[u8], output: &Output) -> Result<(), BodyError> {
         if self
             .content_bytes
             .is_some_and(|bytes| bytes != output.as_slice().len() as u64)
         {
-            return Err(BodyFault::Malformed("LZ4 content size"));
+            return Err(BodyError::Malformed("LZ4 content size mismatch"));
         }
         if self.content_checksum
-            && u32::from_le_bytes(take(input_left)?) != xxhash32(output.as_slice())
+            && u32::from_le_bytes(take(remaining)?) != xxhash32(output.as_slice())
         {
-            return Err(BodyFault::Malformed("LZ4 content checksum"));
+            return Err(BodyError::Malformed("LZ4 content checksum mismatch"));
         }
         Ok(())
     }
 }
 
-fn take<const N: usize>(input: &mut &[u8]) -> Result<[u8; N], BodyFault> {
-    let (taken, rest) = input.split_first_chunk().ok_or(BodyFault::Truncated)?;
+fn take<const N: usize>(input: &mut &[u8]) -> Result<[u8; N], BodyError> {
+    let (consumed, rest) = input.split_first_chunk().ok_or(BodyError::Truncated)?;
     *input = rest;
-    Ok(*taken)
+    Ok(*consumed)
 }

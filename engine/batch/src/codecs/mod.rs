@@ -1,4 +1,4 @@
-//! The codecs: putting one onto a body, and taking it off step by step.
+//! Compression and incremental decompression for each codec.
 
 mod lz4;
 mod snappy;
@@ -15,16 +15,16 @@ use lz4_flex::frame::{BlockMode, BlockSize, FrameEncoder, FrameInfo};
 use zstd::zstd_safe::{DCtx, DParameter, InBuffer, OutBuffer, get_error_name};
 
 use self::lz4::Lz4Frame;
-use crate::error::BodyFault;
+use crate::decompression::{Output, Step, StepError, zstd_window_log};
+use crate::error::BodyError;
 use crate::header::Codec;
-use crate::open::{Output, Step, StepFault, zstd_window_log};
 
-/// Output of one step where the codec can stop anywhere.
+/// Output size of one step for the streaming codecs, gzip and zstd.
 const STEP_BYTES: usize = 64 * 1024;
 /// Higher levels need hundreds of megabytes for a large batch.
 const ZSTD_LEVEL_MAX: i32 = 19;
 
-/// Appends `body` to `out` under `codec`, at its default level if `level` is `None`.
+/// Compresses `body` and appends it to `out`. Uses the codec's default level if `level` is `None`.
 pub(crate) fn compress(
     codec: Codec,
     level: Option<i32>,
@@ -60,7 +60,7 @@ pub(crate) fn compress(
     Ok(())
 }
 
-/// A compressed body that is being opened.
+/// Decompression state of one batch body.
 pub(crate) enum Stream {
     Gzip(Box<GzDecoder<Reader<Bytes>>>),
     SnappyRaw(Bytes),
@@ -71,10 +71,10 @@ pub(crate) enum Stream {
 }
 
 impl Stream {
-    /// `codec` is one.
-    pub fn new(codec: Codec, body: Bytes, output_bytes_max: usize) -> Result<Self, BodyFault> {
+    /// Creates a decoder. Fails for [`Codec::None`].
+    pub fn new(codec: Codec, body: Bytes, output_bytes_max: usize) -> Result<Self, BodyError> {
         Ok(match codec {
-            Codec::None => return Err(BodyFault::Malformed("it is not compressed")),
+            Codec::None => return Err(BodyError::Malformed("body is not compressed")),
             Codec::Gzip => Self::Gzip(Box::new(GzDecoder::new(body.reader()))),
             Codec::Snappy => match snappy::framing_header_bytes(&body) {
                 Some(header_bytes) => Self::SnappyFramed(body.slice(header_bytes..)),
@@ -82,21 +82,21 @@ impl Stream {
             },
             Codec::Lz4 => Self::Lz4Start(body),
             Codec::Zstd => {
-                let mut context =
-                    DCtx::try_create().ok_or(BodyFault::Malformed("no memory for a decoder"))?;
+                let mut context = DCtx::try_create()
+                    .ok_or(BodyError::Malformed("failed to allocate a decoder"))?;
                 context
                     .set_parameter(DParameter::WindowLogMax(zstd_window_log(output_bytes_max)))
-                    .map_err(|code| BodyFault::Malformed(get_error_name(code)))?;
+                    .map_err(|code| BodyError::Malformed(get_error_name(code)))?;
                 Self::Zstd(context, body)
             }
         })
     }
 
-    pub fn step(&mut self, output: &mut Output) -> Result<Step, StepFault> {
+    pub fn step(&mut self, output: &mut Output) -> Result<Step, StepError> {
         match self {
             Self::Gzip(decoder) => step_gzip(decoder, output),
             Self::SnappyRaw(body) => {
-                snappy::open_raw_block(body, output)?;
+                snappy::decompress_raw_block(body, output)?;
                 Ok(Step::Ended)
             }
             Self::SnappyFramed(rest) => {
@@ -104,32 +104,32 @@ impl Stream {
                     return Ok(Step::Ended);
                 }
                 let before = output.as_slice().len();
-                let taken = snappy::open_framed_block(rest, output)?;
-                rest.advance(taken);
-                Ok(Step::Went(taken + output.as_slice().len() - before))
+                let consumed = snappy::decompress_framed_block(rest, output)?;
+                rest.advance(consumed);
+                Ok(Step::Progress(consumed + output.as_slice().len() - before))
             }
             Self::Lz4Start(body) => {
-                let (frame, taken) = Lz4Frame::start(body)?;
-                *self = Self::Lz4Blocks(frame, body.slice(taken..));
-                Ok(Step::Went(taken))
+                let (frame, consumed) = Lz4Frame::read_header(body)?;
+                *self = Self::Lz4Blocks(frame, body.slice(consumed..));
+                Ok(Step::Progress(consumed))
             }
             Self::Lz4Blocks(frame, rest) => {
                 let before = output.as_slice().len();
-                let (taken, ended) = frame.block(rest, output)?;
-                rest.advance(taken);
+                let (consumed, ended) = frame.read_block(rest, output)?;
+                rest.advance(consumed);
                 if ended {
                     return end_of_stream(rest.len());
                 }
-                Ok(Step::Went(taken + output.as_slice().len() - before))
+                Ok(Step::Progress(consumed + output.as_slice().len() - before))
             }
             Self::Zstd(context, rest) => step_zstd(context, rest, output),
         }
     }
 }
 
-fn end_of_stream(remaining_bytes: usize) -> Result<Step, StepFault> {
+fn end_of_stream(remaining_bytes: usize) -> Result<Step, StepError> {
     if remaining_bytes > 0 {
-        return Err(BodyFault::BytesAfterStream.into());
+        return Err(BodyError::BytesAfterStream.into());
     }
     Ok(Step::Ended)
 }
@@ -137,43 +137,43 @@ fn end_of_stream(remaining_bytes: usize) -> Result<Step, StepFault> {
 fn step_gzip(
     decoder: &mut GzDecoder<Reader<Bytes>>,
     output: &mut Output,
-) -> Result<Step, StepFault> {
+) -> Result<Step, StepError> {
     let input_before = decoder.get_ref().get_ref().len();
-    let (_, room) = output.window_and_room(0, STEP_BYTES);
-    let room_bytes = room.len();
-    let read = decoder.read(room).map_err(|error| match error.kind() {
-        ErrorKind::UnexpectedEof => BodyFault::Truncated,
-        _ => BodyFault::Malformed("gzip stream"),
+    let (_, buffer) = output.window_and_buffer(0, STEP_BYTES);
+    let buffer_bytes = buffer.len();
+    let read = decoder.read(buffer).map_err(|error| match error.kind() {
+        ErrorKind::UnexpectedEof => BodyError::Truncated,
+        _ => BodyError::Malformed("invalid gzip stream"),
     });
     let written = *read.as_ref().unwrap_or(&0);
-    output.commit(room_bytes, written)?;
+    output.commit(buffer_bytes, written)?;
     let input_after = decoder.get_ref().get_ref().len();
     if read? == 0 {
         return end_of_stream(input_after);
     }
-    Ok(Step::Went(input_before - input_after + written))
+    Ok(Step::Progress(input_before - input_after + written))
 }
 
 fn step_zstd(
     context: &mut DCtx<'static>,
     rest: &mut Bytes,
     output: &mut Output,
-) -> Result<Step, StepFault> {
-    let (_, room) = output.window_and_room(0, STEP_BYTES);
-    let room_bytes = room.len();
+) -> Result<Step, StepError> {
+    let (_, buffer) = output.window_and_buffer(0, STEP_BYTES);
+    let buffer_bytes = buffer.len();
     let mut input = InBuffer::around(rest.get(..STEP_BYTES).unwrap_or(rest));
-    let mut out = OutBuffer::around(room);
+    let mut out = OutBuffer::around(buffer);
     let result = context.decompress_stream(&mut out, &mut input);
-    let (taken, written) = (input.pos, out.pos());
-    output.commit(room_bytes, written)?;
-    rest.advance(taken);
-    // The result is 0 once a frame has ended and all of it was given out.
-    let expected_bytes = result.map_err(|code| BodyFault::Malformed(get_error_name(code)))?;
+    let (consumed, written) = (input.pos, out.pos());
+    output.commit(buffer_bytes, written)?;
+    rest.advance(consumed);
+    // zstd returns 0 once the frame is fully decoded and flushed.
+    let expected_bytes = result.map_err(|code| BodyError::Malformed(get_error_name(code)))?;
     if expected_bytes == 0 {
         return end_of_stream(rest.len());
     }
-    if taken == 0 && written == 0 {
-        return Err(BodyFault::Truncated.into());
+    if consumed == 0 && written == 0 {
+        return Err(BodyError::Truncated.into());
     }
-    Ok(Step::Went(taken + written))
+    Ok(Step::Progress(consumed + written))
 }

@@ -1,9 +1,9 @@
 //! Predictions of [`FailoverTracker`], checked against the controller's elections.
 
-use super::three;
+use super::three_brokers;
 use super::world::World;
 use crate::failover::{FailoverTracker, WINDOW_MS};
-use crate::identity::{BrokerId, ProcessId};
+use crate::ids::{BrokerId, IncarnationId};
 use crate::time::Monotonic;
 
 const START: Monotonic = Monotonic(0);
@@ -18,7 +18,7 @@ fn disconnected(world: &World, brokers: &[u32]) -> FailoverTracker {
 
 #[test]
 fn failover_is_pending_until_the_new_leader_is_established() {
-    let (mut world, id) = three();
+    let (mut world, id) = three_brokers();
     let tracker = disconnected(&world, &[1]);
     world.kill(1, true);
     world.run_until(1_000, |world| !tracker.is_pending(&world.image, id, START));
@@ -29,7 +29,7 @@ fn failover_is_pending_until_the_new_leader_is_established() {
 
 #[test]
 fn prediction_expires_without_an_election() {
-    let (world, id) = three();
+    let (world, id) = three_brokers();
     let (tracker, end) = (disconnected(&world, &[1]), START.plus_ms(WINDOW_MS));
     assert!(tracker.is_pending(&world.image, id, START));
     assert_eq!(tracker.deadline(START), Some(end));
@@ -38,10 +38,10 @@ fn prediction_expires_without_an_election() {
 }
 
 #[test]
-fn no_failover_is_predicted_for_a_follower_a_lost_quorum_or_an_old_process() {
-    let (world, id) = three();
+fn no_failover_is_predicted_for_follower_lost_quorum_or_old_incarnation() {
+    let (world, id) = three_brokers();
     let mut stale = FailoverTracker::default();
-    stale.record_disconnect(BrokerId(1), ProcessId([0xee; 16]), START);
+    stale.record_disconnect(BrokerId(1), IncarnationId([0xee; 16]), START);
     for tracker in [
         disconnected(&world, &[2]),
         disconnected(&world, &[1, 2]),

@@ -1,21 +1,22 @@
 #![allow(clippy::unwrap_used, clippy::panic)]
 
-mod balancing;
-mod electing;
+mod balance;
+mod elections;
 mod failover;
 mod random;
 mod reassignment;
-mod replacing;
+mod replica_sets;
 mod replicas;
-mod wishing;
+mod admin;
 mod world;
 
-use crate::identity::{BrokerId, PartitionId};
+use crate::ids::{BrokerId, PartitionId};
 
 use self::world::World;
 
-/// Brokers 1 to 3 in three zones, and a topic with one partition on all of them, led by the first.
-fn three() -> (World, PartitionId) {
+/// Brokers 1 to 3 in three zones, with one partition that is replicated on all of them and led by
+/// broker 1.
+fn three_brokers() -> (World, PartitionId) {
     let mut world = World::new(&["a", "b", "c"]);
     let partition = world.create_topic("orders", &[&[1, 2, 3]])[0];
     world.run(200);

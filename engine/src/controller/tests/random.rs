@@ -1,9 +1,10 @@
-//! Several controllers, late and lost proposals, deaths and forgetful disks: whatever happens, the world's own
-//! checks hold, and once it is quiet every partition has a leader and nothing more is proposed.
+//! A randomized test with competing controllers, delayed and lost proposals, broker failures and
+//! disk loss. The invariants must always hold. Once the faults stop, every partition must get a
+//! leader and proposals must cease.
 
-use super::world::{Trouble, World};
-use crate::controller::{ControllerSettings, Wish};
-use crate::identity::BrokerId;
+use super::world::{Faults, World};
+use crate::controller::{AdminCommand, ControllerSettings};
+use crate::ids::BrokerId;
 use crate::metadata::VoterSet;
 
 const BROKERS: u64 = 5;
@@ -17,155 +18,160 @@ fn settings() -> ControllerSettings {
     }
 }
 
-/// What is wrong with the one broker that is not well.
+/// The current broker fault. At most one broker is faulty at a time.
 #[derive(Clone, Copy)]
-enum Ill {
-    Dead(u32),
-    CutOff(u32),
+enum BrokerFault {
+    Down(u32),
+    Isolated(u32),
 }
 
-/// One thing goes wrong, or well.
-fn disturb(world: &mut World, ill: &mut Option<Ill>) {
+/// Injects a fault, clears one or submits an admin command.
+fn random_action(world: &mut World, fault: &mut Option<BrokerFault>) {
     let broker = 1 + world.random(BROKERS) as u32;
     if world.random(3) == 0 {
-        cut_links(world);
+        block_random_links(world);
     }
     match world.random(10) {
-        0 | 1 if ill.is_none() => {
-            let is_told = world.random(2) == 0;
-            world.kill(broker, is_told);
-            *ill = Some(Ill::Dead(broker));
+        0 | 1 if fault.is_none() => {
+            let reports_exit = world.random(2) == 0;
+            world.kill(broker, reports_exit);
+            *fault = Some(BrokerFault::Down(broker));
         }
-        2 if ill.is_none() => {
-            world.cut_off.insert(BrokerId(broker));
-            *ill = Some(Ill::CutOff(broker));
+        2 if fault.is_none() => {
+            world.isolated.insert(BrokerId(broker));
+            *fault = Some(BrokerFault::Isolated(broker));
         }
-        3 | 4 => recover(world, ill),
+        3 | 4 => recover(world, fault),
         5 => {
-            // A new controller, while the old one may not know yet.
-            let seat = world.random(3) as usize;
+            // Activate a controller, possibly before the previous one steps down.
+            let index = world.random(3) as usize;
             for other in 0..3 {
-                let knows = world.random(3) > 0;
-                if other != seat && world.seats[other].is_in_office && knows {
-                    world.take_office(other, false);
+                let steps_down = world.random(3) > 0;
+                if other != index && world.nodes[other].is_active && steps_down {
+                    world.set_active(other, false);
                 }
             }
-            if !world.seats[seat].is_in_office {
-                world.take_office(seat, true);
+            if !world.nodes[index].is_active {
+                world.set_active(index, true);
             }
         }
         6..=8 => {
             let partitions = world.image.partitions().count() as u64;
             let chosen = world.random(partitions) as usize;
-            let (partition, known) = world.image.partitions().nth(chosen).unwrap();
-            let from = known.replicas[0].broker;
+            let (partition, state) = world.image.partitions().nth(chosen).unwrap();
+            let from = state.replicas[0].broker;
             let to = BrokerId(broker);
-            let wish = if world.random(3) == 0 {
+            let command = if world.random(3) == 0 {
                 let count = 2 + world.random(2);
                 let replicas = (0..count).map(|_| BrokerId(1 + world.random(BROKERS) as u32));
-                Wish::Reassign {
+                AdminCommand::Reassign {
                     partition,
                     replicas: replicas.collect(),
                 }
             } else if world.random(3) > 0 {
-                Wish::MoveReplica {
+                AdminCommand::MoveReplica {
                     partition,
                     from,
                     to,
                 }
             } else {
-                Wish::MoveLeader { partition, to }
+                AdminCommand::MoveLeader { partition, to }
             };
-            world.wish(wish);
+            world.submit(command);
         }
         _ => {
             let cordoned = world.random(2) == 0;
             let broker = BrokerId(broker);
-            world.wish(Wish::Cordon { broker, cordoned });
+            world.submit(AdminCommand::Cordon { broker, cordoned });
         }
     }
 }
 
-/// Some brokers do not hear each other, so that what is committed is on few of them.
-fn cut_links(world: &mut World) {
-    world.cut_links.clear();
+/// Blocks some links, so that committed batches reach only some replicas.
+fn block_random_links(world: &mut World) {
+    world.blocked_links.clear();
     for _ in 0..world.random(6) {
-        let one = BrokerId(1 + world.random(BROKERS) as u32);
-        let other = BrokerId(1 + world.random(BROKERS) as u32);
-        world.cut_links.insert((one.min(other), one.max(other)));
+        let first = BrokerId(1 + world.random(BROKERS) as u32);
+        let second = BrokerId(1 + world.random(BROKERS) as u32);
+        world
+            .blocked_links
+            .insert((first.min(second), first.max(second)));
     }
 }
 
-fn recover(world: &mut World, ill: &mut Option<Ill>) {
-    match ill.take() {
-        Some(Ill::Dead(broker)) => world.start(broker),
-        Some(Ill::CutOff(broker)) => {
-            world.cut_off.remove(&BrokerId(broker));
+fn recover(world: &mut World, fault: &mut Option<BrokerFault>) {
+    match fault.take() {
+        Some(BrokerFault::Down(broker)) => world.start(broker),
+        Some(BrokerFault::Isolated(broker)) => {
+            world.isolated.remove(&BrokerId(broker));
         }
         None => {}
     }
 }
 
-fn play(seed: u64) {
+fn run_seed(seed: u64) {
     let mut world = World::with_settings(&["a", "b", "c", "c", "a"], settings());
     world.set_seed(seed);
-    world.seat(settings());
-    world.seat(settings());
+    world.add_controller(settings());
+    world.add_controller(settings());
     world.create_topics(
         "orders",
         &[&[1, 2, 3], &[2, 4, 5], &[3, 1], &[4], &[5, 3, 2]],
     );
-    world.turn_ms = 20;
-    let mut ill = None;
+    world.tick_ms = 20;
+    let mut fault = None;
     for round in 0..60 {
-        world.trouble = Trouble {
+        world.faults = Faults {
             delay_ms: [0, 20, 500, 3_000][world.random(4) as usize],
-            lost: [0, 10, 50][world.random(3) as usize],
-            asleep: [0, 30, 80][world.random(3) as usize],
+            loss_percent: [0, 10, 50][world.random(3) as usize],
+            stall_percent: [0, 30, 80][world.random(3) as usize],
         };
-        disturb(&mut world, &mut ill);
+        random_action(&mut world, &mut fault);
         let ms = 50 + world.random(2_000);
         world.run(ms);
-        // Whoever is well again after a while may lose its disk.
+        // Wipe a disk only after the cluster has fully recovered.
         if round % 20 == 19 {
-            heal(&mut world, &mut ill);
+            heal(&mut world, &mut fault);
             world.run(30_000);
             check_settled(&world, seed);
             let broker = 1 + world.random(BROKERS) as u32;
-            let keeps_one_alone = world
+            let has_small_voter_set = world
                 .image
                 .replicas_on(BrokerId(broker))
-                .any(|(_, one, _)| one.voters(VoterSet::Established).count() < 3);
-            if !keeps_one_alone {
+                .any(|(_, partition, _)| partition.voters(VoterSet::Established).count() < 3);
+            if !has_small_voter_set {
                 world.kill(broker, true);
                 world.wipe(broker);
                 world.start(broker);
             }
         }
     }
-    heal(&mut world, &mut ill);
+    heal(&mut world, &mut fault);
     world.run(60_000);
     check_settled(&world, seed);
     let proposals = world.proposals;
     world.run(30_000);
-    assert_eq!(world.proposals, proposals, "seed {seed}: no rest");
+    assert_eq!(
+        world.proposals, proposals,
+        "seed {seed}: proposals did not stop"
+    );
 }
 
-/// Everybody runs and hears everybody, and one controller is in office.
-fn heal(world: &mut World, ill: &mut Option<Ill>) {
-    world.trouble = Trouble::default();
-    world.cut_links.clear();
-    recover(world, ill);
-    for seat in 1..3 {
-        if world.seats[seat].is_in_office {
-            world.take_office(seat, false);
+/// Clears all faults and cordons, and leaves one controller active.
+fn heal(world: &mut World, fault: &mut Option<BrokerFault>) {
+    world.faults = Faults::default();
+    world.blocked_links.clear();
+    recover(world, fault);
+    for index in 1..3 {
+        if world.nodes[index].is_active {
+            world.set_active(index, false);
         }
     }
-    if !world.seats[0].is_in_office {
-        world.take_office(0, true);
+    if !world.nodes[0].is_active {
+        world.set_active(0, true);
     }
     for broker in 1..=BROKERS as u32 {
-        world.wish(Wish::Cordon {
+        world.submit(AdminCommand::Cordon {
             broker: BrokerId(broker),
             cordoned: false,
         });
@@ -182,7 +188,7 @@ fn check_settled(world: &World, seed: u64) {
             && partition
                 .replicas
                 .iter()
-                .all(|one| one.votes.any() && !one.struck && !one.retiring);
+                .all(|replica| replica.votes.any() && !replica.marked_lost && !replica.retiring);
         if !is_settled {
             std::eprintln!("{}", world.describe(0));
         }
@@ -194,9 +200,9 @@ fn check_settled(world: &World, seed: u64) {
 }
 
 #[test]
-fn whatever_happens_epochs_have_one_leader_and_quiet_brings_every_partition_one() {
+fn random_faults_preserve_invariants_and_cluster_converges() {
     let seeds = std::env::var("SEEDS").map_or(SEEDS, |seeds| seeds.parse().unwrap());
     for seed in 1..=seeds {
-        play(seed);
+        run_seed(seed);
     }
 }

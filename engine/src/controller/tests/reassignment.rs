@@ -2,30 +2,32 @@
 
 use alloc::vec::Vec;
 
-use super::three;
+use super::three_brokers;
 use super::world::World;
-use crate::controller::Wish;
-use crate::identity::{BrokerId, PartitionId};
+use crate::controller::AdminCommand;
+use crate::ids::{BrokerId, PartitionId};
 use crate::metadata::{MetadataRecord, Votes};
 use crate::rejection::Rejection;
 
 fn reassign(world: &mut World, partition: PartitionId, target: &[u32]) -> Result<(), Rejection> {
     let replicas = target.iter().copied().map(BrokerId).collect();
-    let id = world.wish(Wish::Reassign {
+    let id = world.submit(AdminCommand::Reassign {
         partition,
         replicas,
     });
-    world.run_until(60_000, |world| world.answers.contains_key(&id));
-    world.answers[&id].clone().map_err(|error| error.rejection)
+    world.run_until(60_000, |world| world.responses.contains_key(&id));
+    world.responses[&id]
+        .clone()
+        .map_err(|error| error.rejection)
 }
 
 #[track_caller]
 fn assert_settles_on(world: &mut World, id: PartitionId, expected: &[u32]) {
     world.run(3_000);
     let replicas = &world.partition(id).replicas;
-    let brokers: Vec<u32> = replicas.iter().map(|one| one.broker.0).collect();
+    let brokers: Vec<u32> = replicas.iter().map(|replica| replica.broker.0).collect();
     assert_eq!(brokers, expected);
-    assert!(replicas.iter().all(|one| one.votes == Votes::ALL));
+    assert!(replicas.iter().all(|replica| replica.votes == Votes::ALL));
     assert!(world.leader(id).is_some());
 }
 
@@ -57,7 +59,7 @@ fn every_assignment_is_reachable_from_every_other_even_while_in_progress() {
 
 #[test]
 fn reassignment_does_not_lower_durability() {
-    let (mut world, id) = three();
+    let (mut world, id) = three_brokers();
     assert_eq!(
         reassign(&mut world, id, &[1]),
         Err(Rejection::InvalidReplicationFactor)
@@ -73,21 +75,21 @@ fn reassignment_does_not_lower_durability() {
 
 #[test]
 fn replica_on_a_dead_broker_is_removed() {
-    let (mut world, id) = three();
+    let (mut world, id) = three_brokers();
     world.kill(1, true);
     reassign(&mut world, id, &[3, 2]).unwrap();
     assert_settles_on(&mut world, id, &[3, 2]);
 }
 
 #[test]
-fn removal_waits_for_the_remaining_replicas_and_can_be_cancelled() {
+fn removal_waits_for_remaining_replicas_and_can_be_canceled() {
     for (cancels, expected) in [(false, &[1, 2][..]), (true, &[1, 2, 3])] {
-        let (mut world, id) = three();
+        let (mut world, id) = three_brokers();
         world.kill(2, true);
         reassign(&mut world, id, &[1, 2]).unwrap();
         assert_settles_on(&mut world, id, &[1, 2, 3]);
         if cancels {
-            world.wish(Wish::CancelMoves { partition: id });
+            world.submit(AdminCommand::CancelMoves { partition: id });
             world.run(100);
         }
         world.start(2);

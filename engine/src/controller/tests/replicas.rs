@@ -1,49 +1,49 @@
-//! What the world's replicas do: they keep to the protocol as far as the control plane can see it.
+//! Simulated replicas, which implement the part of the protocol that the controller observes.
 
 use alloc::collections::BTreeSet;
 use alloc::rc::Rc;
 use alloc::vec::Vec;
 
-use super::world::{Mail, World};
-use crate::identity::{BrokerId, LeaderEpoch, LogId, Offset, PartitionId, ProcessId};
-use crate::metadata::{MetadataRecord, Office, VoterSet, commit_quorum};
+use super::world::{Message, World};
+use crate::ids::{BrokerId, IncarnationId, LeaderEpoch, LogId, Offset, PartitionId};
+use crate::metadata::{Leadership, MetadataRecord, VoterSet, commit_quorum};
 use crate::replication::{ControlRequest, Promised, ReplicaReport};
 
-/// A leader that has committed nothing for this long says so, in milliseconds.
+/// A leader reports that it is stuck after this long without a commit.
 const COMMIT_TIMEOUT_MS: u64 = 2_000;
-/// A leader takes no batches for at most this long, in milliseconds.
+/// Maximum time for which a leader pauses appends during a handover.
 const HANDOVER_MS: u64 = 1_000;
 
-/// A log on a disk, as far as elections see it.
+/// The log state that is relevant to elections.
 #[derive(Clone, Debug)]
 pub(super) struct Log {
     pub(super) partition: PartitionId,
     pub(super) broker: BrokerId,
     pub(super) promised: LeaderEpoch,
-    pub(super) history: Option<LeaderEpoch>,
+    pub(super) history_epoch: Option<LeaderEpoch>,
     pub(super) batches: Rc<Vec<u64>>,
-    pub(super) has_forgotten: bool,
-    pub(super) office: Option<Leading>,
+    pub(super) is_wiped: bool,
+    pub(super) leadership: Option<LeaderState>,
 }
 
-/// What a leader keeps in memory.
+/// A leader's volatile state.
 #[derive(Clone, Debug)]
-pub(super) struct Leading {
+pub(super) struct LeaderState {
     pub(super) epoch: LeaderEpoch,
     pub(super) voters: Vec<LogId>,
     pub(super) committed_at: u64,
     pub(super) has_committed: bool,
-    pub(super) hands_over: Option<(LogId, u64)>,
+    pub(super) handover: Option<(LogId, u64)>,
 }
 
 impl World {
-    /// Brokers make the logs that the metadata gives them.
+    /// Creates the logs that the metadata assigns to running brokers.
     pub(super) fn open_logs(&mut self) {
-        let mut begun = Vec::new();
+        let mut records = Vec::new();
         for (id, partition) in self.image.partitions() {
             for replica in &partition.replicas {
-                if !replica.struck
-                    && !replica.begun
+                if !replica.marked_lost
+                    && !replica.initialized
                     && self.running.contains_key(&replica.broker)
                     && !self.logs.contains_key(&replica.log_id)
                 {
@@ -51,74 +51,83 @@ impl World {
                         partition: id,
                         broker: replica.broker,
                         promised: partition.leader_epoch,
-                        history: None,
+                        history_epoch: None,
                         batches: Rc::default(),
-                        has_forgotten: false,
-                        office: None,
+                        is_wiped: false,
+                        leadership: None,
                     };
                     self.logs.insert(replica.log_id, log);
-                    begun.push(MetadataRecord::LogBegun {
+                    records.push(MetadataRecord::LogInitialized {
                         partition: id,
                         log_id: replica.log_id,
-                        maker: ProcessId::ZERO,
+                        creator: IncarnationId::ZERO,
                     });
                 }
             }
         }
-        if !begun.is_empty() {
-            self.append(begun);
+        if !records.is_empty() {
+            self.append(records);
         }
     }
 
-    /// What a replica does when it sees the metadata as it is.
+    /// Lets a replica react to the current metadata.
     pub(super) fn follow_metadata(&mut self, log_id: LogId) {
         let Some(log) = self.logs.get_mut(&log_id) else {
             return;
         };
         let id = log.partition;
         let partition = self.image.partition(id);
-        let known = partition.and_then(|known| Some((known, known.replica_of(log_id)?)));
-        let (Some(&process), Some((partition, replica))) = (self.running.get(&log.broker), known)
+        let found = partition.and_then(|found| Some((found, found.replica_of(log_id)?)));
+        let (Some(&incarnation), Some((partition, replica))) =
+            (self.running.get(&log.broker), found)
         else {
-            log.office = None;
+            log.leadership = None;
             return;
         };
-        if log.has_forgotten {
-            if !replica.struck {
-                self.send(Mail::Report(id, log_id, ReplicaReport::Forgot { log_id }));
+        if log.is_wiped {
+            if !replica.marked_lost {
+                self.send(Message::Report(
+                    id,
+                    log_id,
+                    ReplicaReport::LogLost { log_id },
+                ));
             }
             return;
         }
         let epoch = partition.leader_epoch;
         let elected = partition.voters(VoterSet::Elected);
         let elected = elected.map(|voter| voter.log_id).collect();
-        match partition.office {
-            Office::Vacant if replica.votes.any() && replica.begun => {
+        match partition.leadership {
+            Leadership::Vacant if replica.votes.any() && replica.initialized => {
                 log.promised = log.promised.max(epoch);
-                log.office = None;
+                log.leadership = None;
                 let promised = Promised {
                     epoch: log.promised,
-                    process,
-                    history_epoch: log.history,
+                    incarnation,
+                    history_epoch: log.history_epoch,
                     durable_end: Offset(log.batches.len() as u64),
                 };
-                self.send(Mail::Report(id, log_id, ReplicaReport::Promised(promised)));
+                self.send(Message::Report(
+                    id,
+                    log_id,
+                    ReplicaReport::Promised(promised),
+                ));
             }
-            Office::Held {
+            Leadership::Held {
                 log_id: leader,
-                process: appointed,
-            } if leader == log_id && appointed == process && log.office.is_none() => {
-                if partition.is_alone_on(log.broker) {
+                incarnation: assigned,
+            } if leader == log_id && assigned == incarnation && log.leadership.is_none() => {
+                if partition.has_sole_voter_on(log.broker) {
                     log.promised = log.promised.max(epoch);
                 }
-                if log.promised == epoch && log.history < Some(epoch) {
-                    log.history = Some(epoch);
-                    log.office = Some(Leading {
+                if log.promised == epoch && log.history_epoch < Some(epoch) {
+                    log.history_epoch = Some(epoch);
+                    log.leadership = Some(LeaderState {
                         epoch,
                         voters: elected,
                         committed_at: self.now_ms,
                         has_committed: false,
-                        hands_over: None,
+                        handover: None,
                     });
                 }
             }
@@ -132,107 +141,121 @@ impl World {
         partition: PartitionId,
         request: ControlRequest,
     ) {
-        let ControlRequest::HandOver { epoch, to } = request;
-        let until = self.now_ms + HANDOVER_MS;
+        let ControlRequest::Handover { epoch, to } = request;
+        let deadline = self.now_ms + HANDOVER_MS;
         for log in self.logs.values_mut() {
             if log.broker == broker
                 && log.partition == partition
-                && let Some(leading) = log.office.as_mut().filter(|office| office.epoch == epoch)
+                && let Some(leader_state) = log
+                    .leadership
+                    .as_mut()
+                    .filter(|leadership| leadership.epoch == epoch)
             {
-                leading.hands_over = Some((to, until));
+                leader_state.handover = Some((to, deadline));
             }
         }
     }
 
-    /// A leader appends, copies its log to whom it reaches, and says what came of it.
-    pub(super) fn lead(&mut self, log_id: LogId) {
+    /// Lets a leader append, replicate to the reachable followers and report to the controller.
+    pub(super) fn run_leader(&mut self, log_id: LogId) {
         let Some(mut log) = self.logs.get(&log_id).cloned() else {
             return;
         };
         let (id, now_ms) = (log.partition, self.now_ms);
-        let Some(leading) = log.office.as_mut() else {
+        let Some(leader_state) = log.leadership.as_mut() else {
             return;
         };
-        let epoch = leading.epoch;
+        let epoch = leader_state.epoch;
         if log.promised != epoch {
-            self.logs.get_mut(&log_id).unwrap().office = None;
+            self.logs.get_mut(&log_id).unwrap().leadership = None;
             return;
         }
-        leading.hands_over = leading.hands_over.filter(|(_, until)| now_ms < *until);
-        // Long logs grow more slowly, since each batch copies them.
-        let pause_ms = if log.batches.len() < 1_000 {
+        leader_state.handover = leader_state
+            .handover
+            .filter(|(_, deadline)| now_ms < *deadline);
+        // Append less often to long logs, because each append clones the log.
+        let append_interval_ms = if log.batches.len() < 1_000 {
             100
         } else {
             5_000
         };
-        if leading.hands_over.is_none() && now_ms % pause_ms == 0 {
-            self.next += 1;
-            Rc::make_mut(&mut log.batches).push(self.next);
+        if leader_state.handover.is_none() && now_ms % append_interval_ms == 0 {
+            self.counter += 1;
+            Rc::make_mut(&mut log.batches).push(self.counter);
         }
-        let is_cut_off = self.cut_off.contains(&log.broker);
+        let is_isolated = self.isolated.contains(&log.broker);
         let partition = self.image.partition(id).cloned();
         let Some(partition) = partition else { return };
-        let mut holds = BTreeSet::from([log_id]);
+        let mut in_sync = BTreeSet::from([log_id]);
         for replica in &partition.replicas {
-            let sleeps = self.random(100) < self.trouble.asleep + self.trouble.lost;
-            let runs = self.running.contains_key(&replica.broker);
+            let is_stalled =
+                self.random(100) < self.faults.stall_percent + self.faults.loss_percent;
+            let is_running = self.running.contains_key(&replica.broker);
             let link = (
                 log.broker.min(replica.broker),
                 log.broker.max(replica.broker),
             );
-            let is_cut_off = is_cut_off || self.cut_links.contains(&link);
-            let is_reached = runs && !is_cut_off && !self.cut_off.contains(&replica.broker);
+            let is_isolated = is_isolated || self.blocked_links.contains(&link);
+            let is_reachable =
+                is_running && !is_isolated && !self.isolated.contains(&replica.broker);
             let follower = self.logs.get_mut(&replica.log_id);
-            if let Some(follower) = follower.filter(|follower| !follower.has_forgotten)
+            if let Some(follower) = follower.filter(|follower| !follower.is_wiped)
                 && replica.log_id != log_id
-                && is_reached
-                && !sleeps
+                && is_reachable
+                && !is_stalled
                 && follower.promised <= epoch
-                && replica.begun
+                && replica.initialized
             {
                 follower.promised = epoch;
-                follower.history = Some(epoch);
+                follower.history_epoch = Some(epoch);
                 follower.batches.clone_from(&log.batches);
-                holds.insert(replica.log_id);
+                in_sync.insert(replica.log_id);
             }
         }
-        let voters = &leading.voters;
-        let held = voters.iter().filter(|voter| holds.contains(voter)).count();
-        if held >= commit_quorum(voters.len()) {
-            leading.committed_at = now_ms;
-            leading.has_committed = true;
+        let voters = &leader_state.voters;
+        let acks = voters
+            .iter()
+            .filter(|voter| in_sync.contains(voter))
+            .count();
+        if acks >= commit_quorum(voters.len()) {
+            leader_state.committed_at = now_ms;
+            leader_state.has_committed = true;
             let committed = self.committed.entry(id).or_default();
             if !Rc::ptr_eq(committed, &log.batches) {
-                let is_whole = log.batches.starts_with(committed);
+                let has_committed_prefix = log.batches.starts_with(committed);
                 assert!(
-                    partition.loss_epoch.is_some() || is_whole,
+                    partition.loss_epoch.is_some() || has_committed_prefix,
                     "committed batches are lost"
                 );
                 committed.clone_from(&log.batches);
             }
         }
         let mut reports = Vec::new();
-        if leading.has_committed && partition.established_epoch < epoch {
+        if leader_state.has_committed && partition.established_epoch < epoch {
             reports.push(ReplicaReport::Established { epoch });
         }
-        if now_ms >= leading.committed_at + COMMIT_TIMEOUT_MS && now_ms % 500 == 0 {
+        if now_ms >= leader_state.committed_at + COMMIT_TIMEOUT_MS && now_ms % 500 == 0 {
             reports.push(ReplicaReport::Stuck { epoch });
         }
-        for learner in partition.replicas.iter().filter(|one| !one.votes.any()) {
-            // Also where nothing can be committed before it votes.
-            if holds.contains(&learner.log_id) {
+        for learner in partition
+            .replicas
+            .iter()
+            .filter(|replica| !replica.votes.any())
+        {
+            // Reported even if the partition cannot commit until the learner is promoted.
+            if in_sync.contains(&learner.log_id) {
                 reports.push(ReplicaReport::CaughtUp {
                     epoch,
                     learner: learner.log_id,
                 });
             }
         }
-        if let Some((to, _)) = leading.hands_over.filter(|(to, _)| holds.contains(to)) {
+        if let Some((to, _)) = leader_state.handover.filter(|(to, _)| in_sync.contains(to)) {
             reports.push(ReplicaReport::HandoverReady { epoch, to });
         }
         self.logs.insert(log_id, log);
         for report in reports {
-            self.send(Mail::Report(id, log_id, report));
+            self.send(Message::Report(id, log_id, report));
         }
     }
 }

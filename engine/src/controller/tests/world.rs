@@ -1,5 +1,5 @@
-//! A small cluster around controllers: a metadata log, brokers with replicas that keep to the protocol as far as
-//! the control plane can see it, and mail between them that may be late or lost.
+//! A simulated cluster for controller tests: a metadata log, brokers with simplified replicas, and
+//! a network that can delay or drop messages.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::rc::Rc;
@@ -7,79 +7,82 @@ use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
 use super::replicas::Log;
-use crate::controller::{Controller, ControllerEffect, ControllerEvent, ControllerSettings, Wish};
+use crate::controller::{
+    AdminCommand, Controller, ControllerEffect, ControllerEvent, ControllerSettings,
+};
 use crate::disk::DiskLevel;
-use crate::identity::{BrokerId, LeaderEpoch, LogId, PartitionId, ProcessId};
+use crate::ids::{BrokerId, IncarnationId, LeaderEpoch, LogId, PartitionId};
 use crate::metadata::decisions::{
     BrokerStart, TopicDefaults, TopicRequest, create_topic, start_broker,
 };
 use crate::metadata::{
-    Applied, DEFAULT_TENANT, Image, MetadataRecord, Office, Partition, Refusal, VoterSet,
+    Applied, DEFAULT_TENANT, DetailedRejection, Image, Leadership, MetadataRecord, Partition,
+    VoterSet,
 };
 use crate::replication::{ControlRequest, ReplicaReport};
 use crate::time::{Monotonic, Now, Wall};
 
-/// Brokers are heard this often, in milliseconds.
+/// Interval between broker heartbeats.
 const HEARTBEAT_MS: u64 = 500;
 
-/// How much goes wrong. Nothing by default.
+/// Fault injection settings. The default injects no faults.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Trouble {
-    /// Mail takes up to this long, in milliseconds.
+pub(super) struct Faults {
+    /// Maximum message delay.
     pub(super) delay_ms: u64,
-    /// So many of a hundred letters are lost.
-    pub(super) lost: u64,
-    /// So many of a hundred turns a replica sleeps through.
-    pub(super) asleep: u64,
+    /// Percentage of messages that are dropped.
+    pub(super) loss_percent: u64,
+    /// Percentage of ticks in which a replica or controller stalls.
+    pub(super) stall_percent: u64,
 }
 
-/// What is on its way.
+/// A message on the simulated network.
 #[derive(Debug)]
-pub(super) enum Mail {
+pub(super) enum Message {
     Proposal(Vec<MetadataRecord>),
     Report(PartitionId, LogId, ReplicaReport),
-    Ask(BrokerId, PartitionId, ControlRequest),
+    Request(BrokerId, PartitionId, ControlRequest),
 }
 
-/// A controller and how much of the metadata log it has read.
+/// A controller and its position in the metadata log.
 #[derive(Debug)]
-pub(super) struct Seat {
+pub(super) struct ControllerNode {
     pub(super) controller: Controller,
-    read: usize,
-    pub(super) is_in_office: bool,
+    applied: usize,
+    pub(super) is_active: bool,
 }
 
 #[derive(Debug)]
 pub(super) struct World {
     pub(super) now_ms: u64,
-    /// How long one turn of the world takes, in milliseconds: 5, or 20 where more time has to pass.
-    pub(super) turn_ms: u64,
+    /// Simulated time per tick: 5 ms, or 20 ms in long tests.
+    pub(super) tick_ms: u64,
     pub(super) image: Image,
     pub(super) records: Vec<MetadataRecord>,
-    pub(super) seats: Vec<Seat>,
-    /// The process of each broker that runs.
-    pub(super) running: BTreeMap<BrokerId, ProcessId>,
-    /// Brokers that nobody but their controllers hears, and that hear no leader.
-    pub(super) cut_off: BTreeSet<BrokerId>,
-    /// Pairs of brokers, the smaller first, whose replicas do not hear each other.
-    pub(super) cut_links: BTreeSet<(BrokerId, BrokerId)>,
-    /// Replicas do nothing by themselves.
+    pub(super) nodes: Vec<ControllerNode>,
+    /// The incarnation of each running broker.
+    pub(super) running: BTreeMap<BrokerId, IncarnationId>,
+    /// Brokers that can reach only the controllers.
+    pub(super) isolated: BTreeSet<BrokerId>,
+    /// Pairs of brokers that cannot replicate to each other, with the lower id first.
+    pub(super) blocked_links: BTreeSet<(BrokerId, BrokerId)>,
+    /// Disables the simulated replicas, so that the test sends all reports.
     pub(super) is_scripted: bool,
-    pub(super) trouble: Trouble,
+    pub(super) faults: Faults,
     pub(super) logs: BTreeMap<LogId, Log>,
     pub(super) committed: BTreeMap<PartitionId, Rc<Vec<u64>>>,
     epochs: BTreeMap<PartitionId, LeaderEpoch>,
     leaders: BTreeMap<(PartitionId, LeaderEpoch), LogId>,
-    mail: BTreeMap<(u64, u64), Mail>,
+    in_flight: BTreeMap<(u64, u64), Message>,
     pub(super) proposals: usize,
-    pub(super) asked: Vec<ControlRequest>,
-    pub(super) answers: BTreeMap<u64, Result<(), Refusal>>,
-    pub(super) next: u64,
+    pub(super) requests: Vec<ControlRequest>,
+    pub(super) responses: BTreeMap<u64, Result<(), DetailedRejection>>,
+    pub(super) counter: u64,
     seed: u64,
 }
 
 impl World {
-    /// A broker in each of these zones, numbered from 1, and one controller in office.
+    /// Creates one broker per entry of `zones`, numbered from 1, and an active controller.
     pub(super) fn new(zones: &[&str]) -> Self {
         Self::with_settings(zones, ControllerSettings::default())
     }
@@ -87,31 +90,31 @@ impl World {
     pub(super) fn with_settings(zones: &[&str], settings: ControllerSettings) -> Self {
         let mut world = Self {
             now_ms: 1_000,
-            turn_ms: 5,
+            tick_ms: 5,
             image: Image::new(),
             records: Vec::new(),
-            seats: Vec::new(),
+            nodes: Vec::new(),
             running: BTreeMap::new(),
-            cut_off: BTreeSet::new(),
-            cut_links: BTreeSet::new(),
+            isolated: BTreeSet::new(),
+            blocked_links: BTreeSet::new(),
             is_scripted: false,
-            trouble: Trouble::default(),
+            faults: Faults::default(),
             logs: BTreeMap::new(),
             committed: BTreeMap::new(),
             epochs: BTreeMap::new(),
             leaders: BTreeMap::new(),
-            mail: BTreeMap::new(),
+            in_flight: BTreeMap::new(),
             proposals: 0,
-            asked: Vec::new(),
-            answers: BTreeMap::new(),
-            next: 0,
+            requests: Vec::new(),
+            responses: BTreeMap::new(),
+            counter: 0,
             seed: 0x9e37_79b9,
         };
         for (broker, zone) in (1..).zip(zones) {
-            world.start_in(BrokerId(broker), zone);
+            world.start_in_zone(BrokerId(broker), zone);
         }
-        world.seat(settings);
-        world.take_office(0, true);
+        world.add_controller(settings);
+        world.set_active(0, true);
         world
     }
 
@@ -119,25 +122,25 @@ impl World {
         self.seed = seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1;
     }
 
-    pub(super) fn random(&mut self, below: u64) -> u64 {
+    pub(super) fn random(&mut self, bound: u64) -> u64 {
         self.seed ^= self.seed << 13;
         self.seed ^= self.seed >> 7;
         self.seed ^= self.seed << 17;
-        (self.seed >> 11) % below.max(1)
+        (self.seed >> 11) % bound.max(1)
     }
 
-    /// One more controller, which follows and is not in office.
-    pub(super) fn seat(&mut self, settings: ControllerSettings) {
-        self.seats.push(Seat {
+    /// Adds a standby controller.
+    pub(super) fn add_controller(&mut self, settings: ControllerSettings) {
+        self.nodes.push(ControllerNode {
             controller: Controller::new(settings, self.image.clone(), self.now()),
-            read: self.records.len(),
-            is_in_office: false,
+            applied: self.records.len(),
+            is_active: false,
         });
     }
 
-    pub(super) fn take_office(&mut self, seat: usize, is_held: bool) {
-        self.seats[seat].is_in_office = is_held;
-        self.step(seat, ControllerEvent::Office(is_held));
+    pub(super) fn set_active(&mut self, index: usize, is_active: bool) {
+        self.nodes[index].is_active = is_active;
+        self.step(index, ControllerEvent::LeadershipChanged(is_active));
     }
 
     pub(super) fn now(&self) -> Now {
@@ -147,59 +150,65 @@ impl World {
         }
     }
 
-    fn id(&mut self) -> [u8; 16] {
-        self.next += 1;
-        u128::from(self.next).to_be_bytes()
+    fn next_id(&mut self) -> [u8; 16] {
+        self.counter += 1;
+        u128::from(self.counter).to_be_bytes()
     }
 
-    pub(super) fn start_in(&mut self, broker: BrokerId, zone: &str) {
-        let process = ProcessId(self.id());
+    pub(super) fn start_in_zone(&mut self, broker: BrokerId, zone: &str) {
+        let incarnation = IncarnationId(self.next_id());
         let start = BrokerStart {
             broker,
-            process,
+            incarnation,
             zone: zone.to_string(),
             cores: 2,
             addresses: Vec::new(),
         };
         let records = start_broker(&self.image, &start).unwrap();
         self.append(records);
-        self.running.insert(broker, process);
+        self.running.insert(broker, incarnation);
     }
 
-    /// Starts a broker again.
+    /// Restarts a broker.
     pub(super) fn start(&mut self, broker: u32) {
         let broker = BrokerId(broker);
         let zone = self.image.broker(broker).unwrap().zone.clone();
-        self.start_in(broker, &zone);
+        self.start_in_zone(broker, &zone);
     }
 
-    /// Ends a broker's process. Its host says so, or nobody does.
-    pub(super) fn kill(&mut self, broker: u32, is_told: bool) {
+    /// Kills a broker. With `reports_exit`, the controllers are notified immediately.
+    pub(super) fn kill(&mut self, broker: u32, reports_exit: bool) {
         let broker = BrokerId(broker);
-        let Some(process) = self.running.remove(&broker) else {
+        let Some(incarnation) = self.running.remove(&broker) else {
             return;
         };
         for log in self.logs.values_mut().filter(|log| log.broker == broker) {
-            log.office = None;
+            log.leadership = None;
         }
-        for seat in 0..self.seats.len() {
-            if is_told {
-                self.step(seat, ControllerEvent::Gone { broker, process });
+        for index in 0..self.nodes.len() {
+            if reports_exit {
+                self.step(
+                    index,
+                    ControllerEvent::ProcessExited {
+                        broker,
+                        incarnation,
+                    },
+                );
             }
         }
     }
 
-    /// A broker's disk forgets everything.
+    /// Erases a broker's disk.
     pub(super) fn wipe(&mut self, broker: u32) {
         for log in self.logs.values_mut() {
             if log.broker == BrokerId(broker) {
-                log.has_forgotten = true;
-                log.office = None;
+                log.is_wiped = true;
+                log.leadership = None;
             }
         }
     }
 
-    /// Makes a topic with these brokers for each partition, the leader first.
+    /// Creates a topic from a list of brokers per partition, leader first.
     pub(super) fn create_topic(&mut self, name: &str, partitions: &[&[i32]]) -> Vec<PartitionId> {
         let request = TopicRequest {
             tenant: DEFAULT_TENANT.to_string(),
@@ -214,7 +223,7 @@ impl World {
         };
         let image = self.image.clone();
         let defaults = TopicDefaults::default();
-        let mut id = || self.id();
+        let mut id = || self.next_id();
         let plan = create_topic(&image, &request, &defaults, DiskLevel::Normal, &mut id);
         let plan = plan.unwrap();
         self.append(plan.records);
@@ -222,29 +231,30 @@ impl World {
         topic.iter().map(|(id, _)| id).collect()
     }
 
-    /// As [`Self::create_topic`], with a topic for each partition, so that they may have different numbers of
-    /// replicas.
+    /// Like [`Self::create_topic`], but with one topic per partition, so that replication factors
+    /// can differ.
     pub(super) fn create_topics(&mut self, name: &str, partitions: &[&[i32]]) -> Vec<PartitionId> {
-        let each = (0..).zip(partitions);
-        each.flat_map(|(number, brokers)| {
-            self.create_topic(&alloc::format!("{name}-{number}"), &[brokers])
-        })
-        .collect()
+        let numbered = (0..).zip(partitions);
+        numbered
+            .flat_map(|(number, brokers)| {
+                self.create_topic(&alloc::format!("{name}-{number}"), &[brokers])
+            })
+            .collect()
     }
 
     pub(super) fn partition(&self, id: PartitionId) -> &Partition {
         self.image.partition(id).unwrap()
     }
 
-    /// Who leads and runs, by the metadata.
+    /// The leader according to the metadata, if its broker is running.
     pub(super) fn leader(&self, id: PartitionId) -> Option<BrokerId> {
-        let leader = self.image.leader_in_office(self.partition(id))?;
+        let leader = self.image.active_leader(self.partition(id))?;
         self.running
             .contains_key(&leader.broker)
             .then_some(leader.broker)
     }
 
-    /// The brokers of one set of voters.
+    /// The sorted broker ids of a voter set.
     pub(super) fn voters(&self, id: PartitionId, set: VoterSet) -> Vec<u32> {
         let voters = self.partition(id).voters(set);
         let mut voters: Vec<u32> = voters.map(|voter| voter.broker.0).collect();
@@ -256,41 +266,47 @@ impl World {
         self.image.replica(id, BrokerId(broker)).unwrap().log_id
     }
 
-    /// How many records so far are as `wanted` says.
-    pub(super) fn count(&self, wanted: impl Fn(&MetadataRecord) -> bool) -> usize {
-        self.records.iter().filter(|record| wanted(record)).count()
+    /// Counts the metadata records that match `predicate`.
+    pub(super) fn count(&self, predicate: impl Fn(&MetadataRecord) -> bool) -> usize {
+        self.records
+            .iter()
+            .filter(|record| predicate(record))
+            .count()
     }
 
-    pub(super) fn wish(&mut self, wish: Wish) -> u64 {
-        self.next += 1;
-        let id = self.next;
-        self.step(0, ControllerEvent::Wish { id, wish });
+    pub(super) fn submit(&mut self, command: AdminCommand) -> u64 {
+        self.counter += 1;
+        let id = self.counter;
+        self.step(0, ControllerEvent::Command { id, command });
         id
     }
 
-    /// Records come to be, and each is held against what must never happen.
+    /// Commits the records and checks the invariants after each one.
     pub(super) fn append(&mut self, records: Vec<MetadataRecord>) {
         for record in records {
             let applied = self.image.apply(&record);
             self.records.push(record);
             match applied {
                 Ok(Applied::Elections(ids) | Applied::Leaders(ids) | Applied::Established(ids)) => {
-                    ids.into_iter().for_each(|id| self.check(id));
+                    ids.into_iter().for_each(|id| self.check_invariants(id));
                 }
-                Ok(Applied::Replicas(id)) => self.check(id),
+                Ok(Applied::Replicas(id)) => self.check_invariants(id),
                 Ok(_) => {}
                 Err(_) => break,
             }
         }
     }
 
-    fn check(&mut self, id: PartitionId) {
+    fn check_invariants(&mut self, id: PartitionId) {
         let Some(partition) = self.image.partition(id) else {
             return;
         };
-        let newest = self.epochs.insert(id, partition.leader_epoch);
-        assert!(newest <= Some(partition.leader_epoch), "an epoch fell");
-        if let Office::Held { log_id, .. } = partition.office {
+        let previous = self.epochs.insert(id, partition.leader_epoch);
+        assert!(
+            previous <= Some(partition.leader_epoch),
+            "leader epoch decreased"
+        );
+        if let Leadership::Held { log_id, .. } = partition.leadership {
             let leader = self.leaders.entry((id, partition.leader_epoch));
             assert_eq!(
                 *leader.or_insert(log_id),
@@ -301,13 +317,10 @@ impl World {
         let set = |partition: &Partition, set| -> BTreeSet<LogId> {
             partition.voters(set).map(|voter| voter.log_id).collect()
         };
-        let [established, appointed, elected] = [
-            VoterSet::Established,
-            VoterSet::Appointed,
-            VoterSet::Elected,
-        ]
-        .map(|one| set(partition, one));
-        for voters in [&established, &appointed, &elected] {
+        let [established, assigned, elected] =
+            [VoterSet::Established, VoterSet::Assigned, VoterSet::Elected]
+                .map(|kind| set(partition, kind));
+        for voters in [&established, &assigned, &elected] {
             let zones: BTreeSet<_> = voters
                 .iter()
                 .map(|log| {
@@ -319,64 +332,71 @@ impl World {
         }
         assert!(elected.difference(&established).count() <= 1);
         assert!(established.difference(&elected).count() <= 1);
-        let is_known = elected == established || elected == appointed;
-        assert!(is_known || established == appointed, "a third set");
+        let is_known = elected == established || elected == assigned;
+        assert!(
+            is_known || established == assigned,
+            "a third voter set was elected while a change is pending"
+        );
     }
 
-    fn step(&mut self, seat: usize, event: ControllerEvent) {
+    fn step(&mut self, index: usize, event: ControllerEvent) {
         let mut effects = Vec::new();
         let now = self.now();
-        let mut next = self.next;
+        let mut counter = self.counter;
         let mut random_id = || {
-            next += 1;
-            u128::from(next).to_be_bytes()
+            counter += 1;
+            u128::from(counter).to_be_bytes()
         };
-        let controller = &mut self.seats[seat].controller;
+        let controller = &mut self.nodes[index].controller;
         controller.step(event, now, &mut random_id, &mut effects);
-        self.next = next;
+        self.counter = counter;
         for effect in effects {
             match effect {
                 ControllerEffect::Propose(records) => {
-                    // Those about partitions; who lives is recorded beside them.
+                    // Broker fencing is excluded from the proposal count.
                     let is_fence = |record: &MetadataRecord| {
                         matches!(record, MetadataRecord::BrokerFenced { .. })
                     };
                     self.proposals += usize::from(!records.iter().all(is_fence));
-                    self.send(Mail::Proposal(records));
+                    self.send(Message::Proposal(records));
                 }
-                ControllerEffect::Ask {
+                ControllerEffect::SendRequest {
                     broker,
                     partition,
                     request,
                     ..
                 } => {
-                    self.asked.push(request);
-                    self.send(Mail::Ask(broker, partition, request));
+                    self.requests.push(request);
+                    self.send(Message::Request(broker, partition, request));
                 }
-                ControllerEffect::Answer { id, result } => {
-                    assert!(self.answers.insert(id, result).is_none(), "answered twice");
+                ControllerEffect::Respond { id, result } => {
+                    assert!(
+                        self.responses.insert(id, result).is_none(),
+                        "duplicate response"
+                    );
                 }
             }
         }
     }
 
-    pub(super) fn send(&mut self, mail: Mail) {
-        let delay_ms = self.trouble.delay_ms;
-        if self.random(100) < self.trouble.lost {
+    pub(super) fn send(&mut self, message: Message) {
+        let delay_ms = self.faults.delay_ms;
+        if self.random(100) < self.faults.loss_percent {
             return;
         }
         let delay_ms = self.random(delay_ms + 1);
-        self.next += 1;
-        self.mail.insert((self.now_ms + delay_ms, self.next), mail);
+        self.counter += 1;
+        self.in_flight
+            .insert((self.now_ms + delay_ms, self.counter), message);
     }
 
-    /// Tells every controller in office.
+    /// Delivers a report to every active controller.
     pub(super) fn report(&mut self, partition: PartitionId, log_id: LogId, report: ReplicaReport) {
-        for seat in 0..self.seats.len() {
-            if self.seats[seat].is_in_office {
+        for index in 0..self.nodes.len() {
+            if self.nodes[index].is_active {
                 let report = report.clone();
                 self.step(
-                    seat,
+                    index,
                     ControllerEvent::Replica {
                         partition,
                         log_id,
@@ -387,69 +407,82 @@ impl World {
         }
     }
 
-    /// What a controller knows beside the image.
-    pub(super) fn describe(&self, seat: usize) -> String {
-        alloc::format!("{:#?}", self.seats[seat].controller.term)
+    /// Formats a controller's volatile state.
+    pub(super) fn describe(&self, index: usize) -> String {
+        alloc::format!("{:#?}", self.nodes[index].controller.term)
     }
 
     pub(super) fn run(&mut self, ms: u64) {
         let end = self.now_ms + ms;
         while self.now_ms < end {
-            self.turn();
+            self.tick();
         }
     }
 
-    /// Runs until `done`, and says how long that took.
-    pub(super) fn run_until(&mut self, ms_max: u64, done: impl Fn(&Self) -> bool) -> u64 {
-        let begin = self.now_ms;
+    /// Runs until `done` returns true, and returns the elapsed milliseconds.
+    pub(super) fn run_until(&mut self, timeout_ms: u64, done: impl Fn(&Self) -> bool) -> u64 {
+        let started_at = self.now_ms;
         while !done(self) {
-            assert!(self.now_ms < begin + ms_max, "not done in {ms_max} ms");
-            self.turn();
+            assert!(
+                self.now_ms < started_at + timeout_ms,
+                "condition not met within {timeout_ms} ms"
+            );
+            self.tick();
         }
-        self.now_ms - begin
+        self.now_ms - started_at
     }
 
-    /// What is on its way never arrives.
-    pub(super) fn lose_mail(&mut self) {
-        self.mail.clear();
+    /// Drops all messages in flight.
+    pub(super) fn drop_messages(&mut self) {
+        self.in_flight.clear();
     }
 
-    fn turn(&mut self) {
-        self.now_ms += self.turn_ms;
-        while let Some(entry) = self.mail.first_entry()
+    fn tick(&mut self) {
+        self.now_ms += self.tick_ms;
+        while let Some(entry) = self.in_flight.first_entry()
             && entry.key().0 <= self.now_ms
         {
             match entry.remove() {
-                Mail::Proposal(records) => self.append(records),
-                Mail::Report(partition, log_id, report) => self.report(partition, log_id, report),
-                Mail::Ask(broker, partition, request) => self.hand_over(broker, partition, request),
-            }
-        }
-        for seat in 0..self.seats.len() {
-            let is_behind = self.random(100) < self.trouble.asleep;
-            while !is_behind && self.seats[seat].read < self.records.len() {
-                let record = self.records[self.seats[seat].read].clone();
-                self.seats[seat].read += 1;
-                self.step(seat, ControllerEvent::Metadata(record));
-            }
-            if self.now_ms.is_multiple_of(HEARTBEAT_MS) {
-                for (broker, process) in self.running.clone() {
-                    self.step(seat, ControllerEvent::Heard { broker, process });
+                Message::Proposal(records) => self.append(records),
+                Message::Report(partition, log_id, report) => {
+                    self.report(partition, log_id, report)
+                }
+                Message::Request(broker, partition, request) => {
+                    self.hand_over(broker, partition, request)
                 }
             }
-            let wake = self.seats[seat].controller.next_wake();
+        }
+        for index in 0..self.nodes.len() {
+            let is_behind = self.random(100) < self.faults.stall_percent;
+            while !is_behind && self.nodes[index].applied < self.records.len() {
+                let record = self.records[self.nodes[index].applied].clone();
+                self.nodes[index].applied += 1;
+                self.step(index, ControllerEvent::Metadata(record));
+            }
+            if self.now_ms.is_multiple_of(HEARTBEAT_MS) {
+                for (broker, incarnation) in self.running.clone() {
+                    self.step(
+                        index,
+                        ControllerEvent::Heartbeat {
+                            broker,
+                            incarnation,
+                        },
+                    );
+                }
+            }
+            let wake = self.nodes[index].controller.next_wake();
             if wake.is_some_and(|wake| wake <= self.now().monotonic) {
-                self.step(seat, ControllerEvent::Tick);
+                self.step(index, ControllerEvent::Tick);
             }
         }
         if !self.is_scripted {
             self.open_logs();
             let logs: Vec<LogId> = self.logs.keys().copied().collect();
             for log in logs {
-                if self.random(100) >= self.trouble.asleep {
+                if self.random(100) >= self.faults.stall_percent {
                     self.follow_metadata(log);
                 }
-                self.lead(log);
+                self.run_leader(log);
             }
         }
     }

@@ -1,4 +1,4 @@
-//! Single messages, made by hand, to one follower or one leader: each rule by itself.
+//! Tests individual protocol rules by sending handcrafted messages to one replica.
 
 use std::vec::Vec;
 
@@ -7,14 +7,14 @@ use corelog_batch::{BatchBuilder, BatchOptions};
 use super::cluster::{Cluster, log_of, orders, publish};
 use super::harness::ORDERS;
 use crate::effect::Event;
-use crate::identity::{LeaderEpoch, LogId, Offset};
-use crate::log::tests::random::Random;
+use crate::ids::{LeaderEpoch, LogId, Offset};
+use crate::log::tests::rng::Rng;
 use crate::replication::{
-    Acknowledge, Append, Diverge, EpochStart, PeerBody, PeerMessage, Preceding, Restart,
+    Acknowledge, Append, Diverge, EpochStart, PeerBody, PeerMessage, Preceding, Reset,
 };
 use crate::time::Monotonic;
 
-/// A follower whose log holds three records of epoch 0, durably, and hears nobody but the test.
+/// A follower with three durable records of epoch 0 that only receives messages from the test.
 struct Follower {
     cluster: Cluster,
     sent: u64,
@@ -53,15 +53,21 @@ impl Follower {
         for sequence in 0..3 {
             cluster.publish(1, sequence).unwrap();
         }
-        cluster.pass_ms(1_000);
+        cluster.advance_ms(1_000);
         cluster.kill(1);
         cluster.kill(2);
         cluster.messages.clear();
         Self { cluster, sent: 0 }
     }
 
-    /// Sends what the leader of the last epoch in `entries` says, and lets the disk do its work.
-    fn hear(&mut self, before: Preceding, entries: &[(u32, u64)], records: &[(u64, i32)]) {
+    /// Delivers an append from the leader of the last epoch in `entries`, and completes all disk
+    /// I/O.
+    fn receive_append(
+        &mut self,
+        before: Preceding,
+        entries: &[(u32, u64)],
+        records: &[(u64, i32)],
+    ) {
         self.sent += 1;
         let history = history(entries);
         let append = Append {
@@ -69,8 +75,8 @@ impl Follower {
             preceding: before,
             history,
             append_time_ms: 1,
-            log_start: Preceding::default(),
-            watermark: Offset(3),
+            log_start_offset: Preceding::default(),
+            high_watermark: Offset(3),
             sent_at: Monotonic(self.sent),
             batches: batches(records),
         };
@@ -84,15 +90,15 @@ impl Follower {
         while self.cluster.complete_one() {}
     }
 
-    fn answers(&mut self) -> Vec<PeerBody> {
+    fn take_responses(&mut self) -> Vec<PeerBody> {
         let messages = self.cluster.messages.drain(..);
         messages.map(|(_, _, message)| message.body).collect()
     }
 
     fn acknowledged(&mut self) -> (Option<u32>, u64) {
-        match self.answers().pop() {
-            Some(PeerBody::Acknowledge(told)) => {
-                (told.history_epoch.map(LeaderEpoch::get), told.end.0)
+        match self.take_responses().pop() {
+            Some(PeerBody::Acknowledge(response)) => {
+                (response.history_epoch.map(LeaderEpoch::get), response.end.0)
             }
             other => panic!("{other:?}"),
         }
@@ -100,93 +106,94 @@ impl Follower {
 }
 
 #[test]
-fn no_tail_is_acknowledged_that_the_leader_has_not_confirmed() {
+fn follower_acknowledges_only_up_to_match_offset() {
     let mut follower = Follower::new();
-    follower.hear(preceding(2, 0), &[(0, 0), (5, 3)], &[]);
-    // All three are durable, and two of them are known to be the leader's.
+    follower.receive_append(preceding(2, 0), &[(0, 0), (5, 3)], &[]);
+    // All three records are durable, but only two are known to match the leader's log.
     assert_eq!(follower.acknowledged(), (Some(0), 2));
-    follower.hear(preceding(3, 0), &[(0, 0), (5, 3)], &[]);
+    follower.receive_append(preceding(3, 0), &[(0, 0), (5, 3)], &[]);
     assert_eq!(follower.acknowledged(), (Some(5), 3));
 }
 
 #[test]
-fn a_followers_watermark_ends_where_it_agrees() {
+fn follower_high_watermark_is_capped_at_match_offset() {
     let mut follower = Follower::new();
     follower.cluster.restart(3);
     follower.cluster.run();
-    follower.hear(preceding(2, 0), &[(0, 0), (5, 3)], &[]);
-    let watermark = |follower: &Follower| follower.cluster.replica(3, orders()).watermark();
-    assert_eq!(watermark(&follower), Offset(2));
-    follower.hear(preceding(3, 0), &[(0, 0), (5, 3)], &[]);
-    assert_eq!(watermark(&follower), Offset(3));
+    follower.receive_append(preceding(2, 0), &[(0, 0), (5, 3)], &[]);
+    let high_watermark =
+        |follower: &Follower| follower.cluster.replica(3, orders()).high_watermark();
+    assert_eq!(high_watermark(&follower), Offset(2));
+    follower.receive_append(preceding(3, 0), &[(0, 0), (5, 3)], &[]);
+    assert_eq!(high_watermark(&follower), Offset(3));
 }
 
 #[test]
-fn an_append_behind_records_that_are_not_there_is_refused_with_the_point_to_go_on_from() {
+fn mismatched_append_is_rejected_with_divergence_point() {
     let mut follower = Follower::new();
-    follower.hear(preceding(3, 4), &[(4, 2), (5, 3)], &[(3, 5)]);
-    let Some(PeerBody::Diverge(told)) = follower.answers().pop() else {
-        panic!("it does not hold that record of epoch 4");
+    follower.receive_append(preceding(3, 4), &[(4, 2), (5, 3)], &[(3, 5)]);
+    let Some(PeerBody::Diverge(response)) = follower.take_responses().pop() else {
+        panic!("expected a divergence: the follower has no record of epoch 4");
     };
     let expected = Diverge {
         epoch: LeaderEpoch(5),
         last_epoch: Some(LeaderEpoch(0)),
         end: Offset(3),
-        refused: Offset(3),
+        rejected_offset: Offset(3),
         sent_at: Monotonic(1),
     };
-    assert_eq!(told, expected);
+    assert_eq!(response, expected);
     assert_eq!(follower.cluster.log(3).0, 3);
 }
 
 #[test]
-fn a_late_append_cuts_nothing() {
+fn late_append_does_not_truncate() {
     let mut follower = Follower::new();
     let entries = [(0, 0), (5, 3)];
-    follower.hear(preceding(3, 0), &entries, &[(3, 5), (4, 5), (5, 5)]);
+    follower.receive_append(preceding(3, 0), &entries, &[(3, 5), (4, 5), (5, 5)]);
     assert_eq!(follower.acknowledged(), (Some(5), 6));
-    follower.hear(preceding(3, 0), &entries, &[(3, 5)]);
-    follower.hear(preceding(1, 0), &entries, &[]);
+    follower.receive_append(preceding(3, 0), &entries, &[(3, 5)]);
+    follower.receive_append(preceding(1, 0), &entries, &[]);
     assert_eq!(follower.acknowledged(), (Some(5), 6));
     assert_eq!(follower.cluster.log(3).0, 6);
 }
 
 #[test]
-fn a_difference_cuts_and_the_leaders_batches_follow() {
+fn conflicting_batches_are_truncated_and_replaced() {
     let mut follower = Follower::new();
-    follower.hear(preceding(3, 0), &[(0, 0), (4, 3)], &[(3, 4), (4, 4)]);
-    follower.hear(preceding(3, 0), &[(0, 0), (5, 3)], &[(3, 5)]);
+    follower.receive_append(preceding(3, 0), &[(0, 0), (4, 3)], &[(3, 4), (4, 4)]);
+    follower.receive_append(preceding(3, 0), &[(0, 0), (5, 3)], &[(3, 5)]);
     assert_eq!(follower.acknowledged(), (Some(5), 4));
     assert_eq!(follower.cluster.log(3), (4, std::vec![(0, 0), (5, 3)]));
 }
 
 #[test]
-fn entries_that_the_leader_lacks_are_removed() {
+fn epoch_entries_missing_on_leader_are_removed() {
     let mut follower = Follower::new();
-    follower.hear(preceding(3, 0), &[(0, 0), (4, 3)], &[]);
+    follower.receive_append(preceding(3, 0), &[(0, 0), (4, 3)], &[]);
     assert_eq!(follower.cluster.log(3).1, [(0, 0), (4, 3)]);
-    follower.hear(preceding(2, 0), &[(0, 0), (5, 3)], &[(2, 0)]);
+    follower.receive_append(preceding(2, 0), &[(0, 0), (5, 3)], &[(2, 0)]);
     assert_eq!(follower.cluster.log(3).1, [(0, 0), (5, 3)]);
 }
 
 #[test]
-fn entries_are_taken_in_order_and_none_is_skipped() {
+fn epoch_entries_are_added_in_order_without_gaps() {
     let mut follower = Follower::new();
     let entries = [(0, 0), (2, 3), (3, 3), (5, 4)];
-    follower.hear(preceding(3, 0), &entries, &[]);
+    follower.receive_append(preceding(3, 0), &entries, &[]);
     assert_eq!(follower.cluster.log(3).1, entries[..3]);
     assert_eq!(follower.acknowledged(), (Some(3), 3));
-    follower.hear(preceding(3, 0), &entries, &[(3, 3), (4, 5)]);
+    follower.receive_append(preceding(3, 0), &entries, &[(3, 3), (4, 5)]);
     assert_eq!(follower.cluster.log(3), (5, entries.to_vec()));
     assert_eq!(follower.acknowledged(), (Some(5), 5));
 }
 
 #[test]
-fn an_entry_waits_until_all_below_it_is_durable() {
+fn epoch_entry_waits_for_preceding_records_to_be_durable() {
     let mut follower = Follower::new();
-    follower.hear(preceding(3, 0), &[(0, 0), (5, 4)], &[]);
+    follower.receive_append(preceding(3, 0), &[(0, 0), (5, 4)], &[]);
     follower.cluster.stall(3, true);
-    follower.hear(preceding(3, 0), &[(0, 0), (5, 4)], &[(3, 0), (4, 5)]);
+    follower.receive_append(preceding(3, 0), &[(0, 0), (5, 4)], &[(3, 0), (4, 5)]);
     assert_eq!(follower.cluster.log(3), (4, std::vec![(0, 0)]));
     follower.cluster.stall(3, false);
     while follower.cluster.complete_one() {}
@@ -194,55 +201,59 @@ fn an_entry_waits_until_all_below_it_is_durable() {
 }
 
 #[test]
-fn an_older_epoch_is_refused_with_the_one_promised() {
+fn stale_epoch_is_rejected_with_promised_epoch() {
     let mut follower = Follower::new();
-    follower.hear(preceding(3, 0), &[(0, 0), (5, 3)], &[]);
-    follower.answers();
-    follower.hear(preceding(3, 0), &[(0, 0), (4, 3)], &[(3, 4)]);
+    follower.receive_append(preceding(3, 0), &[(0, 0), (5, 3)], &[]);
+    follower.take_responses();
+    follower.receive_append(preceding(3, 0), &[(0, 0), (4, 3)], &[(3, 4)]);
     let promised = LeaderEpoch(5);
-    assert_eq!(follower.answers(), [PeerBody::Stale { promised }]);
+    assert_eq!(
+        follower.take_responses(),
+        [PeerBody::StaleEpoch { promised }]
+    );
     assert_eq!(follower.cluster.log(3).0, 3);
 }
 
 #[test]
-fn what_was_agreed_and_committed_is_not_cut_on_anybodys_word() {
+fn follower_stops_instead_of_truncating_committed_records() {
     let mut follower = Follower::new();
-    // Its leader had a watermark of 3, and now one without the last record comes.
-    let record = crate::metadata::MetadataRecord::ElectionsBegun(std::vec![
-        crate::metadata::ElectionBegun {
+    // The previous leader's high watermark was 3, but the new leader lacks the last record.
+    let record = crate::metadata::MetadataRecord::ElectionsStarted(std::vec![
+        crate::metadata::ElectionStarted {
             partition: orders(),
             epoch: LeaderEpoch(5),
             voters: (1..=3).map(|broker| log_of(ORDERS, broker)).collect(),
         }
     ]);
     follower.cluster.commit(record);
-    follower.hear(preceding(2, 0), &[(0, 0), (5, 2)], &[(2, 5)]);
-    assert_eq!(follower.cluster.reports_of_stopped().len(), 1);
+    follower.receive_append(preceding(2, 0), &[(0, 0), (5, 2)], &[(2, 5)]);
+    assert_eq!(follower.cluster.log_failure_reports().len(), 1);
     assert_eq!(follower.cluster.replica(3, orders()).log.end(), Offset(3));
 }
 
 #[test]
-fn damaged_and_impossible_appends_are_refused() {
+fn malformed_appends_are_rejected() {
     let mut follower = Follower::new();
     let entries = [(0, 0), (5, 3)];
-    // A gap, an epoch that the history does not give, an offset told twice.
-    follower.hear(preceding(3, 0), &entries, &[(4, 5)]);
-    follower.hear(preceding(3, 0), &entries, &[(3, 4)]);
-    follower.hear(preceding(3, 0), &entries, &[(3, 5), (3, 5)]);
-    follower.hear(preceding(3, 0), &[(5, 3), (0, 0)], &[]);
+    // An offset gap, an epoch that contradicts the history, a duplicate offset, and an unsorted
+    // history.
+    follower.receive_append(preceding(3, 0), &entries, &[(4, 5)]);
+    follower.receive_append(preceding(3, 0), &entries, &[(3, 4)]);
+    follower.receive_append(preceding(3, 0), &entries, &[(3, 5), (3, 5)]);
+    follower.receive_append(preceding(3, 0), &[(5, 3), (0, 0)], &[]);
     let counters = follower.cluster.core(3).counters();
-    assert_eq!(counters.peer_messages_refused, 4);
+    assert_eq!(counters.peer_messages_rejected, 4);
     assert_eq!(follower.cluster.log(3).0, 3);
 }
 
-/// A leader whose followers' disks stand still, with one batch that waits; `told` is all that it hears.
-fn commits_by(from: LogId, told: &Acknowledge) -> bool {
+/// Whether `ack` alone commits a pending batch on a leader whose followers' disks are stalled.
+fn commits_after_ack(from: LogId, ack: &Acknowledge) -> bool {
     let mut cluster = Cluster::new();
     cluster.publish(1, 0).unwrap();
     cluster.elect(orders());
-    cluster.pass_ms(1_000);
+    cluster.advance_ms(1_000);
     let leader = (1..=3)
-        .find(|broker| cluster.replica(*broker, orders()).check_leads().is_ok())
+        .find(|broker| cluster.replica(*broker, orders()).check_leader().is_ok())
         .unwrap();
     (1..=3)
         .filter(|broker| *broker != leader)
@@ -257,7 +268,7 @@ fn commits_by(from: LogId, told: &Acknowledge) -> bool {
         partition: orders(),
         from,
         to: log_of(ORDERS, leader),
-        body: PeerBody::Acknowledge(*told),
+        body: PeerBody::Acknowledge(*ack),
     };
     cluster.step(leader, Event::Peer(message));
     cluster.run();
@@ -265,92 +276,92 @@ fn commits_by(from: LogId, told: &Acknowledge) -> bool {
 }
 
 #[test]
-fn only_acknowledgements_of_the_epoch_by_logs_on_record_that_hold_its_entry_count() {
-    let good = Acknowledge {
+fn leader_ignores_acks_with_wrong_epoch_log_id_or_offset() {
+    let valid = Acknowledge {
         epoch: LeaderEpoch(1),
         history_epoch: Some(LeaderEpoch(1)),
         end: Offset(2),
         sent_at: Monotonic(1),
     };
     let follower = LogId::ZERO;
-    assert!(commits_by(follower, &good));
+    assert!(commits_after_ack(follower, &valid));
     let older = LeaderEpoch(0);
-    assert!(!commits_by(
+    assert!(!commits_after_ack(
         follower,
         &Acknowledge {
             epoch: older,
-            ..good
+            ..valid
         }
     ));
-    assert!(!commits_by(LogId([77; 16]), &good));
+    assert!(!commits_after_ack(LogId([77; 16]), &valid));
     let end = Offset(3);
-    assert!(!commits_by(follower, &Acknowledge { end, ..good }));
+    assert!(!commits_after_ack(follower, &Acknowledge { end, ..valid }));
 }
 
 #[test]
-fn nothing_is_committed_before_a_quorum_holds_the_epochs_entry() {
+fn commit_requires_epoch_entry_on_quorum() {
     let mut cluster = Cluster::new();
     for sequence in 0..3 {
         cluster.publish(1, sequence).unwrap();
     }
     cluster.kill(3);
     cluster.elect(orders());
-    // Both have promised, and one of them leads: the other hears of it and its disk does nothing.
-    let leads = |cluster: &Cluster| {
+    // Run until one of the two is the leader, then stall the other's disk.
+    let find_leader = |cluster: &Cluster| {
         let mut both = 1..=2;
-        both.find(|broker| cluster.replica(*broker, orders()).leading().is_some())
+        both.find(|broker| cluster.replica(*broker, orders()).leader_state().is_some())
     };
-    while leads(&cluster).is_none() {
+    while find_leader(&cluster).is_none() {
         assert!(cluster.complete_one() || cluster.deliver_one());
     }
-    let leader = leads(&cluster).unwrap();
+    let leader = find_leader(&cluster).unwrap();
     cluster.stall(3 - leader, true);
-    cluster.pass_ms(1_000);
-    let is_true = |cluster: &Cluster| {
+    cluster.advance_ms(1_000);
+    let has_current_high_watermark = |cluster: &Cluster| {
         let replica = cluster.replica(leader, orders());
-        replica.check_watermark().is_ok()
+        replica.check_high_watermark().is_ok()
     };
-    // It holds all records durably, and not the entry.
-    assert!(!is_true(&cluster));
+    // The follower has all records durably, but not the epoch entry.
+    assert!(!has_current_high_watermark(&cluster));
     cluster.stall(3 - leader, false);
-    cluster.pass_ms(1_000);
-    assert!(is_true(&cluster));
+    cluster.advance_ms(1_000);
+    assert!(has_current_high_watermark(&cluster));
 }
 
 #[test]
-fn a_producer_whose_batch_was_cut_off_is_no_repeat() {
+fn retry_of_truncated_batch_is_not_a_duplicate() {
     let mut cluster = Cluster::new();
     cluster.publish(1, 0).unwrap();
-    cluster.pass_ms(1_000);
+    cluster.advance_ms(1_000);
     cluster.isolate(1, true);
     cluster.send_publish(1, orders(), 1);
     cluster.run();
     cluster.kill(1);
     cluster.elect(orders());
-    cluster.pass_ms(1_000);
+    cluster.advance_ms(1_000);
     cluster.isolate(1, false);
     cluster.start(1);
-    cluster.pass_ms(1_000);
-    cluster.assert_alike();
-    // The one whose log was cut leads next.
+    cluster.advance_ms(1_000);
+    cluster.assert_logs_match();
+    // Elect the replica whose log was truncated.
     let leader = (2..=3)
-        .find(|broker| cluster.replica(*broker, orders()).check_leads().is_ok())
+        .find(|broker| cluster.replica(*broker, orders()).check_leader().is_ok())
         .unwrap();
     cluster.kill(leader);
-    cluster.appoints = false;
+    cluster.auto_assign_leaders = false;
     cluster.elect(orders());
     cluster.run();
-    cluster.appoint_log(orders(), log_of(ORDERS, 1));
-    cluster.pass_ms(1_000);
+    cluster.assign_leader(orders(), log_of(ORDERS, 1));
+    cluster.advance_ms(1_000);
     let published = cluster.publish(1, 1).unwrap();
     assert_eq!(
-        (published.repeat, published.first_offset),
+        (published.is_duplicate, published.first_offset),
         (false, Offset(1))
     );
 }
 
 /// A well-formed message whose numbers are mostly close to those of the log, and sometimes extreme.
-fn arbitrary_message(random: &mut Random, epoch: u32) -> PeerBody {
+fn arbitrary_message(random: &mut Rng, epoch: u32) -> PeerBody {
     let mut number = |end: u64| match random.below(60) {
         0 => u64::MAX,
         1 => i64::MAX as u64 - 10,
@@ -387,15 +398,15 @@ fn arbitrary_message(random: &mut Random, epoch: u32) -> PeerBody {
             epoch,
             last_epoch: before.epoch,
             end: offset,
-            refused: before.offset,
+            rejected_offset: before.offset,
             sent_at,
         }),
-        2 => PeerBody::BatchWanted { offset },
+        2 => PeerBody::RepairRequest { offset },
         3 => {
             entries.truncate(number(4) as usize);
-            PeerBody::Restart(Restart {
+            PeerBody::Reset(Reset {
                 epoch,
-                log_start: before,
+                log_start_offset: before,
                 history: history(&entries),
                 producers: bytes::Bytes::new(),
                 append_time_ms,
@@ -407,8 +418,8 @@ fn arbitrary_message(random: &mut Random, epoch: u32) -> PeerBody {
             preceding: before,
             history: history(&entries),
             append_time_ms,
-            log_start: preceding(number(3), 0),
-            watermark: offset,
+            log_start_offset: preceding(number(3), 0),
+            high_watermark: offset,
             sent_at,
             batches: batches(&records),
         }),
@@ -418,7 +429,7 @@ fn arbitrary_message(random: &mut Random, epoch: u32) -> PeerBody {
 #[test]
 fn contradictory_peer_messages_do_not_panic_a_leader_or_a_follower() {
     let run = |seed: u64| {
-        let mut random = Random::new(seed);
+        let mut random = Rng::new(seed);
         let mut cluster = Cluster::new();
         for sequence in 0..random.below(4) {
             cluster.publish(1, sequence as i32).unwrap();

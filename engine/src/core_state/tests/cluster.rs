@@ -1,5 +1,5 @@
-//! Several cores, each of its own broker, on disks and a network in memory, and a control plane that is
-//! prompt: what it records every running broker hears at once, unless a test keeps it from it.
+//! A test cluster of single-core brokers with in-memory disks and network. Metadata records reach
+//! every running broker immediately, unless a test pauses their delivery.
 
 mod clients;
 mod description;
@@ -13,30 +13,30 @@ use super::harness::{OFFSETS, ORDERS, partition};
 use crate::core_state::{CoreSettings, CoreState};
 use crate::disk::OperationId;
 use crate::effect::{Effect, Effects, Event, Report};
-use crate::identity::{BrokerId, CoreIndex, LeaderEpoch, LogId, PartitionId, ProcessId, TopicId};
+use crate::ids::{BrokerId, CoreIndex, IncarnationId, LeaderEpoch, LogId, PartitionId, TopicId};
 use crate::log::tests::disk::Disk;
-use crate::log::tests::random::Random;
-use crate::metadata::decisions::{BrokerStart, begin_log, start_broker};
+use crate::log::tests::rng::Rng;
+use crate::metadata::decisions::{BrokerStart, initialize_log, start_broker};
 use crate::metadata::{
-    DEFAULT_TENANT, ElectionBegun, Image, LeaderAppointed, MetadataRecord, OFFSETS_TOPIC, Office,
-    PartitionAssignment, Partitioner, ReplicaAssignment, TopicCreated, TopicSettings, VoterSet,
-    fence_quorum,
+    DEFAULT_TENANT, ElectionStarted, Image, LeaderAssigned, Leadership, MetadataRecord,
+    OFFSETS_TOPIC, PartitionAssignment, Partitioner, ReplicaAssignment, TopicCreated,
+    TopicSettings, VoterSet, fence_quorum,
 };
 use crate::replica::Replica;
 use crate::replication::{PeerMessage, Promised, ReplicaReport};
-use crate::request::{Answer, RequestId};
+use crate::request::{RequestId, RequestResult};
 use crate::time::{Monotonic, Now, Wall};
 
 pub use clients::{publish, publish_as};
 
 const CORE: CoreIndex = CoreIndex(0);
 
-/// The partition that most tests are about.
+/// The partition that most tests use.
 pub fn orders() -> PartitionId {
     partition(ORDERS, 0)
 }
 
-/// The first log of a partition on a broker.
+/// The initial log ID of a topic's replica on a broker.
 pub fn log_of(topic: TopicId, broker: u32) -> LogId {
     let mut id = [broker as u8; 16];
     id[0] = topic.0[0];
@@ -47,14 +47,14 @@ struct Node {
     core: Option<Box<CoreState>>,
     disks: BTreeMap<PartitionId, Disk>,
     operations: BTreeMap<OperationId, PartitionId>,
-    answers: BTreeMap<RequestId, Answer>,
+    responses: BTreeMap<RequestId, RequestResult>,
     settings: CoreSettings,
-    /// How many records it has heard.
-    heard: usize,
-    /// Its disks complete nothing.
+    /// Number of metadata records applied.
+    applied_records: usize,
+    /// Disk requests do not complete.
     is_stalled: bool,
-    /// It hears no records.
-    is_deaf: bool,
+    /// Metadata records are not delivered.
+    is_metadata_paused: bool,
 }
 
 pub struct Cluster {
@@ -62,24 +62,24 @@ pub struct Cluster {
     pub image: Image,
     records: Vec<MetadataRecord>,
     pub messages: VecDeque<(u32, u32, PeerMessage)>,
-    /// Links, from and to, that lose what they are given.
-    cut: BTreeSet<(u32, u32)>,
+    /// Directed links (from, to) that drop all messages.
+    blocked_links: BTreeSet<(u32, u32)>,
     pub reports: Vec<(u32, Report)>,
-    pub told: Vec<(u32, LogId, ReplicaReport)>,
-    /// Whether elections end by themselves.
-    pub appoints: bool,
-    /// What new topics are set to.
-    pub topic: TopicSettings,
-    /// Whether a log that has forgotten gets a successor.
-    pub replaces: bool,
+    pub controller_reports: Vec<(u32, LogId, ReplicaReport)>,
+    /// Whether elections complete automatically.
+    pub auto_assign_leaders: bool,
+    /// Settings for new topics.
+    pub topic_settings: TopicSettings,
+    /// Whether lost replicas are replaced automatically.
+    pub auto_replace_lost: bool,
     requests: u64,
     now_ms: u64,
-    processes: u16,
+    incarnations: u16,
     logs: u8,
 }
 
 impl Cluster {
-    /// Three brokers in three zones, which keep `orders` of one partition, led by the first.
+    /// Three brokers in three zones, with the single-partition topic `orders` led by broker 1.
     pub fn new() -> Self {
         Self::with(3, &[(ORDERS, "orders")], |_| {})
     }
@@ -87,46 +87,46 @@ impl Cluster {
     pub fn with(
         brokers: u32,
         topics: &[(TopicId, &str)],
-        change: impl Fn(&mut CoreSettings),
+        configure: impl Fn(&mut CoreSettings),
     ) -> Self {
-        let mut cluster = Self::empty(brokers, change);
+        let mut cluster = Self::empty(brokers, configure);
         for (topic, name) in topics {
-            cluster.create(*topic, name, &[1, 2, 3]);
+            cluster.create_topic(*topic, name, &[1, 2, 3]);
         }
         cluster.run();
         cluster
     }
 
     /// Brokers without topics.
-    pub fn empty(brokers: u32, change: impl Fn(&mut CoreSettings)) -> Self {
+    pub fn empty(brokers: u32, configure: impl Fn(&mut CoreSettings)) -> Self {
         let mut cluster = Self {
             nodes: BTreeMap::new(),
             image: Image::new(),
             records: Vec::new(),
             messages: VecDeque::new(),
-            cut: BTreeSet::new(),
+            blocked_links: BTreeSet::new(),
             reports: Vec::new(),
-            told: Vec::new(),
-            appoints: true,
-            topic: TopicSettings::default(),
-            replaces: false,
+            controller_reports: Vec::new(),
+            auto_assign_leaders: true,
+            topic_settings: TopicSettings::default(),
+            auto_replace_lost: false,
             requests: 0,
             now_ms: 1_000_000,
-            processes: 0,
+            incarnations: 0,
             logs: 100,
         };
         for broker in 1..=brokers {
             let mut settings = CoreSettings::new(BrokerId(broker), CORE);
-            change(&mut settings);
+            configure(&mut settings);
             let node = Node {
                 core: None,
                 disks: BTreeMap::new(),
                 operations: BTreeMap::new(),
-                answers: BTreeMap::new(),
+                responses: BTreeMap::new(),
                 settings,
-                heard: 0,
+                applied_records: 0,
                 is_stalled: false,
-                is_deaf: false,
+                is_metadata_paused: false,
             };
             cluster.nodes.insert(broker, node);
             cluster.start(broker);
@@ -134,8 +134,8 @@ impl Cluster {
         cluster
     }
 
-    /// A topic of one partition, led by the first of these brokers.
-    pub fn create(&mut self, topic: TopicId, name: &str, brokers: &[u32]) {
+    /// Creates a single-partition topic led by the first of `brokers`.
+    pub fn create_topic(&mut self, topic: TopicId, name: &str, brokers: &[u32]) {
         let replica = |broker: &u32| ReplicaAssignment {
             broker: BrokerId(*broker),
             log_id: log_of(topic, *broker),
@@ -148,7 +148,7 @@ impl Cluster {
             partitioner: Partitioner::Murmur2,
             slots: 64,
             internal: name == OFFSETS_TOPIC,
-            settings: self.topic.clone(),
+            settings: self.topic_settings.clone(),
             partitions: std::vec![PartitionAssignment {
                 leader: BrokerId(brokers[0]),
                 replicas: brokers.iter().map(replica).collect(),
@@ -163,15 +163,15 @@ impl Cluster {
         }
     }
 
-    /// The broker's process starts.
+    /// Starts a new incarnation of the broker.
     pub fn start(&mut self, broker: u32) {
-        self.processes += 1;
-        let mut process = [1; 16];
-        process[..2].copy_from_slice(&self.processes.to_be_bytes());
-        let process = ProcessId(process);
+        self.incarnations += 1;
+        let mut incarnation = [1; 16];
+        incarnation[..2].copy_from_slice(&self.incarnations.to_be_bytes());
+        let incarnation = IncarnationId(incarnation);
         let start = BrokerStart {
             broker: BrokerId(broker),
-            process,
+            incarnation,
             zone: broker.to_string(),
             cores: 1,
             addresses: Vec::new(),
@@ -179,24 +179,24 @@ impl Cluster {
         for record in start_broker(&self.image, &start).unwrap() {
             self.commit(record);
         }
-        let (now, image, heard) = (self.now(), self.image.clone(), self.records.len());
+        let (now, image, applied_records) = (self.now(), self.image.clone(), self.records.len());
         let node = self.nodes.get_mut(&broker).unwrap();
-        node.settings.process = process;
-        node.heard = heard;
+        node.settings.incarnation = incarnation;
+        node.applied_records = applied_records;
         let mut effects = Effects::new();
         let core = CoreState::new(node.settings.clone(), image, now, &mut effects);
         node.core = Some(Box::new(core));
-        self.perform(broker, effects);
+        self.apply_effects(broker, effects);
     }
 
-    /// The process ends. What it had asked of its disks is not done, and what was on its way to it is lost.
+    /// Kills the broker, dropping its pending disk requests and inbound messages.
     pub fn kill(&mut self, broker: u32) {
         let node = self.nodes.get_mut(&broker).unwrap();
         node.core = None;
         node.operations.clear();
         node.disks
             .values_mut()
-            .for_each(|disk| disk.waiting.clear());
+            .for_each(|disk| disk.pending.clear());
         self.messages.retain(|(_, to, _)| *to != broker);
     }
 
@@ -205,36 +205,36 @@ impl Cluster {
         self.start(broker);
     }
 
-    /// Whether the broker's disks complete what they are asked.
+    /// Stalls or resumes the broker's disks.
     pub fn stall(&mut self, broker: u32, is_stalled: bool) {
         self.nodes.get_mut(&broker).unwrap().is_stalled = is_stalled;
     }
 
-    /// Whether the broker hears no records.
-    pub fn deafen(&mut self, broker: u32, is_deaf: bool) {
-        self.nodes.get_mut(&broker).unwrap().is_deaf = is_deaf;
+    /// Pauses or resumes metadata delivery to the broker.
+    pub fn pause_metadata(&mut self, broker: u32, is_metadata_paused: bool) {
+        self.nodes.get_mut(&broker).unwrap().is_metadata_paused = is_metadata_paused;
         self.deliver_records();
     }
 
-    /// Cuts a broker off from the others, or joins it to them.
+    /// Disconnects the broker from its peers, or reconnects it.
     pub fn isolate(&mut self, broker: u32, is_isolated: bool) {
         let others: Vec<u32> = self.nodes.keys().copied().collect();
         for other in others {
             for link in [(broker, other), (other, broker)] {
                 match is_isolated {
-                    true => self.cut.insert(link),
-                    false => self.cut.remove(&link),
+                    true => self.blocked_links.insert(link),
+                    false => self.blocked_links.remove(&link),
                 };
             }
         }
     }
 
-    pub fn disk(&mut self, broker: u32, of: PartitionId) -> &mut Disk {
+    pub fn disk(&mut self, broker: u32, partition_id: PartitionId) -> &mut Disk {
         self.nodes
             .get_mut(&broker)
             .unwrap()
             .disks
-            .entry(of)
+            .entry(partition_id)
             .or_default()
     }
 
@@ -246,9 +246,11 @@ impl Cluster {
         self.nodes[&broker].core.as_ref().unwrap()
     }
 
-    pub fn replica(&self, broker: u32, of: PartitionId) -> &Replica {
+    pub fn replica(&self, broker: u32, partition_id: PartitionId) -> &Replica {
         let mut replicas = self.core(broker).replicas();
-        replicas.find(|replica| replica.partition() == of).unwrap()
+        replicas
+            .find(|replica| replica.partition() == partition_id)
+            .unwrap()
     }
 
     pub fn step(&mut self, broker: u32, event: Event) {
@@ -259,10 +261,10 @@ impl Cluster {
         };
         let mut effects = Effects::new();
         core.step(event, now, &mut effects);
-        self.perform(broker, effects);
+        self.apply_effects(broker, effects);
     }
 
-    fn perform(&mut self, broker: u32, effects: Effects) {
+    fn apply_effects(&mut self, broker: u32, effects: Effects) {
         for effect in effects {
             let node = self.nodes.get_mut(&broker).unwrap();
             match effect {
@@ -273,20 +275,23 @@ impl Cluster {
                 } => {
                     let owner = request.partition();
                     node.operations.insert(operation, owner);
-                    let mut one = std::vec![effect];
-                    node.disks.entry(owner).or_default().take(&mut one);
+                    let mut disk_effects = std::vec![effect];
+                    node.disks
+                        .entry(owner)
+                        .or_default()
+                        .submit(&mut disk_effects);
                 }
-                Effect::Reply { id, answer } => {
-                    assert!(node.answers.insert(id, answer).is_none());
+                Effect::Reply { id, response } => {
+                    assert!(node.responses.insert(id, response).is_none());
                 }
-                Effect::Propose(MetadataRecord::LogBegun {
+                Effect::Propose(MetadataRecord::LogInitialized {
                     partition,
                     log_id,
-                    maker,
+                    creator,
                 }) => {
-                    let begun = begin_log(&self.image, partition, log_id, maker);
-                    let begun = begun.unwrap_or_default();
-                    begun.into_iter().for_each(|record| self.commit(record));
+                    let records = initialize_log(&self.image, partition, log_id, creator);
+                    let records = records.unwrap_or_default();
+                    records.into_iter().for_each(|record| self.commit(record));
                 }
                 Effect::Propose(record) => self.commit(record),
                 Effect::Send {
@@ -294,20 +299,21 @@ impl Cluster {
                     message,
                     ..
                 } => {
-                    if !self.cut.contains(&(broker, to.0)) {
+                    if !self.blocked_links.contains(&(broker, to.0)) {
                         self.messages.push_back((broker, to.0, message));
                     }
                 }
-                Effect::TellControl(partition, log_id, report) => {
-                    self.told.push((broker, log_id, report.clone()));
-                    self.control(broker, partition, log_id, &report);
+                Effect::ReportToController(partition, log_id, report) => {
+                    self.controller_reports
+                        .push((broker, log_id, report.clone()));
+                    self.on_replica_report(broker, partition, log_id, &report);
                 }
                 Effect::Report(report) => self.reports.push((broker, report)),
             }
         }
     }
 
-    /// Records what somebody says, and lets everyone hear it.
+    /// Commits a metadata record and delivers it to the brokers.
     pub fn commit(&mut self, record: MetadataRecord) {
         if self.image.apply(&record).is_ok() {
             self.records.push(record);
@@ -320,45 +326,52 @@ impl Cluster {
         for broker in brokers {
             loop {
                 let node = self.nodes.get_mut(&broker).unwrap();
-                let next = self.records.get(node.heard).cloned();
-                let Some(record) = next.filter(|_| node.core.is_some() && !node.is_deaf) else {
+                let next = self.records.get(node.applied_records).cloned();
+                let Some(record) = next.filter(|_| node.core.is_some() && !node.is_metadata_paused)
+                else {
                     break;
                 };
-                node.heard += 1;
+                node.applied_records += 1;
                 self.step(broker, Event::Metadata(record));
             }
         }
     }
 
-    /// The smallest control plane that there can be: it appoints the largest of a fence quorum's answers.
-    fn control(&mut self, _from: u32, id: PartitionId, log_id: LogId, report: &ReplicaReport) {
+    /// A minimal controller. It elects the most up-to-date log once a fence quorum has promised.
+    fn on_replica_report(
+        &mut self,
+        _from: u32,
+        id: PartitionId,
+        log_id: LogId,
+        report: &ReplicaReport,
+    ) {
         match report {
-            ReplicaReport::Promised(_) if self.appoints => self.appoint(id),
+            ReplicaReport::Promised(_) if self.auto_assign_leaders => self.try_assign_leader(id),
             ReplicaReport::Established { epoch } => {
                 let epochs = std::vec![(id, *epoch)];
                 self.commit(MetadataRecord::EpochsEstablished(epochs));
-                self.remove_struck(id);
+                self.remove_lost_replicas(id);
             }
-            ReplicaReport::CaughtUp { learner, .. } if self.replaces => {
-                self.replace_struck(id, *learner);
+            ReplicaReport::CaughtUp { learner, .. } if self.auto_replace_lost => {
+                self.replace_lost_voter(id, *learner);
             }
-            ReplicaReport::Forgot { log_id: forgotten } => {
+            ReplicaReport::LogLost { log_id: lost } => {
                 let _ = log_id;
-                self.commit(MetadataRecord::LogStruck {
+                self.commit(MetadataRecord::LogMarkedLost {
                     partition: id,
-                    log_id: *forgotten,
+                    log_id: *lost,
                 });
-                if self.replaces {
-                    self.add_successor(id, *forgotten);
+                if self.auto_replace_lost {
+                    self.add_replacement(id, *lost);
                 }
             }
             _ => {}
         }
     }
 
-    fn add_successor(&mut self, id: PartitionId, forgotten: LogId) {
+    fn add_replacement(&mut self, id: PartitionId, lost: LogId) {
         let partition = self.image.partition(id).unwrap();
-        let Some(broker) = partition.replica_of(forgotten).map(|it| it.broker) else {
+        let Some(broker) = partition.replica_of(lost).map(|it| it.broker) else {
             return;
         };
         if partition.replica_on(broker).is_none() {
@@ -375,27 +388,27 @@ impl Cluster {
         }
     }
 
-    /// The learner gets the vote of the log that its broker had before.
-    fn replace_struck(&mut self, id: PartitionId, learner: LogId) {
+    /// Promotes the learner in place of the lost voter on the same broker.
+    fn replace_lost_voter(&mut self, id: PartitionId, learner: LogId) {
         let partition = self.image.partition(id).unwrap();
         let broker = partition.replica_of(learner).unwrap().broker;
         let voters = partition.voters(VoterSet::Elected);
-        let is_former = |log: LogId| partition.replica_of(log).unwrap().broker == broker;
+        let is_replaced = |log: LogId| partition.replica_of(log).unwrap().broker == broker;
         let voters: Vec<LogId> = voters
             .map(|voter| voter.log_id)
-            .map(|log| if is_former(log) { learner } else { log })
+            .map(|log| if is_replaced(log) { learner } else { log })
             .collect();
-        if !partition.is_pending() && partition.office != Office::Vacant {
+        if !partition.is_pending() && partition.leadership != Leadership::Vacant {
             self.elect_with(id, voters);
         }
     }
 
-    fn remove_struck(&mut self, id: PartitionId) {
+    fn remove_lost_replicas(&mut self, id: PartitionId) {
         let partition = self.image.partition(id).unwrap();
-        let gone = partition.replicas.iter();
-        let gone = gone.filter(|replica| replica.struck && !replica.votes.any());
-        let gone: Vec<LogId> = gone.map(|replica| replica.log_id).collect();
-        for log_id in gone {
+        let removable = partition.replicas.iter();
+        let removable = removable.filter(|replica| replica.marked_lost && !replica.votes.any());
+        let removable: Vec<LogId> = removable.map(|replica| replica.log_id).collect();
+        for log_id in removable {
             self.commit(MetadataRecord::ReplicaRemoved {
                 partition: id,
                 log_id,
@@ -403,64 +416,65 @@ impl Cluster {
         }
     }
 
-    /// The newest answers to the election that is under way.
+    /// The latest promise of each log in the current election.
     pub fn promises(&self, id: PartitionId) -> BTreeMap<LogId, Promised> {
         let partition = self.image.partition(id).unwrap();
         let epoch = partition.leader_epoch;
-        let counts = |log| {
-            let known = partition.replica_of(log);
-            known.is_some_and(|replica| !replica.struck)
+        let is_eligible = |log| {
+            let metadata = partition.replica_of(log);
+            metadata.is_some_and(|replica| !replica.marked_lost)
         };
-        let answers = self
-            .told
-            .iter()
-            .filter_map(|(_, log_id, report)| match report {
-                ReplicaReport::Promised(promised) if promised.epoch == epoch && counts(*log_id) => {
-                    Some((*log_id, *promised))
-                }
-                _ => None,
-            });
-        answers.collect()
+        let responses =
+            self.controller_reports
+                .iter()
+                .filter_map(|(_, log_id, report)| match report {
+                    ReplicaReport::Promised(promised)
+                        if promised.epoch == epoch && is_eligible(*log_id) =>
+                    {
+                        Some((*log_id, *promised))
+                    }
+                    _ => None,
+                });
+        responses.collect()
     }
 
-    fn appoint(&mut self, id: PartitionId) {
+    fn try_assign_leader(&mut self, id: PartitionId) {
         let partition = self.image.partition(id).unwrap().clone();
         let promises = self.promises(id);
-        let is_fenced = [VoterSet::Established, VoterSet::Appointed]
+        let is_fenced = [VoterSet::Established, VoterSet::Assigned]
             .into_iter()
             .all(|set| {
                 let voters: Vec<LogId> = partition.voters(set).map(|voter| voter.log_id).collect();
-                let answered = voters.iter().filter(|log| promises.contains_key(log));
-                answered.count() >= fence_quorum(voters.len())
+                let responded = voters.iter().filter(|log| promises.contains_key(log));
+                responded.count() >= fence_quorum(voters.len())
             });
         let best = promises
             .iter()
             .max_by_key(|(_, promise)| (promise.history_epoch, promise.durable_end));
-        let (Some((log_id, _)), true, Office::Vacant) = (best, is_fenced, partition.office) else {
+        let (Some((log_id, _)), true, Leadership::Vacant) = (best, is_fenced, partition.leadership)
+        else {
             return;
         };
         let log_id = *log_id;
-        self.appoint_log(id, log_id);
+        self.assign_leader(id, log_id);
     }
 
-    /// Gives the election to a log that has promised.
-    pub fn appoint_log(&mut self, id: PartitionId, log_id: LogId) {
+    /// Assigns leadership to a log that has promised.
+    pub fn assign_leader(&mut self, id: PartitionId, log_id: LogId) {
         let promise = self.promises(id)[&log_id];
         let partition = self.image.partition(id).unwrap();
         let broker = partition.replica_of(log_id).unwrap().broker;
-        self.commit(MetadataRecord::LeadersAppointed(std::vec![
-            LeaderAppointed {
-                partition: id,
-                epoch: promise.epoch,
-                broker,
-                log_id,
-                process: promise.process,
-                without_promises: false,
-            }
-        ]));
+        self.commit(MetadataRecord::LeadersAssigned(std::vec![LeaderAssigned {
+            partition: id,
+            epoch: promise.epoch,
+            broker,
+            log_id,
+            incarnation: promise.incarnation,
+            without_promises: false,
+        }]));
     }
 
-    /// Begins an election with the present voters.
+    /// Starts an election with the current voters.
     pub fn elect(&mut self, id: PartitionId) {
         let partition = self.image.partition(id).unwrap();
         let voters = partition.voters(VoterSet::Elected);
@@ -470,19 +484,21 @@ impl Cluster {
 
     pub fn elect_with(&mut self, id: PartitionId, voters: Vec<LogId>) {
         let epoch = self.image.partition(id).unwrap().leader_epoch;
-        self.commit(MetadataRecord::ElectionsBegun(std::vec![ElectionBegun {
-            partition: id,
-            epoch: LeaderEpoch(epoch.0 + 1),
-            voters,
-        }]));
+        self.commit(MetadataRecord::ElectionsStarted(std::vec![
+            ElectionStarted {
+                partition: id,
+                epoch: LeaderEpoch(epoch.0 + 1),
+                voters,
+            }
+        ]));
     }
 
-    /// Completes one disk request, if one waits.
+    /// Completes one pending disk request. Returns `false` if there is none.
     pub fn complete_one(&mut self) -> bool {
         let busy = self.nodes.iter_mut().find_map(|(broker, node)| {
-            let is_on = !node.is_stalled && node.core.is_some();
-            let mut disks = node.disks.iter_mut().filter(|_| is_on);
-            let (owner, disk) = disks.find(|(_, disk)| !disk.waiting.is_empty())?;
+            let is_running = !node.is_stalled && node.core.is_some();
+            let mut disks = node.disks.iter_mut().filter(|_| is_running);
+            let (owner, disk) = disks.find(|(_, disk)| !disk.pending.is_empty())?;
             let (operation, result) = disk.complete(0);
             assert_eq!(node.operations.remove(&operation), Some(*owner));
             Some((*broker, operation, result))
@@ -494,45 +510,45 @@ impl Cluster {
         true
     }
 
-    /// Completes any disk request that waits.
-    pub fn complete_any(&mut self, random: &mut Random) {
+    /// Completes a random pending disk request.
+    pub fn complete_any(&mut self, random: &mut Rng) {
         let mut waiting = Vec::new();
         for (broker, node) in self.nodes.iter().filter(|(_, node)| node.core.is_some()) {
             for (owner, disk) in &node.disks {
-                waiting.extend((0..disk.waiting.len()).map(|at| (*broker, *owner, at)));
+                waiting.extend((0..disk.pending.len()).map(|index| (*broker, *owner, index)));
             }
         }
         if waiting.is_empty() {
             return;
         }
-        let (broker, owner, at) = waiting[random.below(waiting.len() as u64) as usize];
+        let (broker, owner, index) = waiting[random.below(waiting.len() as u64) as usize];
         let node = self.nodes.get_mut(&broker).unwrap();
-        let (operation, result) = node.disks.get_mut(&owner).unwrap().complete(at);
+        let (operation, result) = node.disks.get_mut(&owner).unwrap().complete(index);
         node.operations.remove(&operation);
         self.step(broker, Event::Disk { operation, result });
     }
 
-    /// Delivers any message: late, again, or never.
-    pub fn deliver_any(&mut self, random: &mut Random) {
+    /// Delivers a message, with random reordering, duplication and loss.
+    pub fn deliver_any(&mut self, random: &mut Rng) {
         if self.messages.is_empty() {
             return;
         }
-        let at = match random.below(4) {
+        let index = match random.below(4) {
             0 => random.below(self.messages.len() as u64) as usize,
             _ => 0,
         };
-        let fate = random.below(40);
-        let (_, to, message) = match fate {
-            0 => self.messages[at].clone(),
-            _ => self.messages.remove(at).unwrap(),
+        let roll = random.below(40);
+        let (_, to, message) = match roll {
+            0 => self.messages[index].clone(),
+            _ => self.messages.remove(index).unwrap(),
         };
-        if fate != 1 {
+        if roll != 1 {
             self.step(to, Event::Peer(message));
         }
     }
 
-    /// Power fails on a broker.
-    pub fn crash(&mut self, broker: u32, random: &mut Random) {
+    /// Simulates a power loss on the broker.
+    pub fn crash(&mut self, broker: u32, random: &mut Rng) {
         let node = self.nodes.get_mut(&broker).unwrap();
         node.core = None;
         node.operations.clear();
@@ -543,7 +559,7 @@ impl Cluster {
         self.nodes[&broker].core.is_some()
     }
 
-    /// Time passes, and nothing else.
+    /// Advances the clock and ticks every broker, without completing I/O.
     pub fn tick(&mut self, ms: u64) {
         self.now_ms += ms;
         let brokers: Vec<u32> = self.nodes.keys().copied().collect();
@@ -552,17 +568,17 @@ impl Cluster {
         }
     }
 
-    /// How many logs stopped because somebody asked them to take back what was committed.
-    pub fn condemned(&self) -> usize {
-        let is_it = |report: &Report| matches!(report, Report::LogStopped(_, what) if what.contains("asks for a cut"));
+    /// The number of logs that stopped because a leader required truncation of committed records.
+    pub fn committed_truncation_attempts(&self) -> usize {
+        let is_match = |report: &Report| matches!(report, Report::LogStopped(_, reason) if reason.contains("requires truncation"));
         let reports = self.reports.iter();
-        reports.filter(|(_, report)| is_it(report)).count()
+        reports.filter(|(_, report)| is_match(report)).count()
     }
 
-    pub fn reports_of_stopped(&self) -> Vec<&(u32, Report)> {
-        let is_it = |report: &Report| matches!(report, Report::LogStopped(..));
+    pub fn log_failure_reports(&self) -> Vec<&(u32, Report)> {
+        let is_match = |report: &Report| matches!(report, Report::LogStopped(..));
         let reports = self.reports.iter();
-        reports.filter(|(_, report)| is_it(report)).collect()
+        reports.filter(|(_, report)| is_match(report)).collect()
     }
 
     /// Delivers the oldest message.
@@ -574,18 +590,18 @@ impl Cluster {
         true
     }
 
-    /// Lets everything happen that happens without time.
+    /// Completes disk requests and delivers messages until idle, without advancing the clock.
     pub fn run(&mut self) {
         for _ in 0..200_000 {
             if !self.complete_one() && !self.deliver_one() {
                 return;
             }
         }
-        panic!("a cluster that never rests");
+        panic!("the cluster did not become idle");
     }
 
-    /// So much time passes, and every broker ticks when it wants to.
-    pub fn pass_ms(&mut self, ms: u64) {
+    /// Runs the cluster for `ms` milliseconds, ticking each broker when its timer is due.
+    pub fn advance_ms(&mut self, ms: u64) {
         let until = self.now_ms + ms;
         while self.now_ms < until {
             self.now_ms += 5;
@@ -602,7 +618,7 @@ impl Cluster {
         }
     }
 
-    /// End and history of a broker's log.
+    /// The end offset and epoch history of a broker's log.
     pub fn log(&self, broker: u32) -> (u64, Vec<(u32, u64)>) {
         let log = &self.replica(broker, orders()).log;
         let history = log.history();
@@ -610,8 +626,8 @@ impl Cluster {
         (log.end().0, history.collect())
     }
 
-    /// Asserts that all brokers have the same log, durably.
-    pub fn assert_alike(&self) {
+    /// Asserts that all logs are fully durable and have the same end offset and epoch history.
+    pub fn assert_logs_match(&self) {
         let brokers: Vec<u32> = self.nodes.keys().copied().collect();
         let first = self.log(brokers[0]);
         for broker in brokers {
@@ -622,5 +638,5 @@ impl Cluster {
     }
 }
 
-/// The topic that keeps groups.
+/// The consumer offsets topic.
 pub const GROUPS: (TopicId, &str) = (OFFSETS, OFFSETS_TOPIC);

@@ -1,10 +1,10 @@
-//! Promises, offices, and what becomes of those who waited on the leader before.
+//! Promises, leader changes, and requests pending on a deposed leader.
 
 use super::cluster::{Cluster, log_of, orders};
 use super::harness::ORDERS;
 use crate::effect::Event;
-use crate::identity::{LeaderEpoch, Offset, ProcessId};
-use crate::metadata::{LeaderAppointed, MetadataRecord};
+use crate::ids::{IncarnationId, LeaderEpoch, Offset};
+use crate::metadata::{LeaderAssigned, MetadataRecord};
 use crate::rejection::Rejection;
 use crate::replica::Role;
 use crate::replication::{Promised, ReplicaReport};
@@ -14,27 +14,27 @@ fn promise_of(cluster: &Cluster, broker: u32) -> Option<Promised> {
     promises.get(&log_of(ORDERS, broker)).copied()
 }
 
-fn leads(cluster: &Cluster, broker: u32) -> bool {
+fn is_leader(cluster: &Cluster, broker: u32) -> bool {
     let replica = cluster.replica(broker, orders());
-    matches!(replica.role(), Role::Leading(_))
+    matches!(replica.role(), Role::Leader(_))
 }
 
 #[test]
-fn a_promise_is_answered_once_writes_in_flight_have_landed_and_it_is_durable() {
+fn promise_is_reported_after_it_and_in_flight_writes_are_durable() {
     let mut cluster = Cluster::new();
     cluster.publish(1, 0).unwrap();
-    cluster.appoints = false;
+    cluster.auto_assign_leaders = false;
     cluster.stall(2, true);
     cluster.send_publish(1, orders(), 1);
     while cluster.deliver_one() {}
     let end = cluster.replica(2, orders()).log.end();
-    assert_eq!(end, Offset(2), "the append is on its way to the disk");
+    assert_eq!(end, Offset(2), "the append should be in flight to the disk");
     cluster.elect(orders());
     for _ in 0..3 {
-        cluster.pass_ms(600);
+        cluster.advance_ms(600);
         assert_eq!(promise_of(&cluster, 2), None);
     }
-    // One request after the other: the answer comes with the last that it rests on.
+    // Complete disk requests one by one. The promise must follow the last write that it depends on.
     cluster.stall(2, false);
     while promise_of(&cluster, 2).is_none() {
         assert!(cluster.complete_one());
@@ -47,105 +47,103 @@ fn a_promise_is_answered_once_writes_in_flight_have_landed_and_it_is_durable() {
 }
 
 #[test]
-fn a_promise_is_said_again_until_there_is_a_leader() {
+fn promise_is_resent_until_leader_is_assigned() {
     let mut cluster = Cluster::new();
     cluster.publish(1, 0).unwrap();
-    cluster.appoints = false;
+    cluster.auto_assign_leaders = false;
     cluster.elect(orders());
     cluster.run();
     let count = |cluster: &Cluster| {
-        let told = cluster.told.iter();
+        let reports = cluster.controller_reports.iter();
         let promised = |report: &ReplicaReport| matches!(report, ReplicaReport::Promised(_));
-        told.filter(|(_, _, report)| promised(report)).count()
+        reports.filter(|(_, _, report)| promised(report)).count()
     };
     assert_eq!(count(&cluster), 3);
-    cluster.pass_ms(1_100);
+    cluster.advance_ms(1_100);
     assert_eq!(count(&cluster), 9);
-    cluster.appoints = true;
-    cluster.pass_ms(600);
-    let then = count(&cluster);
-    cluster.pass_ms(2_000);
-    assert_eq!(count(&cluster), then);
+    cluster.auto_assign_leaders = true;
+    cluster.advance_ms(600);
+    let count_before = count(&cluster);
+    cluster.advance_ms(2_000);
+    assert_eq!(count(&cluster), count_before);
 }
 
 #[test]
-fn a_publish_that_waits_is_refused_when_its_leader_loses_office() {
+fn pending_publish_fails_on_leadership_loss() {
     let mut cluster = Cluster::new();
     cluster.publish(1, 0).unwrap();
-    // The others do not hear of it, and its offset is given to another batch.
+    // The followers never receive this batch, and its offset is reused.
     cluster.isolate(1, true);
     let waiting = cluster.send_publish(1, orders(), 1);
     cluster.run();
-    cluster.appoints = false;
-    cluster.deafen(1, true);
+    cluster.auto_assign_leaders = false;
+    cluster.pause_metadata(1, true);
     cluster.elect(orders());
     cluster.run();
-    cluster.appoints = true;
-    cluster.pass_ms(600);
-    let leader = if leads(&cluster, 2) { 2 } else { 3 };
-    assert!(leads(&cluster, leader));
+    cluster.auto_assign_leaders = true;
+    cluster.advance_ms(600);
+    let leader = if is_leader(&cluster, 2) { 2 } else { 3 };
+    assert!(is_leader(&cluster, leader));
     let other = cluster.publish(leader, 1).unwrap();
     assert_eq!(other.first_offset, Offset(1));
     assert!(cluster.published(1, waiting).is_none());
     cluster.isolate(1, false);
-    cluster.deafen(1, false);
-    cluster.pass_ms(1_000);
-    let refused = cluster.published(1, waiting).unwrap();
+    cluster.pause_metadata(1, false);
+    cluster.advance_ms(1_000);
+    let rejected = cluster.published(1, waiting).unwrap();
     let may_be_stored = Rejection::NotEnoughReplicasAfterAppend;
-    assert_eq!(refused.unwrap_err(), may_be_stored);
-    cluster.assert_alike();
-    // The producer tries again where the leader is now.
-    let again = cluster.publish(leader, 1).unwrap();
-    assert_eq!((again.repeat, again.first_offset), (true, Offset(1)));
+    assert_eq!(rejected.unwrap_err(), may_be_stored);
+    cluster.assert_logs_match();
+    // The producer retries on the new leader.
+    let retry = cluster.publish(leader, 1).unwrap();
+    assert_eq!((retry.is_duplicate, retry.first_offset), (true, Offset(1)));
 }
 
 #[test]
-fn a_leader_that_restarts_has_lost_office() {
+fn restarted_leader_loses_leadership() {
     let mut cluster = Cluster::new();
     cluster.publish(1, 0).unwrap();
     cluster.restart(1);
-    cluster.pass_ms(2_000);
-    assert!(!leads(&cluster, 1));
+    cluster.advance_ms(2_000);
+    assert!(!is_leader(&cluster, 1));
     assert_eq!(cluster.publish(1, 1).unwrap_err(), Rejection::NotLeader);
     cluster.elect(orders());
-    cluster.pass_ms(1_000);
-    let leader = (1..=3).find(|broker| leads(&cluster, *broker)).unwrap();
+    cluster.advance_ms(1_000);
+    let leader = (1..=3).find(|broker| is_leader(&cluster, *broker)).unwrap();
     assert_eq!(cluster.publish(leader, 1).unwrap().first_offset, Offset(1));
-    cluster.pass_ms(1_000);
-    cluster.assert_alike();
+    cluster.advance_ms(1_000);
+    cluster.assert_logs_match();
 }
 
 #[test]
-fn an_office_is_for_the_process_that_promised() {
+fn leadership_is_bound_to_incarnation_that_promised() {
     let mut cluster = Cluster::new();
     cluster.publish(1, 0).unwrap();
-    cluster.appoints = false;
+    cluster.auto_assign_leaders = false;
     cluster.elect(orders());
     cluster.run();
     let promise = promise_of(&cluster, 2).unwrap();
-    // It restarts between the appointment and the office.
-    cluster.deafen(2, true);
-    let broker = crate::identity::BrokerId(2);
-    cluster.commit(MetadataRecord::LeadersAppointed(std::vec![
-        LeaderAppointed {
-            partition: orders(),
-            epoch: promise.epoch,
-            broker,
-            log_id: log_of(ORDERS, 2),
-            process: promise.process,
-            without_promises: false,
-        }
-    ]));
+    // The broker restarts after the assignment, before it becomes the leader.
+    cluster.pause_metadata(2, true);
+    let broker = crate::ids::BrokerId(2);
+    cluster.commit(MetadataRecord::LeadersAssigned(std::vec![LeaderAssigned {
+        partition: orders(),
+        epoch: promise.epoch,
+        broker,
+        log_id: log_of(ORDERS, 2),
+        incarnation: promise.incarnation,
+        without_promises: false,
+    }]));
     cluster.kill(2);
-    cluster.deafen(2, false);
+    cluster.pause_metadata(2, false);
     cluster.start(2);
-    cluster.pass_ms(2_000);
-    assert!(!leads(&cluster, 2));
-    assert_ne!(promise.process, ProcessId::ZERO);
+    cluster.advance_ms(2_000);
+    assert!(!is_leader(&cluster, 2));
+    assert_ne!(promise.incarnation, IncarnationId::ZERO);
 }
 
 #[test]
-fn until_its_entry_is_committed_a_leader_knows_no_end() {
+fn latest_offset_is_unavailable_until_epoch_entry_commits() {
     let mut cluster = Cluster::new();
     for sequence in 0..3 {
         cluster.publish(1, sequence).unwrap();
@@ -153,93 +151,91 @@ fn until_its_entry_is_committed_a_leader_knows_no_end() {
     cluster.kill(1);
     cluster.elect(orders());
     cluster.run();
-    let leader = if leads(&cluster, 2) { 2 } else { 3 };
+    let leader = if is_leader(&cluster, 2) { 2 } else { 3 };
     let other = 5 - leader;
-    // All again, but nobody follows the new leader.
+    // Elect again, with the other replica stalled at first.
     cluster.kill(other);
     cluster.kill(leader);
     cluster.start(leader);
     cluster.start(other);
     cluster.elect(orders());
     cluster.stall(other, true);
-    cluster.pass_ms(100);
+    cluster.advance_ms(100);
     cluster.stall(other, false);
-    cluster.pass_ms(3_000);
-    let leader = (2..=3).find(|broker| leads(&cluster, *broker)).unwrap();
-    assert_eq!(cluster.latest(leader).unwrap(), Offset(3));
+    cluster.advance_ms(3_000);
+    let leader = (2..=3).find(|broker| is_leader(&cluster, *broker)).unwrap();
+    assert_eq!(cluster.latest_offset(leader).unwrap(), Offset(3));
     let other = 5 - leader;
     cluster.stall(other, true);
     cluster.stall(leader, true);
     cluster.elect(orders());
-    cluster.pass_ms(100);
+    cluster.advance_ms(100);
     cluster.stall(leader, false);
-    // The other one promises, and then its disk stands still.
+    // The other replica promises, and then its disk stalls.
     cluster.stall(other, false);
-    while !(2..=3).any(|broker| leads(&cluster, broker)) {
+    while !(2..=3).any(|broker| is_leader(&cluster, broker)) {
         assert!(cluster.complete_one() || cluster.deliver_one());
     }
-    let leader = (2..=3).find(|broker| leads(&cluster, *broker)).unwrap();
+    let leader = (2..=3).find(|broker| is_leader(&cluster, *broker)).unwrap();
     cluster.stall(5 - leader, true);
-    cluster.pass_ms(600);
+    cluster.advance_ms(600);
     assert_eq!(
-        cluster.latest(leader).unwrap_err(),
+        cluster.latest_offset(leader).unwrap_err(),
         Rejection::OffsetNotAvailable
     );
     let fetched = cluster.fetch(leader, 2).unwrap();
     assert!(
         fetched.batches.len() <= 1,
-        "not yet, and never out of range"
+        "the fetch should return at most one batch"
     );
     cluster.stall(5 - leader, false);
-    cluster.pass_ms(600);
-    assert_eq!(cluster.latest(leader).unwrap(), Offset(3));
+    cluster.advance_ms(600);
+    assert_eq!(cluster.latest_offset(leader).unwrap(), Offset(3));
 }
 
 #[test]
-fn a_partition_that_nobody_has_begun_gets_a_leader_without_promises() {
+fn uninitialized_partition_gets_leader_without_promises() {
     let mut cluster = Cluster::empty(3, |_| {});
     for broker in 1..=3 {
         cluster.stall(broker, true);
     }
-    cluster.create(ORDERS, "orders", &[1, 2, 3]);
+    cluster.create_topic(ORDERS, "orders", &[1, 2, 3]);
     cluster.run();
     cluster.restart(1);
     cluster.elect(orders());
-    cluster.pass_ms(2_000);
+    cluster.advance_ms(2_000);
     assert!(cluster.promises(orders()).is_empty());
     let partition = cluster.image.partition(orders()).unwrap();
     let epoch = partition.leader_epoch;
-    let process = cluster.image.broker(crate::identity::BrokerId(2)).unwrap();
-    cluster.commit(MetadataRecord::LeadersAppointed(std::vec![
-        LeaderAppointed {
-            partition: orders(),
-            epoch,
-            broker: crate::identity::BrokerId(2),
-            log_id: log_of(ORDERS, 2),
-            process: process.process.unwrap(),
-            without_promises: true,
-        }
-    ]));
+    let incarnation = cluster.image.broker(crate::ids::BrokerId(2)).unwrap();
+    cluster.commit(MetadataRecord::LeadersAssigned(std::vec![LeaderAssigned {
+        partition: orders(),
+        epoch,
+        broker: crate::ids::BrokerId(2),
+        log_id: log_of(ORDERS, 2),
+        incarnation: incarnation.incarnation.unwrap(),
+        without_promises: true,
+    }]));
     for broker in 1..=3 {
         cluster.stall(broker, false);
     }
-    cluster.pass_ms(2_000);
-    assert!(leads(&cluster, 2));
+    cluster.advance_ms(2_000);
+    assert!(is_leader(&cluster, 2));
     cluster.publish(2, 0).unwrap();
-    cluster.pass_ms(1_000);
-    cluster.assert_alike();
+    cluster.advance_ms(1_000);
+    cluster.assert_logs_match();
     assert_eq!(cluster.log(1).1, std::vec![(1, 0)]);
 }
 
 #[test]
-fn a_leader_that_hears_of_a_newer_epoch_serves_no_more() {
+fn leader_steps_down_on_newer_epoch() {
     let mut cluster = Cluster::new();
     cluster.publish(1, 0).unwrap();
-    cluster.deafen(1, true);
-    cluster.appoints = false;
+    cluster.pause_metadata(1, true);
+    cluster.auto_assign_leaders = false;
     cluster.elect(orders());
-    cluster.pass_ms(1_000);
-    assert!(!leads(&cluster, 1));
+    cluster.advance_ms(1_000);
+    assert!(!is_leader(&cluster, 1));
     assert_eq!(
         cluster.fetch(1, 0).unwrap_err().rejection,
         Rejection::NotLeader

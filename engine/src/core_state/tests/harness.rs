@@ -1,4 +1,4 @@
-//! One core on disks in memory, one for each partition, and a control plane that is never late.
+//! A single-core test broker with an in-memory disk per partition and synchronous metadata updates.
 
 use std::collections::BTreeMap;
 use std::string::{String, ToString};
@@ -7,23 +7,23 @@ use std::vec::Vec;
 use bytes::Bytes;
 use corelog_batch::{BatchBuilder, BatchOptions};
 
+use crate::batch_validation::VerifiedBatches;
 use crate::core_state::{CoreSettings, CoreState};
 use crate::disk::{LogFile, OperationId};
 use crate::effect::{Effect, Effects, Event, Report};
-use crate::identity::{
-    BrokerId, CoreIndex, LogId, Offset, PartitionId, PartitionIndex, ProcessId, TopicId,
+use crate::ids::{
+    BrokerId, CoreIndex, IncarnationId, LogId, Offset, PartitionId, PartitionIndex, TopicId,
 };
 use crate::log::tests::disk::Disk;
-use crate::metadata::decisions::{BrokerStart, begin_log, start_broker};
+use crate::metadata::decisions::{BrokerStart, initialize_log, start_broker};
 use crate::metadata::{
     DEFAULT_TENANT, Image, MetadataRecord, OFFSETS_TOPIC, PartitionAssignment, Partitioner,
     ReplicaAssignment, TopicCreated, TopicSettings,
 };
-use crate::publish::VerifiedBatches;
 use crate::rejection::Rejection;
 use crate::request::{
-    Answer, Commit, CommittedOffset, Fetch, FetchPartition, GroupAction, GroupRequest,
-    GroupResponse, OffsetToCommit, OffsetsWanted, Publish, Published, Request, RequestId, Response,
+    Commit, CommittedOffset, Fetch, FetchPartition, GroupAction, GroupRequest, GroupResponse,
+    OffsetFetch, OffsetToCommit, Publish, Published, Request, RequestId, RequestResult, Response,
 };
 use crate::time::{Monotonic, Now, Wall};
 
@@ -41,12 +41,12 @@ pub fn partition(topic: TopicId, index: u32) -> PartitionId {
     }
 }
 
-/// The metadata learns that the broker's process of this number has started.
-fn register(image: &mut Image, number: u8) -> ProcessId {
-    let process = ProcessId([number; 16]);
+/// Registers the broker incarnation `number` in the metadata.
+fn register(image: &mut Image, number: u8) -> IncarnationId {
+    let incarnation = IncarnationId([number; 16]);
     let start = BrokerStart {
         broker: BROKER,
-        process,
+        incarnation,
         zone: String::from("a"),
         cores: 1,
         addresses: Vec::new(),
@@ -54,7 +54,7 @@ fn register(image: &mut Image, number: u8) -> ProcessId {
     for record in start_broker(image, &start).unwrap() {
         image.apply(&record).unwrap();
     }
-    process
+    incarnation
 }
 
 pub struct Broker {
@@ -64,10 +64,10 @@ pub struct Broker {
     settings: CoreSettings,
     image: Image,
     operations: BTreeMap<OperationId, PartitionId>,
-    answers: BTreeMap<RequestId, Answer>,
+    responses: BTreeMap<RequestId, RequestResult>,
     requests: u64,
     now_ms: u64,
-    processes: u8,
+    incarnations: u8,
 }
 
 impl Broker {
@@ -76,11 +76,11 @@ impl Broker {
         Self::with(|_| {})
     }
 
-    pub fn with(change: impl FnOnce(&mut CoreSettings)) -> Self {
+    pub fn with(configure: impl FnOnce(&mut CoreSettings)) -> Self {
         let mut settings = CoreSettings::new(BROKER, CORE);
-        change(&mut settings);
+        configure(&mut settings);
         let mut image = Image::new();
-        settings.process = register(&mut image, 1);
+        settings.incarnation = register(&mut image, 1);
         let mut broker = Self {
             core: CoreState::new(
                 settings.clone(),
@@ -93,10 +93,10 @@ impl Broker {
             settings,
             image,
             operations: BTreeMap::new(),
-            answers: BTreeMap::new(),
+            responses: BTreeMap::new(),
             requests: 0,
             now_ms: 1_000_000,
-            processes: 1,
+            incarnations: 1,
         };
         for (topic, name) in [
             (OFFSETS, OFFSETS_TOPIC),
@@ -131,37 +131,38 @@ impl Broker {
         })
     }
 
-    fn start_process(&mut self) {
-        self.processes += 1;
-        self.settings.process = register(&mut self.image, self.processes);
+    fn register_incarnation(&mut self) {
+        self.incarnations += 1;
+        self.settings.incarnation = register(&mut self.image, self.incarnations);
     }
 
     fn start(&mut self) {
         let mut effects = Effects::new();
         let (settings, image) = (self.settings.clone(), self.image.clone());
         self.core = CoreState::new(settings, image, self.now(), &mut effects);
-        self.perform(effects);
+        self.apply_effects(effects);
         self.run();
     }
 
-    /// The process ends; what it had asked of the disk is not done. `between` sees the disks.
-    pub fn restart(&mut self, between: impl FnOnce(&mut Self)) {
+    /// Kills and restarts the broker, dropping pending disk requests. `while_down` can modify the
+    /// disks.
+    pub fn restart(&mut self, while_down: impl FnOnce(&mut Self)) {
         self.operations.clear();
         for disk in self.disks.values_mut() {
-            disk.waiting.clear();
+            disk.pending.clear();
         }
         self.reports.clear();
-        between(self);
-        self.start_process();
+        while_down(self);
+        self.register_incarnation();
         self.start();
     }
 
-    /// As [`Broker::restart`], after an orderly stop.
-    pub fn stop_and_restart(&mut self, between: impl FnOnce(&mut Self)) {
+    /// Like [`Broker::restart`], but with a clean shutdown.
+    pub fn stop_and_restart(&mut self, while_down: impl FnOnce(&mut Self)) {
         self.step(Event::Stop);
         self.run();
         assert!(self.core.is_stopped());
-        self.restart(between);
+        self.restart(while_down);
     }
 
     pub fn now(&self) -> Now {
@@ -174,10 +175,10 @@ impl Broker {
     pub fn step(&mut self, event: Event) {
         let mut effects = Effects::new();
         self.core.step(event, self.now(), &mut effects);
-        self.perform(effects);
+        self.apply_effects(effects);
     }
 
-    fn perform(&mut self, effects: Effects) {
+    fn apply_effects(&mut self, effects: Effects) {
         for effect in effects {
             match effect {
                 Effect::Disk {
@@ -187,23 +188,26 @@ impl Broker {
                 } => {
                     let owner = request.partition();
                     self.operations.insert(operation, owner);
-                    let mut one = std::vec![effect];
-                    self.disks.entry(owner).or_default().take(&mut one);
+                    let mut disk_effects = std::vec![effect];
+                    self.disks
+                        .entry(owner)
+                        .or_default()
+                        .submit(&mut disk_effects);
                 }
-                Effect::Reply { id, answer } => {
-                    assert!(self.answers.insert(id, answer).is_none());
+                Effect::Reply { id, response } => {
+                    assert!(self.responses.insert(id, response).is_none());
                 }
-                Effect::Propose(MetadataRecord::LogBegun {
+                Effect::Propose(MetadataRecord::LogInitialized {
                     partition,
                     log_id,
-                    maker,
+                    creator,
                 }) => {
-                    let begun = begin_log(&self.image, partition, log_id, maker).unwrap();
-                    begun.into_iter().for_each(|record| self.commit(record));
+                    let records = initialize_log(&self.image, partition, log_id, creator).unwrap();
+                    records.into_iter().for_each(|record| self.commit(record));
                 }
                 Effect::Propose(record) => self.commit(record),
-                Effect::Send { .. } | Effect::TellControl(..) => {
-                    panic!("a broker alone has nobody to talk to")
+                Effect::Send { .. } | Effect::ReportToController(..) => {
+                    panic!("a standalone broker must not send peer or controller messages")
                 }
                 Effect::Report(report) => self.reports.push(report),
             }
@@ -215,16 +219,16 @@ impl Broker {
         self.step(Event::Metadata(record));
     }
 
-    /// Deletes a topic; what the disk has to do for it is left waiting.
-    pub fn delete(&mut self, topic: TopicId) {
+    /// Deletes a topic and leaves the resulting disk requests pending.
+    pub fn delete_topic(&mut self, topic: TopicId) {
         self.commit(MetadataRecord::TopicDeleted {
             topic,
             expected: None,
         });
     }
 
-    /// Deletes a topic in the metadata alone, as if the core had not heard of it yet.
-    pub fn delete_unheard(&mut self, topic: TopicId) {
+    /// Deletes a topic in the metadata without notifying the core.
+    pub fn delete_topic_in_image(&mut self, topic: TopicId) {
         let record = MetadataRecord::TopicDeleted {
             topic,
             expected: None,
@@ -232,20 +236,20 @@ impl Broker {
         self.image.apply(&record).unwrap();
     }
 
-    /// Completes everything until nothing is asked for.
+    /// Completes disk requests until none is pending.
     pub fn run(&mut self) {
         for _ in 0..100_000 {
             if !self.run_once() {
                 return;
             }
         }
-        panic!("a core that never rests");
+        panic!("the core did not become idle");
     }
 
-    /// Completes the next request; `false` if there is none.
+    /// Completes the next disk request. Returns `false` if there is none.
     pub fn run_once(&mut self) -> bool {
         let mut disks = self.disks.iter_mut();
-        let Some((owner, disk)) = disks.find(|(_, disk)| !disk.waiting.is_empty()) else {
+        let Some((owner, disk)) = disks.find(|(_, disk)| !disk.pending.is_empty()) else {
             return false;
         };
         let owner = *owner;
@@ -255,8 +259,8 @@ impl Broker {
         true
     }
 
-    /// So much time passes, with a tick now and then.
-    pub fn pass_ms(&mut self, ms: u64) {
+    /// Runs the broker for `ms` milliseconds, with periodic ticks.
+    pub fn advance_ms(&mut self, ms: u64) {
         let until = self.now_ms + ms;
         while self.now_ms < until {
             self.now_ms += 200;
@@ -272,14 +276,14 @@ impl Broker {
         id
     }
 
-    pub fn answer(&mut self, id: RequestId) -> Option<Answer> {
-        self.answers.remove(&id)
+    pub fn take_response(&mut self, id: RequestId) -> Option<RequestResult> {
+        self.responses.remove(&id)
     }
 
-    pub fn ask(&mut self, request: Request) -> Answer {
+    pub fn call(&mut self, request: Request) -> RequestResult {
         let id = self.send(request);
         self.run();
-        self.answer(id).unwrap()
+        self.take_response(id).unwrap()
     }
 
     /// Publishes one record of producer 7, epoch 0.
@@ -292,21 +296,21 @@ impl Broker {
         });
         builder.append(1_000, None, Some(b"value"), &[]).unwrap();
         let batch: Bytes = builder.build().unwrap().freeze();
-        let answer = self.ask(Request::Publish(Publish {
+        let response = self.call(Request::Publish(Publish {
             partition: to,
-            batches: VerifiedBatches::own(batch),
+            batches: VerifiedBatches::from_internal(batch),
             leader_epoch: None,
             deadline: Monotonic(u64::MAX),
-            follows_refused: false,
+            follows_rejected: false,
             ignores_min_insync: false,
         }));
-        match answer? {
+        match response? {
             Response::Published(published) => Ok(published),
             other => panic!("{other:?}"),
         }
     }
 
-    /// Asks for at most `bytes_max` bytes from `offset` on.
+    /// Sends a fetch for at most `bytes_max` bytes starting at `offset`.
     pub fn send_fetch(&mut self, from: PartitionId, offset: u64, bytes_max: usize) -> RequestId {
         self.send(Request::Fetch(Fetch {
             partitions: std::vec![FetchPartition {
@@ -319,28 +323,28 @@ impl Broker {
             bytes_min: 0,
             bytes_max,
             wait_until: Monotonic(0),
-            reader_zone: None,
+            client_zone: None,
         }))
     }
 
-    /// Fetches from `offset`, and says how many bytes came.
+    /// Fetches from `offset` and returns the number of bytes received.
     pub fn fetch(&mut self, from: PartitionId, offset: u64) -> Result<usize, Rejection> {
         let id = self.send_fetch(from, offset, 1 << 20);
         self.run();
         self.fetched(id).unwrap()
     }
 
-    /// How many bytes answered a fetch; `None` while it waits.
+    /// The number of bytes that a fetch returned, or `None` while it is pending.
     pub fn fetched(&mut self, id: RequestId) -> Option<Result<usize, Rejection>> {
-        Some(bytes_of(self.answer(id)?))
+        Some(fetched_bytes(self.take_response(id)?))
     }
 }
 
-fn bytes_of(answer: Answer) -> Result<usize, Rejection> {
-    match answer? {
+fn fetched_bytes(response: RequestResult) -> Result<usize, Rejection> {
+    match response? {
         Response::Fetched(mut parts) => match parts.remove(0).result {
             Ok(fetched) => Ok(fetched.batches.iter().map(Bytes::len).sum()),
-            Err(refusal) => Err(refusal.rejection),
+            Err(rejection) => Err(rejection.rejection),
         },
         other => panic!("{other:?}"),
     }
@@ -348,40 +352,44 @@ fn bytes_of(answer: Answer) -> Result<usize, Rejection> {
 
 impl Broker {
     fn group(&mut self, coordinator: u32, action: GroupAction) -> Result<GroupResponse, Rejection> {
-        let answer = self.ask(Request::Group(GroupRequest {
+        let response = self.call(Request::Group(GroupRequest {
             coordinator: partition(OFFSETS, coordinator),
             group: String::from("readers"),
             action,
         }));
-        match answer? {
+        match response? {
             Response::Group(response) => Ok(response),
             other => panic!("{other:?}"),
         }
     }
 
-    /// Commits an offset of `of` in the group that this partition of the offsets topic keeps.
-    pub fn commit_offset(&mut self, coordinator: u32, of: PartitionId) -> Result<(), Rejection> {
-        self.commit_noted(coordinator, of, "")
-    }
-
-    /// As [`Broker::commit_offset`], with a client's note.
-    pub fn commit_noted(
+    /// Commits an offset for `partition_id` in the test group on the given offsets partition.
+    pub fn commit_offset(
         &mut self,
         coordinator: u32,
-        of: PartitionId,
-        note: &str,
+        partition_id: PartitionId,
+    ) -> Result<(), Rejection> {
+        self.commit_with_metadata(coordinator, partition_id, "")
+    }
+
+    /// Like [`Broker::commit_offset`], with commit metadata.
+    pub fn commit_with_metadata(
+        &mut self,
+        coordinator: u32,
+        partition_id: PartitionId,
+        metadata: &str,
     ) -> Result<(), Rejection> {
         let commit = Commit {
             fence: None,
             offsets: std::vec![OffsetToCommit {
-                partition: of,
+                partition: partition_id,
                 offset: Offset(1),
                 leader_epoch: None,
-                metadata: note.to_string(),
+                metadata: metadata.to_string(),
             }],
         };
         match self.group(coordinator, GroupAction::Commit(commit))? {
-            GroupResponse::Committed(each) => each[0].1,
+            GroupResponse::Committed(results) => results[0].1,
             other => panic!("{other:?}"),
         }
     }
@@ -391,13 +399,13 @@ impl Broker {
         self.group(coordinator, GroupAction::Delete).map(drop)
     }
 
-    /// Topics of which the group has offsets.
+    /// The topics for which the group has committed offsets.
     pub fn committed(&mut self, coordinator: u32) -> Result<Vec<TopicId>, Rejection> {
-        let wanted = OffsetsWanted {
+        let query = OffsetFetch {
             fence: None,
             partitions: None,
         };
-        match self.group(coordinator, GroupAction::Committed(wanted))? {
+        match self.group(coordinator, GroupAction::FetchOffsets(query))? {
             GroupResponse::Offsets(offsets) => {
                 let topic = |offset: CommittedOffset| offset.partition.topic;
                 Ok(offsets.into_iter().map(topic).collect())
@@ -407,18 +415,22 @@ impl Broker {
     }
 
     /// Flips a bit of a file.
-    pub fn damage(&mut self, of: PartitionId, file: LogFile, at: usize) {
-        self.disks.get_mut(&of).unwrap().file_mut(file).bytes[at] ^= 1;
+    pub fn flip_bit(&mut self, partition_id: PartitionId, file: LogFile, position: usize) {
+        self.disks
+            .get_mut(&partition_id)
+            .unwrap()
+            .file_mut(file)
+            .bytes[position] ^= 1;
     }
 
-    /// The files of a partition's folder; `None` where there is no folder.
-    pub fn files(&self, of: PartitionId) -> Option<Vec<LogFile>> {
-        let files = self.disks.get(&of)?.files.as_ref()?;
+    /// The files in a partition's directory, or `None` if the directory does not exist.
+    pub fn files(&self, partition_id: PartitionId) -> Option<Vec<LogFile>> {
+        let files = self.disks.get(&partition_id)?.files.as_ref()?;
         Some(files.keys().copied().collect())
     }
 
-    pub fn producers_file(&self, of: PartitionId) -> LogFile {
-        let files = self.files(of).unwrap();
+    pub fn producers_file(&self, partition_id: PartitionId) -> LogFile {
+        let files = self.files(partition_id).unwrap();
         let is_snapshot = |file: &&LogFile| matches!(file, LogFile::Producers(_));
         *files.iter().find(is_snapshot).unwrap()
     }

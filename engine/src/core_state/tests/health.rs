@@ -4,7 +4,7 @@ use std::vec::Vec;
 
 use super::cluster::{Cluster, orders};
 use crate::health::{CONTACT_TIMEOUT_MS, ClusterView, HealthTracker, Observation};
-use crate::identity::BrokerId;
+use crate::ids::BrokerId;
 use crate::limits::REPLICA_LAG_MS_MAX;
 use crate::time::Monotonic;
 
@@ -52,20 +52,20 @@ fn state(cluster: &Cluster, view: &ClusterView) -> (bool, Vec<u32>) {
 fn follower_with_a_stalled_disk_is_out_of_sync_until_it_catches_up() {
     let mut cluster = Cluster::new();
     cluster.publish(1, 0).unwrap();
-    cluster.pass_ms(2 * REPLICA_LAG_MS_MAX);
+    cluster.advance_ms(2 * REPLICA_LAG_MS_MAX);
     assert_eq!(cluster.core(1).health().degraded, [], "idle is not lagging");
     cluster.stall(3, true);
     cluster.publish(1, 1).unwrap();
     assert_eq!(cluster.core(1).health().degraded, [], "brief lag is normal");
-    cluster.pass_ms(REPLICA_LAG_MS_MAX + 1_000);
+    cluster.advance_ms(REPLICA_LAG_MS_MAX + 1_000);
     let lagging = reported(&cluster);
     assert_eq!(state(&cluster, &lagging), (true, [1, 2].into()));
     cluster.stall(3, false);
-    cluster.pass_ms(1_000);
+    cluster.advance_ms(1_000);
     assert_eq!(cluster.core(1).health().degraded, []);
     // The report of an earlier epoch is ignored.
     cluster.elect(orders());
-    cluster.pass_ms(1_000);
+    cluster.advance_ms(1_000);
     assert_eq!(state(&cluster, &lagging), (true, [1, 2, 3].into()));
 }
 
@@ -73,7 +73,7 @@ fn follower_with_a_stalled_disk_is_out_of_sync_until_it_catches_up() {
 fn leader_without_its_lease_is_not_active() {
     let mut cluster = Cluster::new();
     cluster.isolate(1, true);
-    cluster.pass_ms(REPLICA_LAG_MS_MAX + 1_000);
+    cluster.advance_ms(REPLICA_LAG_MS_MAX + 1_000);
     assert_eq!(state(&cluster, &reported(&cluster)), (false, [1].into()));
 }
 

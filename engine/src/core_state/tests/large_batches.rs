@@ -4,8 +4,8 @@ use corelog_batch::{BatchBuilder, BatchOptions};
 
 use super::cluster::{Cluster, publish};
 use super::harness::partition;
-use crate::identity::{Offset, TopicId};
-use crate::publish::VerifiedBatches;
+use crate::batch_validation::VerifiedBatches;
+use crate::ids::{Offset, TopicId};
 use crate::request::{Fetch, FetchPartition, Request, Response};
 use crate::time::Monotonic;
 
@@ -19,9 +19,9 @@ fn only_the_first_batch_read_from_disk_exceeds_the_response_limit() {
         builder.append(1, None, Some(&[7; 100_000]), &[]).unwrap();
         let mut request = publish(partition, 0);
         if let Request::Publish(publish) = &mut request {
-            publish.batches = VerifiedBatches::own(builder.build().unwrap().freeze());
+            publish.batches = VerifiedBatches::from_internal(builder.build().unwrap().freeze());
         }
-        cluster.ask(1, request).unwrap();
+        cluster.call(1, request).unwrap();
         FetchPartition {
             partition,
             offset: Offset::ZERO,
@@ -36,9 +36,9 @@ fn only_the_first_batch_read_from_disk_exceeds_the_response_limit() {
             bytes_min: 0,
             bytes_max,
             wait_until: Monotonic(0),
-            reader_zone: None,
+            client_zone: None,
         };
-        let Ok(Response::Fetched(parts)) = cluster.ask(1, Request::Fetch(fetch)) else {
+        let Ok(Response::Fetched(parts)) = cluster.call(1, Request::Fetch(fetch)) else {
             panic!("the fetch failed")
         };
         let batches = parts.into_iter().flat_map(|it| it.result.unwrap().batches);

@@ -9,8 +9,8 @@ use crate::request::Request;
 fn cluster_requiring(replicas: &str) -> Cluster {
     let mut cluster = Cluster::empty(3, |_| {});
     let config = [("min.insync.replicas".into(), Some(replicas.into()))];
-    cluster.topic = cluster.topic.with_configs(&config).unwrap().0;
-    cluster.create(ORDERS, "orders", &[1, 2, 3]);
+    cluster.topic_settings = cluster.topic_settings.with_configs(&config).unwrap().0;
+    cluster.create_topic(ORDERS, "orders", &[1, 2, 3]);
     cluster.run();
     cluster.publish(1, 0).unwrap();
     cluster
@@ -31,7 +31,7 @@ fn publish_waits_for_the_larger_of_quorum_and_setting() {
         stalled.iter().for_each(|it| cluster.stall(*it, true));
         let original_and_retry = [(); 2].map(|()| {
             let id = cluster.send_publish(1, orders(), 1);
-            cluster.pass_ms(100);
+            cluster.advance_ms(100);
             id
         });
         for id in original_and_retry {
@@ -50,8 +50,8 @@ fn lagging_replica_fails_only_acks_all_until_it_catches_up() {
     let mut cluster = cluster_requiring("3");
     cluster.stall(3, true);
     let waiting = cluster.send_publish(1, orders(), 1);
-    cluster.ask(1, publish_with_acks_1(0)).unwrap();
-    cluster.pass_ms(REPLICA_LAG_MS_MAX + 1_000);
+    cluster.call(1, publish_with_acks_1(0)).unwrap();
+    cluster.advance_ms(REPLICA_LAG_MS_MAX + 1_000);
     assert_eq!(
         cluster.published(1, waiting).unwrap().unwrap_err(),
         Rejection::NotEnoughReplicasAfterAppend
@@ -61,10 +61,10 @@ fn lagging_replica_fails_only_acks_all_until_it_catches_up() {
         Rejection::NotEnoughReplicas
     );
     assert_eq!(cluster.log(1).0, 3, "the rejected batch was appended");
-    cluster.ask(1, publish_with_acks_1(1)).unwrap();
+    cluster.call(1, publish_with_acks_1(1)).unwrap();
 
     cluster.stall(3, false);
-    cluster.pass_ms(2 * REPLICA_LAG_MS_MAX);
-    assert!(cluster.publish(1, 1).unwrap().repeat);
+    cluster.advance_ms(2 * REPLICA_LAG_MS_MAX);
+    assert!(cluster.publish(1, 1).unwrap().is_duplicate);
     cluster.publish(1, 2).unwrap();
 }

@@ -1,22 +1,22 @@
-//! Cores on disks in memory: one by itself, or several with a network between them.
+//! Tests of single cores and small clusters, with in-memory disks and network.
 #![allow(clippy::unwrap_used, clippy::panic)]
 
 mod appends;
-mod catching_up;
+mod catch_up;
 mod cluster;
-mod damage;
-mod deleting;
+mod corruption;
+mod delete_records;
 mod elections;
 mod groups;
 mod harness;
 mod large_batches;
 mod health;
-mod look_ups;
-mod mending;
+mod lookups;
+mod repair;
 mod min_insync;
 mod producers;
 mod random_cluster;
-mod reading_ahead;
-mod remembering;
+mod readahead;
+mod cache_eviction;
 mod replication;
-mod serving;
+mod leadership;

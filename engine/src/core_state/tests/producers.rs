@@ -1,18 +1,18 @@
-//! Producers: what is known of them is what the log holds of them.
+//! Consistency of producer state with the log.
 
 use corelog_batch::{BatchBuilder, BatchOptions};
 
 use super::harness::{Broker, ORDERS, partition};
+use crate::batch_validation::VerifiedBatches;
 use crate::disk::{DiskError, DiskLevel, DiskRequest, LogFile};
 use crate::effect::Event;
-use crate::identity::{Offset, PartitionId};
+use crate::ids::{Offset, PartitionId};
 use crate::producer::{ENTRY_BYTES, ProducerLimits};
-use crate::publish::VerifiedBatches;
 use crate::rejection::Rejection;
 use crate::request::{Publish, Request, RequestId, Response};
 use crate::time::Monotonic;
 
-/// Sends one record and lets nothing happen.
+/// Sends one record without completing any disk I/O.
 fn send(broker: &mut Broker, to: PartitionId, producer_id: i64, sequence: i32) -> RequestId {
     let mut builder = BatchBuilder::new(BatchOptions {
         producer_id,
@@ -23,24 +23,24 @@ fn send(broker: &mut Broker, to: PartitionId, producer_id: i64, sequence: i32) -
     builder.append(1_000, None, Some(b"value"), &[]).unwrap();
     broker.send(Request::Publish(Publish {
         partition: to,
-        batches: VerifiedBatches::own(builder.build().unwrap().freeze()),
+        batches: VerifiedBatches::from_internal(builder.build().unwrap().freeze()),
         leader_epoch: None,
         deadline: Monotonic(u64::MAX),
-        follows_refused: false,
+        follows_rejected: false,
         ignores_min_insync: false,
     }))
 }
 
 #[test]
-fn a_publish_refused_for_want_of_room_leaves_its_producer_where_it_was() {
+fn overloaded_publish_does_not_advance_sequence() {
     let orders = partition(ORDERS, 0);
     let mut broker = Broker::new();
     let mut sent = std::vec::Vec::new();
-    let refused = (0..1_000_000).find(|sequence| {
+    let rejected = (0..1_000_000).find(|sequence| {
         let id = send(&mut broker, orders, 7, *sequence);
-        match broker.answer(id) {
-            Some(answer) => {
-                assert_eq!(answer.unwrap_err(), Rejection::Overloaded);
+        match broker.take_response(id) {
+            Some(response) => {
+                assert_eq!(response.unwrap_err(), Rejection::Overloaded);
                 true
             }
             None => {
@@ -49,25 +49,25 @@ fn a_publish_refused_for_want_of_room_leaves_its_producer_where_it_was() {
             }
         }
     });
-    let refused = refused.unwrap();
+    let rejected = rejected.unwrap();
     broker.run();
     for (offset, id) in (0..).zip(sent) {
-        let Some(Ok(Response::Published(published))) = broker.answer(id) else {
-            panic!("publish {offset} is not kept");
+        let Some(Ok(Response::Published(published))) = broker.take_response(id) else {
+            panic!("publish {offset} did not succeed");
         };
         assert_eq!(published.first_offset, Offset(offset));
     }
-    let gap = broker.publish(orders, refused + 1);
+    let gap = broker.publish(orders, rejected + 1);
     assert_eq!(gap.unwrap_err(), Rejection::OutOfOrderSequence);
-    let again = broker.publish(orders, refused).unwrap();
+    let retry = broker.publish(orders, rejected).unwrap();
     assert_eq!(
-        (again.repeat, again.first_offset),
-        (false, Offset(refused as u64))
+        (retry.is_duplicate, retry.first_offset),
+        (false, Offset(rejected as u64))
     );
 }
 
 #[test]
-fn a_write_that_failed_leaves_its_producer_where_the_log_is() {
+fn failed_write_does_not_advance_sequence() {
     let is_data = |request: &DiskRequest| {
         matches!(request, DiskRequest::Write { file, .. }
             if matches!(file.file, LogFile::Segment(_)))
@@ -82,23 +82,24 @@ fn a_write_that_failed_leaves_its_producer_where_the_log_is() {
         Rejection::StorageError
     );
     broker.restart(|_| {});
-    // Neither a repeat of what is not there, nor a gap.
+    // The lost batch can be neither skipped nor treated as a duplicate.
     let gap = broker.publish(orders, 2);
     assert_eq!(gap.unwrap_err(), Rejection::OutOfOrderSequence);
-    let again = broker.publish(orders, 1).unwrap();
-    assert_eq!((again.repeat, again.first_offset), (false, Offset(1)));
-    assert!(broker.publish(orders, 1).unwrap().repeat);
+    let retry = broker.publish(orders, 1).unwrap();
+    assert_eq!((retry.is_duplicate, retry.first_offset), (false, Offset(1)));
+    assert!(broker.publish(orders, 1).unwrap().is_duplicate);
 }
 
 #[test]
-fn a_batch_does_not_take_the_place_of_one_that_was_refused_before_it() {
+fn batch_does_not_overtake_rejected_predecessor() {
     let orders = partition(ORDERS, 0);
     let mut broker = Broker::new();
     broker.step(Event::DiskLevel(DiskLevel::Full));
     let first = broker.publish(orders, 0);
     assert_eq!(first.unwrap_err(), Rejection::StorageFull);
     broker.step(Event::DiskLevel(DiskLevel::Normal));
-    // Both were under way. Nobody knows the producer, so the second would be taken for its beginning.
+    // Both batches were in flight. The producer is unknown, so the second could be mistaken for its
+    // first.
     let second = broker.publish(orders, 1);
     assert_eq!(second.unwrap_err(), Rejection::OutOfOrderSequence);
     assert_eq!(broker.publish(orders, 0).unwrap().first_offset, Offset(0));
@@ -106,7 +107,7 @@ fn a_batch_does_not_take_the_place_of_one_that_was_refused_before_it() {
 }
 
 #[test]
-fn a_forgotten_producer_goes_on_and_is_counted() {
+fn expired_producer_is_accepted_and_counted() {
     let orders = partition(ORDERS, 0);
     let mut broker = Broker::with(|settings| {
         settings.producer_expiry_ms = 5_000;
@@ -115,19 +116,19 @@ fn a_forgotten_producer_goes_on_and_is_counted() {
     for sequence in 0..3 {
         broker.publish(orders, sequence).unwrap();
     }
-    broker.pass_ms(6_000);
-    // Log time moves with somebody else's publish.
+    broker.advance_ms(6_000);
+    // Another producer's publish advances log time.
     let other = send(&mut broker, orders, 8, 0);
     broker.run();
-    assert!(broker.answer(other).unwrap().is_ok());
-    broker.pass_ms(1_000);
+    assert!(broker.take_response(other).unwrap().is_ok());
+    broker.advance_ms(1_000);
     broker.stop_and_restart(|_| {});
     assert_eq!(broker.core.counters().unknown_producers, 0);
     let next = broker.publish(orders, 3).unwrap();
-    assert_eq!((next.repeat, next.first_offset), (false, Offset(4)));
+    assert_eq!((next.is_duplicate, next.first_offset), (false, Offset(4)));
     assert_eq!(broker.core.counters().unknown_producers, 1);
-    // From here on it is known again.
-    assert!(broker.publish(orders, 3).unwrap().repeat);
+    // The producer is tracked again.
+    assert!(broker.publish(orders, 3).unwrap().is_duplicate);
     let gap = broker.publish(orders, 5);
     assert_eq!(gap.unwrap_err(), Rejection::OutOfOrderSequence);
     assert_eq!(broker.core.counters().unknown_producers, 1);
@@ -148,7 +149,9 @@ fn broker_with_capacity(entries: usize) -> Broker {
 fn flood(broker: &mut Broker, to: PartitionId, producers: core::ops::Range<i64>) -> usize {
     let requests: std::vec::Vec<_> = producers.map(|id| send(broker, to, id, 0)).collect();
     broker.run();
-    let responses = requests.into_iter().map(|id| broker.answer(id).unwrap());
+    let responses = requests
+        .into_iter()
+        .map(|id| broker.take_response(id).unwrap());
     responses
         .inspect(|response| assert!(matches!(response, Ok(_) | Err(Rejection::TooManyProducers))))
         .flatten()
@@ -163,11 +166,11 @@ fn retry_is_deduplicated_after_a_flood_with_default_settings() {
     for first in (1_000..13_000).step_by(2_000) {
         assert_eq!(flood(&mut broker, orders, first..first + 2_000), 2_000);
     }
-    assert!(broker.publish(orders, 0).unwrap().repeat);
+    assert!(broker.publish(orders, 0).unwrap().is_duplicate);
     broker.restart(|_| {});
-    assert!(broker.publish(orders, 0).unwrap().repeat);
+    assert!(broker.publish(orders, 0).unwrap().is_duplicate);
     broker.stop_and_restart(|_| {});
-    assert!(broker.publish(orders, 0).unwrap().repeat);
+    assert!(broker.publish(orders, 0).unwrap().is_duplicate);
 }
 
 #[test]
@@ -178,16 +181,16 @@ fn partitions_share_one_producer_budget() {
     assert_eq!(flood(&mut broker, first, 100..120), 5);
     // The last quarter is reserved for partitions with few producers.
     assert!((1..=2).contains(&flood(&mut broker, second, 100..120)));
-    broker.pass_ms(HORIZON_MS - 1_000);
+    broker.advance_ms(HORIZON_MS - 1_000);
     assert_eq!(flood(&mut broker, second, 200..220), 0);
     assert_eq!(broker.core.counters().producers_evicted, 0);
 
     broker.publish(first, 1).unwrap();
-    broker.pass_ms(3_000);
+    broker.advance_ms(3_000);
     assert_eq!(flood(&mut broker, second, 200..220), 5);
-    assert!(broker.publish(first, 1).unwrap().repeat);
+    assert!(broker.publish(first, 1).unwrap().is_duplicate);
 
-    broker.delete(ORDERS);
+    broker.delete_topic(ORDERS);
     assert_eq!(broker.core.producer_state_bytes().0, 0);
 }
 
@@ -196,7 +199,7 @@ fn idle_producers_do_not_throttle_new_ones_after_a_crash() {
     let orders = partition(ORDERS, 0);
     let mut broker = broker_with_capacity(200);
     assert_eq!(flood(&mut broker, orders, 0..200), 150);
-    broker.pass_ms(HORIZON_MS + 2_000);
+    broker.advance_ms(HORIZON_MS + 2_000);
     broker.restart(|_| {});
     assert_eq!(flood(&mut broker, orders, 200..400), 150);
 }

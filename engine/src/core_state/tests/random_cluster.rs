@@ -1,4 +1,4 @@
-//! Three brokers under everything that may happen to them: whatever was answered stays.
+//! Injects random faults into three brokers and checks that no acknowledged record is lost.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::string::{String, ToString};
@@ -8,9 +8,9 @@ use corelog_batch::{BatchBuilder, BatchOptions};
 
 use super::cluster::{Cluster, orders};
 use super::harness::ORDERS;
-use crate::identity::{BrokerId, LogId, Offset};
-use crate::log::tests::random::Random;
-use crate::publish::VerifiedBatches;
+use crate::batch_validation::VerifiedBatches;
+use crate::ids::{BrokerId, LogId, Offset};
+use crate::log::tests::rng::Rng;
 use crate::rejection::Rejection;
 use crate::replica::Role;
 use crate::request::{Publish, Request, RequestId, Response};
@@ -22,7 +22,7 @@ fn publish(batches: VerifiedBatches) -> Request {
         batches,
         leader_epoch: None,
         deadline: Monotonic(u64::MAX),
-        follows_refused: false,
+        follows_rejected: false,
         ignores_min_insync: false,
     })
 }
@@ -33,10 +33,12 @@ fn record(value: u64) -> Request {
     builder
         .append(1_000, None, Some(value.as_bytes()), &[])
         .unwrap();
-    publish(VerifiedBatches::own(builder.build().unwrap().freeze()))
+    publish(VerifiedBatches::from_internal(
+        builder.build().unwrap().freeze(),
+    ))
 }
 
-/// A producer that sends one record after the other, each until it is stored.
+/// A producer that sends one record at a time and retries until it is stored.
 #[derive(Debug)]
 struct Producer {
     id: i64,
@@ -60,33 +62,35 @@ impl Producer {
         builder
             .append(1_000, None, Some(value.as_bytes()), &[])
             .unwrap();
-        publish(VerifiedBatches::own(builder.build().unwrap().freeze()))
+        publish(VerifiedBatches::from_internal(
+            builder.build().unwrap().freeze(),
+        ))
     }
 }
 
-struct World {
+struct Simulation {
     cluster: Cluster,
     producers: Vec<Producer>,
-    /// The last log whose disk was emptied.
+    /// The log whose disk was wiped most recently.
     lost: Option<LogId>,
-    /// How often, in ten thousand, something is published.
-    publishes: u64,
-    random: Random,
+    /// Publishes per 10,000 steps.
+    publish_rate: u64,
+    random: Rng,
     sent: Vec<(u32, RequestId, u64)>,
-    /// What consumers and producers know of offsets.
-    known: BTreeMap<Offset, String>,
+    /// The value that consumers or producers observed at each offset.
+    observed: BTreeMap<Offset, String>,
     values: u64,
 }
 
-impl World {
+impl Simulation {
     fn new(seed: u64) -> Self {
         let mut cluster = Cluster::empty(3, |settings| {
             settings.tail_cache_bytes = if seed.is_multiple_of(2) { 0 } else { 1 << 20 };
             settings.log.checkpoint_bytes = 4 << 10;
         });
-        cluster.topic.segment_bytes = 4 << 10;
-        cluster.replaces = true;
-        cluster.create(ORDERS, "orders", &[1, 2, 3]);
+        cluster.topic_settings.segment_bytes = 4 << 10;
+        cluster.auto_replace_lost = true;
+        cluster.create_topic(ORDERS, "orders", &[1, 2, 3]);
         cluster.run();
         Self {
             cluster,
@@ -98,53 +102,53 @@ impl World {
                 })
                 .collect(),
             lost: None,
-            // Epochs without a single record are the harder ones.
-            publishes: [1_000, 300, 60][seed as usize % 3],
-            random: Random::new(seed),
+            // Low rates produce epochs without records, which are the harder case.
+            publish_rate: [1_000, 300, 60][seed as usize % 3],
+            random: Rng::new(seed),
             sent: Vec::new(),
-            known: BTreeMap::new(),
+            observed: BTreeMap::new(),
             values: 0,
         }
     }
 
-    fn broker(&mut self) -> u32 {
+    fn random_broker(&mut self) -> u32 {
         1 + self.random.below(3) as u32
     }
 
-    fn know(&mut self, offset: Offset, value: &str) {
-        let known = self
-            .known
+    fn observe(&mut self, offset: Offset, value: &str) {
+        let observed = self
+            .observed
             .entry(offset)
             .or_insert_with(|| value.to_string());
-        assert_eq!(known, value, "two records of offset {offset}");
+        assert_eq!(observed, value, "different records at offset {offset}");
     }
 
-    fn take_answers(&mut self) {
+    fn collect_responses(&mut self) {
         for (broker, id, value) in core::mem::take(&mut self.sent) {
-            match self.cluster.answer(broker, id) {
+            match self.cluster.take_response(broker, id) {
                 None => self.sent.push((broker, id, value)),
                 Some(Ok(Response::Published(published))) => {
-                    self.know(published.first_offset, &value.to_string());
+                    self.observe(published.first_offset, &value.to_string());
                 }
                 Some(_) => {}
             }
         }
-        for at in 0..self.producers.len() {
-            let producer = &mut self.producers[at];
+        for index in 0..self.producers.len() {
+            let producer = &mut self.producers[index];
             let Some((broker, id)) = producer.waiting else {
                 continue;
             };
-            match self.cluster.answer(broker, id) {
+            match self.cluster.take_response(broker, id) {
                 None if self.cluster.is_up(broker) => {}
                 Some(Ok(Response::Published(published))) => {
                     let value = producer.value();
                     producer.sequence += 1;
                     producer.waiting = None;
-                    self.know(published.first_offset, &value);
+                    self.observe(published.first_offset, &value);
                 }
-                // It waits for each answer, so that nothing can be missing.
+                // The producer waits for each response, so its sequence cannot have gaps.
                 Some(Err(Rejection::OutOfOrderSequence | Rejection::DuplicateSequence)) => {
-                    panic!("{producer:?} is taken for another")
+                    panic!("unexpected sequence error for {producer:?}")
                 }
                 _ => producer.waiting = None,
             }
@@ -152,29 +156,29 @@ impl World {
     }
 
     fn send_next(&mut self) {
-        let at = self.random.below(self.producers.len() as u64) as usize;
+        let index = self.random.below(self.producers.len() as u64) as usize;
         let leader = self.cluster.image.partition(orders()).unwrap().leader.0;
-        if self.producers[at].waiting.is_none() && self.cluster.is_up(leader) {
-            let id = self.cluster.send(leader, self.producers[at].request());
-            self.producers[at].waiting = Some((leader, id));
+        if self.producers[index].waiting.is_none() && self.cluster.is_up(leader) {
+            let id = self.cluster.send(leader, self.producers[index].request());
+            self.producers[index].waiting = Some((leader, id));
         }
     }
 
-    /// A disk loses everything, if all others hold what was committed.
-    fn forget(&mut self, broker: u32) {
+    /// Wipes a broker's disk if the other replicas have all committed records.
+    fn wipe_disk(&mut self, broker: u32) {
         let partition = self.cluster.image.partition(orders()).unwrap();
-        let is_whole = !partition.is_pending()
+        let is_fully_replicated = !partition.is_pending()
             && partition.replicas.len() == 3
             && partition
                 .replicas
                 .iter()
-                .all(|it| it.votes.any() && !it.struck);
-        // The loss before this one may not have been noticed yet.
+                .all(|it| it.votes.any() && !it.marked_lost);
+        // The previous loss may not have been detected yet.
         let is_replaced = self
             .lost
             .is_none_or(|log| partition.replica_of(log).is_none());
         let log_id = partition.replica_on(BrokerId(broker)).map(|it| it.log_id);
-        if is_whole && is_replaced && self.cluster.is_up(broker) {
+        if is_fully_replicated && is_replaced && self.cluster.is_up(broker) {
             self.lost = log_id;
             self.cluster.kill(broker);
             self.cluster.disk(broker, orders()).files = None;
@@ -183,36 +187,36 @@ impl World {
     }
 
     fn read(&mut self, broker: u32) {
-        let from = self.random.below(self.known.len() as u64 + 1);
+        let from = self.random.below(self.observed.len() as u64 + 1);
         if !self.cluster.is_up(broker) {
             return;
         }
         let Some(Ok(fetched)) = self.cluster.try_fetch(broker, from) else {
             return;
         };
-        for piece in fetched.batches {
-            for batch in corelog_batch::batches(piece) {
+        for chunk in fetched.batches {
+            for batch in corelog_batch::batches(chunk) {
                 let (header, bytes) = batch.unwrap();
-                let body = corelog_batch::open(&bytes, 1 << 20).unwrap();
+                let body = corelog_batch::decompress(&bytes, 1 << 20).unwrap();
                 for record in corelog_batch::records(&header, body) {
                     let record = record.unwrap();
                     let offset = Offset::from_wire(record.offset(&header)).unwrap();
                     let value = String::from_utf8(record.value.unwrap().to_vec()).unwrap();
-                    self.know(offset, &value);
+                    self.observe(offset, &value);
                 }
             }
         }
     }
 
-    fn happen(&mut self) {
-        let broker = self.broker();
+    fn random_step(&mut self) {
+        let broker = self.random_broker();
         let is_up = self.cluster.is_up(broker);
         match self.random.below(10_000) {
             0..4_000 => self.cluster.complete_any(&mut self.random),
             4_000..7_500 => self.cluster.deliver_any(&mut self.random),
-            at @ 7_500..8_500 if at < 7_500 + self.publishes => {
+            at @ 7_500..8_500 if at < 7_500 + self.publish_rate => {
                 self.values += 1;
-                // Mostly to who leads, as far as is known.
+                // Usually send to the leader in the metadata.
                 let leader = self.cluster.image.partition(orders()).unwrap().leader.0;
                 let to = if self.random.one_in(5) {
                     broker
@@ -232,68 +236,75 @@ impl World {
             }
             9_715..9_800 if !is_up => self.cluster.start(broker),
             9_800..9_828 => self.cluster.elect(orders()),
-            9_828..9_830 => self.forget(broker),
-            9_830..9_835 => self.cluster.deafen(broker, true),
-            9_835..9_880 => self.cluster.deafen(broker, false),
-            // Whoever leads may be gone for good.
+            9_828..9_830 => self.wipe_disk(broker),
+            9_830..9_835 => self.cluster.pause_metadata(broker, true),
+            9_835..9_880 => self.cluster.pause_metadata(broker, false),
+            // The leader may never come back.
             9_880..9_960 if !self.has_leader() => self.cluster.elect(orders()),
             _ => {}
         }
-        self.take_answers();
+        self.collect_responses();
     }
 
     fn has_leader(&self) -> bool {
         let partition = self.cluster.image.partition(orders()).unwrap();
-        let leader = self.cluster.image.leader_in_office(partition);
+        let leader = self.cluster.image.active_leader(partition);
         leader.is_some_and(|leader| self.cluster.is_up(leader.broker.0))
     }
 
-    fn end(&mut self) {
+    fn heal_and_verify(&mut self) {
         for broker in 1..=3 {
-            self.cluster.deafen(broker, false);
+            self.cluster.pause_metadata(broker, false);
             if !self.cluster.is_up(broker) {
                 self.cluster.start(broker);
             }
         }
-        self.cluster.pass_ms(3_000);
+        self.cluster.advance_ms(3_000);
         let leader = self.leader().unwrap_or_else(|| {
             self.cluster.elect(orders());
-            self.cluster.pass_ms(3_000);
-            let state = self.cluster.state();
+            self.cluster.advance_ms(3_000);
+            let state = self.cluster.dump_state();
             self.leader()
-                .unwrap_or_else(|| panic!("nobody leads: {state}"))
+                .unwrap_or_else(|| panic!("no leader: {state}"))
         });
         let id = self.cluster.send(leader, record(u64::MAX));
-        self.cluster.pass_ms(3_000);
+        self.cluster.advance_ms(3_000);
         let last = self.cluster.published(leader, id).unwrap().unwrap();
-        self.cluster.assert_alike();
-        assert_eq!(self.cluster.condemned(), 0);
-        let mut at = 0;
-        let known = core::mem::take(&mut self.known);
-        while Offset(at) <= last.first_offset {
-            let before = self.known.len();
-            let fetched = self.cluster.fetch(leader, at).unwrap();
-            for piece in fetched.batches {
-                for batch in corelog_batch::batches(piece) {
+        self.cluster.assert_logs_match();
+        assert_eq!(self.cluster.committed_truncation_attempts(), 0);
+        let mut next_offset = 0;
+        let observed = core::mem::take(&mut self.observed);
+        while Offset(next_offset) <= last.first_offset {
+            let before = self.observed.len();
+            let fetched = self.cluster.fetch(leader, next_offset).unwrap();
+            for chunk in fetched.batches {
+                for batch in corelog_batch::batches(chunk) {
                     let (header, bytes) = batch.unwrap();
-                    let body = corelog_batch::open(&bytes, 1 << 20).unwrap();
+                    let body = corelog_batch::decompress(&bytes, 1 << 20).unwrap();
                     for record in corelog_batch::records(&header, body) {
                         let record = record.unwrap();
                         let offset = Offset::from_wire(record.offset(&header)).unwrap();
                         let value = String::from_utf8(record.value.unwrap().to_vec()).unwrap();
-                        at = header.next_offset() as u64;
-                        self.know(offset, &value);
+                        next_offset = header.next_offset() as u64;
+                        self.observe(offset, &value);
                     }
                 }
             }
-            assert!(self.known.len() > before, "nothing comes from {at}");
+            assert!(
+                self.observed.len() > before,
+                "the fetch at offset {next_offset} returned no records"
+            );
         }
-        let produced = self.known.values().filter(|value| value.contains("of"));
+        let produced = self.observed.values().filter(|value| value.contains("of"));
         let produced: Vec<&String> = produced.collect();
         let distinct: BTreeSet<&String> = produced.iter().copied().collect();
-        assert_eq!(produced.len(), distinct.len(), "a record is there twice");
-        for (offset, value) in known {
-            assert_eq!(self.known.get(&offset), Some(&value), "offset {offset}");
+        assert_eq!(
+            produced.len(),
+            distinct.len(),
+            "duplicate record in the log"
+        );
+        for (offset, value) in observed {
+            assert_eq!(self.observed.get(&offset), Some(&value), "offset {offset}");
         }
     }
 
@@ -301,63 +312,67 @@ impl World {
         (1..=3).find(|broker| {
             let replica = self.cluster.replica(*broker, orders());
             let partition = self.cluster.image.partition(orders()).unwrap();
-            matches!(replica.role(), Role::Leading(_))
+            matches!(replica.role(), Role::Leader(_))
                 && partition.leader == BrokerId(*broker)
                 && replica.epoch() == partition.leader_epoch
         })
     }
 }
 
-/// Lives one seed through, and says how many records and epochs there were.
-fn live(seed: u64) -> (u64, u64) {
-    let mut world = World::new(seed);
+/// Runs one seed and returns the numbers of records and epochs.
+fn run_seed(seed: u64) -> (u64, u64) {
+    let mut simulation = Simulation::new(seed);
     for _ in 0..20_000 {
-        world.happen();
+        simulation.random_step();
     }
-    let known = world.known.len() as u64;
-    let partition = world.cluster.image.partition(orders()).unwrap();
+    let observed = simulation.observed.len() as u64;
+    let partition = simulation.cluster.image.partition(orders()).unwrap();
     let epochs = u64::from(partition.leader_epoch.0);
-    world.end();
-    (known, epochs)
+    simulation.heal_and_verify();
+    (observed, epochs)
 }
 
-fn number(name: &str) -> Option<u64> {
+fn env_number(name: &str) -> Option<u64> {
     std::env::var(name).ok()?.parse().ok()
 }
 
 #[test]
-fn what_was_answered_or_read_stays_whatever_happens_to_the_brokers() {
-    let (first, seeds) = (number("SEED").unwrap_or(0), number("SEEDS").unwrap_or(40));
-    let (mut known, mut epochs) = (0, 0);
+fn acknowledged_and_consumed_records_survive_random_faults() {
+    let (first, seeds) = (
+        env_number("SEED").unwrap_or(0),
+        env_number("SEEDS").unwrap_or(40),
+    );
+    let (mut observed, mut epochs) = (0, 0);
     for seed in first..first + seeds {
         std::println!("seed {seed}");
-        let lived = live(seed);
-        known += lived.0;
-        epochs += lived.1;
+        let totals = run_seed(seed);
+        observed += totals.0;
+        epochs += totals.1;
     }
-    // A world in which nothing happens proves nothing.
-    assert!(known > 100 * seeds && epochs > 10 * seeds);
+    // Guard against a vacuous run.
+    assert!(observed > 100 * seeds && epochs > 10 * seeds);
 }
 
-/// Run alone: a broken rule is broken for the whole process.
+/// Must run alone, because breaking a rule affects the whole process.
 #[cfg(feature = "broken-rules")]
 #[test]
 #[ignore = "breaks the rules of all tests beside it"]
-fn each_broken_rule_is_noticed() {
-    use crate::replication::rules::{Rule, break_rule};
-    let seeds = number("SEEDS").unwrap_or(300);
+fn each_broken_rule_is_detected() {
+    use crate::replication::mutations::{Rule, break_rule};
+    let seeds = env_number("SEEDS").unwrap_or(300);
     let mut missed = Vec::new();
-    let first = number("SEED").unwrap_or(0);
+    let first = env_number("SEED").unwrap_or(0);
     let only = std::env::var("RULE").ok();
-    // What is found has to be what the rule prevents, and not something that any other schedule meets.
-    std::panic::set_hook(std::boxed::Box::new(|what| std::println!("  {what}")));
-    let is_asked = |rule: &Rule| {
+    // Print each panic, to show that it is the violation that the rule prevents and not an
+    // unrelated one.
+    std::panic::set_hook(std::boxed::Box::new(|info| std::println!("  {info}")));
+    let is_selected = |rule: &Rule| {
         let name = std::format!("{rule:?}");
         only.as_ref().is_none_or(|only| *only == name)
     };
-    for rule in Rule::ALL.into_iter().filter(is_asked) {
+    for rule in Rule::ALL.into_iter().filter(is_selected) {
         break_rule(Some(rule));
-        let fails = |seed: &u64| std::panic::catch_unwind(|| live(*seed)).is_err();
+        let fails = |seed: &u64| std::panic::catch_unwind(|| run_seed(*seed)).is_err();
         let found = (first..first + seeds).find(fails);
         std::println!("{rule:?}: {found:?}");
         if found.is_none() {
@@ -365,5 +380,5 @@ fn each_broken_rule_is_noticed() {
         }
     }
     break_rule(None);
-    assert!(missed.is_empty(), "nobody notices without {missed:?}");
+    assert!(missed.is_empty(), "undetected broken rules: {missed:?}");
 }

@@ -1,14 +1,15 @@
-//! State moves with the log only: failed appends, restarts, handovers.
+//! Tests that state changes only through committed appends, across append failures, restarts and
+//! leader changes.
 
 use super::*;
 
 #[test]
-fn a_failed_commit_leaves_no_trace() {
-    let mut world = World::new();
-    let fences = world.stable("g", &["a"]);
-    world.commit("g", Some(&fences[0]), 5).unwrap();
-    world.commits = false;
-    for (failure, told) in [
+fn failed_commit_leaves_state_unchanged() {
+    let mut harness = Harness::new();
+    let fences = harness.stable_group("g", &["a"]);
+    harness.commit("g", Some(&fences[0]), 5).unwrap();
+    harness.auto_commit = false;
+    for (failure, expected) in [
         (Rejection::NotLeader, Rejection::NotCoordinator),
         (Rejection::StorageError, Rejection::NotCoordinator),
         (
@@ -20,239 +21,239 @@ fn a_failed_commit_leaves_no_trace() {
             Rejection::CoordinatorUnavailable,
         ),
     ] {
-        let id = world.ask("g", commit(Some(&fences[0]), partition(1, 0), 40));
-        assert!(world.is_waiting(id));
-        assert_eq!(world.offset("g"), Some(5));
-        world.fail_one(failure);
-        assert_eq!(world.rejection(id), told);
-        assert_eq!(world.offset("g"), Some(5));
+        let id = harness.send("g", commit(Some(&fences[0]), partition(1, 0), 40));
+        assert!(harness.is_waiting(id));
+        assert_eq!(harness.offset("g"), Some(5));
+        harness.fail_one(failure);
+        assert_eq!(harness.rejection(id), expected);
+        assert_eq!(harness.offset("g"), Some(5));
     }
-    let id = world.ask("g", commit(None, partition(1, 0), 1));
-    assert_eq!(world.rejection(id), Rejection::UnknownMember);
-    let id = world.ask("h", commit(None, partition(1, 0), 1));
-    world.fail_one(Rejection::PolicyViolation);
-    assert_eq!(world.rejection(id), Rejection::CoordinatorUnavailable);
-    assert_eq!(world.state("h"), GroupState::Dead);
-    assert_eq!(world.coordinator.size().0, 1);
+    let id = harness.send("g", commit(None, partition(1, 0), 1));
+    assert_eq!(harness.rejection(id), Rejection::UnknownMember);
+    let id = harness.send("h", commit(None, partition(1, 0), 1));
+    harness.fail_one(Rejection::PolicyViolation);
+    assert_eq!(harness.rejection(id), Rejection::CoordinatorUnavailable);
+    assert_eq!(harness.state("h"), GroupState::Dead);
+    assert_eq!(harness.coordinator.size().0, 1);
 }
 
 #[test]
-fn a_failed_assignment_can_be_given_again() {
-    let mut world = World::new();
-    let a = world.ask("g", GroupAction::Join(join("a")));
-    let joined = world.joined(a);
+fn failed_assignment_can_be_retried() {
+    let mut harness = Harness::new();
+    let a = harness.send("g", GroupAction::Join(join("a")));
+    let joined = harness.joined(a);
     let fence = fence(&joined, None);
-    world.commits = false;
-    let id = world.ask(
+    harness.auto_commit = false;
+    let id = harness.send(
         "g",
         sync(&fence, vec![("a".to_string(), Bytes::from_static(b"1"))]),
     );
-    assert!(world.is_waiting(id));
-    assert_eq!(world.state("g"), GroupState::CompletingRebalance);
-    world.fail_one(Rejection::PolicyViolation);
-    assert_eq!(world.rejection(id), Rejection::CoordinatorUnavailable);
-    assert_eq!(world.state("g"), GroupState::CompletingRebalance);
-    let description = world.describe("g");
+    assert!(harness.is_waiting(id));
+    assert_eq!(harness.state("g"), GroupState::CompletingRebalance);
+    harness.fail_one(Rejection::PolicyViolation);
+    assert_eq!(harness.rejection(id), Rejection::CoordinatorUnavailable);
+    assert_eq!(harness.state("g"), GroupState::CompletingRebalance);
+    let description = harness.describe("g");
     assert!(description.members[0].assignment.is_empty());
-    // Clients join again after that, and learn where they are.
-    let again = world.ask("g", GroupAction::Join(rejoin("a")));
-    assert_eq!(world.joined(again), joined);
-    world.commits = true;
-    let id = world.ask(
+    // After this error, clients rejoin and receive the current generation.
+    let retry = harness.send("g", GroupAction::Join(rejoin("a")));
+    assert_eq!(harness.joined(retry), joined);
+    harness.auto_commit = true;
+    let id = harness.send(
         "g",
         sync(&fence, vec![("a".to_string(), Bytes::from_static(b"2"))]),
     );
-    assert_eq!(world.assignment(id), "2");
+    assert_eq!(harness.assignment(id), "2");
 }
 
 #[test]
-fn a_failed_deletion_leaves_the_group() {
-    let mut world = World::new();
-    world.commit("g", None, 5).unwrap();
-    world.commits = false;
-    let id = world.ask("g", GroupAction::Delete);
+fn failed_deletion_keeps_group_and_offsets() {
+    let mut harness = Harness::new();
+    harness.commit("g", None, 5).unwrap();
+    harness.auto_commit = false;
+    let id = harness.send("g", GroupAction::Delete);
     assert_eq!(
-        world.commit("g", None, 6),
+        harness.commit("g", None, 6),
         Err(Rejection::CoordinatorUnavailable)
     );
-    let join = world.ask("g", GroupAction::Join(join("a")));
-    assert_eq!(world.rejection(join), Rejection::CoordinatorUnavailable);
-    world.fail_one(Rejection::PolicyViolation);
-    assert_eq!(world.rejection(id), Rejection::CoordinatorUnavailable);
-    assert_eq!(world.offset("g"), Some(5));
-    let id = world.ask("g", GroupAction::DeleteOffsets(vec![partition(1, 0)]));
-    world.fail_one(Rejection::PolicyViolation);
-    assert_eq!(world.rejection(id), Rejection::CoordinatorUnavailable);
-    assert_eq!(world.offset("g"), Some(5));
-    world.commits = true;
+    let join = harness.send("g", GroupAction::Join(join("a")));
+    assert_eq!(harness.rejection(join), Rejection::CoordinatorUnavailable);
+    harness.fail_one(Rejection::PolicyViolation);
+    assert_eq!(harness.rejection(id), Rejection::CoordinatorUnavailable);
+    assert_eq!(harness.offset("g"), Some(5));
+    let id = harness.send("g", GroupAction::DeleteOffsets(vec![partition(1, 0)]));
+    harness.fail_one(Rejection::PolicyViolation);
+    assert_eq!(harness.rejection(id), Rejection::CoordinatorUnavailable);
+    assert_eq!(harness.offset("g"), Some(5));
+    harness.auto_commit = true;
     assert!(
-        world
-            .ask_now("g", GroupAction::DeleteOffsets(vec![partition(1, 0)]))
+        harness
+            .call("g", GroupAction::DeleteOffsets(vec![partition(1, 0)]))
             .is_ok()
     );
-    assert_eq!(world.offset("g"), None);
-    assert_eq!(world.coordinator.size().0, 0);
+    assert_eq!(harness.offset("g"), None);
+    assert_eq!(harness.coordinator.size().0, 0);
 }
 
 #[test]
-fn no_generation_is_told_before_the_log_has_reserved_it() {
-    let mut world = World::new();
-    world.commits = false;
-    let id = world.ask("g", GroupAction::Join(join("a")));
-    assert!(world.is_waiting(id));
-    world.fail_one(Rejection::PolicyViolation);
-    assert_eq!(world.rejection(id), Rejection::CoordinatorUnavailable);
-    let id = world.ask("g", GroupAction::Join(rejoin("a")));
-    world.pass_ms(3_000);
-    assert!(world.is_waiting(id));
-    world.commit_all();
-    assert_eq!(world.joined(id).generation, Generation(1));
+fn join_waits_for_generation_reservation() {
+    let mut harness = Harness::new();
+    harness.auto_commit = false;
+    let id = harness.send("g", GroupAction::Join(join("a")));
+    assert!(harness.is_waiting(id));
+    harness.fail_one(Rejection::PolicyViolation);
+    assert_eq!(harness.rejection(id), Rejection::CoordinatorUnavailable);
+    let id = harness.send("g", GroupAction::Join(rejoin("a")));
+    harness.advance_ms(3_000);
+    assert!(harness.is_waiting(id));
+    harness.commit_all();
+    assert_eq!(harness.joined(id).generation, Generation(1));
 }
 
 #[test]
 fn members_and_assignments_survive_a_restart() {
-    let mut world = World::new();
-    let fences = world.stable("g", &["a", "b"]);
-    world.commit("g", Some(&fences[1]), 5).unwrap();
-    let before = world.describe("g");
-    world.restart();
-    let after = world.describe("g");
+    let mut harness = Harness::new();
+    let fences = harness.stable_group("g", &["a", "b"]);
+    harness.commit("g", Some(&fences[1]), 5).unwrap();
+    let before = harness.describe("g");
+    harness.restart();
+    let after = harness.describe("g");
     assert_eq!(format!("{before:?}"), format!("{after:?}"));
-    // A full session from the start.
-    world.pass_ms(9_999);
-    assert_eq!(world.heartbeat("g", &fences[0]), Ok(()));
-    assert_eq!(world.commit("g", Some(&fences[1]), 6), Ok(()));
-    assert_eq!(world.offset("g"), Some(6));
-    let id = world.ask("g", sync(&fences[1], vec![]));
-    assert_eq!(world.assignment(id), "for b");
-    world.pass_ms(10_001);
-    assert_eq!(world.state("g"), GroupState::Empty);
+    // Members get a full session timeout after the restart.
+    harness.advance_ms(9_999);
+    assert_eq!(harness.heartbeat("g", &fences[0]), Ok(()));
+    assert_eq!(harness.commit("g", Some(&fences[1]), 6), Ok(()));
+    assert_eq!(harness.offset("g"), Some(6));
+    let id = harness.send("g", sync(&fences[1], vec![]));
+    assert_eq!(harness.assignment(id), "for b");
+    harness.advance_ms(10_001);
+    assert_eq!(harness.state("g"), GroupState::Empty);
 }
 
 #[test]
-fn generations_never_go_back_over_restarts() {
-    let mut world = World::new();
+fn generations_increase_across_restarts() {
+    let mut harness = Harness::new();
     let mut newest = Generation::ZERO;
     for round in 0..200 {
-        let id = world.ask("g", GroupAction::Join(join(&format!("m{round}"))));
-        let joined = world.joined(id);
+        let id = harness.send("g", GroupAction::Join(join(&format!("m{round}"))));
+        let joined = harness.joined(id);
         assert!(joined.generation > newest, "round {round}");
         newest = joined.generation;
         match round % 3 {
-            0 => drop(world.sync_all("g", &[(None, joined.clone())])),
-            1 => drop(world.ask_now("g", leave(&joined.member_id))),
+            0 => drop(harness.sync_all("g", &[(None, joined.clone())])),
+            1 => drop(harness.call("g", leave(&joined.member_id))),
             _ => {}
         }
         if round % 5 == 0 {
-            world.restart();
+            harness.restart();
         }
-        world.pass_ms(60_000);
-        assert_eq!(world.state("g"), GroupState::Empty);
-        assert!(world.describe("g").generation >= newest || round % 3 == 2 || round % 5 == 0);
+        harness.advance_ms(60_000);
+        assert_eq!(harness.state("g"), GroupState::Empty);
+        assert!(harness.describe("g").generation >= newest || round % 3 == 2 || round % 5 == 0);
     }
 }
 
 #[test]
-fn a_commit_to_an_empty_group_carries_what_it_rests_on() {
-    let mut world = World::new();
-    let fences = world.stable("g", &["a"]);
-    world.commits = false;
-    // The member goes, and the log does not learn it.
-    world.pass_ms(10_001);
-    assert_eq!(world.state("g"), GroupState::Empty);
-    world.fail_one(Rejection::PolicyViolation);
-    let id = world.ask("g", commit(None, partition(1, 0), 100));
-    assert_eq!(world.waiting.len(), 1);
-    world.commit_one();
-    assert!(world.answer(id).is_ok());
-    world.restart();
+fn commit_to_empty_group_also_persists_empty_state() {
+    let mut harness = Harness::new();
+    let fences = harness.stable_group("g", &["a"]);
+    harness.auto_commit = false;
+    // The member expires, and the append that records it fails.
+    harness.advance_ms(10_001);
+    assert_eq!(harness.state("g"), GroupState::Empty);
+    harness.fail_one(Rejection::PolicyViolation);
+    let id = harness.send("g", commit(None, partition(1, 0), 100));
+    assert_eq!(harness.pending_appends.len(), 1);
+    harness.commit_one();
+    assert!(harness.take_response(id).is_ok());
+    harness.restart();
     assert_eq!(
-        world.commit("g", Some(&fences[0]), 40),
+        harness.commit("g", Some(&fences[0]), 40),
         Err(Rejection::UnknownMember)
     );
-    assert_eq!(world.offset("g"), Some(100));
+    assert_eq!(harness.offset("g"), Some(100));
 }
 
 #[test]
-fn an_unrecorded_emptiness_is_recorded_later() {
-    let mut world = World::new();
-    world.stable("g", &["a"]);
-    world.commits = false;
-    world.pass_ms(10_001);
+fn failed_empty_group_record_is_retried() {
+    let mut harness = Harness::new();
+    harness.stable_group("g", &["a"]);
+    harness.auto_commit = false;
+    harness.advance_ms(10_001);
     for _ in 0..3 {
-        assert_eq!(world.waiting.len(), 1);
-        world.fail_one(Rejection::PolicyViolation);
-        assert_eq!(world.waiting.len(), 0);
-        world.pass_ms(1_001);
+        assert_eq!(harness.pending_appends.len(), 1);
+        harness.fail_one(Rejection::PolicyViolation);
+        assert_eq!(harness.pending_appends.len(), 0);
+        harness.advance_ms(1_001);
     }
-    world.commit_all();
-    world.pass_ms(5_000);
-    assert_eq!(world.waiting.len(), 0);
-    world.restart();
-    assert_eq!(world.state("g"), GroupState::Empty);
+    harness.commit_all();
+    harness.advance_ms(5_000);
+    assert_eq!(harness.pending_appends.len(), 0);
+    harness.restart();
+    assert_eq!(harness.state("g"), GroupState::Empty);
 }
 
 #[test]
-fn an_old_coordinator_does_not_answer() {
-    let mut world = World::new();
-    let fences = world.stable("g", &["a"]);
-    world.commits = false;
-    let commit = world.ask("g", commit(Some(&fences[0]), partition(1, 0), 9));
-    let join = world.ask("g", GroupAction::Join(join("b")));
+fn resigned_coordinator_rejects_requests() {
+    let mut harness = Harness::new();
+    let fences = harness.stable_group("g", &["a"]);
+    harness.auto_commit = false;
+    let commit = harness.send("g", commit(Some(&fences[0]), partition(1, 0), 9));
+    let join = harness.send("g", GroupAction::Join(join("b")));
     let mut out = Vec::new();
-    world.coordinator.resign(&mut out);
-    world.perform(out);
-    assert_eq!(world.rejection(commit), Rejection::NotCoordinator);
-    assert_eq!(world.rejection(join), Rejection::NotCoordinator);
-    // The outcome comes late, and nobody hears of it.
-    world.commit_all();
-    world.tick();
-    assert!(world.answers.is_empty());
-    assert_eq!(world.coordinator.next_wake(), None);
+    harness.coordinator.resign(&mut out);
+    harness.apply_effects(out);
+    assert_eq!(harness.rejection(commit), Rejection::NotCoordinator);
+    assert_eq!(harness.rejection(join), Rejection::NotCoordinator);
+    // The append completes after the resignation and produces no response.
+    harness.commit_all();
+    harness.tick();
+    assert!(harness.responses.is_empty());
+    assert_eq!(harness.coordinator.next_wake(), None);
     assert_eq!(
-        world.heartbeat("g", &fences[0]),
+        harness.heartbeat("g", &fences[0]),
         Err(Rejection::NotCoordinator)
     );
 }
 
 #[test]
-fn a_coordinator_loads_before_it_serves() {
-    let mut world = World::new();
-    let fences = world.stable("g", &["a"]);
-    world.commit("g", Some(&fences[0]), 5).unwrap();
-    world.coordinator = Coordinator::new(world.settings.clone(), world.now);
-    let refused = world.ask_now("g", GroupAction::Describe);
-    assert_eq!(refused.unwrap_err(), Rejection::CoordinatorLoading);
-    world.replay();
+fn coordinator_rejects_requests_while_loading() {
+    let mut harness = Harness::new();
+    let fences = harness.stable_group("g", &["a"]);
+    harness.commit("g", Some(&fences[0]), 5).unwrap();
+    harness.coordinator = Coordinator::new(harness.settings.clone(), harness.now);
+    let rejected = harness.call("g", GroupAction::Describe);
+    assert_eq!(rejected.unwrap_err(), Rejection::CoordinatorLoading);
+    harness.replay();
     assert_eq!(
-        world.commit("g", Some(&fences[0]), 6),
+        harness.commit("g", Some(&fences[0]), 6),
         Err(Rejection::CoordinatorLoading)
     );
-    world.load();
-    assert_eq!(world.offset("g"), Some(5));
-    assert_eq!(world.commit("g", Some(&fences[0]), 6), Ok(()));
+    harness.load();
+    assert_eq!(harness.offset("g"), Some(5));
+    assert_eq!(harness.commit("g", Some(&fences[0]), 6), Ok(()));
 }
 
 #[test]
-fn waiting_appends_are_bounded() {
-    let mut world = World::with(Settings {
+fn in_flight_appends_are_bounded() {
+    let mut harness = Harness::with_settings(Settings {
         appends_waiting_max: 3,
         ..Settings::default()
     });
-    world.commits = false;
+    harness.auto_commit = false;
     let ids: Vec<RequestId> = (0..5)
-        .map(|at| world.ask("g", commit(None, partition(1, at), 1)))
+        .map(|index| harness.send("g", commit(None, partition(1, index), 1)))
         .collect();
-    assert!(world.is_waiting(ids[2]));
-    assert_eq!(world.rejection(ids[3]), Rejection::CoordinatorUnavailable);
-    world.commit_all();
-    assert!(world.answer(ids[0]).is_ok());
-    assert_eq!(world.offsets("g").len(), 3);
+    assert!(harness.is_waiting(ids[2]));
+    assert_eq!(harness.rejection(ids[3]), Rejection::CoordinatorUnavailable);
+    harness.commit_all();
+    assert!(harness.take_response(ids[0]).is_ok());
+    assert_eq!(harness.offsets("g").len(), 3);
 }
 
 #[test]
-fn a_commit_is_checked_offset_by_offset() {
-    let mut world = World::with(Settings {
+fn commit_validates_each_offset_separately() {
+    let mut harness = Harness::with_settings(Settings {
         offsets_max: 2,
         ..Settings::default()
     });
@@ -272,7 +273,7 @@ fn a_commit_is_checked_offset_by_offset() {
         fence: None,
         offsets,
     };
-    let results = match world.ask_now("g", GroupAction::Commit(commit)) {
+    let results = match harness.call("g", GroupAction::Commit(commit)) {
         Ok(GroupResponse::Committed(results)) => results,
         other => panic!("{other:?}"),
     };
@@ -287,52 +288,52 @@ fn a_commit_is_checked_offset_by_offset() {
         ]
     );
     assert_eq!(
-        world.offsets("g"),
+        harness.offsets("g"),
         [(partition(1, 1), 1), (partition(1, 2), 1)]
     );
 }
 
 #[test]
-fn a_deleted_topic_takes_its_offsets_along() {
-    let mut world = World::new();
+fn topic_deletion_removes_its_offsets() {
+    let mut harness = Harness::new();
     for group in ["g", "h"] {
         for topic in [1, 2] {
-            world
-                .ask_now(group, commit(None, partition(topic, 0), 5))
+            harness
+                .call(group, commit(None, partition(topic, 0), 5))
                 .unwrap();
         }
     }
-    world.commits = false;
-    let before = world.ask("g", commit(None, partition(1, 7), 5));
+    harness.auto_commit = false;
+    let before = harness.send("g", commit(None, partition(1, 7), 5));
     let mut out = Vec::new();
-    world
+    harness
         .coordinator
-        .forget_topic(topic_id(1), world.now, &mut out);
-    world.perform(out);
+        .purge_topic(topic_id(1), harness.now, &mut out);
+    harness.apply_effects(out);
     assert_eq!(
-        world.commit("g", None, 9),
+        harness.commit("g", None, 9),
         Err(Rejection::UnknownTopicOrPartition)
     );
-    world.commit_one();
-    assert!(world.answer(before).is_ok());
-    world.fail_one(Rejection::PolicyViolation);
-    world.commits = true;
-    world.pass_ms(1_001);
+    harness.commit_one();
+    assert!(harness.take_response(before).is_ok());
+    harness.fail_one(Rejection::PolicyViolation);
+    harness.auto_commit = true;
+    harness.advance_ms(1_001);
     for _ in 0..2 {
         for group in ["g", "h"] {
-            assert_eq!(world.offsets(group), [(partition(2, 0), 5)]);
+            assert_eq!(harness.offsets(group), [(partition(2, 0), 5)]);
         }
-        world.restart();
+        harness.restart();
     }
     assert_eq!(
-        world.coordinator.topics().into_iter().collect::<Vec<_>>(),
+        harness.coordinator.topics().into_iter().collect::<Vec<_>>(),
         [topic_id(2)]
     );
 }
 
 #[test]
-fn offsets_of_an_unknown_group_are_none_without_an_error() {
-    let mut world = World::new();
-    assert_eq!(world.offsets("never seen"), []);
-    assert_eq!(world.coordinator.size().0, 0);
+fn offset_fetch_for_unknown_group_returns_empty_list() {
+    let mut harness = Harness::new();
+    assert_eq!(harness.offsets("never seen"), []);
+    assert_eq!(harness.coordinator.size().0, 0);
 }

@@ -1,10 +1,10 @@
-//! The record format, and hostile bytes in it.
+//! Tests of the record format, including malformed input.
 
 use proptest::prelude::*;
 
 use super::super::record::{Key, RecordedGroup, RecordedMember, StoredOffset};
 use super::*;
-use crate::identity::LeaderEpoch;
+use crate::ids::LeaderEpoch;
 
 fn sample() -> RecordedGroup {
     RecordedGroup {
@@ -27,7 +27,7 @@ fn sample() -> RecordedGroup {
 }
 
 #[test]
-fn records_read_back_as_written() {
+fn records_round_trip() {
     assert_eq!(RecordedGroup::decode(&sample().encode()).unwrap(), sample());
     let empty = RecordedGroup {
         empty_since_ms: Some(0),
@@ -50,37 +50,43 @@ fn records_read_back_as_written() {
         Key::SnapshotEnd,
     ];
     for key in keys {
-        for copy in [false, true] {
-            assert_eq!(Key::decode(&key.encode(copy)).unwrap(), (key.clone(), copy));
+        for in_snapshot in [false, true] {
+            assert_eq!(
+                Key::decode(&key.encode(in_snapshot)).unwrap(),
+                (key.clone(), in_snapshot)
+            );
         }
     }
 }
 
 #[test]
-fn a_newer_version_is_refused_by_name() {
-    let mut world = World::new();
-    world.coordinator = Coordinator::new(world.settings.clone(), world.now);
+fn newer_version_error_names_record_kind_and_version() {
+    let mut harness = Harness::new();
+    harness.coordinator = Coordinator::new(harness.settings.clone(), harness.now);
     let key = Key::Group("g".to_string()).encode(false);
     let mut value = sample().encode().to_vec();
     value[1] = 2;
-    let refused = world
+    let error = harness
         .coordinator
         .replay(&key, Some(&value.into()))
         .unwrap_err();
-    let newer = ReplayError::Newer {
-        what: "group record",
+    let newer = ReplayError::NewerVersion {
+        kind: "group record",
         version: 2,
     };
-    assert_eq!(refused, newer);
-    assert!(refused.to_string().contains("group record of version 2"));
+    assert_eq!(error, newer);
+    assert!(error.to_string().contains("group record version 2"));
     let mut key = key.to_vec();
     key[1] = 7;
-    let refused = world.coordinator.replay(&key.into(), None).unwrap_err();
-    assert!(matches!(refused, ReplayError::Newer { version: 7, .. }));
+    let error = harness.coordinator.replay(&key.into(), None).unwrap_err();
+    assert!(matches!(
+        error,
+        ReplayError::NewerVersion { version: 7, .. }
+    ));
 }
 
 #[test]
-fn a_record_cut_short_anywhere_is_refused() {
+fn truncated_or_overlong_record_is_rejected() {
     let bytes = sample().encode();
     for end in 0..bytes.len() {
         assert!(RecordedGroup::decode(&bytes.slice(..end)).is_err(), "{end}");
@@ -91,7 +97,7 @@ fn a_record_cut_short_anywhere_is_refused() {
 }
 
 #[test]
-fn a_count_beyond_the_record_is_refused_before_room_is_made() {
+fn oversized_count_is_rejected_before_allocation() {
     let mut bytes = vec![0xC8, 1, 1, 0, 0, 0, 0];
     bytes.extend_from_slice(&[0xFF, 0xFF, 0xFF, 0xFF, 0x0F]);
     assert!(RecordedGroup::decode(&bytes.into()).is_err());
@@ -101,13 +107,13 @@ proptest! {
     #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn hostile_bytes_never_break_a_reader(
+    fn decoders_do_not_panic_on_arbitrary_input(
         mut bytes in proptest::collection::vec(any::<u8>(), 0..200),
-        place in 0_usize..100,
+        position in 0_usize..100,
         flip in 1_u8..,
     ) {
         let mut valid = sample().encode().to_vec();
-        let at = place % valid.len();
+        let at = position % valid.len();
         valid[at] ^= flip;
         let _flipped = RecordedGroup::decode(&valid.into());
         let _random = Key::decode(&bytes.clone().into());

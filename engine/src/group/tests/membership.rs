@@ -1,381 +1,387 @@
-//! The life of a group: members come, stay, change and go.
+//! Tests of group membership and rebalances.
 
 use super::*;
 
 #[test]
-fn one_member_lives_through_a_whole_group() {
-    let mut world = World::new();
-    assert_eq!(world.state("g"), GroupState::Dead);
-    let id = world.ask("g", GroupAction::Join(join("a")));
-    let joined = world.joined(id);
+fn single_member_group_lifecycle() {
+    let mut harness = Harness::new();
+    assert_eq!(harness.state("g"), GroupState::Dead);
+    let id = harness.send("g", GroupAction::Join(join("a")));
+    let joined = harness.joined(id);
     assert_eq!(joined.leader, "a");
     assert_eq!(joined.protocol, "range");
     assert_eq!(joined.protocol_type, "consumer");
     assert_eq!(joined.members.len(), 1);
     assert_eq!(joined.members[0].metadata, "metadata of a");
-    assert_eq!(world.state("g"), GroupState::CompletingRebalance);
+    assert_eq!(harness.state("g"), GroupState::CompletingRebalance);
     let fence = fence(&joined, None);
-    assert_eq!(world.heartbeat("g", &fence), Ok(()));
-    let id = world.ask(
+    assert_eq!(harness.heartbeat("g", &fence), Ok(()));
+    let id = harness.send(
         "g",
         sync(&fence, vec![("a".to_string(), Bytes::from_static(b"all"))]),
     );
-    assert_eq!(world.assignment(id), "all");
-    assert_eq!(world.state("g"), GroupState::Stable);
-    assert_eq!(world.commit("g", Some(&fence), 7), Ok(()));
-    assert_eq!(world.offset("g"), Some(7));
-    let left = world.ask_now("g", leave("a")).unwrap();
+    assert_eq!(harness.assignment(id), "all");
+    assert_eq!(harness.state("g"), GroupState::Stable);
+    assert_eq!(harness.commit("g", Some(&fence), 7), Ok(()));
+    assert_eq!(harness.offset("g"), Some(7));
+    let left = harness.call("g", leave("a")).unwrap();
     assert!(matches!(left, GroupResponse::Left(results) if results == [Ok(())]));
-    let description = world.describe("g");
+    let description = harness.describe("g");
     assert_eq!(description.state, GroupState::Empty);
     assert!(description.generation > joined.generation);
-    assert_eq!(world.offset("g"), Some(7));
-    assert!(world.ask_now("g", GroupAction::Delete).is_ok());
-    assert_eq!(world.state("g"), GroupState::Dead);
-    assert_eq!(world.offset("g"), None);
+    assert_eq!(harness.offset("g"), Some(7));
+    assert!(harness.call("g", GroupAction::Delete).is_ok());
+    assert_eq!(harness.state("g"), GroupState::Dead);
+    assert_eq!(harness.offset("g"), None);
 }
 
 #[test]
 fn two_members_share_a_generation_and_only_the_leader_sees_both() {
-    let mut world = World::new();
-    let first = world.ask("g", GroupAction::Join(join("a")));
-    let first = world.joined(first);
-    let second = world.ask("g", GroupAction::Join(join("b")));
-    assert!(world.is_waiting(second));
+    let mut harness = Harness::new();
+    let first = harness.send("g", GroupAction::Join(join("a")));
+    let first = harness.joined(first);
+    let second = harness.send("g", GroupAction::Join(join("b")));
+    assert!(harness.is_waiting(second));
     let old = fence(&first, None);
     assert_eq!(
-        world.heartbeat("g", &old),
+        harness.heartbeat("g", &old),
         Err(Rejection::RebalanceInProgress)
     );
-    let again = world.ask("g", GroupAction::Join(rejoin("a")));
-    let (a, b) = (world.joined(again), world.joined(second));
+    let rejoin_id = harness.send("g", GroupAction::Join(rejoin("a")));
+    let (a, b) = (harness.joined(rejoin_id), harness.joined(second));
     assert_eq!(a.generation, b.generation);
     assert!(a.generation > first.generation);
     assert_eq!((a.leader.as_str(), b.leader.as_str()), ("a", "a"));
     assert_eq!((a.members.len(), b.members.len()), (2, 0));
     // The follower's sync waits for the leader's.
-    let follower = world.ask("g", sync(&fence(&b, None), vec![]));
-    assert!(world.is_waiting(follower));
+    let follower = harness.send("g", sync(&fence(&b, None), vec![]));
+    assert!(harness.is_waiting(follower));
     let assignments = vec![
         ("a".to_string(), Bytes::from_static(b"1")),
         ("b".to_string(), Bytes::from_static(b"2")),
         ("nobody".to_string(), Bytes::from_static(b"3")),
     ];
-    let leader = world.ask("g", sync(&fence(&a, None), assignments));
-    assert_eq!(world.assignment(leader), "1");
-    assert_eq!(world.assignment(follower), "2");
-    let description = world.describe("g");
+    let leader = harness.send("g", sync(&fence(&a, None), assignments));
+    assert_eq!(harness.assignment(leader), "1");
+    assert_eq!(harness.assignment(follower), "2");
+    let description = harness.describe("g");
     assert_eq!(description.members.len(), 2);
     assert_eq!(description.members[1].assignment, "2");
 }
 
 #[test]
-fn three_members_become_two_when_one_leaves() {
-    let mut world = World::new();
-    let fences = world.stable("g", &["a", "b", "c"]);
-    world.ask_now("g", leave("b")).unwrap();
+fn leaving_member_triggers_rebalance() {
+    let mut harness = Harness::new();
+    let fences = harness.stable_group("g", &["a", "b", "c"]);
+    harness.call("g", leave("b")).unwrap();
     assert_eq!(
-        world.heartbeat("g", &fences[0]),
+        harness.heartbeat("g", &fences[0]),
         Err(Rejection::RebalanceInProgress)
     );
     assert_eq!(
-        world.heartbeat("g", &fences[1]),
+        harness.heartbeat("g", &fences[1]),
         Err(Rejection::UnknownMember)
     );
-    let a = world.ask("g", GroupAction::Join(rejoin("a")));
-    assert!(world.is_waiting(a));
-    let c = world.ask("g", GroupAction::Join(rejoin("c")));
-    let joined = [(None, world.joined(a)), (None, world.joined(c))];
+    let a = harness.send("g", GroupAction::Join(rejoin("a")));
+    assert!(harness.is_waiting(a));
+    let c = harness.send("g", GroupAction::Join(rejoin("c")));
+    let joined = [(None, harness.joined(a)), (None, harness.joined(c))];
     assert!(joined[0].1.generation > fences[0].generation);
-    world.sync_all("g", &joined);
+    harness.sync_all("g", &joined);
 }
 
 #[test]
-fn an_expired_member_makes_way() {
-    let mut world = World::new();
-    let fences = world.stable("g", &["a", "b"]);
-    world.pass_ms(6_000);
-    assert_eq!(world.heartbeat("g", &fences[0]), Ok(()));
-    world.pass_ms(6_000);
-    assert_eq!(world.state("g"), GroupState::PreparingRebalance);
+fn expired_member_triggers_rebalance() {
+    let mut harness = Harness::new();
+    let fences = harness.stable_group("g", &["a", "b"]);
+    harness.advance_ms(6_000);
+    assert_eq!(harness.heartbeat("g", &fences[0]), Ok(()));
+    harness.advance_ms(6_000);
+    assert_eq!(harness.state("g"), GroupState::PreparingRebalance);
     assert_eq!(
-        world.heartbeat("g", &fences[1]),
+        harness.heartbeat("g", &fences[1]),
         Err(Rejection::UnknownMember)
     );
-    let a = world.ask("g", GroupAction::Join(rejoin("a")));
-    let joined = [(None, world.joined(a))];
-    world.sync_all("g", &joined);
+    let a = harness.send("g", GroupAction::Join(rejoin("a")));
+    let joined = [(None, harness.joined(a))];
+    harness.sync_all("g", &joined);
 }
 
 #[test]
-fn members_that_do_not_join_again_are_left_behind() {
-    let mut world = World::new();
-    let fences = world.stable("g", &["a", "b", "c"]);
-    let d = world.ask("g", GroupAction::Join(join("d")));
-    let a = world.ask("g", GroupAction::Join(rejoin("a")));
+fn members_that_do_not_rejoin_are_removed() {
+    let mut harness = Harness::new();
+    let fences = harness.stable_group("g", &["a", "b", "c"]);
+    let d = harness.send("g", GroupAction::Join(join("d")));
+    let a = harness.send("g", GroupAction::Join(rejoin("a")));
     for _ in 0..5 {
-        world.pass_ms(6_000);
-        // They live, but do not join.
+        harness.advance_ms(6_000);
+        // These members send heartbeats but do not rejoin.
         for fence in &fences[1..] {
-            let alive = world.heartbeat("g", fence);
+            let result = harness.heartbeat("g", fence);
             assert!(matches!(
-                alive,
+                result,
                 Err(Rejection::RebalanceInProgress | Rejection::UnknownMember)
             ));
         }
     }
-    let (a, d) = (world.joined(a), world.joined(d));
+    let (a, d) = (harness.joined(a), harness.joined(d));
     assert_eq!(a.members.len(), 2);
-    world.sync_all("g", &[(None, a), (None, d)]);
+    harness.sync_all("g", &[(None, a), (None, d)]);
     assert_eq!(
-        world.heartbeat("g", &fences[1]),
+        harness.heartbeat("g", &fences[1]),
         Err(Rejection::UnknownMember)
     );
 }
 
 #[test]
-fn consumers_started_together_meet_in_one_generation() {
-    let mut world = World::with(Settings {
+fn initial_delay_collects_consumers_into_one_generation() {
+    let mut harness = Harness::with_settings(Settings {
         initial_rebalance_delay_ms: 100,
         ..Settings::default()
     });
-    let a = world.ask("g", GroupAction::Join(join("a")));
-    world.pass_ms(60);
-    let b = world.ask("g", GroupAction::Join(join("b")));
-    world.pass_ms(60);
-    // The wait was extended, as somebody came in it.
-    assert!(world.is_waiting(a) && world.is_waiting(b));
-    world.pass_ms(100);
-    let joined = [(None, world.joined(a)), (None, world.joined(b))];
+    let a = harness.send("g", GroupAction::Join(join("a")));
+    harness.advance_ms(60);
+    let b = harness.send("g", GroupAction::Join(join("b")));
+    harness.advance_ms(60);
+    // The initial delay was extended because another member joined.
+    assert!(harness.is_waiting(a) && harness.is_waiting(b));
+    harness.advance_ms(100);
+    let joined = [(None, harness.joined(a)), (None, harness.joined(b))];
     assert_eq!(joined[0].1.generation, joined[1].1.generation);
-    world.sync_all("g", &joined);
+    harness.sync_all("g", &joined);
 }
 
 #[test]
-fn gathering_ends_at_the_rebalance_timeout() {
-    let mut world = World::with(Settings {
+fn initial_delay_is_capped_by_rebalance_timeout() {
+    let mut harness = Harness::with_settings(Settings {
         initial_rebalance_delay_ms: 1_000,
         ..Settings::default()
     });
     let mut waiting = Vec::new();
-    for number in 0..10 {
+    for index in 0..10 {
         let short = Join {
             rebalance_timeout_ms: 3_000,
-            ..join(&format!("m{number}"))
+            ..join(&format!("m{index}"))
         };
-        waiting.push(world.ask("g", GroupAction::Join(short)));
-        world.pass_ms(400);
+        waiting.push(harness.send("g", GroupAction::Join(short)));
+        harness.advance_ms(400);
     }
-    assert!(!world.is_waiting(waiting[0]));
+    assert!(!harness.is_waiting(waiting[0]));
 }
 
 #[test]
-fn a_new_member_must_come_back_with_its_id() {
-    let mut world = World::new();
+fn new_member_must_rejoin_with_assigned_id() {
+    let mut harness = Harness::new();
     let required = Join {
         member_id_required: true,
         ..join("a")
     };
-    let answer = world
-        .ask_now("g", GroupAction::Join(required.clone()))
+    let response = harness
+        .call("g", GroupAction::Join(required.clone()))
         .unwrap();
-    assert!(matches!(answer, GroupResponse::MemberIdRequired(id) if id == "a"));
-    assert_eq!(world.state("g"), GroupState::Empty);
-    let back = Join {
+    assert!(matches!(response, GroupResponse::MemberIdRequired(id) if id == "a"));
+    assert_eq!(harness.state("g"), GroupState::Empty);
+    let with_id = Join {
         member_id: "a".to_string(),
         ..required
     };
-    let id = world.ask("g", GroupAction::Join(back));
-    assert_eq!(world.joined(id).member_id, "a");
+    let id = harness.send("g", GroupAction::Join(with_id));
+    assert_eq!(harness.joined(id).member_id, "a");
 }
 
 #[test]
-fn a_given_id_expires_and_leaves_no_group() {
-    let mut world = World::new();
+fn expired_pending_member_leaves_no_group() {
+    let mut harness = Harness::new();
     let required = Join {
         member_id_required: true,
         ..join("a")
     };
-    world
-        .ask_now("g", GroupAction::Join(required.clone()))
+    harness
+        .call("g", GroupAction::Join(required.clone()))
         .unwrap();
-    world.pass_ms(10_001);
-    assert_eq!(world.state("g"), GroupState::Dead);
-    let back = Join {
+    harness.advance_ms(10_001);
+    assert_eq!(harness.state("g"), GroupState::Dead);
+    let with_id = Join {
         member_id: "a".to_string(),
         ..required
     };
-    let id = world.ask("g", GroupAction::Join(back));
-    assert_eq!(world.rejection(id), Rejection::UnknownMember);
-    assert!(world.log.is_empty());
+    let id = harness.send("g", GroupAction::Join(with_id));
+    assert_eq!(harness.rejection(id), Rejection::UnknownMember);
+    assert!(harness.log.is_empty());
 }
 
 #[test]
-fn a_rebalance_waits_for_given_ids() {
-    let mut world = World::new();
-    world.stable("g", &["a"]);
+fn rebalance_waits_for_pending_members() {
+    let mut harness = Harness::new();
+    harness.stable_group("g", &["a"]);
     let required = Join {
         member_id_required: true,
         ..join("b")
     };
-    world
-        .ask_now("g", GroupAction::Join(required.clone()))
+    harness
+        .call("g", GroupAction::Join(required.clone()))
         .unwrap();
-    // A leader that joins again begins a rebalance.
-    let a = world.ask("g", GroupAction::Join(rejoin("a")));
-    assert!(world.is_waiting(a));
-    let back = Join {
+    // A rejoin by the leader starts a rebalance.
+    let a = harness.send("g", GroupAction::Join(rejoin("a")));
+    assert!(harness.is_waiting(a));
+    let with_id = Join {
         member_id: "b".to_string(),
         ..required
     };
-    let b = world.ask("g", GroupAction::Join(back));
-    let joined = [(None, world.joined(a)), (None, world.joined(b))];
-    world.sync_all("g", &joined);
+    let b = harness.send("g", GroupAction::Join(with_id));
+    let joined = [(None, harness.joined(a)), (None, harness.joined(b))];
+    harness.sync_all("g", &joined);
 }
 
 #[test]
-fn a_follower_that_joins_again_unchanged_does_not_disturb() {
-    let mut world = World::new();
-    let fences = world.stable("g", &["a", "b"]);
-    let id = world.ask("g", GroupAction::Join(rejoin("b")));
-    assert_eq!(world.joined(id).generation, fences[1].generation);
-    assert_eq!(world.state("g"), GroupState::Stable);
-    let changed = offering(rejoin("b"), &["range", "other"]);
-    let id = world.ask("g", GroupAction::Join(changed));
-    assert!(world.is_waiting(id));
-    assert_eq!(world.state("g"), GroupState::PreparingRebalance);
+fn unchanged_follower_rejoins_without_rebalance() {
+    let mut harness = Harness::new();
+    let fences = harness.stable_group("g", &["a", "b"]);
+    let id = harness.send("g", GroupAction::Join(rejoin("b")));
+    assert_eq!(harness.joined(id).generation, fences[1].generation);
+    assert_eq!(harness.state("g"), GroupState::Stable);
+    let changed = with_protocols(rejoin("b"), &["range", "other"]);
+    let id = harness.send("g", GroupAction::Join(changed));
+    assert!(harness.is_waiting(id));
+    assert_eq!(harness.state("g"), GroupState::PreparingRebalance);
 }
 
 #[test]
-fn the_protocol_most_prefer_among_those_all_offer_is_chosen() {
-    let mut world = World::with(Settings {
+fn most_preferred_common_protocol_is_chosen() {
+    let mut harness = Harness::with_settings(Settings {
         initial_rebalance_delay_ms: 100,
         ..Settings::default()
     });
     let joins = [
-        offering(join("a"), &["only-a", "sticky", "range"]),
-        offering(join("b"), &["sticky", "range"]),
-        offering(join("c"), &["range", "sticky"]),
+        with_protocols(join("a"), &["only-a", "sticky", "range"]),
+        with_protocols(join("b"), &["sticky", "range"]),
+        with_protocols(join("c"), &["range", "sticky"]),
     ];
-    let ids = joins.map(|join| world.ask("g", GroupAction::Join(join)));
-    let stranger = world.ask("g", GroupAction::Join(offering(join("d"), &["only-a"])));
+    let ids = joins.map(|join| harness.send("g", GroupAction::Join(join)));
+    let incompatible = harness.send(
+        "g",
+        GroupAction::Join(with_protocols(join("d"), &["only-a"])),
+    );
     assert_eq!(
-        world.rejection(stranger),
+        harness.rejection(incompatible),
         Rejection::InconsistentGroupProtocol
     );
     let other_type = Join {
         protocol_type: "connect".to_string(),
         ..join("e")
     };
-    let other_type = world.ask("g", GroupAction::Join(other_type));
+    let other_type = harness.send("g", GroupAction::Join(other_type));
     assert_eq!(
-        world.rejection(other_type),
+        harness.rejection(other_type),
         Rejection::InconsistentGroupProtocol
     );
-    world.pass_ms(300);
+    harness.advance_ms(300);
     for id in ids {
-        assert_eq!(world.joined(id).protocol, "sticky");
+        assert_eq!(harness.joined(id).protocol, "sticky");
     }
 }
 
 #[test]
-fn a_leader_that_never_assigns_is_removed() {
-    let mut world = World::new();
-    let a = world.ask("g", GroupAction::Join(join("a")));
-    let a = fence(&world.joined(a), None);
+fn leader_that_never_syncs_is_removed() {
+    let mut harness = Harness::new();
+    let a = harness.send("g", GroupAction::Join(join("a")));
+    let a = fence(&harness.joined(a), None);
     for _ in 0..6 {
-        world.pass_ms(6_000);
-        let _alive = world.heartbeat("g", &a);
+        harness.advance_ms(6_000);
+        let _result = harness.heartbeat("g", &a);
     }
-    assert_eq!(world.heartbeat("g", &a), Err(Rejection::UnknownMember));
-    assert_eq!(world.state("g"), GroupState::Empty);
+    assert_eq!(harness.heartbeat("g", &a), Err(Rejection::UnknownMember));
+    assert_eq!(harness.state("g"), GroupState::Empty);
 }
 
 #[test]
-fn a_second_join_of_a_member_takes_the_place_of_the_first() {
-    let mut world = World::new();
-    world.stable("g", &["a", "b"]);
-    let first = world.ask("g", GroupAction::Join(rejoin("a")));
-    let second = world.ask("g", GroupAction::Join(rejoin("a")));
-    assert_eq!(world.rejection(first), Rejection::RebalanceInProgress);
-    assert!(world.is_waiting(second));
+fn second_join_replaces_pending_join() {
+    let mut harness = Harness::new();
+    harness.stable_group("g", &["a", "b"]);
+    let first = harness.send("g", GroupAction::Join(rejoin("a")));
+    let second = harness.send("g", GroupAction::Join(rejoin("a")));
+    assert_eq!(harness.rejection(first), Rejection::RebalanceInProgress);
+    assert!(harness.is_waiting(second));
 }
 
 #[test]
-fn a_cancelled_join_is_not_answered_and_its_member_expires() {
-    let mut world = World::new();
-    world.stable("g", &["a"]);
-    let b = world.ask("g", GroupAction::Join(join("b")));
-    world.coordinator.cancel(b, world.now);
+fn canceled_join_gets_no_response_and_member_expires() {
+    let mut harness = Harness::new();
+    harness.stable_group("g", &["a"]);
+    let b = harness.send("g", GroupAction::Join(join("b")));
+    harness.coordinator.cancel(b, harness.now);
     for _ in 0..3 {
-        world.pass_ms(5_000);
+        harness.advance_ms(5_000);
         let fence = MemberFence {
-            generation: world.describe("g").generation,
+            generation: harness.describe("g").generation,
             member_id: "a".to_string(),
             instance_id: None,
         };
-        let _alive = world.heartbeat("g", &fence);
+        let _result = harness.heartbeat("g", &fence);
     }
-    let a = world.ask("g", GroupAction::Join(rejoin("a")));
-    assert_eq!(world.joined(a).members.len(), 1);
-    assert!(world.is_waiting(b));
-    assert_eq!(world.coordinator.requests_waiting(), 0);
+    let a = harness.send("g", GroupAction::Join(rejoin("a")));
+    assert_eq!(harness.joined(a).members.len(), 1);
+    assert!(harness.is_waiting(b));
+    assert_eq!(harness.coordinator.requests_waiting(), 0);
 }
 
 #[test]
-fn joins_out_of_bounds_are_refused() {
-    let mut world = World::with(Settings {
+fn joins_that_exceed_limits_are_rejected() {
+    let mut harness = Harness::with_settings(Settings {
         members_max: 2,
         groups_max: 2,
         initial_rebalance_delay_ms: 0,
         ..Settings::default()
     });
-    let refused = |world: &mut World, group: &str, join: Join| {
-        let id = world.ask(group, GroupAction::Join(join));
-        world.rejection(id)
+    let rejected = |harness: &mut Harness, group: &str, join: Join| {
+        let id = harness.send(group, GroupAction::Join(join));
+        harness.rejection(id)
     };
     let short = Join {
         session_timeout_ms: 1,
         ..join("a")
     };
     assert_eq!(
-        refused(&mut world, "g", short),
+        rejected(&mut harness, "g", short),
         Rejection::InvalidSessionTimeout
     );
     assert_eq!(
-        refused(&mut world, "", join("a")),
+        rejected(&mut harness, "", join("a")),
         Rejection::InvalidGroupId
     );
-    let nothing = offering(join("a"), &[]);
+    let no_protocols = with_protocols(join("a"), &[]);
     assert_eq!(
-        refused(&mut world, "g", nothing),
+        rejected(&mut harness, "g", no_protocols),
         Rejection::InconsistentGroupProtocol
     );
     let long = join(&"x".repeat(10_000));
-    assert_eq!(refused(&mut world, "g", long), Rejection::InvalidRequest);
+    assert_eq!(rejected(&mut harness, "g", long), Rejection::InvalidRequest);
     let large = Join {
         protocols: vec![("range".to_string(), Bytes::from(vec![0; (1 << 20) + 1]))],
         ..join("a")
     };
     assert_eq!(
-        refused(&mut world, "g", large),
+        rejected(&mut harness, "g", large),
         Rejection::RecordListTooLarge
     );
     assert_eq!(
-        refused(&mut world, "g", rejoin("a")),
+        rejected(&mut harness, "g", rejoin("a")),
         Rejection::UnknownMember
     );
-    assert_eq!(world.coordinator.size().0, 0);
-    world.stable("g", &["a", "b"]);
-    assert_eq!(refused(&mut world, "g", join("c")), Rejection::GroupFull);
-    world.commit("h", None, 1).unwrap();
-    assert_eq!(refused(&mut world, "i", join("c")), Rejection::Overloaded);
-    assert_eq!(world.commit("i", None, 1), Err(Rejection::Overloaded));
+    assert_eq!(harness.coordinator.size().0, 0);
+    harness.stable_group("g", &["a", "b"]);
+    assert_eq!(rejected(&mut harness, "g", join("c")), Rejection::GroupFull);
+    harness.commit("h", None, 1).unwrap();
+    assert_eq!(
+        rejected(&mut harness, "i", join("c")),
+        Rejection::Overloaded
+    );
+    assert_eq!(harness.commit("i", None, 1), Err(Rejection::Overloaded));
 }
 
 #[test]
-fn bytes_of_all_groups_are_bounded() {
-    let mut world = World::with(Settings {
+fn total_group_memory_is_bounded() {
+    let mut harness = Harness::with_settings(Settings {
         initial_rebalance_delay_ms: 0,
         bytes_max: 3 << 20,
         ..Settings::default()
@@ -384,36 +390,42 @@ fn bytes_of_all_groups_are_bounded() {
         protocols: vec![("range".to_string(), Bytes::from(vec![0; 1 << 20]))],
         ..join(name)
     };
-    let mut refused = 0;
-    for number in 0..10 {
-        let id = world.ask(&format!("g{number}"), GroupAction::Join(large("a")));
-        match world.answer(id) {
+    let mut rejected = 0;
+    for index in 0..10 {
+        let id = harness.send(&format!("g{index}"), GroupAction::Join(large("a")));
+        match harness.take_response(id) {
             Ok(_) => {}
             Err(rejection) => {
                 assert_eq!(rejection, Rejection::Overloaded);
-                refused += 1;
+                rejected += 1;
             }
         }
     }
-    assert!(refused >= 7, "{refused}");
-    assert!(world.coordinator.size().1 <= 3 << 20);
+    assert!(rejected >= 7, "{rejected}");
+    assert!(harness.coordinator.size().1 <= 3 << 20);
 }
 
 #[test]
 fn groups_are_listed_in_order() {
-    let mut world = World::new();
-    world.commit("b", None, 1).unwrap();
-    world.stable("a", &["m"]);
-    let listed = match world.ask_now("", GroupAction::List) {
+    let mut harness = Harness::new();
+    harness.commit("b", None, 1).unwrap();
+    harness.stable_group("a", &["m"]);
+    let listed = match harness.call("", GroupAction::List) {
         Ok(GroupResponse::Listed(listed)) => listed,
         other => panic!("{other:?}"),
     };
-    let shown: Vec<_> = listed
+    let summary: Vec<_> = listed
         .iter()
-        .map(|one| (one.group.as_str(), one.protocol_type.as_str(), one.state))
+        .map(|listing| {
+            (
+                listing.group.as_str(),
+                listing.protocol_type.as_str(),
+                listing.state,
+            )
+        })
         .collect();
     assert_eq!(
-        shown,
+        summary,
         [
             ("a", "consumer", GroupState::Stable),
             ("b", "", GroupState::Empty)
@@ -422,32 +434,32 @@ fn groups_are_listed_in_order() {
 }
 
 #[test]
-fn a_group_with_members_is_not_deleted() {
-    let mut world = World::new();
-    world.stable("g", &["a"]);
-    let refused = world.ask_now("g", GroupAction::Delete);
-    assert_eq!(refused.unwrap_err(), Rejection::NonEmptyGroup);
-    let refused = world.ask_now("g", GroupAction::DeleteOffsets(vec![partition(1, 0)]));
-    assert_eq!(refused.unwrap_err(), Rejection::NonEmptyGroup);
-    let unknown = world.ask_now("h", GroupAction::Delete);
+fn non_empty_group_cannot_be_deleted() {
+    let mut harness = Harness::new();
+    harness.stable_group("g", &["a"]);
+    let rejected = harness.call("g", GroupAction::Delete);
+    assert_eq!(rejected.unwrap_err(), Rejection::NonEmptyGroup);
+    let rejected = harness.call("g", GroupAction::DeleteOffsets(vec![partition(1, 0)]));
+    assert_eq!(rejected.unwrap_err(), Rejection::NonEmptyGroup);
+    let unknown = harness.call("h", GroupAction::Delete);
     assert_eq!(unknown.unwrap_err(), Rejection::GroupIdNotFound);
 }
 
 #[test]
-fn offsets_that_no_member_goes_by_are_removed_while_its_generation_lasts() {
-    let mut world = World::new();
-    world.commit("g", None, 5).unwrap();
-    let fences = world.stable("g", &["a"]);
-    let seen = fences[0].generation;
+fn deleting_unsubscribed_offsets_requires_current_generation() {
+    let mut harness = Harness::new();
+    harness.commit("g", None, 5).unwrap();
+    let fences = harness.stable_group("g", &["a"]);
+    let current = fences[0].generation;
     let mut remove = |generation| {
-        let unread = GroupAction::DeleteUnreadOffsets(generation, vec![partition(1, 0)]);
-        let removed = world.ask_now("g", unread).map(drop);
-        (removed, world.offset("g"))
+        let action = GroupAction::DeleteUnsubscribedOffsets(generation, vec![partition(1, 0)]);
+        let removed = harness.call("g", action).map(drop);
+        (removed, harness.offset("g"))
     };
-    let other = Generation(seen.get() + 1);
+    let other = Generation(current.get() + 1);
     assert_eq!(
         remove(other),
         (Err(Rejection::RebalanceInProgress), Some(5))
     );
-    assert_eq!(remove(seen), (Ok(()), None));
+    assert_eq!(remove(current), (Ok(()), None));
 }

@@ -1,12 +1,12 @@
-//! Tests of groups, against a log that commits, fails or holds back appends as told.
+//! Coordinator tests, using an in-memory log that can commit, fail or delay each append.
 #![allow(clippy::unwrap_used, clippy::panic)]
 
 mod durability;
 mod expiry;
-mod fences;
+mod fencing;
 mod format;
 mod membership;
-mod random;
+mod properties;
 mod snapshots;
 mod static_members;
 
@@ -19,72 +19,72 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 
 use super::*;
-use crate::identity::{Generation, Offset, PartitionId, PartitionIndex};
+use crate::ids::{Generation, Offset, PartitionId, PartitionIndex};
 use crate::request::{
-    Commit, GroupDescription, GroupState, Join, Joined, LeavingMember, MemberFence, OffsetToCommit,
-    OffsetsWanted, Sync,
+    Commit, GroupDescription, GroupState, Join, Joined, LeavingMember, MemberFence, OffsetFetch,
+    OffsetToCommit, Sync,
 };
 use crate::time::Wall;
 
-type Answer = Result<GroupResponse, Rejection>;
+type GroupResult = Result<GroupResponse, Rejection>;
 
 /// A coordinator with its log.
-struct World {
+struct Harness {
     coordinator: Coordinator,
     settings: Settings,
     now: Now,
-    /// Committed records, batch by batch; a batch takes one offset here.
+    /// Committed batches. Each batch occupies one offset.
     log: Vec<Vec<GroupRecord>>,
-    /// Batches before this one are gone.
-    log_start: usize,
-    waiting: VecDeque<(AppendToken, Vec<GroupRecord>)>,
-    answers: BTreeMap<RequestId, Answer>,
-    /// In which order they left.
-    answered: Vec<RequestId>,
-    /// Whether appends are committed at once.
-    commits: bool,
-    requests: u64,
+    /// Batches before this index are treated as deleted.
+    log_start_offset: usize,
+    pending_appends: VecDeque<(AppendToken, Vec<GroupRecord>)>,
+    responses: BTreeMap<RequestId, GroupResult>,
+    /// Request ids in the order of their responses.
+    response_order: Vec<RequestId>,
+    /// Whether appends are committed immediately.
+    auto_commit: bool,
+    request_count: u64,
 }
 
-impl World {
+impl Harness {
     fn new() -> Self {
-        Self::with(Settings {
+        Self::with_settings(Settings {
             initial_rebalance_delay_ms: 0,
             ..Settings::default()
         })
     }
 
-    fn with(settings: Settings) -> Self {
+    fn with_settings(settings: Settings) -> Self {
         let now = Now {
             monotonic: Monotonic(1_000_000),
             wall: Wall(1_700_000_000_000),
         };
-        let mut world = Self {
+        let mut harness = Self {
             coordinator: Coordinator::new(settings.clone(), now),
             settings,
             now,
             log: Vec::new(),
-            log_start: 0,
-            waiting: VecDeque::new(),
-            answers: BTreeMap::new(),
-            answered: Vec::new(),
-            commits: true,
-            requests: 0,
+            log_start_offset: 0,
+            pending_appends: VecDeque::new(),
+            responses: BTreeMap::new(),
+            response_order: Vec::new(),
+            auto_commit: true,
+            request_count: 0,
         };
-        world.load();
-        world
+        harness.load();
+        harness
     }
 
-    /// Reads the log into a new coordinator; appends without an outcome are lost.
+    /// Replays the log into a new coordinator. In-flight appends are lost.
     fn restart(&mut self) {
         self.coordinator = Coordinator::new(self.settings.clone(), self.now);
-        self.waiting.clear();
+        self.pending_appends.clear();
         self.replay();
         self.load();
     }
 
     fn replay(&mut self) {
-        for batch in &self.log[self.log_start..] {
+        for batch in &self.log[self.log_start_offset..] {
             for record in batch {
                 self.coordinator
                     .replay(&record.key, record.value.as_ref())
@@ -95,48 +95,48 @@ impl World {
 
     fn load(&mut self) {
         let mut out = Vec::new();
-        self.coordinator.loaded(self.now, &mut out);
-        self.perform(out);
+        self.coordinator.finish_loading(self.now, &mut out);
+        self.apply_effects(out);
     }
 
-    fn perform(&mut self, out: GroupEffects) {
+    fn apply_effects(&mut self, out: GroupEffects) {
         for effect in out {
             match effect {
-                GroupEffect::Reply { id, answer } => {
-                    self.answered.push(id);
+                GroupEffect::Reply { id, response } => {
+                    self.response_order.push(id);
                     assert!(
-                        self.answers.insert(id, answer).is_none(),
-                        "{id:?} was answered twice"
+                        self.responses.insert(id, response).is_none(),
+                        "{id:?} received two responses"
                     );
                 }
                 GroupEffect::Append { token, records } => {
                     assert!(!records.is_empty());
-                    self.waiting.push_back((token, records));
+                    self.pending_appends.push_back((token, records));
                 }
                 GroupEffect::Rebalance(_) => {}
-                GroupEffect::MoveLogStart(offset) => {
+                GroupEffect::AdvanceLogStart(offset) => {
                     let start = usize::try_from(offset.0).unwrap();
-                    assert!(start >= self.log_start && start < self.log.len());
-                    self.log_start = start;
+                    assert!(start >= self.log_start_offset && start < self.log.len());
+                    self.log_start_offset = start;
                 }
             }
         }
-        if self.commits {
+        if self.auto_commit {
             self.commit_all();
         }
     }
 
-    /// Commits the oldest append that waits.
+    /// Commits the oldest pending append.
     fn commit_one(&mut self) -> bool {
-        let Some((token, records)) = self.waiting.pop_front() else {
+        let Some((token, records)) = self.pending_appends.pop_front() else {
             return false;
         };
         let offset = Offset(self.log.len() as u64);
         self.log.push(records);
         let mut out = Vec::new();
         self.coordinator
-            .appended(token, Ok(offset), self.now, &mut out);
-        self.perform(out);
+            .complete_append(token, Ok(offset), self.now, &mut out);
+        self.apply_effects(out);
         true
     }
 
@@ -144,22 +144,22 @@ impl World {
         while self.commit_one() {}
     }
 
-    /// Refuses the oldest append that waits.
+    /// Fails the oldest pending append.
     fn fail_one(&mut self, rejection: Rejection) -> bool {
-        let Some((token, _)) = self.waiting.pop_front() else {
+        let Some((token, _)) = self.pending_appends.pop_front() else {
             return false;
         };
         let mut out = Vec::new();
         self.coordinator
-            .appended(token, Err(rejection), self.now, &mut out);
-        self.perform(out);
+            .complete_append(token, Err(rejection), self.now, &mut out);
+        self.apply_effects(out);
         true
     }
 
-    /// Asks; the answer may come later.
-    fn ask(&mut self, group: &str, action: GroupAction) -> RequestId {
-        self.requests += 1;
-        let id = RequestId(self.requests);
+    /// Sends a request. The response may arrive later.
+    fn send(&mut self, group: &str, action: GroupAction) -> RequestId {
+        self.request_count += 1;
+        let id = RequestId(self.request_count);
         let request = GroupRequest {
             coordinator: partition(0, 0),
             group: group.to_string(),
@@ -167,57 +167,57 @@ impl World {
         };
         let mut out = Vec::new();
         self.coordinator.handle(id, request, self.now, &mut out);
-        self.perform(out);
+        self.apply_effects(out);
         id
     }
 
-    /// Asks for what is answered at once.
-    fn ask_now(&mut self, group: &str, action: GroupAction) -> Answer {
-        let id = self.ask(group, action);
-        self.answer(id)
+    /// Sends a request that must complete immediately, and returns its response.
+    fn call(&mut self, group: &str, action: GroupAction) -> GroupResult {
+        let id = self.send(group, action);
+        self.take_response(id)
     }
 
-    fn answer(&mut self, id: RequestId) -> Answer {
-        self.answers
+    fn take_response(&mut self, id: RequestId) -> GroupResult {
+        self.responses
             .remove(&id)
-            .unwrap_or_else(|| panic!("{id:?} has no answer"))
+            .unwrap_or_else(|| panic!("{id:?} has no response"))
     }
 
     fn is_waiting(&self, id: RequestId) -> bool {
-        !self.answers.contains_key(&id)
+        !self.responses.contains_key(&id)
     }
 
     fn joined(&mut self, id: RequestId) -> Joined {
-        match self.answer(id) {
+        match self.take_response(id) {
             Ok(GroupResponse::Joined(joined)) => joined,
             other => panic!("{other:?}"),
         }
     }
 
     fn assignment(&mut self, id: RequestId) -> Bytes {
-        match self.answer(id) {
+        match self.take_response(id) {
             Ok(GroupResponse::Synced { assignment, .. }) => assignment,
             other => panic!("{other:?}"),
         }
     }
 
     fn rejection(&mut self, id: RequestId) -> Rejection {
-        self.answer(id).unwrap_err()
+        self.take_response(id).unwrap_err()
     }
 
-    /// Lets time pass, with timers served as soon as they are due.
-    fn pass_ms(&mut self, ms: u64) {
+    /// Advances time and runs each timer at its deadline.
+    fn advance_ms(&mut self, ms: u64) {
         let until = self.now.monotonic.plus_ms(ms);
         while let Some(at) = self.coordinator.next_wake().filter(|at| *at <= until) {
             let at = at.max(self.now.monotonic);
-            self.sleep_ms(at.0.saturating_sub(self.now.monotonic.0).div_ceil(1_000));
+            self.advance_clock_ms(at.0.saturating_sub(self.now.monotonic.0).div_ceil(1_000));
             self.tick();
         }
-        self.sleep_ms(until.ms_since(self.now.monotonic));
+        self.advance_clock_ms(until.ms_since(self.now.monotonic));
     }
 
-    /// Lets time pass without a tick.
-    fn sleep_ms(&mut self, ms: u64) {
+    /// Advances time without running timers.
+    fn advance_clock_ms(&mut self, ms: u64) {
         self.now.monotonic = self.now.monotonic.plus_ms(ms);
         self.now.wall.0 += ms;
     }
@@ -225,11 +225,11 @@ impl World {
     fn tick(&mut self) {
         let mut out = Vec::new();
         self.coordinator.tick(self.now, &mut out);
-        self.perform(out);
+        self.apply_effects(out);
     }
 
     fn describe(&mut self, group: &str) -> GroupDescription {
-        match self.ask_now(group, GroupAction::Describe) {
+        match self.call(group, GroupAction::Describe) {
             Ok(GroupResponse::Described(description)) => description,
             other => panic!("{other:?}"),
         }
@@ -240,29 +240,29 @@ impl World {
     }
 
     fn heartbeat(&mut self, group: &str, fence: &MemberFence) -> Result<(), Rejection> {
-        self.ask_now(group, GroupAction::Heartbeat(fence.clone()))
+        self.call(group, GroupAction::Heartbeat(fence.clone()))
             .map(drop)
     }
 
-    /// A commit of `offset` to partition 0 of topic 1.
+    /// Commits `offset` for partition 0 of topic 1.
     fn commit(
         &mut self,
         group: &str,
         fence: Option<&MemberFence>,
         offset: u64,
     ) -> Result<(), Rejection> {
-        match self.ask_now(group, commit(fence, partition(1, 0), offset))? {
+        match self.call(group, commit(fence, partition(1, 0), offset))? {
             GroupResponse::Committed(results) => results[0].1,
             other => panic!("{other:?}"),
         }
     }
 
     fn offsets(&mut self, group: &str) -> Vec<(PartitionId, u64)> {
-        let wanted = OffsetsWanted {
+        let request = OffsetFetch {
             fence: None,
             partitions: None,
         };
-        match self.ask_now(group, GroupAction::Committed(wanted)) {
+        match self.call(group, GroupAction::FetchOffsets(request)) {
             Ok(GroupResponse::Offsets(offsets)) => offsets
                 .iter()
                 .map(|stored| (stored.partition, stored.offset.0))
@@ -276,33 +276,33 @@ impl World {
         let offsets = self.offsets(group);
         offsets
             .iter()
-            .find(|(at, _)| *at == partition(1, 0))
+            .find(|(id, _)| *id == partition(1, 0))
             .map(|(_, offset)| *offset)
     }
 
-    /// A stable group of these members; their fences.
-    fn stable(&mut self, group: &str, members: &[&str]) -> Vec<MemberFence> {
-        self.stable_of(group, members.iter().map(|name| join(name)).collect())
+    /// Creates a stable group with these members and returns their fences.
+    fn stable_group(&mut self, group: &str, members: &[&str]) -> Vec<MemberFence> {
+        self.stable_group_from(group, members.iter().map(|name| join(name)).collect())
     }
 
-    fn stable_of(&mut self, group: &str, joins: Vec<Join>) -> Vec<MemberFence> {
+    fn stable_group_from(&mut self, group: &str, joins: Vec<Join>) -> Vec<MemberFence> {
         let mut joining: Vec<(Join, RequestId)> = Vec::new();
         for join in joins {
-            let id = self.ask(group, GroupAction::Join(join.clone()));
-            let mut again = Vec::new();
+            let id = self.send(group, GroupAction::Join(join.clone()));
+            let mut pending = Vec::new();
             for (earlier, id) in &joining {
                 let mut earlier = earlier.clone();
                 let id = *id;
                 if !self.is_waiting(id) {
                     earlier.member_id = self.joined(id).member_id;
-                    let id = self.ask(group, GroupAction::Join(earlier.clone()));
-                    again.push((earlier, id));
+                    let id = self.send(group, GroupAction::Join(earlier.clone()));
+                    pending.push((earlier, id));
                 } else {
-                    again.push((earlier, id));
+                    pending.push((earlier, id));
                 }
             }
-            again.push((join, id));
-            joining = again;
+            pending.push((join, id));
+            joining = pending;
         }
         let mut joined: Vec<(Option<String>, Joined)> = Vec::new();
         for (join, id) in joining {
@@ -311,23 +311,23 @@ impl World {
         self.sync_all(group, &joined)
     }
 
-    /// Lets all of a generation sync.
+    /// Sends SyncGroup for every member of a generation.
     fn sync_all(&mut self, group: &str, joined: &[(Option<String>, Joined)]) -> Vec<MemberFence> {
         let mut fences = Vec::new();
         let mut syncs = Vec::new();
-        let all: Vec<String> = joined
+        let member_ids: Vec<String> = joined
             .iter()
             .map(|(_, joined)| joined.member_id.clone())
             .collect();
         for (instance, joined) in joined {
             let fence = fence(joined, instance.as_deref());
-            let assignments = all
+            let assignments = member_ids
                 .iter()
                 .filter(|_| joined.leader == joined.member_id)
                 .map(|id| (id.clone(), Bytes::from(format!("for {id}"))))
                 .collect();
             syncs.push((
-                self.ask(group, sync(&fence, assignments)),
+                self.send(group, sync(&fence, assignments)),
                 joined.member_id.clone(),
             ));
             fences.push(fence);
@@ -351,7 +351,7 @@ fn topic_id(topic: u8) -> TopicId {
     TopicId([topic; 16])
 }
 
-/// A first join of a consumer whose member id will be its name.
+/// The first join request of a consumer whose member id will be `name`.
 fn join(name: &str) -> Join {
     Join {
         member_id: String::new(),
@@ -370,7 +370,7 @@ fn join(name: &str) -> Join {
     }
 }
 
-/// A join of a static member.
+/// The first join request of a static member.
 fn static_join(name: &str, instance: &str) -> Join {
     Join {
         instance_id: Some(instance.to_string()),
@@ -379,7 +379,7 @@ fn static_join(name: &str, instance: &str) -> Join {
     }
 }
 
-/// A join of one who is a member already.
+/// A join request from an existing member.
 fn rejoin(name: &str) -> Join {
     Join {
         member_id: name.to_string(),
@@ -387,7 +387,7 @@ fn rejoin(name: &str) -> Join {
     }
 }
 
-fn offering(join: Join, protocols: &[&str]) -> Join {
+fn with_protocols(join: Join, protocols: &[&str]) -> Join {
     let protocols = protocols
         .iter()
         .map(|name| (name.to_string(), Bytes::new()));

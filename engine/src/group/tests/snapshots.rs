@@ -1,8 +1,8 @@
-//! Snapshots keep the log short and lose nothing.
+//! Tests that snapshots bound the log size without losing state.
 
 use super::*;
 
-fn small() -> Settings {
+fn small_part_settings() -> Settings {
     Settings {
         initial_rebalance_delay_ms: 0,
         snapshot_part_bytes: 300,
@@ -11,203 +11,207 @@ fn small() -> Settings {
     }
 }
 
-fn begin(world: &mut World) {
+fn begin_snapshot(harness: &mut Harness) {
     let mut out = Vec::new();
-    world.coordinator.begin_snapshot(world.now, &mut out);
-    world.perform(out);
+    harness.coordinator.begin_snapshot(harness.now, &mut out);
+    harness.apply_effects(out);
 }
 
-fn filled() -> World {
-    let mut world = World::with(small());
+fn populated_harness() -> Harness {
+    let mut harness = Harness::with_settings(small_part_settings());
     for number in 0..10 {
         let group = format!("g{number}");
-        world.stable(&group, &["a", "b"]);
+        harness.stable_group(&group, &["a", "b"]);
     }
     for number in 0..10 {
         for index in 0..20 {
-            let at = partition(1, index);
-            world
-                .ask_now(&format!("s{number}"), commit(None, at, u64::from(index)))
+            let target = partition(1, index);
+            harness
+                .call(
+                    &format!("s{number}"),
+                    commit(None, target, u64::from(index)),
+                )
                 .unwrap();
         }
     }
-    world
+    harness
 }
 
 #[test]
-fn a_restart_from_a_snapshot_finds_everything() {
-    let mut world = filled();
-    let before = world.everything();
-    let size = world.log.len();
-    begin(&mut world);
-    assert!(world.log_start >= size);
+fn restart_from_snapshot_restores_all_state() {
+    let mut harness = populated_harness();
+    let before = harness.dump_state();
+    let size = harness.log.len();
+    begin_snapshot(&mut harness);
+    assert!(harness.log_start_offset >= size);
     assert!(
-        world.log.len() - world.log_start > 20,
-        "the snapshot has parts"
+        harness.log.len() - harness.log_start_offset > 20,
+        "the snapshot should have many parts"
     );
-    assert_eq!(world.coordinator.bytes_since_snapshot(), 0);
-    world.restart();
-    assert_eq!(world.everything(), before);
-    assert_eq!(world.coordinator.bytes_since_snapshot(), 0);
+    assert_eq!(harness.coordinator.bytes_since_snapshot(), 0);
+    harness.restart();
+    assert_eq!(harness.dump_state(), before);
+    assert_eq!(harness.coordinator.bytes_since_snapshot(), 0);
 }
 
 #[test]
-fn appends_between_the_parts_win() {
-    let mut world = filled();
-    world.commits = false;
-    begin(&mut world);
+fn interleaved_appends_override_snapshot_records() {
+    let mut harness = populated_harness();
+    harness.auto_commit = false;
+    begin_snapshot(&mut harness);
     let mut round = 0;
-    while !world.waiting.is_empty() {
-        // In flight while the part before it is committed and the next one is made.
+    while !harness.pending_appends.is_empty() {
+        // These commits are in flight while the previous part is committed and the next one is
+        // built.
         for number in 0..10 {
-            let at = partition(1, round % 20);
-            world.ask(
+            let target = partition(1, round % 20);
+            harness.send(
                 &format!("s{number}"),
-                commit(None, at, 1_000 + u64::from(round)),
+                commit(None, target, 1_000 + u64::from(round)),
             );
         }
         match round {
-            3 => drop(world.ask("s9", GroupAction::Delete)),
-            5 => drop(world.ask("s8", GroupAction::DeleteOffsets(vec![partition(1, 19)]))),
-            7 => drop(world.ask("g9", leave("a"))),
+            3 => drop(harness.send("s9", GroupAction::Delete)),
+            5 => drop(harness.send("s8", GroupAction::DeleteOffsets(vec![partition(1, 19)]))),
+            7 => drop(harness.send("g9", leave("a"))),
             _ => {}
         }
-        let waiting = world.waiting.len();
+        let waiting = harness.pending_appends.len();
         for _ in 0..waiting {
-            world.commit_one();
+            harness.commit_one();
         }
         round += 1;
         assert!(round < 1_000);
-        if world.log_start > 0 {
+        if harness.log_start_offset > 0 {
             break;
         }
     }
-    world.commit_all();
-    assert!(world.log_start > 0);
-    world.commits = true;
+    harness.commit_all();
+    assert!(harness.log_start_offset > 0);
+    harness.auto_commit = true;
     let offsets: Vec<_> = (0..10)
-        .map(|number| world.offsets(&format!("s{number}")))
+        .map(|number| harness.offsets(&format!("s{number}")))
         .collect();
-    world.restart();
+    harness.restart();
     let after: Vec<_> = (0..10)
-        .map(|number| world.offsets(&format!("s{number}")))
+        .map(|number| harness.offsets(&format!("s{number}")))
         .collect();
     assert_eq!(after, offsets);
-    assert_eq!(world.state("g0"), GroupState::Stable);
+    assert_eq!(harness.state("g0"), GroupState::Stable);
 }
 
 #[test]
-fn what_lies_before_a_snapshot_does_not_matter() {
-    let mut world = filled();
-    world.commits = false;
-    begin(&mut world);
-    // A copy of what has just been removed falls behind the removal.
+fn records_before_snapshot_do_not_affect_replay() {
+    let mut harness = populated_harness();
+    harness.auto_commit = false;
+    begin_snapshot(&mut harness);
+    // Snapshot records of just deleted keys are appended after their tombstones.
     for number in 0..10 {
-        world.commit_one();
-        world.ask(&format!("s{number}"), GroupAction::Delete);
-        world.ask(
+        harness.commit_one();
+        harness.send(&format!("s{number}"), GroupAction::Delete);
+        harness.send(
             &format!("s{number}"),
             GroupAction::DeleteOffsets(vec![partition(1, 3)]),
         );
-        world.ask("g1", commit(None, partition(2, 0), 1));
+        harness.send("g1", commit(None, partition(2, 0), 1));
     }
-    world.commit_all();
-    world.commits = true;
-    let first = world.log_start;
+    harness.commit_all();
+    harness.auto_commit = true;
+    let first = harness.log_start_offset;
     assert!(first > 0);
-    begin(&mut world);
-    let newest = world.log_start;
+    begin_snapshot(&mut harness);
+    let newest = harness.log_start_offset;
     assert!(newest > first);
-    let before = world.everything();
+    let before = harness.dump_state();
     for start in 0..=newest {
-        world.log_start = start;
-        world.restart();
-        assert_eq!(world.everything(), before, "from {start}");
+        harness.log_start_offset = start;
+        harness.restart();
+        assert_eq!(harness.dump_state(), before, "from {start}");
     }
 }
 
 #[test]
-fn an_append_in_flight_when_a_snapshot_begins_is_in_it() {
-    let mut world = World::with(small());
-    world.commits = false;
-    let first = world.ask("g", commit(None, partition(1, 0), 5));
-    let failing = world.ask("h", commit(None, partition(1, 0), 6));
-    begin(&mut world);
-    world.commit_one();
-    world.fail_one(Rejection::PolicyViolation);
-    world.commit_all();
-    assert!(world.answer(first).is_ok() && world.answer(failing).is_err());
-    assert!(world.log_start > 0);
-    world.restart();
-    assert_eq!(world.offset("g"), Some(5));
-    assert_eq!(world.offset("h"), None);
+fn snapshot_includes_append_in_flight_at_its_start() {
+    let mut harness = Harness::with_settings(small_part_settings());
+    harness.auto_commit = false;
+    let first = harness.send("g", commit(None, partition(1, 0), 5));
+    let failing = harness.send("h", commit(None, partition(1, 0), 6));
+    begin_snapshot(&mut harness);
+    harness.commit_one();
+    harness.fail_one(Rejection::PolicyViolation);
+    harness.commit_all();
+    assert!(harness.take_response(first).is_ok() && harness.take_response(failing).is_err());
+    assert!(harness.log_start_offset > 0);
+    harness.restart();
+    assert_eq!(harness.offset("g"), Some(5));
+    assert_eq!(harness.offset("h"), None);
 }
 
 #[test]
-fn an_unfinished_snapshot_moves_nothing() {
-    let mut world = filled();
-    let before = world.everything();
-    world.commits = false;
-    begin(&mut world);
+fn unfinished_snapshot_does_not_advance_log_start() {
+    let mut harness = populated_harness();
+    let before = harness.dump_state();
+    harness.auto_commit = false;
+    begin_snapshot(&mut harness);
     for _ in 0..5 {
-        world.commit_one();
+        harness.commit_one();
     }
-    assert_eq!(world.log_start, 0);
-    world.restart();
-    world.commits = true;
-    assert_eq!(world.everything(), before);
-    // The next one is whole.
-    begin(&mut world);
-    assert!(world.log_start > 0);
-    world.restart();
-    assert_eq!(world.everything(), before);
+    assert_eq!(harness.log_start_offset, 0);
+    harness.restart();
+    harness.auto_commit = true;
+    assert_eq!(harness.dump_state(), before);
+    // The next snapshot completes.
+    begin_snapshot(&mut harness);
+    assert!(harness.log_start_offset > 0);
+    harness.restart();
+    assert_eq!(harness.dump_state(), before);
 }
 
 #[test]
-fn a_failed_part_gives_the_snapshot_up_and_another_follows() {
-    let mut world = World::with(Settings {
+fn snapshot_is_retried_after_failed_part() {
+    let mut harness = Harness::with_settings(Settings {
         snapshot_interval_bytes: 1_000,
-        ..small()
+        ..small_part_settings()
     });
-    world.commits = false;
+    harness.auto_commit = false;
     for index in 0..100 {
-        world.ask("g", commit(None, partition(1, index), 1));
+        harness.send("g", commit(None, partition(1, index), 1));
     }
-    while world.waiting.len() > 1 {
-        world.commit_one();
+    while harness.pending_appends.len() > 1 {
+        harness.commit_one();
     }
-    world.commit_one();
-    let parts = world.waiting.len();
+    harness.commit_one();
+    let parts = harness.pending_appends.len();
     assert_eq!(parts, 1);
-    world.fail_one(Rejection::PolicyViolation);
-    assert!(world.waiting.is_empty());
-    assert_eq!(world.log_start, 0);
-    world.commits = true;
-    world.pass_ms(1_001);
-    assert!(world.log_start > 0);
-    world.restart();
-    assert_eq!(world.offsets("g").len(), 100);
+    harness.fail_one(Rejection::PolicyViolation);
+    assert!(harness.pending_appends.is_empty());
+    assert_eq!(harness.log_start_offset, 0);
+    harness.auto_commit = true;
+    harness.advance_ms(1_001);
+    assert!(harness.log_start_offset > 0);
+    harness.restart();
+    assert_eq!(harness.offsets("g").len(), 100);
 }
 
 #[test]
-fn snapshots_begin_by_themselves_and_the_log_stays_short() {
-    let mut world = World::with(Settings {
+fn automatic_snapshots_bound_log_size() {
+    let mut harness = Harness::with_settings(Settings {
         snapshot_interval_bytes: 10_000,
-        ..small()
+        ..small_part_settings()
     });
-    let fences = world.stable("g", &["a"]);
+    let fences = harness.stable_group("g", &["a"]);
     for offset in 0..10_000 {
-        world.commit("g", Some(&fences[0]), offset).unwrap();
+        harness.commit("g", Some(&fences[0]), offset).unwrap();
     }
-    let kept: usize = world.log[world.log_start..]
+    let retained_bytes: usize = harness.log[harness.log_start_offset..]
         .iter()
         .flatten()
         .map(GroupRecord::bytes_len)
         .sum();
-    assert!(kept < 15_000, "{kept}");
-    assert!(world.coordinator.bytes_since_snapshot() <= 10_100);
-    world.restart();
-    assert!(world.coordinator.bytes_since_snapshot() <= 10_100);
-    assert_eq!(world.offset("g"), Some(9_999));
-    assert_eq!(world.heartbeat("g", &fences[0]), Ok(()));
+    assert!(retained_bytes < 15_000, "{retained_bytes}");
+    assert!(harness.coordinator.bytes_since_snapshot() <= 10_100);
+    harness.restart();
+    assert!(harness.coordinator.bytes_since_snapshot() <= 10_100);
+    assert_eq!(harness.offset("g"), Some(9_999));
+    assert_eq!(harness.heartbeat("g", &fences[0]), Ok(()));
 }

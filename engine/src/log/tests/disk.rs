@@ -1,7 +1,7 @@
-//! A disk in memory that forgets what was not made durable.
+//! An in-memory disk that loses non-durable data in a crash.
 //!
-//! Requests wait until the test completes them, in any order. A crash applies each waiting one wholly,
-//! in part or not at all, and whatever of an extension was not made durable may go, too.
+//! Requests stay pending until the test completes them, in any order. A crash applies each pending
+//! request fully, partially or not at all, and may drop unsynced file extensions.
 
 use std::collections::BTreeMap;
 use std::string::String;
@@ -9,7 +9,7 @@ use std::vec::Vec;
 
 use bytes::Bytes;
 
-use super::random::Random;
+use super::rng::Rng;
 use crate::disk::{DiskError, DiskReply, DiskRequest, DiskResult, LogFile, OperationId};
 use crate::effect::Effect;
 use crate::limits::BLOCK_BYTES;
@@ -19,23 +19,23 @@ const SECTOR_BYTES: usize = 512;
 #[derive(Clone, Debug, Default)]
 pub struct File {
     pub bytes: Vec<u8>,
-    /// Up to here the length is durable.
+    /// The durable file length.
     durable_bytes: usize,
-    /// One past the last byte ever written that is not an extension's zero.
+    /// End of the written data, excluding preallocated zeros.
     written_bytes: usize,
 }
 
-/// Chooses requests.
-pub type IsIt = fn(&DiskRequest) -> bool;
+/// A filter on disk requests.
+pub type RequestPredicate = fn(&DiskRequest) -> bool;
 
 #[derive(Debug, Default)]
 pub struct Disk {
-    /// `None`: there is no folder.
+    /// `None` if the directory does not exist.
     pub files: Option<BTreeMap<LogFile, File>>,
-    pub waiting: Vec<(OperationId, DiskRequest)>,
-    /// The next write, sync and such for which this is true fails so.
-    pub fail_next: Option<(IsIt, DiskError)>,
-    /// Not a byte is free: no file is made, and none grows.
+    pub pending: Vec<(OperationId, DiskRequest)>,
+    /// Fails the next matching request with this error.
+    pub fail_next: Option<(RequestPredicate, DiskError)>,
+    /// Simulates a full disk: files cannot be created or grown.
     pub is_full: bool,
     pub requests: Vec<DiskRequest>,
 }
@@ -71,19 +71,19 @@ fn blocks(request: &DiskRequest) -> Option<(LogFile, u64, u64)> {
 
 impl Disk {
     /// Takes the disk requests out of `effects`.
-    pub fn take(&mut self, effects: &mut Vec<Effect>) {
+    pub fn submit(&mut self, effects: &mut Vec<Effect>) {
         for effect in effects.drain(..) {
             let Effect::Disk {
                 operation, request, ..
             } = effect
             else {
-                panic!("a log asks for nothing but its disk: {effect:?}");
+                panic!("unexpected non-disk effect: {effect:?}");
             };
             request.assert_aligned();
             self.assert_disjoint(&request);
             self.assert_no_zeros_over_data(&request);
             self.requests.push(request.clone());
-            self.waiting.push((operation, request));
+            self.pending.push((operation, request));
         }
     }
 
@@ -91,7 +91,7 @@ impl Disk {
         let Some((file, from, to)) = blocks(new) else {
             return;
         };
-        for (_, other) in &self.waiting {
+        for (_, other) in &self.pending {
             if let Some((other_file, other_from, other_to)) = blocks(other) {
                 assert!(
                     file != other_file || to <= other_from || other_to <= from,
@@ -104,7 +104,7 @@ impl Disk {
     fn assert_no_zeros_over_data(&self, new: &DiskRequest) {
         if let DiskRequest::Extend { file, from, .. } = new {
             let written = self.file(file.file).map_or(0, |file| file.written_bytes) as u64;
-            assert!(from.get() >= written, "zeros over data: {new:?}");
+            assert!(from.get() >= written, "extension overwrites data: {new:?}");
         }
     }
 
@@ -116,23 +116,23 @@ impl Disk {
         self.files.as_mut().unwrap().get_mut(&file).unwrap()
     }
 
-    /// Completes the waiting request at `at`.
-    pub fn complete(&mut self, at: usize) -> (OperationId, DiskResult) {
-        let (operation, request) = self.waiting.remove(at);
-        if let Some((is_it, error)) = &self.fail_next
-            && is_it(&request)
+    /// Completes the pending request at `index`.
+    pub fn complete(&mut self, index: usize) -> (OperationId, DiskResult) {
+        let (operation, request) = self.pending.remove(index);
+        if let Some((predicate, error)) = &self.fail_next
+            && predicate(&request)
         {
             let error = error.clone();
             self.fail_next = None;
             return (operation, Err(error));
         }
-        if self.is_full && self.needs_room(&request) {
+        if self.is_full && self.needs_space(&request) {
             return (operation, Err(DiskError::Full));
         }
         (operation, self.perform(&request))
     }
 
-    fn needs_room(&self, request: &DiskRequest) -> bool {
+    fn needs_space(&self, request: &DiskRequest) -> bool {
         match request {
             DiskRequest::Create { .. } | DiskRequest::Replace { .. } => true,
             DiskRequest::Write { file, .. } | DiskRequest::Extend { file, .. } => {
@@ -165,15 +165,12 @@ impl Disk {
                 });
                 return Ok(DiskReply::Files(files));
             }
-            DiskRequest::Create {
-                file,
-                written_bytes,
-            } => {
+            DiskRequest::Create { file, zeroed_bytes } => {
                 let files = self.files.get_or_insert_default();
                 if files.contains_key(&file.file) {
                     return Err(DiskError::Failed(String::from("exists")));
                 }
-                let bytes = *written_bytes as usize;
+                let bytes = *zeroed_bytes as usize;
                 files.insert(
                     file.file,
                     File {
@@ -188,7 +185,7 @@ impl Disk {
                 position,
                 length_bytes,
             } => {
-                assert!(*length_bytes > 0, "an empty read: {request:?}");
+                assert!(*length_bytes > 0, "zero-length read: {request:?}");
                 let bytes = &self.file(file.file).unwrap().bytes;
                 let start = (position.get() as usize).min(bytes.len());
                 let end = (start + length_bytes).min(bytes.len());
@@ -224,12 +221,12 @@ impl Disk {
                 };
             }
             DiskRequest::Remove { files, .. } => {
-                if let Some(there) = &mut self.files {
-                    there.retain(|name, _| !files.contains(name));
+                if let Some(existing) = &mut self.files {
+                    existing.retain(|name, _| !files.contains(name));
                 }
             }
-            DiskRequest::RemoveFolder { .. } => self.files = None,
-            DiskRequest::Turn { .. } => {}
+            DiskRequest::RemoveDirectory { .. } => self.files = None,
+            DiskRequest::Yield { .. } => {}
         }
         Ok(DiskReply::Done)
     }
@@ -267,30 +264,30 @@ impl Disk {
         file.bytes[from..to].fill(0);
     }
 
-    /// Power fails: what is in flight lands, is torn, or is lost; in any order.
-    pub fn crash(&mut self, random: &mut Random) {
-        let mut waiting = std::mem::take(&mut self.waiting);
-        while !waiting.is_empty() {
-            let at = random.below(waiting.len() as u64) as usize;
-            let (_, request) = waiting.swap_remove(at);
-            match random.below(3) {
+    /// Simulates a power loss. Pending requests are applied, torn or dropped, in random order.
+    pub fn crash(&mut self, rng: &mut Rng) {
+        let mut pending = std::mem::take(&mut self.pending);
+        while !pending.is_empty() {
+            let index = rng.below(pending.len() as u64) as usize;
+            let (_, request) = pending.swap_remove(index);
+            match rng.below(3) {
                 0 => {}
                 1 => {
                     let _ = self.perform(&request);
                 }
-                _ => self.perform_in_part(&request, random),
+                _ => self.perform_partially(&request, rng),
             }
         }
         for file in self.files.iter_mut().flat_map(|files| files.values_mut()) {
             let lost = file.bytes.len().saturating_sub(file.durable_bytes) as u64;
-            let kept = file.bytes.len() - random.below(lost + 1) as usize;
+            let kept = file.bytes.len() - rng.below(lost + 1) as usize;
             file.bytes.truncate(kept);
             file.durable_bytes = file.durable_bytes.min(kept);
         }
         self.fail_next = None;
     }
 
-    fn perform_in_part(&mut self, request: &DiskRequest, random: &mut Random) {
+    fn perform_partially(&mut self, request: &DiskRequest, rng: &mut Rng) {
         match request {
             DiskRequest::Write {
                 file,
@@ -298,24 +295,22 @@ impl Disk {
                 parts,
             } if self.file(file.file).is_some() => {
                 let file = file.file;
-                self.write(file, position.get() as usize, parts, |_| {
-                    random.below(2) == 0
-                });
+                self.write(file, position.get() as usize, parts, |_| rng.below(2) == 0);
             }
             DiskRequest::Create { file, .. } => {
                 let files = self.files.get_or_insert_default();
-                if random.below(2) == 0 {
+                if rng.below(2) == 0 {
                     files.entry(file.file).or_default();
                 }
             }
             DiskRequest::Remove { files, .. } => {
-                if let Some(there) = &mut self.files {
-                    there.retain(|name, _| !files.contains(name) || random.below(2) == 0);
+                if let Some(existing) = &mut self.files {
+                    existing.retain(|name, _| !files.contains(name) || rng.below(2) == 0);
                 }
             }
-            DiskRequest::RemoveFolder { .. } => {
-                if let Some(there) = &mut self.files {
-                    there.retain(|_, _| random.below(2) == 0);
+            DiskRequest::RemoveDirectory { .. } => {
+                if let Some(existing) = &mut self.files {
+                    existing.retain(|_, _| rng.below(2) == 0);
                 }
             }
             _ => {}

@@ -1,4 +1,4 @@
-//! Faults of disks, and what a damaged log may still do.
+//! Disk faults and the behavior of corrupt logs.
 
 use std::vec::Vec;
 
@@ -6,9 +6,9 @@ use bytes::Bytes;
 
 use super::harness::{Harness, batch, settings};
 use crate::disk::{DiskError, DiskRequest, LogFile};
-use crate::identity::Offset;
+use crate::ids::Offset;
 use crate::limits::BLOCK_BYTES;
-use crate::log::{LogFault, LogPhase, LogProgress, LogSettings};
+use crate::log::{LogError, LogPhase, LogProgress, LogSettings};
 
 const FIRST: LogFile = LogFile::Segment(Offset(0));
 
@@ -28,7 +28,7 @@ fn batch_with_zero_crc() -> Bytes {
     let mut rows: Vec<(u32, u32)> = (0..32)
         .map(|bit| (crc_of(1 << bit) ^ constant, 1 << bit))
         .collect();
-    let (mut left, mut word) = (constant, 0_u32);
+    let (mut remaining, mut word) = (constant, 0_u32);
     for bit in (0..32).rev() {
         let Some(at) = rows.iter().position(|(crc, _)| crc >> bit & 1 == 1) else {
             continue;
@@ -39,12 +39,12 @@ fn batch_with_zero_crc() -> Bytes {
                 *row = (row.0 ^ pivot, row.1 ^ bits);
             }
         }
-        if left >> bit & 1 == 1 {
-            left ^= pivot;
+        if remaining >> bit & 1 == 1 {
+            remaining ^= pivot;
             word ^= bits;
         }
     }
-    assert_eq!(left, 0);
+    assert_eq!(remaining, 0);
     let value = [&[7; 20][..], &word.to_be_bytes()].concat();
     super::harness::batch_of(corelog_batch::Codec::None, &[1_000], &value)
 }
@@ -58,12 +58,12 @@ fn zero_crc_batch_is_still_readable() {
     harness.run();
     let mut harness = harness.reopen_and_run();
     assert_eq!(harness.log.end(), Offset(3));
-    harness.assert_holds_all(0);
+    harness.assert_contents_from(0);
 }
 
 #[test]
 fn zeros_are_never_written_over_data() {
-    // The disk itself refuses an extension below written bytes.
+    // The test disk panics if an extension overlaps written data.
     let mut harness = Harness::new(LogSettings {
         extend_bytes: (BLOCK_BYTES as u64, 64 << 10),
         ..settings()
@@ -73,7 +73,7 @@ fn zeros_are_never_written_over_data() {
         harness.run();
         if round % 10 == 9 {
             let end = harness.log.end().get();
-            harness.call(|log, _, queue| log.cut(Offset(end - 3), queue));
+            harness.call(|log, _, queue| log.truncate(Offset(end - 3), queue));
             harness.durable = Offset(end - 3);
             harness.run();
             harness.appended.split_off(&(end - 3));
@@ -85,33 +85,33 @@ fn zeros_are_never_written_over_data() {
         .iter()
         .filter(|request| matches!(request, DiskRequest::Extend { .. }));
     assert!(extensions.count() > 3);
-    harness.assert_holds_all(0);
+    harness.assert_contents_from(0);
     let mut harness = harness.reopen_and_run();
-    harness.assert_holds_all(0);
+    harness.assert_contents_from(0);
 }
 
 #[test]
-fn end_is_found_from_batches_and_cut_before_appending() {
+fn recovery_truncates_after_last_contiguous_batch() {
     let mut harness = Harness::new(settings());
-    let sizes = harness.append(&[batch(900, 1), batch(900, 2), batch(900, 3)]);
+    let appended = harness.append(&[batch(900, 1), batch(900, 2), batch(900, 3)]);
     harness.run();
-    let batch_bytes = sizes.batches[0].len();
-    // As if the second batch had never landed and the third had.
+    let batch_bytes = appended.batches[0].len();
+    // Simulate a crash that persisted the third batch but not the second.
     let torn = batch_bytes..2 * batch_bytes;
     harness.disk.file_mut(FIRST).bytes[torn].fill(0);
     harness.durable = Offset(0);
     let mut harness = harness.reopen_and_run();
     assert_eq!(harness.log.end(), Offset(1));
-    assert!(harness.recovered().cut_bytes > batch_bytes as u64);
-    let behind = harness.disk.file(FIRST).unwrap().bytes.get(batch_bytes..);
-    assert!(behind.is_none_or(|bytes| bytes.iter().all(|byte| *byte == 0)));
-    // A batch of the same size: the stale third one must not come back behind it.
+    assert!(harness.recovered().truncated_bytes > batch_bytes as u64);
+    let trailing = harness.disk.file(FIRST).unwrap().bytes.get(batch_bytes..);
+    assert!(trailing.is_none_or(|bytes| bytes.iter().all(|byte| *byte == 0)));
+    // Appending a batch of the same size must not resurrect the stale third batch.
     harness.appended.split_off(&1);
     harness.append(&[batch(900, 4)]);
     harness.run();
     let mut harness = harness.reopen_and_run();
     assert_eq!(harness.log.end(), Offset(2));
-    harness.assert_holds_all(0);
+    harness.assert_contents_from(0);
 }
 
 #[test]
@@ -122,17 +122,17 @@ fn zeros_at_the_end_of_a_file_are_not_a_batch() {
     assert!(harness.disk.file(FIRST).unwrap().bytes.len() >= 64 << 10);
     for _ in 0..3 {
         harness = harness.reopen_and_run();
-        assert_eq!(harness.recovered().cut_bytes, 0);
+        assert_eq!(harness.recovered().truncated_bytes, 0);
         harness.append(&[batch(100, 2)]);
         harness.run();
     }
     let mut harness = harness.reopen_and_run();
     assert_eq!(harness.log.end(), Offset(4));
-    harness.assert_holds_all(0);
+    harness.assert_contents_from(0);
 }
 
 #[test]
-fn failed_sync_is_final() {
+fn failed_write_is_fatal() {
     let mut harness = Harness::new(settings());
     harness.append(&[batch(100, 1)]);
     harness.run();
@@ -141,24 +141,24 @@ fn failed_sync_is_final() {
     harness.run();
     assert_eq!(harness.log.phase(), LogPhase::Failed);
     assert!(matches!(
-        harness.fault(),
-        LogFault::Disk(DiskError::Failed(_))
+        harness.error(),
+        LogError::Disk(DiskError::Failed(_))
     ));
     assert_eq!(harness.log.durable_end(), Offset(1));
-    // Nothing is written again, whatever time passes.
+    // No more writes are issued, however much time passes.
     let before = harness.disk.requests.len();
     harness.now_ms += 1 << 40;
     harness.call(|log, now, queue| log.tick(now, queue));
-    harness.call(|log, now, queue| log.retain(now, queue));
+    harness.call(|log, now, queue| log.apply_retention(now, queue));
     harness.call(|log, _, queue| log.stop(Bytes::new(), queue));
     assert_eq!(harness.disk.requests.len(), before);
     assert_eq!(harness.log.phase(), LogPhase::Failed);
-    // What was durable can be read.
+    // Durable records remain readable.
     assert_eq!(harness.read_all(0).unwrap().len(), 1);
 }
 
 #[test]
-fn a_write_that_lands_behind_a_failed_one_acknowledges_nothing() {
+fn write_after_failed_write_is_not_acknowledged() {
     let mut harness = Harness::new(LogSettings {
         parallel_bytes_min: 1,
         ..settings()
@@ -169,7 +169,7 @@ fn a_write_that_lands_behind_a_failed_one_acknowledges_nothing() {
     harness.append(&[batch(20_000, 3)]);
     let waiting: Vec<bool> = harness
         .disk
-        .waiting
+        .pending
         .iter()
         .map(|(_, request)| is_data_write(request))
         .collect();
@@ -180,7 +180,7 @@ fn a_write_that_lands_behind_a_failed_one_acknowledges_nothing() {
 }
 
 #[test]
-fn a_full_disk_ends_writing_but_no_room_ahead_does_not() {
+fn full_disk_is_fatal_for_writes_but_not_preallocation() {
     let is_extension = |request: &DiskRequest| matches!(request, DiskRequest::Extend { .. });
     let mut harness = Harness::new(LogSettings {
         extend_bytes: (BLOCK_BYTES as u64, 1 << 20),
@@ -191,31 +191,31 @@ fn a_full_disk_ends_writing_but_no_room_ahead_does_not() {
         harness.append(&[batch(3_000, round)]);
         harness.run();
     }
-    assert!(harness.progress.contains(&LogProgress::NoRoom));
+    assert!(harness.progress.contains(&LogProgress::NoSpace));
     assert_eq!(harness.log.phase(), LogPhase::Ready);
     assert_eq!(harness.log.durable_end(), Offset(30));
     harness.append(&[batch(100, 1)]);
     harness.disk.fail_next = Some((is_data_write, DiskError::Full));
     harness.run();
     assert_eq!(harness.log.phase(), LogPhase::Failed);
-    assert_eq!(harness.fault(), LogFault::Disk(DiskError::Full));
-    // And after a restart everything acknowledged is served.
+    assert_eq!(harness.error(), LogError::Disk(DiskError::Full));
+    // All acknowledged records are served after a restart.
     let mut harness = harness.reopen_and_run();
     assert!(harness.log.end() >= Offset(30));
-    harness.assert_holds_all(0);
+    harness.assert_contents_from(0);
 }
 
 #[test]
 fn new_segment_is_durable_before_it_is_written() {
     let mut harness = Harness::new(settings());
     harness.append(&[batch(100, 1)]);
-    let next = |harness: &Harness| harness.disk.waiting[0].1.clone();
-    assert_eq!(harness.disk.waiting.len(), 1);
+    let next = |harness: &Harness| harness.disk.pending[0].1.clone();
+    assert_eq!(harness.disk.pending.len(), 1);
     assert!(
         matches!(next(&harness), DiskRequest::Create { file, .. } if file.file == LogFile::State)
     );
     harness.complete(0);
-    assert_eq!(harness.disk.waiting.len(), 1);
+    assert_eq!(harness.disk.pending.len(), 1);
     assert!(
         matches!(next(&harness), DiskRequest::Write { file, .. } if file.file == LogFile::State)
     );
@@ -223,14 +223,14 @@ fn new_segment_is_durable_before_it_is_written() {
     harness.complete_where(
         |request| matches!(request, DiskRequest::Create { file, .. } if file.file == FIRST),
     );
-    assert!(harness.progress.contains(&LogProgress::Begun));
+    assert!(harness.progress.contains(&LogProgress::Initialized));
     assert_eq!(harness.durable, Offset(0));
     harness.complete_where(is_data_write);
     assert_eq!(harness.durable, Offset(1));
 }
 
 #[test]
-fn nothing_is_made_before_the_first_append() {
+fn no_files_are_created_before_first_append() {
     let mut harness = Harness::new(settings());
     harness.begin_epoch(3);
     harness.call(|log, now, queue| log.tick(now, queue));
@@ -240,15 +240,15 @@ fn nothing_is_made_before_the_first_append() {
 }
 
 #[test]
-fn a_bad_batch_found_by_a_read_stops_that_read_alone() {
+fn corrupt_batch_fails_only_its_own_read() {
     let mut harness = Harness::new(settings());
     let appended = harness.append(&[batch(100_000, 1), batch(100_000, 2), batch(100_000, 3)]);
     harness.run();
     let second = appended.batches[0].len() + 5_000;
     harness.disk.file_mut(FIRST).bytes[second] ^= 1;
-    let fault = harness.read(1, 1_000).unwrap_err();
-    let LogFault::Corruption(corruption) = fault else {
-        panic!("{fault:?}");
+    let error = harness.read(1, 1_000).unwrap_err();
+    let LogError::Corruption(corruption) = error else {
+        panic!("{error:?}");
     };
     assert_eq!(corruption.file.file, FIRST);
     assert_eq!(corruption.position.get(), appended.batches[0].len() as u64);
@@ -260,7 +260,7 @@ fn a_bad_batch_found_by_a_read_stops_that_read_alone() {
     assert_eq!(harness.durable, Offset(4));
 }
 
-/// Three batches of that size that were there before this start, and the place of the second one.
+/// Returns a reopened log with three batches, and the position of the second batch.
 fn three_batches(value_bytes: usize) -> (Harness, usize) {
     let mut harness = Harness::new(settings());
     let appended = harness.append(&[1, 2, 3].map(|fill| batch(value_bytes, fill)));
@@ -270,29 +270,29 @@ fn three_batches(value_bytes: usize) -> (Harness, usize) {
 }
 
 #[test]
-fn a_bad_batch_is_not_taken_for_a_lie_of_the_index() {
-    // Behind the header, with an index file and without; then its offset and its length.
-    for (value_bytes, rotten, bit) in [
+fn corrupt_batch_is_not_mistaken_for_wrong_index() {
+    // Corrupt the body, without and with an index file, then the offset and length fields.
+    for (value_bytes, corrupt_byte, bit) in [
         (100_000, 5_000, 1),
         (600_000, 5_000, 1),
         (600_000, 7, 1),
         (600_000, 9, 16),
     ] {
         let (mut harness, second) = three_batches(value_bytes);
-        harness.disk.file_mut(FIRST).bytes[second + rotten] ^= bit;
+        harness.disk.file_mut(FIRST).bytes[second + corrupt_byte] ^= bit;
         for _ in 0..2 {
             harness.read(1, 1_000).unwrap_err();
         }
-        assert_eq!(harness.read(0, 1_000).unwrap().len(), 1, "{rotten}");
-        assert_eq!(harness.read(2, 1_000).unwrap().len(), 1, "{rotten}");
+        assert_eq!(harness.read(0, 1_000).unwrap().len(), 1, "{corrupt_byte}");
+        assert_eq!(harness.read(2, 1_000).unwrap().len(), 1, "{corrupt_byte}");
         harness.append(&[batch(100_000, 4)]);
         harness.run();
-        assert_eq!(harness.read(3, 1_000).unwrap().len(), 1, "{rotten}");
+        assert_eq!(harness.read(3, 1_000).unwrap().len(), 1, "{corrupt_byte}");
     }
 }
 
 #[test]
-fn a_log_that_ends_below_what_was_durable_is_corrupt() {
+fn log_ending_below_durable_end_is_corrupt() {
     let mut harness = Harness::new(settings());
     harness.append(&[batch(100, 1), batch(100, 2)]);
     harness.run();
@@ -310,7 +310,7 @@ fn a_log_that_ends_below_what_was_durable_is_corrupt() {
 }
 
 #[test]
-fn a_file_that_ends_below_the_checkpoint_is_corrupt() {
+fn segment_ending_below_checkpoint_is_corrupt() {
     let mut harness = Harness::new(settings());
     harness.append(&[batch(10_000, 1)]);
     harness.run();
@@ -321,7 +321,7 @@ fn a_file_that_ends_below_the_checkpoint_is_corrupt() {
 }
 
 #[test]
-fn a_missing_segment_is_not_an_empty_log() {
+fn missing_segment_is_corruption() {
     for stop in [false, true] {
         let mut harness = Harness::new(settings());
         harness.append(&[batch(100, 1)]);
@@ -332,32 +332,33 @@ fn a_missing_segment_is_not_an_empty_log() {
         harness.disk.files.as_mut().unwrap().remove(&FIRST);
         let harness = harness.reopen_and_run();
         assert!(harness.is_corrupt());
-        assert!(harness.disk.waiting.is_empty());
+        assert!(harness.disk.pending.is_empty());
     }
 }
 
 #[test]
-fn a_crash_in_the_first_append_leaves_a_log_that_can_begin() {
+fn log_is_usable_after_crash_during_first_append() {
     for completed in 0..4 {
         let mut harness = Harness::new(settings());
         harness.append(&[batch(100, 1)]);
         for _ in 0..completed {
             harness.complete(0);
         }
-        assert!(!harness.begun || completed == 3);
+        assert!(!harness.initialized || completed == 3);
         let mut harness = harness.reopen_and_run();
         assert_eq!(harness.log.phase(), LogPhase::Ready, "{completed}");
         assert_eq!(harness.log.end(), Offset(0));
         harness.append(&[batch(100, 2)]);
         harness.run();
         assert_eq!(harness.durable, Offset(1));
-        harness.assert_holds_all(0);
+        harness.assert_contents_from(0);
     }
 }
 
 #[test]
-fn a_batch_of_another_epoch_is_not_what_belongs_there() {
-    // Offset and epoch lie outside the CRC: continuity and history check them.
+fn recovery_rejects_batch_with_wrong_offset_or_epoch() {
+    // The CRC does not cover offset and epoch. They are checked by continuity and against the
+    // history.
     for (at, flipped) in [(7, 1_u8), (15, 4)] {
         let mut harness = Harness::new(settings());
         let appended = harness.append(&[batch(100, 1), batch(100, 2), batch(100, 3)]);

@@ -1,15 +1,15 @@
-//! Files of our own: what was written is read, and nothing else is.
+//! Round trips and corruption detection for the log's file formats.
 
 use std::vec::Vec;
 
 use super::harness::{LOG_ID, PARTITION};
-use super::random::Random;
-use crate::identity::{LeaderEpoch, Offset};
+use super::rng::Rng;
+use crate::ids::{LeaderEpoch, Offset};
 use crate::log::index::SparseIndex;
 use crate::log::seal::{SEAL_FILE_BYTES, Seal, decode_producers, encode_producers};
 use crate::log::state::{Checkpoint, DurableState, SLOT_BYTES, Slots, read_slots};
 
-fn a_state() -> DurableState {
+fn sample_state() -> DurableState {
     let mut state = DurableState::new(PARTITION, LOG_ID);
     state.promised = LeaderEpoch(9);
     state.checkpoint = Checkpoint {
@@ -19,12 +19,12 @@ fn a_state() -> DurableState {
         crc: Some(77),
         last_append_ms: 5,
         first_append_ms: 4,
-        producers: true,
+        has_snapshot: true,
     };
     state.start = Offset(20);
     state.start_epoch = Some(LeaderEpoch(2));
     state.durable_end = Offset(80);
-    state.cut_to = Some(Offset(75));
+    state.truncate_to = Some(Offset(75));
     for (epoch, offset) in [(3, 10), (5, 30), (9, 30)] {
         state.begin_epoch(LeaderEpoch(epoch), Offset(offset));
     }
@@ -32,8 +32,8 @@ fn a_state() -> DurableState {
 }
 
 #[test]
-fn state_is_read_as_written_and_the_newer_slot_counts() {
-    let (older, mut newer) = (a_state(), a_state());
+fn state_round_trips_and_newer_slot_wins() {
+    let (older, mut newer) = (sample_state(), sample_state());
     newer.clean = true;
     let mut file = older.encode(4);
     file.resize(SLOT_BYTES, 0);
@@ -49,18 +49,18 @@ fn state_is_read_as_written_and_the_newer_slot_counts() {
     assert_eq!((state, sequence, slot), (newer, 5, 1));
 }
 
-/// What stands before the bytes that version 3 added.
-const VERSION_2_HEAD_BYTES: usize = 44;
+/// Body bytes before the field added in version 3.
+const VERSION_2_PREFIX_BYTES: usize = 44;
 
-/// What stands before the byte that version 2 added.
-const VERSION_1_HEAD_BYTES: usize = 124;
+/// Body bytes before the field added in version 2.
+const VERSION_1_PREFIX_BYTES: usize = 124;
 
 #[test]
-fn a_state_of_version_1_is_still_read() {
-    let state = a_state();
+fn version_1_state_is_readable() {
+    let state = sample_state();
     let mut old = state.encode(7);
-    old.drain(20 + VERSION_2_HEAD_BYTES..20 + VERSION_2_HEAD_BYTES + 16);
-    assert_eq!(old.remove(20 + VERSION_1_HEAD_BYTES), 0);
+    old.drain(20 + VERSION_2_PREFIX_BYTES..20 + VERSION_2_PREFIX_BYTES + 16);
+    assert_eq!(old.remove(20 + VERSION_1_PREFIX_BYTES), 0);
     old[9] = 1;
     let length = old.len() - 20;
     old[12..16].copy_from_slice(&(length as u32).to_be_bytes());
@@ -70,8 +70,8 @@ fn a_state_of_version_1_is_still_read() {
 }
 
 #[test]
-fn any_flipped_bit_or_missing_byte_is_noticed() {
-    let state = a_state().encode(1);
+fn bit_flips_and_truncation_are_detected() {
+    let state = sample_state().encode(1);
     let seal = Seal {
         base: Offset(3),
         end: Offset(9),
@@ -81,8 +81,8 @@ fn any_flipped_bit_or_missing_byte_is_noticed() {
         max_timestamp_ms: -1,
     };
     let mut index = SparseIndex::new(Offset(100));
-    index.note(Offset(100), 0, 5);
-    index.note(Offset(120), 40_000, 6);
+    index.add_batch(Offset(100), 0, 5);
+    index.add_batch(Offset(120), 40_000, 6);
     let (offsets, times) = index.encode(50_000);
     let producers = encode_producers(Offset(6), b"snapshot");
     assert_eq!(Seal::decode(&seal.encode()), Some(seal));
@@ -95,8 +95,8 @@ fn any_flipped_bit_or_missing_byte_is_noticed() {
     assert!(decode_producers(Offset(7), &producers).is_err());
     assert!(SparseIndex::decode(Offset(101), 1, &offsets, &times).is_none());
     assert!(SparseIndex::decode(Offset(100), 50_001, &offsets, &times).is_none());
-    type IsRead = fn(&[u8], &[u8]) -> bool;
-    let files: [(&[u8], IsRead); 5] = [
+    type Decodes = fn(&[u8], &[u8]) -> bool;
+    let files: [(&[u8], Decodes); 5] = [
         (&state, |file, _| DurableState::decode(file).is_ok()),
         (&seal.encode(), |file, _| Seal::decode(file).is_some()),
         (&offsets, |file, times| {
@@ -104,33 +104,33 @@ fn any_flipped_bit_or_missing_byte_is_noticed() {
         }),
         (&times, |file, _| {
             let mut index = SparseIndex::new(Offset(100));
-            index.note(Offset(100), 0, 5);
-            index.note(Offset(120), 40_000, 6);
+            index.add_batch(Offset(100), 0, 5);
+            index.add_batch(Offset(120), 40_000, 6);
             SparseIndex::decode(Offset(100), 1, &index.encode(50_000).0, file).is_some()
         }),
         (&producers, |file, _| {
             decode_producers(Offset(6), &bytes::Bytes::copy_from_slice(file)).is_ok()
         }),
     ];
-    for (file, is_read) in files {
-        assert!(is_read(file, &times));
+    for (file, decodes) in files {
+        assert!(decodes(file, &times));
         for bit in 0..file.len() * 8 {
-            let mut damaged = file.to_vec();
-            damaged[bit / 8] ^= 1 << (bit % 8);
-            assert!(!is_read(&damaged, &times), "bit {bit}");
+            let mut corrupted = file.to_vec();
+            corrupted[bit / 8] ^= 1 << (bit % 8);
+            assert!(!decodes(&corrupted, &times), "bit {bit}");
         }
         for length in 0..file.len() {
-            assert!(!is_read(&file[..length], &times), "length {length}");
+            assert!(!decodes(&file[..length], &times), "length {length}");
         }
     }
 }
 
 #[test]
-fn random_bytes_are_no_state() {
-    let mut random = Random::new(5);
+fn random_bytes_do_not_decode_as_state() {
+    let mut rng = Rng::new(5);
     for _ in 0..200 {
-        let file: Vec<u8> = (0..random.below(40_000))
-            .map(|_| random.below(256) as u8)
+        let file: Vec<u8> = (0..rng.below(40_000))
+            .map(|_| rng.below(256) as u8)
             .collect();
         assert!(!matches!(read_slots(&file), Slots::State { .. }));
     }
@@ -138,17 +138,18 @@ fn random_bytes_are_no_state() {
 
 #[test]
 fn log_start_keeps_the_newest_entry_below_it_and_the_epoch_before() {
-    let mut state = a_state();
-    // Whoever leaves epoch 9 and then 5 is back in epoch 3.
-    state.move_start(Offset(30));
+    let mut state = sample_state();
+    // Removing epochs 9 and 5 must leave epoch 3.
+    state.advance_start(Offset(30));
     assert_eq!(state.start_epoch, Some(LeaderEpoch(3)));
     assert_eq!(state.history.len(), 3);
     assert_eq!(state.epoch_at(Offset(30)), Some(LeaderEpoch(9)));
-    state.move_start(Offset(31));
+    state.advance_start(Offset(31));
     assert_eq!(state.start_epoch, Some(LeaderEpoch(9)));
     assert_eq!(state.history.len(), 3);
     assert_eq!(state.epoch_at(Offset(30)), Some(LeaderEpoch(9)));
-    // The batch at 31 may begin at 30, and whoever begins anew there asks what came before.
+    // The batch containing 31 may start at 30, and a follower that resets there needs the preceding
+    // epoch.
     assert_eq!(state.epoch_at(Offset(29)), Some(LeaderEpoch(3)));
     assert_eq!(state.epoch_at(Offset(0)), None);
 }

@@ -1,4 +1,4 @@
-//! A log on a [`Disk`], and what its owner remembers of it.
+//! A test harness that runs a log on a [`Disk`] and tracks its expected contents.
 
 use std::collections::BTreeMap;
 use std::vec::Vec;
@@ -7,15 +7,15 @@ use bytes::{Bytes, BytesMut};
 use corelog_batch::{BatchBuilder, BatchHeader, BatchOptions, Codec};
 
 use super::disk::Disk;
-use super::random::Random;
+use super::rng::Rng;
+use crate::batch_validation::VerifiedBatches;
 use crate::disk::{DiskRequest, LogFile};
 use crate::effect::Effects;
-use crate::identity::{LeaderEpoch, LogId, Offset, PartitionId, PartitionIndex, TopicId};
+use crate::ids::{LeaderEpoch, LogId, Offset, PartitionId, PartitionIndex, TopicId};
 use crate::log::{
-    Appended, DiskQueue, FoundRecord, Log, LogFault, LogPhase, LogProgress, LogSettings,
-    OperationIds, Pieces, ReadId, Recovered, Started, TimeQuery,
+    Appended, BatchChunks, DiskQueue, FoundRecord, Log, LogError, LogPhase, LogProgress,
+    LogSettings, OperationIds, ReadId, ReadStatus, Recovered, TimeQuery,
 };
-use crate::publish::VerifiedBatches;
 use crate::replication::EpochStart;
 use crate::time::{Monotonic, Now, Wall};
 
@@ -32,26 +32,30 @@ pub fn settings() -> LogSettings {
     }
 }
 
-/// A batch with one record for each stamp.
-pub fn batch_of(codec: Codec, stamps: &[i64], value: &[u8]) -> Bytes {
+/// A batch with one record per timestamp.
+pub fn batch_of(codec: Codec, timestamps: &[i64], value: &[u8]) -> Bytes {
     let mut builder = BatchBuilder::new(BatchOptions {
         codec,
         batch_bytes_max: 8 << 20,
         ..BatchOptions::default()
     });
-    for stamp in stamps {
-        builder.append(*stamp, None, Some(value), &[]).unwrap();
+    for timestamp in timestamps {
+        builder.append(*timestamp, None, Some(value), &[]).unwrap();
     }
     builder.build().unwrap().freeze()
 }
 
-/// A batch of one record whose value has so many bytes.
+/// A batch with one record of `value_bytes`.
 pub fn batch(value_bytes: usize, fill: u8) -> Bytes {
     batch_of(Codec::None, &[1_000], &std::vec![fill; value_bytes])
 }
 
-/// Batches as a leader stamps them.
-pub fn copies(first: Offset, epoch: LeaderEpoch, batches: &[Bytes]) -> Vec<(BatchHeader, Bytes)> {
+/// Assigns offsets and an epoch to `batches`, as a leader does.
+pub fn stamp_batches(
+    first: Offset,
+    epoch: LeaderEpoch,
+    batches: &[Bytes],
+) -> Vec<(BatchHeader, Bytes)> {
     let mut next = first.to_wire();
     let stamped = batches.iter().map(|batch| {
         let mut bytes = BytesMut::from(batch.as_ref());
@@ -63,41 +67,43 @@ pub fn copies(first: Offset, epoch: LeaderEpoch, batches: &[Bytes]) -> Vec<(Batc
     stamped.collect()
 }
 
-/// Lets `act` get so far on the log that `make` makes, cuts the power, and gives what comes back to `check`,
-/// with what had been told: for every number of requests done, some seeds each. In half of them the power
-/// fails once more while the log recovers.
+/// Runs `action` on the log from `setup`, simulates a power loss, and passes the recovered log and
+/// the previously reported progress to `check`.
+///
+/// Repeats for every number of completed requests, with several seeds. Half of the seeds crash
+/// again during recovery.
 pub fn crash_at_every_step(
-    make: impl Fn() -> Harness,
-    act: impl Fn(&mut Harness),
+    setup: impl Fn() -> Harness,
+    action: impl Fn(&mut Harness),
     check: impl Fn(Harness, &[LogProgress]),
 ) {
     for seed in 0..8 {
         for steps in 0.. {
-            let mut random = Random::new(seed * 1_000 + steps);
-            let mut harness = make();
+            let mut rng = Rng::new(seed * 1_000 + steps);
+            let mut harness = setup();
             harness.progress.clear();
-            act(&mut harness);
+            action(&mut harness);
             let mut done = 0;
-            while done < steps && !harness.disk.waiting.is_empty() {
-                let at = random.below(harness.disk.waiting.len() as u64) as usize;
-                harness.complete(at);
+            while done < steps && !harness.disk.pending.is_empty() {
+                let index = rng.below(harness.disk.pending.len() as u64) as usize;
+                harness.complete(index);
                 done += 1;
             }
-            let told = std::mem::take(&mut harness.progress);
-            harness.disk.crash(&mut random);
+            let reported = std::mem::take(&mut harness.progress);
+            harness.disk.crash(&mut rng);
             let mut harness = harness.reopen();
             if seed % 2 == 1 {
-                for _ in 0..random.below(8) {
-                    if !harness.disk.waiting.is_empty() {
+                for _ in 0..rng.below(8) {
+                    if !harness.disk.pending.is_empty() {
                         harness.complete(0);
                     }
                 }
-                harness.disk.crash(&mut random);
+                harness.disk.crash(&mut rng);
                 harness = harness.reopen();
             }
             harness.run();
             harness.durable = harness.log.durable_end();
-            check(harness, &told);
+            check(harness, &reported);
             if done < steps {
                 break;
             }
@@ -111,8 +117,8 @@ pub struct Harness {
     pub ids: OperationIds,
     pub now_ms: u64,
     pub settings: LogSettings,
-    /// What the metadata knows.
-    pub begun: bool,
+    /// Whether the metadata would record the log as initialized.
+    pub initialized: bool,
     pub progress: Vec<LogProgress>,
     pub scanned: Vec<BatchHeader>,
     /// Batches by base offset, as stamped.
@@ -123,27 +129,27 @@ pub struct Harness {
 
 impl Harness {
     pub fn new(settings: LogSettings) -> Self {
-        let mut harness = Self::opening(Disk::default(), settings, false);
+        let mut harness = Self::open(Disk::default(), settings, false);
         harness.run();
         harness
     }
 
-    pub fn opening(mut disk: Disk, settings: LogSettings, begun: bool) -> Self {
+    pub fn open(mut disk: Disk, settings: LogSettings, initialized: bool) -> Self {
         let mut ids = OperationIds::new();
         let mut effects = Effects::new();
         let mut queue = DiskQueue {
             operations: &mut ids,
             effects: &mut effects,
         };
-        let log = Log::open(PARTITION, LOG_ID, begun, settings, &mut queue);
-        disk.take(&mut effects);
+        let log = Log::open(PARTITION, LOG_ID, initialized, settings, &mut queue);
+        disk.submit(&mut effects);
         Self {
             disk,
             log,
             ids,
             now_ms: 1_000_000,
             settings,
-            begun,
+            initialized,
             progress: Vec::new(),
             scanned: Vec::new(),
             appended: BTreeMap::new(),
@@ -158,7 +164,7 @@ impl Harness {
         }
     }
 
-    /// Calls the log, then takes what it asks of the disk.
+    /// Calls the log and submits the resulting disk requests.
     pub fn call<T>(&mut self, call: impl FnOnce(&mut Log, Now, &mut DiskQueue<'_>) -> T) -> T {
         let now = self.now();
         let mut effects = Effects::new();
@@ -167,17 +173,17 @@ impl Harness {
             effects: &mut effects,
         };
         let result = call(&mut self.log, now, &mut queue);
-        self.disk.take(&mut effects);
+        self.disk.submit(&mut effects);
         let mut progress = Vec::new();
         self.log.drain_progress(&mut progress);
-        self.note(progress);
+        self.record_progress(progress);
         result
     }
 
-    /// Completes one waiting request.
-    pub fn complete(&mut self, at: usize) {
-        let (was_settled, told) = (self.log.is_settled(), self.progress.len());
-        let (operation, result) = self.disk.complete(at);
+    /// Completes one pending request.
+    pub fn complete(&mut self, index: usize) {
+        let (was_settled, events_before) = (self.log.is_settled(), self.progress.len());
+        let (operation, result) = self.disk.complete(index);
         assert_eq!(self.ids.finish(operation), Some(PARTITION));
         let mut progress = Vec::new();
         let mut scanned = Vec::new();
@@ -193,69 +199,69 @@ impl Harness {
             );
         });
         self.scanned.extend(scanned);
-        self.note(progress);
+        self.record_progress(progress);
         assert!(
-            was_settled || !self.log.is_settled() || self.progress.len() > told,
-            "settled, and nobody hears of it"
+            was_settled || !self.log.is_settled() || self.progress.len() > events_before,
+            "log became settled without reporting progress"
         );
     }
 
-    fn note(&mut self, progress: Vec<LogProgress>) {
-        for one in progress {
-            match &one {
+    fn record_progress(&mut self, progress: Vec<LogProgress>) {
+        for event in progress {
+            match &event {
                 LogProgress::DurableEnd(end) => {
-                    assert!(*end > self.durable, "a durable end that does not rise");
+                    assert!(*end > self.durable, "reported durable end did not increase");
                     self.durable = *end;
                 }
-                LogProgress::Begun => self.begun = true,
-                LogProgress::Cut(end) => {
+                LogProgress::Initialized => self.initialized = true,
+                LogProgress::Truncated(end) => {
                     self.durable = self.durable.min(*end);
                     self.appended.split_off(&end.get());
                 }
-                LogProgress::Restarted(start) => {
+                LogProgress::Reset(start) => {
                     self.durable = *start;
                     self.appended.clear();
                 }
                 _ => {}
             }
-            self.progress.push(one);
+            self.progress.push(event);
         }
     }
 
-    /// Completes everything, oldest first, until nothing is asked for.
+    /// Completes requests, oldest first, until none is pending.
     pub fn run(&mut self) {
         for _ in 0..1_000_000 {
-            if self.disk.waiting.is_empty() {
+            if self.disk.pending.is_empty() {
                 return;
             }
             self.complete(0);
         }
-        panic!("a log that never rests");
+        panic!("log never became idle");
     }
 
-    pub fn complete_where(&mut self, is_it: impl Fn(&DiskRequest) -> bool) {
-        let at = self
+    pub fn complete_where(&mut self, predicate: impl Fn(&DiskRequest) -> bool) {
+        let index = self
             .disk
-            .waiting
+            .pending
             .iter()
-            .position(|(_, request)| is_it(request));
-        self.complete(at.unwrap());
+            .position(|(_, request)| predicate(request));
+        self.complete(index.unwrap());
     }
 
     pub fn append(&mut self, batches: &[Bytes]) -> Appended {
-        let mut all: Option<Appended> = None;
+        let mut combined: Option<Appended> = None;
         for batch in batches {
-            let appended = self.append_verified(VerifiedBatches::own(batch.clone()));
-            all = Some(match all {
+            let appended = self.append_verified(VerifiedBatches::from_internal(batch.clone()));
+            combined = Some(match combined {
                 None => appended,
-                Some(mut all) => {
-                    all.end_offset = appended.end_offset;
-                    all.batches.extend(appended.batches);
-                    all
+                Some(mut combined) => {
+                    combined.end_offset = appended.end_offset;
+                    combined.batches.extend(appended.batches);
+                    combined
                 }
             });
         }
-        all.unwrap()
+        combined.unwrap()
     }
 
     pub fn append_verified(&mut self, batches: VerifiedBatches) -> Appended {
@@ -273,36 +279,36 @@ impl Harness {
     }
 
     /// Appends copies of a leader's batches, in the epoch of the newest history entry.
-    pub fn follow(&mut self, batches: &[Bytes]) {
+    pub fn append_replicated(&mut self, batches: &[Bytes]) {
         let epoch = self.log.epoch().unwrap();
-        let copies = copies(self.log.end(), epoch, batches);
-        for (header, bytes) in &copies {
+        let stamped = stamp_batches(self.log.end(), epoch, batches);
+        for (header, bytes) in &stamped {
             self.appended
                 .insert(header.base_offset as u64, bytes.clone());
         }
         let append_time_ms = self.now_ms;
-        self.call(|log, now, queue| log.append_copies(copies, append_time_ms, now, queue));
+        self.call(|log, now, queue| log.append_replicated(stamped, append_time_ms, now, queue));
     }
 
     pub fn promise(&mut self, epoch: u32) {
         self.call(|log, _, queue| log.promise(LeaderEpoch(epoch), queue));
     }
 
-    pub fn enter_epoch(&mut self, epoch: u32, first_offset: u64) {
+    pub fn append_epoch_entry(&mut self, epoch: u32, first_offset: u64) {
         let entry = EpochStart {
             epoch: LeaderEpoch(epoch),
             first_offset: Offset(first_offset),
         };
-        self.call(|log, _, queue| log.enter_epoch(entry, queue));
+        self.call(|log, _, queue| log.append_epoch_entry(entry, queue));
     }
 
-    pub fn leave_epochs(&mut self, epochs: &[u32]) {
+    pub fn remove_epochs(&mut self, epochs: &[u32]) {
         let epochs: Vec<LeaderEpoch> = epochs.iter().copied().map(LeaderEpoch).collect();
-        self.call(|log, _, queue| log.leave_epochs(&epochs, queue));
+        self.call(|log, _, queue| log.remove_epochs(&epochs, queue));
     }
 
-    pub fn cut(&mut self, to: u64) {
-        self.call(|log, _, queue| log.cut(Offset(to), queue));
+    pub fn truncate(&mut self, to: u64) {
+        self.call(|log, _, queue| log.truncate(Offset(to), queue));
     }
 
     /// Epochs and first offsets.
@@ -328,11 +334,11 @@ impl Harness {
         self.run();
     }
 
-    /// The process ends and the log is opened again on the same disk.
+    /// Simulates a process exit and reopens the log on the same disk.
     pub fn reopen(mut self) -> Self {
-        self.disk.waiting.clear();
+        self.disk.pending.clear();
         let disk = std::mem::take(&mut self.disk);
-        let mut next = Self::opening(disk, self.settings, self.begun);
+        let mut next = Self::open(disk, self.settings, self.initialized);
         next.now_ms = self.now_ms;
         next.appended = self.appended;
         next.durable = self.durable;
@@ -346,58 +352,61 @@ impl Harness {
     }
 
     pub fn recovered(&self) -> Recovered {
-        let recovered = self.progress.iter().find_map(|one| match one {
+        let recovered = self.progress.iter().find_map(|event| match event {
             LogProgress::Recovered(recovered) => Some(recovered.clone()),
             _ => None,
         });
         recovered.unwrap_or_else(|| panic!("not recovered: {:?}", self.progress))
     }
 
-    pub fn fault(&self) -> LogFault {
-        let fault = self.progress.iter().find_map(|one| match one {
-            LogProgress::Failed(fault) => Some(fault.clone()),
+    pub fn error(&self) -> LogError {
+        let error = self.progress.iter().find_map(|event| match event {
+            LogProgress::Failed(error) => Some(error.clone()),
             _ => None,
         });
-        fault.unwrap_or_else(|| panic!("no fault: {:?}", self.progress))
+        error.unwrap_or_else(|| panic!("log did not fail: {:?}", self.progress))
     }
 
     pub fn is_corrupt(&self) -> bool {
-        matches!(self.fault(), LogFault::Corruption(_)) && self.log.phase() == LogPhase::Corrupt
+        matches!(self.error(), LogError::Corruption(_)) && self.log.phase() == LogPhase::Corrupt
     }
 
-    pub fn result_of(&mut self, started: Started<Pieces>) -> Result<Pieces, LogFault> {
-        match started {
-            Started::Ready(pieces) => Ok(pieces),
-            Started::Pending(id) => {
+    pub fn wait_for_read(
+        &mut self,
+        status: ReadStatus<BatchChunks>,
+    ) -> Result<BatchChunks, LogError> {
+        match status {
+            ReadStatus::Ready(chunks) => Ok(chunks),
+            ReadStatus::Pending(id) => {
                 self.run();
                 self.read_result(id).unwrap()
             }
         }
     }
 
-    pub fn read_result(&self, wanted: ReadId) -> Option<Result<Pieces, LogFault>> {
-        self.progress.iter().find_map(|one| match one {
-            LogProgress::Read(id, result) if *id == wanted => Some(result.clone()),
+    pub fn read_result(&self, read_id: ReadId) -> Option<Result<BatchChunks, LogError>> {
+        self.progress.iter().find_map(|event| match event {
+            LogProgress::Read(id, result) if *id == read_id => Some(result.clone()),
             _ => None,
         })
     }
 
-    pub fn read(&mut self, offset: u64, bytes_max: usize) -> Result<Pieces, LogFault> {
+    pub fn read(&mut self, offset: u64, bytes_max: usize) -> Result<BatchChunks, LogError> {
         let up_to = self.log.durable_end();
-        let started = self.call(|log, _, queue| log.read(Offset(offset), bytes_max, up_to, queue));
-        self.result_of(started)
+        let status = self.call(|log, _, queue| log.read(Offset(offset), bytes_max, up_to, queue));
+        self.wait_for_read(status)
     }
 
     /// Every batch from `offset` to the durable end.
-    pub fn read_all(&mut self, offset: u64) -> Result<Vec<Bytes>, LogFault> {
+    pub fn read_all(&mut self, offset: u64) -> Result<Vec<Bytes>, LogError> {
         let mut batches = Vec::new();
         let mut offset = offset;
         while Offset(offset) < self.log.durable_end() {
-            let pieces = self.read(offset, 100_000)?;
-            assert!(!pieces.is_empty(), "a read that gives nothing at {offset}");
-            for piece in pieces {
-                for one in corelog_batch::batches(piece) {
-                    let (header, batch) = one.unwrap();
+            let chunks = self.read(offset, 100_000)?;
+            assert!(!chunks.is_empty(), "empty read at offset {offset}");
+            for chunk in chunks {
+                for parsed in corelog_batch::batches(chunk) {
+                    let (header, batch) = parsed.unwrap();
                     offset = header.next_offset() as u64;
                     batches.push(batch);
                 }
@@ -406,14 +415,14 @@ impl Harness {
         Ok(batches)
     }
 
-    pub fn find(&mut self, query: TimeQuery) -> Result<Option<FoundRecord>, LogFault> {
+    pub fn find(&mut self, query: TimeQuery) -> Result<Option<FoundRecord>, LogError> {
         let up_to = self.log.durable_end();
-        match self.call(|log, _, queue| log.find_time(query, up_to, queue)) {
-            Started::Ready(found) => Ok(found),
-            Started::Pending(wanted) => {
+        match self.call(|log, _, queue| log.find_by_timestamp(query, up_to, queue)) {
+            ReadStatus::Ready(found) => Ok(found),
+            ReadStatus::Pending(read_id) => {
                 self.run();
-                let result = self.progress.iter().find_map(|one| match one {
-                    LogProgress::Found(id, result) if *id == wanted => Some(result.clone()),
+                let result = self.progress.iter().find_map(|event| match event {
+                    LogProgress::Found(id, result) if *id == read_id => Some(result.clone()),
                     _ => None,
                 });
                 result.unwrap()
@@ -421,15 +430,18 @@ impl Harness {
         }
     }
 
-    /// The log holds what was appended, from `offset` on, byte for byte.
-    pub fn assert_holds_all(&mut self, offset: u64) {
+    /// Asserts that the log matches the appended batches from `offset`, byte for byte.
+    pub fn assert_contents_from(&mut self, offset: u64) {
         let batches = self.read_all(offset).unwrap();
-        let wanted: Vec<Bytes> = self
+        let expected: Vec<Bytes> = self
             .appended
             .range(offset..self.log.durable_end().get())
             .map(|(_, batch)| batch.clone())
             .collect();
-        assert!(batches == wanted, "not what was appended");
+        assert!(
+            batches == expected,
+            "log contents differ from the appended batches"
+        );
     }
 
     pub fn segments(&self) -> Vec<u64> {

@@ -1,20 +1,20 @@
-//! The log on a disk in memory.
+//! Tests of the log on an in-memory disk.
 #![allow(clippy::unwrap_used, clippy::panic)]
 
 mod crashes;
-mod cutting;
+mod truncation;
 pub(crate) mod disk;
 mod faults;
-mod following;
+mod follower;
 mod formats;
 mod harness;
 mod preallocation;
-pub(crate) mod random;
-mod reading;
-mod replica_life;
-mod restarting;
+pub(crate) mod rng;
+mod reads;
+mod replica_lifecycle;
+mod reset;
 mod retention;
 mod segments;
 mod state_file;
 mod time_queries;
-mod writing;
+mod writes;

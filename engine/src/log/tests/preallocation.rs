@@ -2,7 +2,7 @@
 
 use super::harness::{Harness, batch, crash_at_every_step, settings};
 use crate::disk::{DiskRequest, LogFile};
-use crate::identity::Offset;
+use crate::ids::Offset;
 use crate::limits::{BLOCK_BYTES, EXTEND_BYTES_MIN};
 use crate::log::{LogPhase, PreallocationBudget, PreallocationSettings};
 
@@ -46,7 +46,7 @@ fn assert_released_when_idle(harness: &mut Harness, budget: &mut PreallocationBu
     }
     assert_eq!(preallocated(harness), EXTEND_BYTES_MIN);
     assert_eq!(budget.held_bytes(), 0);
-    harness.assert_holds_all(0);
+    harness.assert_contents_from(0);
 }
 
 #[test]
@@ -98,7 +98,7 @@ fn append_during_a_release_survives_a_crash_at_every_step() {
             start_round(harness, &mut budget(0));
             harness.append(&[batch(200_000, 2)]);
             assert!(matches!(
-                harness.disk.waiting[..],
+                harness.disk.pending[..],
                 [(_, DiskRequest::Truncate { .. })]
             ));
         },
@@ -106,7 +106,7 @@ fn append_during_a_release_survives_a_crash_at_every_step() {
             let acknowledged = 5 + u64::from(!progress.is_empty());
             assert_eq!(harness.log.phase(), LogPhase::Ready);
             assert!(harness.log.end() >= Offset(acknowledged));
-            harness.assert_holds_all(0);
+            harness.assert_contents_from(0);
         },
     );
 }

@@ -1,12 +1,12 @@
-//! Rolling, closing, sealing; checkpoints.
+//! Segment rolling, closing and sealing, and checkpoints.
 
 use bytes::Bytes;
 
 use super::harness::{Harness, batch, settings};
 use crate::disk::{DiskError, DiskRequest, LogFile};
-use crate::identity::Offset;
+use crate::ids::Offset;
 use crate::log::seal::Seal;
-use crate::log::{LogFault, LogPhase, LogProgress, LogSettings};
+use crate::log::{LogError, LogPhase, LogProgress, LogSettings};
 
 fn small_segments() -> LogSettings {
     LogSettings {
@@ -27,12 +27,15 @@ fn assert_sealed(harness: &Harness) {
     for pair in segments.windows(2) {
         let [base, next] = [Offset(pair[0]), Offset(pair[1])];
         let file = &harness.disk.file(LogFile::Segment(base)).unwrap().bytes;
-        let wanted: std::vec::Vec<u8> = harness
+        let expected: std::vec::Vec<u8> = harness
             .appended
             .range(base.get()..next.get())
             .flat_map(|(_, batch)| batch.to_vec())
             .collect();
-        assert!(*file == wanted, "a closed segment is its batches alone");
+        assert!(
+            *file == expected,
+            "closed segment must contain exactly its batches"
+        );
         let seal = &harness.disk.file(LogFile::Seal(base)).unwrap().bytes;
         let seal = Seal::decode(seal).unwrap();
         assert_eq!((seal.base, seal.end), (base, next));
@@ -42,16 +45,16 @@ fn assert_sealed(harness: &Harness) {
 }
 
 #[test]
-fn a_closed_segment_is_a_plain_run_of_batches_with_a_true_seal() {
+fn closed_segment_contains_only_batches_and_matches_seal() {
     let mut harness = Harness::new(small_segments());
     fill(&mut harness, 30);
     assert!(harness.segments().len() > 4);
     assert_sealed(&harness);
-    harness.assert_holds_all(0);
+    harness.assert_contents_from(0);
 }
 
 #[test]
-fn seals_are_true_after_a_crash_and_after_a_checkpoint() {
+fn seals_are_correct_after_crash_and_checkpoint() {
     let mut harness = Harness::new(small_segments());
     for round in 0..6 {
         fill(&mut harness, 7);
@@ -62,11 +65,11 @@ fn seals_are_true_after_a_crash_and_after_a_checkpoint() {
     }
     fill(&mut harness, 7);
     assert_sealed(&harness);
-    harness.assert_holds_all(0);
+    harness.assert_contents_from(0);
 }
 
 #[test]
-fn a_segment_rolls_by_age() {
+fn segment_rolls_by_age() {
     let mut harness = Harness::new(LogSettings {
         segment_ms: 1_000,
         ..settings()
@@ -81,14 +84,14 @@ fn a_segment_rolls_by_age() {
     harness.call(|log, now, queue| log.tick(now, queue));
     harness.run();
     assert_eq!(harness.segments(), [0, 1]);
-    // An empty one does not.
+    // An empty segment does not roll.
     harness.now_ms += 10_000;
     harness.call(|log, now, queue| log.tick(now, queue));
     harness.run();
     assert_eq!(harness.segments(), [0, 1]);
     harness.append(&[batch(10, 2)]);
     harness.run();
-    harness.assert_holds_all(0);
+    harness.assert_contents_from(0);
 }
 
 #[test]
@@ -140,29 +143,29 @@ fn recovery_reads_only_above_the_checkpoint() {
     );
     assert_eq!(harness.scanned.len(), 1);
     assert_eq!(harness.scanned[0].base_offset, 20);
-    // The older snapshot goes when the next one stands.
+    // The previous snapshot is removed once the next one is durable.
     harness.checkpoint(b"second");
-    let has = |harness: &Harness, offset| {
+    let has_snapshot = |harness: &Harness, offset| {
         let file = LogFile::Producers(Offset(offset));
         harness.disk.file(file).is_some()
     };
-    assert!(!has(&harness, 20) && has(&harness, 21));
+    assert!(!has_snapshot(&harness, 20) && has_snapshot(&harness, 21));
     // An empty table needs no file.
     harness.append(&[batch(50, 2)]);
     harness.checkpoint(b"");
-    assert!(!has(&harness, 21) && !has(&harness, 22));
+    assert!(!has_snapshot(&harness, 21) && !has_snapshot(&harness, 22));
     let harness = harness.reopen_and_run();
     assert_eq!(harness.recovered().producers_snapshot, None);
     assert_eq!(harness.recovered().snapshot_offset, Offset(22));
 }
 
 #[test]
-fn a_checkpoint_is_never_above_what_is_durable() {
+fn checkpoint_never_exceeds_durable_end() {
     let mut harness = Harness::new(settings());
     fill(&mut harness, 1);
     harness.append(&[batch(100, 1)]);
     harness.call(|log, _, queue| log.checkpoint(Bytes::from_static(b"table"), queue));
-    let writes_state = harness.disk.waiting.iter().any(|(_, request)| {
+    let writes_state = harness.disk.pending.iter().any(|(_, request)| {
         matches!(request, DiskRequest::Write { file, .. } if file.file == LogFile::State)
     });
     assert!(!writes_state, "the batch is not durable yet");
@@ -175,7 +178,7 @@ fn a_checkpoint_is_never_above_what_is_durable() {
 }
 
 #[test]
-fn a_damaged_or_missing_snapshot_has_its_log_read_instead() {
+fn corrupt_or_missing_snapshot_is_rebuilt_from_log() {
     for remove in [false, true] {
         let mut harness = Harness::new(small_segments());
         fill(&mut harness, 12);
@@ -195,12 +198,12 @@ fn a_damaged_or_missing_snapshot_has_its_log_read_instead() {
         assert_eq!(recovered.snapshot_offset, Offset(0));
         let scanned = harness.scanned.iter().map(|header| header.base_offset);
         assert!(scanned.eq(0..12));
-        harness.assert_holds_all(0);
-        // A crash at any time: it is read again, or there is a new one.
+        harness.assert_contents_from(0);
+        // After a crash, either the table is rebuilt again or a new snapshot exists.
         assert!(harness.log.checkpoint_due());
         harness.call(|log, _, queue| log.checkpoint(Bytes::from_static(b"again"), queue));
         for _ in 0..20 {
-            if harness.disk.waiting.is_empty() {
+            if harness.disk.pending.is_empty() {
                 break;
             }
             harness = harness.reopen_and_run();
@@ -220,7 +223,7 @@ fn a_damaged_or_missing_snapshot_has_its_log_read_instead() {
 }
 
 #[test]
-fn a_producer_snapshot_of_a_newer_version_is_refused_by_name() {
+fn newer_snapshot_version_is_reported_as_unsupported() {
     let mut harness = Harness::new(settings());
     fill(&mut harness, 2);
     harness.stop(b"table");
@@ -229,14 +232,14 @@ fn a_producer_snapshot_of_a_newer_version_is_refused_by_name() {
     let crc = crc32c::crc32c_append(crc32c::crc32c(&bytes[..16]), &bytes[20..]);
     bytes[16..20].copy_from_slice(&crc.to_be_bytes());
     let harness = harness.reopen_and_run();
-    // Nothing is lost, and nothing here to throw away.
-    assert!(matches!(harness.fault(), LogFault::Unsupported(_)));
+    // No data is lost, so the log must not be discarded.
+    assert!(matches!(harness.error(), LogError::Unsupported(_)));
     assert_eq!(harness.log.phase(), LogPhase::Corrupt);
-    assert!(alloc::format!("{}", harness.fault()).contains("version 2"));
+    assert!(alloc::format!("{}", harness.error()).contains("version 2"));
 }
 
 #[test]
-fn a_log_damaged_beside_its_lost_snapshot_is_corrupt() {
+fn corrupt_segment_and_snapshot_fail_recovery() {
     let mut harness = Harness::new(small_segments());
     fill(&mut harness, 12);
     harness.stop(b"table");
@@ -245,21 +248,21 @@ fn a_log_damaged_beside_its_lost_snapshot_is_corrupt() {
         .disk
         .file_mut(LogFile::Segment(Offset(second)))
         .bytes[100] ^= 1;
-    // By itself that stops nothing but reads of it.
+    // A corrupt segment alone fails only the reads of that segment.
     let mut harness = harness.reopen_and_run();
     assert_eq!(harness.log.phase(), LogPhase::Ready);
     harness.disk.file_mut(LogFile::Producers(Offset(12))).bytes[30] ^= 1;
     let harness = harness.reopen_and_run();
     assert!(harness.is_corrupt());
-    let fault = alloc::format!("{}", harness.fault());
+    let error = alloc::format!("{}", harness.error());
     assert!(
-        fault.contains(".log") && fault.contains(".producers"),
-        "{fault}"
+        error.contains(".log") && error.contains(".producers"),
+        "{error}"
     );
 }
 
 #[test]
-fn no_room_for_small_files_keeps_the_old_checkpoint() {
+fn full_disk_keeps_previous_checkpoint() {
     let mut harness = Harness::new(settings());
     fill(&mut harness, 2);
     harness.checkpoint(b"old");
@@ -279,7 +282,7 @@ fn no_room_for_small_files_keeps_the_old_checkpoint() {
 }
 
 #[test]
-fn a_full_disk_does_not_keep_a_log_from_stopping() {
+fn log_can_stop_on_full_disk() {
     let mut harness = Harness::new(small_segments());
     let is_replace = |request: &DiskRequest| matches!(request, DiskRequest::Replace { .. });
     harness.disk.fail_next = Some((is_replace, DiskError::Full));
@@ -289,11 +292,11 @@ fn a_full_disk_does_not_keep_a_log_from_stopping() {
     assert_eq!(harness.log.phase(), LogPhase::Stopped);
     let mut harness = harness.reopen_and_run();
     assert!(!harness.recovered().clean);
-    harness.assert_holds_all(0);
+    harness.assert_contents_from(0);
 }
 
 #[test]
-fn a_removed_log_leaves_nothing() {
+fn removed_log_leaves_no_files() {
     let mut harness = Harness::new(settings());
     fill(&mut harness, 2);
     harness.append(&[batch(100, 1)]);
@@ -304,7 +307,7 @@ fn a_removed_log_leaves_nothing() {
 }
 
 #[test]
-fn a_checkpoint_never_names_a_segment_that_is_not_there_yet() {
+fn checkpoint_waits_for_segment_creation() {
     let mut harness = Harness::new(LogSettings {
         segment_ms: 1_000,
         ..settings()
@@ -315,22 +318,22 @@ fn a_checkpoint_never_names_a_segment_that_is_not_there_yet() {
     harness.call(|log, now, queue| log.tick(now, queue));
     harness.call(|log, _, queue| log.checkpoint(Bytes::from_static(b"table"), queue));
     let is_create = |request: &DiskRequest| matches!(request, DiskRequest::Create { .. });
-    // Everything but the new segment lands.
-    while let Some(at) = harness
+    // Complete all requests except the segment creation.
+    while let Some(index) = harness
         .disk
-        .waiting
+        .pending
         .iter()
         .position(|(_, request)| !is_create(request))
     {
-        harness.complete(at);
+        harness.complete(index);
     }
     let mut harness = harness.reopen_and_run();
     assert_eq!(harness.log.phase(), LogPhase::Ready);
-    harness.assert_holds_all(0);
+    harness.assert_contents_from(0);
 }
 
 #[test]
-fn an_idle_log_is_small() {
-    // Ten thousand of them must not be felt.
+fn idle_log_is_small() {
+    // Ten thousand idle logs must use little memory.
     assert!(core::mem::size_of::<crate::log::Log>() <= 1_024);
 }

@@ -1,12 +1,12 @@
-//! The state file: clean marks, promises, slots.
+//! The state file: clean-shutdown marks, promises and slots.
 
 use bytes::Bytes;
 
 use super::harness::{Harness, batch, settings};
 use crate::disk::{DiskRequest, LogFile};
-use crate::identity::{LeaderEpoch, Offset};
+use crate::ids::{LeaderEpoch, Offset};
 use crate::log::state::{DurableState, SLOT_BYTES};
-use crate::log::{LogFault, LogPhase, LogProgress};
+use crate::log::{LogError, LogPhase, LogProgress};
 
 fn is_state_write(request: &DiskRequest) -> bool {
     matches!(request, DiskRequest::Write { file, .. } if file.file == LogFile::State)
@@ -21,7 +21,7 @@ fn stopped_cleanly() -> Harness {
 }
 
 #[test]
-fn a_clean_log_is_not_scanned() {
+fn clean_log_is_not_scanned() {
     let mut harness = stopped_cleanly();
     let recovered = harness.recovered();
     assert!(recovered.clean);
@@ -32,8 +32,8 @@ fn a_clean_log_is_not_scanned() {
     );
     assert_eq!(recovered.snapshot_offset, Offset(2));
     assert!(harness.scanned.is_empty());
-    harness.assert_holds_all(0);
-    // And nothing has to be written to stop again.
+    harness.assert_contents_from(0);
+    // Stopping again requires no writes.
     let before = harness.disk.requests.len();
     harness.call(|log, _, queue| log.stop(Bytes::new(), queue));
     assert_eq!(harness.log.phase(), LogPhase::Stopped);
@@ -44,22 +44,22 @@ fn a_clean_log_is_not_scanned() {
 fn clean_mark_is_removed_before_the_first_change() {
     let mut harness = stopped_cleanly();
     harness.append(&[batch(100, 3)]);
-    assert_eq!(harness.disk.waiting.len(), 1);
-    assert!(is_state_write(&harness.disk.waiting[0].1));
+    assert_eq!(harness.disk.pending.len(), 1);
+    assert!(is_state_write(&harness.disk.pending[0].1));
     harness.complete(0);
-    assert!(harness.disk.waiting.len() > 1 || !is_state_write(&harness.disk.waiting[0].1));
+    assert!(harness.disk.pending.len() > 1 || !is_state_write(&harness.disk.pending[0].1));
     harness.run();
-    // Whatever happens now, the log is scanned.
+    // The next recovery must scan the log.
     let mut harness = harness.reopen_and_run();
     assert!(!harness.recovered().clean);
     assert_eq!(harness.log.end(), Offset(3));
-    harness.assert_holds_all(0);
+    harness.assert_contents_from(0);
 }
 
 #[test]
-fn recovery_is_not_skipped_after_a_cut_of_a_clean_log() {
+fn truncation_clears_clean_shutdown_mark() {
     let mut harness = stopped_cleanly();
-    harness.call(|log, _, queue| log.cut(Offset(1), queue));
+    harness.call(|log, _, queue| log.truncate(Offset(1), queue));
     harness.run();
     harness.durable = Offset(1);
     let mut harness = harness.reopen_and_run();
@@ -70,7 +70,7 @@ fn recovery_is_not_skipped_after_a_cut_of_a_clean_log() {
     harness.run();
     let mut harness = harness.reopen_and_run();
     assert_eq!(harness.log.end(), Offset(2));
-    harness.assert_holds_all(0);
+    harness.assert_contents_from(0);
 }
 
 #[test]
@@ -80,8 +80,8 @@ fn epoch_is_durable_before_its_first_batch() {
     harness.run();
     harness.begin_epoch(5);
     harness.append(&[batch(100, 2)]);
-    assert_eq!(harness.disk.waiting.len(), 1);
-    assert!(is_state_write(&harness.disk.waiting[0].1));
+    assert_eq!(harness.disk.pending.len(), 1);
+    assert!(is_state_write(&harness.disk.pending[0].1));
     harness.complete(0);
     assert!(
         harness
@@ -102,7 +102,7 @@ fn epoch_is_durable_before_its_first_batch() {
 }
 
 #[test]
-fn a_promise_survives_without_any_append() {
+fn promise_is_durable_without_appends() {
     let mut harness = Harness::new(settings());
     harness.call(|log, _, queue| log.promise(LeaderEpoch(8), queue));
     harness.run();
@@ -113,7 +113,7 @@ fn a_promise_survives_without_any_append() {
     );
     let mut harness = harness.reopen_and_run();
     assert_eq!(harness.log.promised(), LeaderEpoch(8));
-    // A lower one changes nothing and is answered with the higher.
+    // A lower promise leaves the higher one in place.
     harness.call(|log, _, queue| log.promise(LeaderEpoch(2), queue));
     assert_eq!(harness.log.promised(), LeaderEpoch(8));
     harness.begin_epoch(9);
@@ -123,14 +123,14 @@ fn a_promise_survives_without_any_append() {
 }
 
 #[test]
-fn unreadable_state_is_not_empty() {
-    let whole = || {
+fn unreadable_state_is_corruption() {
+    let intact_log = || {
         let mut harness = Harness::new(settings());
         harness.append(&[batch(100, 1)]);
         harness.run();
         harness
     };
-    let mut damages: [fn(&mut Harness); 4] = [
+    let mut corruptions: [fn(&mut Harness); 4] = [
         |harness| harness.disk.file_mut(LogFile::State).bytes.fill(0),
         |harness| harness.disk.file_mut(LogFile::State).bytes.clear(),
         |harness| {
@@ -149,24 +149,24 @@ fn unreadable_state_is_not_empty() {
             harness.disk.files.as_mut().unwrap().remove(&LogFile::State);
         },
     ];
-    for damage in &mut damages {
-        for begun in [true, false] {
-            let mut harness = whole();
-            damage(&mut harness);
-            harness.begun = begun;
+    for corrupt in &mut corruptions {
+        for initialized in [true, false] {
+            let mut harness = intact_log();
+            corrupt(&mut harness);
+            harness.initialized = initialized;
             let before = harness.disk.files.as_ref().unwrap().len();
             let harness = harness.reopen_and_run();
             assert!(harness.is_corrupt());
             assert_eq!(harness.disk.files.as_ref().unwrap().len(), before);
         }
     }
-    let mut harness = whole();
+    let mut harness = intact_log();
     harness.disk.files = None;
     assert!(harness.reopen_and_run().is_corrupt());
 }
 
 #[test]
-fn a_first_state_that_was_torn_was_never_promised() {
+fn torn_first_state_write_recovers_as_empty_log() {
     let mut harness = Harness::new(settings());
     harness.append(&[batch(100, 1)]);
     harness.complete(0);
@@ -177,11 +177,11 @@ fn a_first_state_that_was_torn_was_never_promised() {
     harness.appended.clear();
     harness.append(&[batch(100, 2)]);
     harness.run();
-    harness.assert_holds_all(0);
+    harness.assert_contents_from(0);
 }
 
 #[test]
-fn a_disk_that_cannot_be_read_is_not_empty() {
+fn unreadable_disk_is_not_treated_as_empty() {
     let mut harness = Harness::new(settings());
     harness.append(&[batch(100, 1)]);
     harness.run();
@@ -192,7 +192,7 @@ fn a_disk_that_cannot_be_read_is_not_empty() {
 }
 
 #[test]
-fn one_slot_may_rot_at_rest() {
+fn one_corrupt_slot_is_tolerated() {
     for slot in [0, 1] {
         let mut harness = Harness::new(settings());
         harness.append(&[batch(100, 1)]);
@@ -203,12 +203,12 @@ fn one_slot_may_rot_at_rest() {
         let mut harness = harness.reopen_and_run();
         assert_eq!(harness.log.promised(), LeaderEpoch(7));
         assert_eq!(harness.log.end(), Offset(1));
-        harness.assert_holds_all(0);
+        harness.assert_contents_from(0);
     }
 }
 
 #[test]
-fn a_newer_format_is_refused_by_name() {
+fn newer_state_version_is_reported_as_unsupported() {
     let mut harness = Harness::new(settings());
     harness.append(&[batch(100, 1)]);
     harness.run();
@@ -218,15 +218,19 @@ fn a_newer_format_is_refused_by_name() {
     let crc = crc32c::crc32c_append(crc32c::crc32c(&slot[..16]), &slot[20..20 + length]);
     slot[16..20].copy_from_slice(&crc.to_be_bytes());
     let harness = harness.reopen_and_run();
-    // Nothing is lost, and nothing here to throw away.
-    let LogFault::Unsupported(refused) = harness.fault() else {
-        panic!("not refused");
+    // No data is lost, so the log must not be discarded.
+    let LogError::Unsupported(unsupported) = harness.error() else {
+        panic!("expected an unsupported format error");
     };
-    assert!(refused.what.contains("version 4"), "{}", refused.what);
+    assert!(
+        unsupported.reason.contains("version 4"),
+        "{}",
+        unsupported.reason
+    );
     assert_eq!(harness.log.phase(), LogPhase::Corrupt);
 }
 
-/// A log of one batch, opened with another state than it left.
+/// Reopens a log of one batch after applying `change` to its state file.
 fn reopened_with(stop: bool, change: impl Fn(&mut DurableState)) -> Harness {
     let mut harness = Harness::new(settings());
     harness.append(&[batch(100, 1)]);
@@ -246,7 +250,7 @@ fn reopened_with(stop: bool, change: impl Fn(&mut DurableState)) -> Harness {
 }
 
 #[test]
-fn a_start_that_the_batches_do_not_reach_is_corrupt() {
+fn log_start_past_log_end_is_corruption() {
     for stop in [false, true] {
         let harness = reopened_with(stop, |state| state.start = Offset(1_000));
         assert!(harness.is_corrupt());
@@ -254,7 +258,7 @@ fn a_start_that_the_batches_do_not_reach_is_corrupt() {
 }
 
 #[test]
-fn an_epoch_of_which_a_crash_left_no_record_is_forgotten_and_its_promise_kept() {
+fn recovery_drops_epoch_past_end_but_keeps_promise() {
     for stop in [false, true] {
         let mut harness = reopened_with(stop, |state| {
             state.promised = LeaderEpoch(9);
@@ -268,16 +272,16 @@ fn an_epoch_of_which_a_crash_left_no_record_is_forgotten_and_its_promise_kept() 
         let mut harness = harness.reopen_and_run();
         assert_eq!(harness.log.end(), Offset(2));
         assert_eq!(harness.log.epoch(), Some(LeaderEpoch(10)));
-        harness.assert_holds_all(0);
+        harness.assert_contents_from(0);
     }
 }
 
 #[test]
-fn another_logs_state_is_refused() {
+fn state_of_another_log_is_rejected() {
     let mut harness = Harness::new(settings());
     harness.append(&[batch(100, 1)]);
     harness.run();
-    for at in [20 + 8, 20 + 8 + 16 + 4] {
+    for position in [20 + 8, 20 + 8 + 16 + 4] {
         // Topic id, then log id.
         let mut disk = crate::log::tests::disk::Disk {
             files: harness.disk.files.clone(),
@@ -288,12 +292,12 @@ fn another_logs_state_is_refused() {
             let Some(bytes) = bytes.get_mut(slot..) else {
                 continue;
             };
-            bytes[at] ^= 0xff;
+            bytes[position] ^= 0xff;
             let length = u32::from_be_bytes(bytes[12..16].try_into().unwrap()) as usize;
             let crc = crc32c::crc32c_append(crc32c::crc32c(&bytes[..16]), &bytes[20..20 + length]);
             bytes[16..20].copy_from_slice(&crc.to_be_bytes());
         }
-        let mut other = Harness::opening(disk, settings(), true);
+        let mut other = Harness::open(disk, settings(), true);
         other.run();
         assert!(other.is_corrupt());
     }
@@ -313,5 +317,5 @@ fn history_is_bounded_and_keeps_the_newest() {
     let mut harness = harness.reopen_and_run();
     assert_eq!(harness.log.epoch(), Some(LeaderEpoch(1_199)));
     assert_eq!(harness.log.end_of_epoch(LeaderEpoch(5)), None);
-    harness.assert_holds_all(0);
+    harness.assert_contents_from(0);
 }

@@ -1,45 +1,46 @@
-//! Starts of brokers, producer ids, first appends.
+//! Broker registration, producer ids and log initialization.
 
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
 use super::TopicDefaults;
-use crate::identity::{
-    BrokerId, CoreIndex, LogId, PartitionId, ProcessId, Producer, ProducerEpoch,
-};
+use crate::ids::{BrokerId, CoreIndex, IncarnationId, LogId, PartitionId, Producer, ProducerEpoch};
 use crate::metadata::record::{Address, BrokerRegistered, MetadataRecord};
 use crate::metadata::settings::{Setting, SettingDescription, SettingKind, TopicSettings};
 use crate::metadata::{
-    BROKER_ADDRESSES_MAX, CORES_MAX, FEATURE_LEVEL_SUPPORTED, Image, Partition, Refusal,
+    BROKER_ADDRESSES_MAX, CORES_MAX, DetailedRejection, FEATURE_LEVEL_SUPPORTED, Image, Partition,
     STRING_BYTES_MAX, Topic,
 };
 use crate::rejection::Rejection;
 
-/// Replicas of each partition of an internal topic, where there are zones for them.
-const INTERNAL_REPLICAS: usize = 3;
+/// The replication factor of internal topics, given enough zones.
+const INTERNAL_REPLICATION_FACTOR: usize = 3;
 
-/// A broker that starts.
+/// The registration request of a starting broker.
 #[derive(Clone, Debug)]
 pub struct BrokerStart {
-    /// Which.
+    /// The broker id.
     pub broker: BrokerId,
-    /// This start: random, made at each.
-    pub process: ProcessId,
-    /// Where it stands.
+    /// A random id generated at each start.
+    pub incarnation: IncarnationId,
+    /// The broker's zone.
     pub zone: String,
-    /// How many cores it runs on.
+    /// The number of cores.
     pub cores: u16,
-    /// Where its listeners are reached.
+    /// The advertised listener addresses.
     pub addresses: Vec<Address>,
 }
 
-/// Makes a broker known, gives its replicas cores if it has another number of them, and begins a
-/// new epoch of every partition that it leads.
+/// Returns the records that register a broker and its new incarnation, and redistribute its
+/// replicas if the core count changed. Every partition that it led then gets a new epoch.
 ///
 /// # Errors
-/// [`Rejection::InvalidRequest`] for a start without cores, or with too many or too long addresses.
-pub fn start_broker(image: &Image, start: &BrokerStart) -> Result<Vec<MetadataRecord>, Refusal> {
+/// [`Rejection::InvalidRequest`] for an invalid core count, too many addresses or an overlong name.
+pub fn start_broker(
+    image: &Image,
+    start: &BrokerStart,
+) -> Result<Vec<MetadataRecord>, DetailedRejection> {
     check_start(start)?;
     let mut records = Vec::new();
     if image.feature_level() == 0 {
@@ -47,13 +48,13 @@ pub fn start_broker(image: &Image, start: &BrokerStart) -> Result<Vec<MetadataRe
             level: FEATURE_LEVEL_SUPPORTED,
         });
     }
-    let known = image.broker(start.broker);
-    if known.is_some_and(|broker| broker.cores() != start.cores) {
+    let registered = image.broker(start.broker);
+    if registered.is_some_and(|broker| broker.cores() != start.cores) {
         records.push(spread_over_cores(image, start.broker, start.cores));
     }
-    let as_known = known
+    let is_unchanged = registered
         .is_some_and(|broker| broker.zone == start.zone && broker.addresses == start.addresses);
-    if !as_known {
+    if !is_unchanged {
         records.push(MetadataRecord::BrokerRegistered(BrokerRegistered {
             broker: start.broker,
             zone: start.zone.clone(),
@@ -63,7 +64,7 @@ pub fn start_broker(image: &Image, start: &BrokerStart) -> Result<Vec<MetadataRe
     }
     records.push(MetadataRecord::BrokerStarted {
         broker: start.broker,
-        process: start.process,
+        incarnation: start.incarnation,
     });
     Ok(records)
 }
@@ -72,15 +73,17 @@ pub fn start_broker(image: &Image, start: &BrokerStart) -> Result<Vec<MetadataRe
 /// they must not count in an election. The last voter of a partition is kept: no better copy exists.
 pub fn mark_replicas_lost(image: &Image, broker: BrokerId) -> Vec<MetadataRecord> {
     let mark = |(id, partition): (PartitionId, &Partition)| {
-        let own = partition.replica_on(broker).filter(|own| own.begun)?;
+        let replica = partition
+            .replica_on(broker)
+            .filter(|replica| replica.initialized)?;
         let mut others = partition
             .replicas
             .iter()
             .filter(|other| other.broker != broker);
-        let has_other_voter = others.any(|other| other.votes.any() && !other.struck);
-        has_other_voter.then_some(MetadataRecord::LogStruck {
+        let has_other_voter = others.any(|other| other.votes.any() && !other.marked_lost);
+        has_other_voter.then_some(MetadataRecord::LogMarkedLost {
             partition: id,
-            log_id: own.log_id,
+            log_id: replica.log_id,
         })
     };
     image
@@ -92,37 +95,40 @@ pub fn mark_replicas_lost(image: &Image, broker: BrokerId) -> Vec<MetadataRecord
 
 /// Whether a log on `broker` that is marked as lost may still be the best remaining copy of its partition: it has not
 /// been replaced yet, and fewer than two other voters are up.
-pub fn may_be_last_copy(image: &Image, id: PartitionId, broker: BrokerId) -> bool {
+pub fn may_be_last_replica(image: &Image, id: PartitionId, broker: BrokerId) -> bool {
     let replicas = || {
         image
             .partition(id)
             .into_iter()
-            .flat_map(|known| &known.replicas)
+            .flat_map(|info| &info.replicas)
     };
-    let is_up = |broker| image.broker(broker).is_some_and(|known| !known.fenced);
-    let intact = replicas().filter(|one| one.votes.established && !one.struck && is_up(one.broker));
-    replicas().any(|one| one.broker == broker && one.struck) && intact.count() < 2
+    let is_up = |broker| image.broker(broker).is_some_and(|info| !info.fenced);
+    let intact = replicas().filter(|replica| {
+        replica.votes.established && !replica.marked_lost && is_up(replica.broker)
+    });
+    replicas().any(|replica| replica.broker == broker && replica.marked_lost) && intact.count() < 2
 }
 
-fn check_start(start: &BrokerStart) -> Result<(), Refusal> {
-    let long = |text: &str| text.len() > STRING_BYTES_MAX;
-    let long_address = |address: &Address| long(&address.listener) || long(&address.host);
-    let what = if start.cores == 0 {
-        "a broker needs a core"
+fn check_start(start: &BrokerStart) -> Result<(), DetailedRejection> {
+    let is_too_long = |text: &str| text.len() > STRING_BYTES_MAX;
+    let is_address_too_long =
+        |address: &Address| is_too_long(&address.listener) || is_too_long(&address.host);
+    let detail = if start.cores == 0 {
+        "a broker requires at least one core"
     } else if start.cores > CORES_MAX {
-        "a broker has at most 1024 cores"
+        "core count exceeds the limit of 1024"
     } else if start.addresses.len() > BROKER_ADDRESSES_MAX {
-        "a broker has too many addresses"
-    } else if long(&start.zone) || start.addresses.iter().any(long_address) {
+        "too many advertised addresses"
+    } else if is_too_long(&start.zone) || start.addresses.iter().any(is_address_too_long) {
         "a zone, listener or host name is too long"
     } else {
         return Ok(());
     };
-    Err(Refusal::new(Rejection::InvalidRequest, what))
+    Err(DetailedRejection::new(Rejection::InvalidRequest, detail))
 }
 
-/// All replicas of a broker in order, dealt to its cores one by one. A core names no path, so this
-/// moves no data.
+/// Assigns a broker's replicas to its cores round-robin. No data moves, because paths do not
+/// include the core.
 fn spread_over_cores(image: &Image, broker: BrokerId, cores: u16) -> MetadataRecord {
     let placements = image
         .replicas_on(broker)
@@ -136,22 +142,24 @@ fn spread_over_cores(image: &Image, broker: BrokerId, cores: u16) -> MetadataRec
     }
 }
 
-/// Partitions of internal topics that lack a replica in a zone where one could go, with the broker for the next one of
-/// each. They are to have three, and were made when the cluster had fewer zones.
+/// Returns the internal partitions with fewer than three replicas, each with a broker in an unused
+/// zone that can host another. Such partitions were created when the cluster had fewer zones.
 pub fn missing_replicas(image: &Image) -> Vec<(PartitionId, BrokerId)> {
-    let zone = |broker: BrokerId| image.broker(broker).map(|known| &known.zone);
+    let zone = |broker: BrokerId| image.broker(broker).map(|info| &info.zone);
     let internal = image.topics().filter(|topic| topic.internal);
     let next = |(id, partition): (PartitionId, &Partition)| {
-        let is_free = |broker: BrokerId| {
+        let is_zone_free = |broker: BrokerId| {
             let mut replicas = partition.replicas.iter();
             replicas.all(|replica| zone(replica.broker) != zone(broker))
         };
-        let open = image.brokers().filter(|(broker, known)| {
-            known.process.is_some() && !known.fenced && !known.cordoned && is_free(*broker)
+        let eligible = image.brokers().filter(|(broker, info)| {
+            info.incarnation.is_some() && !info.fenced && !info.cordoned && is_zone_free(*broker)
         });
-        let least = open.min_by_key(|(_, known)| known.replica_count());
-        let is_narrow = partition.places() < INTERNAL_REPLICAS;
-        least.filter(|_| is_narrow).map(|(broker, _)| (id, broker))
+        let least_loaded = eligible.min_by_key(|(_, info)| info.replica_count());
+        let needs_replica = partition.replication_factor() < INTERNAL_REPLICATION_FACTOR;
+        least_loaded
+            .filter(|_| needs_replica)
+            .map(|(broker, _)| (id, broker))
     };
     internal.flat_map(Topic::iter).filter_map(next).collect()
 }
@@ -164,15 +172,20 @@ pub fn grant_producer_ids(
     image: &Image,
     broker: BrokerId,
     count: u64,
-) -> Result<Vec<MetadataRecord>, Refusal> {
-    let refuse = |what: String| Err(Refusal::new(Rejection::InvalidRequest, what));
+) -> Result<Vec<MetadataRecord>, DetailedRejection> {
+    let reject = |detail: String| Err(DetailedRejection::new(Rejection::InvalidRequest, detail));
     if image.broker(broker).is_none() {
-        return refuse(format!("broker {broker} is unknown"));
+        return reject(format!("broker {broker} is unknown"));
     }
     let first = image.next_producer_id();
     match first.0.checked_add(count) {
         Some(end) if count > 0 && end <= i64::MAX as u64 => {}
-        _ => return refuse("there are no such producer ids left".to_string()),
+        _ => {
+            return reject(
+                "cannot grant producer ids: the block is empty or the ids are exhausted"
+                    .to_string(),
+            );
+        }
     }
     Ok(alloc::vec![MetadataRecord::ProducerIdBlockGranted {
         broker,
@@ -181,86 +194,94 @@ pub fn grant_producer_ids(
     }])
 }
 
-/// Raises the epoch of a producer above all that were given out, so that no two who ask get the same one. `None`
-/// if its epochs are used up; the last one is never given out: whoever asks twice with the one before it would share
-/// it with another. Also `None` if its newest epoch is no longer known.
+/// Returns the producer with an epoch above all issued ones, so that no two callers get the same
+/// epoch.
+///
+/// Returns `None` if the latest epoch is no longer known or the epochs are exhausted. The maximum
+/// epoch is never issued, because repeated requests with the preceding epoch would share it.
 ///
 /// # Errors
-/// [`Rejection::UnknownProducer`] if its id was never granted.
-pub fn raise_producer(image: &Image, known: Producer) -> Result<Option<Producer>, Refusal> {
-    let Some(newest) = image.newest_producer(known.id) else {
-        return Err(Refusal::new(
+/// [`Rejection::UnknownProducer`] if the id was never granted.
+pub fn bump_producer_epoch(
+    image: &Image,
+    producer: Producer,
+) -> Result<Option<Producer>, DetailedRejection> {
+    let Some(newest) = image.newest_producer(producer.id) else {
+        return Err(DetailedRejection::new(
             Rejection::UnknownProducer,
-            format!("producer id {} was never given out", known.id),
+            format!("producer id {} was never issued", producer.id),
         ));
     };
     let recovery = image.recoveries().last();
-    let predates_recovery = recovery.is_some_and(|it| known.id < it.first_producer_id);
+    let predates_recovery =
+        recovery.is_some_and(|recovery| producer.id < recovery.first_producer_id);
     // If two instances got the same epoch, the records of one would be dropped as duplicates of the other's.
-    if predates_recovery || image.is_producer_epoch_evicted(known.id) {
+    if predates_recovery || image.is_producer_epoch_evicted(producer.id) {
         return Ok(None);
     }
-    let epoch = newest.epoch.max(known.epoch).get().saturating_add(1);
-    let raised = Producer {
-        id: known.id,
+    let epoch = newest.epoch.max(producer.epoch).get().saturating_add(1);
+    let bumped = Producer {
+        id: producer.id,
         epoch: ProducerEpoch(epoch),
     };
-    Ok((raised.epoch < ProducerEpoch::MAX).then_some(raised))
+    Ok((bumped.epoch < ProducerEpoch::MAX).then_some(bumped))
 }
 
-/// Notes that a replica's log, which that process made, has its first append. No record if one has begun.
+/// Returns the record that marks a log as initialized by `creator`, or no record if it is already
+/// initialized.
 ///
 /// # Errors
 /// [`Rejection::UnknownTopicOrPartition`] if the partition has no such log.
-pub fn begin_log(
+pub fn initialize_log(
     image: &Image,
     partition: PartitionId,
     log_id: LogId,
-    maker: ProcessId,
-) -> Result<Vec<MetadataRecord>, Refusal> {
-    let known = image.partition(partition).and_then(|known| {
-        let mut replicas = known.replicas.iter();
+    creator: IncarnationId,
+) -> Result<Vec<MetadataRecord>, DetailedRejection> {
+    let found = image.partition(partition).and_then(|found| {
+        let mut replicas = found.replicas.iter();
         replicas.find(|replica| replica.log_id == log_id)
     });
-    match known {
-        None => Err(Refusal::new(
+    match found {
+        None => Err(DetailedRejection::new(
             Rejection::UnknownTopicOrPartition,
-            format!("log {log_id} is none of partition {partition}"),
+            format!("partition {partition} has no replica with log id {log_id}"),
         )),
-        Some(replica) if replica.begun => Ok(Vec::new()),
-        Some(_) => Ok(alloc::vec![MetadataRecord::LogBegun {
+        Some(replica) if replica.initialized => Ok(Vec::new()),
+        Some(_) => Ok(alloc::vec![MetadataRecord::LogInitialized {
             partition,
             log_id,
-            maker,
+            creator,
         }]),
     }
 }
 
-/// What a broker is configured with, as far as clients are told.
+/// The broker configuration that is visible to clients.
 #[derive(Clone, Debug)]
 pub struct BrokerSettings {
-    /// Its number.
+    /// The broker id.
     pub broker: BrokerId,
-    /// Where it stands.
+    /// The broker's zone.
     pub zone: String,
-    /// What topics get that do not say otherwise.
+    /// The defaults for new topics.
     pub defaults: TopicDefaults,
-    /// Whether a topic is made when a client first names it.
+    /// Whether topics are created automatically on first use.
     pub auto_create_topics: bool,
 }
 
-/// The settings of a broker for DescribeConfigs, by name, under Kafka's names. All are read only.
+/// The broker's settings for DescribeConfigs, sorted by their Kafka names. All are read-only.
 pub fn describe_broker(settings: &BrokerSettings) -> Vec<SettingDescription> {
-    let factory = TopicDefaults::default();
+    let built_in = TopicDefaults::default();
     let TopicDefaults {
         partitions,
         replication_factor,
         topic,
         ..
     } = &settings.defaults;
-    let never = |value: Option<u64>| value.map_or("-1".to_string(), |value| value.to_string());
-    let of_topic = |read: &dyn Fn(&TopicSettings) -> String| {
-        (read(topic), read(topic) == read(&factory.topic))
+    let format_limit =
+        |value: Option<u64>| value.map_or("-1".to_string(), |value| value.to_string());
+    let topic_default = |read: &dyn Fn(&TopicSettings) -> String| {
+        (read(topic), read(topic) == read(&built_in.topic))
     };
     let describe = |name, kind, (value, is_default), documentation| SettingDescription {
         name,
@@ -275,82 +296,82 @@ pub fn describe_broker(settings: &BrokerSettings) -> Vec<SettingDescription> {
             "auto.create.topics.enable",
             SettingKind::Boolean,
             (settings.auto_create_topics.to_string(), false),
-            "Whether a topic is made when a client first names it.",
+            "Whether topics are created automatically on first use.",
         ),
         describe(
             "broker.id",
             SettingKind::Int,
             (settings.broker.to_string(), false),
-            "The broker's number within its cluster.",
+            "The broker's id within the cluster.",
         ),
         describe(
             "broker.rack",
             SettingKind::String,
             (settings.zone.clone(), false),
-            "The zone that the broker stands in.",
+            "The broker's zone.",
         ),
         describe(
             "default.replication.factor",
             SettingKind::Int,
             (
                 replication_factor.map_or("-1".to_string(), |n| n.to_string()),
-                *replication_factor == factory.replication_factor,
+                *replication_factor == built_in.replication_factor,
             ),
-            "Replicas of a topic that does not say otherwise.",
+            "Default replication factor of a topic.",
         ),
         describe(
             "log.message.timestamp.type",
             SettingKind::String,
-            of_topic(&|topic| topic.timestamp_type.name().to_string()),
-            "message.timestamp.type of a topic that does not say otherwise.",
+            topic_default(&|topic| topic.timestamp_type.name().to_string()),
+            "Default message.timestamp.type of a topic.",
         ),
         describe(
             "log.retention.bytes",
             SettingKind::Long,
-            of_topic(&|topic| never(topic.retention_bytes)),
-            "retention.bytes of a topic that does not say otherwise.",
+            topic_default(&|topic| format_limit(topic.retention_bytes)),
+            "Default retention.bytes of a topic.",
         ),
         describe(
             "log.retention.ms",
             SettingKind::Long,
-            of_topic(&|topic| never(topic.retention_ms)),
-            "retention.ms of a topic that does not say otherwise.",
+            topic_default(&|topic| format_limit(topic.retention_ms)),
+            "Default retention.ms of a topic.",
         ),
         describe(
             "log.roll.ms",
             SettingKind::Long,
-            of_topic(&|topic| topic.segment_ms.to_string()),
-            "segment.ms of a topic that does not say otherwise.",
+            topic_default(&|topic| topic.segment_ms.to_string()),
+            "Default segment.ms of a topic.",
         ),
         describe(
             "log.segment.bytes",
             SettingKind::Int,
-            of_topic(&|topic| topic.segment_bytes.to_string()),
-            "segment.bytes of a topic that does not say otherwise.",
+            topic_default(&|topic| topic.segment_bytes.to_string()),
+            "Default segment.bytes of a topic.",
         ),
         describe(
             "message.max.bytes",
             SettingKind::Int,
-            of_topic(&|topic| topic.max_message_bytes.to_string()),
-            "max.message.bytes of a topic that does not say otherwise.",
+            topic_default(&|topic| topic.max_message_bytes.to_string()),
+            "Default max.message.bytes of a topic.",
         ),
         describe(
             "min.insync.replicas",
             SettingKind::Int,
-            of_topic(&|topic| topic.integer(Setting::MinInsyncReplicas).to_string()),
+            topic_default(&|topic| topic.integer(Setting::MinInsyncReplicas).to_string()),
             "Default min.insync.replicas of a topic.",
         ),
         describe(
             "num.partitions",
             SettingKind::Int,
-            (partitions.to_string(), *partitions == factory.partitions),
-            "Partitions of a topic that does not say otherwise.",
+            (partitions.to_string(), *partitions == built_in.partitions),
+            "Default partition count of a topic.",
         ),
         describe(
             "offsets.topic.num.partitions",
             SettingKind::Int,
             (crate::limits::OFFSETS_TOPIC_PARTITIONS.to_string(), true),
-            "Partitions of the internal topic of group offsets.",
+            "Partition count of the internal offsets topic.",
         ),
     ]
 }

@@ -1,7 +1,7 @@
-//! Which records a wish becomes: pure functions over the image, all checks before any record.
+//! Pure functions that validate a request against the image and convert it into metadata records.
 //!
-//! The control plane runs them one after another on the newest image; `apply` checks again what
-//! another decision may have changed meanwhile.
+//! The control plane runs them sequentially on the latest image. `apply` checks again for conflicts
+//! with concurrent changes.
 
 mod brokers;
 mod placement;
@@ -9,16 +9,16 @@ mod topic_changes;
 mod topics;
 
 pub use brokers::{
-    BrokerSettings, BrokerStart, begin_log, describe_broker, grant_producer_ids,
-    mark_replicas_lost, may_be_last_copy, missing_replicas, raise_producer, start_broker,
+    BrokerSettings, BrokerStart, bump_producer_epoch, describe_broker, grant_producer_ids,
+    initialize_log, mark_replicas_lost, may_be_last_replica, missing_replicas, start_broker,
 };
-pub(crate) use placement::Loads;
+pub(crate) use placement::BrokerLoads;
 pub use topic_changes::{TopicChange, change_topic};
 pub use topics::{
     TopicDefaults, TopicLimits, TopicPlan, TopicRequest, create_topic, delete_topic,
     ensure_offsets_topic,
 };
 
-/// Sixteen bytes that nobody else has: from the operating system where the broker runs, from the
-/// seed where it is simulated.
+/// A source of unique 16-byte ids: the operating system's RNG in a broker, or a seeded RNG in
+/// simulation.
 pub type RandomId<'a> = &'a mut dyn FnMut() -> [u8; 16];

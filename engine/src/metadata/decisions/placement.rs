@@ -1,19 +1,19 @@
-//! Where the replicas of new partitions go: brokers of different zones, and on each of them the core
-//! that owns the fewest replicas. Ties go to the smaller number, so equal images place equally.
+//! Replica placement. Replicas are placed on brokers in different zones, each on the core with the
+//! fewest replicas. The lower id breaks ties, so placement is deterministic.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
 use alloc::vec::Vec;
 
 use super::RandomId;
-use crate::identity::{BrokerId, CoreIndex, LogId};
+use crate::ids::{BrokerId, CoreIndex, LogId};
 use crate::metadata::record::{PartitionAssignment, ReplicaAssignment};
-use crate::metadata::{Image, Refusal};
+use crate::metadata::{DetailedRejection, Image};
 use crate::rejection::Rejection;
 
-/// The replicas that each core of each broker owns, as placements are added.
+/// Replica counts per broker and core, updated with each placement.
 #[derive(Debug)]
-pub(crate) struct Loads<'a> {
+pub(crate) struct BrokerLoads<'a> {
     brokers: BTreeMap<BrokerId, BrokerLoad<'a>>,
     /// Maximum replicas per broker.
     replicas_max: u32,
@@ -27,19 +27,19 @@ struct BrokerLoad<'a> {
     fenced: bool,
     cores: Vec<u32>,
     replicas: u32,
-    leads: u32,
-    /// Of the partitions that are placed now.
-    new_leads: u32,
+    leaders: u32,
+    /// Leaders among the partitions being placed.
+    new_leaders: u32,
 }
 
 impl BrokerLoad<'_> {
-    /// Whether others are better off with what is new.
-    fn is_away(&self) -> bool {
+    /// Whether new replicas and leaders should prefer other brokers.
+    fn is_avoided(&self) -> bool {
         self.cordoned || self.fenced
     }
 }
 
-impl<'a> Loads<'a> {
+impl<'a> BrokerLoads<'a> {
     pub(crate) fn new(image: &'a Image, replicas_max: u32) -> Self {
         let load = |broker: &'a crate::metadata::Broker| BrokerLoad {
             zone: &broker.zone,
@@ -48,8 +48,8 @@ impl<'a> Loads<'a> {
             fenced: broker.fenced,
             cores: broker.replicas_per_core().to_vec(),
             replicas: broker.replica_count(),
-            leads: broker.lead_count(),
-            new_leads: 0,
+            leaders: broker.leader_count(),
+            new_leaders: 0,
         };
         let brokers = image.brokers().filter(|(_, broker)| broker.cores() > 0);
         Self {
@@ -58,31 +58,31 @@ impl<'a> Loads<'a> {
         }
     }
 
-    /// How many zones have brokers that are there to stay: the most replicas that a partition can have.
+    /// The number of zones with a broker that is not draining, which bounds the replication factor.
     pub(super) fn zone_count(&self) -> usize {
-        let staying = self.brokers.values().filter(|load| !load.draining);
-        let zones: BTreeSet<&str> = staying.map(|load| load.zone).collect();
+        let candidates = self.brokers.values().filter(|load| !load.draining);
+        let zones: BTreeSet<&str> = candidates.map(|load| load.zone).collect();
         zones.len()
     }
 
-    /// Chooses brokers for one more partition: the least loaded ones, in different zones; of these
-    /// the one leads that leads least of the same topic, and then of all. Cordoned ones, and those that are
-    /// down, only where a zone has no other: fewer copies would be fewer for good.
-    pub(super) fn choose(&mut self, replication_factor: usize) -> Vec<BrokerId> {
-        let staying = self.brokers.iter().filter(|(_, load)| !load.draining);
-        let mut by_load: Vec<_> = staying
-            .map(|(&id, load)| (load.is_away(), load.replicas, id))
+    /// Chooses the least loaded brokers in distinct zones for a partition, leader first. The leader
+    /// is the broker with the fewest leaders of this topic, then overall. Cordoned and fenced
+    /// brokers are a last resort: omitting them would lower the replication factor permanently.
+    pub(super) fn choose_brokers(&mut self, replication_factor: usize) -> Vec<BrokerId> {
+        let candidates = self.brokers.iter().filter(|(_, load)| !load.draining);
+        let mut by_load: Vec<_> = candidates
+            .map(|(&id, load)| (load.is_avoided(), load.replicas, id))
             .collect();
         by_load.sort_unstable();
         let mut zones: Vec<&str> = Vec::new();
         let mut chosen: Vec<((bool, u32, u32), BrokerId)> = Vec::new();
-        for (is_away, _, id) in by_load {
+        for (is_avoided, _, id) in by_load {
             let Some(load) = self.brokers.get(&id) else {
                 continue;
             };
             if chosen.len() < replication_factor && !zones.contains(&load.zone) {
                 zones.push(load.zone);
-                chosen.push(((is_away, load.new_leads, load.leads), id));
+                chosen.push(((is_avoided, load.new_leaders, load.leaders), id));
             }
         }
         chosen.sort_unstable();
@@ -94,11 +94,11 @@ impl<'a> Loads<'a> {
         &mut self,
         brokers: &[BrokerId],
         random_id: RandomId<'_>,
-    ) -> Result<PartitionAssignment, Refusal> {
+    ) -> Result<PartitionAssignment, DetailedRejection> {
         let Some(&leader) = brokers.first() else {
-            return Err(Refusal::new(
+            return Err(DetailedRejection::new(
                 Rejection::InvalidReplicaAssignment,
-                "a partition needs a replica",
+                "a partition requires at least one replica",
             ));
         };
         let mut replicas = Vec::with_capacity(brokers.len());
@@ -106,52 +106,52 @@ impl<'a> Loads<'a> {
             replicas.push(self.assign(broker, None, random_id)?);
         }
         if let Some(load) = self.brokers.get_mut(&leader) {
-            load.leads += 1;
-            load.new_leads += 1;
+            load.leaders += 1;
+            load.new_leaders += 1;
         }
         Ok(PartitionAssignment { leader, replicas })
     }
 
-    /// The least loaded of the brokers that fit and have room.
-    pub(crate) fn least_loaded(&self, fits: impl Fn(BrokerId) -> bool) -> Option<BrokerId> {
-        let fitting = self
+    /// The least loaded eligible broker that has capacity.
+    pub(crate) fn least_loaded(&self, is_eligible: impl Fn(BrokerId) -> bool) -> Option<BrokerId> {
+        let eligible = self
             .brokers
             .iter()
-            .filter(|(id, load)| load.replicas < self.replicas_max && fits(**id));
-        let least = fitting.min_by_key(|(_, load)| load.replicas);
-        least.map(|(id, _)| *id)
+            .filter(|(id, load)| load.replicas < self.replicas_max && is_eligible(**id));
+        let least_loaded = eligible.min_by_key(|(_, load)| load.replicas);
+        least_loaded.map(|(id, _)| *id)
     }
 
-    /// Places one replica on this broker, on this core or the one that owns the fewest.
+    /// Places a replica on `broker`, either on `core` or on the core with the fewest replicas.
     ///
     /// # Errors
-    /// If the broker is unknown or has no room.
+    /// If the broker or core is unknown, or the broker has reached its partition limit.
     pub(crate) fn assign(
         &mut self,
         broker: BrokerId,
         core: Option<CoreIndex>,
         random_id: RandomId<'_>,
-    ) -> Result<ReplicaAssignment, Refusal> {
+    ) -> Result<ReplicaAssignment, DetailedRejection> {
         Ok(ReplicaAssignment {
             broker,
             log_id: LogId(random_id()),
-            core: self.take_core(broker, core)?,
+            core: self.allocate_core(broker, core)?,
         })
     }
 
-    fn take_core(
+    fn allocate_core(
         &mut self,
         broker: BrokerId,
-        wanted: Option<CoreIndex>,
-    ) -> Result<CoreIndex, Refusal> {
+        required: Option<CoreIndex>,
+    ) -> Result<CoreIndex, DetailedRejection> {
         let Some(load) = self.brokers.get_mut(&broker) else {
-            return Err(Refusal::new(
+            return Err(DetailedRejection::new(
                 Rejection::InvalidReplicaAssignment,
                 format!("broker {broker} is unknown"),
             ));
         };
         if load.replicas >= self.replicas_max {
-            return Err(Refusal::new(
+            return Err(DetailedRejection::new(
                 Rejection::InvalidPartitions,
                 format!(
                     "broker {broker} would hold more than {} partitions; delete topics or raise partitions_per_broker_max",
@@ -159,14 +159,14 @@ impl<'a> Loads<'a> {
                 ),
             ));
         }
-        let least = load
+        let least_loaded = load
             .cores
             .iter_mut()
             .zip(0..)
-            .filter(|(_, core)| wanted.is_none_or(|wanted| wanted.0 == *core))
+            .filter(|(_, core)| required.is_none_or(|required| required.0 == *core))
             .min_by_key(|(count, _)| **count);
-        let Some((count, core)) = least else {
-            return Err(Refusal::new(
+        let Some((count, core)) = least_loaded else {
+            return Err(DetailedRejection::new(
                 Rejection::InvalidReplicaAssignment,
                 format!("broker {broker} has no such core"),
             ));

@@ -1,75 +1,77 @@
-//! Changing a topic: its settings, and how many partitions it has.
+//! Changes to a topic's settings and partition count.
 
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 
 use super::RandomId;
-use super::placement::Loads;
+use super::placement::BrokerLoads;
 use super::topics::{
-    TopicDefaults, TopicPlan, Wanted, check_brokers, check_disk, check_expected, durability,
-    internal, known_topic,
+    Placement, TopicDefaults, TopicPlan, check_brokers, check_disk, check_expected_tag, durability,
+    find_topic, internal_topic_error,
 };
 use crate::disk::DiskLevel;
-use crate::identity::TopicId;
+use crate::ids::TopicId;
 use crate::limits::TOPIC_PARTITIONS_MAX;
 use crate::metadata::record::{MetadataRecord, PartitionAssignment};
 use crate::metadata::settings::{KeyOrder, ListEdit, Setting, TopicSettings};
-use crate::metadata::{Image, Partition, Refusal, Topic, TopicTag, VoterSet};
+use crate::metadata::{DetailedRejection, Image, Partition, Topic, TopicTag, VoterSet};
 use crate::rejection::Rejection;
 use crate::request::Durability;
 
-/// What is to be different about a topic; what is not named stays.
+/// A request to change a topic. Unspecified properties keep their values.
 #[derive(Clone, Debug, Default)]
 pub struct TopicChange {
     /// The topic.
     pub topic: TopicId,
-    /// New values of settings by name; `None`: the broker's default again.
+    /// New setting values by name. `None` restores the broker's default.
     pub settings: Vec<(String, Option<String>)>,
     /// Edits of list settings, relative to their current values.
     pub list_edits: Vec<ListEdit>,
-    /// Whether settings that are not named get the broker's defaults again, too.
+    /// Whether all unlisted settings are reset to the broker's defaults.
     pub replaces_settings: bool,
-    /// How many partitions there are to be, if more. Keys move with it: slot s lies in partition s mod partitions.
+    /// The new partition count, which must exceed the current one. This remaps keys, because slot
+    /// `s` belongs to partition `s % partitions`.
     pub partitions: Option<u32>,
-    /// The brokers of each new partition, the leader first; empty: the controller chooses.
+    /// The brokers of each new partition, leader first. If empty, the controller chooses them.
     pub assignments: Vec<Vec<i32>>,
-    /// The change is refused unless the topic still is what this was taken of.
+    /// If set, the change is rejected unless the topic still has this tag.
     pub expected: Option<TopicTag>,
-    /// Check everything, change nothing.
+    /// Validates the request without applying it.
     pub validate_only: bool,
 }
 
-/// Changes a topic: all of it, or nothing.
+/// Plans an atomic change to a topic.
 ///
 /// # Errors
-/// - [`Rejection::UnknownTopicId`]; [`Rejection::InvalidTopic`] for one the broker keeps for itself;
-/// - [`Rejection::TopicChanged`];
-/// - [`Rejection::InvalidConfig`] with the key in the detail, also for one that is fixed at creation;
-/// - [`Rejection::InvalidPartitions`] if there are to be no more partitions than there are, more than the limit, or the
-///   topic keeps its key order strictly;
-/// - [`Rejection::InvalidReplicaAssignment`]; [`Rejection::PolicyViolation`] for partitions while the disk is low.
+/// - [`Rejection::UnknownTopicId`], or [`Rejection::InvalidTopic`] for an internal topic;
+/// - [`Rejection::TopicChanged`] if the expected tag does not match;
+/// - [`Rejection::InvalidConfig`], naming the key, for an invalid or read-only setting;
+/// - [`Rejection::InvalidPartitions`] if the count does not increase or exceeds the limit, or the
+///   key order is strict;
+/// - [`Rejection::InvalidReplicaAssignment`];
+/// - [`Rejection::PolicyViolation`] for new partitions while disk space is low.
 pub fn change_topic(
     image: &Image,
     change: &TopicChange,
     defaults: &TopicDefaults,
     disk: DiskLevel,
     random_id: RandomId<'_>,
-) -> Result<TopicPlan, Refusal> {
-    let known = known_topic(image, change.topic)?;
-    if known.internal {
-        return Err(internal(&known.name));
+) -> Result<TopicPlan, DetailedRejection> {
+    let topic = find_topic(image, change.topic)?;
+    if topic.internal {
+        return Err(internal_topic_error(&topic.name));
     }
-    check_expected(known, change.expected)?;
-    let settings = changed_settings(known, change, defaults)?;
+    check_expected_tag(topic, change.expected)?;
+    let settings = changed_settings(topic, change, defaults)?;
     let added = match change.partitions {
         Some(total) => {
-            check_more_partitions(known, &settings, total)?;
+            check_partition_increase(topic, &settings, total)?;
             defaults.limits.check_partitions(total)?;
             check_disk(disk)?;
-            place_more(
+            place_new_partitions(
                 image,
-                known,
+                topic,
                 total,
                 &change.assignments,
                 defaults,
@@ -78,13 +80,13 @@ pub fn change_topic(
         }
         None => Vec::new(),
     };
-    let partitions = known.partition_count() + added.len() as u32;
+    let partitions = topic.partition_count() + added.len() as u32;
     let mut records = Vec::new();
     // Also proposed if it appears to change nothing: `image` may be stale, which only applying the record reveals.
     if !change.validate_only {
         records.push(MetadataRecord::TopicChanged {
             topic: change.topic,
-            expected: known.tag(),
+            expected: topic.tag(),
             settings: settings.clone(),
             added,
         });
@@ -93,22 +95,23 @@ pub fn change_topic(
         records,
         topic: change.topic,
         partitions,
-        replication_factor: places(known) as u16,
-        partitioner: known.partitioner,
+        replication_factor: replication_factor(topic) as u16,
+        partitioner: topic.partitioner,
         settings,
     })
 }
 
 fn changed_settings(
-    known: &Topic,
+    topic: &Topic,
     change: &TopicChange,
     defaults: &TopicDefaults,
-) -> Result<TopicSettings, Refusal> {
-    let mut settings = known.settings.clone();
-    let is_named = |setting: &Setting| change.settings.iter().any(|(key, _)| key == setting.name());
+) -> Result<TopicSettings, DetailedRejection> {
+    let mut settings = topic.settings.clone();
+    let is_listed =
+        |setting: &Setting| change.settings.iter().any(|(key, _)| key == setting.name());
     if change.replaces_settings {
         let others = Setting::ALL.iter().filter(|setting| !setting.read_only());
-        for setting in others.filter(|setting| !is_named(setting)) {
+        for setting in others.filter(|setting| !is_listed(setting)) {
             settings.reset(*setting, &defaults.topic)?;
         }
     }
@@ -122,114 +125,123 @@ fn changed_settings(
     }
     for (key, _) in &resets {
         match Setting::named(key) {
-            Some(setting) if setting.read_only() => return fixed(key),
+            Some(setting) if setting.read_only() => return read_only_error(key),
             Some(setting) => settings.reset(setting, &defaults.topic)?,
-            None => return Err(crate::metadata::settings::unknown(key)),
+            None => return Err(crate::metadata::settings::unknown_setting(key)),
         }
     }
     let (mut settings, partitioner) = settings.with_configs(&values)?;
-    if partitioner.is_some_and(|wanted| wanted != known.partitioner) {
-        return fixed(Setting::Partitioner.name());
+    if partitioner.is_some_and(|requested| requested != topic.partitioner) {
+        return read_only_error(Setting::Partitioner.name());
     }
     if !settings.explicit.contains(Setting::Durability) {
-        let derived = durability(&settings, places(known))?;
-        // Copies may be on their way: it is not raised before each partition has two.
-        let is_early = derived == Durability::TwoZones && check_raised(known).is_err();
-        settings.durability = match is_early {
-            true => known.settings.durability,
+        let derived = durability(&settings, replication_factor(topic))?;
+        // New replicas may still be catching up. Raise the durability only once each partition has
+        // two voters.
+        let is_premature =
+            derived == Durability::TwoZones && check_two_zone_durability(topic).is_err();
+        settings.durability = match is_premature {
+            true => topic.settings.durability,
             false => derived,
         };
     }
     if settings.durability == Durability::TwoZones
-        && known.settings.durability != settings.durability
+        && topic.settings.durability != settings.durability
     {
-        check_raised(known)?;
+        check_two_zone_durability(topic)?;
     }
     Ok(settings)
 }
 
-fn fixed<T>(key: &str) -> Result<T, Refusal> {
-    let detail = format!("{key} is fixed when a topic is made");
-    Err(Refusal::new(Rejection::InvalidConfig, detail))
+fn read_only_error<T>(key: &str) -> Result<T, DetailedRejection> {
+    let detail = format!("{key} cannot be changed after the topic is created");
+    Err(DetailedRejection::new(Rejection::InvalidConfig, detail))
 }
 
-/// Whether acknowledgements of a topic can mean two zones from now on.
-fn check_raised(topic: &Topic) -> Result<(), Refusal> {
-    let has_two = |partition: &&Partition| {
+/// Checks that every partition has the two voters that two-zone durability requires.
+fn check_two_zone_durability(topic: &Topic) -> Result<(), DetailedRejection> {
+    let has_two_voters = |partition: &&Partition| {
         partition
             .voters(VoterSet::Established)
             .count()
-            .min(partition.places())
+            .min(partition.replication_factor())
             >= 2
     };
     match topic
         .partitions
         .iter()
-        .position(|partition| !has_two(&partition))
+        .position(|partition| !has_two_voters(&partition))
     {
         None => Ok(()),
-        Some(partition) => Err(Refusal::new(
+        Some(partition) => Err(DetailedRejection::new(
             Rejection::InvalidConfig,
             format!(
-                "corelog.durability two-zones needs two voting replicas of each partition, and partition {partition} has one: add a replica and let it catch up first"
+                "corelog.durability two-zones requires two voting replicas per partition, but \
+                 partition {partition} has one; add a replica and let it catch up first"
             ),
         )),
     }
 }
 
-fn check_more_partitions(
-    known: &Topic,
+fn check_partition_increase(
+    topic: &Topic,
     settings: &TopicSettings,
     total: u32,
-) -> Result<(), Refusal> {
-    let present = known.partition_count();
-    let why = if total <= present {
-        format!("the topic has {present} partitions already, and none can be taken away")
+) -> Result<(), DetailedRejection> {
+    let current = topic.partition_count();
+    let detail = if total <= current {
+        format!(
+            "the topic already has {current} partitions and {total} were requested; the count can \
+         only increase"
+        )
     } else if total > TOPIC_PARTITIONS_MAX {
-        format!("a topic has at most {TOPIC_PARTITIONS_MAX} partitions")
+        format!("partition count {total} exceeds the limit of {TOPIC_PARTITIONS_MAX}")
     } else if settings.key_order == KeyOrder::Strict {
-        "corelog.key_order is strict, and more partitions would move keys".into()
+        "cannot add partitions while corelog.key_order is strict, because keys would move".into()
     } else {
         return Ok(());
     };
-    Err(Refusal::new(Rejection::InvalidPartitions, why))
+    Err(DetailedRejection::new(Rejection::InvalidPartitions, detail))
 }
 
-fn place_more(
+fn place_new_partitions(
     image: &Image,
-    known: &Topic,
+    topic: &Topic,
     total: u32,
     assignments: &[Vec<i32>],
     defaults: &TopicDefaults,
     random_id: RandomId<'_>,
-) -> Result<Vec<PartitionAssignment>, Refusal> {
-    let more = total - known.partition_count();
-    let wanted = if assignments.is_empty() {
-        Wanted::Counts {
-            partitions: more,
-            replicas: places(known),
+) -> Result<Vec<PartitionAssignment>, DetailedRejection> {
+    let added = total - topic.partition_count();
+    let placement = if assignments.is_empty() {
+        Placement::Counts {
+            partitions: added,
+            replicas: replication_factor(topic),
         }
     } else {
-        if assignments.len() != more as usize {
-            let what = format!(
-                "{} partitions are assigned, and {more} are new",
+        if assignments.len() != added as usize {
+            let detail = format!(
+                "got {} replica assignments for {added} new partitions",
                 assignments.len()
             );
-            return Err(Refusal::new(Rejection::InvalidReplicaAssignment, what));
+            return Err(DetailedRejection::new(
+                Rejection::InvalidReplicaAssignment,
+                detail,
+            ));
         }
         let numbered = assignments.iter().enumerate();
         let numbered: Vec<(i32, Vec<i32>)> = numbered
-            .map(|(at, brokers)| (at as i32, brokers.clone()))
+            .map(|(index, brokers)| (index as i32, brokers.clone()))
             .collect();
-        Wanted::Assignments(check_brokers(image, &numbered)?)
+        Placement::Assignments(check_brokers(image, &numbered)?)
     };
-    let mut loads = Loads::new(image, defaults.limits.partitions_per_broker_max);
-    wanted.place(&mut loads, random_id)
+    let mut loads = BrokerLoads::new(image, defaults.limits.partitions_per_broker_max);
+    placement.place(&mut loads, random_id)
 }
 
-/// How many replicas each partition is to have. What was lost or is on its way elsewhere counts: new partitions are to be
-/// as safe as the others.
-fn places(topic: &Topic) -> usize {
-    let places = topic.partitions.iter().map(Partition::places);
-    places.max().unwrap_or(1)
+/// The topic's replication factor. Lost and moving replicas count, so that new partitions get the
+/// same redundancy as existing ones.
+fn replication_factor(topic: &Topic) -> usize {
+    let factors = topic.partitions.iter().map(Partition::replication_factor);
+    factors.max().unwrap_or(1)
 }

@@ -1,4 +1,4 @@
-//! Making, changing and deleting topics.
+//! Topic creation and deletion.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
@@ -6,9 +6,9 @@ use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
 use super::RandomId;
-use super::placement::Loads;
+use super::placement::BrokerLoads;
 use crate::disk::DiskLevel;
-use crate::identity::{BrokerId, TopicId};
+use crate::ids::{BrokerId, TopicId};
 use crate::limits::{
     BROKER_PARTITIONS_MAX, OFFSETS_TOPIC_PARTITIONS, SLOTS_PER_PARTITION, TOPIC_PARTITIONS_MAX,
     TOPICS_MAX,
@@ -17,17 +17,18 @@ use crate::metadata::record::{MetadataRecord, PartitionAssignment, TopicCreated}
 use crate::metadata::settings::{Partitioner, TopicSettings};
 use crate::metadata::topic_name::{check_topic_name, is_reserved};
 use crate::metadata::{
-    DEFAULT_TENANT, Image, OFFSETS_TOPIC, REPLICAS_MAX, Refusal, STRING_BYTES_MAX, Topic, TopicTag,
+    DEFAULT_TENANT, DetailedRejection, Image, OFFSETS_TOPIC, REPLICAS_MAX, STRING_BYTES_MAX, Topic,
+    TopicTag,
 };
 use crate::rejection::Rejection;
 use crate::request::Durability;
 
-/// What topics get that do not say otherwise.
+/// The defaults for new topics.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TopicDefaults {
-    /// How many partitions.
+    /// The partition count.
     pub partitions: u32,
-    /// How many replicas of each; `None`: three, or as many as there are zones.
+    /// The replication factor. `None` means the number of zones, up to three.
     pub replication_factor: Option<u16>,
     /// The settings.
     pub topic: TopicSettings,
@@ -57,7 +58,7 @@ impl Default for TopicLimits {
 }
 
 impl TopicLimits {
-    fn check_new_topic(&self, image: &Image) -> Result<(), Refusal> {
+    fn check_new_topic(&self, image: &Image) -> Result<(), DetailedRejection> {
         let (count, max) = (image.user_topic_count(), self.topics_max);
         if count < max as usize {
             return Ok(());
@@ -65,16 +66,16 @@ impl TopicLimits {
         let detail = format!(
             "the cluster has {count} topics and topics_max is {max}; delete topics or raise it"
         );
-        Err(Refusal::new(Rejection::PolicyViolation, detail))
+        Err(DetailedRejection::new(Rejection::PolicyViolation, detail))
     }
 
-    pub(super) fn check_partitions(&self, count: u32) -> Result<(), Refusal> {
+    pub(super) fn check_partitions(&self, count: u32) -> Result<(), DetailedRejection> {
         let max = self.partitions_per_topic_max;
         if count <= max {
             return Ok(());
         }
         let detail = format!("{count} partitions exceed partitions_per_topic_max ({max})");
-        Err(Refusal::new(Rejection::InvalidPartitions, detail))
+        Err(DetailedRejection::new(Rejection::InvalidPartitions, detail))
     }
 }
 
@@ -89,59 +90,61 @@ impl Default for TopicDefaults {
     }
 }
 
-/// A topic that somebody wants, as the wire says it.
+/// A request to create a topic, with the conventions of Kafka's CreateTopics.
 #[derive(Clone, Debug, Default)]
 pub struct TopicRequest {
-    /// Whose it will be.
+    /// The owning tenant.
     pub tenant: String,
-    /// Its name.
+    /// The topic name.
     pub name: String,
-    /// How many partitions; -1 for the default, or where `assignments` say it.
+    /// The partition count, or -1 to use the default or `assignments`.
     pub partitions: i32,
-    /// How many replicas; -1 for the default, or where `assignments` say it.
+    /// The replication factor, or -1 to use the default or `assignments`.
     pub replication_factor: i16,
-    /// The brokers of each partition, the leader first; empty: the controller chooses.
+    /// The index and brokers of each partition, leader first. If empty, the controller chooses
+    /// them.
     pub assignments: Vec<(i32, Vec<i32>)>,
     /// Settings by name.
     pub configs: Vec<(String, Option<String>)>,
-    /// Check everything, change nothing.
+    /// Validates the request without applying it.
     pub validate_only: bool,
 }
 
-/// A topic as it will be.
+/// The records that create or change a topic, and its resulting state.
 #[derive(Clone, Debug)]
 pub struct TopicPlan {
-    /// What to commit; nothing if the request was to validate only.
+    /// The records to commit. Empty for a validate-only request.
     pub records: Vec<MetadataRecord>,
-    /// Its incarnation.
+    /// The topic id.
     pub topic: TopicId,
-    /// How many partitions.
+    /// The partition count.
     pub partitions: u32,
-    /// How many replicas of each.
+    /// The number of replicas per partition.
     pub replication_factor: u16,
-    /// How keys find partitions.
+    /// The hash that maps keys to partitions.
     pub partitioner: Partitioner,
-    /// Its settings.
+    /// The topic's settings.
     pub settings: TopicSettings,
 }
 
 impl TopicPlan {
-    /// Stands for what the topic is once this is carried out.
+    /// The topic's tag after the plan is applied.
     pub fn tag(&self) -> TopicTag {
-        TopicTag::of(self.topic, self.partitions, &self.settings)
+        TopicTag::compute(self.topic, self.partitions, &self.settings)
     }
 }
 
-/// Makes a topic: name, configuration, disk, counts and replicas are checked in that order.
+/// Plans the creation of a topic. Validates the name, configuration, disk level, counts and
+/// replicas, in that order.
 ///
 /// # Errors
-/// - [`Rejection::InvalidTopic`]: a name outside the rules, kept for the broker, or one that metrics
-///   could not tell from that of another topic;
+/// - [`Rejection::InvalidTopic`] if the name is invalid, reserved or collides with another in
+///   metric names;
 /// - [`Rejection::TopicAlreadyExists`];
-/// - [`Rejection::InvalidConfig`], with the key in the detail;
-/// - [`Rejection::PolicyViolation`] while the disk is low, or at [`TopicLimits::topics_max`];
+/// - [`Rejection::InvalidConfig`], naming the key;
+/// - [`Rejection::PolicyViolation`] while disk space is low, or at [`TopicLimits::topics_max`];
 /// - [`Rejection::InvalidRequest`] if counts and assignments are both given;
-/// - [`Rejection::InvalidPartitions`], [`Rejection::InvalidReplicationFactor`],
+/// - [`Rejection::InvalidPartitions`], [`Rejection::InvalidReplicationFactor`] or
 ///   [`Rejection::InvalidReplicaAssignment`].
 pub fn create_topic(
     image: &Image,
@@ -149,27 +152,27 @@ pub fn create_topic(
     defaults: &TopicDefaults,
     disk: DiskLevel,
     random_id: RandomId<'_>,
-) -> Result<TopicPlan, Refusal> {
+) -> Result<TopicPlan, DetailedRejection> {
     check_new_name(image, &request.tenant, &request.name)?;
     let (mut settings, partitioner) = defaults.topic.with_configs(&request.configs)?;
     let partitioner = partitioner.unwrap_or_default();
     check_disk(disk)?;
     defaults.limits.check_new_topic(image)?;
-    let mut loads = Loads::new(image, defaults.limits.partitions_per_broker_max);
-    let brokers = if request.assignments.is_empty() {
+    let mut loads = BrokerLoads::new(image, defaults.limits.partitions_per_broker_max);
+    let placement = if request.assignments.is_empty() {
         let partitions = partition_count(request.partitions, defaults)?;
         let replicas = replication_factor(request.replication_factor, defaults, &loads)?;
-        Wanted::Counts {
+        Placement::Counts {
             partitions,
             replicas,
         }
     } else {
-        Wanted::Assignments(check_assignments(image, request)?)
+        Placement::Assignments(check_assignments(image, request)?)
     };
-    let replication_factor = brokers.replication_factor();
+    let replication_factor = placement.replication_factor();
     settings.durability = durability(&settings, replication_factor)?;
     let topic = TopicId(random_id());
-    let partitions = brokers.place(&mut loads, random_id)?;
+    let partitions = placement.place(&mut loads, random_id)?;
     defaults.limits.check_partitions(partitions.len() as u32)?;
     let plan = TopicPlan {
         records: Vec::new(),
@@ -198,38 +201,44 @@ pub fn create_topic(
     })
 }
 
-/// Deletes a topic, if it still is what was `expected`.
+/// Returns the record that deletes a topic.
 ///
 /// # Errors
-/// [`Rejection::UnknownTopicId`]; [`Rejection::InvalidTopic`] for one the broker keeps for itself;
-/// [`Rejection::TopicChanged`].
+/// [`Rejection::UnknownTopicId`], [`Rejection::InvalidTopic`] for an internal topic, or
+/// [`Rejection::TopicChanged`] if `expected` does not match the topic's tag.
 pub fn delete_topic(
     image: &Image,
     topic: TopicId,
     expected: Option<TopicTag>,
-) -> Result<Vec<MetadataRecord>, Refusal> {
-    let known = known_topic(image, topic)?;
-    if known.internal {
-        return Err(internal(&known.name));
+) -> Result<Vec<MetadataRecord>, DetailedRejection> {
+    let existing = find_topic(image, topic)?;
+    if existing.internal {
+        return Err(internal_topic_error(&existing.name));
     }
-    check_expected(known, expected)?;
+    check_expected_tag(existing, expected)?;
     Ok(alloc::vec![MetadataRecord::TopicDeleted {
         topic,
         expected
     }])
 }
 
-/// Refuses what was decided over an earlier state of the topic.
-pub(super) fn check_expected(known: &Topic, expected: Option<TopicTag>) -> Result<(), Refusal> {
-    if expected.is_some_and(|tag| tag != known.tag()) {
-        let what = format!("topic {} is not what it was when it was read", known.name);
-        return Err(Refusal::new(Rejection::TopicChanged, what));
+/// Rejects a request that is based on an earlier state of the topic.
+pub(super) fn check_expected_tag(
+    topic: &Topic,
+    expected: Option<TopicTag>,
+) -> Result<(), DetailedRejection> {
+    if expected.is_some_and(|tag| tag != topic.tag()) {
+        let detail = format!(
+            "topic {} has changed since it was read; read it again and retry",
+            topic.name
+        );
+        return Err(DetailedRejection::new(Rejection::TopicChanged, detail));
     }
     Ok(())
 }
 
-/// Makes the internal topic of groups and offsets unless it exists; also while the disk is low,
-/// since no group works without it. Nothing in it goes by age or size.
+/// Returns the record that creates the offsets topic, unless it exists. Low disk space does not
+/// prevent this, because all groups depend on the topic. Its retention is unlimited.
 ///
 /// # Errors
 /// [`Rejection::InvalidReplicationFactor`] before the first broker has started.
@@ -237,14 +246,14 @@ pub fn ensure_offsets_topic(
     image: &Image,
     defaults: &TopicDefaults,
     random_id: RandomId<'_>,
-) -> Result<Vec<MetadataRecord>, Refusal> {
+) -> Result<Vec<MetadataRecord>, DetailedRejection> {
     if image.offsets_topic().is_some() {
         return Ok(Vec::new());
     }
     // A capacity cap must not prevent the broker from starting.
-    let mut loads = Loads::new(image, u32::MAX);
+    let mut loads = BrokerLoads::new(image, u32::MAX);
     let replicas = replication_factor(-1, defaults, &loads)?;
-    let wanted = Wanted::Counts {
+    let placement = Placement::Counts {
         partitions: OFFSETS_TOPIC_PARTITIONS,
         replicas,
     };
@@ -263,20 +272,20 @@ pub fn ensure_offsets_topic(
         slots: slots(OFFSETS_TOPIC_PARTITIONS),
         internal: true,
         settings,
-        partitions: wanted.place(&mut loads, random_id)?,
+        partitions: placement.place(&mut loads, random_id)?,
     })])
 }
 
-/// Segments of the offsets topic are small, since they are read whole when a coordinator loads.
+/// Segments of the offsets topic are small, because a loading coordinator reads them in full.
 const OFFSETS_SEGMENT_BYTES: u64 = 64 << 20;
 
-/// What replicas a request wants.
-pub(super) enum Wanted {
+/// The requested replica placement: automatic from counts, or explicit.
+pub(super) enum Placement {
     Counts { partitions: u32, replicas: usize },
     Assignments(Vec<Vec<BrokerId>>),
 }
 
-impl Wanted {
+impl Placement {
     fn replication_factor(&self) -> usize {
         match self {
             Self::Counts { replicas, .. } => *replicas,
@@ -286,9 +295,9 @@ impl Wanted {
 
     pub(super) fn place(
         &self,
-        loads: &mut Loads<'_>,
+        loads: &mut BrokerLoads<'_>,
         random_id: RandomId<'_>,
-    ) -> Result<Vec<PartitionAssignment>, Refusal> {
+    ) -> Result<Vec<PartitionAssignment>, DetailedRejection> {
         let mut placed = Vec::new();
         match self {
             Self::Counts {
@@ -297,7 +306,7 @@ impl Wanted {
             } => {
                 placed.reserve_exact(*partitions as usize);
                 for _ in 0..*partitions {
-                    let brokers = loads.choose(*replicas);
+                    let brokers = loads.choose_brokers(*replicas);
                     placed.push(loads.place(&brokers, random_id)?);
                 }
             }
@@ -311,25 +320,25 @@ impl Wanted {
     }
 }
 
-fn check_new_name(image: &Image, tenant: &str, name: &str) -> Result<(), Refusal> {
+fn check_new_name(image: &Image, tenant: &str, name: &str) -> Result<(), DetailedRejection> {
     check_topic_name(name)?;
     if tenant.is_empty() || tenant.len() > STRING_BYTES_MAX {
-        return Err(Refusal::new(
+        return Err(DetailedRejection::new(
             Rejection::InvalidRequest,
-            "a tenant's name is empty or too long",
+            "tenant name is empty or too long",
         ));
     }
     if image.topic_named(tenant, name).is_some() {
-        return Err(Refusal::new(
+        return Err(DetailedRejection::new(
             Rejection::TopicAlreadyExists,
-            format!("a topic {name} exists"),
+            format!("topic {name} already exists"),
         ));
     }
     if is_reserved(name) {
-        return Err(internal(name));
+        return Err(internal_topic_error(name));
     }
-    if let Some(other) = image.topic_colliding(tenant, name) {
-        return Err(Refusal::new(
+    if let Some(other) = image.colliding_topic(tenant, name) {
+        return Err(DetailedRejection::new(
             Rejection::InvalidTopic,
             format!(
                 "topic {name} collides with {}: . and _ are the same in metric names",
@@ -340,120 +349,137 @@ fn check_new_name(image: &Image, tenant: &str, name: &str) -> Result<(), Refusal
     Ok(())
 }
 
-pub(super) fn check_disk(disk: DiskLevel) -> Result<(), Refusal> {
+pub(super) fn check_disk(disk: DiskLevel) -> Result<(), DetailedRejection> {
     if disk >= DiskLevel::Low {
-        return Err(Refusal::new(
+        return Err(DetailedRejection::new(
             Rejection::PolicyViolation,
-            "the broker is short of disk and takes no new topics or partitions: free space, delete \
+            "cannot create topics or partitions while disk space is low; free space, delete \
              topics or lower their retention",
         ));
     }
     Ok(())
 }
 
-fn partition_count(wanted: i32, defaults: &TopicDefaults) -> Result<u32, Refusal> {
-    let count = match wanted {
+fn partition_count(requested: i32, defaults: &TopicDefaults) -> Result<u32, DetailedRejection> {
+    let count = match requested {
         -1 => defaults.partitions,
-        _ => u32::try_from(wanted).unwrap_or(0),
+        _ => u32::try_from(requested).unwrap_or(0),
     };
     if (1..=TOPIC_PARTITIONS_MAX).contains(&count) {
         return Ok(count);
     }
-    Err(Refusal::new(
+    Err(DetailedRejection::new(
         Rejection::InvalidPartitions,
-        format!("a topic has 1 to {TOPIC_PARTITIONS_MAX} partitions, or -1 for the default"),
+        format!(
+            "invalid partition count {requested}: must be 1 to {TOPIC_PARTITIONS_MAX}, or -1 for \
+         the default"
+        ),
     ))
 }
 
 fn replication_factor(
-    wanted: i16,
+    requested: i16,
     defaults: &TopicDefaults,
-    loads: &Loads<'_>,
-) -> Result<usize, Refusal> {
+    loads: &BrokerLoads<'_>,
+) -> Result<usize, DetailedRejection> {
     let zones = loads.zone_count();
-    let factor = match (wanted, defaults.replication_factor) {
+    let factor = match (requested, defaults.replication_factor) {
         (-1, None) => zones.min(3),
         (-1, Some(factor)) => usize::from(factor),
-        _ => usize::try_from(wanted).unwrap_or(0),
+        _ => usize::try_from(requested).unwrap_or(0),
     };
     if factor >= 1 && factor <= zones && factor <= REPLICAS_MAX {
         return Ok(factor);
     }
-    Err(Refusal::new(
+    Err(DetailedRejection::new(
         Rejection::InvalidReplicationFactor,
         format!(
-            "replicas stand in different zones: with brokers in {zones} the replication factor is \
-             1 to {}, or -1 for the default",
+            "replication factor {factor} is invalid for the number of zones ({zones}): each \
+             replica needs its own zone; use at least 1 and at most {}, or -1 for the default",
             zones.min(REPLICAS_MAX)
         ),
     ))
 }
 
-fn check_assignments(image: &Image, request: &TopicRequest) -> Result<Vec<Vec<BrokerId>>, Refusal> {
+fn check_assignments(
+    image: &Image,
+    request: &TopicRequest,
+) -> Result<Vec<Vec<BrokerId>>, DetailedRejection> {
     if request.partitions != -1 || request.replication_factor != -1 {
-        return Err(Refusal::new(
+        return Err(DetailedRejection::new(
             Rejection::InvalidRequest,
-            "where replicas are assigned, partitions and replication factor must be -1",
+            "the partition count and replication factor must be -1 when replica assignments are given",
         ));
     }
     check_brokers(image, &request.assignments)
 }
 
-/// The brokers that partitions are assigned to, each numbered from zero.
+/// Validates explicit assignments and returns their broker lists in partition order.
 pub(super) fn check_brokers(
     image: &Image,
     assignments: &[(i32, Vec<i32>)],
-) -> Result<Vec<Vec<BrokerId>>, Refusal> {
-    let refuse = |what: String| Err(Refusal::new(Rejection::InvalidReplicaAssignment, what));
+) -> Result<Vec<Vec<BrokerId>>, DetailedRejection> {
+    let reject = |detail: String| {
+        Err(DetailedRejection::new(
+            Rejection::InvalidReplicaAssignment,
+            detail,
+        ))
+    };
     let count = assignments.len();
     if count > TOPIC_PARTITIONS_MAX as usize {
-        return Err(Refusal::new(
+        return Err(DetailedRejection::new(
             Rejection::InvalidPartitions,
-            format!("a topic has at most {TOPIC_PARTITIONS_MAX} partitions"),
+            format!("partition count {count} exceeds the limit of {TOPIC_PARTITIONS_MAX}"),
         ));
     }
     let mut partitions = BTreeMap::new();
     for (partition, brokers) in assignments {
-        let known = |&broker: &i32| {
+        let lookup = |&broker: &i32| {
             let id = BrokerId(u32::try_from(broker).ok()?);
-            image.broker(id).map(|known| (id, known.zone.as_str()))
+            image.broker(id).map(|info| (id, info.zone.as_str()))
         };
-        let Some(placed) = brokers.iter().map(known).collect::<Option<Vec<_>>>() else {
-            return refuse(format!("partition {partition} names an unknown broker"));
+        let Some(placed) = brokers.iter().map(lookup).collect::<Option<Vec<_>>>() else {
+            return reject(format!(
+                "partition {partition} is assigned to an unknown broker"
+            ));
         };
         let zones: BTreeSet<&str> = placed.iter().map(|(_, zone)| *zone).collect();
         if placed.is_empty() || placed.len() > REPLICAS_MAX || zones.len() != placed.len() {
-            return refuse(format!(
+            return reject(format!(
                 "partition {partition} needs 1 to {REPLICAS_MAX} brokers in different zones"
             ));
         }
         let cordoned = |id: &BrokerId| image.broker(*id).is_some_and(|broker| broker.cordoned);
         let placed: Vec<BrokerId> = placed.into_iter().map(|(id, _)| id).collect();
         if let Some(broker) = placed.iter().find(|id| cordoned(id)) {
-            return refuse(format!("broker {broker} is cordoned"));
+            return reject(format!("broker {broker} is cordoned"));
         }
         if partitions.insert(*partition, placed).is_some() {
-            return refuse(format!("partition {partition} is assigned twice"));
+            return reject(format!("partition {partition} is assigned twice"));
         }
     }
     if !partitions.keys().copied().eq(0..count as i32) {
-        return refuse("partitions are numbered from zero without a gap".into());
+        return reject("partition indexes must be consecutive and start at 0".into());
     }
     let partitions: Vec<Vec<BrokerId>> = partitions.into_values().collect();
     let factor = partitions.first().map_or(0, Vec::len);
     if partitions.iter().any(|brokers| brokers.len() != factor) {
-        return refuse("all partitions of a topic have the same number of replicas".into());
+        return reject("all partitions must have the same number of replicas".into());
     }
     Ok(partitions)
 }
 
-/// What an acknowledgement will mean: as asked, if the replicas can give it; else the most they can.
-pub(super) fn durability(settings: &TopicSettings, replicas: usize) -> Result<Durability, Refusal> {
-    let asked = settings
+/// The explicit durability, validated against the replication factor, or else the strongest that
+/// the factor allows.
+pub(super) fn durability(
+    settings: &TopicSettings,
+    replicas: usize,
+) -> Result<Durability, DetailedRejection> {
+    let is_explicit = settings
         .explicit
         .contains(crate::metadata::settings::Setting::Durability);
-    match (asked, settings.durability) {
-        (true, Durability::TwoZones) if replicas < 2 => Err(Refusal::new(
+    match (is_explicit, settings.durability) {
+        (true, Durability::TwoZones) if replicas < 2 => Err(DetailedRejection::new(
             Rejection::InvalidConfig,
             "corelog.durability two-zones needs a replication factor of 2 or more",
         )),
@@ -467,21 +493,21 @@ pub(super) fn slots(partitions: u32) -> u32 {
     partitions * SLOTS_PER_PARTITION
 }
 
-pub(super) fn known_topic(
+pub(super) fn find_topic(
     image: &Image,
     topic: TopicId,
-) -> Result<&crate::metadata::Topic, Refusal> {
+) -> Result<&crate::metadata::Topic, DetailedRejection> {
     image.topic(topic).ok_or_else(|| {
-        Refusal::new(
+        DetailedRejection::new(
             Rejection::UnknownTopicId,
-            format!("no topic has the id {topic}"),
+            format!("topic id {topic} does not exist"),
         )
     })
 }
 
-pub(super) fn internal(name: &str) -> Refusal {
-    Refusal::new(
+pub(super) fn internal_topic_error(name: &str) -> DetailedRejection {
+    DetailedRejection::new(
         Rejection::InvalidTopic,
-        format!("the broker keeps topic {name} for itself"),
+        format!("topic {name} is reserved for internal use"),
     )
 }

@@ -114,7 +114,7 @@ settings! {
         "Level at which the broker compresses with zstd. Levels 20 to 22 act as 19 to bound memory use.";
     DeleteRetentionMs, "delete.retention.ms", long(0, 86_400_000),
         "No effect: topics are not compacted.";
-    DeadLetterQueue, "errors.deadletterqueue.group.enable", Flag,
+    DeadMessageQueue, "errors.deadletterqueue.group.enable", Flag,
         "No effect: there are no share groups.";
     FileDeleteDelayMs, "file.delete.delay.ms", long(0, 60_000),
         "No effect: an expired segment is deleted when its last read completes.";

@@ -1,6 +1,6 @@
-//! What a topic can be told: settings, their rules, and their descriptions.
+//! Topic settings: validation, storage and descriptions.
 //!
-//! Names are Kafka's where Kafka has the setting, and start with `corelog.` where it has not.
+//! Settings that exist in Kafka have the same names. The others start with `corelog.`.
 
 mod catalog;
 
@@ -14,26 +14,27 @@ use corelog_batch::{Codec, Compression};
 use self::catalog::list_items;
 pub use self::catalog::{Domain, Setting};
 use super::codec::{DecodeError, Reader, Writer};
-use super::refusal::Refusal;
+use super::rejection::DetailedRejection;
 use crate::limits::{BATCH_BYTES_DEFAULT, SEGMENT_BYTES_DEFAULT, SETTING_VALUE_BYTES_MAX};
 use crate::rejection::Rejection;
 use crate::request::Durability;
 
-/// Smallest segment a topic may ask for, in bytes.
+/// The minimum of `segment.bytes`.
 pub const SEGMENT_BYTES_MIN: u64 = 64 << 10;
-/// Largest segment a topic may ask for, in bytes: positions in a Kafka index are 32 bits wide.
+/// The maximum of `segment.bytes`. Positions in a Kafka index are 32 bits wide.
 pub const SEGMENT_BYTES_MAX: u64 = i32::MAX as u64;
-/// Retention and rolling by time unless a topic says otherwise, in milliseconds: seven days.
+/// The default of `retention.ms` and `segment.ms`: seven days.
 pub const RETENTION_MS_DEFAULT: u64 = 7 * 24 * 60 * 60 * 1_000;
 
-/// How a key finds its partition; fixed when the topic is made.
+/// The hash that maps keys to partitions. Fixed when the topic is created.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Partitioner {
-    /// The hash of Kafka's own clients, so that every face puts a key in the same place.
+    /// The hash used by Kafka's clients, so that a key maps to the same partition over every
+    /// protocol.
     #[default]
     Murmur2,
-    /// The hash of tenant, topic and key. It has its place in the stored form, and is refused at creation until
-    /// clients can route by it: a topic whose name for it meant nothing would scatter keys later.
+    /// A hash of tenant, topic and key. Reserved in the storage format, but rejected at creation
+    /// until clients implement it. Otherwise the keys of existing topics would move once they did.
     Routed,
 }
 
@@ -47,13 +48,13 @@ impl Partitioner {
     }
 }
 
-/// What the time stamp of a batch means.
+/// The source of a batch's timestamps.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum TimestampType {
-    /// The producer's.
+    /// Set by the producer.
     #[default]
     CreateTime,
-    /// The broker's, at append.
+    /// Set by the broker on append.
     LogAppendTime,
 }
 
@@ -67,13 +68,13 @@ impl TimestampType {
     }
 }
 
-/// Whether the order per key outlives a change of the partition count.
+/// Whether per-key ordering must survive a change of the partition count.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum KeyOrder {
     /// Adding partitions is allowed, and moves keys.
     #[default]
     Relaxed,
-    /// Adding partitions is refused until slots can be moved in order.
+    /// Adding partitions is rejected, because slots cannot yet be moved without reordering.
     Strict,
 }
 
@@ -91,9 +92,10 @@ impl KeyOrder {
 /// All other settings are stored only when they are set explicitly.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TopicSettings {
-    /// Closed segments older than this go, in milliseconds; `None`: none goes by age.
+    /// The age in milliseconds at which closed segments are deleted, or `None` for no limit.
     pub retention_ms: Option<u64>,
-    /// The oldest segments of a partition go above this, in bytes; `None`: none goes by size.
+    /// The partition size in bytes above which the oldest segments are deleted, or `None` for no
+    /// limit.
     pub retention_bytes: Option<u64>,
     /// A segment rolls at this size, in bytes.
     pub segment_bytes: u64,
@@ -101,9 +103,9 @@ pub struct TopicSettings {
     pub segment_ms: u64,
     /// Largest batch, in bytes.
     pub max_message_bytes: u32,
-    /// What time stamps mean.
+    /// The source of timestamps.
     pub timestamp_type: TimestampType,
-    /// What an acknowledgement means.
+    /// Where a record must be stored before it is acknowledged.
     pub durability: Durability,
     /// Whether partitions may be added.
     pub key_order: KeyOrder,
@@ -171,22 +173,22 @@ impl ExplicitSettings {
         }
     }
 
-    fn decode(from: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        let flags = from.u16()?;
+    fn decode(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
+        let flags = reader.u16()?;
         let count = if flags & HAS_VALUES == 0 {
             0
         } else {
-            from.count(6)?
+            reader.count(6)?
         };
         let mut values = BTreeMap::new();
         for _ in 0..count {
-            let Some(setting) = Setting::named(&from.string()?) else {
-                return from.invalid();
+            let Some(setting) = Setting::named(&reader.string()?) else {
+                return reader.invalid();
             };
-            let length = from.count(1)?;
-            let text = str::from_utf8(from.take(length)?).ok();
+            let length = reader.count(1)?;
+            let text = str::from_utf8(reader.take(length)?).ok();
             let Some(value) = text.and_then(|text| setting.domain().normalize(text)) else {
-                return from.invalid();
+                return reader.invalid();
             };
             values.insert(setting, value);
         }
@@ -226,7 +228,7 @@ pub enum SettingKind {
     Long,
     /// A floating-point number.
     Double,
-    /// Texts with commas between them.
+    /// A comma-separated list.
     List,
 }
 
@@ -247,36 +249,37 @@ impl SettingKind {
 /// One setting as described to administrators.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SettingDescription {
-    /// Its name.
+    /// The configuration key.
     pub name: &'static str,
-    /// Its value.
+    /// The effective value.
     pub value: String,
-    /// Whether nobody asked for it.
+    /// Whether the value is the default rather than set explicitly.
     pub is_default: bool,
-    /// Whether it cannot be changed on what exists.
+    /// Whether the setting cannot be altered.
     pub read_only: bool,
-    /// Its type.
+    /// The value's type.
     pub kind: SettingKind,
-    /// What it does.
+    /// A description of the setting.
     pub documentation: &'static str,
 }
 
 impl TopicSettings {
-    /// These settings with `configs` taken into them, and the partitioner if they name one.
+    /// Returns these settings with `configs` applied, and the partitioner if `configs` specifies
+    /// one.
     ///
     /// # Errors
-    /// [`Rejection::InvalidConfig`], with the key in the detail, for a key that is unknown or given
-    /// twice, and for a value that is missing or outside its rules.
+    /// [`Rejection::InvalidConfig`], naming the key, for an unknown or duplicate key or a missing
+    /// or invalid value.
     pub fn with_configs(
         &self,
         configs: &[(String, Option<String>)],
-    ) -> Result<(Self, Option<Partitioner>), Refusal> {
+    ) -> Result<(Self, Option<Partitioner>), DetailedRejection> {
         let mut settings = self.clone();
         let mut partitioner = None;
         let mut seen = BTreeSet::new();
         for (key, value) in configs {
             let Some(setting) = Setting::named(key) else {
-                return Err(unknown(key));
+                return Err(unknown_setting(key));
             };
             if !seen.insert(setting) {
                 return Err(invalid(key, "is given twice"));
@@ -298,16 +301,20 @@ impl TopicSettings {
         Ok((settings, partitioner))
     }
 
-    /// Nobody asks for `setting` any more: it has the value of `defaults` again.
-    pub(super) fn reset(&mut self, setting: Setting, defaults: &Self) -> Result<(), Refusal> {
+    /// Restores `setting` to its value in `defaults` and marks it as not explicit.
+    pub(super) fn reset(
+        &mut self,
+        setting: Setting,
+        defaults: &Self,
+    ) -> Result<(), DetailedRejection> {
         self.set(setting, &defaults.value(setting, Partitioner::default()))?;
         self.explicit.remove(setting);
         Ok(())
     }
 
-    fn set(&mut self, setting: Setting, value: &str) -> Result<(), Refusal> {
+    fn set(&mut self, setting: Setting, value: &str) -> Result<(), DetailedRejection> {
         let normalized = setting.domain().normalize(value);
-        let value = normalized.ok_or_else(|| not_allowed(setting, value))?;
+        let value = normalized.ok_or_else(|| invalid_value(setting, value))?;
         // `None` for a negative number, which means "no limit".
         let number = value.parse::<u64>().ok();
         match (setting, value.as_str()) {
@@ -331,7 +338,7 @@ impl TopicSettings {
         Ok(())
     }
 
-    /// All settings of a topic with these and that partitioner, by name.
+    /// Describes all settings, including `partitioner`, sorted by name.
     pub fn describe(&self, partitioner: Partitioner) -> Vec<SettingDescription> {
         let describe = |&setting: &Setting| SettingDescription {
             name: setting.name(),
@@ -353,8 +360,8 @@ impl TopicSettings {
             Setting::Partitioner => partitioner.name().to_string(),
             Setting::MaxMessageBytes => self.max_message_bytes.to_string(),
             Setting::TimestampType => self.timestamp_type.name().to_string(),
-            Setting::RetentionBytes => never_or_number(self.retention_bytes),
-            Setting::RetentionMs => never_or_number(self.retention_ms),
+            Setting::RetentionBytes => format_limit(self.retention_bytes),
+            Setting::RetentionMs => format_limit(self.retention_ms),
             Setting::SegmentBytes => self.segment_bytes.to_string(),
             Setting::SegmentMs => self.segment_ms.to_string(),
             _ => self
@@ -398,14 +405,14 @@ impl TopicSettings {
     }
 
     /// The value that a list setting has after `edit`.
-    pub(super) fn edited_list(&self, edit: &ListEdit) -> Result<String, Refusal> {
+    pub(super) fn edited_list(&self, edit: &ListEdit) -> Result<String, DetailedRejection> {
         let key = &edit.name;
-        let setting = Setting::named(key).ok_or_else(|| unknown(key))?;
+        let setting = Setting::named(key).ok_or_else(|| unknown_setting(key))?;
         if setting.kind() != SettingKind::List {
             return Err(invalid(key, "is not a list: it can only be set or deleted"));
         }
         if edit.items.len() > SETTING_VALUE_BYTES_MAX {
-            return Err(not_allowed(setting, &edit.items));
+            return Err(invalid_value(setting, &edit.items));
         }
         let current = self.value(setting, Partitioner::default());
         let (added, removed) = match edit.appends {
@@ -439,26 +446,26 @@ impl TopicSettings {
         self.explicit.encode(out);
     }
 
-    pub(crate) fn decode(from: &mut Reader<'_>) -> Result<Self, DecodeError> {
+    pub(crate) fn decode(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
         Ok(Self {
-            retention_ms: from.option_u64()?,
-            retention_bytes: from.option_u64()?,
-            segment_bytes: from.u64()?,
-            segment_ms: from.u64()?,
-            max_message_bytes: from.u32()?,
-            timestamp_type: match from.bool()? {
+            retention_ms: reader.option_u64()?,
+            retention_bytes: reader.option_u64()?,
+            segment_bytes: reader.u64()?,
+            segment_ms: reader.u64()?,
+            max_message_bytes: reader.u32()?,
+            timestamp_type: match reader.bool()? {
                 false => TimestampType::CreateTime,
                 true => TimestampType::LogAppendTime,
             },
-            durability: match from.bool()? {
+            durability: match reader.bool()? {
                 false => Durability::OneDisk,
                 true => Durability::TwoZones,
             },
-            key_order: match from.bool()? {
+            key_order: match reader.bool()? {
                 false => KeyOrder::Relaxed,
                 true => KeyOrder::Strict,
             },
-            explicit: ExplicitSettings::decode(from)?,
+            explicit: ExplicitSettings::decode(reader)?,
         })
     }
 }
@@ -468,36 +475,36 @@ impl Partitioner {
         out.bool(self == Self::Routed);
     }
 
-    pub(crate) fn decode(from: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        Ok(match from.bool()? {
+    pub(crate) fn decode(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
+        Ok(match reader.bool()? {
             false => Self::Murmur2,
             true => Self::Routed,
         })
     }
 }
 
-/// The refusal of a key that no setting has.
-pub(super) fn unknown(key: &str) -> Refusal {
+/// The error for an unknown key, with suggestions.
+pub(super) fn unknown_setting(key: &str) -> DetailedRejection {
     let names = Setting::ALL.iter().map(|setting| setting.name());
     let similar: Vec<&str> = names.filter(|name| name.get(..3) == key.get(..3)).collect();
-    let what = match similar.is_empty() {
+    let reason = match similar.is_empty() {
         true => "is not a topic setting; `corelog topic describe` lists them".into(),
         false => format!(
             "is not a topic setting; did you mean {}?",
             similar.join(" or ")
         ),
     };
-    invalid(key, &what)
+    invalid(key, &reason)
 }
 
-/// A key comes from outside and may be as long as a frame: its beginning names it well enough.
-fn invalid(key: &str, what: &str) -> Refusal {
+/// Truncates the key, which is client input and may be as long as a frame.
+fn invalid(key: &str, reason: &str) -> DetailedRejection {
     let key: String = key.chars().take(100).collect();
-    Refusal::new(Rejection::InvalidConfig, format!("{key} {what}"))
+    DetailedRejection::new(Rejection::InvalidConfig, format!("{key} {reason}"))
 }
 
-/// So may a value.
-fn not_allowed(setting: Setting, value: &str) -> Refusal {
+/// Truncates the value, which is client input and may be as long as a frame.
+fn invalid_value(setting: Setting, value: &str) -> DetailedRejection {
     let value: String = value.chars().take(100).collect();
     let requirement = setting.domain().requirement();
     invalid(
@@ -506,6 +513,6 @@ fn not_allowed(setting: Setting, value: &str) -> Refusal {
     )
 }
 
-fn never_or_number(value: Option<u64>) -> String {
+fn format_limit(value: Option<u64>) -> String {
     value.map_or_else(|| "-1".to_string(), |number| number.to_string())
 }

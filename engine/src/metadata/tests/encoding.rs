@@ -1,12 +1,12 @@
-//! Bytes there and back, and bytes that are refused.
+//! Encoding round trips and the rejection of malformed input.
 
 use alloc::vec::Vec;
 
 use proptest::prelude::*;
 
 use super::generators::{history, record};
-use super::{counting, create, image_with_broker, request};
-use crate::identity::{BrokerId, ClusterId, ProducerId, TopicId};
+use super::{create, image_with_broker, request, sequential_ids};
+use crate::ids::{BrokerId, ClusterId, ProducerId, TopicId};
 use crate::metadata::identity_file::DataDirectoryIdentity;
 use crate::metadata::{DecodeError, Image, MetadataRecord};
 
@@ -20,24 +20,24 @@ fn image_of(records: &[MetadataRecord]) -> Image {
 
 proptest! {
     #[test]
-    fn a_record_comes_back_as_it_was(record in record()) {
+    fn record_round_trips(record in record()) {
         prop_assert_eq!(MetadataRecord::decode(&record.encode()), Ok(record));
     }
 
     #[test]
-    fn records_one_behind_the_other_come_apart_again(records in history()) {
+    fn concatenated_records_round_trip(records in history()) {
         let bytes: Vec<u8> = records.iter().flat_map(MetadataRecord::encode).collect();
         let mut rest = bytes.as_slice();
         for record in records {
-            let (first, behind) = MetadataRecord::decode_first(rest).unwrap();
+            let (first, remaining) = MetadataRecord::decode_first(rest).unwrap();
             prop_assert_eq!(first, record);
-            rest = behind;
+            rest = remaining;
         }
         prop_assert!(rest.is_empty());
     }
 
     #[test]
-    fn every_truncation_of_a_record_is_refused(record in record()) {
+    fn truncated_record_is_rejected(record in record()) {
         let bytes = record.encode();
         for end in 0..bytes.len() {
             prop_assert!(MetadataRecord::decode(&bytes[..end]).is_err());
@@ -45,7 +45,7 @@ proptest! {
     }
 
     #[test]
-    fn a_flipped_bit_in_a_record_is_refused(record in record(), at in any::<usize>()) {
+    fn record_with_flipped_bit_is_rejected(record in record(), at in any::<usize>()) {
         let mut bytes = record.encode();
         let bit = at % (bytes.len() * 8);
         bytes[bit / 8] ^= 1 << (bit % 8);
@@ -53,31 +53,31 @@ proptest! {
     }
 
     #[test]
-    fn hostile_bytes_with_a_right_checksum_are_decoded_or_refused(
+    fn arbitrary_body_with_valid_checksum_round_trips_or_is_rejected(
         kind in 0_u8..21, body in prop::collection::vec(any::<u8>(), 0..300),
     ) {
         let bytes = frame(kind, 1, &body);
         if let Ok(record) = MetadataRecord::decode(&bytes) {
-            let again = record.encode();
-            match again[1] {
-                1 => prop_assert_eq!(again, bytes),
-                // What was written in an older version goes on in the newest.
-                _ => prop_assert_eq!(MetadataRecord::decode(&again), Ok(record)),
+            let reencoded = record.encode();
+            match reencoded[1] {
+                1 => prop_assert_eq!(reencoded, bytes),
+                // A record of an older version is re-encoded in the newest version.
+                _ => prop_assert_eq!(MetadataRecord::decode(&reencoded), Ok(record)),
             }
         }
     }
 
     #[test]
-    fn a_snapshot_comes_back_as_the_same_image(records in history()) {
+    fn snapshot_round_trips(records in history()) {
         let image = image_of(&records);
         let bytes = image.encode_snapshot();
-        let back = Image::decode_snapshot(&bytes).unwrap();
-        prop_assert_eq!(&back, &image);
-        prop_assert_eq!(back.encode_snapshot(), bytes);
+        let decoded = Image::decode_snapshot(&bytes).unwrap();
+        prop_assert_eq!(&decoded, &image);
+        prop_assert_eq!(decoded.encode_snapshot(), bytes);
     }
 
     #[test]
-    fn a_damaged_snapshot_is_refused(records in history(), at in any::<usize>()) {
+    fn corrupt_snapshot_is_rejected(records in history(), at in any::<usize>()) {
         let mut bytes = image_of(&records).encode_snapshot();
         let at = at % bytes.len();
         prop_assert!(Image::decode_snapshot(&bytes[..at]).is_err());
@@ -86,8 +86,8 @@ proptest! {
     }
 
     #[test]
-    fn an_image_from_a_snapshot_goes_on_as_the_original(records in history(), cut in 0_usize..60) {
-        let (before, after) = records.split_at(cut.min(records.len()));
+    fn restored_image_applies_records_like_original(records in history(), split in 0_usize..60) {
+        let (before, after) = records.split_at(split.min(records.len()));
         let mut original = image_of(before);
         let mut restored = Image::decode_snapshot(&original.encode_snapshot()).unwrap();
         for record in after {
@@ -107,12 +107,12 @@ fn frame(kind: u8, version: u8, body: &[u8]) -> Vec<u8> {
 }
 
 #[test]
-fn a_record_of_a_newer_version_or_kind_is_refused_by_name() {
+fn newer_record_version_or_kind_is_reported() {
     let newer = MetadataRecord::decode(&frame(6, 3, &[0; 40])).unwrap_err();
     assert_eq!(
         newer,
-        DecodeError::Newer {
-            what: "metadata record TopicDeleted",
+        DecodeError::UnsupportedVersion {
+            context: "metadata record TopicDeleted",
             version: 3,
             supported: 2
         }
@@ -120,11 +120,14 @@ fn a_record_of_a_newer_version_or_kind_is_refused_by_name() {
     let unknown = MetadataRecord::decode(&frame(200, 1, &[])).unwrap_err();
     assert_eq!(unknown, DecodeError::UnknownKind(200));
     let level = MetadataRecord::decode(&frame(1, 1, &9_u16.to_le_bytes())).unwrap_err();
-    assert!(matches!(level, DecodeError::Newer { version: 9, .. }));
+    assert!(matches!(
+        level,
+        DecodeError::UnsupportedVersion { version: 9, .. }
+    ));
 }
 
 #[test]
-fn a_count_beyond_the_bytes_reserves_nothing() {
+fn oversized_count_is_rejected_before_allocation() {
     let mut body = alloc::vec![0; 16 + 4];
     body.extend_from_slice(&u32::MAX.to_le_bytes());
     let result = MetadataRecord::decode(&frame(8, 1, &body));
@@ -132,21 +135,24 @@ fn a_count_beyond_the_bytes_reserves_nothing() {
 }
 
 #[test]
-fn a_snapshot_of_a_newer_version_is_refused_by_name() {
+fn newer_snapshot_version_is_reported() {
     let mut bytes = Image::new().encode_snapshot();
     bytes[8] = 99;
     let error = Image::decode_snapshot(&bytes).unwrap_err();
-    assert!(matches!(error, DecodeError::Newer { version: 99, .. }));
+    assert!(matches!(
+        error,
+        DecodeError::UnsupportedVersion { version: 99, .. }
+    ));
 }
 
 #[test]
 fn ten_thousand_partitions_fit_a_record_and_a_snapshot() {
     let mut image = image_with_broker(8);
-    let mut ids = counting();
+    let mut ids = sequential_ids();
     create(&mut image, &request("wide", 10_000), &mut ids);
-    let back = Image::decode_snapshot(&image.encode_snapshot()).unwrap();
-    assert_eq!(back, image);
-    assert_eq!(back.partitions().count(), 10_000);
+    let decoded = Image::decode_snapshot(&image.encode_snapshot()).unwrap();
+    assert_eq!(decoded, image);
+    assert_eq!(decoded.partitions().count(), 10_000);
 }
 
 fn identity() -> DataDirectoryIdentity {
@@ -158,22 +164,25 @@ fn identity() -> DataDirectoryIdentity {
 }
 
 #[test]
-fn the_identity_of_a_data_directory_comes_back_as_it_was() {
+fn identity_file_round_trips() {
     let bytes = identity().encode();
     assert_eq!(bytes.len(), 52);
     assert_eq!(DataDirectoryIdentity::decode(&bytes), Ok(identity()));
 }
 
 #[test]
-fn every_cut_and_every_flipped_bit_of_the_identity_is_refused() {
+fn truncated_or_corrupt_identity_file_is_rejected() {
     let bytes = identity().encode();
     for end in 0..bytes.len() {
         assert!(DataDirectoryIdentity::decode(&bytes[..end]).is_err());
     }
     for bit in 0..bytes.len() * 8 {
-        let mut bad = bytes.clone();
-        bad[bit / 8] ^= 1 << (bit % 8);
-        assert!(DataDirectoryIdentity::decode(&bad).is_err(), "bit {bit}");
+        let mut corrupt = bytes.clone();
+        corrupt[bit / 8] ^= 1 << (bit % 8);
+        assert!(
+            DataDirectoryIdentity::decode(&corrupt).is_err(),
+            "bit {bit}"
+        );
     }
     let mut long = bytes;
     long.push(0);
@@ -181,24 +190,24 @@ fn every_cut_and_every_flipped_bit_of_the_identity_is_refused() {
 }
 
 #[test]
-fn a_newer_data_directory_is_refused_by_name_whatever_else_it_holds() {
+fn newer_data_directory_version_is_reported_regardless_of_contents() {
     let mut bytes = identity().encode();
     bytes[8] = 2;
     bytes.extend_from_slice(&[1; 100]);
     let error = DataDirectoryIdentity::decode(&bytes).unwrap_err();
     assert_eq!(
         error,
-        DecodeError::Newer {
-            what: "the data directory",
+        DecodeError::UnsupportedVersion {
+            context: "the data directory",
             version: 2,
             supported: 1
         }
     );
 }
 
-/// The bytes of version 1, written down: a build that reads them differently breaks every broker.
+/// Pins the version 1 encoding. Changing it would make existing metadata unreadable.
 #[test]
-fn version_one_of_a_record_stays_what_it_is() {
+fn version_one_encoding_is_stable() {
     let record = MetadataRecord::ProducerIdBlockGranted {
         broker: BrokerId(1),
         first: ProducerId(2_000),

@@ -1,4 +1,4 @@
-//! Records of every kind, and histories in which most records fit.
+//! Proptest strategies for metadata records and mostly valid record sequences.
 
 use alloc::string::String;
 use alloc::vec;
@@ -7,18 +7,18 @@ use alloc::vec::Vec;
 use proptest::collection::vec;
 use proptest::prelude::*;
 
-use crate::identity::{
-    BrokerId, CoreIndex, LeaderEpoch, LogId, Offset, PartitionId, PartitionIndex, ProcessId,
+use crate::ids::{
+    BrokerId, CoreIndex, IncarnationId, LeaderEpoch, LogId, Offset, PartitionId, PartitionIndex,
     Producer, ProducerEpoch, ProducerId, TopicId,
 };
-use crate::metadata::election_records::{ElectionBegun, LeaderAppointed, LossAccepted};
+use crate::metadata::election_records::{ElectionStarted, LeaderAssigned, LossAccepted};
 use crate::metadata::record::{
     Address, BrokerRegistered, MetadataRecord, PartitionAssignment, ReplicaAssignment, TopicCreated,
 };
 use crate::metadata::settings::{KeyOrder, Partitioner, TimestampType, TopicSettings};
 use crate::request::Durability;
 
-/// Few distinct ids, so that records meet.
+/// Uses few distinct ids, so that records often refer to the same entities.
 fn id() -> impl Strategy<Value = [u8; 16]> {
     (0_u8..6).prop_map(|byte| [byte; 16])
 }
@@ -116,19 +116,19 @@ fn broker_registered() -> impl Strategy<Value = BrokerRegistered> {
 fn replica_record() -> impl Strategy<Value = MetadataRecord> {
     let epoch = || (0_u32..12).prop_map(LeaderEpoch);
     let election = (partition_id(), epoch(), vec(id().prop_map(LogId), 1..4)).prop_map(
-        |(partition, epoch, voters)| ElectionBegun {
+        |(partition, epoch, voters)| ElectionStarted {
             partition,
             epoch,
             voters,
         },
     );
     let leader = (partition_id(), epoch(), broker(), id(), id(), any::<bool>()).prop_map(
-        |(partition, epoch, broker, log, process, without_promises)| LeaderAppointed {
+        |(partition, epoch, broker, log, incarnation, without_promises)| LeaderAssigned {
             partition,
             epoch,
             broker,
             log_id: LogId(log),
-            process: ProcessId(process),
+            incarnation: IncarnationId(incarnation),
             without_promises,
         },
     );
@@ -137,7 +137,7 @@ fn replica_record() -> impl Strategy<Value = MetadataRecord> {
             partition,
             epoch,
             voters,
-            lost_from: Offset(7),
+            accept_loss_from: Offset(7),
         },
     );
     let replica = (broker(), id(), 0_u16..3).prop_map(|(broker, log, core)| ReplicaAssignment {
@@ -146,13 +146,13 @@ fn replica_record() -> impl Strategy<Value = MetadataRecord> {
         core: CoreIndex(core),
     });
     let log = || (partition_id(), id().prop_map(LogId));
-    let raised = (0_u64..4, 0_u16..3).prop_map(|(id, epoch)| Producer {
+    let bumped = (0_u64..4, 0_u16..3).prop_map(|(id, epoch)| Producer {
         id: ProducerId(id),
         epoch: ProducerEpoch(epoch),
     });
     prop_oneof![
-        4 => vec(election, 0..3).prop_map(MetadataRecord::ElectionsBegun),
-        4 => vec(leader, 0..3).prop_map(MetadataRecord::LeadersAppointed),
+        4 => vec(election, 0..3).prop_map(MetadataRecord::ElectionsStarted),
+        4 => vec(leader, 0..3).prop_map(MetadataRecord::LeadersAssigned),
         3 => vec((partition_id(), epoch()), 0..3).prop_map(MetadataRecord::EpochsEstablished),
         3 => (partition_id(), replica, proptest::option::of(id().prop_map(LogId))).prop_map(
             |(partition, replica, replaces)| MetadataRecord::ReplicaAdded {
@@ -162,7 +162,7 @@ fn replica_record() -> impl Strategy<Value = MetadataRecord> {
             }
         ),
         2 => log().prop_map(|(partition, log_id)| MetadataRecord::ReplicaRemoved { partition, log_id }),
-        1 => log().prop_map(|(partition, log_id)| MetadataRecord::LogStruck { partition, log_id }),
+        1 => log().prop_map(|(partition, log_id)| MetadataRecord::LogMarkedLost { partition, log_id }),
         2 => (log(), broker()).prop_map(|((partition, log_id), first)| {
             MetadataRecord::ReplicasReassigned { partition, order: [first].into(), retiring: [log_id].into() }
         }),
@@ -170,10 +170,10 @@ fn replica_record() -> impl Strategy<Value = MetadataRecord> {
         1 => (broker(), any::<bool>(), any::<bool>()).prop_map(|(broker, cordoned, draining)| {
             MetadataRecord::BrokerCordoned { broker, cordoned, draining }
         }),
-        1 => (broker(), id(), any::<bool>()).prop_map(|(broker, process, fenced)| {
-            MetadataRecord::BrokerFenced { broker, process: ProcessId(process), fenced }
+        1 => (broker(), id(), any::<bool>()).prop_map(|(broker, incarnation, fenced)| {
+            MetadataRecord::BrokerFenced { broker, incarnation: IncarnationId(incarnation), fenced }
         }),
-        1 => raised.prop_map(MetadataRecord::ProducerRaised),
+        1 => bumped.prop_map(MetadataRecord::ProducerEpochBumped),
     ]
 }
 
@@ -187,9 +187,9 @@ fn broker_or_topic_record() -> impl Strategy<Value = MetadataRecord> {
     prop_oneof![
         1 => (0_u16..=1).prop_map(|level| MetadataRecord::FeatureLevel { level }),
         4 => broker_registered().prop_map(MetadataRecord::BrokerRegistered),
-        3 => (broker(), id()).prop_map(|(broker, process)| MetadataRecord::BrokerStarted {
+        3 => (broker(), id()).prop_map(|(broker, incarnation)| MetadataRecord::BrokerStarted {
             broker,
-            process: ProcessId(process),
+            incarnation: IncarnationId(incarnation),
         }),
         2 => (broker(), 1_u16..4, vec(placement, 0..3)).prop_map(|(broker, cores, placements)| {
             MetadataRecord::CoresChanged { broker, cores, placements }
@@ -203,8 +203,8 @@ fn broker_or_topic_record() -> impl Strategy<Value = MetadataRecord> {
         2 => (id(), vec(assignment(), 1..3), 1_u32..8).prop_map(|(topic, partitions, all)| {
             MetadataRecord::PartitionsAdded { topic: TopicId(topic), partitions, slots: 64 * all }
         }),
-        3 => (partition_id(), id(), id()).prop_map(|(partition, log, maker)| {
-            MetadataRecord::LogBegun { partition, log_id: LogId(log), maker: ProcessId(maker) }
+        3 => (partition_id(), id(), id()).prop_map(|(partition, log, creator)| {
+            MetadataRecord::LogInitialized { partition, log_id: LogId(log), creator: IncarnationId(creator) }
         }),
         1 => (broker(), 0_u64..3, 1_u64..3).prop_map(|(broker, first, count)| {
             MetadataRecord::ProducerIdBlockGranted { broker, first: ProducerId(first), count }
@@ -212,7 +212,7 @@ fn broker_or_topic_record() -> impl Strategy<Value = MetadataRecord> {
     ]
 }
 
-/// Records that begin with known brokers.
+/// A record sequence that starts by registering the brokers.
 pub(super) fn history() -> impl Strategy<Value = Vec<MetadataRecord>> {
     let broker = |id: u32| {
         MetadataRecord::BrokerRegistered(BrokerRegistered {

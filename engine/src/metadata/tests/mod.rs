@@ -1,8 +1,8 @@
 #![allow(clippy::unwrap_used, clippy::panic)]
 
-mod applying;
-mod deciding;
-mod electing;
+mod apply;
+mod decisions;
+mod elections;
 mod encoding;
 mod generators;
 mod topic_settings;
@@ -14,14 +14,14 @@ use alloc::vec::Vec;
 use super::decisions::{
     BrokerStart, TopicDefaults, TopicPlan, TopicRequest, create_topic, start_broker,
 };
-use super::{DEFAULT_TENANT, Image, MetadataRecord, Refusal};
+use super::{DEFAULT_TENANT, DetailedRejection, Image, MetadataRecord};
 use crate::disk::DiskLevel;
-use crate::identity::{BrokerId, ProcessId};
+use crate::ids::{BrokerId, IncarnationId};
 
 const BROKER: BrokerId = BrokerId(1);
 
-/// Ids that count up: distinct, and the same in every run.
-fn counting() -> impl FnMut() -> [u8; 16] {
+/// Generates distinct, deterministic ids.
+fn sequential_ids() -> impl FnMut() -> [u8; 16] {
     let mut next = 0_u128;
     move || {
         next += 1;
@@ -29,10 +29,10 @@ fn counting() -> impl FnMut() -> [u8; 16] {
     }
 }
 
-fn start(broker: BrokerId, process: u8, cores: u16) -> BrokerStart {
+fn start(broker: BrokerId, incarnation: u8, cores: u16) -> BrokerStart {
     BrokerStart {
         broker,
-        process: ProcessId([process; 16]),
+        incarnation: IncarnationId([incarnation; 16]),
         zone: alloc::format!("zone-{broker}"),
         cores,
         addresses: Vec::new(),
@@ -70,7 +70,7 @@ fn plan(
     image: &Image,
     request: &TopicRequest,
     ids: &mut dyn FnMut() -> [u8; 16],
-) -> Result<TopicPlan, Refusal> {
+) -> Result<TopicPlan, DetailedRejection> {
     let defaults = TopicDefaults::default();
     create_topic(image, request, &defaults, DiskLevel::Normal, ids)
 }
@@ -78,6 +78,6 @@ fn plan(
 fn create(image: &mut Image, request: &TopicRequest, ids: &mut dyn FnMut() -> [u8; 16]) {
     let planned = plan(image, request, ids).unwrap();
     apply_all(image, &planned.records);
-    let made = image.topic(planned.topic).unwrap();
-    assert_eq!(planned.tag(), made.tag());
+    let created = image.topic(planned.topic).unwrap();
+    assert_eq!(planned.tag(), created.tag());
 }

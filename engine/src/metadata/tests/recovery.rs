@@ -2,10 +2,10 @@
 
 use alloc::vec::Vec;
 
-use super::electing::{PARTITION, assignment, image, log};
-use super::{BROKER, apply_all, counting};
-use crate::identity::{BrokerId, ClusterId, Producer, ProducerEpoch};
-use crate::metadata::decisions::{grant_producer_ids, raise_producer};
+use super::elections::{PARTITION, assignment, image, log};
+use super::{BROKER, apply_all, sequential_ids};
+use crate::ids::{BrokerId, ClusterId, Producer, ProducerEpoch};
+use crate::metadata::decisions::{bump_producer_epoch, grant_producer_ids};
 use crate::metadata::recovery::{LEADER_EPOCH_GAP, RecoveryRequest};
 use crate::metadata::{Image, MetadataRecord};
 use crate::time::Wall;
@@ -19,7 +19,10 @@ fn recover(image: &Image, survivors: &[u32]) -> Image {
         cluster: ClusterId([2; 16]),
         survivors: survivors.iter().copied().map(BrokerId).collect(),
     };
-    let recovered = image.clone().recover(request, 7, &mut counting()).unwrap();
+    let recovered = image
+        .clone()
+        .recover(request, 7, &mut sequential_ids())
+        .unwrap();
     // Decoding recomputes the per-core replica counts.
     let decoded = Image::decode_snapshot(&recovered.encode_snapshot());
     assert_eq!(decoded.unwrap(), recovered);
@@ -46,7 +49,7 @@ fn only_partitions_without_a_quorum_change_voters() {
         let partition = recovered.partition(PARTITION).unwrap();
         let voters = partition.replicas.iter().filter(|it| it.votes.any());
         assert_eq!(voters.map(|it| it.broker.0).collect::<Vec<_>>(), expected);
-        assert_eq!(partition.places(), 3, "{survivors:?}");
+        assert_eq!(partition.replication_factor(), 3, "{survivors:?}");
         assert_eq!(partition.leader_epoch.0, LEADER_EPOCH_GAP);
         let audit = &recovered.recoveries()[0];
         assert_eq!(
@@ -72,6 +75,7 @@ fn producer_ids_and_epochs_missed_by_the_survivor_are_not_reissued() {
     let missed = grant(&mut majority);
     let new = grant(&mut recovered);
     assert!(new.id >= majority.next_producer_id());
-    let bumped = [known, missed, new].map(|it| raise_producer(&recovered, it).unwrap().is_some());
+    let bumped =
+        [known, missed, new].map(|it| bump_producer_epoch(&recovered, it).unwrap().is_some());
     assert_eq!(bumped, [false, false, true]);
 }

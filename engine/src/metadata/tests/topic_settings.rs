@@ -2,9 +2,9 @@
 
 use alloc::{format, vec};
 
-use super::{config, counting, create, image_with_broker, request};
+use super::{config, create, image_with_broker, request, sequential_ids};
 use crate::disk::DiskLevel;
-use crate::identity::TopicId;
+use crate::ids::TopicId;
 use crate::log::LogSettings;
 use crate::metadata::decisions::{TopicChange, TopicDefaults, change_topic, delete_topic};
 use crate::metadata::{
@@ -14,7 +14,7 @@ use crate::replica::log_settings;
 
 fn image_with_topic() -> (Image, TopicId) {
     let mut image = image_with_broker(1);
-    create(&mut image, &request("orders", 1), &mut counting());
+    create(&mut image, &request("orders", 1), &mut sequential_ids());
     let topic = image.topics().next().unwrap().id;
     (image, topic)
 }
@@ -29,7 +29,13 @@ fn set(topic: TopicId, key: &str, value: &str) -> TopicChange {
 
 fn record_for(image: &Image, change: &TopicChange) -> MetadataRecord {
     let defaults = TopicDefaults::default();
-    let plan = change_topic(image, change, &defaults, DiskLevel::Normal, &mut counting());
+    let plan = change_topic(
+        image,
+        change,
+        &defaults,
+        DiskLevel::Normal,
+        &mut sequential_ids(),
+    );
     let [record] = plan.unwrap().records.try_into().unwrap();
     record
 }
@@ -97,7 +103,11 @@ fn list_edits_apply_to_the_current_value() {
             .settings
             .describe(Partitioner::Murmur2);
         assert_eq!(
-            described.iter().find(|it| it.name == name).unwrap().value,
+            described
+                .iter()
+                .find(|setting| setting.name == name)
+                .unwrap()
+                .value,
             expected
         );
     }
@@ -134,8 +144,11 @@ fn empty_cleanup_policy_disables_retention() {
 #[test]
 fn documentation_lists_every_setting() {
     let page = include_str!("../../../../docs/topics.md");
-    for it in TopicSettings::default().describe(Partitioner::Murmur2) {
-        let row = format!("| `{}` | {} | {} |", it.name, it.value, it.documentation);
+    for setting in TopicSettings::default().describe(Partitioner::Murmur2) {
+        let row = format!(
+            "| `{}` | {} | {} |",
+            setting.name, setting.value, setting.documentation
+        );
         assert!(page.contains(&row), "docs/topics.md lacks {row}");
     }
 }

@@ -1,21 +1,21 @@
-//! Every operation: what it takes and what it answers.
+//! The parameters, request bodies and responses of every operation.
 
 use serde_json::{Value, json};
 
-use super::schema::{integer, large, reference, small, text};
-use crate::http::head::{OCTETS, TEXT};
-use crate::http::limits::{MESSAGE_HEADERS_MAX, MESSAGE_ID_BYTES_MAX, PAGE_MAX};
+use super::schema::{bounded_string, integer, reference, uint32, uint63};
+use crate::http::head::{OCTET_STREAM, TEXT_PLAIN};
+use crate::http::limits::{MESSAGE_HEADERS_MAX, MESSAGE_ID_BYTES_MAX, PAGE_SIZE_MAX};
 
 const JSON: &str = "application/json";
 
-/// Refusals of any request: its line and head.
-const OF_ANY: &[u16] = &[400, 413, 414, 417, 431, 501];
+/// Error statuses for an invalid request line or headers, possible on any request.
+const COMMON_ERRORS: &[u16] = &[400, 413, 414, 417, 431, 501];
 
-/// Refusals of a body, and of one that finds no memory.
-const OF_BODIES: &[u16] = &[408, 415, 429];
+/// Error statuses for a body that times out, has an unsupported type, or exceeds the memory budget.
+const BODY_ERRORS: &[u16] = &[408, 415, 429];
 
-/// Refusals of whoever is asked for an answer: he is overloaded, not there now, or too slow.
-const OF_CORES: &[u16] = &[429, 503, 504];
+/// Error statuses for a request whose target core is overloaded, is unavailable, or times out.
+const AVAILABILITY_ERRORS: &[u16] = &[429, 503, 504];
 
 /// One method of one path.
 pub(super) struct Operation {
@@ -25,15 +25,15 @@ pub(super) struct Operation {
     pub(super) id: &'static str,
     pub(super) summary: &'static str,
     pub(super) parameters: Vec<Value>,
-    /// By media type.
+    /// Request body schemas by media type.
     pub(super) bodies: Vec<(&'static str, Value)>,
     pub(super) is_body_required: bool,
-    pub(super) answers: Vec<Success>,
-    pub(super) refusals: Vec<u16>,
+    pub(super) responses: Vec<ResponseSpec>,
+    pub(super) error_statuses: Vec<u16>,
 }
 
-/// An answer that is no refusal.
-pub(super) struct Success {
+/// A response other than a problem.
+pub(super) struct ResponseSpec {
     pub(super) status: u16,
     pub(super) description: &'static str,
     pub(super) bodies: Vec<(&'static str, Value)>,
@@ -57,38 +57,38 @@ impl Operation {
             parameters: names.map(path_parameter).collect(),
             bodies: Vec::new(),
             is_body_required: false,
-            answers: Vec::new(),
-            refusals: OF_ANY.to_vec(),
+            responses: Vec::new(),
+            error_statuses: COMMON_ERRORS.to_vec(),
         }
     }
 
-    /// Takes JSON of that schema.
-    fn takes(mut self, schema: &str) -> Self {
+    /// Adds a required JSON body with the given schema.
+    fn json_body(mut self, schema: &str) -> Self {
         self.bodies.push((JSON, reference(schema)));
         self.is_body_required = true;
-        self.refused(OF_BODIES)
+        self.with_errors(BODY_ERRORS)
     }
 
-    /// The body may be missing, which is an empty object.
-    fn or_nothing(mut self) -> Self {
+    /// Makes the body optional. A missing body is treated as an empty object.
+    fn optional_body(mut self) -> Self {
         self.is_body_required = false;
         self
     }
 
-    fn takes_also(mut self, media_type: &'static str, schema: Value) -> Self {
+    fn with_body(mut self, media_type: &'static str, schema: Value) -> Self {
         self.bodies.push((media_type, schema));
         self
     }
 
-    fn parameter(mut self, name: &str, description: &str, schema: Value) -> Self {
+    fn query_parameter(mut self, name: &str, description: &str, schema: Value) -> Self {
         self.parameters.push(json!({
             "name": name, "in": "query", "description": description, "schema": schema,
         }));
         self
     }
 
-    /// Takes the etag of what the asker has read.
-    fn only_if_matching(mut self, description: &str) -> Self {
+    /// Adds the `if-match` header parameter.
+    fn with_if_match(mut self, description: &str) -> Self {
         let tag = json!({ "type": "string", "pattern": "^(\\*|\"[0-9a-f]{8}\")$" });
         self.parameters.push(json!({
             "name": "if-match", "in": "header", "description": description, "schema": tag,
@@ -96,19 +96,19 @@ impl Operation {
         self
     }
 
-    /// Answers JSON of that schema.
-    fn answers(self, status: u16, schema: &str) -> Self {
-        self.answers_also(status, vec![(JSON, reference(schema))])
+    /// Adds a JSON response with the given schema.
+    fn json_response(self, status: u16, schema: &str) -> Self {
+        self.with_response(status, vec![(JSON, reference(schema))])
     }
 
-    fn answers_also(mut self, status: u16, bodies: Vec<(&'static str, Value)>) -> Self {
-        self.answers.push(Success {
+    fn with_response(mut self, status: u16, bodies: Vec<(&'static str, Value)>) -> Self {
+        self.responses.push(ResponseSpec {
             status,
             description: match status {
-                201 => "Made.",
+                201 => "Created.",
                 503 => "The cluster is unavailable.",
-                204 => "Done; there is nothing to say.",
-                _ => "The answer.",
+                204 => "Success, with no content.",
+                _ => "Success.",
             },
             bodies,
             has_etag: false,
@@ -116,36 +116,40 @@ impl Operation {
         self
     }
 
-    /// The answers so far name the topic's state.
+    /// Adds the `etag` header to the responses declared so far.
     fn with_etag(mut self) -> Self {
-        for answer in &mut self.answers {
-            answer.has_etag = true;
+        for response in &mut self.responses {
+            response.has_etag = true;
         }
         self
     }
 
-    fn refused(mut self, statuses: &[u16]) -> Self {
-        self.refusals.extend_from_slice(statuses);
+    fn with_errors(mut self, statuses: &[u16]) -> Self {
+        self.error_statuses.extend_from_slice(statuses);
         self
     }
 
-    /// A page of a listing.
-    fn paged(self) -> Self {
+    /// Adds the pagination parameters.
+    fn paginated(self) -> Self {
         let token = json!({ "type": "string" });
-        self.parameter(
+        self.query_parameter(
             "page_size",
-            "Names in one page.",
-            integer(1, PAGE_MAX as u64),
+            "Maximum number of entries per page.",
+            integer(1, PAGE_SIZE_MAX as u64),
         )
-        .parameter("page_token", "`next_page_token` of the page before.", token)
+        .query_parameter(
+            "page_token",
+            "The `next_page_token` of the previous page.",
+            token,
+        )
     }
 }
 
 fn path_parameter(name: &str) -> Value {
     let schema = match name {
         "topic" => reference("TopicName"),
-        "partition" => small(),
-        "offset" => large(),
+        "partition" => uint32(),
+        "offset" => uint63(),
         _ => json!({ "type": "string", "minLength": 1 }),
     };
     json!({ "name": name, "in": "path", "required": true, "schema": schema })
@@ -165,47 +169,47 @@ fn topics() -> Vec<Operation> {
     const TOPIC: &str = "/v1/topics/{topic}";
     vec![
         Operation::new("get", TOPICS, "list_topics", "List topics")
-            .paged()
-            .answers(200, "Topics"),
+            .paginated()
+            .json_response(200, "Topics"),
         Operation::new("post", TOPICS, "create_topic", "Create a topic")
-            .takes("NewTopic")
-            .answers(201, "Topic")
+            .json_body("NewTopic")
+            .json_response(201, "Topic")
             .with_etag()
-            .refused(OF_CORES)
-            .refused(&[409, 507]),
+            .with_errors(AVAILABILITY_ERRORS)
+            .with_errors(&[409, 507]),
         Operation::new(
             "get",
             TOPIC,
             "describe_topic",
             "Describe a topic and its partitions",
         )
-        .answers(200, "TopicDescription")
+        .json_response(200, "TopicDescription")
         .with_etag()
-        .refused(&[404]),
+        .with_errors(&[404]),
         Operation::new(
             "patch",
             TOPIC,
             "change_topic",
-            "Change settings, add partitions",
+            "Change settings or add partitions",
         )
-        .only_if_matching("Change it only if its etag still is this.")
-        .takes("TopicChange")
-        .or_nothing()
-        .takes_also("application/merge-patch+json", reference("TopicChange"))
-        .answers(200, "Topic")
+        .with_if_match("Change the topic only if its current etag matches.")
+        .json_body("TopicChange")
+        .optional_body()
+        .with_body("application/merge-patch+json", reference("TopicChange"))
+        .json_response(200, "Topic")
         .with_etag()
-        .refused(OF_CORES)
-        .refused(&[404, 412, 507]),
+        .with_errors(AVAILABILITY_ERRORS)
+        .with_errors(&[404, 412, 507]),
         Operation::new(
             "delete",
             TOPIC,
             "delete_topic",
             "Delete a topic and its messages",
         )
-        .only_if_matching("Delete it only if its etag still is this.")
-        .answers_also(204, Vec::new())
-        .refused(OF_CORES)
-        .refused(&[404, 412]),
+        .with_if_match("Delete the topic only if its current etag matches.")
+        .with_response(204, Vec::new())
+        .with_errors(AVAILABILITY_ERRORS)
+        .with_errors(&[404, 412]),
     ]
 }
 
@@ -220,75 +224,75 @@ fn messages() -> Vec<Operation> {
             "publish",
             "Publish messages",
         )
-        .parameter(
+        .query_parameter(
             "message_key",
-            "Of a payload as it is: its key.",
+            "The message key. For raw payloads only.",
             json!({ "type": "string" }),
         )
-        .parameter(
+        .query_parameter(
             "message_id",
-            "Of a payload as it is: its id.",
-            text(1, MESSAGE_ID_BYTES_MAX),
+            "The message id. For raw payloads only.",
+            bounded_string(1, MESSAGE_ID_BYTES_MAX),
         )
-        .parameter(
+        .query_parameter(
             "partition",
-            "Of a payload as it is: its partition.",
-            small(),
+            "The destination partition. For raw payloads only.",
+            uint32(),
         )
-        .parameter(
+        .query_parameter(
             "created_at_ms",
-            "Of a payload as it is: when it was made.",
-            large(),
+            "The timestamp, in milliseconds since the Unix epoch. For raw payloads only.",
+            uint63(),
         )
-        .parameter(
+        .query_parameter(
             "header",
-            "Of a payload as it is: headers, NAME:VALUE.",
+            "Record headers as NAME:VALUE. For raw payloads only.",
             headers,
         )
-        .takes("Publish")
-        .takes_also(OCTETS, payload())
-        .takes_also(TEXT, payload())
-        .answers(200, "Published")
-        .refused(OF_CORES)
-        .refused(&[404, 409, 507]),
+        .json_body("Publish")
+        .with_body(OCTET_STREAM, payload())
+        .with_body(TEXT_PLAIN, payload())
+        .json_response(200, "Published")
+        .with_errors(AVAILABILITY_ERRORS)
+        .with_errors(&[404, 409, 507]),
         Operation::new(
             "post",
             "/v1/topics/{topic}/messages:delete",
             "delete_messages",
             "Delete the oldest messages of partitions",
         )
-        .takes("MessagesToDelete")
-        .answers(200, "Deleted")
-        .refused(OF_CORES)
-        .refused(&[404, 416]),
+        .json_body("MessagesToDelete")
+        .json_response(200, "Deleted")
+        .with_errors(AVAILABILITY_ERRORS)
+        .with_errors(&[404, 416]),
         Operation::new(
             "get",
             "/v1/topics/{topic}/partitions/{partition}/messages/{offset}",
             "read_message",
-            "Read one message, or its payload as it is",
+            "Read one message or its raw payload",
         )
-        .answers_also(
+        .with_response(
             200,
             vec![
                 (JSON, reference("Message")),
-                (OCTETS, payload()),
-                (TEXT, payload()),
+                (OCTET_STREAM, payload()),
+                (TEXT_PLAIN, payload()),
             ],
         )
-        .answers_also(204, Vec::new())
-        .refused(OF_CORES)
-        .refused(&[404, 406, 416]),
+        .with_response(204, Vec::new())
+        .with_errors(AVAILABILITY_ERRORS)
+        .with_errors(&[404, 406, 416]),
         Operation::new(
             "post",
             "/v1/producers",
             "init_producer",
-            "Get a producer's identity, or its next epoch",
+            "Allocate a producer id or bump its epoch",
         )
-        .takes("Producer")
-        .or_nothing()
-        .answers(200, "GrantedProducer")
-        .refused(OF_CORES)
-        .refused(&[409]),
+        .json_body("Producer")
+        .optional_body()
+        .json_response(200, "GrantedProducer")
+        .with_errors(AVAILABILITY_ERRORS)
+        .with_errors(&[409]),
     ]
 }
 
@@ -296,52 +300,52 @@ fn groups() -> Vec<Operation> {
     const GROUP: &str = "/v1/groups/{group}";
     vec![
         Operation::new("get", "/v1/groups", "list_groups", "List groups")
-            .paged()
-            .answers(200, "Groups")
-            .refused(OF_CORES),
+            .paginated()
+            .json_response(200, "Groups")
+            .with_errors(AVAILABILITY_ERRORS),
         Operation::new(
             "get",
             GROUP,
             "describe_group",
-            "State, members and lag of a group",
+            "Describe the state, members and lag of a group",
         )
-        .answers(200, "Group")
-        .refused(OF_CORES)
-        .refused(&[404]),
+        .json_response(200, "Group")
+        .with_errors(AVAILABILITY_ERRORS)
+        .with_errors(&[404]),
         Operation::new("delete", GROUP, "delete_group", "Delete an empty group")
-            .answers_also(204, Vec::new())
-            .refused(OF_CORES)
-            .refused(&[404, 409]),
+            .with_response(204, Vec::new())
+            .with_errors(AVAILABILITY_ERRORS)
+            .with_errors(&[404, 409]),
         Operation::new(
             "post",
             "/v1/groups/{group}/messages:fetch",
             "fetch",
-            "Read messages",
+            "Fetch messages",
         )
-        .takes("Fetch")
-        .answers(200, "Fetched")
-        .refused(OF_CORES)
-        .refused(&[404, 409, 416]),
+        .json_body("Fetch")
+        .json_response(200, "Fetched")
+        .with_errors(AVAILABILITY_ERRORS)
+        .with_errors(&[404, 409, 416]),
         Operation::new(
             "post",
             "/v1/groups/{group}/offsets:commit",
             "commit_offsets",
-            "Say what has been processed",
+            "Commit offsets",
         )
-        .takes("Commit")
-        .answers(200, "Committed")
-        .refused(OF_CORES)
-        .refused(&[404, 409]),
+        .json_body("Commit")
+        .json_response(200, "Committed")
+        .with_errors(AVAILABILITY_ERRORS)
+        .with_errors(&[404, 409]),
         Operation::new(
             "post",
             "/v1/groups/{group}/offsets:reset",
             "reset_offsets",
-            "Move a group to an offset or a time",
+            "Reset a group to an offset or a timestamp",
         )
-        .takes("Reset")
-        .answers(200, "ResetOffsets")
-        .refused(OF_CORES)
-        .refused(&[404, 409, 416]),
+        .json_body("Reset")
+        .json_response(200, "ResetOffsets")
+        .with_errors(AVAILABILITY_ERRORS)
+        .with_errors(&[404, 409, 416]),
     ]
 }
 
@@ -351,32 +355,32 @@ fn members() -> Vec<Operation> {
             "post",
             "/v1/groups/{group}/members:join",
             "join_group",
-            "Become a member with a lease, or join again",
+            "Join or rejoin a group",
         )
-        .takes("Join")
-        .answers(200, "Joined")
-        .refused(OF_CORES)
-        .refused(&[404, 409]),
+        .json_body("Join")
+        .json_response(200, "Joined")
+        .with_errors(AVAILABILITY_ERRORS)
+        .with_errors(&[404, 409]),
         Operation::new(
             "post",
             "/v1/groups/{group}/members:heartbeat",
             "heartbeat",
-            "Renew a lease",
+            "Renew a member's lease",
         )
-        .takes("Heartbeat")
-        .answers_also(204, Vec::new())
-        .refused(OF_CORES)
-        .refused(&[404, 409]),
+        .json_body("Heartbeat")
+        .with_response(204, Vec::new())
+        .with_errors(AVAILABILITY_ERRORS)
+        .with_errors(&[404, 409]),
         Operation::new(
             "post",
             "/v1/groups/{group}/members:leave",
             "leave_group",
-            "Give a lease up",
+            "Leave a group",
         )
-        .takes("Leave")
-        .answers_also(204, Vec::new())
-        .refused(OF_CORES)
-        .refused(&[404, 409]),
+        .json_body("Leave")
+        .with_response(204, Vec::new())
+        .with_errors(AVAILABILITY_ERRORS)
+        .with_errors(&[404, 409]),
     ]
 }
 
@@ -387,52 +391,47 @@ fn broker() -> Vec<Operation> {
             "get",
             "/v1/cluster",
             "describe_cluster",
-            "How the brokers stand",
+            "Describe the cluster and its brokers",
         )
-        .answers(200, "Cluster")
-        .refused(&[503]),
+        .json_response(200, "Cluster")
+        .with_errors(&[503]),
         Operation::new(
             "get",
             "/v1/cluster/health",
             "cluster_health",
             "Check the health of the cluster",
         )
-        .answers(200, "ClusterHealth")
-        .answers(503, "ClusterHealth"),
+        .json_response(200, "ClusterHealth")
+        .json_response(503, "ClusterHealth"),
         Operation::new(
             "post",
             "/v1/cluster/changes",
             "change_cluster",
-            "Move leaders and copies, empty a broker",
+            "Move leaders or replicas, or decommission a broker",
         )
-        .takes("ClusterChange")
-        .answers_also(204, Vec::new())
-        .refused(OF_CORES)
-        .refused(&[404, 409]),
+        .json_body("ClusterChange")
+        .with_response(204, Vec::new())
+        .with_errors(AVAILABILITY_ERRORS)
+        .with_errors(&[404, 409]),
         Operation::new(
             "get",
             "/v1/openapi.json",
             "describe_interface",
-            "This document",
+            "Get this OpenAPI document",
         )
-        .answers_also(200, vec![(JSON, json!({ "type": "object" }))]),
-        Operation::new("get", "/health/live", "live", "Whether the process runs")
-            .answers(200, "Health"),
-        Operation::new(
-            "get",
-            "/health/ready",
-            "ready",
-            "Whether requests are served",
-        )
-        .answers(200, "Health")
-        .refused(&[503]),
+        .with_response(200, vec![(JSON, json!({ "type": "object" }))]),
+        Operation::new("get", "/health/live", "live", "Check liveness")
+            .json_response(200, "Health"),
+        Operation::new("get", "/health/ready", "ready", "Check readiness")
+            .json_response(200, "Health")
+            .with_errors(&[503]),
         Operation::new(
             "get",
             "/metrics",
             "metrics",
-            "Metrics in the OpenMetrics format",
+            "Get metrics in the OpenMetrics format",
         )
-        .answers_also(200, vec![(METRICS, json!({ "type": "string" }))])
-        .refused(OF_CORES),
+        .with_response(200, vec![(METRICS, json!({ "type": "string" }))])
+        .with_errors(AVAILABILITY_ERRORS),
     ]
 }

@@ -8,24 +8,24 @@ use corelog_engine::metadata::settings::{Domain, Setting};
 use serde_json::{Map, Value, json};
 
 use super::schema::{
-    boolean, bounded_list, closed_object, enumeration, integer, large, nullable, reference, small,
-    text,
+    boolean, bounded_list, bounded_string, closed_object, enumeration, integer, nullable,
+    reference, uint32, uint63,
 };
 use crate::http::limits::{
     FETCH_BYTES_MAX, FETCH_MESSAGES_MAX, MESSAGE_HEADERS_MAX, MESSAGE_ID_BYTES_MAX, PARTITIONS_MAX,
     PUBLISH_MESSAGES_MAX, TOPICS_MAX,
 };
 
-/// All of them by name.
+/// Returns all request schemas by name.
 pub(super) fn schemas() -> Map<String, Value> {
-    let named = [
+    let schemas = [
         ("TopicName", topic_name()),
         ("NewTopic", new_topic()),
         ("TopicChange", topic_change()),
         ("MessagesToDelete", messages_to_delete()),
         ("Publish", publish()),
         ("MessageToPublish", message_to_publish(&[])),
-        ("MessageOfProducer", message_of_producer()),
+        ("MessageOfProducer", idempotent_message()),
         ("HeadersToPublish", headers_to_publish()),
         ("Base64", base64()),
         ("Producer", producer()),
@@ -37,8 +37,8 @@ pub(super) fn schemas() -> Map<String, Value> {
         ("Leave", leave()),
         ("ClusterChange", cluster_change()),
     ];
-    let named = named.into_iter();
-    named
+    let schemas = schemas.into_iter();
+    schemas
         .map(|(name, schema)| (name.to_owned(), schema))
         .collect()
 }
@@ -69,12 +69,12 @@ fn settings(is_settable: fn(Setting) -> bool, value: fn(Value) -> Value) -> Valu
         let schema = value(setting_value(setting));
         (format!("{}?", setting.name()), schema)
     });
-    let members: Vec<(String, Value)> = optional.collect();
-    let members = members.iter();
-    let members: Vec<(&str, Value)> = members
+    let fields: Vec<(String, Value)> = optional.collect();
+    let fields = fields.iter();
+    let fields: Vec<(&str, Value)> = fields
         .map(|(name, schema)| (name.as_str(), schema.clone()))
         .collect();
-    closed_object(&members)
+    closed_object(&fields)
 }
 
 fn new_topic() -> Value {
@@ -103,11 +103,11 @@ fn topic_change() -> Value {
 }
 
 fn messages_to_delete() -> Value {
-    let first_kept = closed_object(&[("partition", small()), ("offset", large())]);
-    closed_object(&[("offsets", bounded_list(first_kept, 1, PARTITIONS_MAX))])
+    let delete_before = closed_object(&[("partition", uint32()), ("offset", uint63())]);
+    closed_object(&[("offsets", bounded_list(delete_before, 1, PARTITIONS_MAX))])
 }
 
-/// Bytes as a JSON string under one name, or as base64 under another.
+/// Returns the schema of the `_base64` variant of a bytes field.
 fn base64() -> Value {
     json!({
         "type": "string",
@@ -135,83 +135,86 @@ fn headers_to_publish() -> Value {
     ] })
 }
 
-fn message_to_publish(more: &[(&str, Value)]) -> Value {
-    let any_text = || nullable(json!({ "type": "string" }));
+fn message_to_publish(extra_fields: &[(&str, Value)]) -> Value {
+    let string = || nullable(json!({ "type": "string" }));
     let encoded = || nullable(reference("Base64"));
-    let mut members = vec![
-        ("payload?", any_text()),
+    let mut fields = vec![
+        ("payload?", string()),
         ("payload_base64?", encoded()),
-        ("message_key?", any_text()),
+        ("message_key?", string()),
         ("message_key_base64?", encoded()),
-        ("message_id?", nullable(text(1, MESSAGE_ID_BYTES_MAX))),
+        (
+            "message_id?",
+            nullable(bounded_string(1, MESSAGE_ID_BYTES_MAX)),
+        ),
         ("headers?", reference("HeadersToPublish")),
-        ("created_at_ms?", nullable(large())),
+        ("created_at_ms?", nullable(uint63())),
     ];
-    members.extend_from_slice(more);
-    if more.is_empty() {
-        members.push(("partition?", nullable(small())));
+    fields.extend_from_slice(extra_fields);
+    if extra_fields.is_empty() {
+        fields.push(("partition?", nullable(uint32())));
     }
-    let mut message = closed_object(&members);
+    let mut message = closed_object(&fields);
     message["oneOf"] = json!([{ "required": ["payload"] }, { "required": ["payload_base64"] }]);
     message["not"] = json!({ "required": ["message_key", "message_key_base64"] });
     message
 }
 
-fn message_of_producer() -> Value {
+fn idempotent_message() -> Value {
     let sequence = integer(0, i32::MAX as u64);
-    message_to_publish(&[("partition", small()), ("sequence", sequence)])
+    message_to_publish(&[("partition", uint32()), ("sequence", sequence)])
 }
 
 fn publish() -> Value {
     let messages = |name| bounded_list(reference(name), 1, PUBLISH_MESSAGES_MAX);
-    let by_anybody = closed_object(&[("messages", messages("MessageToPublish"))]);
-    let by_producer = closed_object(&[
+    let plain = closed_object(&[("messages", messages("MessageToPublish"))]);
+    let idempotent = closed_object(&[
         ("messages", messages("MessageOfProducer")),
-        ("producer_id", large()),
+        ("producer_id", uint63()),
         ("producer_epoch", integer(0, i16::MAX as u64)),
     ]);
-    json!({ "anyOf": [by_anybody, by_producer] })
+    json!({ "anyOf": [plain, idempotent] })
 }
 
 fn producer() -> Value {
-    let named = closed_object(&[
-        ("producer_id", large()),
+    let existing = closed_object(&[
+        ("producer_id", uint63()),
         ("producer_epoch", integer(0, i16::MAX as u64)),
     ]);
-    json!({ "anyOf": [closed_object(&[]), named] })
+    json!({ "anyOf": [closed_object(&[]), existing] })
 }
 
-fn any_text() -> Value {
+fn string() -> Value {
     json!({ "type": "string" })
 }
 
-fn filled_text() -> Value {
+fn non_empty_string() -> Value {
     json!({ "type": "string", "minLength": 1 })
 }
 
-/// What a request is about, alone or with who asks as a member.
-fn of_anybody_or_member(members: &[(&str, Value)]) -> Value {
-    let mut of_member = members.to_vec();
-    of_member.extend(member());
-    json!({ "anyOf": [closed_object(members), closed_object(&of_member)] })
+/// Returns an object schema that accepts `fields` with or without a group member's identity.
+fn with_optional_membership(fields: &[(&str, Value)]) -> Value {
+    let mut with_membership = fields.to_vec();
+    with_membership.extend(membership_fields());
+    json!({ "anyOf": [closed_object(fields), closed_object(&with_membership)] })
 }
 
-fn member() -> [(&'static str, Value); 3] {
+fn membership_fields() -> [(&'static str, Value); 3] {
     [
-        ("member_id", filled_text()),
-        ("generation", small()),
-        ("instance_id?", nullable(any_text())),
+        ("member_id", non_empty_string()),
+        ("generation", uint32()),
+        ("instance_id?", nullable(string())),
     ]
 }
 
 fn fetch() -> Value {
     let position = closed_object(&[
         ("topic?", nullable(reference("TopicName"))),
-        ("partition", small()),
-        ("offset", large()),
+        ("partition", uint32()),
+        ("offset", uint63()),
     ]);
     let topics = bounded_list(reference("TopicName"), 0, TOPICS_MAX);
-    of_anybody_or_member(&[
+    with_optional_membership(&[
         ("topic?", nullable(reference("TopicName"))),
         ("topics?", nullable(topics)),
         ("positions?", bounded_list(position, 0, PARTITIONS_MAX)),
@@ -228,11 +231,14 @@ fn fetch() -> Value {
 fn commit() -> Value {
     let offset = closed_object(&[
         ("topic?", nullable(reference("TopicName"))),
-        ("partition", small()),
-        ("offset", large()),
-        ("metadata?", nullable(text(0, OFFSET_METADATA_BYTES_MAX))),
+        ("partition", uint32()),
+        ("offset", uint63()),
+        (
+            "metadata?",
+            nullable(bounded_string(0, OFFSET_METADATA_BYTES_MAX)),
+        ),
     ]);
-    of_anybody_or_member(&[
+    with_optional_membership(&[
         ("topic?", nullable(reference("TopicName"))),
         ("offsets", bounded_list(offset, 1, PARTITIONS_MAX)),
     ])
@@ -241,7 +247,7 @@ fn commit() -> Value {
 fn reset() -> Value {
     let to = json!({ "anyOf": [
         enumeration(&["earliest", "latest"]),
-        closed_object(&[("offset", large())]),
+        closed_object(&[("offset", uint63())]),
         closed_object(&[("time_ms", integer(0, u64::MAX))]),
     ] });
     closed_object(&[
@@ -249,15 +255,15 @@ fn reset() -> Value {
         ("to", to),
         (
             "partitions?",
-            nullable(bounded_list(small(), 1, PARTITIONS_MAX)),
+            nullable(bounded_list(uint32(), 1, PARTITIONS_MAX)),
         ),
         ("dry_run?", boolean()),
     ])
 }
 
 fn join() -> Value {
-    let (least, most) = (*SESSION_TIMEOUT_MS.start(), *SESSION_TIMEOUT_MS.end());
-    let timeout = || nullable(integer(least.into(), most.into()));
+    let (min, max) = (*SESSION_TIMEOUT_MS.start(), *SESSION_TIMEOUT_MS.end());
+    let timeout = || nullable(integer(min.into(), max.into()));
     closed_object(&[
         (
             "topics",
@@ -265,41 +271,41 @@ fn join() -> Value {
         ),
         ("session_timeout_ms?", timeout()),
         ("rebalance_timeout_ms?", timeout()),
-        ("member_id?", nullable(any_text())),
-        ("instance_id?", nullable(filled_text())),
+        ("member_id?", nullable(string())),
+        ("instance_id?", nullable(non_empty_string())),
     ])
 }
 
 fn heartbeat() -> Value {
-    closed_object(&member())
+    closed_object(&membership_fields())
 }
 
 fn leave() -> Value {
     json!({ "anyOf": [
-        closed_object(&[("member_id", filled_text()), ("instance_id?", nullable(any_text()))]),
-        closed_object(&[("member_id?", nullable(any_text())), ("instance_id", any_text())]),
+        closed_object(&[("member_id", non_empty_string()), ("instance_id?", nullable(string()))]),
+        closed_object(&[("member_id?", nullable(string())), ("instance_id", string())]),
     ] })
 }
 
 fn cluster_change() -> Value {
-    let variant = |changes: &[&str], members: &[(&str, Value)]| {
+    let variant = |changes: &[&str], fields: &[(&str, Value)]| {
         let mut all = vec![("change", enumeration(changes))];
-        all.extend_from_slice(members);
+        all.extend_from_slice(fields);
         closed_object(&all)
     };
     let topic = || ("topic", reference("TopicName"));
-    let number = |name| (name, small());
+    let number = |name| (name, uint32());
     json!({ "anyOf": [
         variant(&["move_leader", "add_replica"], &[topic(), number("partition"), number("to")]),
         variant(&["move_replica"], &[topic(), number("partition"), number("from"), number("to")]),
-        variant(&["reassign"], &[topic(), number("partition"), ("replicas", bounded_list(small(), 0, 100))]),
+        variant(&["reassign"], &[topic(), number("partition"), ("replicas", bounded_list(uint32(), 0, 100))]),
         variant(&["cancel_moves"], &[topic(), number("partition")]),
         variant(&["cordon", "uncordon", "decommission"], &[number("broker")]),
         variant(&["unsafe_recover"], &[
             topic(),
             number("partition"),
-            ("survivors", bounded_list(small(), 0, 100)),
-            ("lost_from", large()),
+            ("survivors", bounded_list(uint32(), 0, 100)),
+            ("accept_loss_from", uint63()),
         ]),
     ] })
 }

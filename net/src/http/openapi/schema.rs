@@ -1,24 +1,24 @@
-//! JSON schemas, in few words.
+//! Constructors for JSON schemas.
 
 use serde_json::{Map, Value, json};
 
-/// Text of so many characters.
-pub(super) fn text(least: usize, most: usize) -> Value {
-    json!({ "type": "string", "minLength": least, "maxLength": most })
+/// A string of `min` to `max` characters.
+pub(super) fn bounded_string(min: usize, max: usize) -> Value {
+    json!({ "type": "string", "minLength": min, "maxLength": max })
 }
 
-/// A number, both ends included.
-pub(super) fn integer(least: u64, most: u64) -> Value {
-    json!({ "type": "integer", "minimum": least, "maximum": most })
+/// An integer from `min` to `max`, inclusive.
+pub(super) fn integer(min: u64, max: u64) -> Value {
+    json!({ "type": "integer", "minimum": min, "maximum": max })
 }
 
-/// An offset, a count or a time in milliseconds.
-pub(super) fn large() -> Value {
+/// A non-negative `i64`, such as an offset, a count or a time in milliseconds.
+pub(super) fn uint63() -> Value {
     integer(0, i64::MAX as u64)
 }
 
-/// The number of a partition, a broker or a generation.
-pub(super) fn small() -> Value {
+/// A `u32`, such as a partition number, a broker id or a generation.
+pub(super) fn uint32() -> Value {
     integer(0, u32::MAX.into())
 }
 
@@ -30,12 +30,12 @@ pub(super) fn enumeration(values: &[&str]) -> Value {
     json!({ "type": "string", "enum": values })
 }
 
-/// That, or null.
+/// Extends `schema` to accept null.
 pub(super) fn nullable(mut schema: Value) -> Value {
-    let named = schema.get("type").cloned();
-    match named {
-        Some(named) if schema.get("enum").is_none() => {
-            schema["type"] = json!([named, "null"]);
+    let type_name = schema.get("type").cloned();
+    match type_name {
+        Some(type_name) if schema.get("enum").is_none() => {
+            schema["type"] = json!([type_name, "null"]);
             schema
         }
         _ => json!({ "anyOf": [schema, { "type": "null" }] }),
@@ -46,16 +46,16 @@ pub(super) fn list(items: Value) -> Value {
     json!({ "type": "array", "items": items })
 }
 
-/// A list of so many elements.
-pub(super) fn bounded_list(items: Value, least: usize, most: usize) -> Value {
-    json!({ "type": "array", "items": items, "minItems": least, "maxItems": most })
+/// An array of `min` to `max` elements.
+pub(super) fn bounded_list(items: Value, min: usize, max: usize) -> Value {
+    json!({ "type": "array", "items": items, "minItems": min, "maxItems": max })
 }
 
 pub(super) fn reference(name: &str) -> Value {
     json!({ "$ref": format!("#/components/schemas/{name}") })
 }
 
-/// An object with these members; a name that ends with `?` may be missing.
+/// An object with the given members. A trailing `?` marks a member as optional.
 pub(super) fn object(members: &[(&str, Value)]) -> Value {
     let mut properties = Map::new();
     let mut required = Vec::new();
@@ -73,7 +73,7 @@ pub(super) fn object(members: &[(&str, Value)]) -> Value {
     object
 }
 
-/// The same for requests: a member that is not known is refused.
+/// Like [`object`], but rejects unknown members. Used for requests.
 pub(super) fn closed_object(members: &[(&str, Value)]) -> Value {
     let mut object = object(members);
     object["additionalProperties"] = json!(false);

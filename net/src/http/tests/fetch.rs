@@ -1,40 +1,40 @@
-//! Fetches: what is asked, where it begins, what is answered.
+//! Tests for fetch validation, start offsets and responses.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use corelog_engine::identity::{Offset, PartitionIndex};
+use corelog_engine::ids::{Offset, PartitionIndex};
 use corelog_engine::rejection::Rejection;
 use serde_json::json;
 
 use super::super::fetch::{
-    FetchBody, FetchFrom, FetchRequest, FetchStart, FetchedPartition, fetch_answer, plan_fetch,
+    FetchBody, FetchFrom, FetchRequest, FetchStart, FetchedPartition, fetch_response, plan_fetch,
 };
 use super::super::limits::{FETCH_BYTES_MAX, TOPICS_MAX};
 use super::super::{Problem, parse_body};
 use super::json;
 
-fn check(body: &str) -> Result<FetchRequest, Problem> {
-    parse_body::<FetchBody>(body.as_bytes())?.check()
+fn validate(body: &str) -> Result<FetchRequest, Problem> {
+    parse_body::<FetchBody>(body.as_bytes())?.validate()
 }
 
-fn part(topic: &str, partition: u32) -> (String, PartitionIndex) {
+fn topic_partition(topic: &str, partition: u32) -> (String, PartitionIndex) {
     (topic.to_owned(), PartitionIndex(partition))
 }
 
-fn fetched(partition: u32, refusal: Option<Rejection>) -> FetchedPartition {
+fn fetched(partition: u32, rejection: Option<Rejection>) -> FetchedPartition {
     FetchedPartition {
         topic: "orders".into(),
         partition: PartitionIndex(partition),
         next_offset: Some(Offset(7)),
-        log_start: Some(Offset(5)),
-        watermark: Some(Offset(9)),
-        refusal: refusal.map(|rejection| (rejection, None)),
+        log_start_offset: Some(Offset(5)),
+        high_watermark: Some(Offset(9)),
+        rejection: rejection.map(|rejection| (rejection, None)),
     }
 }
 
 #[test]
-fn a_topic_is_enough() {
-    let request = check(r#"{"topic":"orders"}"#).unwrap();
+fn fetch_with_only_a_topic_uses_defaults() {
+    let request = validate(r#"{"topic":"orders"}"#).unwrap();
     assert_eq!(request.topics, BTreeSet::from(["orders".to_owned()]));
     assert_eq!(
         (request.messages_max, request.bytes_max, request.wait_ms),
@@ -45,17 +45,17 @@ fn a_topic_is_enough() {
 }
 
 #[test]
-fn a_member_needs_no_topic_and_both_its_fields() {
-    let request = check(r#"{"member_id":"m","generation":3,"instance_id":"i"}"#).unwrap();
+fn member_fetch_does_not_require_a_topic() {
+    let request = validate(r#"{"member_id":"m","generation":3,"instance_id":"i"}"#).unwrap();
     let fence = request.fence.unwrap();
     assert_eq!((fence.member_id.as_str(), fence.generation.get()), ("m", 3));
     assert_eq!(fence.instance_id.as_deref(), Some("i"));
 }
 
 #[test]
-fn contradictions_are_refused() {
+fn invalid_fetch_bodies_are_rejected() {
     let many = vec![r#""t""#; TOPICS_MAX + 1].join(",");
-    for refused in [
+    for rejected in [
         "{}",
         r#"{"topics":[]}"#,
         r#"{"topic":"a","topics":["b"]}"#,
@@ -75,19 +75,23 @@ fn contradictions_are_refused() {
         &format!("{{\"topic\":\"a\",\"max_bytes\":{}}}", FETCH_BYTES_MAX + 1),
         &format!("{{\"topics\":[{many}]}}"),
     ] {
-        assert_eq!(check(refused).unwrap_err().status(), 400, "{refused}");
+        assert_eq!(validate(rejected).unwrap_err().status(), 400, "{rejected}");
     }
 }
 
 #[test]
-fn positions_go_before_commits_and_commits_before_from() {
+fn start_offset_prefers_position_then_commit_then_from() {
     let request =
-        check(r#"{"topic":"orders","from":"latest","positions":[{"partition":0,"offset":70}]}"#)
+        validate(r#"{"topic":"orders","from":"latest","positions":[{"partition":0,"offset":70}]}"#)
             .unwrap();
-    let readable = BTreeSet::from([part("orders", 0), part("orders", 1), part("orders", 2)]);
+    let readable = BTreeSet::from([
+        topic_partition("orders", 0),
+        topic_partition("orders", 1),
+        topic_partition("orders", 2),
+    ]);
     let committed = BTreeMap::from([
-        (part("orders", 0), Offset(10)),
-        (part("orders", 1), Offset(11)),
+        (topic_partition("orders", 0), Offset(10)),
+        (topic_partition("orders", 1), Offset(11)),
     ]);
     let planned = plan_fetch(&request, &readable, &committed, 0).unwrap();
     let starts: Vec<_> = planned.iter().map(|planned| planned.start).collect();
@@ -102,9 +106,11 @@ fn positions_go_before_commits_and_commits_before_from() {
 }
 
 #[test]
-fn every_partition_comes_first_once_in_a_round() {
-    let request = check(r#"{"topic":"orders"}"#).unwrap();
-    let readable: BTreeSet<_> = (0..3).map(|partition| part("orders", partition)).collect();
+fn first_partition_rotates_across_requests() {
+    let request = validate(r#"{"topic":"orders"}"#).unwrap();
+    let readable: BTreeSet<_> = (0..3)
+        .map(|partition| topic_partition("orders", partition))
+        .collect();
     let first = |rotation| {
         let planned = plan_fetch(&request, &readable, &BTreeMap::new(), rotation).unwrap();
         assert_eq!(planned.len(), 3);
@@ -118,10 +124,10 @@ fn every_partition_comes_first_once_in_a_round() {
 }
 
 #[test]
-fn a_member_reads_its_assignment_only_and_may_narrow_it() {
-    let assigned = BTreeSet::from([part("a", 0), part("b", 1)]);
+fn member_fetch_is_limited_to_assigned_and_requested_partitions() {
+    let assigned = BTreeSet::from([topic_partition("a", 0), topic_partition("b", 1)]);
     let member = r#""member_id":"m","generation":1"#;
-    let request = check(&format!("{{\"topic\":\"b\",{member}}}")).unwrap();
+    let request = validate(&format!("{{\"topic\":\"b\",{member}}}")).unwrap();
     let planned = plan_fetch(&request, &assigned, &BTreeMap::new(), 0).unwrap();
     assert_eq!(planned.len(), 1);
     assert_eq!(
@@ -129,51 +135,51 @@ fn a_member_reads_its_assignment_only_and_may_narrow_it() {
         ("b", FetchStart::Earliest)
     );
     let position = r#""positions":[{"topic":"a","partition":5,"offset":1}]"#;
-    let request = check(&format!("{{{member},{position}}}")).unwrap();
+    let request = validate(&format!("{{{member},{position}}}")).unwrap();
     let problem = plan_fetch(&request, &assigned, &BTreeMap::new(), 0).unwrap_err();
     assert_eq!(problem.status(), 400);
 }
 
 #[test]
-fn next_offsets_are_the_positions_of_the_next_fetch() {
-    let answer = fetch_answer(&[], &[fetched(0, None)]);
-    assert_eq!(answer.status, 200);
+fn response_includes_next_offsets() {
+    let response = fetch_response(&[], &[fetched(0, None)]);
+    assert_eq!(response.status, 200);
     assert_eq!(
-        json(&answer),
+        json(&response),
         json!({"messages": [], "errors": [],
-               "next_offsets": [{"topic": "orders", "partition": 0, "offset": 7, "watermark": 9}]})
+               "next_offsets": [{"topic": "orders", "partition": 0, "offset": 7, "high_watermark": 9}]})
     );
 }
 
 #[test]
-fn one_refused_partition_does_not_hide_the_others() {
-    let answer = fetch_answer(
+fn partition_error_does_not_fail_the_request() {
+    let response = fetch_response(
         &[],
         &[
             fetched(0, None),
             fetched(1, Some(Rejection::OffsetOutOfRange)),
         ],
     );
-    let body = json(&answer);
-    assert_eq!(answer.status, 200);
+    let body = json(&response);
+    assert_eq!(response.status, 200);
     assert_eq!(body["errors"][0]["partition"], 1);
-    assert_eq!(body["errors"][0]["log_start"], 5);
+    assert_eq!(body["errors"][0]["log_start_offset"], 5);
     assert_eq!(body["errors"][0]["error"]["type"], "offset_out_of_range");
 }
 
 #[test]
-fn if_every_partition_is_refused_the_answer_is_a_problem_that_names_what_is_retained() {
-    let answer = fetch_answer(&[], &[fetched(1, Some(Rejection::OffsetOutOfRange))]);
-    let body = json(&answer);
-    assert_eq!(answer.status, 416);
+fn all_partitions_failing_returns_problem_with_retained_ranges() {
+    let response = fetch_response(&[], &[fetched(1, Some(Rejection::OffsetOutOfRange))]);
+    let body = json(&response);
+    assert_eq!(response.status, 416);
     assert_eq!(body["type"], "offset_out_of_range");
     assert_eq!(
         body["retained"],
-        json!([{"topic": "orders", "partition": 1, "log_start": 5, "watermark": 9}])
+        json!([{"topic": "orders", "partition": 1, "log_start_offset": 5, "high_watermark": 9}])
     );
 }
 
 #[test]
-fn a_fetch_without_partitions_is_empty_and_no_error() {
-    assert_eq!(fetch_answer(&[], &[]).status, 200);
+fn fetch_without_partitions_succeeds() {
+    assert_eq!(fetch_response(&[], &[]).status, 200);
 }

@@ -1,7 +1,7 @@
-//! Groups: members of both kinds, leases, lag.
+//! Tests for mixed HTTP and Kafka groups, leases and lag.
 
 use bytes::Bytes;
-use corelog_engine::identity::{Generation, Offset};
+use corelog_engine::ids::{Generation, Offset};
 use corelog_engine::rejection::Rejection;
 use corelog_engine::request::{
     GroupDescription, GroupListing, GroupState, Join, Joined, JoinedMember, MemberDescription,
@@ -12,8 +12,8 @@ use super::super::consumer_protocol::{
     Assignment, decode_assignment, decode_subscription, encode_assignment,
 };
 use super::super::group::{
-    HeartbeatBody, HeldRange, JoinBody, JoiningClient, LeaveBody, PartitionLag, assign_as_leader,
-    group_answer, groups_answer, join_answer,
+    HeartbeatBody, JoinBody, JoiningClient, LeaveBody, LogStats, PartitionLag, assign_as_leader,
+    describe_group_response, join_response, list_groups_response,
 };
 use super::super::{Problem, parse_body};
 use super::json;
@@ -24,7 +24,7 @@ fn join(body: &str) -> Result<Join, Problem> {
         client_id: "curl".into(),
         client_host: "127.0.0.1".into(),
     };
-    parse_body::<JoinBody>(body.as_bytes())?.check(client)
+    parse_body::<JoinBody>(body.as_bytes())?.validate(client)
 }
 
 fn joined(leader: &str, protocol: &str, metadata: &[&[u8]]) -> Joined {
@@ -52,7 +52,7 @@ fn assignment(topic: &str, partitions: &[u32]) -> Assignment {
 }
 
 #[test]
-fn a_join_is_a_kafka_consumers_join() {
+fn join_uses_kafka_consumer_protocol() {
     let join = join(r#"{"topics":["b","a","b"]}"#).unwrap();
     assert_eq!(join.protocol_type, "consumer");
     let names: Vec<_> = join
@@ -74,7 +74,7 @@ fn a_join_is_a_kafka_consumers_join() {
 }
 
 #[test]
-fn joins_that_cannot_be_are_refused() {
+fn invalid_join_bodies_are_rejected() {
     let long = "t".repeat(250);
     for (body, kind) in [
         ("{}".to_owned(), "invalid_request"),
@@ -99,7 +99,7 @@ fn joins_that_cannot_be_are_refused() {
 }
 
 #[test]
-fn an_http_leader_assigns_for_kafka_members_too() {
+fn http_leader_assigns_partitions_to_kafka_members() {
     let http = join(r#"{"topics":["t"]}"#).unwrap().protocols[0].1.clone();
     // A Java client's version 3 subscription, with user data, owned partitions, generation and rack.
     let kafka = b"\0\x03\0\0\0\x01\0\x01t\0\0\0\x02xy\0\0\0\0\0\0\0\x03\0\x02r1";
@@ -118,18 +118,18 @@ fn an_http_leader_assigns_for_kafka_members_too() {
 }
 
 #[test]
-fn followers_and_returned_static_leaders_assign_nothing() {
+fn followers_and_rejoining_static_leaders_skip_assignment() {
     let follower = joined("m1", "range", &[]);
     assert_eq!(assign_as_leader(&follower, |_| Some(3)), Ok(vec![]));
-    let returned = Joined {
+    let rejoined = Joined {
         skip_assignment: true,
         ..joined("m0", "range", &[b"junk"])
     };
-    assert_eq!(assign_as_leader(&returned, |_| Some(3)), Ok(vec![]));
+    assert_eq!(assign_as_leader(&rejoined, |_| Some(3)), Ok(vec![]));
 }
 
 #[test]
-fn metadata_or_protocols_that_are_not_understood_are_refused() {
+fn unknown_assignor_or_invalid_subscription_is_rejected() {
     let inconsistent = Err(Rejection::InconsistentGroupProtocol);
     assert_eq!(
         assign_as_leader(&joined("m0", "sticky", &[]), |_| Some(3)),
@@ -140,8 +140,8 @@ fn metadata_or_protocols_that_are_not_understood_are_refused() {
 }
 
 #[test]
-fn a_join_answers_generation_assignment_and_lease() {
-    let body = json(&join_answer(
+fn join_response_includes_generation_assignment_and_lease() {
+    let body = json(&join_response(
         &joined("m0", "range", &[]),
         &assignment("t", &[0, 2]),
         45_000,
@@ -154,19 +154,19 @@ fn a_join_answers_generation_assignment_and_lease() {
 }
 
 #[test]
-fn heartbeats_and_leaves_name_their_member() {
+fn heartbeat_and_leave_require_member_identity() {
     let heartbeat = |body: &str| parse_body::<HeartbeatBody>(body.as_bytes())?.fence();
     let fence = heartbeat(r#"{"member_id":"m","generation":4}"#).unwrap();
     assert_eq!(
         (fence.member_id.as_str(), fence.generation),
         ("m", Generation(4))
     );
-    for refused in [
+    for rejected in [
         "{}",
         r#"{"member_id":"m"}"#,
         r#"{"member_id":"","generation":4}"#,
     ] {
-        assert_eq!(heartbeat(refused).unwrap_err().status(), 400, "{refused}");
+        assert_eq!(heartbeat(rejected).unwrap_err().status(), 400, "{rejected}");
     }
     let leave = |body: &str| parse_body::<LeaveBody>(body.as_bytes())?.member();
     assert_eq!(leave(r#"{"member_id":"m"}"#).unwrap().member_id, "m");
@@ -185,16 +185,16 @@ fn lag(committed: Option<u64>, oldest_unread_ms: Option<u64>) -> PartitionLag {
         topic: "t".into(),
         partition: 0,
         committed: committed.map(Offset),
-        held: Ok(HeldRange {
-            log_start: Offset(100),
-            watermark: Offset(200),
+        stats: Ok(LogStats {
+            log_start_offset: Offset(100),
+            high_watermark: Offset(200),
             log_bytes: 5_000,
             oldest_unread_ms,
         }),
     }
 }
 
-fn described(lags: &[PartitionLag]) -> Value {
+fn describe(lags: &[PartitionLag]) -> Value {
     let member = |assignment: Bytes| MemberDescription {
         member_id: "m".into(),
         instance_id: None,
@@ -213,12 +213,17 @@ fn described(lags: &[PartitionLag]) -> Value {
             member(Bytes::from_static(b"?")),
         ],
     };
-    json(&group_answer("billing", &description, lags, 10_000))
+    json(&describe_group_response(
+        "billing",
+        &description,
+        lags,
+        10_000,
+    ))
 }
 
 #[test]
-fn lag_is_told_in_records_bytes_and_age() {
-    let body = described(&[lag(Some(150), Some(9_000)), lag(Some(200), None)]);
+fn lag_is_reported_in_records_bytes_and_time() {
+    let body = describe(&[lag(Some(150), Some(9_000)), lag(Some(200), None)]);
     assert_eq!(body["state"], "Stable");
     assert_eq!(
         body["members"][0]["assignment"],
@@ -227,11 +232,11 @@ fn lag_is_told_in_records_bytes_and_age() {
     assert_eq!(
         body["members"][1]["assignment"],
         Value::Null,
-        "not of the consumer protocol"
+        "an undecodable assignment must be null"
     );
     assert_eq!(
         body["partitions"][0],
-        json!({"topic": "t", "partition": 0, "committed_offset": 150, "log_start": 100, "watermark": 200,
+        json!({"topic": "t", "partition": 0, "committed_offset": 150, "log_start_offset": 100, "high_watermark": 200,
                "lag_records": 50, "lag_bytes": 2500, "lag_ms": 1000, "expired_records": 0})
     );
     assert_eq!(body["partitions"][1]["lag_records"], 0);
@@ -243,41 +248,45 @@ fn lag_is_told_in_records_bytes_and_age() {
 }
 
 #[test]
-fn records_that_retention_took_are_not_lag_but_counted() {
-    let body = described(&[lag(Some(30), None)]);
+fn expired_records_are_counted_separately_from_lag() {
+    let body = describe(&[lag(Some(30), None)]);
     assert_eq!(body["partitions"][0]["lag_records"], 100);
     assert_eq!(body["partitions"][0]["expired_records"], 70);
-    assert_eq!(body["partitions"][0]["lag_ms"], Value::Null, "not known");
+    assert_eq!(
+        body["partitions"][0]["lag_ms"],
+        Value::Null,
+        "the age is unknown"
+    );
 }
 
 #[test]
-fn a_partition_without_a_commit_lags_by_all_that_is_retained() {
-    let body = described(&[lag(None, None)]);
+fn lag_without_commit_covers_all_retained_records() {
+    let body = describe(&[lag(None, None)]);
     assert_eq!(body["partitions"][0]["committed_offset"], Value::Null);
     assert_eq!(body["partitions"][0]["lag_records"], 100);
     assert_eq!(body["partitions"][0]["lag_bytes"], 5_000);
 }
 
 #[test]
-fn a_partition_that_is_not_served_is_named_with_its_reason() {
+fn unavailable_partition_reports_its_error() {
     let down = PartitionLag {
-        held: Err(Rejection::StorageError),
+        stats: Err(Rejection::StorageError),
         ..lag(Some(1), None)
     };
-    let body = described(&[down]);
+    let body = describe(&[down]);
     assert_eq!(body["partitions"][0]["error"]["type"], "storage_error");
     assert_eq!(body["partitions"][0]["committed_offset"], 1);
     assert_eq!(body["lag_ms"], Value::Null);
 }
 
 #[test]
-fn a_listing_says_where_to_go_on() {
+fn listing_returns_next_page_token() {
     let listing = GroupListing {
         group: "billing".into(),
         protocol_type: "consumer".into(),
         state: GroupState::Empty,
     };
-    let body = json(&groups_answer(&[listing], true));
+    let body = json(&list_groups_response(&[listing], true));
     assert_eq!(
         body,
         json!({"groups": [{"group": "billing", "state": "Empty", "protocol_type": "consumer"}], "next_page_token": "billing"})

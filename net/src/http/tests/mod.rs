@@ -1,4 +1,4 @@
-//! Tests that need more than one module: what is published, fetched and shared out.
+//! Tests that span several modules, including publish, fetch and partition assignment.
 #![allow(clippy::unwrap_used, clippy::panic)]
 
 mod fetch;
@@ -17,7 +17,7 @@ use corelog_engine::limits::{BATCH_BYTES_MAX, INLINE_BYTES_MAX, TIMESTAMP_AHEAD_
 use corelog_engine::time::Wall;
 use serde_json::Value;
 
-use super::{Answer, PublishContext};
+use super::{HttpResponse, PublishContext};
 
 const NOW_MS: u64 = 1_700_000_000_000;
 
@@ -27,19 +27,19 @@ fn context() -> PublishContext {
         batch_bytes_max: BATCH_BYTES_MAX,
         inline_bytes_max: INLINE_BYTES_MAX,
         now: Wall(NOW_MS),
-        timestamps_ms: (0, (NOW_MS + TIMESTAMP_AHEAD_MS_DEFAULT) as i64),
-        unkeyed: 2,
+        timestamp_range_ms: (0, (NOW_MS + TIMESTAMP_AHEAD_MS_DEFAULT) as i64),
+        unkeyed_partition_seed: 2,
         message_id_seed: 0xff,
     }
 }
 
-fn json(answer: &Answer) -> Value {
-    serde_json::from_slice(&answer.body).unwrap()
+fn json(response: &HttpResponse) -> Value {
+    serde_json::from_slice(&response.body).unwrap()
 }
 
-/// A batch as it stands in the log: values from `values`, at `base_offset`.
-fn stored(base_offset: i64, codec: Codec, values: &[&[u8]]) -> Bytes {
-    stored_with(
+/// Builds a batch as stored in the log, with one record per value, starting at `base_offset`.
+fn stored_batch(base_offset: i64, codec: Codec, values: &[&[u8]]) -> Bytes {
+    stored_batch_with(
         base_offset,
         BatchOptions {
             codec,
@@ -49,7 +49,7 @@ fn stored(base_offset: i64, codec: Codec, values: &[&[u8]]) -> Bytes {
     )
 }
 
-fn stored_with(base_offset: i64, options: BatchOptions, values: &[&[u8]]) -> Bytes {
+fn stored_batch_with(base_offset: i64, options: BatchOptions, values: &[&[u8]]) -> Bytes {
     let mut builder = BatchBuilder::new(options);
     let header = HeaderRef {
         key: b"h",

@@ -1,4 +1,4 @@
-//! The document of the interface, held against what is served.
+//! Checks the OpenAPI document against the routes.
 
 use std::collections::BTreeSet;
 
@@ -16,47 +16,48 @@ fn operations(document: &Value) -> impl Iterator<Item = (&str, &str, &Value)> {
 }
 
 #[test]
-fn the_document_has_exactly_the_operations_that_are_served() {
+fn documented_operations_match_routes() {
     let document = document();
-    let described = operations(&document);
-    let described = described.map(|(path, method, _)| format!("{} {path}", method.to_uppercase()));
+    let documented = operations(&document);
+    let documented =
+        documented.map(|(path, method, _)| format!("{} {path}", method.to_uppercase()));
     let served = PATHS.iter().flat_map(|(segments, allow)| {
         let methods = allow.split(", ");
-        let own = methods.filter(|method| !["HEAD", "OPTIONS"].contains(method));
-        own.map(move |method| format!("{method} /{}", segments.join("/")))
+        let explicit = methods.filter(|method| !["HEAD", "OPTIONS"].contains(method));
+        explicit.map(move |method| format!("{method} /{}", segments.join("/")))
     });
     assert_eq!(
-        described.collect::<BTreeSet<_>>(),
+        documented.collect::<BTreeSet<_>>(),
         served.collect::<BTreeSet<_>>()
     );
 }
 
 #[test]
-fn an_operation_is_called_as_its_route_and_takes_the_same_bodies() {
+fn operation_ids_and_media_types_match_routes() {
     for (path, method, operation) in operations(&document()) {
         let path = path.replace("{partition}", "0").replace("{offset}", "0");
         let route = route(&method.to_uppercase(), &path.replace(['{', '}'], ""), None).unwrap();
         assert_eq!(operation["operationId"], route.label());
         let bodies = operation["requestBody"]["content"].as_object();
-        let described = bodies.into_iter().flat_map(|bodies| bodies.keys());
-        let taken = route.media_types().iter();
+        let documented = bodies.into_iter().flat_map(|bodies| bodies.keys());
+        let accepted = route.media_types().iter();
         assert_eq!(
-            described.map(String::as_str).collect::<BTreeSet<_>>(),
-            taken.copied().collect::<BTreeSet<_>>(),
+            documented.map(String::as_str).collect::<BTreeSet<_>>(),
+            accepted.copied().collect::<BTreeSet<_>>(),
             "{path}"
         );
     }
 }
 
 #[test]
-fn every_reference_leads_to_something_and_every_schema_is_used() {
+fn all_references_resolve_and_all_schemas_are_used() {
     let document = document();
     let text = document.to_string();
-    let mut named = BTreeSet::new();
+    let mut referenced = BTreeSet::new();
     for reference in text.split("\"$ref\":\"#").skip(1) {
         let pointer = reference.split('"').next().unwrap();
         assert!(document.pointer(pointer).is_some(), "{pointer}");
-        named.insert(pointer.to_owned());
+        referenced.insert(pointer.to_owned());
     }
     for name in document["components"]["schemas"]
         .as_object()
@@ -64,6 +65,6 @@ fn every_reference_leads_to_something_and_every_schema_is_used() {
         .keys()
     {
         let pointer = format!("/components/schemas/{name}");
-        assert!(named.contains(&pointer), "{name} is not used");
+        assert!(referenced.contains(&pointer), "{name} is not used");
     }
 }

@@ -1,12 +1,12 @@
-//! Publishes: what is refused, what is planned, what is answered.
+//! Tests for publish validation, batching and responses.
 
 use std::num::NonZeroU32;
 
 use bytes::Bytes;
 use corelog_batch::{
-    BatchHeader, BatchLimits, Record, open, partition_for_key, records, verify_producer_batch,
+    BatchHeader, BatchLimits, Record, decompress, partition_for_key, records, verify_producer_batch,
 };
-use corelog_engine::identity::{LeaderEpoch, Offset};
+use corelog_engine::ids::{LeaderEpoch, Offset};
 use corelog_engine::limits::{INLINE_BYTES_MAX, TIMESTAMP_AHEAD_MS_DEFAULT};
 use corelog_engine::rejection::Rejection;
 use corelog_engine::request::{Durability, Published};
@@ -16,42 +16,42 @@ use serde_json::json;
 use super::super::limits::{MESSAGE_HEADERS_MAX, PUBLISH_MESSAGES_MAX};
 use super::super::publish::PublishBody;
 use super::super::{
-    Problem, PublishContext, PublishPlan, parse_body, plan_publish, publish_answer,
+    Problem, PublishContext, PublishPlan, parse_body, plan_publish, publish_response,
 };
 use super::{NOW_MS, context, json};
 
-fn plan_in(context: &PublishContext, body: &str) -> Result<PublishPlan, Problem> {
+fn plan_with(context: &PublishContext, body: &str) -> Result<PublishPlan, Problem> {
     let body: PublishBody<'_> = parse_body(body.as_bytes())?;
     plan_publish(&body, context)
 }
 
 fn plan(body: &str) -> Result<PublishPlan, Problem> {
-    plan_in(&context(), body)
+    plan_with(&context(), body)
 }
 
-/// The header and records of a planned batch, checked as the engine checks them.
-fn read(batch: &Bytes) -> (BatchHeader, Vec<Record>) {
+/// Validates a batch as the engine does, and returns its header and records.
+fn decode_batch(batch: &Bytes) -> (BatchHeader, Vec<Record>) {
     let limits = BatchLimits {
         batch_bytes_max: usize::MAX,
         ..BatchLimits::default()
     };
     let header = verify_producer_batch(batch, &limits).unwrap();
-    let body = open(batch, usize::MAX).unwrap();
+    let body = decompress(batch, usize::MAX).unwrap();
     (header, records(&header, body).map(Result::unwrap).collect())
 }
 
-fn published(first_offset: u64, repeat: bool) -> Published {
+fn published(first_offset: u64, is_duplicate: bool) -> Published {
     Published {
         first_offset: Offset(first_offset),
-        log_start: Offset(0),
+        log_start_offset: Offset(0),
         append_time_ms: None,
         leader_epoch: LeaderEpoch(1),
         durability: Durability::OneDisk,
-        repeat,
+        is_duplicate,
     }
 }
 
-fn refusal(body: &str) -> String {
+fn error_detail(body: &str) -> String {
     let problem = plan(body).unwrap_err();
     assert_eq!(
         (problem.status(), problem.kind()),
@@ -62,7 +62,7 @@ fn refusal(body: &str) -> String {
 }
 
 #[test]
-fn a_message_becomes_a_record_with_its_key_headers_and_id() {
+fn record_preserves_key_headers_and_id() {
     let plan = plan(
         r#"{"messages":[{"message_key":"kunde-é","message_id":"m-1","headers":{"b":"2","a":null},
             "payload":"line\n\u0000","created_at_ms":77}]}"#,
@@ -72,7 +72,7 @@ fn a_message_becomes_a_record_with_its_key_headers_and_id() {
     let partition = partition_for_key(key, NonZeroU32::new(4).unwrap());
     assert_eq!(plan.batches[0].partition.get(), partition);
     assert_eq!(plan.batches[0].messages, [0]);
-    let (header, records) = read(&plan.batches[0].bytes);
+    let (header, records) = decode_batch(&plan.batches[0].bytes);
     assert_eq!(header.producer_id, -1);
     assert_eq!(records[0].key.as_deref(), Some(key));
     assert_eq!(records[0].value.as_deref(), Some(&b"line\n\0"[..]));
@@ -91,7 +91,7 @@ fn a_message_becomes_a_record_with_its_key_headers_and_id() {
 }
 
 #[test]
-fn base64_null_keys_and_tombstones_are_kept_apart_from_empty_text() {
+fn binary_null_and_empty_values_are_distinct() {
     let plan = plan(
         r#"{"messages":[
             {"payload_base64":"/wA=","message_key_base64":"gIE=","headers":[{"name":"x","value_base64":"/w=="},{"name":"x","value":"2"}],"partition":0},
@@ -99,7 +99,7 @@ fn base64_null_keys_and_tombstones_are_kept_apart_from_empty_text() {
             {"payload":"","message_key":null,"partition":0}]}"#,
     )
     .unwrap();
-    let (_, records) = read(&plan.batches[0].bytes);
+    let (_, records) = decode_batch(&plan.batches[0].bytes);
     assert_eq!(records[0].value.as_deref(), Some(&[0xff, 0][..]));
     assert_eq!(records[0].key.as_deref(), Some(&[0x80, 0x81][..]));
     let headers: Vec<_> = records[0]
@@ -122,28 +122,37 @@ fn base64_null_keys_and_tombstones_are_kept_apart_from_empty_text() {
 }
 
 #[test]
-fn text_that_is_wrong_refuses_the_whole_request_and_names_the_message() {
+fn malformed_message_fails_request_and_reports_its_index() {
     let ok = r#"{"payload":"fine"}"#;
-    for (bad, word) in [
+    for (bad, fragment) in [
         (r#"{}"#, "payload"),
-        (r#"{"payload":"a","payload_base64":"YQ=="}"#, "exclude"),
-        (r#"{"payload":null,"payload_base64":null}"#, "exclude"),
-        (r#"{"payload_base64":"*"}"#, "payload_base64 is not base64"),
+        (
+            r#"{"payload":"a","payload_base64":"YQ=="}"#,
+            "mutually exclusive",
+        ),
+        (
+            r#"{"payload":null,"payload_base64":null}"#,
+            "mutually exclusive",
+        ),
+        (
+            r#"{"payload_base64":"*"}"#,
+            "payload_base64 is not valid base64",
+        ),
         (
             r#"{"payload":"a","message_key_base64":"é"}"#,
-            "message_key_base64 is not base64",
+            "message_key_base64 is not valid base64",
         ),
         (
             r#"{"payload":"a","message_key":"k","message_key_base64":"YQ=="}"#,
-            "exclude",
+            "mutually exclusive",
         ),
         (
             r#"{"payload":"a","headers":{"corelog.message-id":"x"}}"#,
-            "broker's own",
+            "reserved for the broker",
         ),
         (
             r#"{"payload":"a","headers":[{"name":"corelog.","value":"x"}]}"#,
-            "broker's own",
+            "reserved for the broker",
         ),
         (
             r#"{"payload":"a","headers":[{"name":"h","value_base64":"?"}]}"#,
@@ -152,20 +161,20 @@ fn text_that_is_wrong_refuses_the_whole_request_and_names_the_message() {
         (r#"{"payload":"a","message_id":""}"#, "message_id"),
         (r#"{"payload":"a","sequence":0}"#, "producer_id"),
     ] {
-        let detail = refusal(&format!("{{\"messages\":[{ok},{bad}]}}"));
+        let detail = error_detail(&format!("{{\"messages\":[{ok},{bad}]}}"));
         assert!(
-            detail.starts_with("message 1: ") && detail.contains(word),
+            detail.starts_with("message 1: ") && detail.contains(fragment),
             "{bad}: {detail}"
         );
     }
     let long_id = "i".repeat(257);
-    refusal(&format!(
+    error_detail(&format!(
         "{{\"messages\":[{{\"payload\":\"a\",\"message_id\":\"{long_id}\"}}]}}"
     ));
 }
 
 #[test]
-fn json_that_is_not_a_publish_is_refused() {
+fn invalid_publish_bodies_are_rejected() {
     for bad in [
         "",
         "{}",
@@ -184,62 +193,67 @@ fn json_that_is_not_a_publish_is_refused() {
         r#"{"messages":[{"payload":"a","headers":[{"value":"x"}]}]}"#,
         r#"{"messages":[{"payload":"a"}],"producer_id":1}"#,
     ] {
-        refusal(bad);
+        error_detail(bad);
     }
 }
 
 #[test]
-fn lists_end_at_their_limits() {
-    let many = vec![r#"{"payload":""}"#; PUBLISH_MESSAGES_MAX + 1].join(",");
-    assert!(refusal(&format!("{{\"messages\":[{many}]}}")).contains("more than"));
-    let most = vec![r#"{"payload":""}"#; PUBLISH_MESSAGES_MAX].join(",");
-    assert!(plan(&format!("{{\"messages\":[{most}]}}")).is_ok());
+fn message_and_header_limits_are_enforced() {
+    let over_limit = vec![r#"{"payload":""}"#; PUBLISH_MESSAGES_MAX + 1].join(",");
+    assert!(error_detail(&format!("{{\"messages\":[{over_limit}]}}")).contains("more than"));
+    let at_limit = vec![r#"{"payload":""}"#; PUBLISH_MESSAGES_MAX].join(",");
+    assert!(plan(&format!("{{\"messages\":[{at_limit}]}}")).is_ok());
     let headers = vec![r#""h":"""#; MESSAGE_HEADERS_MAX + 1].join(",");
-    let detail = refusal(&format!(
+    let detail = error_detail(&format!(
         "{{\"messages\":[{{\"payload\":\"\",\"headers\":{{{headers}}}}}]}}"
     ));
     assert!(detail.contains("headers"), "{detail}");
 }
 
 #[test]
-fn unkeyed_messages_go_to_one_partition_and_named_partitions_win() {
+fn unkeyed_messages_share_partition_and_explicit_partition_overrides_key() {
     let plan = plan(
         r#"{"messages":[{"payload":"a"},{"payload":"b"},{"payload":"c","message_key":"k","partition":3}]}"#,
     )
     .unwrap();
-    let where_to: Vec<_> = plan.messages.iter().map(|m| m.partition.get()).collect();
-    assert_eq!(where_to, [2, 2, 3]);
+    let partitions: Vec<_> = plan.messages.iter().map(|m| m.partition.get()).collect();
+    assert_eq!(partitions, [2, 2, 3]);
     assert_eq!(plan.batches.len(), 2);
     assert_eq!(plan.batches[0].messages, [0, 1]);
 }
 
 #[test]
-fn messages_without_an_id_get_distinct_ones() {
+fn generated_message_ids_are_distinct() {
     let plan = plan(r#"{"messages":[{"payload":"a"},{"payload":"b","message_id":null}]}"#).unwrap();
     assert_eq!(plan.messages[0].message_id, format!("{:032x}", 0xff));
     assert_eq!(plan.messages[1].message_id, format!("{:032x}", 0x100));
-    let (_, records) = read(&plan.batches[0].bytes);
+    let (_, records) = decode_batch(&plan.batches[0].bytes);
     let header = records[1].headers.iter().next().unwrap();
     assert_eq!(header.value.unwrap(), plan.messages[1].message_id);
 }
 
 #[test]
-fn a_message_that_cannot_be_stored_leaves_the_others() {
+fn rejected_message_does_not_affect_others() {
     let huge = "x".repeat(INLINE_BYTES_MAX);
-    let late = NOW_MS + TIMESTAMP_AHEAD_MS_DEFAULT + 1;
+    let future_ms = NOW_MS + TIMESTAMP_AHEAD_MS_DEFAULT + 1;
     let plan = plan(&format!(
         "{{\"messages\":[{{\"payload\":\"a\",\"partition\":0}},{{\"payload\":\"{huge}\",\"partition\":0}},
-          {{\"payload\":\"c\",\"partition\":4}},{{\"payload\":\"d\",\"created_at_ms\":{late},\"partition\":0}},
+          {{\"payload\":\"c\",\"partition\":4}},{{\"payload\":\"d\",\"created_at_ms\":{future_ms},\"partition\":0}},
           {{\"payload\":\"e\",\"partition\":0}}]}}"
     ))
     .unwrap();
-    let refusals: Vec<_> = plan
+    let rejections: Vec<_> = plan
         .messages
         .iter()
-        .map(|message| message.refusal.as_ref().map(|refusal| refusal.rejection))
+        .map(|message| {
+            message
+                .rejection
+                .as_ref()
+                .map(|rejection| rejection.rejection)
+        })
         .collect();
     assert_eq!(
-        refusals,
+        rejections,
         [
             None,
             Some(Rejection::MessageTooLarge),
@@ -253,18 +267,18 @@ fn a_message_that_cannot_be_stored_leaves_the_others() {
 }
 
 #[test]
-fn the_inline_limit_is_measured_as_the_engine_measures_it() {
-    let room = INLINE_BYTES_MAX - "corelog.message-id".len() - 1 - 1 - 2;
-    for (payload_bytes, stored) in [(room, true), (room + 1, false)] {
+fn inline_limit_matches_engine() {
+    let payload_bytes_max = INLINE_BYTES_MAX - "corelog.message-id".len() - 1 - 1 - 2;
+    for (payload_bytes, stored) in [(payload_bytes_max, true), (payload_bytes_max + 1, false)] {
         let payload = "x".repeat(payload_bytes);
         let plan = plan(&format!(
             "{{\"messages\":[{{\"payload\":\"{payload}\",\"message_key\":\"k\",\"message_id\":\"i\",\"headers\":{{\"a\":\"b\"}}}}]}}"
         ))
         .unwrap();
-        assert_eq!(plan.messages[0].refusal.is_none(), stored);
+        assert_eq!(plan.messages[0].rejection.is_none(), stored);
         if let Some(batch) = plan.batches.first() {
-            let (header, _) = read(&batch.bytes);
-            let body = open(&batch.bytes, usize::MAX).unwrap();
+            let (header, _) = decode_batch(&batch.bytes);
+            let body = decompress(&batch.bytes, usize::MAX).unwrap();
             let largest = corelog_batch::largest_record_bytes(&header, &body).unwrap();
             assert_eq!(largest, INLINE_BYTES_MAX);
         }
@@ -272,7 +286,7 @@ fn the_inline_limit_is_measured_as_the_engine_measures_it() {
 }
 
 #[test]
-fn a_full_batch_is_followed_by_another_in_order() {
+fn messages_are_split_into_batches_in_order() {
     let context = PublishContext {
         batch_bytes_max: 400,
         ..context()
@@ -281,7 +295,7 @@ fn a_full_batch_is_followed_by_another_in_order() {
         .map(|n| json!({"payload": format!("{n:050}")}))
         .collect();
     let body = json!({ "messages": messages }).to_string();
-    let plan = plan_in(&context, &body).unwrap();
+    let plan = plan_with(&context, &body).unwrap();
     assert!(plan.batches.len() > 1);
     let order: Vec<u32> = plan
         .batches
@@ -291,18 +305,18 @@ fn a_full_batch_is_followed_by_another_in_order() {
     assert_eq!(order, (0..9).collect::<Vec<u32>>());
     for batch in &plan.batches {
         assert!(batch.bytes.len() <= 400);
-        assert_eq!(read(&batch.bytes).1.len(), batch.messages.len());
+        assert_eq!(decode_batch(&batch.bytes).1.len(), batch.messages.len());
     }
-    // One that fits into no batch of this topic is refused alone.
+    // Only the message that exceeds the topic's batch size limit is rejected.
     let body = json!({"messages": [{"payload": "x".repeat(400)}, {"payload": "y"}]}).to_string();
-    let plan = plan_in(&context, &body).unwrap();
-    let refusal = plan.messages[0].refusal.as_ref().unwrap();
-    assert_eq!(refusal.rejection, Rejection::MessageTooLarge);
+    let plan = plan_with(&context, &body).unwrap();
+    let rejection = plan.messages[0].rejection.as_ref().unwrap();
+    assert_eq!(rejection.rejection, Rejection::MessageTooLarge);
     assert_eq!(plan.batches[0].messages, [1]);
 }
 
 #[test]
-fn consecutive_sequences_share_a_batch_and_a_jump_begins_another() {
+fn non_consecutive_sequence_starts_new_batch() {
     let plan = plan(
         r#"{"producer_id":9,"producer_epoch":2,"messages":[
             {"payload":"a","partition":0,"sequence":2147483646},{"payload":"b","partition":1,"sequence":5},
@@ -314,7 +328,7 @@ fn consecutive_sequences_share_a_batch_and_a_jump_begins_another() {
         .batches
         .iter()
         .map(|batch| {
-            let (header, _) = read(&batch.bytes);
+            let (header, _) = decode_batch(&batch.bytes);
             assert_eq!((header.producer_id, header.producer_epoch), (9, 2));
             (
                 batch.partition.get(),
@@ -323,7 +337,7 @@ fn consecutive_sequences_share_a_batch_and_a_jump_begins_another() {
             )
         })
         .collect();
-    // Sequences wrap after 2^31 - 1, and a repeat within the request is a batch of its own.
+    // Sequences wrap after 2^31 - 1, and a duplicate within the request starts a new batch.
     assert!(batches.contains(&(0, i32::MAX - 1, vec![0, 2, 3])));
     assert!(batches.contains(&(0, 2, vec![4])));
     assert!(batches.contains(&(1, 5, vec![1])));
@@ -332,21 +346,21 @@ fn consecutive_sequences_share_a_batch_and_a_jump_begins_another() {
 }
 
 #[test]
-fn a_producers_messages_name_partition_and_sequence() {
+fn idempotent_messages_require_partition_and_sequence() {
     for message in [
         r#"{"payload":"a","partition":0}"#,
         r#"{"payload":"a","sequence":0}"#,
         r#"{"payload":"a","sequence":0,"message_key":"k"}"#,
         r#"{"payload":"a","partition":0,"sequence":2147483648}"#,
     ] {
-        refusal(&format!(
+        error_detail(&format!(
             "{{\"producer_id\":9,\"producer_epoch\":0,\"messages\":[{message}]}}"
         ));
     }
 }
 
 #[test]
-fn under_a_producer_nothing_is_planned_behind_a_refused_message_of_its_partition() {
+fn idempotent_rejection_fails_later_messages_for_same_partition() {
     let huge = "x".repeat(INLINE_BYTES_MAX);
     let plan = plan(&format!(
         "{{\"producer_id\":9,\"producer_epoch\":0,\"messages\":[{{\"payload\":\"{huge}\",\"partition\":0,\"sequence\":0}},
@@ -355,22 +369,22 @@ fn under_a_producer_nothing_is_planned_behind_a_refused_message_of_its_partition
     .unwrap();
     assert_eq!(plan.batches.len(), 1);
     assert_eq!(plan.batches[0].messages, [2]);
-    let refusal = plan.messages[1].refusal.as_ref().unwrap();
-    assert_eq!(refusal.rejection, Rejection::OutOfOrderSequence);
+    let rejection = plan.messages[1].rejection.as_ref().unwrap();
+    assert_eq!(rejection.rejection, Rejection::OutOfOrderSequence);
 }
 
 #[test]
-fn the_answer_gives_each_message_its_partition_offset_and_status() {
+fn response_includes_partition_offset_and_status_per_message() {
     let plan = plan(
         r#"{"messages":[{"payload":"a","partition":0,"message_id":"x"},{"payload":"b","partition":1},{"payload":"c","partition":0},{"payload":"d","partition":9}]}"#,
     )
     .unwrap();
-    let answer = publish_answer(
+    let response = publish_response(
         &plan,
         &[Ok(published(40, false)), Err(Rejection::RequestTimedOut)],
     );
-    assert_eq!(answer.status, 200);
-    let body = json(&answer);
+    assert_eq!(response.status, 200);
+    let body = json(&response);
     assert_eq!(body["durability"], "one-disk");
     assert_eq!(body["failed"], 2);
     let messages = &body["messages"];
@@ -387,46 +401,46 @@ fn the_answer_gives_each_message_its_partition_offset_and_status() {
 }
 
 #[test]
-fn repeats_are_success_and_answer_only_ids_that_were_given() {
+fn duplicates_succeed_and_return_only_explicit_ids() {
     let plan = plan(
         r#"{"producer_id":9,"producer_epoch":0,"messages":[{"payload":"a","partition":0,"sequence":0,"message_id":"x"},
             {"payload":"b","partition":0,"sequence":1},{"payload":"c","partition":1,"sequence":0}]}"#,
     )
     .unwrap();
-    let answer = publish_answer(
+    let response = publish_response(
         &plan,
         &[Ok(published(7, true)), Err(Rejection::DuplicateSequence)],
     );
-    let body = json(&answer);
-    assert_eq!((answer.status, &body["failed"]), (200, &json!(0)));
+    let body = json(&response);
+    assert_eq!((response.status, &body["failed"]), (200, &json!(0)));
     assert_eq!(
         body["messages"][0],
-        json!({"status": "repeat", "partition": 0, "offset": 7, "message_id": "x"})
+        json!({"status": "duplicate", "partition": 0, "offset": 7, "message_id": "x"})
     );
     assert_eq!(
         body["messages"][1],
-        json!({"status": "repeat", "partition": 0, "offset": 8, "message_id": null})
+        json!({"status": "duplicate", "partition": 0, "offset": 8, "message_id": null})
     );
     assert_eq!(body["messages"][2]["offset"], serde_json::Value::Null);
 }
 
 #[test]
-fn if_none_is_stored_the_answer_is_a_problem_with_the_messages_in_it() {
+fn all_messages_failing_returns_problem_with_results() {
     let plan =
         plan(r#"{"messages":[{"payload":"a","partition":0},{"payload":"b","partition":1}]}"#)
             .unwrap();
-    let all = |first, second| publish_answer(&plan, &[Err(first), Err(second)]);
-    let answer = all(Rejection::StorageError, Rejection::StorageError);
-    assert_eq!(answer.status, 503);
-    assert_eq!(json(&answer)["messages"][0]["status"], "unknown");
-    let answer = all(Rejection::Overloaded, Rejection::Overloaded);
-    assert_eq!((answer.status, answer.retry_after_s), (429, Some(1)));
-    assert_eq!(answer.content_type, Some("application/problem+json"));
-    assert_eq!(json(&answer)["type"], "throttling_quota_exceeded");
-    let answer = all(Rejection::NotLeader, Rejection::Overloaded);
-    assert_eq!(answer.status, 503);
+    let fail_both = |first, second| publish_response(&plan, &[Err(first), Err(second)]);
+    let response = fail_both(Rejection::StorageError, Rejection::StorageError);
+    assert_eq!(response.status, 503);
+    assert_eq!(json(&response)["messages"][0]["status"], "unknown");
+    let response = fail_both(Rejection::Overloaded, Rejection::Overloaded);
+    assert_eq!((response.status, response.retry_after_s), (429, Some(1)));
+    assert_eq!(response.content_type, Some("application/problem+json"));
+    assert_eq!(json(&response)["type"], "throttling_quota_exceeded");
+    let response = fail_both(Rejection::NotLeader, Rejection::Overloaded);
+    assert_eq!(response.status, 503);
     assert!(
-        json(&answer)["detail"]
+        json(&response)["detail"]
             .as_str()
             .unwrap()
             .contains("different reasons")
@@ -441,7 +455,7 @@ proptest! {
     ) {
         let messages: Vec<_> = partitions.iter().map(|p| json!({"payload": "p".repeat(*p as usize * 9), "partition": p})).collect();
         let context = PublishContext { batch_bytes_max, ..context() };
-        let plan = plan_in(&context, &json!({ "messages": messages }).to_string()).unwrap();
+        let plan = plan_with(&context, &json!({ "messages": messages }).to_string()).unwrap();
         let mut seen = vec![0; partitions.len()];
         for partition in 0..6 {
             let order: Vec<u32> = plan.batches.iter().filter(|b| b.partition.get() == partition).flat_map(|b| b.messages.clone()).collect();
@@ -452,12 +466,12 @@ proptest! {
             }
         }
         for (message, count) in plan.messages.iter().zip(seen) {
-            prop_assert_eq!(usize::from(message.refusal.is_none()), count);
+            prop_assert_eq!(usize::from(message.rejection.is_none()), count);
         }
     }
 
     #[test]
-    fn any_body_is_planned_or_refused(body in "\\{\"messages\":\\[\\{(\"(payload|headers|partition|message_key)\":(\"\\PC{0,4}\"|1|null|\\{\\}),?){0,3}\\}\\]\\}") {
+    fn planning_arbitrary_body_does_not_panic(body in "\\{\"messages\":\\[\\{(\"(payload|headers|partition|message_key)\":(\"\\PC{0,4}\"|1|null|\\{\\}),?){0,3}\\}\\]\\}") {
         let _ = plan(&body);
     }
 }

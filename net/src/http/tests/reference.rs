@@ -1,4 +1,4 @@
-//! The reference, `docs/http.md`, held against the code.
+//! Checks the examples in `docs/http.md` against the implementation.
 
 use super::super::cluster::ClusterChange;
 use super::super::deletion::DeleteMessagesBody;
@@ -14,7 +14,7 @@ use super::context;
 
 const REFERENCE: &str = include_str!("../../../../docs/http.md");
 
-/// Method, path with query, and body of each example.
+/// Returns the method, path with query, and body of each example.
 fn examples() -> Vec<(String, String, String)> {
     let mut examples = Vec::new();
     for start in REFERENCE
@@ -27,62 +27,64 @@ fn examples() -> Vec<(String, String, String)> {
         let url = url.split(['\n', '"', ' ']).next().unwrap();
         let body = options.split("--json '").nth(1);
         let body = body.and_then(|rest| rest.split('\'').next());
-        let payload = options.contains("--data-binary").then_some("as it is");
+        let payload = options.contains("--data-binary").then_some("raw payload");
         let body = body.or(payload).unwrap_or_default();
-        let named = options
+        let explicit_method = options
             .split("-X ")
             .nth(1)
             .and_then(|rest| rest.split(' ').next());
-        let method = named.unwrap_or(if body.is_empty() { "GET" } else { "POST" });
+        let method = explicit_method.unwrap_or(if body.is_empty() { "GET" } else { "POST" });
         examples.push((method.to_owned(), url.to_owned(), body.to_owned()));
     }
     examples
 }
 
-fn read_body(route: &Route, body: &str) -> Result<(), Problem> {
+fn validate_body(route: &Route, body: &str) -> Result<(), Problem> {
     let body = body.as_bytes();
     match route {
         Route::CreateTopic => parse_body::<CreateTopicBody>(body).map(drop),
         Route::ChangeTopic { .. } => parse_body::<ChangeTopicBody>(body).map(drop),
-        Route::DeleteMessages { .. } => parse_body::<DeleteMessagesBody>(body)?.check().map(drop),
+        Route::DeleteMessages { .. } => {
+            parse_body::<DeleteMessagesBody>(body)?.validate().map(drop)
+        }
         Route::Publish { parameters, .. } => {
             let body = if parameters.is_empty() {
                 parse_body(body)?
             } else {
-                PublishBody::of_payload(parameters, body)
+                PublishBody::from_raw_payload(parameters, body)
             };
             let plan = plan_publish(&body, &context())?;
             assert!(
                 plan.messages
                     .iter()
-                    .all(|message| message.refusal.is_none())
+                    .all(|message| message.rejection.is_none())
             );
             Ok(())
         }
-        Route::Fetch { .. } => parse_body::<FetchBody>(body)?.check().map(drop),
-        Route::CommitOffsets { .. } => parse_body::<CommitBody>(body)?.check().map(drop),
-        Route::ResetOffsets { .. } => parse_body::<ResetBody>(body)?.check().map(drop),
+        Route::Fetch { .. } => parse_body::<FetchBody>(body)?.validate().map(drop),
+        Route::CommitOffsets { .. } => parse_body::<CommitBody>(body)?.validate().map(drop),
+        Route::ResetOffsets { .. } => parse_body::<ResetBody>(body)?.validate().map(drop),
         Route::JoinGroup { .. } => {
             let client = JoiningClient {
                 new_member_id: "m".into(),
                 client_id: String::new(),
                 client_host: String::new(),
             };
-            parse_body::<JoinBody>(body)?.check(client).map(drop)
+            parse_body::<JoinBody>(body)?.validate(client).map(drop)
         }
         Route::Heartbeat { .. } => parse_body::<HeartbeatBody>(body)?.fence().map(drop),
         Route::LeaveGroup { .. } => parse_body::<LeaveBody>(body)?.member().map(drop),
         Route::ChangeCluster => parse_body::<ClusterChange>(body).map(drop),
         Route::InitProducer => parse_body::<ProducerBody>(body)?.producer().map(drop),
         _ => {
-            assert!(body.is_empty(), "{} takes no body", route.label());
+            assert!(body.is_empty(), "{} does not accept a body", route.label());
             Ok(())
         }
     }
 }
 
 #[test]
-fn every_route_has_an_example_that_is_accepted() {
+fn every_route_has_a_valid_example() {
     let mut labels = std::collections::BTreeSet::new();
     for (method, url, body) in examples() {
         let (path, query) = match url.split_once('?') {
@@ -91,7 +93,7 @@ fn every_route_has_an_example_that_is_accepted() {
         };
         let route = route(&method, path, query).unwrap();
         assert!(body.len() <= route.body_bytes_max());
-        read_body(&route, &body).unwrap_or_else(|problem| panic!("{body}: {problem:?}"));
+        validate_body(&route, &body).unwrap_or_else(|problem| panic!("{body}: {problem:?}"));
         labels.insert(route.label());
     }
     let served = PATHS.iter().flat_map(|(_, allow)| allow.split(", "));
@@ -104,10 +106,10 @@ fn every_route_has_an_example_that_is_accepted() {
 }
 
 #[test]
-fn answers_in_the_reference_are_json() {
+fn documented_responses_are_valid_json() {
     for block in REFERENCE.split("```json\n").skip(1) {
         let block = block.split("```").next().unwrap();
-        let read: Result<serde_json::Value, _> = serde_json::from_str(block);
-        assert!(read.is_ok(), "{block}");
+        let parsed: Result<serde_json::Value, _> = serde_json::from_str(block);
+        assert!(parsed.is_ok(), "{block}");
     }
 }

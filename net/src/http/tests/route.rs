@@ -1,21 +1,21 @@
-//! Routes: which there are, and what is none.
+//! Tests for request routing.
 
-use corelog_engine::identity::{Offset, PartitionIndex};
+use corelog_engine::ids::{Offset, PartitionIndex};
 use proptest::prelude::*;
 
 use super::super::limits::{
-    BODY_BYTES_MAX, PAGE_DEFAULT, PATH_BYTES_MAX, PUBLISH_BODY_BYTES_MAX, QUERY_BYTES_MAX,
+    BODY_BYTES_MAX, PAGE_SIZE_DEFAULT, PATH_BYTES_MAX, PUBLISH_BODY_BYTES_MAX, QUERY_BYTES_MAX,
 };
 use super::super::{MessageParameters, PATHS, Page, Route, route};
 
 fn first_page() -> Page {
     Page {
         after: None,
-        size: PAGE_DEFAULT,
+        size: PAGE_SIZE_DEFAULT,
     }
 }
 
-fn every_route() -> Vec<(&'static str, &'static str, Route)> {
+fn all_routes() -> Vec<(&'static str, &'static str, Route)> {
     let topic = || "orders".to_owned();
     let group = || "billing".to_owned();
     vec![
@@ -103,7 +103,7 @@ fn every_route() -> Vec<(&'static str, &'static str, Route)> {
         ("GET", "/v1/cluster", Route::DescribeCluster),
         ("GET", "/v1/cluster/health", Route::ClusterHealth),
         ("POST", "/v1/cluster/changes", Route::ChangeCluster),
-        ("GET", "/v1/openapi.json", Route::DescribeInterface),
+        ("GET", "/v1/openapi.json", Route::OpenApi),
         ("GET", "/health/live", Route::Live),
         ("GET", "/health/ready", Route::Ready),
         ("GET", "/metrics", Route::Metrics),
@@ -111,8 +111,8 @@ fn every_route() -> Vec<(&'static str, &'static str, Route)> {
 }
 
 #[test]
-fn every_route_is_found_at_its_path_and_method_only() {
-    for (method, path, expected) in every_route() {
+fn routes_match_only_their_path_and_method() {
+    for (method, path, expected) in all_routes() {
         assert_eq!(route(method, path, None).unwrap(), expected);
         let with_slash = route(method, &format!("{path}/"), None).unwrap_err();
         assert_eq!(with_slash.status(), 404, "{path}/");
@@ -120,16 +120,16 @@ fn every_route_is_found_at_its_path_and_method_only() {
             "GET", "HEAD", "POST", "PUT", "PATCH", "DELETE", "TRACE", "get",
         ] {
             match route(other, path, None) {
-                Ok(found) => assert!(every_route().contains(&(
+                Ok(found) => assert!(all_routes().contains(&(
                     if other == "HEAD" { "GET" } else { other },
                     path,
                     found
                 ))),
                 Err(problem) => {
-                    let answer = problem.into_answer();
-                    assert_eq!(answer.status, 405, "{other} {path}");
-                    assert!(!answer.allow.unwrap().split(", ").any(|m| m == other));
-                    assert!(answer.allow.unwrap().split(", ").any(|m| m == method));
+                    let response = problem.into_response();
+                    assert_eq!(response.status, 405, "{other} {path}");
+                    assert!(!response.allow.unwrap().split(", ").any(|m| m == other));
+                    assert!(response.allow.unwrap().split(", ").any(|m| m == method));
                 }
             }
         }
@@ -137,7 +137,7 @@ fn every_route_is_found_at_its_path_and_method_only() {
 }
 
 #[test]
-fn the_table_of_paths_names_the_methods_that_are_served() {
+fn path_table_lists_supported_methods() {
     let mut served = Vec::new();
     for (segments, allow) in PATHS {
         let path = format!("/{}", segments.join("/"));
@@ -151,24 +151,24 @@ fn the_table_of_paths_names_the_methods_that_are_served() {
             let found = route(method, &path, None);
             served.push(found.unwrap_or_else(|_| panic!("{method} {path}")).label());
         }
-        let refused = route("PUT", &path, None).unwrap_err().into_answer();
-        assert_eq!(refused.allow, Some(*allow));
+        let rejected = route("PUT", &path, None).unwrap_err().into_response();
+        assert_eq!(rejected.allow, Some(*allow));
     }
     let served: std::collections::BTreeSet<_> = served.into_iter().collect();
-    assert_eq!(served.len(), every_route().len() + 1, "{served:?}");
+    assert_eq!(served.len(), all_routes().len() + 1, "{served:?}");
 }
 
 #[test]
 fn labels_are_distinct() {
-    let labels: std::collections::BTreeSet<_> = every_route()
+    let labels: std::collections::BTreeSet<_> = all_routes()
         .iter()
         .map(|(_, _, route)| route.label())
         .collect();
-    assert_eq!(labels.len(), every_route().len());
+    assert_eq!(labels.len(), all_routes().len());
 }
 
 #[test]
-fn what_is_no_path_is_404() {
+fn unknown_paths_return_404() {
     for path in [
         "",
         "/",
@@ -227,7 +227,7 @@ fn long_paths_and_queries_are_414() {
 }
 
 #[test]
-fn listings_take_parameters_and_most_others_none() {
+fn query_parameters_are_validated_per_route() {
     assert_eq!(
         route("GET", "/v1/topics", Some("page_token=a%2Bb+c&page_size=10")).unwrap(),
         Route::ListTopics(Page {
@@ -261,7 +261,7 @@ fn listings_take_parameters_and_most_others_none() {
 }
 
 #[test]
-fn a_place_in_a_path_is_two_numbers() {
+fn invalid_partition_or_offset_in_path_returns_400() {
     for (partition, offset) in [
         ("-1", "0"),
         ("+1", "0"),
@@ -275,11 +275,11 @@ fn a_place_in_a_path_is_two_numbers() {
 }
 
 #[test]
-fn the_query_of_a_publish_describes_one_message() {
-    let read = |query: &str| route("POST", "/v1/topics/t/messages:publish", Some(query));
+fn publish_query_sets_message_fields() {
+    let parse = |query: &str| route("POST", "/v1/topics/t/messages:publish", Some(query));
     let query = "message_key=a%26b&partition=2&created_at_ms=5&header=source:a:b&header=source:";
-    let Ok(Route::Publish { parameters, .. }) = read(query) else {
-        panic!("{query} is not read")
+    let Ok(Route::Publish { parameters, .. }) = parse(query) else {
+        panic!("failed to parse query {query}")
     };
     assert!(!parameters.is_empty());
     assert_eq!(parameters.message_key.as_deref(), Some("a&b"));
@@ -289,20 +289,20 @@ fn the_query_of_a_publish_describes_one_message() {
         parameters.headers,
         headers.map(|(name, value)| (name.to_owned(), value.to_owned()))
     );
-    for refused in [
+    for rejected in [
         "partition=x",
         "partition=1&partition=1",
         "header=source",
         "payload=a",
         &"header=a:b&".repeat(101)[..],
     ] {
-        let status = read(refused).unwrap_err().status();
-        assert!([400, 414].contains(&status), "{refused}");
+        let status = parse(rejected).unwrap_err().status();
+        assert!([400, 414].contains(&status), "{rejected}");
     }
 }
 
 #[test]
-fn a_publish_may_be_larger_than_other_bodies() {
+fn body_limit_depends_on_route() {
     let publish = route("POST", "/v1/topics/t/messages:publish", None).unwrap();
     assert_eq!(publish.body_bytes_max(), PUBLISH_BODY_BYTES_MAX);
     assert_eq!(Route::CreateTopic.body_bytes_max(), BODY_BYTES_MAX);
@@ -311,7 +311,7 @@ fn a_publish_may_be_larger_than_other_bodies() {
 
 proptest! {
     #[test]
-    fn any_request_line_is_answered(method in "\\PC{0,8}", path in "/?(v1|%|/|:|topics|groups|\\PC){0,12}", query in "\\PC{0,30}") {
+    fn routing_arbitrary_request_does_not_panic(method in "\\PC{0,8}", path in "/?(v1|%|/|:|topics|groups|\\PC){0,12}", query in "\\PC{0,30}") {
         let _ = route(&method, &path, Some(&query));
     }
 }

@@ -1,21 +1,21 @@
-//! Nodes in place of brokers.
+//! Tests for mapping brokers to Kafka nodes.
 
 use corelog_engine::health::ClusterView;
-use corelog_engine::identity::{BrokerId, CoreIndex};
+use corelog_engine::ids::{BrokerId, CoreIndex};
 
 use super::Cluster;
 use crate::kafka::cluster::{CoordinatorKind, find_coordinator, metadata_brokers, metadata_topic};
 use crate::kafka::{Addressing, EXTERNAL_LISTENER, NODE_LISTENERS};
 
 #[test]
-fn a_core_is_a_node_where_its_broker_shows_nodes_and_its_broker_elsewhere() {
+fn cores_are_nodes_only_on_brokers_with_per_core_listeners() {
     let mut cluster = Cluster::new();
     let ports = NODE_LISTENERS.into_iter().zip([9_192, 9_193]);
     cluster.add_broker_at(4, "b", ports.chain([("kafka", 9_092)]));
     let image = &cluster.image;
     let nodes = metadata_brokers(image, Addressing::Cores);
-    let told: Vec<_> = nodes.iter().map(|node| (node.node_id, node.port)).collect();
-    assert_eq!(told, [(3, 9_092), (4, 9_192), (1_004, 9_193)]);
+    let advertised: Vec<_> = nodes.iter().map(|node| (node.node_id, node.port)).collect();
+    assert_eq!(advertised, [(3, 9_092), (4, 9_192), (1_004, 9_193)]);
     for (core, expected) in [(0, 4), (1, 1_004), (2, 4)] {
         let core = CoreIndex(core);
         let node = Addressing::Cores.node(image, BrokerId(4), core).unwrap();
@@ -30,7 +30,7 @@ fn a_core_is_a_node_where_its_broker_shows_nodes_and_its_broker_elsewhere() {
 }
 
 #[test]
-fn whoever_is_named_as_a_leader_or_coordinator_is_a_node_of_the_same_listener() {
+fn leaders_and_coordinators_appear_in_metadata_of_same_listener() {
     let mut cluster = Cluster::new();
     let ports = NODE_LISTENERS.into_iter().zip([9_192, 9_193]);
     cluster.add_broker_at(4, "b", ports.chain([("kafka", 9_092)]));
@@ -40,8 +40,8 @@ fn whoever_is_named_as_a_leader_or_coordinator_is_a_node_of_the_same_listener() 
         let nodes = metadata_brokers(image, addressing);
         let is_node = |id: i32| nodes.iter().any(|node| node.node_id == id);
         let topic = image.topics().find(|topic| topic.name == "orders").unwrap();
-        let told = metadata_topic(image, &ClusterView::default(), addressing, topic, false);
-        for partition in told.partitions {
+        let advertised = metadata_topic(image, &ClusterView::default(), addressing, topic, false);
+        for partition in advertised.partitions {
             assert!(is_node(partition.leader_id), "{partition:?}");
             assert!(partition.replica_nodes.iter().all(|id| is_node(*id)));
         }

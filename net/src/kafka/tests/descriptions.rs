@@ -1,8 +1,8 @@
-//! What descriptions of topics, logs and groups say, and what is asked for them.
+//! Tests for DescribeTopicPartitions, DescribeLogDirs and OffsetDelete.
 
 use bytes::Bytes;
 use corelog_engine::health::ClusterView;
-use corelog_engine::identity::{Generation, LeaderEpoch, Offset, PartitionId, PartitionIndex};
+use corelog_engine::ids::{Generation, LeaderEpoch, Offset, PartitionId, PartitionIndex};
 use corelog_engine::metadata::DEFAULT_TENANT;
 use corelog_engine::rejection::Rejection;
 use corelog_engine::request::{
@@ -17,25 +17,28 @@ use corelog_wire::{
 
 use super::{Cluster, text};
 use crate::http::consumer_protocol::encode_subscription;
-use crate::kafka::logs::log_folder;
-use crate::kafka::offset_deletion::DeletionPlan;
-use crate::kafka::{Addressing, topic_parts};
+use crate::kafka::logs::describe_log_dir;
+use crate::kafka::offset_deletion::OffsetDeletePlan;
+use crate::kafka::{Addressing, describe_partitions};
 
-/// Topics with how many partitions of each, and where to go on.
-type Part = (Vec<(String, Vec<i32>)>, Option<(String, i32)>);
+/// The topics of one page with their partition numbers, and the next cursor.
+type Page = (Vec<(String, Vec<i32>)>, Option<(String, i32)>);
 
-fn part(told: DescribeTopicPartitionsResponse) -> Part {
-    let topics = told.topics.into_iter().map(|topic| {
-        let partitions = topic.partitions.iter().map(|one| one.partition_index);
+fn to_page(response: DescribeTopicPartitionsResponse) -> Page {
+    let topics = response.topics.into_iter().map(|topic| {
+        let partitions = topic
+            .partitions
+            .iter()
+            .map(|partition| partition.partition_index);
         (topic.name.unwrap().to_string(), partitions.collect())
     });
-    let next = told.next_cursor;
+    let next = response.next_cursor;
     let next = next.map(|next| (next.topic_name.to_string(), next.partition_index));
     (topics.collect(), next)
 }
 
 #[test]
-fn topics_come_part_by_part_and_whole_in_the_end() {
+fn pagination_covers_all_partitions() {
     let mut cluster = Cluster::new();
     for (name, partitions) in [("a", 3), ("b", 1), ("c", 2)] {
         cluster.create(name, partitions);
@@ -47,64 +50,64 @@ fn topics_come_part_by_part_and_whole_in_the_end() {
         response_partition_limit: 2,
         cursor: None,
     };
-    let mut ask = |next: Option<(String, i32)>| {
+    let mut describe = |next: Option<(String, i32)>| {
         request.cursor = next.map(|(name, partition_index)| TopicPartitionsCursor {
             topic_name: text(&name),
             partition_index,
         });
         let image = &cluster.image;
-        let readable = |_: &str| Ok(());
-        let nodes = Addressing::Brokers;
-        part(topic_parts::describe(
+        let authorize = |_: &str| Ok(());
+        let addressing = Addressing::Brokers;
+        to_page(describe_partitions::describe(
             image,
             &ClusterView::default(),
-            nodes,
+            addressing,
             DEFAULT_TENANT,
             &request,
-            readable,
+            authorize,
         ))
     };
     let next = |name: &str, partition| Some((name.to_owned(), partition));
-    let (first, goes_on) = ask(None);
+    let (first, cursor) = describe(None);
     assert_eq!(
-        (first, &goes_on),
+        (first, &cursor),
         (vec![("a".into(), vec![0, 1])], &next("a", 2))
     );
-    let (second, goes_on) = ask(goes_on);
+    let (second, cursor) = describe(cursor);
     assert_eq!(second, [("a".into(), vec![2]), ("b".into(), vec![0])]);
-    assert_eq!(goes_on, next("c", 0));
-    assert_eq!(ask(goes_on), (vec![("c".into(), vec![0, 1])], None));
+    assert_eq!(cursor, next("c", 0));
+    assert_eq!(describe(cursor), (vec![("c".into(), vec![0, 1])], None));
 }
 
 #[test]
-fn an_unknown_topic_is_told_where_it_was_asked_for() {
+fn unknown_or_invalid_topic_returns_per_topic_error() {
     let mut cluster = Cluster::new();
     cluster.create("a", 1);
-    let ask = |names: &[&str]| {
+    let describe = |names: &[&str]| {
         let topics = names.iter();
         let topics = topics.map(|name| DescribeTopicPartitionsRequestTopic { name: text(name) });
         let request = DescribeTopicPartitionsRequest {
             topics: topics.collect(),
             ..DescribeTopicPartitionsRequest::default()
         };
-        let nodes = Addressing::Brokers;
-        let told = topic_parts::describe(
+        let addressing = Addressing::Brokers;
+        let results = describe_partitions::describe(
             &cluster.image,
             &ClusterView::default(),
-            nodes,
+            addressing,
             DEFAULT_TENANT,
             &request,
             |_| Ok(()),
         );
-        let topics = told.topics.into_iter();
-        let told: Vec<_> = topics
+        let topics = results.topics.into_iter();
+        let results: Vec<_> = topics
             .map(|it| (it.name.unwrap().to_string(), it.error_code, it.is_internal))
             .collect();
-        told
+        results
     };
     let none = ErrorCode::NONE;
     assert_eq!(
-        ask(&["a", "b", "*"]),
+        describe(&["a", "b", "*"]),
         [
             ("*".into(), ErrorCode::INVALID_TOPIC_EXCEPTION, false),
             ("a".into(), none, false),
@@ -115,11 +118,11 @@ fn an_unknown_topic_is_told_where_it_was_asked_for() {
         ("__consumer_offsets".into(), none, true),
         ("a".into(), none, false),
     ];
-    assert_eq!(ask(&[]), all);
+    assert_eq!(describe(&[]), all);
 }
 
 #[test]
-fn only_logs_that_are_asked_for_are_described() {
+fn describe_log_dirs_returns_only_requested_logs() {
     let mut cluster = Cluster::new();
     let topic = cluster.create("t", 3).topic;
     let logs = (0..3).map(|index| {
@@ -129,33 +132,39 @@ fn only_logs_that_are_asked_for_are_described() {
         };
         let log = PartitionDescription {
             leader_epoch: LeaderEpoch(1),
-            log_start: Offset(0),
-            watermark: Offset(9),
-            log_end: Offset(7),
+            log_start_offset: Offset(0),
+            high_watermark: Offset(9),
+            log_end_offset: Offset(7),
             log_bytes: 100 + u64::from(index),
         };
         (id, log)
     });
-    let ask = |asked: Option<&[DescribableLogDirTopic]>| {
-        let folder = log_folder("/data", &cluster.image, DEFAULT_TENANT, asked, logs.clone());
-        let partitions = folder.topics.into_iter().flat_map(|it| it.partitions);
-        let told: Vec<_> = partitions
+    let describe = |requested: Option<&[DescribableLogDirTopic]>| {
+        let directory = describe_log_dir(
+            "/data",
+            &cluster.image,
+            DEFAULT_TENANT,
+            requested,
+            logs.clone(),
+        );
+        let partitions = directory.topics.into_iter().flat_map(|it| it.partitions);
+        let results: Vec<_> = partitions
             .map(|it| (it.partition_index, it.partition_size, it.offset_lag))
             .collect();
-        told
+        results
     };
-    assert_eq!(ask(None), [(0, 100, 2), (1, 101, 2), (2, 102, 2)]);
-    let some = [("t", vec![2, 7]), ("u", vec![0]), ("t", vec![0])];
-    let some = some.map(|(topic, partitions)| DescribableLogDirTopic {
+    assert_eq!(describe(None), [(0, 100, 2), (1, 101, 2), (2, 102, 2)]);
+    let filter = [("t", vec![2, 7]), ("u", vec![0]), ("t", vec![0])];
+    let filter = filter.map(|(topic, partitions)| DescribableLogDirTopic {
         topic: text(topic),
         partitions,
     });
-    assert_eq!(ask(Some(&some)), [(0, 100, 2), (2, 102, 2)]);
-    assert_eq!(ask(Some(&[])), []);
+    assert_eq!(describe(Some(&filter)), [(0, 100, 2), (2, 102, 2)]);
+    assert_eq!(describe(Some(&[])), []);
 }
 
 #[test]
-fn offsets_that_members_go_by_are_not_removed() {
+fn offset_delete_rejects_subscribed_topics() {
     let mut cluster = Cluster::new();
     for name in ["read", "left"] {
         cluster.create(name, 1);
@@ -185,20 +194,20 @@ fn offsets_that_members_go_by_are_not_removed() {
     };
     let plan = |group: &GroupDescription| {
         let (image, tenant) = (&cluster.image, DEFAULT_TENANT);
-        let mut plan = DeletionPlan::read(&request, image, tenant, |_| Ok(()));
+        let mut plan = OffsetDeletePlan::from_request(&request, image, tenant, |_| Ok(()));
         plan.action(group, image, tenant)
             .map(|action| (plan, action))
     };
     let subscribed = encode_subscription(["read"].into_iter());
     let (planned, action) = plan(&group(GroupState::Stable, &[subscribed])).unwrap();
-    let GroupAction::DeleteUnreadOffsets(Generation(4), unread) = action else {
+    let GroupAction::DeleteUnsubscribedOffsets(Generation(4), unread) = action else {
         panic!("{action:?}")
     };
-    let left = cluster.image.topic_named(DEFAULT_TENANT, "left").unwrap();
-    assert_eq!((unread.len(), unread[0].topic), (1, left.id));
+    let unsubscribed = cluster.image.topic_named(DEFAULT_TENANT, "left").unwrap();
+    assert_eq!((unread.len(), unread[0].topic), (1, unsubscribed.id));
     let removed = Ok(GroupResponse::OffsetsDeleted(vec![(unread[0], Ok(()))]));
-    let told = planned.response(&removed).topics.into_iter();
-    let codes: Vec<ErrorCode> = told.map(|it| it.partitions[0].error_code).collect();
+    let results = planned.response(&removed).topics.into_iter();
+    let codes: Vec<ErrorCode> = results.map(|it| it.partitions[0].error_code).collect();
     let unknown = ErrorCode::UNKNOWN_TOPIC_OR_PARTITION;
     assert_eq!(
         codes,
@@ -209,14 +218,17 @@ fn offsets_that_members_go_by_are_not_removed() {
         ]
     );
 
-    let refused = |state, members: &[Bytes]| plan(&group(state, members)).unwrap_err();
-    let strange = Bytes::from_static(b"?");
+    let rejection_for = |state, members: &[Bytes]| plan(&group(state, members)).unwrap_err();
+    let malformed = Bytes::from_static(b"?");
     assert_eq!(
-        refused(GroupState::Stable, &[strange]),
+        rejection_for(GroupState::Stable, &[malformed]),
         Rejection::NonEmptyGroup
     );
-    assert_eq!(refused(GroupState::Dead, &[]), Rejection::GroupIdNotFound);
-    let rebalancing = refused(GroupState::PreparingRebalance, &[]);
+    assert_eq!(
+        rejection_for(GroupState::Dead, &[]),
+        Rejection::GroupIdNotFound
+    );
+    let rebalancing = rejection_for(GroupState::PreparingRebalance, &[]);
     assert_eq!(rebalancing, Rejection::RebalanceInProgress);
     let (_, action) = plan(&group(GroupState::Empty, &[])).unwrap();
     assert!(matches!(action, GroupAction::DeleteOffsets(all) if all.len() == 2));

@@ -1,6 +1,6 @@
 use bytes::Bytes;
 use corelog_batch::Codec;
-use corelog_engine::identity::{LeaderEpoch, Offset};
+use corelog_engine::ids::{LeaderEpoch, Offset};
 use corelog_engine::limits::{FETCH_BYTES_MAX, FETCH_WAIT_MS_MAX};
 use corelog_engine::rejection::Rejection;
 use corelog_engine::request::{EpochEnd, Fetched};
@@ -8,8 +8,10 @@ use corelog_wire::{ErrorCode, FetchPartition, FetchRequest, FetchTopic, Forgotte
 
 use super::{batch, text};
 use crate::kafka::TopicKey;
-use crate::kafka::fetch::{FetchAnswer, FetchTerms, partition_data, refused, wanted_partitions};
-use crate::kafka::fetch_session::{FetchSession, SessionUse};
+use crate::kafka::fetch::{
+    FetchOptions, FetchResponseBuilder, partition_data, partition_error, requested_partitions,
+};
+use crate::kafka::fetch_session::{FetchSession, SessionAction};
 
 fn request(partitions: &[(&str, i32, i64)]) -> FetchRequest {
     let topic = |(name, partition, fetch_offset): &(&str, i32, i64)| FetchTopic {
@@ -30,31 +32,31 @@ fn request(partitions: &[(&str, i32, i64)]) -> FetchRequest {
     }
 }
 
-fn terms() -> FetchTerms {
-    FetchTerms::of(&request(&[]))
+fn options() -> FetchOptions {
+    FetchOptions::from_request(&request(&[]))
 }
 
-fn fetched(watermark: u64, batches: Vec<Bytes>) -> Fetched {
+fn fetched(high_watermark: u64, batches: Vec<Bytes>) -> Fetched {
     Fetched {
-        watermark: Offset(watermark),
-        log_start: Offset(1),
+        high_watermark: Offset(high_watermark),
+        log_start_offset: Offset(1),
         batches,
         diverging: None,
-        nearer_broker: None,
+        preferred_replica: None,
     }
 }
 
 #[test]
-fn the_terms_stay_within_the_limits() {
-    let wild = FetchRequest {
+fn fetch_options_are_clamped_to_limits() {
+    let oversized = FetchRequest {
         max_wait_ms: i32::MAX,
         min_bytes: i32::MAX,
         max_bytes: i32::MAX,
         ..request(&[])
     };
-    let terms = FetchTerms::of(&wild);
+    let options = FetchOptions::from_request(&oversized);
     assert_eq!(
-        (terms.wait_ms, terms.bytes_min, terms.bytes_max),
+        (options.wait_ms, options.bytes_min, options.bytes_max),
         (FETCH_WAIT_MS_MAX, FETCH_BYTES_MAX, FETCH_BYTES_MAX)
     );
     let negative = FetchRequest {
@@ -63,39 +65,48 @@ fn the_terms_stay_within_the_limits() {
         max_bytes: -1,
         ..request(&[])
     };
-    let terms = FetchTerms::of(&negative);
-    assert_eq!((terms.wait_ms, terms.bytes_min, terms.bytes_max), (0, 0, 1));
+    let options = FetchOptions::from_request(&negative);
+    assert_eq!(
+        (options.wait_ms, options.bytes_min, options.bytes_max),
+        (0, 0, 1)
+    );
 }
 
 #[test]
-fn whoever_is_content_with_nothing_does_not_wait() {
-    let content = FetchRequest {
+fn zero_min_bytes_does_not_wait() {
+    let no_minimum = FetchRequest {
         min_bytes: 0,
         ..request(&[])
     };
-    assert_eq!(FetchTerms::of(&content).wait_ms, 0);
+    assert_eq!(FetchOptions::from_request(&no_minimum).wait_ms, 0);
 }
 
 #[test]
-fn zstd_is_kept_from_readers_that_do_not_know_it() {
+fn zstd_requires_fetch_version_10() {
     let mixed = [batch(Codec::Gzip, &[1; 90]), batch(Codec::Zstd, &[1; 90])].concat();
     let read = |version| {
-        partition_data(0, fetched(9, vec![mixed.clone().into()]), &terms(), version).error_code
+        partition_data(
+            0,
+            fetched(9, vec![mixed.clone().into()]),
+            &options(),
+            version,
+        )
+        .error_code
     };
     assert_eq!(read(9), ErrorCode::UNSUPPORTED_COMPRESSION_TYPE);
     assert_eq!(read(10), ErrorCode::NONE);
     let gzip = fetched(9, vec![batch(Codec::Gzip, &[1; 90])]);
     assert_eq!(
-        partition_data(0, gzip, &terms(), 9).error_code,
+        partition_data(0, gzip, &options(), 9).error_code,
         ErrorCode::NONE
     );
 }
 
 #[test]
-fn without_transactions_the_stable_offset_is_the_watermark() {
-    let committed = FetchTerms {
+fn last_stable_offset_equals_high_watermark() {
+    let committed = FetchOptions {
         is_read_committed: true,
-        ..terms()
+        ..options()
     };
     let data = partition_data(2, fetched(9, Vec::new()), &committed, 11);
     assert_eq!(
@@ -113,7 +124,7 @@ fn without_transactions_the_stable_offset_is_the_watermark() {
 }
 
 #[test]
-fn a_diverging_reader_hears_where_its_log_leaves_ours_every_time() {
+fn diverging_epoch_is_repeated_in_every_response() {
     let diverging = Fetched {
         diverging: Some(EpochEnd {
             epoch: LeaderEpoch(4),
@@ -121,7 +132,7 @@ fn a_diverging_reader_hears_where_its_log_leaves_ours_every_time() {
         }),
         ..fetched(9, Vec::new())
     };
-    let data = partition_data(0, diverging, &terms(), 12);
+    let data = partition_data(0, diverging, &options(), 12);
     assert_eq!((data.error_code, data.high_watermark), (ErrorCode::NONE, 9));
     assert_eq!(
         (data.diverging_epoch.epoch, data.diverging_epoch.end_offset),
@@ -129,30 +140,30 @@ fn a_diverging_reader_hears_where_its_log_leaves_ours_every_time() {
     );
     let mut session = FetchSession::open(&request(&[("t", 0, 0)]), 12);
     let topic = TopicKey::Name(text("t"));
-    assert!(session.has_news(&topic, &data));
-    assert!(session.has_news(&topic, &data));
+    assert!(session.update_and_should_send(&topic, &data));
+    assert!(session.update_and_should_send(&topic, &data));
 }
 
 #[test]
-fn epochs_below_zero_are_not_said() {
+fn negative_epochs_are_treated_as_absent() {
     let mut fetch = request(&[("t", 0, 0)]);
-    let wanted = wanted_partitions(&fetch, 12);
+    let requested = requested_partitions(&fetch, 12);
     assert_eq!(
-        (wanted[0].leader_epoch, wanted[0].last_fetched_epoch),
+        (requested[0].leader_epoch, requested[0].last_fetched_epoch),
         (None, None)
     );
     fetch.topics[0].partitions[0].current_leader_epoch = 5;
     fetch.topics[0].partitions[0].last_fetched_epoch = 4;
-    let wanted = wanted_partitions(&fetch, 12);
+    let requested = requested_partitions(&fetch, 12);
     assert_eq!(
-        (wanted[0].leader_epoch, wanted[0].last_fetched_epoch),
+        (requested[0].leader_epoch, requested[0].last_fetched_epoch),
         (Some(LeaderEpoch(5)), Some(LeaderEpoch(4)))
     );
 }
 
 #[test]
-fn a_refused_partition_tells_no_offsets() {
-    let data = refused(2, Rejection::OffsetOutOfRange);
+fn partition_error_omits_offsets() {
+    let data = partition_error(2, Rejection::OffsetOutOfRange);
     assert_eq!(data.error_code, ErrorCode::OFFSET_OUT_OF_RANGE);
     assert_eq!(
         (
@@ -165,42 +176,42 @@ fn a_refused_partition_tells_no_offsets() {
 }
 
 #[test]
-fn neighbouring_partitions_of_a_topic_share_its_entry() {
-    let mut answer = FetchAnswer::new(5);
+fn adjacent_partitions_share_topic_entry() {
+    let mut builder = FetchResponseBuilder::new(5);
     for (topic, index) in [("a", 0), ("a", 1), ("b", 0)] {
-        answer.add(
+        builder.add(
             &TopicKey::Name(text(topic)),
-            refused(index, Rejection::NotLeader),
+            partition_error(index, Rejection::NotLeader),
             None,
         );
     }
-    let response = answer.finish();
+    let response = builder.finish();
     assert_eq!(response.session_id, 5);
-    let shape: Vec<usize> = response
+    let partition_counts: Vec<usize> = response
         .responses
         .iter()
         .map(|topic| topic.partitions.len())
         .collect();
-    assert_eq!(shape, [2, 1]);
+    assert_eq!(partition_counts, [2, 1]);
 }
 
 #[test]
-fn epochs_say_how_a_session_is_used() {
-    let with = |session_id, session_epoch| {
-        SessionUse::of(&FetchRequest {
+fn session_epoch_selects_session_action() {
+    let action = |session_id, session_epoch| {
+        SessionAction::from_request(&FetchRequest {
             session_id,
             session_epoch,
             ..request(&[])
         })
     };
-    assert_eq!(with(0, -1), SessionUse::None { ends: None });
-    assert_eq!(with(8, -1), SessionUse::None { ends: Some(8) });
-    assert_eq!(with(8, 0), SessionUse::Open { ends: Some(8) });
-    assert_eq!(with(8, 3), SessionUse::Continue { id: 8, epoch: 3 });
+    assert_eq!(action(0, -1), SessionAction::None { closes: None });
+    assert_eq!(action(8, -1), SessionAction::None { closes: Some(8) });
+    assert_eq!(action(8, 0), SessionAction::Open { closes: Some(8) });
+    assert_eq!(action(8, 3), SessionAction::Continue { id: 8, epoch: 3 });
 }
 
 #[test]
-fn a_session_answers_the_epoch_that_follows_and_no_other() {
+fn session_accepts_only_next_epoch() {
     let mut session = FetchSession::open(&request(&[("t", 0, 0)]), 12);
     let next = request(&[]);
     assert_eq!(
@@ -216,7 +227,7 @@ fn a_session_answers_the_epoch_that_follows_and_no_other() {
 }
 
 #[test]
-fn a_session_by_name_does_not_go_on_by_id() {
+fn session_rejects_switch_from_names_to_ids() {
     let mut session = FetchSession::open(&request(&[("t", 0, 0)]), 12);
     assert_eq!(
         session.advance(1, &request(&[]), 13),
@@ -225,7 +236,7 @@ fn a_session_by_name_does_not_go_on_by_id() {
 }
 
 #[test]
-fn a_session_moves_adds_and_forgets_partitions() {
+fn session_updates_adds_and_removes_partitions() {
     let mut session = FetchSession::open(&request(&[("t", 0, 0), ("t", 1, 0)]), 12);
     let change = FetchRequest {
         forgotten_topics_data: vec![ForgottenTopic {
@@ -236,13 +247,19 @@ fn a_session_moves_adds_and_forgets_partitions() {
         ..request(&[("t", 0, 7), ("u", 3, 2)])
     };
     session.advance(1, &change, 12).unwrap();
-    let wanted: Vec<_> = session
-        .wanted()
+    let requested: Vec<_> = session
+        .requested()
         .into_iter()
-        .map(|wanted| (wanted.topic.name().to_string(), wanted.index, wanted.offset))
+        .map(|requested| {
+            (
+                requested.topic.name().to_string(),
+                requested.index,
+                requested.offset,
+            )
+        })
         .collect();
     assert_eq!(
-        wanted,
+        requested,
         [
             ("t".to_owned(), 0, Some(Offset(7))),
             ("u".to_owned(), 3, Some(Offset(2)))
@@ -251,18 +268,27 @@ fn a_session_moves_adds_and_forgets_partitions() {
 }
 
 #[test]
-fn a_partition_is_left_out_only_if_the_client_knows_all_of_it() {
+fn session_omits_only_unchanged_partitions() {
     let mut session = FetchSession::open(&request(&[("t", 0, 0)]), 12);
     let topic = TopicKey::Name(text("t"));
-    let quiet = |watermark| partition_data(0, fetched(watermark, Vec::new()), &terms(), 12);
-    assert!(session.has_news(&topic, &quiet(5)));
-    assert!(!session.has_news(&topic, &quiet(5)));
-    assert!(session.has_news(&topic, &quiet(6)), "the watermark moved");
-    let records = partition_data(0, fetched(6, vec![batch(Codec::None, b"v")]), &terms(), 12);
-    assert!(session.has_news(&topic, &records));
-    assert!(session.has_news(&topic, &refused(0, Rejection::NotLeader)));
+    let no_records =
+        |high_watermark| partition_data(0, fetched(high_watermark, Vec::new()), &options(), 12);
+    assert!(session.update_and_should_send(&topic, &no_records(5)));
+    assert!(!session.update_and_should_send(&topic, &no_records(5)));
     assert!(
-        session.has_news(&topic, &quiet(6)),
-        "an error was told in between"
+        session.update_and_should_send(&topic, &no_records(6)),
+        "the high watermark advanced"
+    );
+    let records = partition_data(
+        0,
+        fetched(6, vec![batch(Codec::None, b"v")]),
+        &options(),
+        12,
+    );
+    assert!(session.update_and_should_send(&topic, &records));
+    assert!(session.update_and_should_send(&topic, &partition_error(0, Rejection::NotLeader)));
+    assert!(
+        session.update_and_should_send(&topic, &no_records(6)),
+        "offsets must be resent after an error"
     );
 }

@@ -1,7 +1,5 @@
 use bytes::Bytes;
-use corelog_engine::identity::{
-    Generation, LeaderEpoch, Offset, PartitionId, PartitionIndex, TopicId,
-};
+use corelog_engine::ids::{Generation, LeaderEpoch, Offset, PartitionId, PartitionIndex, TopicId};
 use corelog_engine::metadata::DEFAULT_TENANT;
 use corelog_engine::rejection::Rejection;
 use corelog_engine::request::{
@@ -15,12 +13,14 @@ use corelog_wire::{
 
 use super::{Cluster, text};
 use crate::kafka::Addressing;
-use crate::kafka::cluster::{CoordinatorKind, coordinator, find_coordinator};
-use crate::kafka::group_offsets::{CommitPlan, offsets_plans, offsets_response};
-use crate::kafka::groups::{Joiner, fence, join, joined, leaving, left};
+use crate::kafka::cluster::{CoordinatorKind, coordinator_entry, find_coordinator};
+use crate::kafka::group_offsets::{CommitPlan, offset_fetch_plans, offset_fetch_response};
+use crate::kafka::groups::{
+    JoiningClient, join_request, join_response, leave_response, leaving_members, member_fence,
+};
 
-fn joiner() -> Joiner {
-    Joiner {
+fn joining_client() -> JoiningClient {
+    JoiningClient {
         new_member_id: "new".into(),
         client_id: "c".into(),
         client_host: "/h".into(),
@@ -28,27 +28,35 @@ fn joiner() -> Joiner {
 }
 
 #[test]
-fn a_new_member_must_come_back_with_its_id_from_version_4_on() {
+fn member_id_is_required_from_version_4() {
     let request = JoinGroupRequest {
         session_timeout_ms: 9_000,
         ..JoinGroupRequest::default()
     };
-    assert!(!join(&request, 3, joiner()).unwrap().member_id_required);
-    assert!(join(&request, 4, joiner()).unwrap().member_id_required);
-    let answer = joined(
+    assert!(
+        !join_request(&request, 3, joining_client())
+            .unwrap()
+            .member_id_required
+    );
+    assert!(
+        join_request(&request, 4, joining_client())
+            .unwrap()
+            .member_id_required
+    );
+    let response = join_response(
         "".into(),
         4,
         Ok(GroupResponse::MemberIdRequired("new".into())),
     );
     assert_eq!(
-        (answer.error_code, answer.member_id.as_str()),
+        (response.error_code, response.member_id.as_str()),
         (ErrorCode::MEMBER_ID_REQUIRED, "new")
     );
 }
 
 #[test]
-fn a_returned_static_leader_is_told_to_skip_or_not_told_that_it_leads() {
-    let returned = || {
+fn rejoining_static_leader_skips_assignment_in_all_versions() {
+    let rejoined = || {
         Ok(GroupResponse::Joined(Joined {
             generation: Generation(3),
             protocol_type: "consumer".into(),
@@ -63,23 +71,28 @@ fn a_returned_static_leader_is_told_to_skip_or_not_told_that_it_leads() {
             skip_assignment: true,
         }))
     };
-    let told = joined(String::new(), 9, returned());
-    assert_eq!((told.leader.as_str(), told.members.len()), ("me", 1));
-    assert!(told.skip_assignment);
-    let older = joined(String::new(), 8, returned());
+    let response = join_response(String::new(), 9, rejoined());
+    assert_eq!(
+        (response.leader.as_str(), response.members.len()),
+        ("me", 1)
+    );
+    assert!(response.skip_assignment);
+    let older = join_response(String::new(), 8, rejoined());
     assert_eq!((older.leader.as_str(), older.members.len()), ("", 0));
     assert_eq!(older.member_id.as_str(), "me");
 }
 
 #[test]
-fn version_0_rebalances_within_the_session_timeout() {
+fn version_0_uses_session_timeout_as_rebalance_timeout() {
     let request = JoinGroupRequest {
         session_timeout_ms: 9_000,
         ..JoinGroupRequest::default()
     };
     assert_eq!(request.rebalance_timeout_ms, -1);
     assert_eq!(
-        join(&request, 0, joiner()).unwrap().rebalance_timeout_ms,
+        join_request(&request, 0, joining_client())
+            .unwrap()
+            .rebalance_timeout_ms,
         9_000
     );
     let negative = JoinGroupRequest {
@@ -87,18 +100,18 @@ fn version_0_rebalances_within_the_session_timeout() {
         ..JoinGroupRequest::default()
     };
     assert_eq!(
-        join(&negative, 0, joiner()).unwrap_err(),
+        join_request(&negative, 0, joining_client()).unwrap_err(),
         Rejection::InvalidSessionTimeout
     );
 }
 
 #[test]
-fn one_member_leaves_with_a_code_and_several_with_one_each() {
+fn leave_group_reports_per_member_errors_from_version_3() {
     let single = LeaveGroupRequest {
         member_id: text("m"),
         ..LeaveGroupRequest::default()
     };
-    let members = leaving(&single, 2);
+    let members = leaving_members(&single, 2);
     assert_eq!(
         members,
         [LeavingMember {
@@ -108,7 +121,7 @@ fn one_member_leaves_with_a_code_and_several_with_one_each() {
     );
     let unknown = || Ok(GroupResponse::Left(vec![Err(Rejection::UnknownMember)]));
     assert_eq!(
-        left(members, 2, unknown()).error_code,
+        leave_response(members, 2, unknown()).error_code,
         ErrorCode::UNKNOWN_MEMBER_ID
     );
 
@@ -121,16 +134,16 @@ fn one_member_leaves_with_a_code_and_several_with_one_each() {
         members: vec![member],
         ..LeaveGroupRequest::default()
     };
-    let answer = left(leaving(&list, 3), 3, unknown());
-    assert_eq!(answer.error_code, ErrorCode::NONE);
-    assert_eq!(answer.members[0].error_code, ErrorCode::UNKNOWN_MEMBER_ID);
-    assert_eq!(answer.members[0].group_instance_id, Some(text("i")));
+    let response = leave_response(leaving_members(&list, 3), 3, unknown());
+    assert_eq!(response.error_code, ErrorCode::NONE);
+    assert_eq!(response.members[0].error_code, ErrorCode::UNKNOWN_MEMBER_ID);
+    assert_eq!(response.members[0].group_instance_id, Some(text("i")));
 }
 
 #[test]
-fn a_generation_below_zero_is_no_generation() {
+fn negative_generation_is_rejected() {
     assert_eq!(
-        fence(-1, &text("m"), &None).unwrap_err(),
+        member_fence(-1, &text("m"), &None).unwrap_err(),
         Rejection::IllegalGeneration
     );
 }
@@ -156,7 +169,7 @@ fn commit(generation: i32, member: &str, topics: &[(&str, i32, i64)]) -> OffsetC
 }
 
 #[test]
-fn each_partition_of_a_commit_has_its_own_outcome() {
+fn commit_reports_result_per_partition() {
     let mut cluster = Cluster::new();
     let topic = cluster.create("t", 2).topic;
     let request = commit(
@@ -165,10 +178,10 @@ fn each_partition_of_a_commit_has_its_own_outcome() {
         &[("t", 0, 5), ("t", 9, 5), ("nowhere", 0, 5), ("t", 1, -3)],
     );
     let mut plan =
-        CommitPlan::read(&request, 7, &cluster.image, DEFAULT_TENANT, |_| Ok(())).unwrap();
-    let wanted = plan.take_commit();
-    assert_eq!(wanted.fence, None);
-    let [only] = <[_; 1]>::try_from(wanted.offsets).unwrap();
+        CommitPlan::from_request(&request, 7, &cluster.image, DEFAULT_TENANT, |_| Ok(())).unwrap();
+    let requested = plan.take_commit();
+    assert_eq!(requested.fence, None);
+    let [only] = <[_; 1]>::try_from(requested.offsets).unwrap();
     assert_eq!(
         (only.partition, only.offset),
         (
@@ -179,8 +192,8 @@ fn each_partition_of_a_commit_has_its_own_outcome() {
             Offset(5)
         )
     );
-    let answer = Ok(GroupResponse::Committed(vec![(only.partition, Ok(()))]));
-    let response = plan.response(&answer);
+    let result = Ok(GroupResponse::Committed(vec![(only.partition, Ok(()))]));
+    let response = plan.response(&result);
     let codes: Vec<_> = response
         .topics
         .iter()
@@ -199,34 +212,37 @@ fn each_partition_of_a_commit_has_its_own_outcome() {
 }
 
 #[test]
-fn a_refused_commit_refuses_each_partition() {
+fn group_error_applies_to_every_committed_partition() {
     let mut cluster = Cluster::new();
     cluster.create("t", 1);
     let request = commit(4, "m", &[("t", 0, 5)]);
     let mut plan =
-        CommitPlan::read(&request, 7, &cluster.image, DEFAULT_TENANT, |_| Ok(())).unwrap();
+        CommitPlan::from_request(&request, 7, &cluster.image, DEFAULT_TENANT, |_| Ok(())).unwrap();
     assert_eq!(plan.take_commit().fence.unwrap().member_id, "m");
     let response = plan.response(&Err(Rejection::IllegalGeneration));
     assert_eq!(
         response.topics[0].partitions[0].error_code,
         ErrorCode::ILLEGAL_GENERATION
     );
-    let half = CommitPlan::read(
+    let missing_generation = CommitPlan::from_request(
         &commit(-1, "m", &[("t", 0, 5)]),
         7,
         &cluster.image,
         DEFAULT_TENANT,
         |_| Ok(()),
     );
-    assert_eq!(half.unwrap_err(), Rejection::IllegalGeneration);
+    assert_eq!(
+        missing_generation.unwrap_err(),
+        Rejection::IllegalGeneration
+    );
 }
 
 #[test]
-fn topics_that_the_asker_may_not_read_are_refused_alone() {
+fn commit_rejects_only_unauthorized_topics() {
     let mut cluster = Cluster::new();
     cluster.create("t", 1);
     cluster.create("u", 1);
-    let readable = |name: &str| {
+    let authorize = |name: &str| {
         if name == "u" {
             Ok(())
         } else {
@@ -234,11 +250,12 @@ fn topics_that_the_asker_may_not_read_are_refused_alone() {
         }
     };
     let request = commit(-1, "", &[("t", 0, 5), ("u", 0, 5)]);
-    let plan = CommitPlan::read(&request, 7, &cluster.image, DEFAULT_TENANT, readable).unwrap();
+    let plan =
+        CommitPlan::from_request(&request, 7, &cluster.image, DEFAULT_TENANT, authorize).unwrap();
     assert_eq!(plan.commit.offsets.len(), 1);
 }
 
-fn stored(topic: TopicId, partition: u32, offset: u64) -> CommittedOffset {
+fn committed_offset(topic: TopicId, partition: u32, offset: u64) -> CommittedOffset {
     CommittedOffset {
         partition: PartitionId {
             topic,
@@ -252,7 +269,7 @@ fn stored(topic: TopicId, partition: u32, offset: u64) -> CommittedOffset {
 }
 
 #[test]
-fn an_unknown_group_has_offset_minus_one_and_no_error() {
+fn unknown_group_returns_offset_minus_one_without_error() {
     let mut cluster = Cluster::new();
     cluster.create("t", 1);
     for version in [1, 2, 7] {
@@ -265,7 +282,7 @@ fn an_unknown_group_has_offset_minus_one_and_no_error() {
             topics: Some(topics),
             ..OffsetFetchRequest::default()
         };
-        let [plan] = <[_; 1]>::try_from(offsets_plans(&request, version)).unwrap();
+        let [plan] = <[_; 1]>::try_from(offset_fetch_plans(&request, version)).unwrap();
         assert_eq!(
             plan.partitions(&cluster.image, DEFAULT_TENANT)
                 .unwrap()
@@ -277,7 +294,7 @@ fn an_unknown_group_has_offset_minus_one_and_no_error() {
             DEFAULT_TENANT,
             Ok(GroupResponse::Offsets(Vec::new())),
         );
-        let response = offsets_response(vec![group], &[], version);
+        let response = offset_fetch_response(vec![group], &[], version);
         for partition in &response.topics[0].partitions {
             assert_eq!(
                 (partition.committed_offset, partition.error_code),
@@ -288,7 +305,7 @@ fn an_unknown_group_has_offset_minus_one_and_no_error() {
 }
 
 #[test]
-fn version_1_tells_a_refusal_in_each_partition() {
+fn offset_fetch_v1_reports_group_error_per_partition() {
     let topics = vec![OffsetFetchRequestTopic {
         name: text("t"),
         partition_indexes: vec![0, 5],
@@ -299,14 +316,14 @@ fn version_1_tells_a_refusal_in_each_partition() {
         ..OffsetFetchRequest::default()
     };
     let cluster = Cluster::new();
-    let [plan] = <[_; 1]>::try_from(offsets_plans(&request, 1)).unwrap();
-    let shapes = [plan.shape()];
+    let [plan] = <[_; 1]>::try_from(offset_fetch_plans(&request, 1)).unwrap();
+    let requested = [plan.requested_topics()];
     let group = plan.response(
         &cluster.image,
         DEFAULT_TENANT,
         Err(Rejection::CoordinatorLoading),
     );
-    let response = offsets_response(vec![group], &shapes, 1);
+    let response = offset_fetch_response(vec![group], &requested, 1);
     let codes: Vec<_> = response.topics[0]
         .partitions
         .iter()
@@ -316,13 +333,13 @@ fn version_1_tells_a_refusal_in_each_partition() {
 }
 
 #[test]
-fn all_offsets_of_a_group_come_by_name_and_those_of_deleted_topics_do_not() {
+fn fetching_all_offsets_omits_deleted_topics() {
     let mut cluster = Cluster::new();
-    let (kept, gone) = (
+    let (kept, deleted) = (
         cluster.create("kept", 2).topic,
         cluster.create("gone", 1).topic,
     );
-    cluster.delete(gone);
+    cluster.delete(deleted);
     let group = OffsetFetchRequestGroup {
         group_id: text("g"),
         ..OffsetFetchRequestGroup::default()
@@ -331,13 +348,13 @@ fn all_offsets_of_a_group_come_by_name_and_those_of_deleted_topics_do_not() {
         groups: vec![group],
         ..OffsetFetchRequest::default()
     };
-    let [plan] = <[_; 1]>::try_from(offsets_plans(&request, 9)).unwrap();
+    let [plan] = <[_; 1]>::try_from(offset_fetch_plans(&request, 9)).unwrap();
     assert_eq!(plan.partitions(&cluster.image, DEFAULT_TENANT), None);
-    let answer = Ok(GroupResponse::Offsets(vec![
-        stored(kept, 1, 8),
-        stored(gone, 0, 3),
+    let result = Ok(GroupResponse::Offsets(vec![
+        committed_offset(kept, 1, 8),
+        committed_offset(deleted, 0, 3),
     ]));
-    let response = plan.response(&cluster.image, DEFAULT_TENANT, answer);
+    let response = plan.response(&cluster.image, DEFAULT_TENANT, result);
     let [topic] = <[_; 1]>::try_from(response.topics).unwrap();
     assert_eq!(topic.name, text("kept"));
     let partition = &topic.partitions[0];
@@ -352,7 +369,7 @@ fn all_offsets_of_a_group_come_by_name_and_those_of_deleted_topics_do_not() {
 }
 
 #[test]
-fn an_unknown_topic_id_is_an_error_where_an_unknown_name_is_none() {
+fn offset_fetch_rejects_unknown_topic_id_but_not_unknown_name() {
     let cluster = Cluster::new();
     let topic = OffsetFetchRequestTopics {
         topic_id: Uuid([9; 16]),
@@ -369,7 +386,7 @@ fn an_unknown_topic_id_is_an_error_where_an_unknown_name_is_none() {
         ..OffsetFetchRequest::default()
     };
     let code = |version| {
-        let [plan] = <[_; 1]>::try_from(offsets_plans(&request, version)).unwrap();
+        let [plan] = <[_; 1]>::try_from(offset_fetch_plans(&request, version)).unwrap();
         let response = plan.response(
             &cluster.image,
             DEFAULT_TENANT,
@@ -382,7 +399,7 @@ fn an_unknown_topic_id_is_an_error_where_an_unknown_name_is_none() {
 }
 
 #[test]
-fn a_group_is_coordinated_by_a_node_of_metadata_and_transactions_by_none() {
+fn find_coordinator_resolves_groups_and_rejects_transactions() {
     let cluster = Cluster::new();
     let node = find_coordinator(
         &cluster.image,
@@ -395,17 +412,17 @@ fn a_group_is_coordinated_by_a_node_of_metadata_and_transactions_by_none() {
         (node.id, node.host.as_str(), node.port),
         (3, "broker.example", 9092)
     );
-    let refused = find_coordinator(
+    let rejected = find_coordinator(
         &cluster.image,
         Addressing::Brokers,
         CoordinatorKind::Transaction,
         "t",
     );
-    let answer = coordinator(text("t"), refused);
+    let response = coordinator_entry(text("t"), rejected);
     assert_eq!(
-        answer.error_code,
+        response.error_code,
         ErrorCode::TRANSACTIONAL_ID_AUTHORIZATION_FAILED
     );
-    assert!(!answer.error_code.is_retriable());
-    assert_eq!(answer.node_id, -1);
+    assert!(!response.error_code.is_retriable());
+    assert_eq!(response.node_id, -1);
 }

@@ -11,8 +11,8 @@ mod topics;
 
 use bytes::Bytes;
 use corelog_engine::disk::DiskLevel;
-use corelog_engine::identity::{
-    BrokerId, CoreIndex, LogId, PartitionId, PartitionIndex, ProcessId, TopicId,
+use corelog_engine::ids::{
+    BrokerId, CoreIndex, IncarnationId, LogId, PartitionId, PartitionIndex, TopicId,
 };
 use corelog_engine::metadata::decisions::{
     self, BrokerStart, TopicDefaults, TopicPlan, TopicRequest,
@@ -23,23 +23,23 @@ use corelog_wire::WireString;
 /// A cluster of one broker with an offsets topic.
 pub struct Cluster {
     pub image: Image,
-    random: u128,
+    id_counter: u128,
 }
 
 impl Cluster {
     pub fn new() -> Self {
         let mut cluster = Self {
             image: Image::new(),
-            random: 1,
+            id_counter: 1,
         };
         cluster.add_broker(3, "a");
-        let mut random = cluster.random;
+        let mut id_counter = cluster.id_counter;
         let records =
             decisions::ensure_offsets_topic(&cluster.image, &TopicDefaults::default(), &mut || {
-                next(&mut random)
+                next_id(&mut id_counter)
             })
             .unwrap();
-        cluster.random = random;
+        cluster.id_counter = id_counter;
         cluster.apply(records);
         cluster
     }
@@ -48,7 +48,7 @@ impl Cluster {
         self.add_broker_at(broker, zone, [(super::LISTENER, 9092)]);
     }
 
-    /// A broker of two cores that listens at these ports.
+    /// Adds a two-core broker with the given listeners.
     pub fn add_broker_at(
         &mut self,
         broker: u32,
@@ -62,7 +62,7 @@ impl Cluster {
         };
         let start = BrokerStart {
             broker: BrokerId(broker),
-            process: ProcessId([7; 16]),
+            incarnation: IncarnationId([7; 16]),
             zone: zone.into(),
             cores: 2,
             addresses: ports.into_iter().map(address).collect(),
@@ -71,9 +71,9 @@ impl Cluster {
         self.apply(records);
     }
 
-    /// A topic of one partition, kept by these brokers.
+    /// Creates a single-partition topic with replicas on `brokers`.
     pub fn create_on(&mut self, name: &str, brokers: &[i32]) -> PartitionId {
-        let plan = self.create_as(TopicRequest {
+        let plan = self.create_from_request(TopicRequest {
             tenant: DEFAULT_TENANT.into(),
             name: name.into(),
             partitions: -1,
@@ -87,24 +87,24 @@ impl Cluster {
         }
     }
 
-    /// Another replica, which learns what there is and may take the place of one.
+    /// Adds a learner on `broker`, optionally as a replacement for the replica on `replaces`.
     pub fn add_learner(&mut self, partition: PartitionId, broker: u32, replaces: Option<u32>) {
-        let known = self.image.partition(partition).unwrap();
-        let former = replaces.and_then(|former| known.replica_on(BrokerId(former)));
+        let metadata = self.image.partition(partition).unwrap();
+        let replaced = replaces.and_then(|replaced| metadata.replica_on(BrokerId(replaced)));
         let added = MetadataRecord::ReplicaAdded {
             partition,
             replica: ReplicaAssignment {
                 broker: BrokerId(broker),
-                log_id: LogId(next(&mut self.random)),
+                log_id: LogId(next_id(&mut self.id_counter)),
                 core: CoreIndex(0),
             },
-            replaces: former.map(|former| former.log_id),
+            replaces: replaced.map(|replaced| replaced.log_id),
         };
         self.apply(vec![added]);
     }
 
     pub fn create(&mut self, name: &str, partitions: i32) -> TopicPlan {
-        self.create_as(TopicRequest {
+        self.create_from_request(TopicRequest {
             tenant: DEFAULT_TENANT.into(),
             name: name.into(),
             partitions,
@@ -114,17 +114,17 @@ impl Cluster {
         })
     }
 
-    fn create_as(&mut self, request: TopicRequest) -> TopicPlan {
-        let mut random = self.random;
+    fn create_from_request(&mut self, request: TopicRequest) -> TopicPlan {
+        let mut id_counter = self.id_counter;
         let plan = decisions::create_topic(
             &self.image,
             &request,
             &TopicDefaults::default(),
             DiskLevel::Normal,
-            &mut || next(&mut random),
+            &mut || next_id(&mut id_counter),
         )
         .unwrap();
-        self.random = random;
+        self.id_counter = id_counter;
         self.apply(plan.records.clone());
         plan
     }
@@ -141,16 +141,16 @@ impl Cluster {
     }
 }
 
-fn next(random: &mut u128) -> [u8; 16] {
-    *random += 1;
-    random.to_be_bytes()
+fn next_id(id_counter: &mut u128) -> [u8; 16] {
+    *id_counter += 1;
+    id_counter.to_be_bytes()
 }
 
 pub fn text(text: &str) -> WireString {
     WireString::from(text)
 }
 
-/// One batch of the producer's, with this value in its one record.
+/// Builds a producer batch with one record.
 pub fn batch(codec: corelog_batch::Codec, value: &[u8]) -> Bytes {
     let options = corelog_batch::BatchOptions {
         codec,

@@ -1,7 +1,7 @@
 use bytes::{Bytes, BytesMut};
-use corelog_batch::{BatchError, Codec, RecordFault};
-use corelog_engine::identity::{LeaderEpoch, Offset};
-use corelog_engine::publish::PublishRefusal;
+use corelog_batch::{BatchError, Codec, RecordError};
+use corelog_engine::batch_validation::PublishRejection;
+use corelog_engine::ids::{LeaderEpoch, Offset};
 use corelog_engine::rejection::Rejection;
 use corelog_engine::request::{Durability, Published};
 use corelog_wire::{
@@ -10,7 +10,7 @@ use corelog_wire::{
 
 use super::{batch, text};
 use crate::kafka::produce::{
-    AnsweredPartition, ProducePlan, check_records, published, refused, response,
+    PartitionResult, ProducePlan, check_records, partition_error, partition_success, response,
 };
 use crate::kafka::{Node, TopicKey};
 
@@ -32,21 +32,21 @@ fn request(topics: &[(&str, &[i32])], records: &Bytes) -> ProduceRequest {
     }
 }
 
-/// The body as it arrives: one piece of memory.
+/// Encodes the body into one contiguous buffer, as it is received.
 fn body(request: &ProduceRequest, version: i16) -> Bytes {
     BytesMut::from(&request.encode(version).unwrap().into_bytes()[..]).freeze()
 }
 
 #[test]
-fn records_of_a_request_for_one_partition_are_alone_in_their_frame() {
+fn single_partition_records_own_their_frame() {
     let records = batch(Codec::None, b"v");
-    let plan = ProducePlan::read(body(&request(&[("t", &[4])], &records), 9), 9).unwrap();
+    let plan = ProducePlan::decode(body(&request(&[("t", &[4])], &records), 9), 9).unwrap();
     let ProducePlan {
         partitions, topics, ..
     } = plan;
     let [only] = <[_; 1]>::try_from(partitions).unwrap();
     assert_eq!((only.index, &only.records), (4, &records));
-    // Topic names are kept, and do not hold on to the frame.
+    // Topic names are copied and do not reference the frame.
     assert_eq!(topics, [TopicKey::Name(text("t"))]);
     assert!(only.records.try_into_mut().is_ok());
 }
@@ -54,23 +54,23 @@ fn records_of_a_request_for_one_partition_are_alone_in_their_frame() {
 #[test]
 fn topics_and_partitions_keep_their_order_by_name_and_by_id() {
     let records = batch(Codec::None, b"v");
-    let mut wanted = request(&[("b", &[2, 0]), ("a", &[1])], &records);
-    let plan = ProducePlan::read(body(&wanted, 3), 3).unwrap();
+    let mut produce = request(&[("b", &[2, 0]), ("a", &[1])], &records);
+    let plan = ProducePlan::decode(body(&produce, 3), 3).unwrap();
     assert_eq!(
         plan.topics,
         [TopicKey::Name(text("b")), TopicKey::Name(text("a"))]
     );
-    let places: Vec<(usize, i32)> = plan
+    let indexes: Vec<(usize, i32)> = plan
         .partitions
         .iter()
         .map(|partition| (partition.topic, partition.index))
         .collect();
-    assert_eq!(places, [(0, 2), (0, 0), (1, 1)]);
+    assert_eq!(indexes, [(0, 2), (0, 0), (1, 1)]);
 
-    for (topic, id) in wanted.topic_data.iter_mut().zip(1..) {
+    for (topic, id) in produce.topic_data.iter_mut().zip(1..) {
         (topic.name, topic.topic_id) = (text(""), Uuid([id; 16]));
     }
-    let plan = ProducePlan::read(body(&wanted, 13), 13).unwrap();
+    let plan = ProducePlan::decode(body(&produce, 13), 13).unwrap();
     assert_eq!(
         plan.topics.iter().map(TopicKey::id).collect::<Vec<_>>(),
         [Uuid([1; 16]), Uuid([2; 16])]
@@ -78,24 +78,33 @@ fn topics_and_partitions_keep_their_order_by_name_and_by_id() {
 }
 
 #[test]
-fn without_acks_the_time_of_the_request_does_not_cut_the_wait_short() {
+fn acks_1_raises_timeout_to_minimum() {
     let records = batch(Codec::None, b"v");
-    let mut wanted = request(&[("t", &[0])], &records);
+    let mut produce = request(&[("t", &[0])], &records);
     assert_eq!(
-        ProducePlan::read(body(&wanted, 7), 7).unwrap().wait_ms,
+        ProducePlan::decode(body(&produce, 7), 7)
+            .unwrap()
+            .timeout_ms,
         1_500
     );
-    wanted.acks = 1;
+    produce.acks = 1;
     assert_eq!(
-        ProducePlan::read(body(&wanted, 7), 7).unwrap().wait_ms,
+        ProducePlan::decode(body(&produce, 7), 7)
+            .unwrap()
+            .timeout_ms,
         30_000
     );
-    (wanted.acks, wanted.timeout_ms) = (-1, -5);
-    assert_eq!(ProducePlan::read(body(&wanted, 7), 7).unwrap().wait_ms, 1);
+    (produce.acks, produce.timeout_ms) = (-1, -5);
+    assert_eq!(
+        ProducePlan::decode(body(&produce, 7), 7)
+            .unwrap()
+            .timeout_ms,
+        1
+    );
 }
 
 #[test]
-fn old_message_sets_and_early_zstd_are_refused_by_name() {
+fn legacy_message_sets_and_zstd_before_v7_are_rejected() {
     let plain = batch(Codec::None, b"v");
     let mut old = plain.to_vec();
     old[16] = 1;
@@ -110,75 +119,75 @@ fn old_message_sets_and_early_zstd_are_refused_by_name() {
     );
     assert_eq!(check_records(&zstd, 7), Ok(()));
     assert_eq!(check_records(&batch(Codec::Lz4, &[7; 100]), 3), Ok(()));
-    // Too short to say anything: the inspection has the words for it.
+    // Truncated input passes this check. Batch validation reports it later.
     assert_eq!(check_records(&plain[..10], 3), Ok(()));
 }
 
-fn kept() -> Published {
+fn publish_result() -> Published {
     Published {
         first_offset: Offset(44),
-        log_start: Offset(2),
+        log_start_offset: Offset(2),
         append_time_ms: None,
         leader_epoch: LeaderEpoch(1),
         durability: Durability::OneDisk,
-        repeat: false,
+        is_duplicate: false,
     }
 }
 
 #[test]
-fn create_time_answers_append_time_minus_one() {
-    let answer = published(1, &kept());
+fn log_append_time_is_minus_one_for_create_time() {
+    let response = partition_success(1, &publish_result());
     assert_eq!(
         (
-            answer.base_offset,
-            answer.log_append_time_ms,
-            answer.log_start_offset
+            response.base_offset,
+            response.log_append_time_ms,
+            response.log_start_offset
         ),
         (44, -1, 2)
     );
     let stamped = Published {
         append_time_ms: Some(9),
-        ..kept()
+        ..publish_result()
     };
-    assert_eq!(published(1, &stamped).log_append_time_ms, 9);
+    assert_eq!(partition_success(1, &stamped).log_append_time_ms, 9);
 }
 
 #[test]
-fn a_bad_record_is_named_in_the_answer() {
-    let fault = BatchError::Record {
+fn error_response_identifies_invalid_record() {
+    let error = BatchError::Record {
         index: 5,
-        fault: RecordFault::Length,
+        cause: RecordError::Length,
     };
-    let answer = refused(0, &PublishRefusal::from(fault));
-    assert_eq!(answer.error_code, ErrorCode::INVALID_RECORD);
-    assert_eq!((answer.base_offset, answer.log_start_offset), (-1, -1));
-    assert_eq!(answer.record_errors[0].batch_index, 5);
-    assert!(answer.error_message.unwrap().contains("record 5"));
+    let response = partition_error(0, &PublishRejection::from(error));
+    assert_eq!(response.error_code, ErrorCode::INVALID_RECORD);
+    assert_eq!((response.base_offset, response.log_start_offset), (-1, -1));
+    assert_eq!(response.record_errors[0].batch_index, 5);
+    assert!(response.error_message.unwrap().contains("record 5"));
 }
 
 #[test]
-fn a_full_queue_is_a_code_that_producers_retry() {
-    let answer = refused(0, &PublishRefusal::from(Rejection::Overloaded));
-    assert!(answer.error_code.is_retriable());
+fn overload_maps_to_retriable_error() {
+    let response = partition_error(0, &PublishRejection::from(Rejection::Overloaded));
+    assert!(response.error_code.is_retriable());
 }
 
 #[test]
-fn the_leader_is_named_once_with_its_address() {
+fn leader_hint_lists_endpoint_once() {
     let node = Node {
         id: 3,
         host: text("h"),
         port: 1,
         rack: text("a"),
     };
-    let partition = |topic, index| AnsweredPartition {
+    let partition = |topic, index| PartitionResult {
         topic,
-        response: refused(index, &PublishRefusal::from(Rejection::NotLeader)),
+        response: partition_error(index, &PublishRejection::from(Rejection::NotLeader)),
         leader: Some((node.clone(), 8)),
     };
     let topics = [TopicKey::Name(text("a")), TopicKey::Name(text("b"))];
-    let answer = response(&topics, vec![partition(0, 0), partition(1, 7)]);
-    assert_eq!(answer.node_endpoints.len(), 1);
-    let last = &answer.responses[1].partition_responses[0];
+    let response = response(&topics, vec![partition(0, 0), partition(1, 7)]);
+    assert_eq!(response.node_endpoints.len(), 1);
+    let last = &response.responses[1].partition_responses[0];
     assert_eq!(
         (
             last.index,

@@ -1,14 +1,18 @@
-//! Who leads and who keeps partitions, as Kafka's tools ask it.
+//! Tests for leader election and partition reassignment requests.
 
-use corelog_engine::controller::Wish;
-use corelog_engine::identity::{BrokerId, PartitionId};
+use corelog_engine::controller::AdminCommand;
+use corelog_engine::ids::{BrokerId, PartitionId};
 use corelog_wire::ErrorCode;
 
 use super::Cluster;
-use crate::kafka::replicas::{ElectionKind, election, ongoing, reassignment};
+use crate::kafka::replicas::{
+    ElectionKind, election_command, ongoing_reassignment, reassignment_command,
+};
 
 /// The admin command or the error code.
-fn asked(outcome: Result<Wish, (ErrorCode, String)>) -> Result<Wish, ErrorCode> {
+fn command_or_code(
+    outcome: Result<AdminCommand, (ErrorCode, String)>,
+) -> Result<AdminCommand, ErrorCode> {
     outcome.map_err(|(code, message)| {
         assert!(!message.is_empty());
         code
@@ -26,10 +30,17 @@ fn cluster() -> (Cluster, PartitionId) {
 }
 
 #[test]
-fn a_reassignment_that_cannot_be_is_refused_by_name() {
+fn invalid_reassignments_return_specific_errors() {
     let (cluster, id) = cluster();
-    let want = |brokers, may_resize| asked(reassignment(&cluster.image, id, brokers, may_resize));
-    for (wanted, code) in [
+    let reassign = |brokers, may_resize| {
+        command_or_code(reassignment_command(
+            &cluster.image,
+            id,
+            brokers,
+            may_resize,
+        ))
+    };
+    for (target, code) in [
         (&[3, 3][..], ErrorCode::INVALID_REPLICA_ASSIGNMENT),
         (&[5, 6], ErrorCode::INVALID_REPLICA_ASSIGNMENT),
         (&[3, 9], ErrorCode::INVALID_REPLICA_ASSIGNMENT),
@@ -37,36 +48,43 @@ fn a_reassignment_that_cannot_be_is_refused_by_name() {
         (&[], ErrorCode::INVALID_REPLICA_ASSIGNMENT),
         (&[3], ErrorCode::INVALID_REPLICATION_FACTOR),
     ] {
-        assert_eq!(want(Some(wanted), true), Err(code), "{wanted:?}");
+        assert_eq!(reassign(Some(target), true), Err(code), "{target:?}");
     }
-    let resized = want(Some(&[3, 4, 5]), false);
+    let resized = reassign(Some(&[3, 4, 5]), false);
     assert_eq!(resized, Err(ErrorCode::INVALID_REPLICATION_FACTOR));
-    let nothing = want(None, true);
-    assert_eq!(nothing, Err(ErrorCode::NO_REASSIGNMENT_IN_PROGRESS));
+    let canceled = reassign(None, true);
+    assert_eq!(canceled, Err(ErrorCode::NO_REASSIGNMENT_IN_PROGRESS));
 }
 
 #[test]
-fn what_is_on_its_way_is_listed_and_can_be_called_off() {
+fn ongoing_reassignment_is_listed_and_cancelable() {
     let (mut cluster, id) = cluster();
     let index = id.partition.get() as i32;
-    assert_eq!(ongoing(cluster.image.partition(id).unwrap(), index), None);
+    assert_eq!(
+        ongoing_reassignment(cluster.image.partition(id).unwrap(), index),
+        None
+    );
     cluster.add_learner(id, 6, Some(5));
-    let moving = ongoing(cluster.image.partition(id).unwrap(), index).unwrap();
+    let moving = ongoing_reassignment(cluster.image.partition(id).unwrap(), index).unwrap();
     assert_eq!(moving.replicas, [3, 5, 6]);
     assert_eq!(
         (moving.adding_replicas, moving.removing_replicas),
         (vec![6], vec![5])
     );
-    let want = |brokers| asked(reassignment(&cluster.image, id, brokers, true));
-    assert_eq!(want(None), Ok(Wish::CancelMoves { partition: id }));
+    let reassign =
+        |brokers| command_or_code(reassignment_command(&cluster.image, id, brokers, true));
+    assert_eq!(
+        reassign(None),
+        Ok(AdminCommand::CancelMoves { partition: id })
+    );
 }
 
 #[test]
-fn the_first_replica_is_the_preferred_leader() {
+fn first_replica_is_preferred_leader() {
     let (cluster, id) = cluster();
-    let not_needed = election(&cluster.image, id, ElectionKind::Preferred).unwrap_err();
+    let not_needed = election_command(&cluster.image, id, ElectionKind::Preferred).unwrap_err();
     assert_eq!(not_needed.0, ErrorCode::ELECTION_NOT_NEEDED);
-    let unclean = election(&cluster.image, id, ElectionKind::Unclean).unwrap_err();
+    let unclean = election_command(&cluster.image, id, ElectionKind::Unclean).unwrap_err();
     assert_eq!(unclean.0, ErrorCode::ELECTION_NOT_NEEDED);
     assert_eq!(cluster.image.partition(id).unwrap().leader, BrokerId(3));
 }

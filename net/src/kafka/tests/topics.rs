@@ -1,5 +1,5 @@
 use corelog_engine::health::ClusterView;
-use corelog_engine::identity::{LeaderEpoch, Offset, Producer, ProducerEpoch, ProducerId};
+use corelog_engine::ids::{LeaderEpoch, Offset, Producer, ProducerEpoch, ProducerId};
 use corelog_engine::metadata::DEFAULT_TENANT;
 use corelog_engine::rejection::Rejection;
 use corelog_engine::request::{EpochEnd, FoundOffset, OffsetQuery};
@@ -10,13 +10,15 @@ use corelog_wire::{
 
 use super::{Cluster, text};
 use crate::kafka::cluster::{metadata_brokers, metadata_topic};
-use crate::kafka::configs::{ConfigDetail, RESOURCE_TOPIC, topic_configs};
-use crate::kafka::offsets::{OffsetWish, epoch_end, epoch_wish, found, previous_producer};
-use crate::kafka::topics::{created, topic_request};
-use crate::kafka::{Addressing, TopicKey, distinct, partition_of};
+use crate::kafka::configs::{DescribeConfigsOptions, RESOURCE_TOPIC, topic_configs};
+use crate::kafka::offsets::{
+    OffsetSpec, epoch_end_request, epoch_end_result, list_offsets_result, previous_producer,
+};
+use crate::kafka::topics::{create_result, topic_request};
+use crate::kafka::{Addressing, TopicKey, reject_duplicates, resolve_partition};
 
 #[test]
-fn leaders_are_nodes_of_the_same_answer() {
+fn metadata_leaders_appear_in_broker_list() {
     let mut cluster = Cluster::new();
     cluster.create("t", 3);
     let brokers = metadata_brokers(&cluster.image, Addressing::Brokers);
@@ -51,18 +53,18 @@ fn leaders_are_nodes_of_the_same_answer() {
 }
 
 #[test]
-fn a_topic_is_found_by_its_id_until_it_is_deleted() {
+fn topic_key_resolves_until_topic_is_deleted() {
     let mut cluster = Cluster::new();
     let id = cluster.create("t", 1).topic;
     let by_id = TopicKey::new(&text(""), Uuid(*id.bytes()), true);
     let by_name = TopicKey::new(&text("t"), Uuid::ZERO, false);
     let topic = by_id.find(&cluster.image, DEFAULT_TENANT).unwrap();
     assert_eq!(
-        partition_of(topic, 1),
+        resolve_partition(topic, 1),
         Err(Rejection::UnknownTopicOrPartition)
     );
     assert_eq!(
-        partition_of(topic, -1),
+        resolve_partition(topic, -1),
         Err(Rejection::UnknownTopicOrPartition)
     );
     assert!(by_name.find(&cluster.image, DEFAULT_TENANT).is_ok());
@@ -79,19 +81,19 @@ fn a_topic_is_found_by_its_id_until_it_is_deleted() {
 }
 
 #[test]
-fn a_created_topic_is_answered_with_its_settings() {
+fn create_result_includes_settings() {
     let mut cluster = Cluster::new();
     let plan = cluster.create("t", 2);
-    let result = created(text("t"), &plan, false);
+    let result = create_result(text("t"), &plan, false);
     assert_eq!((result.num_partitions, result.replication_factor), (2, 1));
     assert_eq!(result.topic_id, Uuid(*plan.topic.bytes()));
-    let asked = result
+    let retention = result
         .configs
         .iter()
         .find(|config| config.name == "retention.ms")
         .unwrap();
     assert_eq!(
-        (asked.value.clone(), asked.config_source),
+        (retention.value.clone(), retention.config_source),
         (Some(text("5")), 1)
     );
     assert!(
@@ -100,11 +102,11 @@ fn a_created_topic_is_answered_with_its_settings() {
             .iter()
             .any(|config| config.config_source == 5)
     );
-    assert!(created(text("t"), &plan, true).topic_id.is_zero());
+    assert!(create_result(text("t"), &plan, true).topic_id.is_zero());
 }
 
 #[test]
-fn a_name_given_twice_is_repeated_once() {
+fn duplicate_topic_name_yields_one_error() {
     let topic = |name| CreatableTopic {
         name: text(name),
         num_partitions: -1,
@@ -112,18 +114,18 @@ fn a_name_given_twice_is_repeated_once() {
         ..CreatableTopic::default()
     };
     let topics = [topic("a"), topic("b"), topic("a"), topic("a")];
-    let named = distinct(&topics, |topic| &topic.name);
-    let named: Vec<_> = named
+    let entries = reject_duplicates(&topics, |topic| &topic.name);
+    let entries: Vec<_> = entries
         .iter()
-        .map(|(it, once)| (&*it.name, once.is_ok()))
+        .map(|(it, result)| (&*it.name, result.is_ok()))
         .collect();
-    assert_eq!(named, [("a", false), ("b", true)]);
+    assert_eq!(entries, [("a", false), ("b", true)]);
     let request = topic_request(&topic("a"), DEFAULT_TENANT, true);
     assert!(request.validate_only && request.partitions == -1);
 }
 
 #[test]
-fn only_the_settings_asked_for_are_described() {
+fn describe_configs_returns_only_requested_keys() {
     let mut cluster = Cluster::new();
     cluster.create("t", 1);
     let topic = cluster.image.topic_named(DEFAULT_TENANT, "t").unwrap();
@@ -132,7 +134,7 @@ fn only_the_settings_asked_for_are_described() {
         resource_name: text("t"),
         configuration_keys: None,
     };
-    let all = topic_configs(&resource, topic, ConfigDetail::default());
+    let all = topic_configs(&resource, topic, DescribeConfigsOptions::default());
     assert!(
         all.configs.len() > 5
             && all
@@ -144,7 +146,7 @@ fn only_the_settings_asked_for_are_described() {
     let some = topic_configs(
         &resource,
         topic,
-        ConfigDetail {
+        DescribeConfigsOptions {
             synonyms: true,
             documentation: true,
         },
@@ -158,35 +160,35 @@ fn only_the_settings_asked_for_are_described() {
 }
 
 #[test]
-fn times_below_zero_have_a_meaning_of_their_own_or_none() {
-    let wish = |timestamp| {
-        OffsetWish::of(&ListOffsetsPartition {
+fn negative_timestamps_are_sentinels_or_rejected() {
+    let spec = |timestamp| {
+        OffsetSpec::from_request(&ListOffsetsPartition {
             timestamp,
             ..ListOffsetsPartition::default()
         })
     };
-    assert_eq!(wish(-1), Ok(OffsetWish::Query(OffsetQuery::Latest)));
-    assert_eq!(wish(-2), Ok(OffsetWish::Query(OffsetQuery::Earliest)));
-    assert_eq!(wish(-3), Ok(OffsetWish::Query(OffsetQuery::MaxTimestamp)));
-    assert_eq!(wish(-5), Ok(OffsetWish::Nothing));
-    assert_eq!(wish(7), Ok(OffsetWish::Query(OffsetQuery::AtOrAfterMs(7))));
-    assert_eq!(wish(-99), Err(Rejection::UnsupportedVersion));
+    assert_eq!(spec(-1), Ok(OffsetSpec::Query(OffsetQuery::Latest)));
+    assert_eq!(spec(-2), Ok(OffsetSpec::Query(OffsetQuery::Earliest)));
+    assert_eq!(spec(-3), Ok(OffsetSpec::Query(OffsetQuery::MaxTimestamp)));
+    assert_eq!(spec(-5), Ok(OffsetSpec::Tiered));
+    assert_eq!(spec(7), Ok(OffsetSpec::Query(OffsetQuery::AtOrAfterMs(7))));
+    assert_eq!(spec(-99), Err(Rejection::UnsupportedVersion));
 }
 
 #[test]
-fn no_such_offset_is_minus_one_without_error() {
+fn missing_offset_is_minus_one_without_error() {
     let none = FoundOffset {
         offset: None,
         timestamp_ms: None,
         leader_epoch: Some(LeaderEpoch(3)),
     };
-    let answer = found(1, Ok(Some(none)));
+    let response = list_offsets_result(1, Ok(Some(none)));
     assert_eq!(
         (
-            answer.offset,
-            answer.timestamp,
-            answer.leader_epoch,
-            answer.error_code
+            response.offset,
+            response.timestamp,
+            response.leader_epoch,
+            response.error_code
         ),
         (-1, -1, -1, ErrorCode::NONE)
     );
@@ -195,19 +197,23 @@ fn no_such_offset_is_minus_one_without_error() {
         timestamp_ms: Some(8),
         leader_epoch: Some(LeaderEpoch(3)),
     };
-    let answer = found(1, Ok(Some(some)));
+    let response = list_offsets_result(1, Ok(Some(some)));
     assert_eq!(
-        (answer.offset, answer.timestamp, answer.leader_epoch),
+        (response.offset, response.timestamp, response.leader_epoch),
         (9, 8, 3)
     );
 }
 
 #[test]
-fn an_end_that_is_not_known_is_minus_one_without_error() {
+fn unknown_epoch_end_is_minus_one_without_error() {
     let end = |outcome| {
-        let answer = epoch_end(4, outcome);
-        assert_eq!(answer.partition, 4);
-        (answer.leader_epoch, answer.end_offset, answer.error_code)
+        let response = epoch_end_result(4, outcome);
+        assert_eq!(response.partition, 4);
+        (
+            response.leader_epoch,
+            response.end_offset,
+            response.error_code,
+        )
     };
     assert_eq!(end(Ok(None)), (-1, -1, ErrorCode::NONE));
     let known = EpochEnd {
@@ -226,26 +232,29 @@ fn an_end_that_is_not_known_is_minus_one_without_error() {
 }
 
 #[test]
-fn an_epoch_below_zero_is_not_asked_for() {
+fn negative_leader_epoch_is_rejected() {
     let mut cluster = Cluster::new();
     cluster.create("t", 1);
     let topic = cluster.image.topic_named(DEFAULT_TENANT, "t").unwrap();
-    let id = partition_of(topic, 0).unwrap();
+    let id = resolve_partition(topic, 0).unwrap();
     let mut partition = OffsetForLeaderPartition {
         leader_epoch: -1,
         ..OffsetForLeaderPartition::default()
     };
     assert_eq!(
-        epoch_wish(id, &partition).err(),
+        epoch_end_request(id, &partition).err(),
         Some(Rejection::InvalidRequest)
     );
     partition.leader_epoch = 2;
-    let wish = epoch_wish(id, &partition).unwrap();
-    assert_eq!((wish.epoch, wish.leader_epoch), (LeaderEpoch(2), None));
+    let request = epoch_end_request(id, &partition).unwrap();
+    assert_eq!(
+        (request.epoch, request.leader_epoch),
+        (LeaderEpoch(2), None)
+    );
 }
 
 #[test]
-fn a_producer_comes_whole_or_not_at_all() {
+fn producer_id_and_epoch_must_be_given_together() {
     let request = |producer_id, producer_epoch| InitProducerIdRequest {
         producer_id,
         producer_epoch,

@@ -1,8 +1,8 @@
-//! The bytes of what brokers say to each other, as the last build said it: a cluster is upgraded broker by broker, and
-//! both builds have to understand each other meanwhile.
+//! Golden test for the inter-broker wire format. Old and new builds must interoperate during a
+//! rolling upgrade.
 
 use bytes::Bytes;
-use corelog_engine::identity::{
+use corelog_engine::ids::{
     Generation, LeaderEpoch, Offset, PartitionId, PartitionIndex, Producer, ProducerEpoch,
     ProducerId, Sequence, TopicId,
 };
@@ -14,8 +14,8 @@ use corelog_engine::request::{
 };
 use corelog_engine::time::Monotonic;
 
-use crate::peer::requests::{FromLeader, ToLeader, encode_answer, encode_request};
-use crate::peer::{frames, letters};
+use crate::peer::forward::{ForwardedRequest, ForwardedResponse, encode_request, encode_response};
+use crate::peer::{controller, replication};
 
 const PARTITION: PartitionId = PartitionId {
     topic: TopicId([1; 16]),
@@ -48,21 +48,21 @@ fn requests() -> Vec<Request> {
         bytes_min: 8,
         bytes_max: 9,
         wait_until: Monotonic(10),
-        reader_zone: Some("never told".into()),
+        client_zone: Some("not serialized".into()),
     };
     let find = FindOffset {
         partition: PARTITION,
-        by: OffsetQuery::AtOrAfterMs(11),
+        query: OffsetQuery::AtOrAfterMs(11),
         leader_epoch: None,
     };
-    let of_group = [GroupAction::Commit(commit), GroupAction::Heartbeat(fence)];
+    let group_actions = [GroupAction::Commit(commit), GroupAction::Heartbeat(fence)];
     let mut requests = vec![
         Request::Fetch(fetch),
         Request::FindOffset(find),
         Request::DescribePartition(PARTITION),
         Request::DescribeReplicas(PARTITION),
     ];
-    requests.extend(of_group.map(|action| {
+    requests.extend(group_actions.map(|action| {
         Request::Group(GroupRequest {
             coordinator: PARTITION,
             group: "group".into(),
@@ -74,7 +74,7 @@ fn requests() -> Vec<Request> {
     requests.push(Request::Group(GroupRequest {
         coordinator: PARTITION,
         group: "group".into(),
-        action: GroupAction::DeleteUnreadOffsets(Generation(3), vec![PARTITION]),
+        action: GroupAction::DeleteUnsubscribedOffsets(Generation(3), vec![PARTITION]),
     }));
     requests
 }
@@ -83,20 +83,20 @@ fn responses() -> Vec<Response> {
     vec![
         Response::Published(Published {
             first_offset: Offset(1),
-            log_start: Offset(2),
+            log_start_offset: Offset(2),
             append_time_ms: None,
             leader_epoch: LeaderEpoch(3),
             durability: Durability::TwoZones,
-            repeat: true,
+            is_duplicate: true,
         }),
         Response::Fetched(vec![FetchedPartition {
             partition: PARTITION,
             result: Ok(Fetched {
-                watermark: Offset(4),
-                log_start: Offset(5),
+                high_watermark: Offset(4),
+                log_start_offset: Offset(5),
                 batches: vec![Bytes::from_static(b"batch")],
                 diverging: None,
-                nearer_broker: None,
+                preferred_replica: None,
             }),
         }]),
         Response::Group(GroupResponse::Committed(vec![(
@@ -116,36 +116,41 @@ fn responses() -> Vec<Response> {
 }
 
 #[test]
-fn what_is_said_is_what_the_last_build_understands() {
+fn wire_format_matches_previous_build() {
     let hex = |bytes: &[u8]| -> String { bytes.iter().map(|byte| format!("{byte:02x}")).collect() };
     let mut lines = Vec::new();
-    for message in frames::tests::messages() {
-        let parts = frames::encode(message).unwrap();
+    for message in replication::tests::messages() {
+        let parts = replication::encode(message).unwrap();
         lines.push(format!("frame {}", hex(&parts.concat())));
     }
-    for letter in letters::tests::letters() {
+    for message in controller::tests::messages() {
         lines.push(format!(
             "letter {}",
-            hex(&letters::encode(&letter).unwrap())
+            hex(&controller::encode(&message).unwrap())
         ));
     }
     for request in requests() {
-        let request = ToLeader::Request(RequestId(9), Box::new(request));
+        let request = ForwardedRequest::Request(RequestId(9), Box::new(request));
         let frame = encode_request(request, Monotonic(0)).unwrap();
         lines.push(format!("request {}", hex(&frame)));
     }
     for response in responses() {
-        let answer = FromLeader {
+        let forwarded = ForwardedResponse {
             id: RequestId(9),
-            answer: Ok(response),
+            result: Ok(response),
         };
-        lines.push(format!("answer {}", hex(&encode_answer(&answer).unwrap())));
+        lines.push(format!(
+            "answer {}",
+            hex(&encode_response(&forwarded).unwrap())
+        ));
     }
     let expected: Vec<&str> = include_str!("layouts.txt").lines().collect();
     assert!(
         lines == expected,
-        "brokers of the last build would not understand this one. Add what is new behind what there is; if that cannot \
-         be, raise the newest of `hello::VERSIONS`, and speak the older form to whoever knows no other. Now it is:\n{}",
+        "the wire format is incompatible with the previous build. Append new fields and \
+         variants after the existing ones. If that is not possible, raise the maximum of \
+         `handshake::VERSIONS` and keep sending the old format to older peers. Current \
+         encoding:\n{}",
         lines.join("\n")
     );
 }

@@ -1,27 +1,27 @@
-//! Who may do what, and how much of it: DescribeAcls, CreateAcls, DeleteAcls, DescribeClientQuotas.
+//! ACLs and quotas: DescribeAcls, CreateAcls, DeleteAcls, DescribeClientQuotas.
 
 use crate::definition::structures;
 use crate::error_code::ErrorCode;
 use crate::primitives::WireString;
 
-/// A pattern that is one name.
+/// The pattern type that matches a resource name exactly.
 const LITERAL: i8 = 3;
 
 structures! {
-    /// Asks for the access rules that this filter matches.
+    /// Requests the ACLs that match a filter.
     DescribeAclsRequest {
         resource_type_filter: i8 [0..];
         /// `None` matches every name.
         resource_name_filter: Option<WireString> [0..] null [0..];
-        /// 1 any, 2 whatever matches, 3 literal, 4 prefixed.
-        pattern_type_filter: i8 [1..] default [LITERAL] or refuse;
+        /// 1 = ANY, 2 = MATCH, 3 = LITERAL, 4 = PREFIXED.
+        pattern_type_filter: i8 [1..] default [LITERAL] or reject;
         principal_filter: Option<WireString> [0..] null [0..];
         host_filter: Option<WireString> [0..] null [0..];
         operation: i8 [0..];
         permission_type: i8 [0..];
     }
 
-    /// Access rules by resource.
+    /// The matching ACLs, grouped by resource.
     DescribeAclsResponse {
         throttle_time_ms: i32 [0..];
         error_code: ErrorCode [0..];
@@ -29,15 +29,15 @@ structures! {
         resources: Vec<DescribeAclsResource> [0..];
     }
 
-    /// A resource and its rules.
+    /// A resource and its ACLs.
     DescribeAclsResource {
         resource_type: i8 [0..];
         resource_name: WireString [0..];
-        pattern_type: i8 [1..] default [LITERAL] or refuse;
+        pattern_type: i8 [1..] default [LITERAL] or reject;
         acls: Vec<AclDescription> [0..];
     }
 
-    /// An access rule.
+    /// One ACL.
     AclDescription {
         principal: WireString [0..];
         host: WireString [0..];
@@ -45,84 +45,84 @@ structures! {
         permission_type: i8 [0..];
     }
 
-    /// Access rules to add.
+    /// Creates ACLs.
     CreateAclsRequest {
         creations: Vec<AclCreation> [0..];
     }
 
-    /// An access rule to add.
+    /// An ACL to create.
     AclCreation {
         resource_type: i8 [0..];
         resource_name: WireString [0..];
-        resource_pattern_type: i8 [1..] default [LITERAL] or refuse;
+        resource_pattern_type: i8 [1..] default [LITERAL] or reject;
         principal: WireString [0..];
         host: WireString [0..];
         operation: i8 [0..];
         permission_type: i8 [0..];
     }
 
-    /// The outcome for each rule, in their order.
+    /// The result for each ACL, in request order.
     CreateAclsResponse {
         throttle_time_ms: i32 [0..];
         results: Vec<AclCreationResult> [0..];
     }
 
-    /// The outcome for one rule.
+    /// The result for one ACL.
     AclCreationResult {
         error_code: ErrorCode [0..];
         error_message: Option<WireString> [0..] null [0..];
     }
 
-    /// Removes the access rules that these filters match.
+    /// Deletes the ACLs that match the filters.
     DeleteAclsRequest {
         filters: Vec<DeleteAclsFilter> [0..];
     }
 
-    /// As in DescribeAcls.
+    /// An ACL filter with the same fields as [`DescribeAclsRequest`].
     DeleteAclsFilter {
         resource_type_filter: i8 [0..];
         resource_name_filter: Option<WireString> [0..] null [0..];
-        pattern_type_filter: i8 [1..] default [LITERAL] or refuse;
+        pattern_type_filter: i8 [1..] default [LITERAL] or reject;
         principal_filter: Option<WireString> [0..] null [0..];
         host_filter: Option<WireString> [0..] null [0..];
         operation: i8 [0..];
         permission_type: i8 [0..];
     }
 
-    /// The outcome for each filter, in their order.
+    /// The result for each filter, in request order.
     DeleteAclsResponse {
         throttle_time_ms: i32 [0..];
         filter_results: Vec<DeleteAclsFilterResult> [0..];
     }
 
-    /// What one filter removed.
+    /// The ACLs deleted by one filter.
     DeleteAclsFilterResult {
         error_code: ErrorCode [0..];
         error_message: Option<WireString> [0..] null [0..];
         matching_acls: Vec<DeleteAclsMatchingAcl> [0..];
     }
 
-    /// A rule that a filter matched.
+    /// An ACL that matched a filter.
     DeleteAclsMatchingAcl {
         error_code: ErrorCode [0..];
         error_message: Option<WireString> [0..] null [0..];
         resource_type: i8 [0..];
         resource_name: WireString [0..];
-        pattern_type: i8 [1..] default [LITERAL] or refuse;
+        pattern_type: i8 [1..] default [LITERAL] or reject;
         principal: WireString [0..];
         host: WireString [0..];
         operation: i8 [0..];
         permission_type: i8 [0..];
     }
 
-    /// Asks for quotas (KIP-546).
+    /// Requests client quotas (KIP-546).
     DescribeClientQuotasRequest {
         components: Vec<QuotaFilter> [0..];
-        /// Whether who is named by more than the filters is left out.
+        /// Whether to exclude entities that have entity types not listed in the filter.
         strict: bool [0..];
     }
 
-    /// Whose quotas are wanted.
+    /// A filter on one entity type.
     QuotaFilter {
         /// `user`, `client-id` or `ip`.
         entity_type: WireString [0..];
@@ -131,7 +131,7 @@ structures! {
         match_name: Option<WireString> [0..] null [0..];
     }
 
-    /// Quotas.
+    /// The matching quotas.
     DescribeClientQuotasResponse {
         throttle_time_ms: i32 [0..];
         error_code: ErrorCode [0..];
@@ -145,7 +145,7 @@ structures! {
         values: Vec<QuotaValue> [0..];
     }
 
-    /// A part of what a client is known by.
+    /// One component of a quota entity, such as a user or client id.
     QuotaEntity {
         entity_type: WireString [0..];
         /// `None` for the default.
@@ -155,7 +155,8 @@ structures! {
     /// A quota.
     QuotaValue {
         key: WireString [0..];
-        /// The bits of a floating-point number of 64 bits: so any of them equals itself.
+        /// The bits of an `f64`. Stored as an integer so that every value, including NaN, equals
+        /// itself.
         value_bits: i64 [0..];
     }
 }

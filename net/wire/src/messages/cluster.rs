@@ -1,20 +1,20 @@
-//! What a broker offers and where everything lives: ApiVersions, Metadata, DescribeCluster.
+//! Version negotiation and cluster discovery: ApiVersions, Metadata, DescribeCluster.
 
 use crate::definition::structures;
 use crate::error_code::ErrorCode;
 use crate::primitives::{Uuid, WireString};
 
-/// Value of an `authorized operations` field when they were not asked for.
+/// The value of an authorized operations field that the client did not request.
 pub const AUTHORIZED_OPERATIONS_UNKNOWN: i32 = i32::MIN;
 
 structures! {
-    /// Asks which versions the broker serves (KIP-35, KIP-511).
+    /// Requests the broker's supported API versions (KIP-35, KIP-511).
     ApiVersionsRequest {
         client_software_name: WireString [3..];
         client_software_version: WireString [3..];
     }
 
-    /// The versions that the broker serves, and its features (KIP-584).
+    /// The broker's supported API versions and features (KIP-584).
     ApiVersionsResponse {
         error_code: ErrorCode [0..];
         api_keys: Vec<ApiVersion> [0..];
@@ -25,40 +25,40 @@ structures! {
         zk_migration_ready: bool [3..] tag [3];
     }
 
-    /// The versions of one API; both ends are inclusive.
+    /// The inclusive version range of one API.
     ApiVersion {
         api_key: i16 [0..];
         min_version: i16 [0..];
         max_version: i16 [0..];
     }
 
-    /// A feature and the levels that this broker could run.
+    /// A feature and the levels that this broker supports.
     SupportedFeatureKey {
         name: WireString [3..];
         min_version: i16 [3..];
         max_version: i16 [3..];
     }
 
-    /// A feature and the level at which the cluster runs it.
+    /// A feature and its finalized cluster-wide level.
     FinalizedFeatureKey {
         name: WireString [3..];
         max_version_level: i16 [3..];
         min_version_level: i16 [3..];
     }
 
-    /// Asks for brokers, topics and leaders.
+    /// Requests broker, topic and leader metadata.
     MetadataRequest {
-        /// `None` asks for all topics; an empty list for none, except in version 0, where it asks
-        /// for all.
+        /// `None` requests all topics. An empty list requests all topics in version 0 and none in
+        /// later versions.
         topics: Option<Vec<MetadataRequestTopic>> [0..] null [1..];
-        allow_auto_topic_creation: bool [4..] default [true] or refuse;
+        allow_auto_topic_creation: bool [4..] default [true] or reject;
         include_cluster_authorized_operations: bool [8..=10];
         include_topic_authorized_operations: bool [8..];
     }
 
-    /// A topic by name, or by id where the name is null.
+    /// A topic identified by name, or by id if the name is null.
     MetadataRequestTopic {
-        topic_id: Uuid [10..] or refuse;
+        topic_id: Uuid [10..] or reject;
         name: Option<WireString> [0..] null [10..];
     }
 
@@ -73,7 +73,7 @@ structures! {
         error_code: ErrorCode [13..];
     }
 
-    /// A broker and its address on the listener that was asked.
+    /// A broker and its address for the listener that received the request.
     MetadataResponseBroker {
         node_id: i32 [0..];
         host: WireString [0..];
@@ -102,11 +102,11 @@ structures! {
         offline_replicas: Vec<i32> [5..];
     }
 
-    /// Asks for the brokers alone (KIP-700).
+    /// Requests the broker list without topic metadata (KIP-700).
     DescribeClusterRequest {
         include_cluster_authorized_operations: bool [0..];
         /// 1 for brokers, 2 for controllers.
-        endpoint_type: i8 [1..] default [1] or refuse;
+        endpoint_type: i8 [1..] default [1] or reject;
         include_fenced_brokers: bool [2..];
     }
 
@@ -133,8 +133,8 @@ structures! {
 }
 
 impl MetadataRequest {
-    /// Whether all topics are asked for: null, or in version 0 an empty list.
-    pub fn asks_for_all_topics(&self, version: i16) -> bool {
+    /// Whether the request covers all topics: the list is null, or empty in version 0.
+    pub fn requests_all_topics(&self, version: i16) -> bool {
         match &self.topics {
             None => true,
             Some(topics) => version == 0 && topics.is_empty(),

@@ -5,18 +5,18 @@ use crate::error_code::ErrorCode;
 use crate::primitives::WireString;
 
 structures! {
-    /// Asks for settings.
+    /// Requests the settings of resources.
     DescribeConfigsRequest {
         resources: Vec<DescribeConfigsResource> [0..];
-        include_synonyms: bool [1..] or refuse;
+        include_synonyms: bool [1..] or reject;
         include_documentation: bool [3..];
     }
 
-    /// A thing that has settings: 2 is a topic, 4 a broker.
+    /// A resource to describe. Type 2 is a topic, and type 4 is a broker.
     DescribeConfigsResource {
         resource_type: i8 [0..];
         resource_name: WireString [0..];
-        /// `None` asks for all.
+        /// `None` requests all settings.
         configuration_keys: Option<Vec<WireString>> [0..] null [0..];
     }
 
@@ -49,7 +49,7 @@ structures! {
         documentation: Option<WireString> [3..] null [3..];
     }
 
-    /// Another place that would give the setting.
+    /// The value of the setting from one configuration source.
     DescribeConfigsSynonym {
         name: WireString [1..];
         value: Option<WireString> [1..] null [1..];
@@ -62,7 +62,7 @@ structures! {
         validate_only: bool [0..];
     }
 
-    /// All that is to be set of one thing; what is not named has its default again.
+    /// The complete settings of one resource. Omitted settings revert to their defaults.
     AlterConfigsResource {
         resource_type: i8 [0..];
         resource_name: WireString [0..];
@@ -95,14 +95,14 @@ structures! {
         validate_only: bool [0..];
     }
 
-    /// What is to change of one thing; what is not named stays.
+    /// The changes to one resource. Omitted settings are unchanged.
     IncrementalAlterConfigsResource {
         resource_type: i8 [0..];
         resource_name: WireString [0..];
         configs: Vec<IncrementalAlterableConfig> [0..];
     }
 
-    /// A setting and what becomes of it.
+    /// An operation on one setting.
     IncrementalAlterableConfig {
         name: WireString [0..];
         /// 0 sets, 1 deletes, 2 appends to a list, 3 subtracts from one.
@@ -119,7 +119,7 @@ structures! {
     /// Lists the resources that have settings (KIP-1142). Version 0 lists only client metrics subscriptions (KIP-1000).
     ListConfigResourcesRequest {
         /// An empty list requests all types.
-        resource_types: Vec<i8> [1..] or refuse;
+        resource_types: Vec<i8> [1..] or reject;
     }
 
     /// The resources of the requested types.

@@ -1,4 +1,4 @@
-//! Fetch.
+//! The Fetch request and response.
 
 use crate::definition::structures;
 use crate::error_code::ErrorCode;
@@ -16,7 +16,7 @@ impl FetchRequest {
 }
 
 structures! {
-    /// Asks for records from given offsets on.
+    /// Requests records starting at the given offsets.
     FetchRequest {
         cluster_id: Option<WireString> [12..] null [12..] tag [0];
         replica_id: i32 [0..=14] default [-1];
@@ -24,17 +24,17 @@ structures! {
         max_wait_ms: i32 [0..];
         min_bytes: i32 [0..];
         max_bytes: i32 [3..] default [i32::MAX];
-        /// 0 reads everything below the high watermark, 1 only what is committed.
+        /// 0 = `read_uncommitted` (up to the high watermark), 1 = `read_committed`.
         isolation_level: i8 [4..];
         session_id: i32 [7..];
-        /// 0 opens a session, -1 does without (KIP-227).
+        /// 0 creates a fetch session, and -1 fetches without one (KIP-227).
         session_epoch: i32 [7..] default [-1];
         topics: Vec<FetchTopic> [0..];
-        forgotten_topics_data: Vec<ForgottenTopic> [7..] or refuse;
+        forgotten_topics_data: Vec<ForgottenTopic> [7..] or reject;
         rack_id: WireString [11..];
     }
 
-    /// Who fetches, when it is a replica (KIP-903).
+    /// Identifies the fetching replica (KIP-903).
     ReplicaState {
         replica_id: i32 [15..] default [-1];
         replica_epoch: i64 [15..] default [-1];
@@ -47,7 +47,7 @@ structures! {
         partitions: Vec<FetchPartition> [0..];
     }
 
-    /// From where and how much to read of one partition.
+    /// The fetch offset and size limit for one partition.
     FetchPartition {
         partition: i32 [0..];
         current_leader_epoch: i32 [9..] default [-1];
@@ -59,14 +59,14 @@ structures! {
         high_watermark: i64 [18..] tag [1] default [i64::MAX];
     }
 
-    /// Partitions that leave the session.
+    /// Partitions to remove from the fetch session.
     ForgottenTopic {
         topic: WireString [7..=12];
         topic_id: Uuid [13..];
         partitions: Vec<i32> [7..];
     }
 
-    /// Record batches, by reference.
+    /// The fetched record batches, held by reference.
     FetchResponse {
         throttle_time_ms: i32 [1..];
         error_code: ErrorCode [7..];
@@ -83,14 +83,14 @@ structures! {
         partitions: Vec<FetchPartitionData> [0..];
     }
 
-    /// What was read of one partition.
+    /// The fetch result for one partition.
     FetchPartitionData {
         partition_index: i32 [0..];
         error_code: ErrorCode [0..];
         high_watermark: i64 [0..];
         last_stable_offset: i64 [4..] default [-1];
         log_start_offset: i64 [5..] default [-1];
-        /// Where the fetcher's log leaves the leader's (KIP-595).
+        /// The point at which the fetcher's log diverges from the leader's (KIP-595).
         diverging_epoch: EpochAndEndOffset [12..] tag [0];
         current_leader: LeaderIdAndEpoch [12..] tag [1];
         snapshot_id: SnapshotId [12..] tag [2];
@@ -99,7 +99,7 @@ structures! {
         records: Records [0..] null [0..];
     }
 
-    /// The end of an epoch.
+    /// A leader epoch and its end offset.
     EpochAndEndOffset {
         epoch: i32 [12..] default [-1];
         end_offset: i64 [12..] default [-1];
@@ -111,7 +111,7 @@ structures! {
         epoch: i32 [12..] default [-1];
     }
 
-    /// An aborted transaction that overlaps what was read.
+    /// An aborted transaction that overlaps the fetched range.
     AbortedTransaction {
         producer_id: i64 [4..];
         first_offset: i64 [4..];

@@ -7,15 +7,15 @@ use crate::error_code::ErrorCode;
 use crate::primitives::WireString;
 
 structures! {
-    /// Asks which broker coordinates a group (type 0) or a transactional id (type 1).
+    /// Requests the coordinator of a group (type 0) or a transactional id (type 1).
     FindCoordinatorRequest {
-        key: WireString [0..=3] or refuse;
-        key_type: i8 [1..] or refuse;
-        coordinator_keys: Vec<WireString> [4..] or refuse;
+        key: WireString [0..=3] or reject;
+        key_type: i8 [1..] or reject;
+        coordinator_keys: Vec<WireString> [4..] or reject;
     }
 
-    /// The coordinator in the fields up to version 3, the coordinators in the list from 4 on
-    /// (KIP-699).
+    /// Up to version 3, the top-level fields hold one coordinator. Later versions use
+    /// `coordinators` (KIP-699).
     FindCoordinatorResponse {
         throttle_time_ms: i32 [1..];
         error_code: ErrorCode [0..=3];
@@ -36,26 +36,27 @@ structures! {
         error_message: Option<WireString> [4..] null [4..];
     }
 
-    /// Joins a group, or joins it again.
+    /// Joins or rejoins a group.
     JoinGroupRequest {
         group_id: WireString [0..];
         session_timeout_ms: i32 [0..];
-        /// -1 in version 0, where the session timeout stands for it.
+        /// -1 in version 0, which uses the session timeout instead.
         rebalance_timeout_ms: i32 [1..] default [-1];
         member_id: WireString [0..];
-        group_instance_id: Option<WireString> [5..] null [5..] or refuse;
+        group_instance_id: Option<WireString> [5..] null [5..] or reject;
         protocol_type: WireString [0..];
         protocols: Vec<JoinGroupRequestProtocol> [0..];
         reason: Option<WireString> [8..] null [8..];
     }
 
-    /// An assignment protocol that the member speaks; its metadata is the members' own affair.
+    /// An assignment protocol that the member supports. The metadata is opaque to the group
+    /// protocol.
     JoinGroupRequestProtocol {
         name: WireString [0..];
         metadata: Bytes [0..];
     }
 
-    /// The generation that was formed; the leader gets the members.
+    /// The new generation. Only the group leader receives the member list.
     JoinGroupResponse {
         throttle_time_ms: i32 [2..];
         error_code: ErrorCode [0..];
@@ -64,25 +65,26 @@ structures! {
         /// `None` is sent as an empty name below version 7.
         protocol_name: Option<WireString> [0..] null [7..];
         leader: WireString [0..];
-        /// The leader need not assign anything (KIP-814).
+        /// Whether the leader should skip computing an assignment (KIP-814).
         skip_assignment: bool [9..];
         member_id: WireString [0..];
         members: Vec<JoinGroupResponseMember> [0..];
     }
 
-    /// A member, as its leader sees it.
+    /// A member and its metadata, sent to the group leader.
     JoinGroupResponseMember {
         member_id: WireString [0..];
         group_instance_id: Option<WireString> [5..] null [5..];
         metadata: Bytes [0..];
     }
 
-    /// Asks for the member's assignment; the leader brings all of them.
+    /// Requests the member's assignment. The leader's request contains the assignments of all
+    /// members.
     SyncGroupRequest {
         group_id: WireString [0..];
         generation_id: i32 [0..];
         member_id: WireString [0..];
-        group_instance_id: Option<WireString> [3..] null [3..] or refuse;
+        group_instance_id: Option<WireString> [3..] null [3..] or reject;
         protocol_type: Option<WireString> [5..] null [5..];
         protocol_name: Option<WireString> [5..] null [5..];
         assignments: Vec<SyncGroupRequestAssignment> [0..];
@@ -103,15 +105,15 @@ structures! {
         assignment: Bytes [0..];
     }
 
-    /// Says that a member is alive.
+    /// Keeps a member's session alive.
     HeartbeatRequest {
         group_id: WireString [0..];
         generation_id: i32 [0..];
         member_id: WireString [0..];
-        group_instance_id: Option<WireString> [3..] null [3..] or refuse;
+        group_instance_id: Option<WireString> [3..] null [3..] or reject;
     }
 
-    /// Whether the member still belongs.
+    /// Reports whether the membership is still valid.
     HeartbeatResponse {
         throttle_time_ms: i32 [1..];
         error_code: ErrorCode [0..];
@@ -120,18 +122,18 @@ structures! {
     /// Leaves a group: one member up to version 2, several from 3 on (KIP-345).
     LeaveGroupRequest {
         group_id: WireString [0..];
-        member_id: WireString [0..=2] or refuse;
-        members: Vec<MemberIdentity> [3..] or refuse;
+        member_id: WireString [0..=2] or reject;
+        members: Vec<MemberIdentity> [3..] or reject;
     }
 
-    /// A member that leaves.
+    /// A member to remove from the group.
     MemberIdentity {
         member_id: WireString [3..];
         group_instance_id: Option<WireString> [3..] null [3..];
         reason: Option<WireString> [5..] null [5..];
     }
 
-    /// The outcome, for each member from version 3 on.
+    /// The overall result and, since version 3, the result for each member.
     LeaveGroupResponse {
         throttle_time_ms: i32 [1..];
         error_code: ErrorCode [0..];

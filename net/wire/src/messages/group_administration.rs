@@ -8,7 +8,7 @@ use crate::messages::AUTHORIZED_OPERATIONS_UNKNOWN;
 use crate::primitives::WireString;
 
 structures! {
-    /// Asks for the state of groups.
+    /// Requests the state of groups.
     DescribeGroupsRequest {
         groups: Vec<WireString> [0..];
         include_authorized_operations: bool [3..];
@@ -42,15 +42,15 @@ structures! {
         member_assignment: Bytes [0..];
     }
 
-    /// Asks for the groups of a broker.
+    /// Lists the groups that a broker coordinates.
     ListGroupsRequest {
         /// Empty for all states.
-        states_filter: Vec<WireString> [4..] or refuse;
+        states_filter: Vec<WireString> [4..] or reject;
         /// Empty for all types.
-        types_filter: Vec<WireString> [5..] or refuse;
+        types_filter: Vec<WireString> [5..] or reject;
     }
 
-    /// The groups of a broker.
+    /// The groups that the broker coordinates.
     ListGroupsResponse {
         throttle_time_ms: i32 [1..];
         error_code: ErrorCode [0..];

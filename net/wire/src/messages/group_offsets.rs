@@ -1,28 +1,28 @@
-//! Positions of consumer groups: OffsetCommit, OffsetFetch, OffsetDelete.
+//! Committed offsets of consumer groups: OffsetCommit, OffsetFetch, OffsetDelete.
 
 use crate::definition::structures;
 use crate::error_code::ErrorCode;
 use crate::primitives::{Uuid, WireString};
 
 structures! {
-    /// Positions to store.
+    /// Commits offsets for a group.
     OffsetCommitRequest {
         group_id: WireString [0..];
         generation_id_or_member_epoch: i32 [1..] default [-1];
         member_id: WireString [1..];
-        group_instance_id: Option<WireString> [7..] null [7..] or refuse;
+        group_instance_id: Option<WireString> [7..] null [7..] or reject;
         retention_time_ms: i64 [2..=4] default [-1];
         topics: Vec<OffsetCommitRequestTopic> [0..];
     }
 
     /// The partitions of one topic.
     OffsetCommitRequestTopic {
-        name: WireString [0..=9] or refuse;
-        topic_id: Uuid [10..] or refuse;
+        name: WireString [0..=9] or reject;
+        topic_id: Uuid [10..] or reject;
         partitions: Vec<OffsetCommitRequestPartition> [0..];
     }
 
-    /// The position in one partition.
+    /// The offset to commit for one partition.
     OffsetCommitRequestPartition {
         partition_index: i32 [0..];
         committed_offset: i64 [0..];
@@ -49,13 +49,14 @@ structures! {
         error_code: ErrorCode [0..];
     }
 
-    /// Asks for stored positions: of one group up to version 7, of several from 8 on (KIP-709).
+    /// Requests committed offsets, for one group up to version 7 and for multiple groups since
+    /// version 8 (KIP-709).
     OffsetFetchRequest {
-        group_id: WireString [0..=7] or refuse;
-        /// `None` asks for all, from version 2 on.
+        group_id: WireString [0..=7] or reject;
+        /// `None` requests all topics (since version 2).
         topics: Option<Vec<OffsetFetchRequestTopic>> [0..=7] null [2..=7];
-        groups: Vec<OffsetFetchRequestGroup> [8..] or refuse;
-        require_stable: bool [7..] or refuse;
+        groups: Vec<OffsetFetchRequestGroup> [8..] or reject;
+        require_stable: bool [7..] or reject;
     }
 
     /// The partitions of one topic, up to version 7.
@@ -69,18 +70,18 @@ structures! {
         group_id: WireString [8..];
         member_id: Option<WireString> [9..] null [9..];
         member_epoch: i32 [9..] default [-1];
-        /// `None` asks for all.
+        /// `None` requests all topics.
         topics: Option<Vec<OffsetFetchRequestTopics>> [8..] null [8..];
     }
 
     /// The partitions of one topic, from version 8 on.
     OffsetFetchRequestTopics {
-        name: WireString [8..=9] or refuse;
-        topic_id: Uuid [10..] or refuse;
+        name: WireString [8..=9] or reject;
+        topic_id: Uuid [10..] or reject;
         partition_indexes: Vec<i32> [8..];
     }
 
-    /// Stored positions.
+    /// The committed offsets.
     OffsetFetchResponse {
         throttle_time_ms: i32 [3..];
         topics: Vec<OffsetFetchResponseTopic> [0..=7];
@@ -94,8 +95,8 @@ structures! {
         partitions: Vec<OffsetFetchResponsePartition> [0..=7];
     }
 
-    /// The position in one partition, up to version 7. Offset -1 without an error says that none
-    /// is stored, also for an unknown group.
+    /// The committed offset of one partition, up to version 7. Offset -1 without an error means
+    /// that no offset is committed or the group is unknown.
     OffsetFetchResponsePartition {
         partition_index: i32 [0..=7];
         committed_offset: i64 [0..=7] default [-1];
@@ -118,8 +119,8 @@ structures! {
         partitions: Vec<OffsetFetchResponsePartitions> [8..];
     }
 
-    /// The position in one partition, from version 8 on. Offset -1 without an error says that none
-    /// is stored, also for an unknown group.
+    /// The committed offset of one partition, since version 8. Offset -1 without an error means
+    /// that no offset is committed or the group is unknown.
     OffsetFetchResponsePartitions {
         partition_index: i32 [8..];
         committed_offset: i64 [8..] default [-1];
@@ -128,7 +129,7 @@ structures! {
         error_code: ErrorCode [8..];
     }
 
-    /// Removes positions of a group (KIP-496).
+    /// Deletes committed offsets of a group (KIP-496).
     OffsetDeleteRequest {
         group_id: WireString [0..];
         topics: Vec<OffsetDeleteRequestTopic> [0..];

@@ -1,4 +1,5 @@
-//! What partitions and their logs hold: DescribeTopicPartitions, DescribeLogDirs, DescribeProducers.
+//! Partitions and log directories: DescribeTopicPartitions, DescribeLogDirs, DescribeProducers,
+//! AlterReplicaLogDirs.
 
 use crate::definition::structures;
 use crate::error_code::ErrorCode;
@@ -6,9 +7,9 @@ use crate::messages::AUTHORIZED_OPERATIONS_UNKNOWN;
 use crate::primitives::{Uuid, WireString};
 
 structures! {
-    /// Asks for topics and their partitions, part by part (KIP-966).
+    /// Requests one page of topics and partitions (KIP-966).
     DescribeTopicPartitionsRequest {
-        /// An empty list asks for all.
+        /// An empty list requests all topics.
         topics: Vec<DescribeTopicPartitionsRequestTopic> [0..];
         response_partition_limit: i32 [0..] default [2_000];
         cursor: Option<TopicPartitionsCursor> [0..] null [0..];
@@ -19,17 +20,17 @@ structures! {
         name: WireString [0..];
     }
 
-    /// Where to go on.
+    /// The first partition of a page.
     TopicPartitionsCursor {
         topic_name: WireString [0..];
         partition_index: i32 [0..];
     }
 
-    /// Topics and their partitions, in order of their names.
+    /// Topics and their partitions, ordered by topic name.
     DescribeTopicPartitionsResponse {
         throttle_time_ms: i32 [0..];
         topics: Vec<DescribeTopicPartitionsResponseTopic> [0..];
-        /// `None` once there is no more.
+        /// `None` on the last page.
         next_cursor: Option<TopicPartitionsCursor> [0..] null [0..];
     }
 
@@ -51,15 +52,16 @@ structures! {
         leader_epoch: i32 [0..] default [-1];
         replica_nodes: Vec<i32> [0..];
         isr_nodes: Vec<i32> [0..];
-        /// Never sent as null, on which the Java admin client throws; so too the next one.
+        /// This field and `last_known_elr` are never encoded as null, because the Java admin client
+        /// would throw an exception.
         eligible_leader_replicas: Vec<i32> [0..] null [0..];
         last_known_elr: Vec<i32> [0..] null [0..];
         offline_replicas: Vec<i32> [0..];
     }
 
-    /// Asks what the broker keeps, and where.
+    /// Requests a broker's log directories and their replicas.
     DescribeLogDirsRequest {
-        /// `None` asks for all.
+        /// `None` requests all topics.
         topics: Option<Vec<DescribableLogDirTopic>> [0..] null [0..];
     }
 
@@ -69,14 +71,14 @@ structures! {
         partitions: Vec<i32> [0..];
     }
 
-    /// The folders that logs lie in.
+    /// The broker's log directories.
     DescribeLogDirsResponse {
         throttle_time_ms: i32 [0..];
         error_code: ErrorCode [3..];
         results: Vec<DescribeLogDirsResult> [0..];
     }
 
-    /// A folder, its logs and its room.
+    /// A log directory with its replicas, capacity and free space.
     DescribeLogDirsResult {
         error_code: ErrorCode [0..];
         log_dir: WireString [0..];
@@ -92,18 +94,18 @@ structures! {
         partitions: Vec<DescribeLogDirsPartition> [0..];
     }
 
-    /// A log.
+    /// The log of one partition.
     DescribeLogDirsPartition {
         partition_index: i32 [0..];
-        /// In bytes.
+        /// Size of the log in bytes.
         partition_size: i64 [0..];
-        /// Committed records that the log lacks.
+        /// Number of committed records missing from the log.
         offset_lag: i64 [0..];
-        /// Whether it is to take the place of a log in another folder.
+        /// Whether this log will replace the current log in another directory.
         is_future_key: bool [0..];
     }
 
-    /// Asks who publishes to partitions (KIP-664).
+    /// Requests the active producers of partitions (KIP-664).
     DescribeProducersRequest {
         topics: Vec<DescribeProducersRequestTopic> [0..];
     }
@@ -134,7 +136,7 @@ structures! {
         active_producers: Vec<ProducerDescription> [0..];
     }
 
-    /// A producer, as a partition knows it.
+    /// The state of a producer in one partition.
     ProducerDescription {
         producer_id: i64 [0..];
         producer_epoch: i32 [0..];

@@ -1,5 +1,5 @@
-//! The messages, in the notation of the module `definition`. Field names, order and version ranges
-//! follow Apache Kafka's public protocol description; each structure says what it is for.
+//! Message schemas, in the syntax of the `definition` module. Field names, order and version ranges
+//! follow the public Apache Kafka protocol specification.
 
 mod access;
 mod cluster;

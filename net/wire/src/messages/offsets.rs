@@ -1,11 +1,11 @@
-//! Offsets of a log and ids of producers: ListOffsets, OffsetForLeaderEpoch, InitProducerId.
+//! Offset lookups and producer ids: ListOffsets, OffsetForLeaderEpoch, InitProducerId.
 
 use crate::definition::structures;
 use crate::error_code::ErrorCode;
 use crate::primitives::WireString;
 
 structures! {
-    /// Asks for the offset at a time.
+    /// Looks up offsets by timestamp.
     ListOffsetsRequest {
         replica_id: i32 [0..] default [-1];
         isolation_level: i8 [2..];
@@ -19,9 +19,14 @@ structures! {
         partitions: Vec<ListOffsetsPartition> [0..];
     }
 
-    /// One partition. Below zero the time has a meaning of its own: -1 the end, -2 the start, -3
-    /// the largest timestamp (version 7), -4 the local start (8), -5 the end of the tiered part (9),
-    /// -6 the first offset that is waiting for upload (11).
+    /// One partition. Negative timestamps select special offsets:
+    ///
+    /// - -1: the latest offset
+    /// - -2: the earliest offset
+    /// - -3: the offset with the largest timestamp (since version 7)
+    /// - -4: the earliest local offset (since version 8)
+    /// - -5: the latest tiered offset (since version 9)
+    /// - -6: the earliest offset pending upload (since version 11)
     ListOffsetsPartition {
         partition_index: i32 [0..];
         current_leader_epoch: i32 [4..] default [-1];
@@ -49,7 +54,7 @@ structures! {
         leader_epoch: i32 [4..] default [-1];
     }
 
-    /// Asks where epochs end (KIP-101, KIP-320).
+    /// Requests the end offsets of leader epochs (KIP-101, KIP-320).
     OffsetForLeaderEpochRequest {
         /// -1 for a consumer, -2 for unknown.
         replica_id: i32 [3..] default [-2];
@@ -62,14 +67,14 @@ structures! {
         partitions: Vec<OffsetForLeaderPartition> [0..];
     }
 
-    /// One partition and the epoch asked about.
+    /// A partition and the leader epoch to look up.
     OffsetForLeaderPartition {
         partition: i32 [0..];
         current_leader_epoch: i32 [2..] default [-1];
         leader_epoch: i32 [0..];
     }
 
-    /// Where epochs end.
+    /// The end offsets of the requested epochs.
     OffsetForLeaderEpochResponse {
         throttle_time_ms: i32 [2..];
         topics: Vec<OffsetForLeaderTopicResult> [0..];
@@ -81,7 +86,7 @@ structures! {
         partitions: Vec<LeaderEpochEndOffset> [0..];
     }
 
-    /// The end of the largest epoch not above the one asked about.
+    /// The end offset of the largest epoch that does not exceed the requested epoch.
     LeaderEpochEndOffset {
         error_code: ErrorCode [0..];
         partition: i32 [0..];
@@ -89,12 +94,12 @@ structures! {
         end_offset: i64 [0..] default [-1];
     }
 
-    /// Asks for a producer id, or for a higher epoch of one (KIP-98, KIP-360).
+    /// Requests a new producer id, or an epoch bump for an existing one (KIP-98, KIP-360).
     InitProducerIdRequest {
         transactional_id: Option<WireString> [0..] null [0..];
         transaction_timeout_ms: i32 [0..];
-        producer_id: i64 [3..] default [-1] or refuse;
-        producer_epoch: i16 [3..] default [-1] or refuse;
+        producer_id: i64 [3..] default [-1] or reject;
+        producer_epoch: i16 [3..] default [-1] or reject;
     }
 
     /// The producer id and its epoch.

@@ -1,14 +1,15 @@
-//! Produce.
+//! The Produce request and response.
 
 use crate::definition::structures;
 use crate::error_code::ErrorCode;
 use crate::primitives::{Records, Uuid, WireString};
 
 structures! {
-    /// Record batches to append. Versions 0 to 2 carry older batch formats and are not built.
+    /// Record batches to append. Versions 0 to 2 use legacy message formats and are not supported.
     ProduceRequest {
-        transactional_id: Option<WireString> [3..] null [3..] or refuse;
-        /// 0 for no answer, 1 and -1 for an answer; others are INVALID_REQUIRED_ACKS.
+        transactional_id: Option<WireString> [3..] null [3..] or reject;
+        /// 1 and -1 request a response, and 0 does not. Other values fail with
+        /// INVALID_REQUIRED_ACKS.
         acks: i16 [0..];
         timeout_ms: i32 [0..];
         topic_data: Vec<TopicProduceData> [0..];
@@ -16,8 +17,8 @@ structures! {
 
     /// The partitions of one topic.
     TopicProduceData {
-        name: WireString [0..=12] or refuse;
-        topic_id: Uuid [13..] or refuse;
+        name: WireString [0..=12] or reject;
+        topic_id: Uuid [13..] or reject;
         partition_data: Vec<PartitionProduceData> [0..];
     }
 
@@ -47,7 +48,7 @@ structures! {
         index: i32 [0..];
         error_code: ErrorCode [0..];
         base_offset: i64 [0..];
-        /// -1 unless the topic stamps its own time.
+        /// -1 unless the topic uses `LogAppendTime`.
         log_append_time_ms: i64 [2..] default [-1];
         log_start_offset: i64 [5..] default [-1];
         record_errors: Vec<BatchIndexAndErrorMessage> [8..];
@@ -55,19 +56,19 @@ structures! {
         current_leader: LeaderIdAndEpoch [10..] tag [0];
     }
 
-    /// A record that caused its batch to be refused (KIP-467).
+    /// A record that caused its batch to be rejected (KIP-467).
     BatchIndexAndErrorMessage {
         batch_index: i32 [8..];
         batch_index_error_message: Option<WireString> [8..] null [8..];
     }
 
-    /// The leader that the broker knows (KIP-951, in Fetch KIP-595).
+    /// The current leader according to the responding broker (KIP-951; KIP-595 for Fetch).
     LeaderIdAndEpoch {
         leader_id: i32 [0..] default [-1];
         leader_epoch: i32 [0..] default [-1];
     }
 
-    /// The address of a node that leads a partition of this answer (KIP-951).
+    /// The address of a partition leader referenced in the response (KIP-951).
     NodeEndpoint {
         node_id: i32 [10..];
         host: WireString [10..];

@@ -1,13 +1,14 @@
-//! Who leads and who keeps partitions: ElectLeaders, AlterPartitionReassignments, ListPartitionReassignments.
+//! Leader election and reassignment: ElectLeaders, AlterPartitionReassignments,
+//! ListPartitionReassignments.
 
 use crate::definition::structures;
 use crate::error_code::ErrorCode;
 use crate::primitives::WireString;
 
 structures! {
-    /// Asks for leaders (KIP-183, KIP-460).
+    /// Triggers leader elections (KIP-183, KIP-460).
     ElectLeadersRequest {
-        /// 0 for the preferred leader, 1 for any replica, at the risk of losing records.
+        /// 0 for a preferred election, or 1 for an unclean election, which can lose records.
         election_type: i8 [1..];
         /// `None` for all partitions.
         topic_partitions: Option<Vec<ElectLeadersTopic>> [0..] null [0..];
@@ -40,7 +41,7 @@ structures! {
         error_message: Option<WireString> [0..] null [0..];
     }
 
-    /// Gives partitions to other brokers (KIP-455).
+    /// Reassigns partitions to other brokers (KIP-455).
     AlterPartitionReassignmentsRequest {
         timeout_ms: i32 [0..] default [60_000];
         /// Whether the number of replicas may change (KIP-860).
@@ -54,10 +55,10 @@ structures! {
         partitions: Vec<ReassignablePartition> [0..];
     }
 
-    /// Who is to keep one partition.
+    /// The target replicas of one partition.
     ReassignablePartition {
         partition_index: i32 [0..];
-        /// `None` ends what is under way.
+        /// `None` cancels the ongoing reassignment.
         replicas: Option<Vec<i32>> [0..] null [0..];
     }
 
@@ -83,7 +84,7 @@ structures! {
         error_message: Option<WireString> [0..] null [0..];
     }
 
-    /// Asks which partitions are on their way to other brokers (KIP-455).
+    /// Lists ongoing reassignments (KIP-455).
     ListPartitionReassignmentsRequest {
         timeout_ms: i32 [0..] default [60_000];
         /// `None` for all partitions.
@@ -96,7 +97,7 @@ structures! {
         partition_indexes: Vec<i32> [0..];
     }
 
-    /// The partitions that are on their way.
+    /// The ongoing reassignments.
     ListPartitionReassignmentsResponse {
         throttle_time_ms: i32 [0..];
         error_code: ErrorCode [0..];
@@ -104,13 +105,13 @@ structures! {
         topics: Vec<OngoingTopicReassignment> [0..];
     }
 
-    /// Partitions of one topic that are on their way.
+    /// The ongoing reassignments of one topic.
     OngoingTopicReassignment {
         name: WireString [0..];
         partitions: Vec<OngoingPartitionReassignment> [0..];
     }
 
-    /// Who keeps a partition, who will, and who will not.
+    /// The current replicas of a partition, and those being added and removed.
     OngoingPartitionReassignment {
         partition_index: i32 [0..];
         replicas: Vec<i32> [0..];

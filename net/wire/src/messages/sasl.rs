@@ -12,19 +12,19 @@ structures! {
         mechanism: WireString [0..];
     }
 
-    /// Whether the mechanism is served.
+    /// Reports whether the mechanism is enabled.
     SaslHandshakeResponse {
         error_code: ErrorCode [0..];
-        /// Listed on success too: clients read them.
+        /// The enabled mechanisms. Also included on success, because clients read them.
         mechanisms: Vec<WireString> [0..];
     }
 
-    /// One message of the mechanism (KIP-152).
+    /// A client message in the SASL exchange (KIP-152).
     SaslAuthenticateRequest {
         auth_bytes: Bytes [0..];
     }
 
-    /// The mechanism's answer.
+    /// A server message in the SASL exchange.
     SaslAuthenticateResponse {
         error_code: ErrorCode [0..];
         error_message: Option<WireString> [0..] null [0..];

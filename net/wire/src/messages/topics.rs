@@ -9,15 +9,15 @@ structures! {
     CreateTopicsRequest {
         topics: Vec<CreatableTopic> [0..];
         timeout_ms: i32 [0..] default [60_000];
-        validate_only: bool [1..] or refuse;
+        validate_only: bool [1..] or reject;
     }
 
     /// A topic to create.
     CreatableTopic {
         name: WireString [0..];
-        /// -1 for the broker's default, or where `assignments` say it.
+        /// -1 to use the broker's default or derive the value from `assignments`.
         num_partitions: i32 [0..];
-        /// -1 for the broker's default, or where `assignments` say it.
+        /// -1 to use the broker's default or derive the value from `assignments`.
         replication_factor: i16 [0..];
         assignments: Vec<CreatableReplicaAssignment> [0..];
         configs: Vec<CreatableTopicConfig> [0..];
@@ -50,7 +50,8 @@ structures! {
         topic_config_error_code: ErrorCode [5..] tag [0];
         num_partitions: i32 [5..] default [-1];
         replication_factor: i16 [5..] default [-1];
-        /// Never sent as null, on which the Java admin client throws; null from others is empty.
+        /// Never encoded as null, because the Java admin client would throw an exception. Null is
+        /// decoded as empty.
         configs: Vec<CreatableTopicConfigs> [5..] null [5..];
     }
 
@@ -65,12 +66,12 @@ structures! {
 
     /// Topics to delete.
     DeleteTopicsRequest {
-        topics: Vec<DeleteTopicState> [6..] or refuse;
-        topic_names: Vec<WireString> [0..=5] or refuse;
+        topics: Vec<DeleteTopicState> [6..] or reject;
+        topic_names: Vec<WireString> [0..=5] or reject;
         timeout_ms: i32 [0..];
     }
 
-    /// A topic by name, or by id where the name is null.
+    /// A topic identified by name, or by id if the name is null.
     DeleteTopicState {
         name: Option<WireString> [6..] null [6..];
         topic_id: Uuid [6..];
@@ -90,14 +91,14 @@ structures! {
         error_message: Option<WireString> [5..] null [5..];
     }
 
-    /// Topics that get more partitions.
+    /// Adds partitions to topics.
     CreatePartitionsRequest {
         topics: Vec<CreatePartitionsTopic> [0..];
         timeout_ms: i32 [0..];
         validate_only: bool [0..];
     }
 
-    /// The new count of partitions of one topic.
+    /// The new partition count of one topic.
     CreatePartitionsTopic {
         name: WireString [0..];
         count: i32 [0..];
@@ -134,7 +135,7 @@ structures! {
         partitions: Vec<DeleteRecordsPartition> [0..];
     }
 
-    /// The new first offset; -1 for the high watermark.
+    /// The new log start offset of one partition, or -1 for the high watermark.
     DeleteRecordsPartition {
         partition_index: i32 [0..];
         offset: i64 [0..];

@@ -1,4 +1,4 @@
-//! The protocol's primitive types and how they stand in bytes.
+//! The protocol's primitive types and their encodings.
 
 mod reader;
 mod records;
@@ -11,5 +11,5 @@ pub use reader::Reader;
 pub use records::Records;
 pub use string::WireString;
 pub use uuid::Uuid;
-pub use value::{Form, Value};
+pub use value::{Encoding, Value};
 pub use writer::{EncodedBytes, FRAME_LENGTH_BYTES, Writer};

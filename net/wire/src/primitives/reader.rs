@@ -1,10 +1,10 @@
-//! Bounded reading of the protocol's primitive types.
+//! Bounded decoding of the protocol's primitive types.
 //!
 //! Invariants:
-//! 1. `position <= end <= bytes.len()`: nothing outside the current section can be read.
-//! 2. No memory is reserved for a claimed length before that length has been checked against the
-//!    bytes that remain and against [`DecodeLimits`].
-//! 3. The elements that all arrays of one reader may claim only ever fall.
+//! 1. `position <= end <= bytes.len()`, so reads are confined to the current section.
+//! 2. A declared length is checked against the remaining input and [`DecodeLimits`] before memory
+//!    is allocated for it.
+//! 3. All arrays of one reader share an element budget, which never increases.
 
 use core::ops::Range;
 
@@ -25,7 +25,7 @@ pub struct Reader {
 }
 
 impl Reader {
-    /// Starts at the first of `bytes`.
+    /// Creates a reader at the start of `bytes`.
     pub fn new(bytes: Bytes, limits: DecodeLimits) -> Self {
         let end = bytes.len();
         Self {
@@ -42,7 +42,7 @@ impl Reader {
         self.end - self.position
     }
 
-    /// Everything that is left, without a copy.
+    /// Returns the unread bytes without copying.
     pub fn into_rest(self) -> Bytes {
         self.bytes.slice(self.position..self.end)
     }
@@ -51,7 +51,7 @@ impl Reader {
     pub fn finish(&self) -> Result<(), DecodeError> {
         match self.remaining() {
             0 => Ok(()),
-            left => Err(DecodeError::TrailingBytes(left)),
+            unread => Err(DecodeError::TrailingBytes(unread)),
         }
     }
 
@@ -79,37 +79,37 @@ impl Reader {
             })
     }
 
-    /// One byte; anything but zero is true.
+    /// Reads a one-byte boolean. Any nonzero value is true.
     pub fn read_bool(&mut self) -> Result<bool, DecodeError> {
         Ok(self.read_i8()? != 0)
     }
 
-    /// A signed 8-bit integer.
+    /// Reads a signed 8-bit integer.
     pub fn read_i8(&mut self) -> Result<i8, DecodeError> {
         self.read_fixed().map(i8::from_be_bytes)
     }
 
-    /// A signed 16-bit integer.
+    /// Reads a big-endian signed 16-bit integer.
     pub fn read_i16(&mut self) -> Result<i16, DecodeError> {
         self.read_fixed().map(i16::from_be_bytes)
     }
 
-    /// A signed 32-bit integer.
+    /// Reads a big-endian signed 32-bit integer.
     pub fn read_i32(&mut self) -> Result<i32, DecodeError> {
         self.read_fixed().map(i32::from_be_bytes)
     }
 
-    /// A signed 64-bit integer.
+    /// Reads a big-endian signed 64-bit integer.
     pub fn read_i64(&mut self) -> Result<i64, DecodeError> {
         self.read_fixed().map(i64::from_be_bytes)
     }
 
-    /// A 16-byte identifier.
+    /// Reads a 16-byte UUID.
     pub fn read_uuid(&mut self) -> Result<Uuid, DecodeError> {
         self.read_fixed().map(Uuid)
     }
 
-    /// An unsigned base-128 integer of at most 5 bytes.
+    /// Reads an unsigned varint of at most 5 bytes.
     pub fn read_uvarint(&mut self) -> Result<u32, DecodeError> {
         if let Some(&byte) = self
             .bytes
@@ -135,13 +135,13 @@ impl Reader {
         Err(DecodeError::VarintOverflow)
     }
 
-    /// A zigzag base-128 integer of at most 5 bytes.
+    /// Reads a zigzag varint of at most 5 bytes.
     pub fn read_varint(&mut self) -> Result<i32, DecodeError> {
         let raw = self.read_uvarint()?;
         Ok((raw >> 1).cast_signed() ^ -((raw & 1).cast_signed()))
     }
 
-    /// A zigzag base-128 integer of at most 10 bytes.
+    /// Reads a zigzag varint of at most 10 bytes.
     pub fn read_varlong(&mut self) -> Result<i64, DecodeError> {
         let mut value = 0_u64;
         for shift in (0..70).step_by(7) {
@@ -158,7 +158,8 @@ impl Reader {
         Err(DecodeError::VarintOverflow)
     }
 
-    /// A length prefix: `None` is null. `wide` chooses 32 over 16 bits in the older form.
+    /// Reads a length prefix, returning `None` for null. In non-flexible versions, `wide` selects
+    /// 32 bits instead of 16.
     fn read_length(&mut self, flexible: bool, wide: bool) -> Result<Option<usize>, DecodeError> {
         if flexible {
             let raw = self.read_uvarint()?;
@@ -177,7 +178,7 @@ impl Reader {
         }
     }
 
-    /// A string or null; compact when `flexible`.
+    /// Reads a nullable string, in the compact encoding if `flexible`.
     pub fn read_nullable_string(
         &mut self,
         flexible: bool,
@@ -189,14 +190,14 @@ impl Reader {
         WireString::from_utf8(self.bytes.slice(start..start + length)).map(Some)
     }
 
-    /// A byte field or null, with a 32-bit length; compact when `flexible`.
+    /// Reads a nullable byte field with a 32-bit length, or a compact length if `flexible`.
     pub fn read_nullable_bytes(&mut self, flexible: bool) -> Result<Option<Bytes>, DecodeError> {
         let range = self.skip_nullable_bytes(flexible)?;
         Ok(range.map(|range| self.bytes.slice(range)))
     }
 
-    /// Steps over a byte field or null and tells where it lies in the frame, without taking a
-    /// reference to it.
+    /// Skips a nullable byte field and returns its range in the frame, without updating the frame's
+    /// reference count.
     pub(crate) fn skip_nullable_bytes(
         &mut self,
         flexible: bool,
@@ -208,13 +209,14 @@ impl Reader {
         Ok(Some(start..start + length))
     }
 
-    /// A part of the frame that [`Reader::skip_nullable_bytes`] stepped over.
+    /// Returns the bytes of a range from [`Reader::skip_nullable_bytes`].
     pub(crate) fn slice(&self, range: Range<usize>) -> Bytes {
         self.bytes.slice(range)
     }
 
-    /// The length of an array whose elements take at least `element_bytes_min` bytes each; `None`
-    /// is null. A returned length has been checked (invariant 2) and charged (invariant 3).
+    /// Reads the length of an array whose elements take at least `element_bytes_min` bytes each.
+    /// Returns `None` for null. The length is validated (invariant 2) and deducted from the element
+    /// budget (invariant 3).
     pub fn read_array_length(
         &mut self,
         flexible: bool,
@@ -244,8 +246,9 @@ impl Reader {
         Ok(Some(elements))
     }
 
-    /// A section of tagged fields (KIP-482). `read_known` reads the field of a tag that it knows,
-    /// with the reader confined to that field, and says whether it did; others are skipped.
+    /// Reads a tagged-field section (KIP-482). Calls `read_known` for each tag, with the reader
+    /// confined to that field. The callback returns true if it decoded the field, or false to skip
+    /// it.
     pub fn read_tagged_fields(
         &mut self,
         mut read_known: impl FnMut(u32, &mut Self) -> Result<bool, DecodeError>,
@@ -267,11 +270,11 @@ impl Reader {
             let section_end = core::mem::replace(&mut self.end, field_end);
             self.position = field_end - length;
             let known = read_known(tag, self);
-            let left = self.remaining();
+            let unread = self.remaining();
             self.position = field_end;
             self.end = section_end;
-            if known? && left > 0 {
-                return Err(DecodeError::TaggedFieldSize { tag, left });
+            if known? && unread > 0 {
+                return Err(DecodeError::TaggedFieldSize { tag, unread });
             }
         }
         Ok(())

@@ -2,32 +2,32 @@
 
 use bytes::Bytes;
 
-/// The record batches of one partition: whole batches, end to end, in one piece as decoded or in
-/// several as a broker reads them from its cache. They are never copied by this crate.
+/// The concatenated record batches of one partition. Decoding yields one chunk, while a broker may
+/// supply several from its cache. Encoding and decoding never copy them.
 #[derive(Debug, Clone, Default)]
 pub enum Records {
-    /// Nothing.
+    /// No batches.
     #[default]
     Empty,
-    /// One piece.
-    Piece(Bytes),
-    /// Several pieces that follow each other.
-    Pieces(Vec<Bytes>),
+    /// One contiguous chunk.
+    Chunk(Bytes),
+    /// Multiple consecutive chunks.
+    Chunks(Vec<Bytes>),
 }
 
 impl Records {
-    /// The pieces in order.
-    pub fn pieces(&self) -> &[Bytes] {
+    /// The chunks in order.
+    pub fn chunks(&self) -> &[Bytes] {
         match self {
             Self::Empty => &[],
-            Self::Piece(piece) => core::slice::from_ref(piece),
-            Self::Pieces(pieces) => pieces,
+            Self::Chunk(chunk) => core::slice::from_ref(chunk),
+            Self::Chunks(chunks) => chunks,
         }
     }
 
-    /// Bytes of all pieces together.
+    /// Total size in bytes.
     pub fn bytes_len(&self) -> usize {
-        self.pieces().iter().map(Bytes::len).sum()
+        self.chunks().iter().map(Bytes::len).sum()
     }
 
     /// Whether there are no bytes.
@@ -35,42 +35,43 @@ impl Records {
         self.bytes_len() == 0
     }
 
-    /// The records as one slice: free for one piece, as decoding gives it; a copy for several.
+    /// Returns the batches as one contiguous buffer. Copies only for [`Records::Chunks`], which
+    /// decoding never produces.
     pub fn to_bytes(&self) -> Bytes {
         match self {
             Self::Empty => Bytes::new(),
-            Self::Piece(piece) => piece.clone(),
-            Self::Pieces(pieces) => pieces.concat().into(),
+            Self::Chunk(chunk) => chunk.clone(),
+            Self::Chunks(chunks) => chunks.concat().into(),
         }
     }
 }
 
 impl From<Bytes> for Records {
-    fn from(piece: Bytes) -> Self {
-        if piece.is_empty() {
+    fn from(chunk: Bytes) -> Self {
+        if chunk.is_empty() {
             Self::Empty
         } else {
-            Self::Piece(piece)
+            Self::Chunk(chunk)
         }
     }
 }
 
 impl From<Vec<Bytes>> for Records {
-    fn from(pieces: Vec<Bytes>) -> Self {
-        Self::Pieces(pieces)
+    fn from(chunks: Vec<Bytes>) -> Self {
+        Self::Chunks(chunks)
     }
 }
 
 impl PartialEq for Records {
-    /// Compares contents, wherever the pieces are cut.
+    /// Compares contents, ignoring chunk boundaries.
     fn eq(&self, other: &Self) -> bool {
         let bytes = |records: &Self| -> usize { records.bytes_len() };
         bytes(self) == bytes(other)
             && self
-                .pieces()
+                .chunks()
                 .iter()
                 .flatten()
-                .eq(other.pieces().iter().flatten())
+                .eq(other.chunks().iter().flatten())
     }
 }
 

@@ -1,4 +1,4 @@
-//! A string that is a checked slice of the frame it came in.
+//! A validated UTF-8 slice of a frame.
 
 use core::fmt;
 use core::ops::Deref;
@@ -7,17 +7,17 @@ use bytes::Bytes;
 
 use crate::error::DecodeError;
 
-/// UTF-8 text that shares the frame's memory: decoding one and cloning one allocate nothing.
+/// A UTF-8 string that shares the frame's memory, so decoding and cloning do not allocate.
 ///
-/// A held `WireString` keeps its whole frame alive. State that outlives the request keeps a
-/// [`detached`](Self::detached) copy.
+/// A `WireString` keeps its entire frame alive. Store a [`detached`](Self::detached) copy in state
+/// that outlives the request.
 ///
-/// Invariant: the bytes are UTF-8, checked when the value is made.
+/// Invariant: the bytes are valid UTF-8, checked on construction.
 #[derive(Clone, Default, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct WireString(Bytes);
 
 impl WireString {
-    /// Text that is part of the program.
+    /// Wraps a static string without copying.
     pub const fn from_static(text: &'static str) -> Self {
         Self(Bytes::from_static(text.as_bytes()))
     }
@@ -33,14 +33,14 @@ impl WireString {
         }
     }
 
-    /// The text.
+    /// Returns the contents as a string slice.
     pub fn as_str(&self) -> &str {
-        // The check repeats what the constructor proved; names are short, and an unchecked
-        // conversion would need `unsafe` away from the I/O edge.
+        // This repeats the constructor's validation. Names are short, and an unchecked conversion
+        // would require `unsafe` outside the I/O layer.
         core::str::from_utf8(&self.0).unwrap_or_default()
     }
 
-    /// The bytes of the text, for comparisons that need no characters.
+    /// Returns the underlying bytes, for comparisons that do not need UTF-8 validation.
     pub fn as_bytes(&self) -> &Bytes {
         &self.0
     }

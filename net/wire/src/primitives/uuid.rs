@@ -7,7 +7,7 @@ use core::fmt;
 pub struct Uuid(pub [u8; 16]);
 
 impl Uuid {
-    /// No id.
+    /// Represents an absent id.
     pub const ZERO: Self = Self([0; 16]);
 
     /// Whether this is [`Uuid::ZERO`].

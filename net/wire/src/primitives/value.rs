@@ -1,4 +1,4 @@
-//! How each field type is read and written in a given version.
+//! Version-dependent encoding and decoding of each field type.
 
 use bytes::Bytes;
 
@@ -11,27 +11,27 @@ use crate::primitives::{Reader, Records, Uuid, WireString, Writer};
 /// The version of a message and whether it is flexible (KIP-482): compact lengths and a section of
 /// tagged fields after each structure.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Form {
+pub struct Encoding {
     /// Version of the message.
     pub version: i16,
     /// Whether that version is flexible.
     pub flexible: bool,
 }
 
-/// A type that a field may have.
+/// A type that can be used as a message field.
 ///
-/// `nullable` says whether this field may be null in this version. A type without a null reads
-/// null as empty where null is allowed, and never writes it. A type with a null writes empty where
-/// null is not allowed, which is how the older versions spell absence.
+/// `nullable` indicates whether the field may be null in this version. A non-optional type decodes
+/// an allowed null as empty and never encodes null. An optional type encodes `None` as empty if
+/// null is not allowed, which is how older versions represent absence.
 pub trait Value: Sized {
-    /// Fewest bytes that one value takes, to check array lengths against.
+    /// Minimum encoded size in bytes, used to validate array lengths.
     const BYTES_MIN: usize = 1;
 
     /// Reads one value.
-    fn read(reader: &mut Reader, form: Form, nullable: bool) -> Result<Self, DecodeError>;
+    fn read(reader: &mut Reader, encoding: Encoding, nullable: bool) -> Result<Self, DecodeError>;
 
     /// Writes one value.
-    fn write(&self, writer: &mut Writer, form: Form, nullable: bool);
+    fn write(&self, writer: &mut Writer, encoding: Encoding, nullable: bool);
 }
 
 macro_rules! fixed_width_values {
@@ -40,12 +40,12 @@ macro_rules! fixed_width_values {
             const BYTES_MIN: usize = $bytes;
 
             #[inline]
-            fn read(reader: &mut Reader, _: Form, _: bool) -> Result<Self, DecodeError> {
+            fn read(reader: &mut Reader, _: Encoding, _: bool) -> Result<Self, DecodeError> {
                 reader.$read()
             }
 
             #[inline]
-            fn write(&self, writer: &mut Writer, _: Form, _: bool) {
+            fn write(&self, writer: &mut Writer, _: Encoding, _: bool) {
                 writer.$write(*self);
             }
         }
@@ -64,17 +64,17 @@ fixed_width_values! {
 impl Value for ErrorCode {
     const BYTES_MIN: usize = 2;
 
-    fn read(reader: &mut Reader, _: Form, _: bool) -> Result<Self, DecodeError> {
+    fn read(reader: &mut Reader, _: Encoding, _: bool) -> Result<Self, DecodeError> {
         reader.read_i16().map(Self)
     }
 
-    fn write(&self, writer: &mut Writer, _: Form, _: bool) {
+    fn write(&self, writer: &mut Writer, _: Encoding, _: bool) {
         writer.write_i16(self.0);
     }
 }
 
-/// Null as empty where it is allowed.
-fn or_empty<T: Default>(value: Option<T>, nullable: bool) -> Result<T, DecodeError> {
+/// Maps null to the empty value. Fails on null if the field is not nullable.
+fn null_as_empty<T: Default>(value: Option<T>, nullable: bool) -> Result<T, DecodeError> {
     match value {
         Some(value) => Ok(value),
         None if nullable => Ok(T::default()),
@@ -82,8 +82,8 @@ fn or_empty<T: Default>(value: Option<T>, nullable: bool) -> Result<T, DecodeErr
     }
 }
 
-/// Null only where it is allowed.
-fn if_nullable<T>(value: Option<T>, nullable: bool) -> Result<Option<T>, DecodeError> {
+/// Fails on null if the field is not nullable.
+fn check_nullable<T>(value: Option<T>, nullable: bool) -> Result<Option<T>, DecodeError> {
     if value.is_none() && !nullable {
         return Err(DecodeError::UnexpectedNull);
     }
@@ -91,105 +91,108 @@ fn if_nullable<T>(value: Option<T>, nullable: bool) -> Result<Option<T>, DecodeE
 }
 
 impl Value for WireString {
-    fn read(reader: &mut Reader, form: Form, nullable: bool) -> Result<Self, DecodeError> {
-        or_empty(reader.read_nullable_string(form.flexible)?, nullable)
+    fn read(reader: &mut Reader, encoding: Encoding, nullable: bool) -> Result<Self, DecodeError> {
+        null_as_empty(reader.read_nullable_string(encoding.flexible)?, nullable)
     }
 
-    fn write(&self, writer: &mut Writer, form: Form, _: bool) {
-        writer.write_nullable_string(Some(self.as_bytes()), form.flexible);
+    fn write(&self, writer: &mut Writer, encoding: Encoding, _: bool) {
+        writer.write_nullable_string(Some(self.as_bytes()), encoding.flexible);
     }
 }
 
 impl Value for Option<WireString> {
-    fn read(reader: &mut Reader, form: Form, nullable: bool) -> Result<Self, DecodeError> {
-        if_nullable(reader.read_nullable_string(form.flexible)?, nullable)
+    fn read(reader: &mut Reader, encoding: Encoding, nullable: bool) -> Result<Self, DecodeError> {
+        check_nullable(reader.read_nullable_string(encoding.flexible)?, nullable)
     }
 
-    fn write(&self, writer: &mut Writer, form: Form, nullable: bool) {
+    fn write(&self, writer: &mut Writer, encoding: Encoding, nullable: bool) {
         let absent = if nullable { None } else { Some(&[][..]) };
         let text = self.as_ref().map(|text| &text.as_bytes()[..]).or(absent);
-        writer.write_nullable_string(text, form.flexible);
+        writer.write_nullable_string(text, encoding.flexible);
     }
 }
 
 impl Value for Bytes {
-    fn read(reader: &mut Reader, form: Form, nullable: bool) -> Result<Self, DecodeError> {
-        or_empty(reader.read_nullable_bytes(form.flexible)?, nullable)
+    fn read(reader: &mut Reader, encoding: Encoding, nullable: bool) -> Result<Self, DecodeError> {
+        null_as_empty(reader.read_nullable_bytes(encoding.flexible)?, nullable)
     }
 
-    fn write(&self, writer: &mut Writer, form: Form, _: bool) {
-        writer.write_nullable_bytes(Some(self), form.flexible);
+    fn write(&self, writer: &mut Writer, encoding: Encoding, _: bool) {
+        writer.write_nullable_bytes(Some(self), encoding.flexible);
     }
 }
 
 impl Value for Records {
-    fn read(reader: &mut Reader, form: Form, nullable: bool) -> Result<Self, DecodeError> {
-        or_empty(reader.read_nullable_bytes(form.flexible)?, nullable).map(Self::from)
+    fn read(reader: &mut Reader, encoding: Encoding, nullable: bool) -> Result<Self, DecodeError> {
+        null_as_empty(reader.read_nullable_bytes(encoding.flexible)?, nullable).map(Self::from)
     }
 
-    fn write(&self, writer: &mut Writer, form: Form, _: bool) {
-        writer.write_records(self, form.flexible);
+    fn write(&self, writer: &mut Writer, encoding: Encoding, _: bool) {
+        writer.write_records(self, encoding.flexible);
     }
 }
 
-fn read_array<T: Value>(reader: &mut Reader, form: Form) -> Result<Option<Vec<T>>, DecodeError> {
-    let Some(length) = reader.read_array_length(form.flexible, T::BYTES_MIN)? else {
+fn read_array<T: Value>(
+    reader: &mut Reader,
+    encoding: Encoding,
+) -> Result<Option<Vec<T>>, DecodeError> {
+    let Some(length) = reader.read_array_length(encoding.flexible, T::BYTES_MIN)? else {
         return Ok(None);
     };
     let mut elements = Vec::with_capacity(length.min(ARRAY_RESERVE_ELEMENTS_MAX));
     for _ in 0..length {
-        elements.push(T::read(reader, form, false)?);
+        elements.push(T::read(reader, encoding, false)?);
     }
     Ok(Some(elements))
 }
 
-fn write_array<T: Value>(elements: &[T], writer: &mut Writer, form: Form) {
-    writer.write_length(Some(elements.len()), form.flexible);
+fn write_array<T: Value>(elements: &[T], writer: &mut Writer, encoding: Encoding) {
+    writer.write_length(Some(elements.len()), encoding.flexible);
     for element in elements {
-        element.write(writer, form, false);
+        element.write(writer, encoding, false);
     }
 }
 
 impl<T: Value> Value for Vec<T> {
-    fn read(reader: &mut Reader, form: Form, nullable: bool) -> Result<Self, DecodeError> {
-        or_empty(read_array(reader, form)?, nullable)
+    fn read(reader: &mut Reader, encoding: Encoding, nullable: bool) -> Result<Self, DecodeError> {
+        null_as_empty(read_array(reader, encoding)?, nullable)
     }
 
-    fn write(&self, writer: &mut Writer, form: Form, _: bool) {
-        write_array(self, writer, form);
+    fn write(&self, writer: &mut Writer, encoding: Encoding, _: bool) {
+        write_array(self, writer, encoding);
     }
 }
 
 impl<T: Value> Value for Option<Vec<T>> {
-    fn read(reader: &mut Reader, form: Form, nullable: bool) -> Result<Self, DecodeError> {
-        if_nullable(read_array(reader, form)?, nullable)
+    fn read(reader: &mut Reader, encoding: Encoding, nullable: bool) -> Result<Self, DecodeError> {
+        check_nullable(read_array(reader, encoding)?, nullable)
     }
 
-    fn write(&self, writer: &mut Writer, form: Form, nullable: bool) {
+    fn write(&self, writer: &mut Writer, encoding: Encoding, nullable: bool) {
         match self {
-            None if nullable => writer.write_length(None, form.flexible),
-            elements => write_array(elements.as_deref().unwrap_or_default(), writer, form),
+            None if nullable => writer.write_length(None, encoding.flexible),
+            elements => write_array(elements.as_deref().unwrap_or_default(), writer, encoding),
         }
     }
 }
 
-/// A structure that may be null: a byte says whether it follows.
+/// A nullable struct is preceded by a presence byte.
 impl Value for Option<TopicPartitionsCursor> {
-    fn read(reader: &mut Reader, form: Form, nullable: bool) -> Result<Self, DecodeError> {
+    fn read(reader: &mut Reader, encoding: Encoding, nullable: bool) -> Result<Self, DecodeError> {
         if nullable && reader.read_i8()? < 0 {
             return Ok(None);
         }
-        TopicPartitionsCursor::read(reader, form, false).map(Some)
+        TopicPartitionsCursor::read(reader, encoding, false).map(Some)
     }
 
-    fn write(&self, writer: &mut Writer, form: Form, nullable: bool) {
+    fn write(&self, writer: &mut Writer, encoding: Encoding, nullable: bool) {
         if nullable {
             writer.write_i8(if self.is_some() { 1 } else { -1 });
         }
         match self {
             None if nullable => {}
-            None => TopicPartitionsCursor::default().write(writer, form, false),
-            Some(cursor) => cursor.write(writer, form, false),
+            None => TopicPartitionsCursor::default().write(writer, encoding, false),
+            Some(cursor) => cursor.write(writer, encoding, false),
         }
     }
 }

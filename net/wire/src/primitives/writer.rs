@@ -1,40 +1,40 @@
-//! Writing the protocol's primitive types, with record bytes kept by reference.
+//! Encodes the protocol's primitive types. Record batches are spliced in by reference.
 //!
 //! Invariants:
-//! 1. Positions of spliced pieces never fall, and none lies inside a tagged field, whose length is
-//!    known only after its content.
-//! 2. After the first error the bytes are worthless; [`Writer::finish`] gives the error instead.
+//! 1. Splice positions never decrease. No splice is inside a tagged field, because that field's
+//!    length prefix is inserted after its content is written.
+//! 2. After the first error, the output is invalid and [`Writer::finish`] returns the error.
 
 use bytes::Bytes;
 
 use crate::error::EncodeError;
 use crate::primitives::{Records, Uuid};
 
-/// Builds one frame or body. The first error is kept and given by [`Writer::finish`], so that the
-/// writing itself reads straight through.
+/// Encodes one frame or body. The first error is deferred to [`Writer::finish`], so individual
+/// writes need no error handling.
 #[derive(Debug, Default)]
 pub struct Writer {
     buffer: Vec<u8>,
-    /// Pieces of others, each with the position in `buffer` before which it belongs.
+    /// Shared chunks, each with its insertion position in `buffer`.
     splices: Vec<(usize, Bytes)>,
     spliced_bytes: usize,
     framed: bool,
     error: Option<EncodeError>,
 }
 
-/// Bytes of the length that stands before each frame.
+/// Size of a frame's length prefix in bytes.
 pub const FRAME_LENGTH_BYTES: usize = 4;
 
-/// Bytes reserved when a frame is begun; most frames without records fit.
+/// Initial buffer capacity, sufficient for most frames excluding their records.
 const FRAME_RESERVE_BYTES: usize = 256;
 
 impl Writer {
-    /// A body without a frame length.
+    /// Creates a writer for a body without a length prefix.
     pub fn body() -> Self {
         Self::default()
     }
 
-    /// A frame: its length is filled in by [`Writer::finish`].
+    /// Creates a writer for a frame. [`Writer::finish`] fills in the length prefix.
     pub fn frame() -> Self {
         let mut writer = Self {
             buffer: Vec::with_capacity(FRAME_RESERVE_BYTES),
@@ -45,15 +45,16 @@ impl Writer {
         writer
     }
 
-    /// Notes the first reason why this message cannot be written.
-    pub fn refuse(&mut self, error: EncodeError) {
+    /// Records an encoding error. Only the first error is kept.
+    pub fn reject(&mut self, error: EncodeError) {
         self.error.get_or_insert(error);
     }
 
-    /// The finished bytes.
+    /// Returns the encoded bytes.
     ///
     /// # Errors
-    /// The first error met while writing, or a frame longer than its length field can say.
+    /// The first recorded error, or [`EncodeError::LengthOverflow`] if the frame is too long for
+    /// its length prefix.
     pub fn finish(mut self) -> Result<EncodedBytes, EncodeError> {
         let bytes_len = self.buffer.len() + self.spliced_bytes;
         if self.framed {
@@ -74,12 +75,12 @@ impl Writer {
         }
         let mut chunks = Vec::with_capacity(self.splices.len() * 2 + 1);
         let mut written = 0;
-        for (position, piece) in self.splices {
+        for (position, chunk) in self.splices {
             if position > written {
                 chunks.push(buffer.slice(written..position));
                 written = position;
             }
-            chunks.push(piece);
+            chunks.push(chunk);
         }
         if written < buffer.len() {
             chunks.push(buffer.slice(written..));
@@ -87,37 +88,37 @@ impl Writer {
         Ok(EncodedBytes { chunks, bytes_len })
     }
 
-    /// One byte.
+    /// Writes a one-byte boolean.
     pub fn write_bool(&mut self, value: bool) {
         self.buffer.push(u8::from(value));
     }
 
-    /// A signed 8-bit integer.
+    /// Writes a signed 8-bit integer.
     pub fn write_i8(&mut self, value: i8) {
         self.buffer.extend_from_slice(&value.to_be_bytes());
     }
 
-    /// A signed 16-bit integer.
+    /// Writes a big-endian signed 16-bit integer.
     pub fn write_i16(&mut self, value: i16) {
         self.buffer.extend_from_slice(&value.to_be_bytes());
     }
 
-    /// A signed 32-bit integer.
+    /// Writes a big-endian signed 32-bit integer.
     pub fn write_i32(&mut self, value: i32) {
         self.buffer.extend_from_slice(&value.to_be_bytes());
     }
 
-    /// A signed 64-bit integer.
+    /// Writes a big-endian signed 64-bit integer.
     pub fn write_i64(&mut self, value: i64) {
         self.buffer.extend_from_slice(&value.to_be_bytes());
     }
 
-    /// A 16-byte identifier.
+    /// Writes a 16-byte UUID.
     pub fn write_uuid(&mut self, value: Uuid) {
         self.buffer.extend_from_slice(&value.0);
     }
 
-    /// An unsigned base-128 integer.
+    /// Writes an unsigned varint.
     pub fn write_uvarint(&mut self, value: u32) {
         if value < 0x80 {
             self.buffer.push(value as u8);
@@ -127,12 +128,12 @@ impl Writer {
         self.buffer.extend_from_slice(&bytes[..length]);
     }
 
-    /// A zigzag base-128 integer.
+    /// Writes a 32-bit zigzag varint.
     pub fn write_varint(&mut self, value: i32) {
         self.write_uvarint(((value << 1) ^ (value >> 31)).cast_unsigned());
     }
 
-    /// A zigzag base-128 integer of 64 bits.
+    /// Writes a 64-bit zigzag varint.
     pub fn write_varlong(&mut self, value: i64) {
         let mut rest = ((value << 1) ^ (value >> 63)).cast_unsigned();
         while rest >= 0x80 {
@@ -144,12 +145,12 @@ impl Writer {
 
     fn length_i32(&mut self, length: usize) -> i32 {
         i32::try_from(length).unwrap_or_else(|_| {
-            self.refuse(EncodeError::LengthOverflow { length });
+            self.reject(EncodeError::LengthOverflow { length });
             0
         })
     }
 
-    /// The length of an array or byte field; `None` is null.
+    /// Writes the length of an array or byte field. `None` encodes null.
     pub fn write_length(&mut self, length: Option<usize>, flexible: bool) {
         match (length, flexible) {
             (None, true) => self.write_uvarint(0),
@@ -165,8 +166,8 @@ impl Writer {
         }
     }
 
-    /// A string or null; compact when `flexible`. Strings longer than 32,767 bytes are refused in
-    /// both forms, as Kafka does.
+    /// Writes a nullable string, in the compact encoding if `flexible`. As in Kafka, both encodings
+    /// reject strings longer than 32,767 bytes.
     pub fn write_nullable_string(&mut self, text: Option<&[u8]>, flexible: bool) {
         let Some(text) = text else {
             if flexible {
@@ -177,7 +178,7 @@ impl Writer {
             return;
         };
         let Ok(length) = i16::try_from(text.len()) else {
-            return self.refuse(EncodeError::StringTooLong { bytes: text.len() });
+            return self.reject(EncodeError::StringTooLong { bytes: text.len() });
         };
         if flexible {
             self.write_uvarint(u32::from(length.cast_unsigned()) + 1);
@@ -187,30 +188,35 @@ impl Writer {
         self.buffer.extend_from_slice(text);
     }
 
-    /// A byte field or null, copied; compact when `flexible`.
+    /// Copies a nullable byte field to the output, in the compact encoding if `flexible`.
     pub fn write_nullable_bytes(&mut self, bytes: Option<&[u8]>, flexible: bool) {
         self.write_length(bytes.map(<[u8]>::len), flexible);
         self.buffer.extend_from_slice(bytes.unwrap_or_default());
     }
 
-    /// Record batches, by reference.
+    /// Appends record batches without copying them.
     pub fn write_records(&mut self, records: &Records, flexible: bool) {
         self.write_length(Some(records.bytes_len()), flexible);
-        for piece in records.pieces().iter().filter(|piece| !piece.is_empty()) {
-            self.splices.push((self.buffer.len(), piece.clone()));
-            self.spliced_bytes += piece.len();
+        for chunk in records.chunks().iter().filter(|chunk| !chunk.is_empty()) {
+            self.splices.push((self.buffer.len(), chunk.clone()));
+            self.spliced_bytes += chunk.len();
         }
     }
 
-    /// One tagged field: the tag, the length of what `write_content` writes, and that content.
+    /// Writes a tagged field: the tag, the content length and the content produced by
+    /// `write_content`.
     ///
     /// # Panics
-    /// If `write_content` writes records (invariant 1); no message has them in a tagged field.
+    /// If `write_content` writes records (invariant 1). No message has records in a tagged field.
     pub fn write_tagged_field(&mut self, tag: u32, write_content: impl FnOnce(&mut Self)) {
         self.write_uvarint(tag);
         let (start, splices) = (self.buffer.len(), self.splices.len());
         write_content(self);
-        assert_eq!(splices, self.splices.len(), "records in a tagged field");
+        assert_eq!(
+            splices,
+            self.splices.len(),
+            "tagged field must not contain records"
+        );
         let content_end = self.buffer.len();
         let size = self.length_i32(content_end - start).cast_unsigned();
         let (prefix, prefix_length) = uvarint_bytes(size);
@@ -221,7 +227,7 @@ impl Writer {
     }
 }
 
-/// The bytes of an unsigned base-128 integer and how many there are (1 to 5).
+/// Encodes an unsigned varint and returns the buffer and the encoded length (1 to 5).
 fn uvarint_bytes(value: u32) -> ([u8; 5], usize) {
     let mut bytes = [0_u8; 5];
     let mut rest = value;
@@ -238,8 +244,8 @@ fn uvarint_bytes(value: u32) -> ([u8; 5], usize) {
     (bytes, length)
 }
 
-/// Encoded bytes as chunks to be sent in order: what this crate wrote, and between it the record
-/// batches by reference.
+/// An encoded message as a sequence of chunks to send in order. Encoded fields are interleaved with
+/// shared record batches.
 #[derive(Debug, Clone)]
 pub struct EncodedBytes {
     chunks: Vec<Bytes>,
@@ -247,22 +253,22 @@ pub struct EncodedBytes {
 }
 
 impl EncodedBytes {
-    /// The chunks, none of them empty unless the whole is.
+    /// Returns the chunks. A chunk is empty only if the entire message is empty.
     pub fn chunks(&self) -> &[Bytes] {
         &self.chunks
     }
 
-    /// The chunks, owned.
+    /// Converts the message into its chunks.
     pub fn into_chunks(self) -> Vec<Bytes> {
         self.chunks
     }
 
-    /// Bytes of all chunks together.
+    /// Total size in bytes.
     pub fn bytes_len(&self) -> usize {
         self.bytes_len
     }
 
-    /// All in one slice: free when there is one chunk, a copy of everything otherwise.
+    /// Converts the message into one contiguous buffer. Copies only if there are multiple chunks.
     pub fn into_bytes(mut self) -> Bytes {
         match self.chunks.len() {
             1 => self.chunks.pop().unwrap_or_default(),

@@ -1,4 +1,4 @@
-//! Frames spelled out byte by byte from the protocol description, checked in both directions.
+//! Encoding and decoding tests against golden frames derived from the protocol specification.
 
 use bytes::Bytes;
 
@@ -15,8 +15,8 @@ use crate::primitives::{Records, Uuid, WireString};
 
 const LIMITS: DecodeLimits = DecodeLimits::REQUEST;
 
-/// Bytes from hexadecimal digits; `'text'` stands for its ASCII bytes.
-fn bytes_of(lines: &[&str]) -> Bytes {
+/// Parses hexadecimal bytes. A token of the form `'text'` is taken as ASCII.
+fn parse_hex(lines: &[&str]) -> Bytes {
     let mut bytes = Vec::new();
     for token in lines.iter().flat_map(|line| line.split_whitespace()) {
         if let Some(text) = token.strip_prefix('\'') {
@@ -30,7 +30,7 @@ fn bytes_of(lines: &[&str]) -> Bytes {
     bytes.into()
 }
 
-/// Puts the length before a frame.
+/// Prepends the length prefix.
 fn framed(frame: &Bytes) -> Bytes {
     let length = i32::try_from(frame.len()).unwrap().to_be_bytes();
     [&length[..], frame].concat().into()
@@ -42,7 +42,7 @@ fn assert_request<R: Request + PartialEq + std::fmt::Debug>(
     client_id: Option<&str>,
     request: &R,
 ) {
-    let frame = bytes_of(lines);
+    let frame = parse_hex(lines);
     let client_id = client_id.map(WireString::from);
     let encoded = encode_request(7, client_id.clone(), version, request).unwrap();
     assert_eq!(encoded.into_bytes(), framed(&frame));
@@ -57,7 +57,7 @@ fn assert_response<R: Request>(lines: &[&str], version: i16, response: &R::Respo
 where
     R::Response: PartialEq + std::fmt::Debug,
 {
-    let frame = bytes_of(lines);
+    let frame = parse_hex(lines);
     let encoded = encode_response(7, version, response).unwrap();
     assert_eq!(encoded.into_bytes(), framed(&frame));
     let (correlation_id, decoded) = decode_response::<R>(frame, version, LIMITS).unwrap();
@@ -65,7 +65,7 @@ where
 }
 
 #[test]
-fn api_versions_request_0_is_a_header_alone() {
+fn api_versions_request_0_has_no_body() {
     let lines = ["0012 0000 00000007", "0003 'cli'"];
     assert_request(&lines, 0, Some("cli"), &ApiVersionsRequest::default());
     let lines = ["0012 0000 00000007", "ffff"];
@@ -89,7 +89,7 @@ fn api_versions_request_3_has_a_flexible_header_with_a_plain_client_id() {
 }
 
 #[test]
-fn api_versions_response_3_has_a_plain_header_and_leaves_out_default_tags() {
+fn api_versions_response_3_has_a_plain_header_and_omits_default_tags() {
     let api_keys = vec![ApiVersion {
         api_key: 0,
         min_version: 0,
@@ -107,8 +107,8 @@ fn api_versions_response_3_has_a_plain_header_and_leaves_out_default_tags() {
 }
 
 #[test]
-fn an_unsupported_api_versions_request_is_answered_in_version_0() {
-    let frame = bytes_of(&["00000007 0023", "00000001", "0012 0000 0004"]);
+fn unsupported_api_versions_request_gets_version_0_response() {
+    let frame = parse_hex(&["00000007 0023", "00000001", "0012 0000 0004"]);
     let encoded = encode_unsupported_api_versions(7).unwrap().into_bytes();
     assert_eq!(encoded, framed(&frame));
     let (_, response) = decode_api_versions_response(frame, 4, LIMITS).unwrap();
@@ -117,25 +117,25 @@ fn an_unsupported_api_versions_request_is_answered_in_version_0() {
 }
 
 #[test]
-fn metadata_1_asks_for_all_with_null_and_for_none_with_empty() {
+fn metadata_1_null_means_all_topics_and_empty_means_none() {
     let header = "0003 0001 00000007 ffff";
     let all = MetadataRequest::default();
-    assert!(all.asks_for_all_topics(1));
+    assert!(all.requests_all_topics(1));
     assert_request(&[header, "ffffffff"], 1, None, &all);
     let none = MetadataRequest {
         topics: Some(Vec::new()),
         ..Default::default()
     };
-    assert!(!none.asks_for_all_topics(1) && none.asks_for_all_topics(0));
+    assert!(!none.requests_all_topics(1) && none.requests_all_topics(0));
     assert_request(&[header, "00000000"], 1, None, &none);
-    let one = MetadataRequest {
+    let single_topic = MetadataRequest {
         topics: Some(vec![MetadataRequestTopic {
             name: Some("logs".into()),
             ..Default::default()
         }]),
         ..Default::default()
     };
-    assert_request(&[header, "00000001 0004 'logs'"], 1, None, &one);
+    assert_request(&[header, "00000001 0004 'logs'"], 1, None, &single_topic);
 }
 
 #[test]
@@ -205,7 +205,7 @@ fn produce_7() {
 }
 
 #[test]
-fn produce_9_is_flexible_and_13_names_topics_by_id() {
+fn produce_9_is_flexible_and_13_uses_topic_ids() {
     let request = produce_request(TopicProduceData {
         name: "t".into(),
         partition_data: vec![produce_partition(b"batch")],
@@ -235,7 +235,7 @@ fn produce_9_is_flexible_and_13_names_topics_by_id() {
 }
 
 #[test]
-fn produce_response_10_names_the_new_leader_in_tags() {
+fn produce_response_10_has_new_leader_in_tagged_fields() {
     let response = ProduceResponse {
         responses: vec![TopicProduceResponse {
             name: "t".into(),
@@ -441,7 +441,7 @@ fn create_topics_4() {
 }
 
 #[test]
-fn create_topics_5_never_answers_null_configs_but_accepts_them() {
+fn create_topics_5_decodes_but_never_encodes_null_configs() {
     let response = CreateTopicsResponse {
         topics: vec![CreatableTopicResult {
             name: "t".into(),
@@ -451,16 +451,16 @@ fn create_topics_5_never_answers_null_configs_but_accepts_them() {
     };
     let topic = "00000007 00 00000000 02 02 't' 0000 00 ffffffff ffff";
     assert_response::<CreateTopicsRequest>(&[topic, "01 00 00"], 5, &response);
-    let null_configs = bytes_of(&[topic, "00 00 00"]);
+    let null_configs = parse_hex(&[topic, "00 00 00"]);
     let decoded = decode_response::<CreateTopicsRequest>(null_configs, 5, LIMITS);
     assert_eq!(decoded, Ok((7, response)));
 }
 
 #[test]
-fn unknown_tagged_fields_are_skipped_and_out_of_order_ones_refused() {
+fn unknown_tagged_fields_are_skipped_and_out_of_order_ones_rejected() {
     let heartbeat = ["02 'g' 00000001 02 'm' 00"];
     let decode = |tags: &str| {
-        let body = bytes_of(&[heartbeat[0], tags]);
+        let body = parse_hex(&[heartbeat[0], tags]);
         HeartbeatRequest::decode(body, 4, LIMITS)
     };
     assert_eq!(decode("00"), decode("02 05 03 ffffff 09 00"));
@@ -473,20 +473,20 @@ fn unknown_tagged_fields_are_skipped_and_out_of_order_ones_refused() {
 }
 
 #[test]
-fn a_tagged_field_longer_than_its_type_is_refused() {
+fn tagged_field_with_trailing_bytes_is_rejected() {
     let body = "0000 01 00 00000000";
     let decode = |tags: &str| {
-        ApiVersionsResponse::decode(bytes_of(&[&body[..8], "00000000", tags]), 3, LIMITS)
+        ApiVersionsResponse::decode(parse_hex(&[&body[..8], "00000000", tags]), 3, LIMITS)
     };
     assert!(decode("01 01 08 0000000000000005").is_ok());
     assert_eq!(
         decode("01 01 09 000000000000000500"),
-        Err(DecodeError::TaggedFieldSize { tag: 1, left: 1 })
+        Err(DecodeError::TaggedFieldSize { tag: 1, unread: 1 })
     );
 }
 
 #[test]
-fn fields_whose_loss_would_change_the_request_are_refused() {
+fn non_ignorable_field_is_rejected_in_older_versions() {
     let request = MetadataRequest {
         allow_auto_topic_creation: false,
         ..Default::default()

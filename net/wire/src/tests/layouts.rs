@@ -1,9 +1,9 @@
-//! The bytes of every message with every field set, at each version that changes its layout.
+//! Snapshots of every fully populated message, at each version that changes its layout.
 //!
-//! A round trip cannot see two fields swapped; this can. Each line of `layouts.txt` has been decoded
-//! and encoded again to the same bytes by kafka-python 3.0, which reads Kafka's own descriptions
-//! (responses to ApiVersions with their error set to 0: it reads others in the form of version 0).
-//! After a change of a message, check the new line that the failing test prints in the same way.
+//! Unlike round trips, snapshots detect swapped fields. Each line of `layouts.txt` was decoded and
+//! re-encoded to identical bytes by kafka-python 3.0, which uses Kafka's own schemas. ApiVersions
+//! responses were checked with error code 0, because it otherwise decodes them as version 0. After
+//! changing a message, verify the line printed by the failing test in the same way.
 
 use std::fmt::{Debug, Write};
 
@@ -42,12 +42,15 @@ impl MessageVisitor for Layouts {
 }
 
 #[test]
-fn layouts_are_those_that_an_independent_codec_agreed_with() {
+fn layouts_match_independently_verified_snapshots() {
     let mut layouts = Layouts::default();
     for_each_message(&mut layouts);
     let expected: Vec<&str> = include_str!("layouts.txt").lines().collect();
     let lines = layouts.lines.iter();
     let unknown: Vec<&String> = lines.filter(|line| !expected.contains(&&***line)).collect();
-    assert!(unknown.is_empty(), "not agreed with:\n{unknown:#?}");
+    assert!(
+        unknown.is_empty(),
+        "layouts missing from layouts.txt:\n{unknown:#?}"
+    );
     assert_eq!(layouts.lines, expected);
 }

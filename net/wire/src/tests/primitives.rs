@@ -1,4 +1,4 @@
-//! The primitive types by themselves.
+//! Unit tests for primitive types and framing.
 
 use bytes::Bytes;
 use proptest::prelude::*;
@@ -50,7 +50,7 @@ proptest! {
 }
 
 #[test]
-fn overlong_variable_length_integers_are_refused() {
+fn overlong_variable_length_integers_are_rejected() {
     let overflow = Err(DecodeError::VarintOverflow);
     assert_eq!(
         reader(&[0xff, 0xff, 0xff, 0xff, 0x0f]).read_uvarint(),
@@ -78,7 +78,7 @@ fn overlong_variable_length_integers_are_refused() {
 }
 
 #[test]
-fn lengths_below_minus_one_are_refused() {
+fn lengths_below_minus_one_are_rejected() {
     assert_eq!(
         reader(&[0xff, 0xfe]).read_nullable_string(false),
         Err(DecodeError::NegativeLength(-2))
@@ -88,7 +88,7 @@ fn lengths_below_minus_one_are_refused() {
 }
 
 #[test]
-fn strings_are_slices_of_the_frame_and_checked() {
+fn strings_are_validated_and_not_copied() {
     let frame = Bytes::from_static(b"\x00\x02ab\x00\x01\xff");
     let mut reader = Reader::new(frame.clone(), LIMITS);
     let text = reader.read_nullable_string(false).unwrap().unwrap();
@@ -102,17 +102,17 @@ fn strings_are_slices_of_the_frame_and_checked() {
 }
 
 #[test]
-fn strings_beyond_their_length_field_are_refused_when_written() {
+fn encoding_rejects_oversized_strings() {
     let request = FindCoordinatorRequest {
         key: WireString::from("k".repeat(40_000)),
         ..Default::default()
     };
-    let refused = request.encode(1).unwrap_err();
-    assert_eq!(refused, EncodeError::StringTooLong { bytes: 40_000 });
+    let error = request.encode(1).unwrap_err();
+    assert_eq!(error, EncodeError::StringTooLong { bytes: 40_000 });
 }
 
 #[test]
-fn arrays_are_charged_to_one_budget_for_the_whole_message() {
+fn arrays_share_one_element_budget_per_message() {
     let limits = DecodeLimits {
         array_elements_max: 8,
         elements_total_max: 10,
@@ -123,8 +123,8 @@ fn arrays_are_charged_to_one_budget_for_the_whole_message() {
         limits,
     );
     assert_eq!(reader.read_array_length(false, 1), Ok(Some(6)));
-    let spent = Err(DecodeError::TooManyElements { elements_max: 10 });
-    assert_eq!(reader.read_array_length(false, 1), spent);
+    let exhausted = Err(DecodeError::TooManyElements { elements_max: 10 });
+    assert_eq!(reader.read_array_length(false, 1), exhausted);
     let mut reader = Reader::new(
         Bytes::from_static(&[0, 0, 0, 9, 0, 0, 0, 0, 0, 0, 0, 0, 0]),
         limits,
@@ -143,8 +143,8 @@ fn arrays_are_charged_to_one_budget_for_the_whole_message() {
 }
 
 #[test]
-fn records_are_neither_copied_when_decoded_nor_when_encoded() {
-    let pieces = [
+fn encoding_and_decoding_do_not_copy_records() {
+    let chunks = [
         Bytes::from(vec![1; 100]),
         Bytes::from(vec![2; 50]),
         Bytes::from(vec![3; 10]),
@@ -156,9 +156,9 @@ fn records_are_neither_copied_when_decoded_nor_when_encoded() {
     let response = FetchResponse {
         responses: vec![FetchableTopicResponse {
             partitions: vec![
-                partition(Records::from(pieces[..2].to_vec())),
+                partition(Records::from(chunks[..2].to_vec())),
                 partition(Records::Empty),
-                partition(Records::from(pieces[2].clone())),
+                partition(Records::from(chunks[2].clone())),
             ],
             ..Default::default()
         }],
@@ -170,26 +170,26 @@ fn records_are_neither_copied_when_decoded_nor_when_encoded() {
         .iter()
         .map(|chunk| chunk.as_ptr())
         .collect();
-    for piece in &pieces {
-        assert!(sent.contains(&piece.as_ptr()));
+    for chunk in &chunks {
+        assert!(sent.contains(&chunk.as_ptr()));
     }
     assert_eq!(
         encoded.chunks().len(),
         6,
-        "text, two pieces, text, a piece, text"
+        "expected fields, two record chunks, fields, one record chunk, fields"
     );
     let frame = encoded.into_bytes().slice(4..);
     let range = frame.as_ptr_range();
-    let (_, back) = frame::decode_response::<FetchRequest>(frame, 12, LIMITS).unwrap();
-    assert_eq!(back, response);
-    for partition in &back.responses[0].partitions {
-        let mut received = partition.records.pieces().iter();
-        assert!(received.all(|piece| range.contains(&piece.as_ptr())));
+    let (_, decoded) = frame::decode_response::<FetchRequest>(frame, 12, LIMITS).unwrap();
+    assert_eq!(decoded, response);
+    for partition in &decoded.responses[0].partitions {
+        let mut received = partition.records.chunks().iter();
+        assert!(received.all(|chunk| range.contains(&chunk.as_ptr())));
     }
 }
 
 #[test]
-fn frames_are_taken_whole_and_bounded_before_they_arrive() {
+fn take_frame_checks_length_early_and_waits_for_complete_frame() {
     let mut received = bytes::BytesMut::from(&[0, 0, 0, 2, 8, 9, 0, 0][..]);
     assert_eq!(
         take_frame(&mut received, 2),
@@ -210,7 +210,7 @@ fn frames_are_taken_whole_and_bounded_before_they_arrive() {
 }
 
 #[test]
-fn headers_of_what_is_not_built_are_refused_by_name() {
+fn header_errors_identify_unsupported_api_or_version() {
     let decode = |bytes: &'static [u8]| decode_request_header(Bytes::from_static(bytes), LIMITS);
     let unsupported = |api, version| HeaderError::UnsupportedVersion {
         api,
@@ -237,12 +237,12 @@ fn headers_of_what_is_not_built_are_refused_by_name() {
 }
 
 #[test]
-fn only_produce_is_advertised_below_what_is_built() {
+fn only_produce_advertises_unsupported_versions() {
     for range in API_VERSIONS {
         assert_eq!(ApiKey::from_code(range.api.code()), Some(range.api));
         assert_eq!(range.api.versions(), *range);
-        assert!(range.built_min <= range.max && !range.api.is_built(range.max + 1));
-        let below = range.advertised_min < range.built_min;
+        assert!(range.supported_min <= range.max && !range.api.supports_version(range.max + 1));
+        let below = range.advertised_min < range.supported_min;
         assert_eq!(below, range.api == ApiKey::Produce);
     }
     let served = ApiVersionsResponse::advertising(|api| api == ApiKey::Produce);

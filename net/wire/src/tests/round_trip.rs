@@ -1,4 +1,4 @@
-//! Every message at every version comes back as it was written, and no cut of it is accepted.
+//! Round-trip, truncation and mutation tests for every message at every version.
 
 use std::collections::BTreeSet;
 use std::fmt::Debug;
@@ -13,7 +13,7 @@ use crate::limits::DecodeLimits;
 
 const LIMITS: DecodeLimits = DecodeLimits::REQUEST;
 
-/// Samples of each kind; random ones several times.
+/// Generates one sample for each fixed [`Fill`] mode, and several random samples.
 fn samples<M: Sample>(version: i16) -> impl Iterator<Item = M> {
     let fixed = [Fill::Null, Fill::Empty, Fill::Full].map(|fill| (fill, 1));
     let random = (0..24).map(|seed| (Fill::Random, seed));
@@ -39,10 +39,10 @@ impl MessageVisitor for RoundTrip {
             let bytes_len = encoded.bytes_len();
             let bytes = encoded.into_bytes();
             assert_eq!(bytes.len(), bytes_len);
-            let back = M::decode(bytes.clone(), version, LIMITS);
-            assert_eq!(back.as_ref(), Ok(&message), "{:?} v{version}", M::API);
-            let again = back.unwrap().encode(version).unwrap().into_bytes();
-            assert_eq!(again, bytes, "{:?} v{version}", M::API);
+            let decoded = M::decode(bytes.clone(), version, LIMITS);
+            assert_eq!(decoded.as_ref(), Ok(&message), "{:?} v{version}", M::API);
+            let reencoded = decoded.unwrap().encode(version).unwrap().into_bytes();
+            assert_eq!(reencoded, bytes, "{:?} v{version}", M::API);
         }
     }
 }
@@ -55,7 +55,7 @@ fn every_message_survives_a_round_trip_at_every_version() {
     for_each_message(&mut round_trip);
     let versions: usize = API_VERSIONS
         .iter()
-        .map(|range| usize::try_from(range.max - range.built_min + 1).unwrap())
+        .map(|range| usize::try_from(range.max - range.supported_min + 1).unwrap())
         .sum();
     assert_eq!(round_trip.seen.len(), versions * 2);
 }
@@ -67,8 +67,12 @@ impl MessageVisitor for Truncation {
         for message in samples::<M>(version).take(9) {
             let bytes = message.encode(version).unwrap().into_bytes();
             for length in 0..bytes.len() {
-                let cut = M::decode(bytes.slice(..length), version, LIMITS);
-                assert!(cut.is_err(), "{:?} v{version} cut at {length}", M::API);
+                let truncated = M::decode(bytes.slice(..length), version, LIMITS);
+                assert!(
+                    truncated.is_err(),
+                    "{:?} v{version} truncated to {length} bytes",
+                    M::API
+                );
             }
             let longer: Bytes = [&bytes[..], &[0]].concat().into();
             assert_eq!(
@@ -80,7 +84,7 @@ impl MessageVisitor for Truncation {
 }
 
 #[test]
-fn every_truncation_and_every_extension_is_refused() {
+fn truncation_and_trailing_bytes_are_rejected() {
     for_each_message(&mut Truncation);
 }
 
@@ -95,13 +99,13 @@ impl MessageVisitor for Mutation {
                 continue;
             }
             for _ in 0..32 {
-                let mut changed = bytes.to_vec();
+                let mut mutated = bytes.to_vec();
                 for _ in 0..=source.below(3) {
                     let at = usize::try_from(source.below(bytes.len() as u64)).unwrap();
-                    changed[at] = [0x00, 0xff, 0x7f, 0x80, source.next() as u8]
+                    mutated[at] = [0x00, 0xff, 0x7f, 0x80, source.next() as u8]
                         [usize::try_from(source.below(5)).unwrap()];
                 }
-                if let Ok(accepted) = M::decode(changed.into(), version, LIMITS) {
+                if let Ok(accepted) = M::decode(mutated.into(), version, LIMITS) {
                     let encoded = accepted.encode(version).unwrap().into_bytes();
                     assert_eq!(M::decode(encoded, version, LIMITS), Ok(accepted));
                 }
@@ -111,18 +115,24 @@ impl MessageVisitor for Mutation {
 }
 
 #[test]
-fn what_is_accepted_from_damaged_bytes_still_survives_a_round_trip() {
+fn accepted_mutated_messages_round_trip() {
     for_each_message(&mut Mutation);
 }
 
 #[test]
-fn versions_outside_the_built_range_are_refused_both_ways() {
-    struct Outside;
-    impl MessageVisitor for Outside {
+fn unsupported_versions_fail_to_encode_and_decode() {
+    struct UnsupportedVersions;
+    impl MessageVisitor for UnsupportedVersions {
         fn visit<M: Message + Sample + Debug + PartialEq + Clone>(&mut self, _: i16, _: bool) {
             let range = M::API.versions();
-            for version in [i16::MIN, -1, range.built_min - 1, range.max + 1, i16::MAX] {
-                if range.built_min <= version && version <= range.max {
+            for version in [
+                i16::MIN,
+                -1,
+                range.supported_min - 1,
+                range.max + 1,
+                i16::MAX,
+            ] {
+                if range.supported_min <= version && version <= range.max {
                     continue;
                 }
                 assert!(M::default().encode(version).is_err());
@@ -135,5 +145,5 @@ fn versions_outside_the_built_range_are_refused_both_ways() {
             }
         }
     }
-    for_each_message(&mut Outside);
+    for_each_message(&mut UnsupportedVersions);
 }

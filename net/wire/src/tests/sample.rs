@@ -1,4 +1,4 @@
-//! Values of every field type, made from a seed.
+//! Generates sample values of every field type from a seed.
 
 use bytes::Bytes;
 
@@ -15,7 +15,7 @@ pub(crate) enum Fill {
     Empty,
     /// One element in each array, every field set.
     Full,
-    /// Anything.
+    /// Random values, lengths and nulls.
     Random,
 }
 
@@ -54,11 +54,11 @@ impl Source {
         }
     }
 
-    fn length(&mut self, most: u64) -> usize {
+    fn length(&mut self, bound: u64) -> usize {
         let length = match self.fill {
             Fill::Null | Fill::Empty => 0,
             Fill::Full => 1,
-            Fill::Random => self.below(most),
+            Fill::Random => self.below(bound),
         };
         usize::try_from(length).unwrap()
     }
@@ -73,7 +73,7 @@ impl Source {
     }
 }
 
-/// A value that survives a round trip in `version`.
+/// Generates values that round-trip in `version`.
 pub(crate) trait Sample {
     fn sample(source: &mut Source, version: i16, nullable: bool) -> Self;
 }
@@ -128,11 +128,11 @@ impl Sample for Bytes {
 
 impl Sample for Records {
     fn sample(source: &mut Source, version: i16, _: bool) -> Self {
-        let pieces = source.length(4);
-        let pieces: Vec<Bytes> = (0..pieces)
+        let chunks = source.length(4);
+        let chunks: Vec<Bytes> = (0..chunks)
             .map(|_| Sample::sample(source, version, false))
             .collect();
-        Self::from(pieces)
+        Self::from(chunks)
     }
 }
 

@@ -1,23 +1,23 @@
-//! How metrics are written: one after another, each with all of its labels and values.
+//! Encodes counters, gauges and histograms, one metric family at a time.
 
 use std::fmt;
 
-use corelog_engine::core_state::{LATENCY_BOUNDS_US, Latencies};
+use corelog_engine::core_state::{LATENCY_BOUNDS_US, LatencyHistogram};
 use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric, NoLabelSet};
 use prometheus_client::metrics::MetricType;
 use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::metrics::gauge::ConstGauge;
 
-/// Names of labels, with their values.
+/// Label names and values.
 pub(super) type Labels = Vec<(&'static str, String)>;
 
-/// Writes one metric after another.
+/// Writes metric families sequentially.
 pub(super) struct Exposition<'e> {
     pub(super) encoder: DescriptorEncoder<'e>,
 }
 
 impl Exposition<'_> {
-    /// A counter with a value for each set of labels.
+    /// Writes a counter with one value per label set.
     pub(super) fn counters(
         &mut self,
         name: &str,
@@ -33,7 +33,7 @@ impl Exposition<'_> {
         Ok(())
     }
 
-    /// A gauge, likewise.
+    /// Writes a gauge with one value per label set.
     pub(super) fn gauges(
         &mut self,
         name: &str,
@@ -50,25 +50,25 @@ impl Exposition<'_> {
         Ok(())
     }
 
-    /// A histogram of times in seconds, likewise.
+    /// Writes a latency histogram, in seconds, per label set.
     pub(super) fn latencies(
         &mut self,
         name: &str,
         help: &str,
-        values: impl IntoIterator<Item = (Labels, Latencies)>,
+        values: impl IntoIterator<Item = (Labels, LatencyHistogram)>,
     ) -> fmt::Result {
         let mut metric = self
             .encoder
             .encode_descriptor(name, help, None, MetricType::Histogram)?;
         let bounds = LATENCY_BOUNDS_US.map(seconds);
         let bounds = || bounds.into_iter().chain([f64::INFINITY]);
-        for (labels, taken) in values {
-            let buckets: Vec<(f64, u64)> = bounds().zip(taken.counts).collect();
+        for (labels, histogram) in values {
+            let buckets: Vec<(f64, u64)> = bounds().zip(histogram.counts).collect();
             metric
                 .encode_family(&labels)?
                 .encode_histogram::<NoLabelSet>(
-                    seconds(taken.sum_us),
-                    taken.count(),
+                    seconds(histogram.sum_us),
+                    histogram.count(),
                     &buckets,
                     None,
                 )?;

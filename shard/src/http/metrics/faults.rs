@@ -1,4 +1,4 @@
-//! Refusals, and what went wrong below.
+//! Metrics for rejected requests and for storage, replication and control plane failures.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -10,8 +10,8 @@ use corelog_engine::rejection::Rejection;
 use super::Snapshot;
 use super::exposition::{Exposition, Labels};
 
-/// Name and help of a metric, and what it counts.
-type CoreCount = (&'static str, &'static str, fn(&Counters) -> u64);
+/// A counter's name, help text and accessor.
+type CounterDefinition = (&'static str, &'static str, fn(&Counters) -> u64);
 
 impl Snapshot {
     pub(super) fn control_faults(&self, out: &mut Exposition<'_>) -> fmt::Result {
@@ -38,10 +38,10 @@ impl Snapshot {
     }
 
     pub(super) fn faults(&self, out: &mut Exposition<'_>) -> fmt::Result {
-        let refusals = self.cores.iter().flat_map(|(index, core)| {
-            let counted = Rejection::ALL.iter().zip(core.counters.rejections);
-            let some = counted.filter(|(_, count)| *count > 0);
-            some.map(move |(rejection, count)| {
+        let rejections = self.cores.iter().flat_map(|(index, core)| {
+            let counters = Rejection::ALL.iter().zip(core.counters.rejections);
+            let nonzero = counters.filter(|(_, count)| *count > 0);
+            nonzero.map(move |(rejection, count)| {
                 let labels = vec![
                     ("core", index.to_string()),
                     ("reason", String::from(rejection.label())),
@@ -51,67 +51,67 @@ impl Snapshot {
         });
         // Two reasons may share a label.
         let mut summed: BTreeMap<Labels, u64> = BTreeMap::new();
-        for (labels, count) in refusals {
+        for (labels, count) in rejections {
             *summed.entry(labels).or_default() += count;
         }
         out.counters(
-            "corelog_refusals",
-            "Requests that a core refused, by the label that clients see",
+            "corelog_request_errors",
+            "Requests rejected by the core, by the error label returned to clients",
             summed,
         )?;
-        let counted: [CoreCount; 10] = [
+        let counters: [CounterDefinition; 10] = [
             (
-                "corelog_logs_stopped",
+                "corelog_log_failures",
                 "Logs stopped by a disk error or by corruption",
-                |core| core.logs_stopped,
+                |core| core.log_failures,
             ),
             (
                 "corelog_logs_reopened",
-                "Logs that a fault had stopped and that were opened again",
+                "Logs reopened after a failure",
                 |core| core.logs_reopened,
             ),
             (
-                "corelog_logs_forgotten",
-                "Logs that had lost something and were thrown away, to be filled again from other replicas",
-                |core| core.logs_forgotten,
+                "corelog_replicas_lost",
+                "Logs that lost durable data and were discarded to be rebuilt from other replicas",
+                |core| core.replicas_lost,
             ),
             (
-                "corelog_batches_mended",
-                "Batches that had rotted on the disk and were put back from another replica",
-                |core| core.batches_mended,
+                "corelog_batches_repaired",
+                "Corrupt batches repaired from another replica",
+                |core| core.batches_repaired,
             ),
             (
                 "corelog_producer_tables_rebuilt",
-                "Producer tables made from the log because their snapshot was lost",
+                "Producer tables rebuilt from the log because their snapshot was lost",
                 |core| core.producer_tables_rebuilt,
             ),
             (
-                "corelog_offices_taken",
-                "Epochs that this core's replicas began to lead beside others",
-                |core| core.offices_taken,
+                "corelog_leaderships_acquired",
+                "Times a replica on this core became the leader of a replicated partition",
+                |core| core.leaderships_acquired,
             ),
             (
                 "corelog_catch_up_reads",
-                "Disk reads for followers that were behind",
+                "Disk reads for lagging followers",
                 |core| core.catch_up_reads,
             ),
             (
                 "corelog_appends_dropped",
-                "Appends from leaders that a follower had no room for; they are sent again",
+                "Appends dropped by a follower that was at capacity; the leader resends them",
                 |core| core.appends_dropped,
             ),
             (
-                "corelog_peer_messages_refused",
-                "Messages of other replicas that cannot be true",
-                |core| core.peer_messages_refused,
+                "corelog_peer_messages_rejected",
+                "Invalid messages from other replicas",
+                |core| core.peer_messages_rejected,
             ),
             (
                 "corelog_stray_completions",
-                "Disk operations that ended when nobody waited for them",
+                "Disk completions that matched no pending operation",
                 |core| core.stray_completions,
             ),
         ];
-        counted.into_iter().try_for_each(|(name, help, count)| {
+        counters.into_iter().try_for_each(|(name, help, count)| {
             out.counters(name, help, self.by_core(|core| count(&core.counters)))
         })
     }

@@ -1,17 +1,18 @@
-//! How many records consumer groups are behind, for those groups that this broker coordinates.
+//! Consumer lag in records for the groups that this broker coordinates.
 //!
 //! Invariants:
-//! 1. A lag is told whole or not at all: over all partitions of a topic of which the group has committed any. It is behind
-//!    with everything in those that it has not, as in the lags of one group ([`crate::http::lag`]).
-//! 2. The number of groups that are asked, and of lags that are told, is bounded; so is the time.
+//! 1. A topic's lag covers all of its partitions or is omitted. A topic is included if the group
+//!    has committed to any of its partitions. In partitions without a commit, all records count as
+//!    lag, as in [`crate::http::lag`].
+//! 2. The number of groups queried, the number of series and the collection time are bounded.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::Duration;
 
-use corelog_engine::identity::{CoreIndex, Offset, PartitionId, TopicId};
+use corelog_engine::ids::{CoreIndex, Offset, PartitionId, TopicId};
 use corelog_engine::request::{
-    CommittedOffset, GroupAction, GroupRequest, GroupResponse, OffsetsWanted, Request, Response,
+    CommittedOffset, GroupAction, GroupRequest, GroupResponse, OffsetFetch, Request, Response,
 };
 
 use super::exposition::Labels;
@@ -20,53 +21,59 @@ use crate::mesh::CoreReport;
 use crate::shard::Shard;
 use crate::uring::timeout;
 
-/// Groups that are asked for their offsets, in the order of their names.
+/// Maximum number of groups queried, in name order.
 const GROUPS_MAX: usize = 1_000;
 
-/// Pairs of a group and a topic that are told.
+/// Maximum number of (group, topic) series.
 const LAGS_MAX: usize = 1_000;
 
-/// What is not known by then is left out.
-const PATIENCE: Duration = Duration::from_secs(1);
+/// Lags that are not collected within this time are omitted.
+const COLLECT_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Where partitions begin and end for readers; `None` where nobody could say.
+/// Log start offset and high watermark per partition; `None` if unavailable.
 type Ranges = BTreeMap<PartitionId, Option<(Offset, Offset)>>;
 
-/// The next offset that a group wants of each partition, if it has committed any.
+/// A group's committed offset per partition, if any.
 type Positions = BTreeMap<PartitionId, Option<Offset>>;
 
-/// Records between what was committed and what can be read, for each group and topic.
+/// Returns the number of records between the committed offsets and the high watermarks, per group
+/// and topic.
 pub(super) async fn group_lags(
     shard: &Rc<Shard>,
     cores: &[(CoreIndex, CoreReport)],
 ) -> Vec<(Labels, u64)> {
-    let held = cores.iter().flat_map(|(_, core)| &core.partitions);
-    let mut ranges: Ranges = held
-        .map(|(partition, held)| (*partition, Some((held.log_start, held.watermark))))
+    let description = cores.iter().flat_map(|(_, core)| &core.partitions);
+    let mut ranges: Ranges = description
+        .map(|(partition, description)| {
+            (
+                *partition,
+                Some((description.log_start_offset, description.high_watermark)),
+            )
+        })
         .collect();
-    let mut told = Vec::new();
-    let all = async {
-        for (group, coordinator) in groups_of(shard).await {
-            let positions = positions(shard, committed_by(shard, coordinator, &group).await);
-            ask_for_others(shard, &positions, &mut ranges).await;
-            for (topic, lag) in lags_of(&positions, &ranges) {
+    let mut samples = Vec::new();
+    let collect_all = async {
+        for (group, coordinator) in coordinated_groups(shard).await {
+            let positions = positions(shard, committed_offsets(shard, coordinator, &group).await);
+            fetch_remote_ranges(shard, &positions, &mut ranges).await;
+            for (topic, lag) in topic_lags(&positions, &ranges) {
                 let name = shard.image(|image| image.topic(topic).map(|topic| topic.name.clone()));
-                if told.len() == LAGS_MAX {
+                if samples.len() == LAGS_MAX {
                     return;
                 }
                 if let Some(name) = name {
-                    told.push((vec![("group", group.clone()), ("topic", name)], lag));
+                    samples.push((vec![("group", group.clone()), ("topic", name)], lag));
                 }
             }
         }
     };
-    // What has come by then is told all the same.
-    let _ = timeout(PATIENCE, all).await;
-    told
+    // On timeout, return the samples collected so far.
+    let _ = timeout(COLLECT_TIMEOUT, collect_all).await;
+    samples
 }
 
-/// The groups that this broker coordinates, each with the partition that keeps it.
-async fn groups_of(shard: &Rc<Shard>) -> BTreeSet<(String, PartitionId)> {
+/// Returns the groups that this broker coordinates, each with its offsets topic partition.
+async fn coordinated_groups(shard: &Rc<Shard>) -> BTreeSet<(String, PartitionId)> {
     let mut coordinators: Vec<PartitionId> = shard.image(|image| {
         let topic = image.offsets_topic().into_iter();
         topic
@@ -74,16 +81,16 @@ async fn groups_of(shard: &Rc<Shard>) -> BTreeSet<(String, PartitionId)> {
             .map(|(partition, _)| partition)
             .collect()
     });
-    let own = shard.settings().broker;
-    coordinators.retain(|one| {
+    let local_broker = shard.settings().broker;
+    coordinators.retain(|partition| {
         shard
-            .leader_of(*one)
-            .is_some_and(|(broker, _)| broker == own)
+            .leader_of(*partition)
+            .is_some_and(|(broker, _)| broker == local_broker)
     });
     let mut groups = BTreeSet::new();
     for coordinator in coordinators {
         let Some(GroupResponse::Listed(listed)) =
-            ask(shard, coordinator, "", GroupAction::List).await
+            request_group(shard, coordinator, "", GroupAction::List).await
         else {
             continue;
         };
@@ -97,22 +104,22 @@ async fn groups_of(shard: &Rc<Shard>) -> BTreeSet<(String, PartitionId)> {
     groups
 }
 
-async fn committed_by(
+async fn committed_offsets(
     shard: &Rc<Shard>,
     coordinator: PartitionId,
     group: &str,
 ) -> Vec<CommittedOffset> {
-    let wanted = GroupAction::Committed(OffsetsWanted {
+    let action = GroupAction::FetchOffsets(OffsetFetch {
         fence: None,
         partitions: None,
     });
-    match ask(shard, coordinator, group, wanted).await {
+    match request_group(shard, coordinator, group, action).await {
         Some(GroupResponse::Offsets(offsets)) => offsets,
         _ => Vec::new(),
     }
 }
 
-async fn ask(
+async fn request_group(
     shard: &Rc<Shard>,
     coordinator: PartitionId,
     group: &str,
@@ -123,40 +130,45 @@ async fn ask(
         group: group.to_owned(),
         action,
     };
-    match shard.ask(coordinator, Request::Group(request)).await {
+    match shard
+        .send_request(coordinator, Request::Group(request))
+        .await
+    {
         Ok(Response::Group(response)) => Some(response),
         _ => None,
     }
 }
 
-/// Partitions without a copy on this broker are asked of their leaders, once.
-async fn ask_for_others(shard: &Rc<Shard>, positions: &Positions, ranges: &mut Ranges) {
+/// Queries the leaders of partitions without a local replica, once per partition and scrape.
+async fn fetch_remote_ranges(shard: &Rc<Shard>, positions: &Positions, ranges: &mut Ranges) {
     for partition in positions.keys().copied() {
         if ranges.contains_key(&partition) {
             continue;
         }
-        let asked = shard.ask_leader(partition, Request::DescribePartition(partition));
-        let range = match asked.await {
-            Ok(Response::Partition(held)) => Some((held.log_start, held.watermark)),
+        let pending = shard.send_to_leader(partition, Request::DescribePartition(partition));
+        let range = match pending.await {
+            Ok(Response::Partition(description)) => {
+                Some((description.log_start_offset, description.high_watermark))
+            }
             _ => None,
         };
         ranges.insert(partition, range);
     }
 }
 
-/// The lag on each topic all of whose partitions are known.
-fn lags_of(positions: &Positions, ranges: &Ranges) -> BTreeMap<TopicId, u64> {
+/// Returns the lag of each topic whose partition ranges are all known.
+fn topic_lags(positions: &Positions, ranges: &Ranges) -> BTreeMap<TopicId, u64> {
     let mut lags: BTreeMap<TopicId, Option<u64>> = BTreeMap::new();
     for (partition, offset) in positions {
         let range = ranges.get(partition).copied().flatten();
-        let behind = range.map(|(start, end)| {
+        let partition_lag = range.map(|(start, end)| {
             let next = offset.map_or(start, |offset| offset.max(start));
             end.get().saturating_sub(next.get())
         });
         let lag = lags.entry(partition.topic).or_insert(Some(0));
         *lag = lag
-            .zip(behind)
-            .map(|(lag, behind)| lag.saturating_add(behind));
+            .zip(partition_lag)
+            .map(|(lag, partition_lag)| lag.saturating_add(partition_lag));
     }
     let known = lags.into_iter();
     known
@@ -166,7 +178,7 @@ fn lags_of(positions: &Positions, ranges: &Ranges) -> BTreeMap<TopicId, u64> {
 
 #[cfg(test)]
 mod tests {
-    use corelog_engine::identity::PartitionIndex;
+    use corelog_engine::ids::PartitionIndex;
 
     use super::*;
 
@@ -178,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn a_lag_counts_what_is_retained_and_is_whole_or_not_told() {
+    fn lag_counts_retained_records_and_omits_incomplete_topics() {
         let range = |start, end| Some((Offset(start), Offset(end)));
         let ranges = Ranges::from([
             (partition(1, 0), range(0, 10)),
@@ -190,15 +202,15 @@ mod tests {
         ]);
         let positions = Positions::from([
             (partition(1, 0), Some(Offset(7))),
-            // Older than what is retained.
+            // Below the log start offset.
             (partition(1, 1), Some(Offset(20))),
             (partition(2, 0), None),
             (partition(2, 1), None),
-            // A replica here may be a moment behind the leader that the consumer reads from.
+            // The local replica may briefly lag the leader that the consumer reads from.
             (partition(3, 0), Some(Offset(12))),
             (partition(3, 1), None),
         ]);
-        let lags = lags_of(&positions, &ranges);
+        let lags = topic_lags(&positions, &ranges);
         assert_eq!(
             lags,
             BTreeMap::from([(TopicId([1; 16]), 13), (TopicId([3; 16]), 4)])

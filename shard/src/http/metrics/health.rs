@@ -10,7 +10,7 @@ use super::exposition::Exposition;
 use crate::log_limiter::suppressed_total;
 use crate::shard::Shard;
 use crate::uring::core::blocking;
-use crate::uring::directory::{Space, space_now};
+use crate::uring::directory::{Space, space_blocking};
 use crate::uring::timeout;
 
 /// A file system that hangs must not block the scrape.
@@ -28,10 +28,14 @@ pub(super) struct HealthMetrics {
 impl HealthMetrics {
     pub(super) async fn collect(shard: &Shard) -> Self {
         let directory = shard.settings().data_dir.clone();
-        let space = timeout(SPACE_TIMEOUT, blocking(move || space_now(&directory))).await;
+        let space = timeout(SPACE_TIMEOUT, blocking(move || space_blocking(&directory))).await;
         let view = shard.cluster_view();
         shard.image(|image| {
-            let brokers = || image.brokers().filter(|(_, broker)| !broker.has_left());
+            let brokers = || {
+                image
+                    .brokers()
+                    .filter(|(_, broker)| !broker.is_decommissioned())
+            };
             Self {
                 is_controller: view.controller == Some(shard.settings().broker),
                 brokers: brokers().count(),

@@ -1,9 +1,9 @@
-//! What is kept, partition by partition and topic by topic.
+//! Metrics for retained data and replication state.
 
 use std::collections::BTreeMap;
 use std::fmt;
 
-use corelog_engine::identity::{CoreIndex, PartitionId};
+use corelog_engine::ids::{CoreIndex, PartitionId};
 use corelog_engine::metadata::Image;
 use corelog_engine::request::PartitionDescription;
 
@@ -11,124 +11,131 @@ use super::Snapshot;
 use super::exposition::{Exposition, Labels};
 use crate::mesh::CoreReport;
 
-/// From so many partitions on, they are summed up for each topic.
+/// With this many partitions or more, only per-topic totals are exported.
 const PARTITIONS_MAX: usize = 1_000;
 
-/// Topics that are told one by one, in the order of their names.
+/// Maximum number of topics exported, in name order.
 const TOPICS_MAX: usize = 1_000;
 
-/// What is kept, partition by partition and topic by topic.
+/// Retained data per partition and per topic.
 #[derive(Debug)]
-pub(super) struct Logs {
+pub(super) struct LogMetrics {
     pub(super) partitions: Vec<(Labels, PartitionDescription)>,
-    pub(super) topics: Vec<(Labels, TopicSums)>,
+    pub(super) topics: Vec<(Labels, TopicTotals)>,
 }
 
-/// The partitions of one topic together.
+/// Totals over a topic's partitions on this broker.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct TopicSums {
+pub(super) struct TopicTotals {
     partitions: u64,
     log_bytes: u64,
     records: u64,
 }
 
-/// Partitions one by one while they are few, and topics.
-pub(super) fn logs_of(image: &Image, cores: &[(CoreIndex, CoreReport)]) -> Logs {
-    let held: BTreeMap<PartitionId, PartitionDescription> = cores
+/// Collects per-topic totals and, below [`PARTITIONS_MAX`] partitions, per-partition values.
+pub(super) fn collect_log_metrics(image: &Image, cores: &[(CoreIndex, CoreReport)]) -> LogMetrics {
+    let log_state: BTreeMap<PartitionId, PartitionDescription> = cores
         .iter()
-        .flat_map(|(_, core)| core.partitions.iter().map(|(id, held)| (*id, *held)))
+        .flat_map(|(_, core)| {
+            core.partitions
+                .iter()
+                .map(|(id, log_state)| (*id, *log_state))
+        })
         .collect();
-    let is_each_told = held.len() < PARTITIONS_MAX;
+    let exports_partitions = log_state.len() < PARTITIONS_MAX;
     let mut partitions = Vec::new();
-    let mut topics: BTreeMap<&str, TopicSums> = BTreeMap::new();
-    for (id, held) in held {
+    let mut topics: BTreeMap<&str, TopicTotals> = BTreeMap::new();
+    for (id, log_state) in log_state {
         let Some(topic) = image.topic(id.topic) else {
             continue;
         };
-        let sums = topics.entry(&topic.name).or_default();
-        sums.partitions += 1;
-        sums.log_bytes = sums.log_bytes.saturating_add(held.log_bytes);
-        let records = held.watermark.get().saturating_sub(held.log_start.get());
-        sums.records = sums.records.saturating_add(records);
-        if is_each_told {
+        let totals = topics.entry(&topic.name).or_default();
+        totals.partitions += 1;
+        totals.log_bytes = totals.log_bytes.saturating_add(log_state.log_bytes);
+        let records = log_state
+            .high_watermark
+            .get()
+            .saturating_sub(log_state.log_start_offset.get());
+        totals.records = totals.records.saturating_add(records);
+        if exports_partitions {
             let labels = vec![
                 ("topic", topic.name.clone()),
                 ("partition", id.partition.to_string()),
             ];
-            partitions.push((labels, held));
+            partitions.push((labels, log_state));
         }
     }
     let topics = topics
         .into_iter()
         .take(TOPICS_MAX)
-        .map(|(name, sums)| (vec![("topic", name.to_owned())], sums));
+        .map(|(name, totals)| (vec![("topic", name.to_owned())], totals));
     let topics = topics.collect();
-    Logs { partitions, topics }
+    LogMetrics { partitions, topics }
 }
 
 impl Snapshot {
     pub(super) fn cluster(&self, out: &mut Exposition<'_>) -> fmt::Result {
-        let sums = &self.partition_sums;
+        let totals = &self.partition_sums;
         out.gauges(
             "corelog_cluster_partitions",
-            "Partitions of the cluster",
-            [(Vec::new(), sums.partitions)],
+            "Partitions in the cluster",
+            [(Vec::new(), totals.partitions)],
         )?;
         out.gauges(
             "corelog_cluster_leaderless_partitions",
             "Partitions without a leader that can commit",
-            [(Vec::new(), sums.leaderless)],
+            [(Vec::new(), totals.leaderless)],
         )?;
         out.gauges(
             "corelog_cluster_under_replicated_partitions",
             "Partitions with fewer in-sync replicas than their replication factor",
-            [(Vec::new(), sums.under_replicated)],
+            [(Vec::new(), totals.under_replicated)],
         )?;
         out.gauges(
             "corelog_follower_lag_records",
-            "Committed records that the furthest follower of a partition led here lacks",
+            "Maximum follower lag, in committed records, over the partitions that the core leads",
             self.by_core(|core| core.follower_lag),
         )
     }
 
     pub(super) fn logs(&self, out: &mut Exposition<'_>) -> fmt::Result {
-        let topics = |value: fn(&TopicSums) -> u64| {
+        let topics = |value: fn(&TopicTotals) -> u64| {
             let topics = self.logs.topics.iter();
-            topics.map(move |(labels, sums)| (labels.clone(), value(sums)))
+            topics.map(move |(labels, totals)| (labels.clone(), value(totals)))
         };
         out.gauges(
             "corelog_topic_partitions",
             "Partitions of the topic on this broker",
-            topics(|sums| sums.partitions),
+            topics(|totals| totals.partitions),
         )?;
         out.gauges(
             "corelog_topic_retained_records",
-            "Offsets between log start and watermark, over the topic's partitions",
-            topics(|sums| sums.records),
+            "High watermark minus log start offset, summed over the topic's partitions",
+            topics(|totals| totals.records),
         )?;
         out.gauges(
             "corelog_topic_log_bytes",
             "Bytes of the topic's retained logs",
-            topics(|sums| sums.log_bytes),
+            topics(|totals| totals.log_bytes),
         )?;
         let partitions = |value: fn(&PartitionDescription) -> u64| {
             let partitions = self.logs.partitions.iter();
-            partitions.map(move |(labels, held)| (labels.clone(), value(held)))
+            partitions.map(move |(labels, log_state)| (labels.clone(), value(log_state)))
         };
         out.gauges(
             "corelog_partition_log_start_offset",
             "The oldest retained offset",
-            partitions(|held| held.log_start.get()),
+            partitions(|log_state| log_state.log_start_offset.get()),
         )?;
         out.gauges(
-            "corelog_partition_watermark_offset",
-            "The first offset that cannot be read yet",
-            partitions(|held| held.watermark.get()),
+            "corelog_partition_high_watermark",
+            "The high watermark: the first offset that is not readable yet",
+            partitions(|log_state| log_state.high_watermark.get()),
         )?;
         out.gauges(
             "corelog_partition_log_bytes",
             "Bytes of the retained log",
-            partitions(|held| held.log_bytes),
+            partitions(|log_state| log_state.log_bytes),
         )
     }
 }

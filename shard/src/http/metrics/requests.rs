@@ -1,18 +1,18 @@
-//! What clients ask, and how long it takes.
+//! Metrics for client request counts and latencies.
 
 use std::fmt;
 
-use corelog_engine::core_state::{Counters, Latencies};
+use corelog_engine::core_state::{Counters, LatencyHistogram};
 
 use super::Snapshot;
 use super::exposition::{Exposition, Labels};
-use crate::counts::Count;
+use crate::counters::Counter;
 
 impl Snapshot {
     pub(super) fn publishes(&self, out: &mut Exposition<'_>) -> fmt::Result {
         out.counters(
             "corelog_publishes",
-            "Publishes taken, one for each partition of a request, repeats included",
+            "Publishes received, counted per partition of a request, including duplicates",
             self.by_core(|core| core.counters.publishes),
         )?;
         out.counters(
@@ -26,13 +26,13 @@ impl Snapshot {
             self.by_core(|core| core.counters.bytes_in),
         )?;
         out.counters(
-            "corelog_repeated_publishes",
-            "Publishes recognized as repeats of stored ones",
-            self.by_core(|core| core.counters.repeats),
+            "corelog_duplicate_publishes",
+            "Publishes detected as duplicates",
+            self.by_core(|core| core.counters.duplicate_publishes),
         )?;
         out.counters(
             "corelog_unknown_producer_publishes",
-            "Publishes by producers that the partition did not know",
+            "Publishes from producers unknown to the partition",
             self.by_core(|core| core.counters.unknown_producers),
         )?;
         out.counters(
@@ -52,36 +52,36 @@ impl Snapshot {
         )?;
         out.counters(
             "corelog_timed_out_publishes",
-            "Publishes answered without knowing their outcome",
-            self.by_core(|core| core.counters.timed_out),
+            "Publishes that timed out with an unknown outcome",
+            self.by_core(|core| core.counters.publish_timeouts),
         )
     }
 
     pub(super) fn reads(&self, out: &mut Exposition<'_>) -> fmt::Result {
         out.counters(
             "corelog_fetches",
-            "Fetches answered",
+            "Fetches completed",
             self.by_core(|core| core.counters.fetches),
         )?;
         out.counters(
             "corelog_fetched_bytes",
-            "Bytes of record batches handed to readers",
+            "Bytes of record batches returned to consumers",
             self.by_core(|core| core.counters.bytes_out),
         )?;
         out.counters(
-            "corelog_tail_reads",
+            "corelog_cache_hits",
             "Partition reads served from memory",
-            self.by_core(|core| core.counters.tail_reads),
+            self.by_core(|core| core.counters.cache_hits),
         )?;
         out.counters(
             "corelog_disk_reads",
-            "Partition reads that went to the disk",
+            "Partition reads served from disk",
             self.by_core(|core| core.counters.disk_reads),
         )
     }
 
     pub(super) fn latencies(&self, out: &mut Exposition<'_>) -> fmt::Result {
-        let by_core = |latencies: fn(&Counters) -> Latencies| {
+        let by_core = |latencies: fn(&Counters) -> LatencyHistogram| {
             let cores = self.cores.iter();
             cores.map(move |(index, core)| {
                 let labels = vec![("core", index.to_string())];
@@ -90,12 +90,12 @@ impl Snapshot {
         };
         out.latencies(
             "corelog_publish_duration_seconds",
-            "From when the leader's core took a publish until it was acknowledged",
+            "Time from the arrival of a publish at the leader's core to its acknowledgment",
             by_core(|counters| counters.publish_latencies),
         )?;
         out.latencies(
             "corelog_fetch_duration_seconds",
-            "From when a fetch was begun, or woken by new records, until it was answered",
+            "Time from the start of a fetch, or its wake-up by new records, to its response",
             by_core(|counters| counters.fetch_latencies),
         )
     }
@@ -103,90 +103,95 @@ impl Snapshot {
     pub(super) fn groups(&self, out: &mut Exposition<'_>) -> fmt::Result {
         out.gauges(
             "corelog_group_lag_records",
-            "Records between what a group has committed and what can be read",
+            "Records between the group's committed offsets and the high watermarks",
             self.group_lags.iter().cloned(),
         )
     }
 
-    /// One value of each core and of each thing counted that `labels` picks.
-    fn counted<'s>(
+    /// Returns one sample per core for each counter for which `labels` returns a label set.
+    fn counter_samples<'s>(
         &'s self,
-        labels: impl Fn(Count) -> Option<Labels> + Copy + 's,
+        labels: impl Fn(Counter) -> Option<Labels> + Copy + 's,
     ) -> impl Iterator<Item = (Labels, u64)> + 's {
         self.cores.iter().flat_map(move |(index, core)| {
-            core.counted.iter().filter_map(move |(what, count)| {
-                let mut all = vec![("core", index.to_string())];
-                all.extend(labels(*what)?);
-                Some((all, *count))
-            })
+            core.shard_counters
+                .iter()
+                .filter_map(move |(counter, count)| {
+                    let mut all_labels = vec![("core", index.to_string())];
+                    all_labels.extend(labels(*counter)?);
+                    Some((all_labels, *count))
+                })
         })
     }
 
-    pub(super) fn faces(&self, out: &mut Exposition<'_>) -> fmt::Result {
+    pub(super) fn protocols(&self, out: &mut Exposition<'_>) -> fmt::Result {
         let label = |name: &'static str, value: &str| (name, String::from(value));
         out.counters(
             "corelog_http_requests",
-            "HTTP requests answered, by route and by the first digit of the status",
-            self.counted(|what| match what {
-                Count::Answered(route, hundreds) => Some(vec![
+            "HTTP requests completed, by route and status class",
+            self.counter_samples(|counter| match counter {
+                Counter::HttpResponse(route, status_class) => Some(vec![
                     label("route", route),
-                    ("status", format!("{hundreds}xx")),
+                    ("status", format!("{status_class}xx")),
                 ]),
                 _ => None,
             }),
         )?;
         out.counters(
             "corelog_kafka_requests",
-            "Kafka requests begun, by the name of the API",
-            self.counted(|what| match what {
-                Count::KafkaRequest(api) => Some(vec![label("api", api)]),
+            "Kafka requests received, by API",
+            self.counter_samples(|counter| match counter {
+                Counter::KafkaRequest(api) => Some(vec![label("api", api)]),
                 _ => None,
             }),
         )?;
         out.counters(
             "corelog_kafka_unsupported_requests",
             "Kafka requests with an unsupported API or version",
-            self.counted(|what| match what {
-                Count::KafkaUnsupported(Some(key)) => Some(vec![("api_key", key.to_string())]),
-                Count::KafkaUnsupported(None) => Some(vec![label("api_key", "other")]),
+            self.counter_samples(|counter| match counter {
+                Counter::KafkaUnsupported(Some(key)) => Some(vec![("api_key", key.to_string())]),
+                Counter::KafkaUnsupported(None) => Some(vec![label("api_key", "other")]),
                 _ => None,
             }),
         )?;
         out.counters(
-            "corelog_connections_ended",
-            "Connections that were ended for what their client did",
-            self.counted(|what| {
-                let (face, reason) = match what {
-                    Count::KafkaEnded(reason) => ("kafka", reason),
-                    Count::HttpEnded(reason) => ("http", reason),
+            "corelog_connection_errors",
+            "Connections closed because of a client error",
+            self.counter_samples(|counter| {
+                let (protocol, reason) = match counter {
+                    Counter::KafkaConnectionError(reason) => ("kafka", reason),
+                    Counter::HttpConnectionError(reason) => ("http", reason),
                     _ => return None,
                 };
-                Some(vec![label("face", face), label("reason", reason.label())])
+                Some(vec![
+                    label("protocol", protocol),
+                    label("reason", reason.label()),
+                ])
             }),
         )?;
         out.counters(
-            "corelog_shard_refusals",
-            "What a core refused before its state was asked",
-            self.counted(|what| match what {
-                Count::Refused(reason) => Some(vec![label("reason", reason.label())]),
+            "corelog_admission_rejections",
+            "Requests rejected before they reached the engine",
+            self.counter_samples(|counter| match counter {
+                Counter::Rejected(reason) => Some(vec![label("reason", reason.label())]),
                 _ => None,
             }),
         )?;
         out.counters(
-            "corelog_budget_waits",
-            "Frames, bodies and answers that waited for room in the budget",
-            self.counted(|what| (what == Count::BudgetWait).then(Vec::new)),
+            "corelog_memory_budget_waits",
+            "Requests and responses that waited for memory",
+            self.counter_samples(|counter| (counter == Counter::BudgetWait).then(Vec::new)),
         )?;
         out.counters(
             "corelog_failover_waits",
             "Metadata and FindCoordinator responses that waited for a leader election",
-            self.counted(|what| (what == Count::FailoverWait).then(Vec::new)),
+            self.counter_samples(|counter| (counter == Counter::FailoverWait).then(Vec::new)),
         )?;
         out.counters(
             "corelog_commits_past_end",
-            "Offsets past the end of their log that were to be committed",
-            self.counted(|what| match what {
-                Count::CommitPastEnd(outcome) => Some(vec![label("outcome", outcome.label())]),
+            "Attempts to commit an offset beyond the log end offset",
+            self.counter_samples(|counter| match counter {
+                Counter::CommitPastEnd(outcome) => Some(vec![label("outcome", outcome.label())]),
                 _ => None,
             }),
         )

@@ -2,13 +2,13 @@ use std::collections::{BTreeSet, HashMap};
 
 use corelog_engine::disk::DiskLevel;
 use corelog_engine::health::ClusterView;
-use corelog_engine::identity::{BrokerId, LeaderEpoch, Offset};
+use corelog_engine::ids::{BrokerId, LeaderEpoch, Offset};
 use corelog_engine::request::PartitionDescription;
 use corelog_engine::time::Monotonic;
 
-use super::logs::TopicSums;
+use super::logs::TopicTotals;
 use super::*;
-use crate::counts::{Count, Counted, EndReason, PastEnd, ShardRefusal};
+use crate::counters::{AdmissionRejection, CloseReason, Counter, CounterValues, PastEndOutcome};
 use crate::uring::directory::Space;
 
 const REFERENCE: &str = include_str!("../../../../docs/metrics.md");
@@ -18,16 +18,16 @@ fn snapshot() -> Snapshot {
         is_ready: true,
         opened: (3, 4),
         counters: Default::default(),
-        counted: Counted::from([
-            (Count::KafkaEnded(EndReason::Body), 4),
-            (Count::HttpEnded(EndReason::Header), 1),
-            (Count::Answered("publish", 2), 6),
-            (Count::KafkaUnsupported(Some(24)), 1),
-            (Count::KafkaRequest("Fetch"), 5),
-            (Count::Refused(ShardRefusal::AboveBudget), 1),
-            (Count::BudgetWait, 3),
-            (Count::FailoverWait, 1),
-            (Count::CommitPastEnd(PastEnd::Stored), 2),
+        shard_counters: CounterValues::from([
+            (Counter::KafkaConnectionError(CloseReason::Body), 4),
+            (Counter::HttpConnectionError(CloseReason::Header), 1),
+            (Counter::HttpResponse("publish", 2), 6),
+            (Counter::KafkaUnsupported(Some(24)), 1),
+            (Counter::KafkaRequest("Fetch"), 5),
+            (Counter::Rejected(AdmissionRejection::ExceedsBudget), 1),
+            (Counter::BudgetWait, 3),
+            (Counter::FailoverWait, 1),
+            (Counter::CommitPastEnd(PastEndOutcome::Stored), 2),
         ]),
         io_backend: crate::IoBackend::Epoll,
         budget_bytes: (10, 20),
@@ -46,13 +46,13 @@ fn snapshot() -> Snapshot {
         .publish_latencies
         .record(Monotonic(0), Monotonic(700));
     counters.publishes = 7;
-    report.counters.reject(Rejection::Overloaded);
-    report.counters.reject(Rejection::Overloaded);
-    let held = PartitionDescription {
+    report.counters.record_rejection(Rejection::Overloaded);
+    report.counters.record_rejection(Rejection::Overloaded);
+    let description = PartitionDescription {
         leader_epoch: LeaderEpoch(1),
-        log_start: Offset(10),
-        watermark: Offset(30),
-        log_end: Offset(30),
+        log_start_offset: Offset(10),
+        high_watermark: Offset(30),
+        log_end_offset: Offset(30),
         log_bytes: 4_000,
     };
     let topic = || ("topic", String::from("a\"b"));
@@ -62,12 +62,12 @@ fn snapshot() -> Snapshot {
         control_faults: Default::default(),
         cores: vec![(CoreIndex(0), report.clone()), (CoreIndex(1), report)],
         cores_expected: 2,
-        logs: Logs {
-            partitions: vec![(vec![topic(), ("partition", String::from("0"))], held)],
-            topics: vec![(vec![topic()], TopicSums::default())],
+        logs: LogMetrics {
+            partitions: vec![(vec![topic(), ("partition", String::from("0"))], description)],
+            topics: vec![(vec![topic()], TopicTotals::default())],
         },
         group_lags: vec![(vec![("group", String::from("g")), topic()], 9)],
-        partition_sums: PartitionSums {
+        partition_sums: PartitionCounts {
             partitions: 5,
             leaderless: 1,
             under_replicated: 2,
@@ -89,7 +89,7 @@ fn snapshot() -> Snapshot {
 }
 
 fn exposed() -> String {
-    expose(snapshot()).unwrap()
+    encode_snapshot(snapshot()).unwrap()
 }
 
 #[test]
@@ -98,16 +98,16 @@ fn counters_gauges_and_labels_are_exposed() {
     for line in [
         "# TYPE corelog_publishes counter",
         "corelog_publishes_total{core=\"1\"} 7",
-        "corelog_refusals_total{core=\"0\",reason=\"throttling_quota_exceeded\"} 2",
-        "corelog_connections_ended_total{core=\"0\",face=\"kafka\",reason=\"malformed_body\"} 4",
+        "corelog_request_errors_total{core=\"0\",reason=\"throttling_quota_exceeded\"} 2",
+        "corelog_connection_errors_total{core=\"0\",protocol=\"kafka\",reason=\"malformed_body\"} 4",
         "corelog_http_requests_total{core=\"1\",route=\"publish\",status=\"2xx\"} 6",
         "corelog_kafka_requests_total{core=\"1\",api=\"Fetch\"} 5",
-        "corelog_budget_waits_total{core=\"0\"} 3",
+        "corelog_memory_budget_waits_total{core=\"0\"} 3",
         "corelog_disk_operations{core=\"1\",state=\"waiting\"} 6",
         "corelog_disk_level{level=\"low\"} 1",
         "corelog_disk_level{level=\"full\"} 0",
-        "corelog_connections{core=\"0\",face=\"http\"} 2",
-        "corelog_partition_watermark_offset{topic=\"a\\\"b\",partition=\"0\"} 30",
+        "corelog_connections{core=\"0\",protocol=\"http\"} 2",
+        "corelog_partition_high_watermark{topic=\"a\\\"b\",partition=\"0\"} 30",
         "corelog_group_lag_records{group=\"g\",topic=\"a\\\"b\"} 9",
         "# TYPE corelog_publish_duration_seconds histogram",
         "corelog_publish_duration_seconds_sum{core=\"0\"} 0.0007",
@@ -127,18 +127,18 @@ fn counters_gauges_and_labels_are_exposed() {
 }
 
 #[test]
-fn every_metric_is_in_the_reference_and_every_one_there_exists() {
+fn exposed_metrics_match_documentation() {
     let text = exposed();
-    let name_of = |line: &str| {
+    let metric_name = |line: &str| {
         let name = line.split(['{', ' ']).next().unwrap_or("");
-        // A histogram has several.
+        // Strip the `_sum`, `_count` and `_bucket` suffixes of histograms.
         let end = name.find("_seconds_").map(|at| at + "_seconds".len());
         name[..end.unwrap_or(name.len())].to_owned()
     };
     let exposed: BTreeSet<String> = text
         .lines()
         .filter(|line| !line.starts_with('#'))
-        .map(name_of)
+        .map(metric_name)
         .collect();
     let rows = REFERENCE
         .lines()
@@ -152,6 +152,6 @@ fn every_metric_is_in_the_reference_and_every_one_there_exists() {
 }
 
 #[test]
-fn the_process_knows_what_it_takes() {
+fn resident_bytes_reports_process_memory() {
     assert!(resident_bytes().unwrap() > 1 << 20);
 }

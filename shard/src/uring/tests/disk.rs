@@ -1,4 +1,4 @@
-//! Files and folders, and operations whose asker is gone.
+//! File and directory operations, including those whose futures are dropped.
 
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
@@ -7,16 +7,16 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::{BACKEND, on_a_core, pattern};
-use crate::folders::Folders;
+use crate::directories::Directories;
 use crate::uring::core::{blocking, in_flight};
 use crate::uring::*;
 
-/// A folder of one test on a real disk, removed at its end.
-struct Folder(PathBuf);
+/// A test directory on a real disk that is removed on drop.
+struct TestDirectory(PathBuf);
 
-impl Folder {
+impl TestDirectory {
     fn new(name: &str) -> Self {
-        // Not the system's temporary folder, which may be memory.
+        // The system's temporary directory may be a tmpfs.
         let path = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!(
             "../target/uring-tests/{name}-{BACKEND:?}-{}",
             std::process::id()
@@ -27,19 +27,19 @@ impl Folder {
     }
 }
 
-impl Drop for Folder {
+impl Drop for TestDirectory {
     fn drop(&mut self) {
         let _ = std::fs::remove_dir_all(&self.0);
     }
 }
 
 #[test]
-fn an_unaligned_read_returns_exactly_the_bytes_asked_for() {
-    let folder = Folder::new("unaligned");
-    let path = folder.0.clone();
+fn unaligned_read_returns_exactly_the_requested_bytes() {
+    let test_dir = TestDirectory::new("unaligned");
+    let path = test_dir.0.clone();
     on_a_core(move || async move {
-        for order in [WriteOrder::SyncedWrites, WriteOrder::WriteThenSync] {
-            let file = DirectFile::create(&path, format!("{order:?}"), order)
+        for sync_mode in [SyncMode::SyncedWrites, SyncMode::WriteThenSync] {
+            let file = DirectFile::create(&path, format!("{sync_mode:?}"), sync_mode)
                 .await
                 .unwrap();
             let content = pattern(3 * BLOCK_BYTES);
@@ -67,9 +67,9 @@ fn an_unaligned_read_returns_exactly_the_bytes_asked_for() {
 }
 
 #[test]
-fn a_read_past_the_end_is_short_and_shows_no_byte_that_was_not_read() {
-    let folder = Folder::new("short");
-    let path = folder.0.clone();
+fn read_past_eof_returns_only_file_contents() {
+    let test_dir = TestDirectory::new("short");
+    let path = test_dir.0.clone();
     on_a_core(move || async move {
         let content = pattern(5000);
         let name = path.join("small");
@@ -79,7 +79,7 @@ fn a_read_past_the_end_is_short_and_shows_no_byte_that_was_not_read() {
                 .await
                 .unwrap();
         }
-        let file = DirectFile::open(&name, WriteOrder::SyncedWrites)
+        let file = DirectFile::open(&name, SyncMode::SyncedWrites)
             .await
             .unwrap();
         assert_eq!(file.length_bytes().await.unwrap(), 5000);
@@ -97,11 +97,11 @@ fn a_read_past_the_end_is_short_and_shows_no_byte_that_was_not_read() {
 }
 
 #[test]
-fn parts_are_written_one_behind_the_other_and_padded_with_zeros() {
-    let folder = Folder::new("parts");
-    let path = folder.0.clone();
+fn parts_are_concatenated_and_zero_padded() {
+    let test_dir = TestDirectory::new("parts");
+    let path = test_dir.0.clone();
     on_a_core(move || async move {
-        let file = DirectFile::create(&path, "parts", WriteOrder::SyncedWrites)
+        let file = DirectFile::create(&path, "parts", SyncMode::SyncedWrites)
             .await
             .unwrap();
         let parts = [
@@ -122,11 +122,11 @@ fn parts_are_written_one_behind_the_other_and_padded_with_zeros() {
 }
 
 #[test]
-fn plain_writes_zeros_and_cuts_reach_the_same_file() {
-    let folder = Folder::new("plain");
-    let path = folder.0.clone();
+fn allocate_write_and_truncate_apply_to_the_same_file() {
+    let test_dir = TestDirectory::new("plain");
+    let path = test_dir.0.clone();
     on_a_core(move || async move {
-        let file = DirectFile::create(&path, "log", WriteOrder::SyncedWrites)
+        let file = DirectFile::create(&path, "log", SyncMode::SyncedWrites)
             .await
             .unwrap();
         file.allocate(64 << 10).await.unwrap();
@@ -156,37 +156,37 @@ fn plain_writes_zeros_and_cuts_reach_the_same_file() {
 }
 
 #[test]
-fn a_file_is_made_once() {
-    let folder = Folder::new("once");
-    let path = folder.0.clone();
+fn open_requires_and_create_rejects_an_existing_file() {
+    let test_dir = TestDirectory::new("once");
+    let path = test_dir.0.clone();
     on_a_core(move || async move {
-        let missing = DirectFile::open(&path.join("none"), WriteOrder::SyncedWrites).await;
+        let missing = DirectFile::open(&path.join("none"), SyncMode::SyncedWrites).await;
         assert_eq!(missing.unwrap_err().kind(), std::io::ErrorKind::NotFound);
         drop(
-            DirectFile::create(&path, "log", WriteOrder::SyncedWrites)
+            DirectFile::create(&path, "log", SyncMode::SyncedWrites)
                 .await
                 .unwrap(),
         );
-        let again = DirectFile::create(&path, "log", WriteOrder::SyncedWrites).await;
-        assert_eq!(again.unwrap_err().kind(), std::io::ErrorKind::AlreadyExists);
+        let duplicate = DirectFile::create(&path, "log", SyncMode::SyncedWrites).await;
+        assert_eq!(duplicate.unwrap_err().kind(), std::io::ErrorKind::AlreadyExists);
     });
 }
 
 #[test]
-fn a_dropped_write_still_reaches_the_file_with_its_own_bytes() {
-    let folder = Folder::new("dropped-write");
-    let path = folder.0.clone();
+fn dropped_write_completes_with_its_original_data() {
+    let test_dir = TestDirectory::new("dropped-write");
+    let path = test_dir.0.clone();
     on_a_core(move || async move {
-        let file = DirectFile::create(&path, "log", WriteOrder::SyncedWrites)
+        let file = DirectFile::create(&path, "log", SyncMode::SyncedWrites)
             .await
             .unwrap();
         for index in 0..64_u64 {
             let buffer = DirectBuffer::from_parts(&[vec![index as u8 + 1; 8192]]);
             let mut write = Box::pin(file.write_at_durable(buffer, index * 8192));
-            // Submitted, and the asker gone at once.
+            // Start the write, then drop its future.
             assert!(futures_lite::future::poll_once(&mut write).await.is_none());
             if index % 2 == 0 {
-                next_turn().await;
+                yield_now().await;
             }
             drop(write);
             // Would overwrite a buffer that was freed while the device still reads it.
@@ -207,11 +207,11 @@ fn a_dropped_write_still_reaches_the_file_with_its_own_bytes() {
 }
 
 #[test]
-fn a_dropped_read_does_not_write_into_memory_that_another_took() {
-    let folder = Folder::new("dropped-read");
-    let path = folder.0.clone();
+fn dropped_read_does_not_overwrite_reused_memory() {
+    let test_dir = TestDirectory::new("dropped-read");
+    let path = test_dir.0.clone();
     on_a_core(move || async move {
-        let file = DirectFile::create(&path, "log", WriteOrder::SyncedWrites)
+        let file = DirectFile::create(&path, "log", SyncMode::SyncedWrites)
             .await
             .unwrap();
         file.write_at_durable(DirectBuffer::from_parts(&[vec![0xEE; 256 << 10]]), 0)
@@ -220,7 +220,7 @@ fn a_dropped_read_does_not_write_into_memory_that_another_took() {
         for _ in 0..32 {
             let mut read = Box::pin(file.read_at(0, 256 << 10));
             assert!(futures_lite::future::poll_once(&mut read).await.is_none());
-            next_turn().await;
+            yield_now().await;
             drop(read);
             let buffer = DirectBuffer::zeroed(256 << 10);
             sleep(Duration::from_micros(500)).await;
@@ -230,40 +230,40 @@ fn a_dropped_read_does_not_write_into_memory_that_another_took() {
 }
 
 #[test]
-fn a_core_ends_only_after_the_writes_it_submitted() {
-    let folder = Folder::new("end");
-    let path = folder.0.clone();
+fn core_exits_only_after_submitted_writes_complete() {
+    let test_dir = TestDirectory::new("end");
+    let path = test_dir.0.clone();
     on_a_core(move || async move {
-        let file = DirectFile::create(&path, "log", WriteOrder::SyncedWrites)
+        let file = DirectFile::create(&path, "log", SyncMode::SyncedWrites)
             .await
             .unwrap();
         for index in 0..16_u64 {
             let buffer = DirectBuffer::from_parts(&[vec![7; 64 << 10]]);
             let mut write = Box::pin(file.write_at_durable(buffer, index * (64 << 10)));
-            // Submitted, and its asker gone. No turn of the reactor lies between this and the core's end, so that no
-            // disk is quick enough to have written before it.
+            // Start the write and drop its future. No reactor iteration runs before shutdown, so
+            // the write is still in flight however fast the disk is.
             assert!(futures_lite::future::poll_once(&mut write).await.is_none());
         }
         // The thread pool starts writes immediately, so some may have finished.
         assert!(BACKEND == IoBackend::Epoll || in_flight() == 16);
     });
-    let content = std::fs::read(folder.0.join("log")).unwrap();
+    let content = std::fs::read(test_dir.0.join("log")).unwrap();
     assert_eq!(content.len(), 1 << 20);
     assert!(content.iter().all(|byte| *byte == 7));
 }
 
 #[test]
 fn bytes_read_on_one_core_may_be_dropped_on_another_thread() {
-    let folder = Folder::new("travel");
-    let path = folder.0.clone();
+    let test_dir = TestDirectory::new("travel");
+    let path = test_dir.0.clone();
     let kept = on_a_core(move || async move {
-        let file = DirectFile::create(&path, "log", WriteOrder::SyncedWrites)
+        let file = DirectFile::create(&path, "log", SyncMode::SyncedWrites)
             .await
             .unwrap();
         file.write_at_durable(DirectBuffer::from_parts(&[pattern(64 << 10)]), 0)
             .await
             .unwrap();
-        // More than the registered memory holds, so this runs dry unless it comes back.
+        // The total exceeds the registered region, which is exhausted unless buffers are returned.
         for _ in 0..200 {
             let bytes = file.read_at(1, 60 << 10).await.unwrap();
             let slice = bytes.slice(9..);
@@ -282,35 +282,35 @@ fn bytes_read_on_one_core_may_be_dropped_on_another_thread() {
 }
 
 #[test]
-fn everyone_who_makes_a_folder_at_once_has_it() {
-    let folder = Folder::new("folders-at-once");
-    let path = folder.0.clone();
+fn concurrent_directory_creation_succeeds() {
+    let test_dir = TestDirectory::new("concurrent-directories");
+    let path = test_dir.0.clone();
     on_a_core(move || async move {
-        let folders = Rc::new(Folders::new(&path));
-        let all = (0..100).map(|number| {
-            let (folders, path) = (Rc::clone(&folders), path.clone());
+        let directories = Rc::new(Directories::new(&path));
+        let tasks = (0..100).map(|number| {
+            let (directories, path) = (Rc::clone(&directories), path.clone());
             spawn_local(async move {
-                let own = path.join(format!("topics/{}/{number}", number % 3));
-                folders.make(&own).await?;
-                // Its content can be made durable at once, too.
-                folders.sync(&own).await?;
-                Ok::<bool, std::io::Error>(own.is_dir())
+                let partition_dir = path.join(format!("topics/{}/{number}", number % 3));
+                directories.create(&partition_dir).await?;
+                // Concurrent syncs must succeed too.
+                directories.sync(&partition_dir).await?;
+                Ok::<bool, std::io::Error>(partition_dir.is_dir())
             })
         });
-        let all: Vec<_> = all.collect();
-        for made in all {
-            assert!(made.await.unwrap());
+        let tasks: Vec<_> = tasks.collect();
+        for task in tasks {
+            assert!(task.await.unwrap());
         }
         std::fs::write(path.join("file"), b"in the way").unwrap();
-        assert!(folders.make(&path.join("file/0")).await.is_err());
-        assert!(folders.sync(&path.join("missing")).await.is_err());
+        assert!(directories.create(&path.join("file/0")).await.is_err());
+        assert!(directories.sync(&path.join("missing")).await.is_err());
     });
 }
 
 #[test]
-fn folders_are_made_listed_renamed_and_removed() {
-    let folder = Folder::new("folders");
-    let path = folder.0.clone();
+fn directory_create_list_rename_and_remove() {
+    let test_dir = TestDirectory::new("folders");
+    let path = test_dir.0.clone();
     on_a_core(move || async move {
         let deep = path.join("a/b/c");
         directory::create_all(&deep).await.unwrap();
@@ -325,10 +325,10 @@ fn folders_are_made_listed_renamed_and_removed() {
             directory::read_small(&deep.join("small"), 7).await.unwrap(),
             b"second!"
         );
-        let refused = directory::read_small(&deep.join("small"), 6)
+        let rejected = directory::read_small(&deep.join("small"), 6)
             .await
             .unwrap_err();
-        assert_eq!(refused.kind(), std::io::ErrorKind::FileTooLarge);
+        assert_eq!(rejected.kind(), std::io::ErrorKind::FileTooLarge);
         let missing = directory::read_small(&deep.join("none"), 6)
             .await
             .unwrap_err();
@@ -344,7 +344,7 @@ fn folders_are_made_listed_renamed_and_removed() {
                 .collect::<Vec<_>>(),
             ["a", "moved"]
         );
-        assert!(names[0].is_folder && names[1].length_bytes == 7);
+        assert!(names[0].is_directory && names[1].length_bytes == 7);
         directory::remove(&path.join("moved")).await.unwrap();
         directory::remove(&path.join("moved")).await.unwrap();
         directory::remove_all(&path.join("a")).await.unwrap();

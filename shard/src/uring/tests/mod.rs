@@ -1,4 +1,4 @@
-//! What the rest of the crate relies on, tried on real files, sockets and threads.
+//! Tests of the runtime with real files, sockets and threads.
 #![allow(clippy::unwrap_used, clippy::panic, clippy::duplicate_mod)]
 
 use std::marker::PhantomData;
@@ -31,7 +31,7 @@ macro_rules! suite {
                 }
             }
 
-            /// Runs `main` on a core of its own.
+            /// Runs `main` on a new core.
             fn on_a_core<F, T>(main: impl FnOnce() -> F + Send + 'static) -> T
             where
                 F: Future<Output = T> + 'static,

@@ -1,4 +1,4 @@
-//! Connections between cores, and HTTP on one.
+//! TCP connections across cores, DNS and HTTP.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -14,12 +14,12 @@ fn loopback() -> SocketAddr {
 }
 
 #[test]
-fn a_connection_accepted_on_one_core_is_served_by_another() {
-    let (to_server, handed) = bounded::<Accepted>(4);
-    let (address_to, address) = reply::<SocketAddr>();
+fn connection_accepted_on_one_core_is_served_by_another() {
+    let (to_server, accepted_rx) = bounded::<Accepted>(4);
+    let (address_tx, address) = reply::<SocketAddr>();
     let accepting = run_core(core_options(), move || async move {
         let listener = Listener::bind(loopback(), SocketOptions::default()).unwrap();
-        address_to.send(listener.local_address()).unwrap();
+        address_tx.send(listener.local_address()).unwrap();
         to_server
             .send(listener.accept().await.unwrap())
             .await
@@ -27,20 +27,20 @@ fn a_connection_accepted_on_one_core_is_served_by_another() {
     })
     .unwrap();
     let serving = run_core(core_options(), move || async move {
-        let stream = handed.recv().await.unwrap().into_stream().unwrap();
+        let stream = accepted_rx.recv().await.unwrap().into_stream().unwrap();
         let mut request = BytesMut::new();
         stream
             .read_exact_into(&mut request, 3_000_000)
             .await
             .unwrap();
-        let whole = request.freeze();
-        let mut parts: Vec<Bytes> = whole
+        let payload = request.freeze();
+        let mut parts: Vec<Bytes> = payload
             .chunks(7_777)
-            .map(|part| whole.slice_ref(part))
+            .map(|part| payload.slice_ref(part))
             .collect();
         parts.insert(1, Bytes::new());
         stream.write_all_parts(&mut parts).await.unwrap();
-        stream.finish().unwrap();
+        stream.shutdown_write().unwrap();
         let mut rest = BytesMut::with_capacity(16);
         assert_eq!(stream.read_into(&mut rest).await.unwrap(), 0);
     })
@@ -57,18 +57,18 @@ fn a_connection_accepted_on_one_core_is_served_by_another() {
             let (stream, sent) = (stream.clone(), sent.clone());
             async move { stream.write_all(&sent).await }
         });
-        let mut back = vec![0; sent.len()];
-        stream.read_exact(&mut back).await.unwrap();
+        let mut echoed = vec![0; sent.len()];
+        stream.read_exact(&mut echoed).await.unwrap();
         writer.await.unwrap();
-        assert!(back == sent);
-        assert_eq!(stream.read(&mut back).await.unwrap(), 0);
+        assert!(echoed == sent);
+        assert_eq!(stream.read(&mut echoed).await.unwrap(), 0);
     });
     accepting.join().unwrap();
     serving.join().unwrap();
 }
 
 #[test]
-fn a_peer_that_takes_nothing_ends_the_send_and_an_abort_wakes_the_reader() {
+fn stalled_peer_times_out_the_write_and_abort_wakes_the_reader() {
     on_a_core(|| async {
         let options = SocketOptions {
             write_timeout: Some(Duration::from_millis(50)),
@@ -104,13 +104,13 @@ fn a_peer_that_takes_nothing_ends_the_send_and_an_abort_wakes_the_reader() {
 }
 
 #[test]
-fn everyone_who_asks_for_a_name_at_once_has_its_address() {
+fn concurrent_lookups_of_one_host_all_resolve() {
     on_a_core(|| async {
-        let all: Vec<_> = (0..8)
-            .map(|port| spawn_local(names::resolve("localhost", port)))
+        let lookups: Vec<_> = (0..8)
+            .map(|port| spawn_local(dns::resolve("localhost", port)))
             .collect();
-        for (port, one) in (0..8).zip(all) {
-            let address = one.await.unwrap()[0];
+        for (port, lookup) in (0..8).zip(lookups) {
+            let address = lookup.await.unwrap()[0];
             assert!(address.ip().is_loopback() && address.port() == port);
         }
     });
@@ -147,38 +147,38 @@ fn hyper_serves_http_1_on_a_core() {
             "POST /x HTTP/1.1\r\nhost: a\r\nconnection: close\r\ncontent-length: 500000\r\n\r\n";
         client.write_all(head.as_bytes()).await.unwrap();
         client.write_all(&vec![b'x'; 500_000]).await.unwrap();
-        let mut answer = BytesMut::new();
+        let mut response = BytesMut::new();
         loop {
-            answer.reserve(4096);
-            if client.read_into(&mut answer).await.unwrap() == 0 {
+            response.reserve(4096);
+            if client.read_into(&mut response).await.unwrap() == 0 {
                 break;
             }
         }
-        let answer = String::from_utf8(answer.to_vec()).unwrap();
+        let response = String::from_utf8(response.to_vec()).unwrap();
         assert!(
-            answer.starts_with("HTTP/1.1 200") && answer.ends_with("500000 bytes"),
-            "{answer}"
+            response.starts_with("HTTP/1.1 200") && response.ends_with("500000 bytes"),
+            "{response}"
         );
         server.await;
     });
 }
 
 #[test]
-fn the_end_of_a_core_closes_its_connections_and_its_replies() {
-    let (address_to, address) = reply::<SocketAddr>();
+fn core_shutdown_closes_connections_and_reply_channels() {
+    let (address_tx, address) = reply::<SocketAddr>();
     let (to_core, inbox) = bounded::<channel::Reply<u32>>(4);
     let (stop, stopped) = reply::<()>();
     let core = run_core(core_options(), move || async move {
         let listener = Listener::bind(loopback(), SocketOptions::default()).unwrap();
-        address_to.send(listener.local_address()).unwrap();
+        address_tx.send(listener.local_address()).unwrap();
         spawn_local(async move {
             let stream = listener.accept().await.unwrap().into_stream().unwrap();
-            // Never answers.
+            // Never responds.
             let _ = stream.read_exact(&mut [0; 100]).await;
         })
         .detach();
         spawn_background(async move {
-            let _unanswered = inbox.recv().await;
+            let _pending_reply = inbox.recv().await;
             std::future::pending::<()>().await;
         })
         .detach();
@@ -192,11 +192,11 @@ fn the_end_of_a_core_closes_its_connections_and_its_replies() {
             .await
             .unwrap();
         stream.write_all(b"request").await.unwrap();
-        let (unanswered, answer) = reply();
-        to_core.send(unanswered).await.unwrap();
+        let (reply_tx, response) = reply();
+        to_core.send(reply_tx).await.unwrap();
         sleep(Duration::from_millis(5)).await;
         stop.send(()).unwrap();
-        assert_eq!(answer.await, Err(channel::Closed));
+        assert_eq!(response.await, Err(channel::Closed));
         assert!(!matches!(stream.read(&mut [0; 16]).await, Ok(count) if count > 0));
         assert!(to_core.is_closed());
     });

@@ -59,7 +59,7 @@ fn data_that_arrives_during_a_stall_does_not_time_out() {
         for stream in &streams {
             assert!(poll_once(stream.read(&mut [0])).await.is_none());
         }
-        next_turn().await;
+        yield_now().await;
         // No reactor iteration lies between the start of the timeouts and the stall.
         let mut reads = Vec::new();
         for stream in streams {
@@ -86,7 +86,7 @@ fn busy_core_receives_a_whole_burst_of_completions() {
         for stream in &streams {
             assert!(poll_once(stream.read(&mut [0])).await.is_none());
         }
-        next_turn().await;
+        yield_now().await;
         for mut peer in &peers {
             peer.write_all(b"x").unwrap();
         }
@@ -98,7 +98,7 @@ fn busy_core_receives_a_whole_burst_of_completions() {
                     clock::monotonic() < deadline,
                     "a completion was not delivered"
                 );
-                next_turn().await;
+                yield_now().await;
             }
         }
     });
@@ -170,7 +170,7 @@ fn wait_cancelled_right_after_a_shutdown_releases_the_socket() {
     on_a_core(|| async {
         let (socket, _peer) = socket_pair();
         let wait = Operation::wait(&socket, libc::POLLIN);
-        next_turn().await;
+        yield_now().await;
         // Wakes the kernel's poll request without making the socket readable.
         socket.shutdown(Shutdown::Write).unwrap();
         drop(wait);

@@ -11,7 +11,7 @@ use crate::uring::channel::{Closed, SendError, bounded, local_reply, reply};
 use crate::uring::*;
 
 #[test]
-fn a_full_channel_gives_the_message_back_and_says_so() {
+fn full_or_closed_channel_returns_the_message() {
     let (sender, receiver) = bounded(2);
     sender.try_send(1).unwrap();
     sender.try_send(2).unwrap();
@@ -82,77 +82,77 @@ fn the_support_thread_and_a_core_exchange_messages_and_replies() {
         .unwrap();
     runtime.block_on(async {
         for number in 10..200 {
-            let (answer, answered) = reply();
-            to_core.send((number, answer)).await.unwrap();
+            let (response_tx, response_rx) = reply();
+            to_core.send((number, response_tx)).await.unwrap();
             let expected = if number == 13 {
                 Err(Closed)
             } else {
                 Ok(number * 2)
             };
-            assert_eq!(answered.await, expected);
+            assert_eq!(response_rx.await, expected);
         }
     });
     drop(to_core);
     core.join().unwrap();
 }
 
-/// One call that waits for a slow disk must not keep the others.
+/// A job that blocks on a slow disk must not delay the others.
 #[test]
-fn calls_that_block_are_made_side_by_side() {
+fn blocking_jobs_run_concurrently() {
     const CALLS: usize = 8;
-    let meeting = Arc::new((Mutex::new(0), Condvar::new()));
-    let met = on_a_core(move || async move {
+    let barrier = Arc::new((Mutex::new(0), Condvar::new()));
+    let passed = on_a_core(move || async move {
         let calls: Vec<_> = (0..CALLS)
             .map(|_| {
-                let meeting = Arc::clone(&meeting);
+                let barrier = Arc::clone(&barrier);
                 spawn_local(blocking(move || {
-                    let (count, changed) = &*meeting;
-                    let mut here = count.lock().unwrap();
-                    *here += 1;
+                    let (count, changed) = &*barrier;
+                    let mut arrived = count.lock().unwrap();
+                    *arrived += 1;
                     changed.notify_all();
-                    let patience = Duration::from_secs(20);
-                    let all = changed.wait_timeout_while(here, patience, |here| *here < CALLS);
+                    let timeout = Duration::from_secs(20);
+                    let all = changed.wait_timeout_while(arrived, timeout, |arrived| *arrived < CALLS);
                     !all.unwrap().1.timed_out()
                 }))
             })
             .collect();
-        let mut met = 0;
+        let mut passed = 0;
         for call in calls {
-            met += usize::from(call.await);
+            passed += usize::from(call.await);
         }
-        met
+        passed
     });
-    assert_eq!(met, CALLS);
+    assert_eq!(passed, CALLS);
 }
 
 #[test]
-fn a_core_that_ends_without_a_word_answers_nothing() {
-    let (kept, wait) = reply::<()>();
+fn wait_for_reply_returns_none_after_the_core_exits() {
+    let (sender, receiver) = reply::<()>();
     let core = run_core(core_options(), || async {}).unwrap();
-    assert_eq!(core.answer(wait), None);
-    drop(kept);
+    assert_eq!(core.wait_for_reply(receiver), None);
+    drop(sender);
 }
 
 #[test]
-fn a_local_reply_is_delivered_or_closed() {
+fn local_reply_is_delivered_or_closed() {
     on_a_core(|| async {
-        let (answer, answered) = local_reply();
-        let task = spawn_local(answered);
-        next_turn().await;
-        answer.send(5).unwrap();
+        let (response_tx, response_rx) = local_reply();
+        let task = spawn_local(response_rx);
+        yield_now().await;
+        response_tx.send(5).unwrap();
         assert_eq!(task.await, Ok(5));
-        let (answer, answered) = local_reply::<u32>();
-        drop(answer);
-        assert_eq!(answered.await, Err(Closed));
-        let (answer, answered) = local_reply::<u32>();
-        drop(answered);
-        assert!(answer.is_closed());
-        assert_eq!(answer.send(6), Err(6));
+        let (response_tx, response_rx) = local_reply::<u32>();
+        drop(response_tx);
+        assert_eq!(response_rx.await, Err(Closed));
+        let (response_tx, response_rx) = local_reply::<u32>();
+        drop(response_rx);
+        assert!(response_tx.is_closed());
+        assert_eq!(response_tx.send(6), Err(6));
     });
 }
 
 #[test]
-fn a_receiver_that_never_waits_does_not_keep_other_work_from_running() {
+fn busy_receiver_does_not_starve_other_tasks() {
     let stop = Arc::new(AtomicUsize::new(0));
     let seen = Arc::clone(&stop);
     on_a_core(move || async move {

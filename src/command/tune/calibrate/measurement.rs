@@ -1,72 +1,75 @@
-//! Runs of the load on brokers of their own.
+//! Runs load against dedicated brokers.
 //!
-//! Each run has a topic of its own, which is deleted afterwards, and begins with at least a second
-//! that does not count: then the log has its space, the connections their windows, and the schedule its backlog, if it has one.
+//! Each run uses a temporary topic and starts with a warm-up of at least one second. During the
+//! warm-up, the log preallocates space, TCP windows grow, and an unsustainable rate builds a
+//! backlog.
 
-use corelog_tuning::calibration::{Busy, Run, Workload};
-use corelog_tuning::search::{Next, next_run};
+use corelog_tuning::calibration::{Run, Utilization, Workload};
+use corelog_tuning::search::{NextRun, next_run};
 use indicatif::ProgressBar;
 
-use super::usage::Usage;
-use crate::bench::brokers::{BrokerArguments, MeasuredBrokers};
+use super::usage::UsageSampler;
+use crate::bench::brokers::{BenchCluster, BrokerArguments};
 use crate::bench::publish::{self, PublishArguments, Rate};
 use crate::command::Bootstrap;
 use crate::failure::Failure;
 use crate::output::Output;
 use crate::signals::StopRequest;
 
-/// How long a run goes before it counts, in seconds, at least.
+/// Minimum warm-up, in seconds.
 const WARM_UP_S_MIN: u64 = 1;
-/// It goes longer for higher targets: a rate that is not carried has to fall behind by more than the target before it counts, and at one that is
-/// a twentieth too high that takes 20 times as long.
-const WARM_UP_OF_TARGET: u64 = 20;
-/// How long it counts, in seconds.
+/// Warm-up as a multiple of the latency target. An unsustainable rate must fall behind by more than
+/// the target before measurement starts, which takes 20 times the target if the rate is 5% too
+/// high.
+const WARM_UP_TARGET_FACTOR: u64 = 20;
+/// Duration of the measured part of a run, in seconds.
 const MEASURED_S: u64 = 1;
-/// Requests of each producer that may wait for their answers.
+/// Maximum in-flight requests per producer.
 const IN_FLIGHT: u16 = 4;
-/// How long a batch that is not full waits for records, in milliseconds: Kafka's own client does so by default.
+/// Producer linger time in milliseconds, equal to the default of the Kafka Java client.
 const LINGER_MS: u64 = 5;
 
-/// Brokers, and how they are measured.
+/// A set of running brokers and the state for measuring them.
 pub struct Measurement {
-    brokers: MeasuredBrokers,
-    usage: Usage,
+    brokers: BenchCluster,
+    usage: UsageSampler,
     stop: StopRequest,
     bar: ProgressBar,
-    topics: u32,
+    topic_count: u32,
     warm_up_s: u64,
-    /// What an acknowledgement stands for, once one has come.
+    /// The durability guarantee of an acknowledgment. Empty until the first run completes.
     pub durability: String,
 }
 
 impl Measurement {
-    /// Starts so many brokers. `bar` is told of each run.
+    /// Starts `count` brokers. Each run advances `bar` by one.
     ///
     /// # Errors
-    /// If they do not come up.
+    /// Fails if the brokers do not become ready.
     pub async fn start(
         count: u16,
         arguments: &BrokerArguments,
         stop: &StopRequest,
         bar: &ProgressBar,
     ) -> Result<Self, Failure> {
-        let brokers = MeasuredBrokers::start(count, arguments, stop).await?;
-        let processes = brokers.running().iter().map(|one| one.pid).collect();
+        let brokers = BenchCluster::start(count, arguments, stop).await?;
+        let processes = brokers.running().iter().map(|broker| broker.pid).collect();
         Ok(Self {
-            usage: Usage::new(processes, brokers.folder()),
+            usage: UsageSampler::new(processes, brokers.directory()),
             brokers,
             stop: stop.clone(),
             bar: bar.clone(),
-            topics: 0,
+            topic_count: 0,
             warm_up_s: WARM_UP_S_MIN,
             durability: String::new(),
         })
     }
 
-    /// One search for the highest rate that keeps to the target. `None`: the process is asked to end.
+    /// Searches for the highest rate that meets the latency target. Returns `None` if shutdown was
+    /// requested.
     ///
     /// # Errors
-    /// If the brokers or the load fail.
+    /// Fails if a broker or the load generator fails.
     pub async fn search(
         &mut self,
         workload: &Workload,
@@ -74,13 +77,13 @@ impl Measurement {
         repetition: u32,
         target_ack_p99_us: u64,
     ) -> Result<Option<Vec<Run>>, Failure> {
-        self.warm_up_s = WARM_UP_S_MIN.max(target_ack_p99_us * WARM_UP_OF_TARGET / 1_000_000);
+        self.warm_up_s = WARM_UP_S_MIN.max(target_ack_p99_us * WARM_UP_TARGET_FACTOR / 1_000_000);
         let mut runs = Vec::new();
         loop {
             let rate = match next_run(start, &runs, target_ack_p99_us) {
-                Next::Saturated => Rate::Max,
-                Next::Scheduled(rate) => Rate::RecordsPerS(rate),
-                Next::Done => return Ok(Some(runs)),
+                NextRun::Saturated => Rate::Max,
+                NextRun::Scheduled(rate) => Rate::RecordsPerS(rate),
+                NextRun::Done => return Ok(Some(runs)),
             };
             let Some(run) = self.run(workload, rate, IN_FLIGHT).await? else {
                 return Ok(None);
@@ -89,26 +92,26 @@ impl Measurement {
         }
     }
 
-    /// One run. `None`: the process is asked to end.
+    /// Executes one run. Returns `None` if shutdown was requested.
     ///
     /// # Errors
-    /// If the brokers or the load fail.
+    /// Fails if a broker or the load generator fails.
     pub async fn run(
         &mut self,
         workload: &Workload,
         rate: Rate,
         in_flight: u16,
     ) -> Result<Option<Run>, Failure> {
-        self.topics += 1;
-        let load = self.load(workload, rate, in_flight);
-        let before = self.usage.read();
+        self.topic_count += 1;
+        let load = self.load_arguments(workload, rate, in_flight);
+        let before = self.usage.sample();
         let measured =
             publish::measure(&load, &Output::quiet(), None, Some(self.stop.clone())).await;
         if self.stop.is_requested() {
             return Ok(None);
         }
         let report = measured?;
-        let busy = self.usage.read().since(&before);
+        let utilization = self.usage.sample().since(&before);
         self.brokers.check()?;
         let mut client = load.bootstrap.connect().await?;
         client.delete_topic(&load.topic).await?;
@@ -125,17 +128,17 @@ impl Measurement {
             ack_p999_us: report.ack_us.p999,
             broker_cpu_s_per_gb: cpu_s_per_gb,
             errors: report.errors,
-            busy: Busy {
+            busy: Utilization {
                 cores: cpu_s_per_gb * report.mb_per_s / 1e3 / cores as f64,
                 generator: report.generator_cpu_s / report.seconds,
-                ..busy
+                ..utilization
             },
         }))
     }
 
-    fn load(&self, workload: &Workload, rate: Rate, in_flight: u16) -> PublishArguments {
+    fn load_arguments(&self, workload: &Workload, rate: Rate, in_flight: u16) -> PublishArguments {
         PublishArguments {
-            topic: format!("calibration-{}", self.topics),
+            topic: format!("calibration-{}", self.topic_count),
             partitions: workload.partitions.cast_signed(),
             producers: Some(u16::try_from(workload.producers).unwrap_or(u16::MAX)),
             record_bytes: workload.record_bytes as usize,
@@ -148,7 +151,12 @@ impl Measurement {
             seconds: MEASURED_S,
             warm_up_seconds: self.warm_up_s,
             idempotent: true,
-            broker_pid: self.brokers.running().iter().map(|one| one.pid).collect(),
+            broker_pid: self
+                .brokers
+                .running()
+                .iter()
+                .map(|broker| broker.pid)
+                .collect(),
             durability: None,
             bootstrap: Bootstrap {
                 bootstrap: self.brokers.bootstrap(),

@@ -1,14 +1,14 @@
-//! What a machine is, as short lines for people. What is not known is told as such.
+//! Formats the probed machine properties as short lines. Missing values are shown as "unknown".
 
 use std::fmt::Display;
 
 use corelog_tuning::probe::storage::{Layer, Mount};
-use corelog_tuning::probe::{DirectIo, Disk, Interface, Interrupts, Limits, Report, Ring};
+use corelog_tuning::probe::{DirectIo, Disk, Interface, Interrupts, Limits, Report, RingSupport};
 use indicatif::BinaryBytes;
 
 const UNKNOWN: &str = "unknown";
 
-/// Names of what they are about, and the facts.
+/// Returns `(label, description)` pairs.
 pub fn lines(report: &Report) -> Vec<(&'static str, String)> {
     let mut lines = vec![
         ("processors", processors(report)),
@@ -18,38 +18,44 @@ pub fn lines(report: &Report) -> Vec<(&'static str, String)> {
         ("system", system(report)),
         ("io_uring", ring(&report.io_uring)),
         ("limits", limits(&report.limits)),
-        ("data folder", folder(report)),
+        ("data dir", directory(report)),
     ];
     lines.extend(
         report
             .storage
             .between
             .iter()
-            .map(|one| ("  on", layer(one))),
+            .map(|device| ("  on", layer(device))),
     );
     if report.storage.disks.is_empty() {
         lines.push(("disk", UNKNOWN.to_owned()));
     }
-    lines.extend(report.storage.disks.iter().map(|one| ("disk", disk(one))));
+    lines.extend(
+        report
+            .storage
+            .disks
+            .iter()
+            .map(|device| ("disk", disk(device))),
+    );
     if report.interfaces.is_empty() {
         lines.push(("network", UNKNOWN.to_owned()));
     }
     let interfaces = report.interfaces.iter();
-    lines.extend(interfaces.map(|one| ("network", interface(one))));
+    lines.extend(interfaces.map(|device| ("network", interface(device))));
     lines
 }
 
-fn known(value: Option<impl Display>) -> String {
+fn or_unknown(value: Option<impl Display>) -> String {
     value.map_or_else(|| UNKNOWN.to_owned(), |value| value.to_string())
 }
 
-/// `1 core`, `2 cores`.
+/// Formats a count with its noun, such as `1 core` or `2 cores`.
 fn count(number: usize, name: &str) -> String {
-    let ending = if number == 1 { "" } else { "s" };
-    format!("{number} {name}{ending}")
+    let suffix = if number == 1 { "" } else { "s" };
+    format!("{number} {name}{suffix}")
 }
 
-fn count_known(number: Option<usize>, name: &str) -> String {
+fn count_or_unknown(number: Option<usize>, name: &str) -> String {
     number.map_or_else(
         || format!("{UNKNOWN} number of {name}s"),
         |number| count(number, name),
@@ -57,7 +63,7 @@ fn count_known(number: Option<usize>, name: &str) -> String {
 }
 
 fn bytes(bytes: Option<u64>) -> String {
-    known(bytes.map(BinaryBytes))
+    or_unknown(bytes.map(BinaryBytes))
 }
 
 fn processors(report: &Report) -> String {
@@ -67,10 +73,10 @@ fn processors(report: &Report) -> String {
             .model
             .clone()
             .unwrap_or_else(|| String::from("model unknown")),
-        count_known(processors.online, "CPU"),
-        count_known(processors.cores, "core"),
-        count_known(processors.sockets, "socket"),
-        count_known(
+        count_or_unknown(processors.online, "CPU"),
+        count_or_unknown(processors.cores, "core"),
+        count_or_unknown(processors.sockets, "socket"),
+        count_or_unknown(
             Some(processors.numa_nodes.len()).filter(|nodes| *nodes > 0),
             "NUMA node",
         ),
@@ -80,10 +86,10 @@ fn processors(report: &Report) -> String {
         parts.push(format!("{usable} usable"));
     }
     if let Some(quota) = processors.quota_cpus {
-        parts.push(format!("limited to {quota:.1} CPUs' worth of time"));
+        parts.push(format!("quota of {quota:.1} CPUs"));
     }
     if let Some(percent) = processors.stolen_percent_now {
-        parts.push(format!("{percent}% taken by the host"));
+        parts.push(format!("{percent}% steal time"));
     }
     parts.join(", ")
 }
@@ -96,7 +102,7 @@ fn caches(report: &Report) -> String {
             _ => "",
         };
         let (level, size) = (cache.level, BinaryBytes(cache.bytes));
-        format!("L{level}{kind} {} of {size}", cache.count)
+        format!("L{level}{kind} {} x {size}", cache.count)
     });
     let caches: Vec<String> = caches.collect();
     if caches.is_empty() {
@@ -108,10 +114,12 @@ fn caches(report: &Report) -> String {
 fn clock_rate(report: &Report) -> String {
     let processors = &report.processors;
     if processors.governors.is_empty() {
-        return String::from("unknown who chooses it; on a virtual machine the host does");
+        return String::from(
+            "governor unknown; on a virtual machine the host controls the frequency",
+        );
     }
     let governors = processors.governors.join(", ");
-    let driver = known(processors.frequency_driver.as_ref());
+    let driver = or_unknown(processors.frequency_driver.as_ref());
     format!("governor {governors}, driver {driver}")
 }
 
@@ -128,7 +136,7 @@ fn memory(report: &Report) -> String {
         Some(0) => String::from("no swap"),
         swap => format!("swap {}", bytes(swap)),
     });
-    let huge_pages = known(memory.huge_pages.as_ref());
+    let huge_pages = or_unknown(memory.huge_pages.as_ref());
     parts.push(format!("huge pages {huge_pages}"));
     parts.join(", ")
 }
@@ -141,25 +149,28 @@ fn system(report: &Report) -> String {
         (None, Some(true)) => String::from("virtual machine"),
         (None, _) => String::from("machine unknown"),
     };
-    let (kernel, clock) = (known(system.kernel.as_ref()), known(system.clock.as_ref()));
+    let (kernel, clock) = (
+        or_unknown(system.kernel.as_ref()),
+        or_unknown(system.clock.as_ref()),
+    );
     format!("{machine}, Linux {kernel}, clock {clock}")
 }
 
-fn ring(ring: &Ring) -> String {
+fn ring(ring: &RingSupport) -> String {
     match ring {
-        Ring::Refused { says, .. } => format!("none: {says}"),
-        Ring::Works {
+        RingSupport::Refused { says: reason, .. } => format!("unavailable: {reason}"),
+        RingSupport::Works {
             features,
             operations,
             missing,
         } => {
-            let needed = if missing.is_empty() {
-                "all that a broker needs"
+            let support = if missing.is_empty() {
+                "all required ones supported"
             } else {
-                "not all that a broker needs"
+                "some required ones missing"
             };
             format!(
-                "{operations} operations, {needed}; features {}",
+                "{operations} operations, {support}; features {}",
                 features.join(", ")
             )
         }
@@ -168,8 +179,8 @@ fn ring(ring: &Ring) -> String {
 
 fn limits(limits: &Limits) -> String {
     let locked = match limits.locked_memory_shortfall {
-        None => "enough memory may be locked",
-        Some(_) => "too little memory may be locked",
+        None => "locked memory limit sufficient",
+        Some(_) => "locked memory limit too low",
     };
     let Limits {
         log_files_per_core: files,
@@ -177,48 +188,51 @@ fn limits(limits: &Limits) -> String {
         ..
     } = limits;
     format!(
-        "for {}: {locked}; each {files} log files and {connections} connections",
+        "for {}: {locked}; {files} log files and {connections} connections per core",
         count(limits.cores, "core")
     )
 }
 
-fn folder(report: &Report) -> String {
-    let folder = &report.folder;
-    let direct = match &folder.direct_io {
-        DirectIo::Unknown { says } | DirectIo::Forbidden { says } => {
-            format!("direct I/O not tried ({says})")
+fn directory(report: &Report) -> String {
+    let directory = &report.folder;
+    let direct = match &directory.direct_io {
+        DirectIo::Unknown { says: reason } | DirectIo::Forbidden { says: reason } => {
+            format!("direct I/O not tested ({reason})")
         }
-        DirectIo::Refused { says } => format!("no direct I/O ({says})"),
+        DirectIo::Refused { says: reason } => format!("no direct I/O ({reason})"),
         DirectIo::Works {
             offset_align_bytes: Some(align),
             ..
-        } => format!("direct I/O in steps of {align} bytes"),
+        } => format!("direct I/O with {align}-byte alignment"),
         DirectIo::Works { .. } => String::from("direct I/O, alignment unknown"),
     };
-    let room = format!(
+    let space = format!(
         "{} free of {}",
-        bytes(folder.available_bytes),
-        bytes(folder.total_bytes)
+        bytes(directory.available_bytes),
+        bytes(directory.total_bytes)
     );
     let mount = report.storage.mount.as_ref();
-    let mount = mount.map_or_else(|| String::from("file system unknown"), mounted);
-    format!("{}, {mount}, {room}, {direct}", folder.path)
+    let mount = mount.map_or_else(|| String::from("file system unknown"), format_mount);
+    format!("{}, {mount}, {space}, {direct}", directory.path)
 }
 
-fn mounted(mount: &Mount) -> String {
+fn format_mount(mount: &Mount) -> String {
     let Mount {
-        at,
+        at: mount_point,
         kind,
         source,
         options,
     } = mount;
-    format!("{kind} of {source} at {at} ({})", options.join(","))
+    format!(
+        "{kind} on {source} mounted at {mount_point} ({})",
+        options.join(",")
+    )
 }
 
 fn layer(layer: &Layer) -> String {
     let detail = layer.detail.as_deref().unwrap_or_default();
-    let told = format!("{}: {} {detail}", layer.name, layer.kind.name());
-    told.trim_end().to_owned()
+    let text = format!("{}: {} {detail}", layer.name, layer.kind.name());
+    text.trim_end().to_owned()
 }
 
 fn disk(disk: &Disk) -> String {
@@ -229,8 +243,8 @@ fn disk(disk: &Disk) -> String {
     };
     let sectors = format!(
         "sectors of {} bytes ({} physical)",
-        known(disk.logical_block_bytes),
-        known(disk.physical_block_bytes)
+        or_unknown(disk.logical_block_bytes),
+        or_unknown(disk.physical_block_bytes)
     );
     let fua = match disk.fua {
         Some(true) => "with FUA",
@@ -240,12 +254,12 @@ fn disk(disk: &Disk) -> String {
     let parts = [
         format!("{}: {model}", disk.name),
         sectors,
-        format!("cache {} {fua}", known(disk.write_cache.as_ref())),
-        format!("scheduler {}", known(disk.scheduler.as_ref())),
+        format!("cache {} {fua}", or_unknown(disk.write_cache.as_ref())),
+        format!("scheduler {}", or_unknown(disk.scheduler.as_ref())),
         format!(
-            "{} of {} requests",
-            count_known(disk.queues, "queue"),
-            known(disk.requests)
+            "{} of depth {}",
+            count_or_unknown(disk.queues, "queue"),
+            or_unknown(disk.requests)
         ),
         interrupts(&disk.interrupts),
     ];
@@ -255,12 +269,16 @@ fn disk(disk: &Disk) -> String {
 fn interface(interface: &Interface) -> String {
     let speed = interface.mbit_per_s.map(|speed| format!("{speed} Mbit/s"));
     let parts = [
-        format!("{}: {}", interface.name, known(interface.state.as_ref())),
-        format!("driver {}", known(interface.driver.as_ref())),
-        speed.unwrap_or_else(|| String::from("speed unknown")),
-        format!("packets of {} bytes", known(interface.mtu_bytes)),
         format!(
-            "{} in, {} out",
+            "{}: {}",
+            interface.name,
+            or_unknown(interface.state.as_ref())
+        ),
+        format!("driver {}", or_unknown(interface.driver.as_ref())),
+        speed.unwrap_or_else(|| String::from("speed unknown")),
+        format!("MTU {}", or_unknown(interface.mtu_bytes)),
+        format!(
+            "{} for receive, {} for transmit",
             count(interface.receive_queues, "queue"),
             interface.send_queues
         ),
@@ -270,14 +288,14 @@ fn interface(interface: &Interface) -> String {
 }
 
 fn interrupts(interrupts: &Interrupts) -> String {
-    /// On large machines every CPU has its share.
-    const CPUS_TOLD: usize = 4;
-    let shares = interrupts.cpus.iter().take(CPUS_TOLD);
+    /// On large machines interrupts are spread over too many CPUs to list.
+    const CPUS_LISTED_MAX: usize = 4;
+    let shares = interrupts.cpus.iter().take(CPUS_LISTED_MAX);
     let shares = shares.map(|share| format!("CPU {} ({}%)", share.cpu, share.percent));
     let shares: Vec<String> = shares.collect();
     match interrupts.cpus.len() {
         0 => String::from("interrupts unknown"),
-        count if count > CPUS_TOLD => format!("interrupts on {count} CPUs"),
+        count if count > CPUS_LISTED_MAX => format!("interrupts on {count} CPUs"),
         _ => format!("interrupts on {}", shares.join(", ")),
     }
 }

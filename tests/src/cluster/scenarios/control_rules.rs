@@ -1,169 +1,170 @@
-//! What each rule of the control plane prevents: runs that come right, and lose a committed batch as soon as the
-//! rule that they are named after is broken (`docs/REPLICATION.md`).
+//! Scenarios for the control plane rules in `docs/replication.md`. Each passes normally and
+//! violates an invariant when its rule is disabled.
 //!
-//! Most begin with a replica that is about to move: broker 1 leads, and a learner has caught up, but the control
-//! plane hears so only when the scenario lets it.
+//! Most start during a replica move: broker 1 leads and a learner has caught up, but the scenario
+//! holds the `CaughtUp` report.
 
-use corelog_engine::controller::Wish;
-use corelog_engine::identity::BrokerId;
-use corelog_engine::metadata::{LeaderAppointed, MetadataRecord};
+use corelog_engine::controller::AdminCommand;
+use corelog_engine::ids::BrokerId;
+use corelog_engine::metadata::{LeaderAssigned, MetadataRecord};
 use corelog_engine::replication::{PeerBody, ReplicaReport};
 
 use super::Scenario;
-use crate::cluster::network::{Content, Parcel};
+use crate::cluster::network::{Envelope, Payload};
 use crate::cluster::plan::Plan;
 use crate::cluster::world::World;
-use crate::sim::violation::{Checked, Violation};
+use crate::sim::violation::{CheckResult, Violation};
 
-/// One for each rule, and one for a change that cannot be finished.
+/// One scenario per rule, and one for a voter change that cannot complete.
 pub const SCENARIOS: &[Scenario] = &[
     Scenario {
-        name: "a-change-that-lost-its-voter-is-withdrawn",
-        about: "two voters: a replica moves, and its new copy is lost before anything is committed with it",
+        name: "change-is-withdrawn-after-voter-loss",
+        description: "one of two replicas moves, and the new voter is lost before the new set commits",
         variants: 1,
         plan: two_voters,
-        play: a_change_that_lost_its_voter_is_withdrawn,
+        run: change_is_withdrawn_after_voter_loss,
     },
     Scenario {
-        name: "an-election-asks-the-established-set",
-        about: "a batch that was committed before a change, and that no new voter has",
+        name: "election-fences-established-set",
+        description: "a batch committed before a voter change is on no surviving voter of the new set",
         variants: 1,
         plan: one_spare_broker,
-        play: an_election_asks_the_established_set,
+        run: election_fences_established_set,
     },
     Scenario {
-        name: "an-election-asks-the-pending-set",
-        about: "a batch that was committed by the new voters, before the control plane knew of any",
+        name: "election-fences-pending-set",
+        description: "the new voter set commits a batch before the controller learns that it is established",
         variants: 1,
         plan: one_spare_broker,
-        play: an_election_asks_the_pending_set,
+        run: election_fences_pending_set,
     },
     Scenario {
-        name: "the-pick-holds-what-any-answer-tells-of",
-        about: "the replica that is to go holds more than all new voters that answer",
+        name: "election-compares-all-responses",
+        description: "the outgoing replica has a longer log than all responding voters of the new set",
         variants: 1,
         plan: one_spare_broker,
-        play: the_pick_holds_what_any_answer_tells_of,
+        run: election_compares_all_responses,
     },
     Scenario {
-        name: "no-third-set-while-one-is-pending",
-        about: "two replicas move at once",
+        name: "pending-change-blocks-next-change",
+        description: "two replicas move at once",
         variants: 1,
         plan: two_spare_brokers,
-        play: no_third_set_while_one_is_pending,
+        run: pending_change_blocks_next_change,
     },
     Scenario {
-        name: "a-second-appointment-comes-late",
-        about: "two controllers each appoint a leader of the same epoch",
+        name: "late-second-leader-assignment",
+        description: "two controllers assign different leaders for the same epoch",
         variants: 1,
-        plan: Plan::calm,
-        play: a_second_appointment_comes_late,
+        plan: Plan::fault_free,
+        run: late_second_leader_assignment,
     },
     Scenario {
-        name: "a-withdrawn-set-is-asked",
-        about: "a change is withdrawn when its voters have committed a batch",
+        name: "election-fences-withdrawn-set",
+        description: "a voter change is withdrawn after the new set has committed a batch",
         variants: 1,
         plan: one_spare_broker,
-        play: a_withdrawn_set_is_asked,
+        run: election_fences_withdrawn_set,
     },
     Scenario {
-        name: "a-new-log-does-not-answer-for-the-lost-one",
-        about: "a disk is emptied, and its broker answers an election with its next log",
+        name: "election-ignores-replacement-log",
+        description: "a disk is wiped, and its broker responds to an election with a new log ID",
         variants: 1,
-        plan: Plan::calm,
-        play: a_new_log_does_not_answer_for_the_lost_one,
+        plan: Plan::fault_free,
+        run: election_ignores_replacement_log,
     },
 ];
 
-/// Leads when a scenario begins.
+/// The initial partition leader.
 const LEADER: BrokerId = BrokerId(1);
 
-/// Controls the cluster all the time.
+/// The controller throughout a scenario.
 const CONTROLLER: BrokerId = BrokerId(2);
 
 fn one_spare_broker() -> Plan {
     Plan {
         zones: vec!["a", "b", "c", "c"],
-        ..Plan::calm()
+        ..Plan::fault_free()
     }
 }
 
 fn two_spare_brokers() -> Plan {
     Plan {
         zones: vec!["a", "b", "c", "b", "c"],
-        ..Plan::calm()
+        ..Plan::fault_free()
     }
 }
 
-/// A replica that goes from one broker to another.
+/// A replica move between brokers.
 #[derive(Clone, Copy, Debug)]
 struct Move {
     from: BrokerId,
     to: BrokerId,
 }
 
-/// What is kept from its receivers.
+/// Selects the messages to hold.
 #[derive(Clone, Debug, Default)]
-struct Held {
-    /// The leader's appends to these.
+struct HoldFilter {
+    /// Appends from the leader to these brokers.
     appends_to: Vec<BrokerId>,
-    /// That a learner has caught up.
+    /// Reports that a learner has caught up.
     caught_up: bool,
-    /// That an epoch's entry is committed.
+    /// Reports that an epoch entry is committed.
     established: bool,
-    /// All that this one tells the control plane.
-    reports_of: Option<BrokerId>,
+    /// Heartbeats and all other reports from this broker.
+    reports_from: Option<BrokerId>,
 }
 
-impl Held {
-    fn holds(&self, parcel: &Parcel) -> bool {
-        let is_silenced = self.reports_of == Some(parcel.from);
-        match &parcel.content {
-            Content::Peer(_, message) => {
+impl HoldFilter {
+    fn matches(&self, envelope: &Envelope) -> bool {
+        let is_silenced = self.reports_from == Some(envelope.from);
+        match &envelope.payload {
+            Payload::Peer(_, message) => {
                 let is_append = matches!(message.body, PeerBody::Append(_));
-                is_append && parcel.from == LEADER && self.appends_to.contains(&parcel.to)
+                is_append && envelope.from == LEADER && self.appends_to.contains(&envelope.to)
             }
-            Content::Report(_, _, ReplicaReport::CaughtUp { .. }) => self.caught_up,
-            Content::Report(_, _, ReplicaReport::Established { .. }) => self.established,
-            Content::Report(..) | Content::Alive(_) => is_silenced,
+            Payload::Report(_, _, ReplicaReport::CaughtUp { .. }) => self.caught_up,
+            Payload::Report(_, _, ReplicaReport::Established { .. }) => self.established,
+            Payload::Report(..) | Payload::Heartbeat(_) => is_silenced,
             _ => false,
         }
     }
 }
 
 impl World {
-    /// From now on this is held back, and nothing else.
-    fn hold_back(&mut self, held: Held) {
-        self.network.hold(move |parcel| held.holds(parcel));
+    /// Replaces the network's hold filter.
+    fn hold_messages(&mut self, filter: HoldFilter) {
+        self.network.hold(move |envelope| filter.matches(envelope));
     }
 
-    /// Whether somebody told the controller that the learner on this broker has caught up, and that is held back.
+    /// Whether a `CaughtUp` report for the learner on this broker is being held.
     fn is_caught_up(&self, learner: BrokerId) -> bool {
-        let mut held = self.network.held().iter();
-        held.any(|parcel| self.tells_of(parcel, learner))
+        let mut messages = self.network.held().iter();
+        messages.any(|envelope| self.is_caught_up_report(envelope, learner))
     }
 
-    fn tells_of(&self, parcel: &Parcel, learner: BrokerId) -> bool {
-        let partition = self.the_partition();
+    fn is_caught_up_report(&self, envelope: &Envelope, learner: BrokerId) -> bool {
+        let partition = self.first_partition();
         let replica = self.consensus.image.replica(partition, learner);
         let epoch = self.epoch();
-        let told = |log_id| ReplicaReport::CaughtUp {
+        let expected_report = |log_id| ReplicaReport::CaughtUp {
             epoch,
             learner: log_id,
         };
-        match &parcel.content {
-            Content::Report(_, _, report) if parcel.to == CONTROLLER => {
-                replica.is_some_and(|replica| *report == told(replica.log_id))
+        match &envelope.payload {
+            Payload::Report(_, _, report) if envelope.to == CONTROLLER => {
+                replica.is_some_and(|replica| *report == expected_report(replica.log_id))
             }
             _ => false,
         }
     }
 
-    /// Replicas are about to move: everybody holds everything, and the control plane does not know it yet.
+    /// Starts a move in each zone with a spare broker and waits until the learners catch up. Holds
+    /// the `CaughtUp` reports.
     fn prepare_moves(&mut self) -> Result<Vec<Move>, Violation> {
-        self.lead_from_the_first()?;
-        let partition = self.the_partition();
-        let voters = self.roles()?;
+        self.set_initial_roles()?;
+        let partition = self.first_partition();
+        let voters = self.voters()?;
         let spare = |from: &BrokerId| {
             let zone = self.broker(*from).zone;
             let mut others = self.brokers.iter().filter(|broker| broker.zone == zone);
@@ -171,237 +172,247 @@ impl World {
             Some(Move { from: *from, to })
         };
         let moves: Vec<Move> = voters.iter().filter_map(spare).collect();
-        self.hold_back(Held {
+        self.hold_messages(HoldFilter {
             caught_up: true,
-            ..Held::default()
+            ..HoldFilter::default()
         });
-        let wishes = moves.iter().map(|one| Wish::MoveReplica {
+        let commands = moves.iter().map(|replica_move| AdminCommand::MoveReplica {
             partition,
-            from: one.from,
-            to: one.to,
+            from: replica_move.from,
+            to: replica_move.to,
         });
-        let wishes: Vec<Wish> = wishes.collect();
-        self.wish_until(&wishes, "the learners have caught up", |world| {
-            moves.iter().all(|one| world.is_caught_up(one.to))
+        let commands: Vec<AdminCommand> = commands.collect();
+        self.submit_until(&commands, "the learners have caught up", |world| {
+            moves
+                .iter()
+                .all(|replica_move| world.is_caught_up(replica_move.to))
         })?;
         Ok(moves)
     }
 
-    fn lead_from_the_first(&mut self) -> Checked {
-        self.publish_some(2)?;
-        self.let_control(CONTROLLER)?;
-        // Nobody takes another one for the controller.
-        self.consensus.former = None;
+    fn set_initial_roles(&mut self) -> CheckResult {
+        self.publish_batches(2)?;
+        self.move_controller(CONTROLLER)?;
+        // Prevent brokers from contacting the previous controller.
+        self.consensus.previous_leader = None;
         self.move_leader(LEADER)
     }
 
-    /// The control plane hears that the learner on this broker has caught up. What else was held back is lost.
-    fn tell_caught_up(&mut self, learner: BrokerId, held: Held) {
-        let parcels = self.network.release();
-        self.hold_back(held);
-        for parcel in parcels {
-            if self.tells_of(&parcel, learner) {
-                self.post(parcel);
+    /// Delivers this learner's `CaughtUp` report, drops all other held messages, and installs
+    /// `filter`.
+    fn deliver_caught_up(&mut self, learner: BrokerId, filter: HoldFilter) {
+        let envelopes = self.network.release();
+        self.hold_messages(filter);
+        for envelope in envelopes {
+            if self.is_caught_up_report(&envelope, learner) {
+                self.transmit(envelope);
             }
         }
     }
 
-    /// Waits until the leader leads in a newer epoch than this, and everybody knows it.
-    fn await_next_office(&mut self) -> Checked {
+    /// Waits until `LEADER` leads a newer epoch and the metadata has propagated.
+    fn await_reelection(&mut self) -> CheckResult {
         let epoch = self.epoch();
-        self.until("the leader's next epoch", |world| {
+        self.run_until("the leader is reelected", |world| {
             world.epoch() > epoch && world.leader() == Some(LEADER)
         })?;
-        self.pass_ms(20)
+        self.run_for_ms(20)
     }
 
-    /// A learner gets its vote, and commits a batch with the leader. The control plane does not know that they can,
-    /// and does not hear the new voter any more.
-    fn commit_in_a_pending_set(&mut self) -> Checked {
+    /// Promotes a learner and commits a batch on only it and the leader. The controller does not
+    /// learn that the new set is established, and then loses contact with the new voter.
+    fn commit_in_pending_set(&mut self) -> CheckResult {
         let moves = self.prepare_moves()?;
         let Move { from, to } = moves[0];
-        let held = Held {
+        let filter = HoldFilter {
             appends_to: vec![CONTROLLER, from],
             established: true,
-            ..Held::default()
+            ..HoldFilter::default()
         };
-        self.tell_caught_up(to, held.clone());
-        self.await_next_office()?;
+        self.deliver_caught_up(to, filter.clone());
+        self.await_reelection()?;
         self.publish_one()?;
-        self.hold_back(Held {
-            reports_of: Some(to),
-            ..held
+        self.hold_messages(HoldFilter {
+            reports_from: Some(to),
+            ..filter
         });
         Ok(())
     }
 
-    /// The leader dies. Nobody who is heard has the last batch, so nobody leads.
-    fn end_without_heir(&mut self) -> Checked {
-        self.take_down(LEADER);
-        self.pass_ms(4_000)?;
-        self.expect(self.leader().is_none(), "nobody can lead")
+    /// Stops the leader and expects no successor, because no reachable replica has the last batch.
+    fn stop_leader_and_expect_offline(&mut self) -> CheckResult {
+        self.stop_broker(LEADER);
+        self.run_for_ms(4_000)?;
+        self.expect(self.leader().is_none(), "the partition has no leader")
     }
 }
 
-/// The replica that goes and the leader have a batch that the others lack. The leader dies in its next epoch, before
-/// it has taught it to any new voter.
-fn an_election_asks_the_established_set(world: &mut World, _: u64) -> Checked {
+/// Only the leader and the outgoing replica have a batch. The leader fails in its next epoch,
+/// before replicating the batch to the new set.
+fn election_fences_established_set(world: &mut World, _: u64) -> CheckResult {
     let moves = world.prepare_moves()?;
     let learner = moves[0].to;
-    let held = Held {
+    let filter = HoldFilter {
         appends_to: vec![CONTROLLER, learner],
-        ..Held::default()
+        ..HoldFilter::default()
     };
-    world.hold_back(Held {
+    world.hold_messages(HoldFilter {
         caught_up: true,
-        ..held.clone()
+        ..filter.clone()
     });
     world.publish_one()?;
-    world.tell_caught_up(learner, held);
-    world.await_next_office()?;
-    world.take_down(LEADER);
-    world.publish_some(1)?;
-    world.bring_back(LEADER);
-    world.publish_some(1)
+    world.deliver_caught_up(learner, filter);
+    world.await_reelection()?;
+    world.stop_broker(LEADER);
+    world.publish_batches(1)?;
+    world.restart_broker(LEADER);
+    world.publish_batches(1)
 }
 
-/// The leader dies, and the only other voter that has its last batch is not heard for a while.
-fn an_election_asks_the_pending_set(world: &mut World, _: u64) -> Checked {
-    world.commit_in_a_pending_set()?;
-    world.end_without_heir()?;
-    world.release();
-    world.publish_some(1)?;
-    world.bring_back(LEADER);
-    world.publish_some(1)
+/// The leader fails while the only other voter with its last batch is temporarily unreachable.
+fn election_fences_pending_set(world: &mut World, _: u64) -> CheckResult {
+    world.commit_in_pending_set()?;
+    world.stop_leader_and_expect_offline()?;
+    world.release_messages();
+    world.publish_batches(1)?;
+    world.restart_broker(LEADER);
+    world.publish_batches(1)
 }
 
-/// The leader dies as soon as the election for the new voters has begun. Of those that answer, only the replica that
-/// is to go has the last batch.
-fn the_pick_holds_what_any_answer_tells_of(world: &mut World, _: u64) -> Checked {
+/// The leader fails just after the election for the new set starts. Of the responding voters, only
+/// the outgoing replica has the last batch.
+fn election_compares_all_responses(world: &mut World, _: u64) -> CheckResult {
     let moves = world.prepare_moves()?;
     let learner = moves[0].to;
-    let held = Held {
+    let filter = HoldFilter {
         appends_to: vec![CONTROLLER],
-        ..Held::default()
+        ..HoldFilter::default()
     };
-    world.hold_back(Held {
+    world.hold_messages(HoldFilter {
         caught_up: true,
-        ..held.clone()
+        ..filter.clone()
     });
     world.publish_one()?;
     let epoch = world.epoch();
-    world.tell_caught_up(learner, held);
-    world.until("an election", |world| world.epoch() > epoch)?;
-    world.take_down(LEADER);
-    world.publish_some(1)?;
-    world.bring_back(LEADER);
-    world.publish_some(1)
+    world.deliver_caught_up(learner, filter);
+    world.run_until("an election starts", |world| world.epoch() > epoch)?;
+    world.stop_broker(LEADER);
+    world.publish_batches(1)?;
+    world.restart_broker(LEADER);
+    world.publish_batches(1)
 }
 
-/// The first learner gets its vote, and commits a batch with the leader. Then the control plane hears that the second
-/// one has caught up, too, but not that the first change is done; and the leader dies.
-fn no_third_set_while_one_is_pending(world: &mut World, _: u64) -> Checked {
+/// The first learner is promoted and commits a batch with the leader. The controller learns that
+/// the second learner has caught up, but not that the first change is complete. Then the leader
+/// fails.
+fn pending_change_blocks_next_change(world: &mut World, _: u64) -> CheckResult {
     let moves = world.prepare_moves()?;
     let (first, second) = (moves[0], moves[1]);
-    let held = Held {
+    let filter = HoldFilter {
         appends_to: vec![first.from, second.from],
         caught_up: true,
         established: true,
-        reports_of: None,
+        reports_from: None,
     };
-    world.tell_caught_up(first.to, held.clone());
-    world.await_next_office()?;
-    world.until("the second learner has caught up", |world| {
+    world.deliver_caught_up(first.to, filter.clone());
+    world.await_reelection()?;
+    world.run_until("the second learner has caught up", |world| {
         world.is_caught_up(second.to)
     })?;
-    let held = Held {
+    let filter = HoldFilter {
         appends_to: vec![first.from, second.from, second.to],
-        ..held
+        ..filter
     };
-    world.hold_back(held.clone());
+    world.hold_messages(filter.clone());
     world.publish_one()?;
-    world.tell_caught_up(second.to, held);
-    world.pass_ms(1_000)?;
-    world.take_down(LEADER);
-    world.publish_some(1)?;
-    world.bring_back(LEADER);
-    world.release();
-    world.publish_some(1)
+    world.deliver_caught_up(second.to, filter);
+    world.run_for_ms(1_000)?;
+    world.stop_broker(LEADER);
+    world.publish_batches(1)?;
+    world.restart_broker(LEADER);
+    world.release_messages();
+    world.publish_batches(1)
 }
 
-/// An election has its leader, and then the appointment of another controller comes in, which had the same answers.
-fn a_second_appointment_comes_late(world: &mut World, _: u64) -> Checked {
-    world.lead_from_the_first()?;
-    world.take_down(LEADER);
-    let first = world.await_other_leader(LEADER)?;
-    world.publish_some(1)?;
-    let others = world.roles()?;
+/// After an election completes, a competing controller's leader assignment for the same epoch
+/// reaches the log.
+fn late_second_leader_assignment(world: &mut World, _: u64) -> CheckResult {
+    world.set_initial_roles()?;
+    world.stop_broker(LEADER);
+    let first = world.await_new_leader(LEADER)?;
+    world.publish_batches(1)?;
+    let others = world.voters()?;
     let second = others.into_iter().find(|id| ![LEADER, first].contains(id));
-    let partition = world.the_partition();
+    let partition = world.first_partition();
     let second = second.unwrap_or(first);
     let replica = world.consensus.image.replica(partition, second).copied();
-    let process = world.broker(second).life.as_ref().map(|life| life.process);
-    if let (Some(replica), Some(process)) = (replica, process) {
-        world.commit(MetadataRecord::LeadersAppointed(vec![LeaderAppointed {
+    let incarnation_id = world
+        .broker(second)
+        .incarnation
+        .as_ref()
+        .map(|incarnation| incarnation.id);
+    if let (Some(replica), Some(incarnation_id)) = (replica, incarnation_id) {
+        world.commit(MetadataRecord::LeadersAssigned(vec![LeaderAssigned {
             partition,
             epoch: world.epoch(),
             broker: second,
             log_id: replica.log_id,
-            process,
+            incarnation: incarnation_id,
             without_promises: false,
         }]));
     }
-    world.publish_some(1)?;
-    world.bring_back(LEADER);
-    world.publish_some(1)
+    world.publish_batches(1)?;
+    world.restart_broker(LEADER);
+    world.publish_batches(1)
 }
 
-/// As before, but first the leader restarts. The new voter counts as dead by then, so the change is withdrawn.
-fn a_withdrawn_set_is_asked(world: &mut World, _: u64) -> Checked {
-    world.commit_in_a_pending_set()?;
-    world.pass_ms(2_500)?;
-    world.plan.restart_us = 1_000;
+/// Like `election_fences_pending_set`, but the leader restarts first. The new voter's session has
+/// expired by then, so the change is withdrawn.
+fn election_fences_withdrawn_set(world: &mut World, _: u64) -> CheckResult {
+    world.commit_in_pending_set()?;
+    world.run_for_ms(2_500)?;
+    world.plan.restart_delay_us = 1_000;
     world.kill(LEADER);
-    world.await_next_office()?;
-    world.end_without_heir()?;
-    world.release();
-    world.publish_some(1)?;
-    world.bring_back(LEADER);
-    world.publish_some(1)
+    world.await_reelection()?;
+    world.stop_leader_and_expect_offline()?;
+    world.release_messages();
+    world.publish_batches(1)?;
+    world.restart_broker(LEADER);
+    world.publish_batches(1)
 }
 
-/// Only the leader and a follower have a batch. The follower's disk is emptied, its broker begins a new log, and the
-/// leader dies.
-fn a_new_log_does_not_answer_for_the_lost_one(world: &mut World, _: u64) -> Checked {
-    world.lead_from_the_first()?;
-    let (late, lost) = (CONTROLLER, BrokerId(3));
-    world.hold_back(Held {
-        appends_to: vec![late],
-        ..Held::default()
+/// Only the leader and one follower have a batch. The follower's disk is wiped, its broker creates
+/// a new log, and the leader fails.
+fn election_ignores_replacement_log(world: &mut World, _: u64) -> CheckResult {
+    world.set_initial_roles()?;
+    let (lagging, lost) = (CONTROLLER, BrokerId(3));
+    world.hold_messages(HoldFilter {
+        appends_to: vec![lagging],
+        ..HoldFilter::default()
     });
     world.publish_one()?;
-    world.hold_back(Held {
-        appends_to: vec![late, lost],
-        ..Held::default()
+    world.hold_messages(HoldFilter {
+        appends_to: vec![lagging, lost],
+        ..HoldFilter::default()
     });
-    world.plan.restart_us = 1_000;
-    world.cut_power(lost);
-    world.empty_disks(lost);
-    let partition = world.the_partition();
-    world.until("a new log", |world| {
+    world.plan.restart_delay_us = 1_000;
+    world.power_off(lost);
+    world.wipe_disks(lost);
+    let partition = world.first_partition();
+    world.run_until("a replacement log is assigned", |world| {
         let replica = world.consensus.image.replica(partition, lost);
         replica.is_some_and(|replica| replica.replaces.is_some())
     })?;
-    world.end_without_heir()?;
-    world.release();
-    world.bring_back(LEADER);
-    world.publish_some(2)
+    world.stop_leader_and_expect_offline()?;
+    world.release_messages();
+    world.restart_broker(LEADER);
+    world.publish_batches(2)
 }
 
 fn two_voters() -> Plan {
     let mut plan = Plan {
         zones: vec!["a", "b", "a", "b"],
-        ..Plan::calm()
+        ..Plan::fault_free()
     };
     for topic in &mut plan.topics {
         topic.replicas = 2;
@@ -409,38 +420,39 @@ fn two_voters() -> Plan {
     plan
 }
 
-/// {A, B} is to become {A, D}, and D's disk is emptied. A and B run all the time, so publishes have to be taken.
-fn a_change_that_lost_its_voter_is_withdrawn(world: &mut World, _: u64) -> Checked {
-    world.publish_some(3)?;
-    let partition = world.the_partition();
-    let (leader, from) = (world.roles()?[0], world.roles()?[1]);
+/// During a change from {A, B} to {A, D}, D's disk is wiped. A and B stay up, so publishes must
+/// succeed.
+fn change_is_withdrawn_after_voter_loss(world: &mut World, _: u64) -> CheckResult {
+    world.publish_batches(3)?;
+    let partition = world.first_partition();
+    let (leader, from) = (world.voters()?[0], world.voters()?[1]);
     let zone = world.broker(from).zone;
     let mut others = world.broker_ids().into_iter();
     let to = others.find(|id| *id != from && world.broker(*id).zone == zone);
     let to = to.unwrap_or(from);
     let mut others = world.broker_ids().into_iter();
     let bystander = others.rfind(|id| ![leader, from, to].contains(id));
-    world.let_control(bystander.unwrap_or(leader))?;
-    let (mut copies, mut is_pending) = (2, false);
+    world.move_controller(bystander.unwrap_or(leader))?;
+    let (mut replica_count, mut is_pending) = (2, false);
     for _ in 0..10_000 {
-        // A controller that is new in office refuses what is wished until it knows who lives.
-        if copies == 2 {
-            world.wish(Wish::MoveReplica {
+        // A new controller rejects commands until it knows which brokers are live.
+        if replica_count == 2 {
+            world.submit_command(AdminCommand::MoveReplica {
                 partition,
                 from,
                 to,
             })?;
         }
-        world.pass_steps(1)?;
-        let known = world.consensus.image.partition(partition);
-        copies = known.map_or(0, |known| known.replicas.len());
-        is_pending = known.is_some_and(|known| known.is_pending());
+        world.run_steps(1)?;
+        let metadata = world.consensus.image.partition(partition);
+        replica_count = metadata.map_or(0, |metadata| metadata.replicas.len());
+        is_pending = metadata.is_some_and(|metadata| metadata.is_pending());
         if is_pending {
             break;
         }
     }
-    world.expect(is_pending, "the new voter is appointed")?;
-    world.cut_power(to);
-    world.empty_disks(to);
-    world.publish_some(3)
+    world.expect(is_pending, "the new voter set is pending")?;
+    world.power_off(to);
+    world.wipe_disks(to);
+    world.publish_batches(3)
 }

@@ -1,68 +1,68 @@
-//! Disks that fail or turn bytes over at the worst moment, and logs that are mended or opened again after it.
+//! Precisely timed disk failures and corruption, followed by log repair or reopening.
 
-use corelog_engine::controller::Wish;
+use corelog_engine::controller::AdminCommand;
 use corelog_engine::disk::LogFile;
-use corelog_engine::identity::{BrokerId, Offset};
+use corelog_engine::ids::{BrokerId, Offset};
 
 use super::Scenario;
+use crate::cluster::log_inspection::StoredBatch;
 use crate::cluster::plan::Plan;
-use crate::cluster::stored::Standing;
 use crate::cluster::world::World;
 use crate::sim::disk::Disk;
-use crate::sim::violation::Checked;
+use crate::sim::violation::CheckResult;
 
-/// All of them.
+/// The scenarios of this module.
 pub const SCENARIOS: &[Scenario] = &[
     Scenario {
-        name: "a-process-ends-while-it-mends",
-        about: "the last batch of a segment is put back, and a crash comes before the file has its length again",
+        name: "crash-during-repair",
+        description: "a broker crashes after repairing a segment's last batch, before restoring the file length",
         variants: 2,
         plan: large_segments,
-        play: a_process_ends_while_it_mends,
+        run: crash_during_repair,
     },
     Scenario {
-        name: "nobody-has-the-rotted-batch-any-more",
-        about: "a batch is wanted that retention has removed everywhere else: files go all the same",
+        name: "corrupt-batch-expired-on-peers",
+        description: "retention continues although all peers have deleted the batch needed for a repair",
         variants: 1,
-        plan: little_is_kept,
-        play: nobody_has_the_rotted_batch_any_more,
+        plan: small_retention,
+        run: corrupt_batch_expired_on_peers,
     },
     Scenario {
-        name: "rot-stands-where-a-cut-is-to-go",
-        about: "an old leader cannot find where its tail begins: it is replaced",
+        name: "corruption-at-truncation-point",
+        description: "a former leader cannot locate its truncation point and is replaced",
         variants: 1,
-        plan: often_checkpointed,
-        play: rot_stands_where_a_cut_is_to_go,
+        plan: frequent_checkpoints,
+        run: corruption_at_truncation_point,
     },
     Scenario {
-        name: "a-log-fails-before-it-is-appointed",
-        about: "the only voter's log stops between promise and appointment, and leads once it is open again",
+        name: "log-failure-before-leader-assignment",
+        description: "the only voter's log fails between promise and leader assignment, and leads after reopening",
         variants: 2,
         plan: super::operators::two_spare_brokers,
-        play: a_log_fails_before_it_is_appointed,
+        run: log_failure_before_leader_assignment,
     },
 ];
 
 fn large_segments() -> Plan {
-    let mut plan = Plan::calm();
-    // Only larger ones are read by an index.
+    let mut plan = Plan::fault_free();
+    // Only large segments are read through an index.
     plan.topics[0].settings.segment_bytes = 160 << 10;
     plan.core.tail_cache_bytes = 0;
     plan.core.log.checkpoint_bytes = 16 << 10;
-    plan.restart_us = 50_000;
+    plan.restart_delay_us = 50_000;
     plan
 }
 
-fn little_is_kept() -> Plan {
-    let mut plan = often_checkpointed();
+fn small_retention() -> Plan {
+    let mut plan = frequent_checkpoints();
     plan.topics[0].settings.segment_bytes = 8 << 10;
     plan.topics[0].settings.retention_bytes = Some(16 << 10);
     plan.core.tail_cache_bytes = 0;
     plan
 }
 
-fn often_checkpointed() -> Plan {
-    let mut plan = Plan::calm();
+fn frequent_checkpoints() -> Plan {
+    let mut plan = Plan::fault_free();
     plan.core.log.checkpoint_bytes = 2 << 10;
     plan
 }
@@ -72,10 +72,10 @@ fn disk(world: &mut World, id: BrokerId) -> &mut Disk {
     &mut world.broker_mut(id).disks[0]
 }
 
-/// Where the second segment begins, once the first one is sealed.
+/// Returns the base offset of the second segment once the first is sealed.
 fn second_segment(world: &World, id: BrokerId) -> Option<u64> {
-    let partition = world.the_partition();
-    let files = &world.broker(id).disks[0].folders.get(&partition)?;
+    let partition = world.first_partition();
+    let files = &world.broker(id).disks[0].directories.get(&partition)?;
     let bases = files.keys().filter_map(|file| match file {
         LogFile::Segment(base) if base.get() > 0 => Some(base.get()),
         _ => None,
@@ -86,179 +86,190 @@ fn second_segment(world: &World, id: BrokerId) -> Option<u64> {
 }
 
 fn first_segment_bytes(world: &World, id: BrokerId) -> usize {
-    let partition = world.the_partition();
-    let files = world.broker(id).disks[0].folders.get(&partition);
+    let partition = world.first_partition();
+    let files = world.broker(id).disks[0].directories.get(&partition);
     let first = files.and_then(|files| files.get(&LogFile::Segment(Offset::ZERO)));
     first.map_or(0, |file| file.bytes.len())
 }
 
-fn committed(world: &World, is_it: impl Fn(&Standing) -> bool) -> Option<Standing> {
-    let partition = world.the_partition();
-    let mut all = world.watch.committed_from(partition, 0);
-    all.find(|one| is_it(&one.batch))
-        .map(|one| one.batch.clone())
+fn find_committed(world: &World, predicate: impl Fn(&StoredBatch) -> bool) -> Option<StoredBatch> {
+    let partition = world.first_partition();
+    let mut all = world.invariants.committed_from(partition, 0);
+    all.find(|entry| predicate(&entry.batch))
+        .map(|entry| entry.batch.clone())
 }
 
-/// The end phase reads the partition through; here its leader is the one whose disk was hit.
-fn a_process_ends_while_it_mends(world: &mut World, variant: u64) -> Checked {
-    let partition = world.the_partition();
-    let leader = world.roles()?[0];
-    world.let_control(world.roles()?[1])?;
+/// Moves leadership back to the repaired replica, so that the liveness phase reads the whole
+/// partition from it.
+fn crash_during_repair(world: &mut World, variant: u64) -> CheckResult {
+    let partition = world.first_partition();
+    let leader = world.voters()?[0];
+    world.move_controller(world.voters()?[1])?;
     while second_segment(world, leader).is_none() {
-        world.publish_some(5)?;
+        world.publish_batches(5)?;
     }
-    world.publish_some(60)?;
-    world.pass_ms(3_000)?;
+    world.publish_batches(60)?;
+    world.run_for_ms(3_000)?;
     let end = second_segment(world, leader).unwrap_or(0);
-    let Some(last) = committed(world, |batch| batch.end == end) else {
+    let Some(last) = find_committed(world, |batch| batch.end == end) else {
         return world.expect(false, "the first segment has a last batch");
     };
     let length = first_segment_bytes(world, leader);
-    let has_rotted = disk(world, leader).rot_content(partition, &last.bytes);
-    world.expect(has_rotted, "the last batch stands there")?;
-    world.poll(leader, last.base);
-    world.until("the batch is put back", |world| {
-        let files = world.broker(leader).disks[0].folders.get(&partition);
+    let has_corruption = disk(world, leader).corrupt_content(partition, &last.bytes);
+    world.expect(has_corruption, "the last batch is on disk")?;
+    world.long_poll(leader, last.base);
+    world.run_until("the batch is repaired", |world| {
+        let files = world.broker(leader).disks[0].directories.get(&partition);
         let first = files.and_then(|files| files.get(&LogFile::Segment(Offset::ZERO)));
         first.is_some_and(|file| {
-            let mut places = file.bytes.windows(last.bytes.len());
-            places.any(|place| place == &last.bytes[..])
+            let mut windows = file.bytes.windows(last.bytes.len());
+            windows.any(|window| window == &last.bytes[..])
         })
     })?;
     if variant == 1 {
         world.kill(leader);
     }
-    world.pass_ms(5_000)?;
-    world.until("it runs", |world| {
+    world.run_for_ms(5_000)?;
+    world.run_until("the replica is running", |world| {
         world.broker(leader).replica(partition).is_some()
     })?;
     world.move_leader(leader)?;
-    let first = world.poll(leader, 0);
-    world.until("it is read", |world| {
+    let first = world.long_poll(leader, 0);
+    world.run_until("the fetch completes", |world| {
         world.clients.outcomes.contains_key(&first)
     })?;
     world.expect(
         first_segment_bytes(world, leader) >= length,
-        "nothing of it is gone",
+        "the first segment has not shrunk",
     )
 }
 
-/// A leader that is cut off meets rot, and comes back when retention has removed that batch everywhere else.
-fn nobody_has_the_rotted_batch_any_more(world: &mut World, _: u64) -> Checked {
-    let partition = world.the_partition();
+/// An isolated leader detects a corrupt batch and reconnects after retention has deleted that batch
+/// on all peers.
+fn corrupt_batch_expired_on_peers(world: &mut World, _: u64) -> CheckResult {
+    let partition = world.first_partition();
     let start = |world: &World, id| {
         let replica = world.broker(id).replica(partition);
         replica.map_or(0, |(_, replica, _)| replica.log.start().get())
     };
-    world.publish_some(60)?;
-    world.pass_ms(3_000)?;
-    let roles = world.roles()?;
-    let old = roles[0];
-    world.all_follow(&roles)?;
-    world.let_control(roles[1])?;
-    let from = start(world, old);
-    world.cut_off(old);
-    let Some(first) = committed(world, |batch| batch.base >= from) else {
+    world.publish_batches(60)?;
+    world.run_for_ms(3_000)?;
+    let voters = world.voters()?;
+    let old_leader = voters[0];
+    world.await_in_sync(&voters)?;
+    world.move_controller(voters[1])?;
+    let from = start(world, old_leader);
+    world.isolate(old_leader);
+    let Some(first) = find_committed(world, |batch| batch.base >= from) else {
         return world.expect(false, "the log has a first batch");
     };
-    let has_rotted = disk(world, old).rot_content(partition, &first.bytes);
-    world.expect(has_rotted, "the first batch stands there")?;
-    world.poll(old, first.base);
-    world.pass_ms(50)?;
-    let leader = world.await_other_leader(old)?;
+    let has_corruption = disk(world, old_leader).corrupt_content(partition, &first.bytes);
+    world.expect(has_corruption, "the first batch is on disk")?;
+    world.long_poll(old_leader, first.base);
+    world.run_for_ms(50)?;
+    let leader = world.await_new_leader(old_leader)?;
     while start(world, leader) <= first.base {
-        world.publish_some(5)?;
-        world.pass_ms(1_100)?;
+        world.publish_batches(5)?;
+        world.run_for_ms(1_100)?;
     }
-    world.join(old);
-    world.until("the old leader follows", |world| world.holds_all(old))?;
+    world.reconnect(old_leader);
+    world.run_until("the old leader catches up", |world| {
+        world.is_in_sync(old_leader)
+    })?;
     for _ in 0..3 {
-        world.publish_some(60)?;
-        world.pass_ms(5_000)?;
+        world.publish_batches(60)?;
+        world.run_for_ms(5_000)?;
     }
     let bytes = |id| {
         let replica = world.broker(id).replica(partition);
         replica.map_or(0, |(_, replica, _)| replica.log.bytes())
     };
     world.expect(
-        bytes(old) <= 3 * bytes(leader) + (16 << 10),
-        "what is not retained goes",
+        bytes(old_leader) <= 3 * bytes(leader) + (16 << 10),
+        "retention deletes old segments",
     )
 }
 
-/// An old leader comes back with a tail that nobody else has, and the header of the batch before it has rotted.
-fn rot_stands_where_a_cut_is_to_go(world: &mut World, _: u64) -> Checked {
-    let partition = world.the_partition();
-    world.publish_some(10)?;
-    let roles = world.roles()?;
-    let old = roles[0];
-    world.all_follow(&roles)?;
-    world.let_control(roles[1])?;
-    world.cut_off(old);
+/// A former leader returns with a divergent tail, and the header of the preceding batch is corrupt.
+fn corruption_at_truncation_point(world: &mut World, _: u64) -> CheckResult {
+    let partition = world.first_partition();
+    world.publish_batches(10)?;
+    let voters = world.voters()?;
+    let old_leader = voters[0];
+    world.await_in_sync(&voters)?;
+    world.move_controller(voters[1])?;
+    world.isolate(old_leader);
     for _ in 0..20 {
-        world.send_to(old);
-        world.pass_ms(5)?;
+        world.send_to(old_leader);
+        world.run_for_ms(5)?;
     }
-    world.pass_ms(500)?;
+    world.run_for_ms(500)?;
     let end = world.committed_end();
-    let Some(last) = committed(world, |batch| batch.end == end) else {
-        return world.expect(false, "something is committed");
+    let Some(last) = find_committed(world, |batch| batch.end == end) else {
+        return world.expect(false, "a batch is committed");
     };
     // Offset and length of the batch.
-    let has_rotted = disk(world, old).rot_content(partition, &last.bytes[..12]);
-    world.expect(has_rotted, "the last batch stands there")?;
-    world.await_other_leader(old)?;
-    world.publish_some(2)?;
-    world.join(old);
-    world.until("the old leader follows", |world| world.holds_all(old))
+    let has_corruption = disk(world, old_leader).corrupt_content(partition, &last.bytes[..12]);
+    world.expect(has_corruption, "the last batch is on disk")?;
+    world.await_new_leader(old_leader)?;
+    world.publish_batches(2)?;
+    world.reconnect(old_leader);
+    world.run_until("the old leader catches up", |world| {
+        world.is_in_sync(old_leader)
+    })
 }
 
-/// An operator goes on with one voter, whose disk refuses a write just when it is given its epoch.
-fn a_log_fails_before_it_is_appointed(world: &mut World, variant: u64) -> Checked {
-    let partition = world.the_partition();
-    let roles = super::operators::begin(world)?;
-    let survivor = roles[2];
-    world.lose_for_good(&roles[..2]);
-    world.pass_ms(2_500)?;
-    let lost_from = super::operators::watermark(world, survivor);
-    world.accept_loss(lost_from);
-    let wish = Wish::UnsafeRecover {
+/// An operator recovers the partition with one voter, whose disk fails writes just as it is
+/// assigned leadership.
+fn log_failure_before_leader_assignment(world: &mut World, variant: u64) -> CheckResult {
+    let partition = world.first_partition();
+    let voters = super::operators::set_up(world)?;
+    let survivor = voters[2];
+    world.fail_permanently(&voters[..2]);
+    world.run_for_ms(2_500)?;
+    let accept_loss_from = super::operators::high_watermark(world, survivor);
+    world.accept_loss(accept_loss_from);
+    let command = AdminCommand::UnsafeRecover {
         partition,
         survivors: vec![survivor],
-        lost_from,
+        accept_loss_from,
     };
     let is_recorded = |world: &World| {
-        let known = world.consensus.image.partition(partition);
-        known.is_some_and(|known| known.loss_epoch.is_some())
+        let metadata = world.consensus.image.partition(partition);
+        metadata.is_some_and(|metadata| metadata.loss_epoch.is_some())
     };
-    // A wish may be lost with the controller that had it; the next step has to follow at once.
+    // A controller failover may lose the command. Retry without sleeping, because the next step
+    // must follow immediately.
     for _ in 0..10 {
-        world.wish(wish.clone())?;
-        let patience_us = world.now_us + 1_000_000;
-        world.until("the loss is on record, or not soon", |world| {
-            is_recorded(world) || world.now_us > patience_us
+        world.submit_command(command.clone())?;
+        let deadline_us = world.now_us + 1_000_000;
+        world.run_until("the recovery is recorded or a retry is due", |world| {
+            is_recorded(world) || world.now_us > deadline_us
         })?;
         if is_recorded(world) {
             break;
         }
     }
-    world.until("the loss is on record", |world| is_recorded(world))?;
+    world.run_until("the recovery is recorded", |world| is_recorded(world))?;
     let epoch = world.epoch();
-    world.until("it has promised", |world| {
+    world.run_until("the survivor's promise is durable", |world| {
         let replica = world.broker(survivor).replica(partition);
         replica.is_some_and(|(_, replica, _)| replica.log.durable_promise() >= epoch)
     })?;
     if variant == 1 {
         disk(world, survivor).faults.failed_one_in = 1;
-        // Its promise may have gone to a controller of before. Then it is appointed once it can promise again.
-        let patience_us = world.now_us + 5_000_000;
-        world.until("it is appointed, or has to wait", |world| {
-            world.leader() == Some(survivor) || world.now_us > patience_us
+        // The promise may have gone to a stale controller. In that case the assignment waits until
+        // the replica can promise again.
+        let deadline_us = world.now_us + 5_000_000;
+        world.run_until("the survivor leads or the deadline passes", |world| {
+            world.leader() == Some(survivor) || world.now_us > deadline_us
         })?;
-        world.pass_ms(200)?;
-        world.mend_disks(survivor)?;
+        world.run_for_ms(200)?;
+        world.clear_disk_faults(survivor)?;
     }
-    world.until("it is appointed", |world| world.leader() == Some(survivor))?;
-    world.pass_ms(15_000)?;
-    world.publish_some(2)
+    world.run_until("the survivor leads", |world| {
+        world.leader() == Some(survivor)
+    })?;
+    world.run_for_ms(15_000)?;
+    world.publish_batches(2)
 }

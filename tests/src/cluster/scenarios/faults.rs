@@ -1,179 +1,193 @@
-//! What other brokers of this kind have got wrong: the rows of "Replication" in `docs/FAULTS.md`.
+//! Replication bugs known from similar systems, as listed under "Replication" in `docs/faults.md`.
 
-use corelog_engine::controller::Wish;
-use corelog_engine::identity::BrokerId;
+use corelog_engine::controller::AdminCommand;
+use corelog_engine::ids::BrokerId;
 use corelog_engine::metadata::{DEFAULT_TENANT, MetadataRecord};
 
 use super::Scenario;
 use super::script::is_append;
 use crate::cluster::plan::Plan;
 use crate::cluster::world::World;
-use crate::sim::batches::Signature;
-use crate::sim::violation::Checked;
+use crate::sim::batches::ProducerSequence;
+use crate::sim::violation::CheckResult;
 
-/// All of them, row by row.
+/// The scenarios of this module, in table order.
 pub const SCENARIOS: &[Scenario] = &[
     Scenario {
-        name: "uncommitted-records-are-not-shown",
-        about: "uncommitted records shown",
+        name: "uncommitted-records-are-not-served",
+        description: "consumers see uncommitted records",
         variants: 1,
-        plan: Plan::calm,
-        play: uncommitted_records_are_not_shown,
+        plan: Plan::fault_free,
+        run: uncommitted_records_are_not_served,
     },
     Scenario {
-        name: "two-quick-failovers-leave-one-log",
-        about: "divergence after two quick failovers",
+        name: "logs-converge-after-two-failovers",
+        description: "divergence after two quick failovers",
         variants: 1,
-        plan: Plan::calm,
-        play: two_quick_failovers_leave_one_log,
+        plan: Plan::fault_free,
+        run: logs_converge_after_two_failovers,
     },
     Scenario {
-        name: "nobody-acknowledges-alone",
-        about: "last replica standing lost its tail",
+        name: "no-acknowledgement-without-quorum",
+        description: "last replica standing lost its tail",
         variants: 2,
-        plan: Plan::calm,
-        play: nobody_acknowledges_alone,
+        plan: Plan::fault_free,
+        run: no_acknowledgement_without_quorum,
     },
     Scenario {
         name: "no-epoch-is-led-twice",
-        about: "the same epoch led twice",
+        description: "the same epoch led twice",
         variants: 40,
-        plan: Plan::calm,
-        play: no_epoch_is_led_twice,
+        plan: Plan::fault_free,
+        run: no_epoch_is_led_twice,
     },
     Scenario {
         name: "one-change-of-voters-at-a-time",
-        about: "disjoint quorums",
+        description: "disjoint quorums",
         variants: 3,
         plan: two_spare_brokers,
-        play: one_change_of_voters_at_a_time,
+        run: one_change_of_voters_at_a_time,
     },
     Scenario {
-        name: "the-end-does-not-go-back",
-        about: "latest offset goes back after an election",
+        name: "latest-offset-is-monotonic",
+        description: "latest offset decreases after an election",
         variants: 2,
-        plan: many_readers,
-        play: the_end_does_not_go_back,
+        plan: many_consumers,
+        run: latest_offset_is_monotonic,
     },
     Scenario {
-        name: "producers-follow-a-cut",
-        about: "watermark or producer state lags truncation",
+        name: "truncation-rolls-back-producer-state",
+        description: "high watermark or producer state lags truncation",
         variants: 1,
-        plan: Plan::calm,
-        play: producers_follow_a_cut,
+        plan: Plan::fault_free,
+        run: truncation_rolls_back_producer_state,
     },
     Scenario {
-        name: "a-topic-made-again-acknowledges-nothing-of-the-old-one",
-        about: "a delete and re-create during a send is acknowledged",
+        name: "topic-recreated-during-publish",
+        description: "a publish is acknowledged although its topic was deleted and recreated",
         variants: 2,
-        plan: Plan::calm,
-        play: a_topic_made_again,
+        plan: Plan::fault_free,
+        run: topic_recreated_during_publish,
     },
 ];
 
-/// An old leader with a tail of its own hears of the new watermark and of the divergence at once, while readers
-/// wait on it.
-fn uncommitted_records_are_not_shown(world: &mut World, _: u64) -> Checked {
-    world.publish_some(2)?;
-    let old = world.roles()?[0];
-    world.let_control(world.roles()?[1])?;
-    world.cut_off(old);
+/// A former leader with a divergent tail learns of the new high watermark and the divergence
+/// together, while consumers long-poll it.
+fn uncommitted_records_are_not_served(world: &mut World, _: u64) -> CheckResult {
+    world.publish_batches(2)?;
+    let old = world.voters()?[0];
+    world.move_controller(world.voters()?[1])?;
+    world.isolate(old);
     let tail = [world.send_to(old), world.send_to(old), world.send_to(old)];
-    world.poll(old, world.committed_end());
-    let new = world.await_other_leader(old)?;
-    world.publish_some(5)?;
-    world.poll(old, 0);
-    world.join(old);
-    world.until("the old leader follows", |world| world.holds_all(old))?;
-    world.expect(world.leader() == Some(new), "the new leader stays")?;
-    let is_kept = tail.iter().any(|one| world.acknowledged(*one).is_some());
-    world.expect(!is_kept, "the old leader's tail was never acknowledged")
+    world.long_poll(old, world.committed_end());
+    let new = world.await_new_leader(old)?;
+    world.publish_batches(5)?;
+    world.long_poll(old, 0);
+    world.reconnect(old);
+    world.run_until("the old leader catches up", |world| world.is_in_sync(old))?;
+    world.expect(
+        world.leader() == Some(new),
+        "the new leader keeps leadership",
+    )?;
+    let is_acknowledged = tail
+        .iter()
+        .any(|publish| world.acknowledged_offset(*publish).is_some());
+    world.expect(
+        !is_acknowledged,
+        "the old leader's tail was never acknowledged",
+    )
 }
 
-/// A leads, then B, then A, and each leaves a tail that nobody else has.
-fn two_quick_failovers_leave_one_log(world: &mut World, _: u64) -> Checked {
-    world.publish_some(2)?;
-    let first = world.roles()?[0];
-    let third = world.roles()?[2];
-    world.let_control(third)?;
-    world.cut_off(first);
+/// Leadership moves from A to B and back, and each leader leaves an unreplicated tail.
+fn logs_converge_after_two_failovers(world: &mut World, _: u64) -> CheckResult {
+    world.publish_batches(2)?;
+    let first = world.voters()?[0];
+    let third = world.voters()?[2];
+    world.move_controller(third)?;
+    world.isolate(first);
     world.send_to(first);
     world.send_to(first);
-    // The second leader gets nothing out.
+    // Prevent the second leader from replicating.
     world.network.hold(is_append);
-    let second = world.await_other_leader(first)?;
-    world.pass_ms(100)?;
+    let second = world.await_new_leader(first)?;
+    world.run_for_ms(100)?;
     world.send_to(second);
-    world.pass_ms(100)?;
+    world.run_for_ms(100)?;
     let other = world
-        .roles()?
+        .voters()?
         .into_iter()
         .find(|id| ![first, second].contains(id));
-    world.let_control(other.unwrap_or(first))?;
-    world.cut_off(second);
-    world.join(first);
-    world.cut_off(second);
-    world.await_other_leader(second)?;
-    world.release();
-    world.publish_some(2)?;
-    world.join(second);
-    world.until("the second leader follows", |world| world.holds_all(second))
+    world.move_controller(other.unwrap_or(first))?;
+    world.isolate(second);
+    world.reconnect(first);
+    world.isolate(second);
+    world.await_new_leader(second)?;
+    world.release_messages();
+    world.publish_batches(2)?;
+    world.reconnect(second);
+    world.run_until("the second leader catches up", |world| {
+        world.is_in_sync(second)
+    })
 }
 
-/// All but one go, and that one loses power: it has acknowledged nothing alone, and does not lead by its length.
-fn nobody_acknowledges_alone(world: &mut World, variant: u64) -> Checked {
-    world.publish_some(3)?;
-    let roles = world.roles()?;
-    let last = roles[0];
-    world.take_down(roles[1]);
-    world.take_down(roles[2]);
-    let alone = [world.send_to(last), world.send_to(last)];
-    world.pass_ms(3_000)?;
-    let is_kept = alone.iter().any(|one| world.acknowledged(*one).is_some());
-    world.expect(!is_kept, "nothing is acknowledged by one disk")?;
+/// Both followers stop, and then the leader loses power. It must not acknowledge without a quorum,
+/// or win an election on log length alone.
+fn no_acknowledgement_without_quorum(world: &mut World, variant: u64) -> CheckResult {
+    world.publish_batches(3)?;
+    let voters = world.voters()?;
+    let last = voters[0];
+    world.stop_broker(voters[1]);
+    world.stop_broker(voters[2]);
+    let unreplicated = [world.send_to(last), world.send_to(last)];
+    world.run_for_ms(3_000)?;
+    let is_acknowledged = unreplicated
+        .iter()
+        .any(|publish| world.acknowledged_offset(*publish).is_some());
+    world.expect(!is_acknowledged, "a single replica acknowledges no publish")?;
     world.broker_mut(last).stays_down = true;
-    world.cut_power(last);
-    world.bring_back(roles[1]);
-    world.bring_back(roles[2]);
+    world.power_off(last);
+    world.restart_broker(voters[1]);
+    world.restart_broker(voters[2]);
     if variant == 0 {
-        world.publish_some(2)?;
+        world.publish_batches(2)?;
     }
-    world.bring_back(last);
-    world.publish_some(1)
+    world.restart_broker(last);
+    world.publish_batches(1)
 }
 
-/// Whoever is about to lead is killed at every step of its election, and starts again at once.
-fn no_epoch_is_led_twice(world: &mut World, variant: u64) -> Checked {
-    world.publish_some(2)?;
-    let roles = world.roles()?;
+/// The candidates are killed during an election, at a different step in each variant, and restart
+/// immediately.
+fn no_epoch_is_led_twice(world: &mut World, variant: u64) -> CheckResult {
+    world.publish_batches(2)?;
+    let voters = world.voters()?;
     let epoch = world.epoch();
-    world.let_control(roles[2])?;
-    world.plan.restart_us = 1_000;
-    world.take_down(roles[0]);
-    world.until("an election", |world| world.epoch() > epoch)?;
-    for id in &roles[1..] {
-        if let Some(life) = &mut world.broker_mut(*id).life {
-            life.steps_left = 1 + variant;
+    world.move_controller(voters[2])?;
+    world.plan.restart_delay_us = 1_000;
+    world.stop_broker(voters[0]);
+    world.run_until("an election starts", |world| world.epoch() > epoch)?;
+    for id in &voters[1..] {
+        if let Some(incarnation) = &mut world.broker_mut(*id).incarnation {
+            incarnation.steps_left = 1 + variant;
         }
     }
-    world.publish_some(2)?;
-    world.bring_back(roles[0]);
+    world.publish_batches(2)?;
+    world.restart_broker(voters[0]);
     Ok(())
 }
 
 fn two_spare_brokers() -> Plan {
     Plan {
         zones: vec!["a", "b", "c", "b", "c"],
-        ..Plan::calm()
+        ..Plan::fault_free()
     }
 }
 
-/// Two replicas are to move at once, and two controllers believe that they are in office.
-fn one_change_of_voters_at_a_time(world: &mut World, variant: u64) -> Checked {
-    world.publish_some(2)?;
-    world.plan.stale_office_us = 5_000_000;
-    let partition = world.the_partition();
-    let voters = world.roles()?;
+/// Two replicas move concurrently while two controllers consider themselves active.
+fn one_change_of_voters_at_a_time(world: &mut World, variant: u64) -> CheckResult {
+    world.publish_batches(2)?;
+    world.plan.stale_controller_us = 5_000_000;
+    let partition = world.first_partition();
+    let voters = world.voters()?;
     let moves = voters.iter().filter_map(|from| {
         let zone = world.broker(*from).zone;
         let mut others = world.brokers.iter().filter(|broker| broker.zone == zone);
@@ -183,7 +197,7 @@ fn one_change_of_voters_at_a_time(world: &mut World, variant: u64) -> Checked {
     let moves: Vec<(BrokerId, BrokerId)> = moves.collect();
     world.expect(moves.len() == 2, "two replicas can move")?;
     for (from, to) in moves.iter().copied() {
-        world.wish(Wish::MoveReplica {
+        world.submit_command(AdminCommand::MoveReplica {
             partition,
             from,
             to,
@@ -191,20 +205,20 @@ fn one_change_of_voters_at_a_time(world: &mut World, variant: u64) -> Checked {
         if variant > 0 {
             let controller = world.consensus.leader;
             let next = BrokerId(controller.map_or(1, |id| id.0 % 3 + 1));
-            world.let_control(next)?;
+            world.move_controller(next)?;
         }
         if variant > 1 {
-            world.publish_some(1)?;
+            world.publish_batches(1)?;
         }
     }
-    world.publish_some(3)?;
-    let wishes = moves.iter().map(|(from, to)| Wish::MoveReplica {
+    world.publish_batches(3)?;
+    let commands = moves.iter().map(|(from, to)| AdminCommand::MoveReplica {
         partition,
         from: *from,
         to: *to,
     });
-    let wishes: Vec<Wish> = wishes.collect();
-    world.wish_until(&wishes, "both moves are done", |world| {
+    let commands: Vec<AdminCommand> = commands.collect();
+    world.submit_until(&commands, "both moves are done", |world| {
         let image = &world.consensus.image;
         let votes = |id| {
             let replica = image.replica(partition, id);
@@ -214,81 +228,84 @@ fn one_change_of_voters_at_a_time(world: &mut World, variant: u64) -> Checked {
     })
 }
 
-fn many_readers() -> Plan {
+fn many_consumers() -> Plan {
     Plan {
         clients: (1, 0, 4, 0),
-        pause_us: 3_000,
-        ..Plan::calm()
+        client_pause_us: 3_000,
+        ..Plan::fault_free()
     }
 }
 
-/// Readers ask for the end all the time while a leader is killed, or cut off.
-fn the_end_does_not_go_back(world: &mut World, variant: u64) -> Checked {
+/// Consumers continuously query the latest offset while leaders are killed or isolated.
+fn latest_offset_is_monotonic(world: &mut World, variant: u64) -> CheckResult {
     for _ in 0..3 {
-        world.pass_ms(300)?;
-        let old = world.roles()?[0];
+        world.run_for_ms(300)?;
+        let old = world.voters()?[0];
         let epoch = world.epoch();
-        world.let_control(world.roles()?[1])?;
+        world.move_controller(world.voters()?[1])?;
         if variant == 0 {
             world.kill(old);
-            // It may be back before the others have answered, and lead again.
-            world.until("a leader in a later epoch", |world| {
+            // The broker may restart before the others respond, and be reelected.
+            world.run_until("a later epoch has a leader", |world| {
                 world.epoch() > epoch && world.leader().is_some()
             })?;
         } else {
-            world.cut_off(old);
-            world.await_other_leader(old)?;
+            world.isolate(old);
+            world.await_new_leader(old)?;
         }
-        world.pass_ms(500)?;
-        world.join(old);
-        world.until("the old leader follows", |world| world.holds_all(old))?;
+        world.run_for_ms(500)?;
+        world.reconnect(old);
+        world.run_until("the old leader catches up", |world| world.is_in_sync(old))?;
     }
     Ok(())
 }
 
-/// A producer's batches are cut off with its leader's tail, kept elsewhere, and sent to that leader again when it
-/// leads once more.
-fn producers_follow_a_cut(world: &mut World, _: u64) -> Checked {
-    let signed = |sequence| Signature {
+/// A producer's batches are truncated from a deposed leader. The producer retries on the new
+/// leader, and again on the original leader after it regains leadership.
+fn truncation_rolls_back_producer_state(world: &mut World, _: u64) -> CheckResult {
+    let with_sequence = |sequence| ProducerSequence {
         id: 77,
         epoch: 0,
         sequence,
     };
-    let partition = world.the_partition();
-    let old = world.roles()?[0];
-    world.let_control(world.roles()?[1])?;
+    let partition = world.first_partition();
+    let old = world.voters()?[0];
+    world.move_controller(world.voters()?[1])?;
     let mut next = 0;
     let mut batches = Vec::new();
     for _ in 0..4 {
-        let batch = world.build(partition, Some(signed(next)));
-        next += world.ledger.sent(batch).built.stamps.len() as i32;
+        let batch = world.build_batch(partition, Some(with_sequence(next)));
+        next += world.ledger.sent(batch).batch.timestamps.len() as i32;
         batches.push(batch);
     }
-    world.send_until_kept(old, batches[0])?;
-    world.cut_off(old);
+    world.send_until_acknowledged(old, batches[0])?;
+    world.isolate(old);
     world.send_batch(old, batches[1]);
     world.send_batch(old, batches[2]);
-    let new = world.await_other_leader(old)?;
-    world.publish_some(2)?;
-    let kept = world.send_until_kept(new, batches[1])?;
-    world.join(old);
-    world.until("the old leader follows", |world| world.holds_all(old))?;
+    let new = world.await_new_leader(old)?;
+    world.publish_batches(2)?;
+    let original_offset = world.send_until_acknowledged(new, batches[1])?;
+    world.reconnect(old);
+    world.run_until("the old leader catches up", |world| world.is_in_sync(old))?;
     world.move_leader(old)?;
-    let again = world.send_until_kept(old, batches[1])?;
-    world.expect(kept == again, "a repeat gets its first offset")?;
-    world.send_until_kept(old, batches[2])?;
-    world.send_until_kept(old, batches[3])?;
+    let retry_offset = world.send_until_acknowledged(old, batches[1])?;
+    world.expect(
+        original_offset == retry_offset,
+        "a duplicate returns the original offset",
+    )?;
+    world.send_until_acknowledged(old, batches[2])?;
+    world.send_until_acknowledged(old, batches[3])?;
     Ok(())
 }
 
-/// A topic goes and comes back under its name while appends of the old one are on their way.
-fn a_topic_made_again(world: &mut World, variant: u64) -> Checked {
-    world.publish_some(1)?;
-    let old = world.the_partition();
-    let leader = world.roles()?[0];
+/// A topic is deleted and recreated under the same name while its appends are in flight.
+fn topic_recreated_during_publish(world: &mut World, variant: u64) -> CheckResult {
+    world.publish_batches(1)?;
+    let old = world.first_partition();
+    let leader = world.voters()?[0];
     world.network.hold(is_append);
     let lost = world.send_to(leader);
-    world.pass_ms(50)?;
+    world.run_for_ms(50)?;
     let topic = world.consensus.image.topic_named(DEFAULT_TENANT, "orders");
     let topic = topic.map_or(old.topic, |topic| topic.id);
     world.commit(MetadataRecord::TopicDeleted {
@@ -296,17 +313,17 @@ fn a_topic_made_again(world: &mut World, variant: u64) -> Checked {
         expected: None,
     });
     if variant == 0 {
-        world.pass_ms(200)?;
+        world.run_for_ms(200)?;
     }
     let plan = world.plan.topics[0].clone();
     world.create_topic(&plan);
-    world.pass_ms(200)?;
-    world.ledger.delete(old);
-    world.release();
-    world.publish_some(2)?;
-    world.pass_ms(4_000)?;
+    world.run_for_ms(200)?;
+    world.ledger.mark_deleted(old);
+    world.release_messages();
+    world.publish_batches(2)?;
+    world.run_for_ms(4_000)?;
     world.expect(
-        world.acknowledged(lost).is_none(),
-        "nothing of the old topic is kept",
+        world.acknowledged_offset(lost).is_none(),
+        "the publish to the deleted topic is not acknowledged",
     )
 }

@@ -1,8 +1,8 @@
-//! Runs where each step is written down: one for each row of "Replication" in `docs/FAULTS.md`, one for each
-//! schedule at the end of `docs/REPLICATION.md`, one for each rule whose loss random runs do not notice, what operators
-//! do where nothing goes on by itself, and what disks do at the worst moment.
+//! Scripted runs. They cover the "Replication" table in `docs/faults.md`, the schedules in
+//! `docs/replication.md`, protocol mutations that random runs miss, manual recovery, and precisely
+//! timed disk faults.
 //!
-//! All rules of a random run are held here, too; at the end everything has to come right.
+//! Scenarios check the same invariants as random runs and end with a liveness phase.
 
 pub mod control_rules;
 pub mod disks;
@@ -13,31 +13,31 @@ pub mod rules;
 pub mod schedules;
 mod script;
 
-pub use script::Sending;
+pub use script::PublishHandle;
 
 use super::plan::Plan;
 use super::world::World;
 use crate::sim::Outcome;
-use crate::sim::chance::Chance;
+use crate::sim::rng::Rng;
 use crate::sim::trace::Trace;
-use crate::sim::violation::Checked;
+use crate::sim::violation::CheckResult;
 
-/// One run that is written down.
+/// A scripted run.
 #[derive(Clone, Copy, Debug)]
 pub struct Scenario {
-    /// Its name.
+    /// The name accepted by `sim --scenario`.
     pub name: &'static str,
-    /// What it is made for: a row or a schedule.
-    pub about: &'static str,
-    /// In how many ways it can go: at which step something happens.
+    /// The fault, rule or schedule under test.
+    pub description: &'static str,
+    /// Number of variants, which typically differ in the timing of a fault.
     pub variants: u64,
-    /// What it begins with.
+    /// Builds the initial configuration.
     pub plan: fn() -> Plan,
-    /// What happens, in that variant.
-    pub play: fn(&mut World, u64) -> Checked,
+    /// Runs the given variant.
+    pub run: fn(&mut World, u64) -> CheckResult,
 }
 
-/// All of them.
+/// All scenarios, grouped by module.
 pub const SCENARIOS: &[&[Scenario]] = &[
     faults::SCENARIOS,
     schedules::SCENARIOS,
@@ -48,21 +48,21 @@ pub const SCENARIOS: &[&[Scenario]] = &[
     producers::SCENARIOS,
 ];
 
-/// Plays one variant of a scenario. `seed` decides what is not written down: how long things take.
+/// Runs one variant of a scenario. `seed` determines unscripted choices such as latencies.
 ///
 /// # Panics
-/// If the engine does.
-pub fn play(scenario: &Scenario, variant: u64, seed: u64, keeps_trace: bool) -> Outcome {
+/// If an engine assertion fails.
+pub fn run(scenario: &Scenario, variant: u64, seed: u64, keep_trace: bool) -> Outcome {
     let plan = (scenario.plan)();
-    let mut world = World::new(plan, Chance::new(seed), Trace::new(keeps_trace));
-    let played = world
+    let mut world = World::new(plan, Rng::new(seed), Trace::new(keep_trace));
+    let result = world
         .boot()
-        .and_then(|()| (scenario.play)(&mut world, variant))
-        .and_then(|()| world.end_well());
+        .and_then(|()| (scenario.run)(&mut world, variant))
+        .and_then(|()| world.finish_scenario());
     Outcome {
         events: world.trace.events(),
         trace_hash: world.trace.hash(),
-        violation: played.err(),
+        violation: result.err(),
         trace: world.trace.lines().to_vec(),
     }
 }

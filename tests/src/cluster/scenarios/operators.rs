@@ -1,100 +1,102 @@
-//! What operators do where nothing goes on by itself any more.
+//! Manual recovery from failures that the cluster cannot handle automatically.
 
-use corelog_engine::controller::Wish;
-use corelog_engine::identity::{BrokerId, Offset};
+use corelog_engine::controller::AdminCommand;
+use corelog_engine::ids::{BrokerId, Offset};
 use corelog_engine::rejection::Rejection;
 
 use super::Scenario;
 use crate::cluster::plan::Plan;
 use crate::cluster::world::World;
-use crate::sim::violation::{Checked, Violation};
+use crate::sim::violation::{CheckResult, Violation};
 
-/// All of them.
+/// The scenarios of this module.
 pub const SCENARIOS: &[Scenario] = &[Scenario {
-    name: "an-operator-goes-on-with-one-copy",
-    about: "`unsafe-recover`: two of three voters are gone, with a record that the third lacks or without one",
+    name: "unsafe-recovery-from-one-replica",
+    description: "`unsafe-recover` after two of three voters are lost, with and without record loss",
     variants: 2,
     plan: two_spare_brokers,
-    play: an_operator_goes_on_with_one_copy,
+    run: unsafe_recovery_from_one_replica,
 }];
 
-/// Two zones with a spare broker each. The control plane is in the third one, and lives on.
+/// Two zones have a spare broker each. The control plane runs in the third zone and keeps its
+/// quorum.
 pub fn two_spare_brokers() -> Plan {
     let mut plan = Plan {
         zones: vec!["a", "a", "a", "b", "c", "b", "c"],
-        ..Plan::calm()
+        ..Plan::fault_free()
     };
     plan.controller.replace_after_ms = 8_000;
     plan
 }
 
-/// Two voters are gone at once. The operator accepts what is lost and names the third; records are taken again once
-/// another replica votes beside it. Those that were gone come back and follow, whatever they hold.
-fn an_operator_goes_on_with_one_copy(world: &mut World, variant: u64) -> Checked {
-    let roles = begin(world)?;
-    let survivor = roles[2];
+/// Two voters fail together. The operator accepts the loss and recovers from the third. Publishes
+/// resume once there is a second voter. The failed brokers return as followers, regardless of their
+/// log contents.
+fn unsafe_recovery_from_one_replica(world: &mut World, variant: u64) -> CheckResult {
+    let voters = set_up(world)?;
+    let survivor = voters[2];
     // Otherwise the lost replicas are replaced before the single voter can be observed.
-    cordon_spares(world, &roles, true)?;
+    cordon_spares(world, &voters, true)?;
     if variant == 1 {
-        world.cut_off(survivor);
-        world.publish_some(1)?;
+        world.isolate(survivor);
+        world.publish_batches(1)?;
     }
-    world.lose_for_good(&roles[..2]);
-    world.join(survivor);
-    world.pass_ms(2_500)?;
-    let lost_from = watermark(world, survivor);
-    world.accept_loss(lost_from);
-    let wish = Wish::UnsafeRecover {
-        partition: world.the_partition(),
+    world.fail_permanently(&voters[..2]);
+    world.reconnect(survivor);
+    world.run_for_ms(2_500)?;
+    let accept_loss_from = high_watermark(world, survivor);
+    world.accept_loss(accept_loss_from);
+    let command = AdminCommand::UnsafeRecover {
+        partition: world.first_partition(),
         survivors: vec![survivor],
-        lost_from,
+        accept_loss_from,
     };
-    world.wish_until(&[wish], "the partition goes on", |world| {
+    world.submit_until(&[command], "the survivor leads", |world| {
         world.leader() == Some(survivor)
     })?;
-    let lonely = world.send_to(survivor);
-    world.pass_ms(50)?;
-    let refused = world.refused(lonely);
-    let is_promised = refused == Some(Rejection::NotEnoughReplicas);
+    let publish = world.send_to(survivor);
+    world.run_for_ms(50)?;
+    let rejection = world.rejection(publish);
+    let is_rejected = rejection == Some(Rejection::NotEnoughReplicas);
     world.expect(
-        is_promised,
-        "two zones are not promised where one replica votes",
+        is_rejected,
+        "a single voter rejects publishes that require two zones",
     )?;
     if variant == 1 {
-        for id in &roles[..2] {
-            world.bring_back(*id);
+        for id in &voters[..2] {
+            world.restart_broker(*id);
         }
     } else {
-        cordon_spares(world, &roles, false)?;
+        cordon_spares(world, &voters, false)?;
     }
-    world.publish_some(2)
+    world.publish_batches(2)
 }
 
-fn cordon_spares(world: &mut World, roles: &[BrokerId], cordoned: bool) -> Checked {
+fn cordon_spares(world: &mut World, voters: &[BrokerId], cordoned: bool) -> CheckResult {
     let spares = world
         .broker_ids()
         .into_iter()
-        .filter(|id| !roles.contains(id));
+        .filter(|id| !voters.contains(id));
     let commands: Vec<_> = spares
-        .map(|broker| Wish::Cordon { broker, cordoned })
+        .map(|broker| AdminCommand::Cordon { broker, cordoned })
         .collect();
-    world.wish_until(&commands, "the cordons are changed", |_| true)
+    world.submit_until(&commands, "the cordons are changed", |_| true)
 }
 
-/// Some records, which all voters hold, and a control plane that none of them leads. Returns the voters, their leader
-/// first.
-pub fn begin(world: &mut World) -> Result<Vec<BrokerId>, Violation> {
-    world.publish_some(5)?;
-    let roles = world.roles()?;
-    world.all_follow(&roles)?;
+/// Replicates some records to all voters and moves the controller to a broker without a replica.
+/// Returns the voters, leader first.
+pub fn set_up(world: &mut World) -> Result<Vec<BrokerId>, Violation> {
+    world.publish_batches(5)?;
+    let voters = world.voters()?;
+    world.await_in_sync(&voters)?;
     let mut brokers = world.broker_ids().into_iter();
-    let spare = brokers.find(|id| !roles.contains(id)).unwrap_or(roles[2]);
-    world.let_control(spare)?;
-    Ok(roles)
+    let spare = brokers.find(|id| !voters.contains(id)).unwrap_or(voters[2]);
+    world.move_controller(spare)?;
+    Ok(voters)
 }
 
-/// Up to where this broker knows the first partition to be committed.
-pub fn watermark(world: &World, id: BrokerId) -> Offset {
-    let replica = world.broker(id).replica(world.the_partition());
-    replica.map_or(Offset::ZERO, |(_, replica, _)| replica.watermark())
+/// Returns this broker's high watermark for the first partition.
+pub fn high_watermark(world: &World, id: BrokerId) -> Offset {
+    let replica = world.broker(id).replica(world.first_partition());
+    replica.map_or(Offset::ZERO, |(_, replica, _)| replica.high_watermark())
 }

@@ -1,96 +1,98 @@
-//! Rules of `docs/REPLICATION.md` whose loss random runs do not notice: it takes several rare things in one
-//! order. Each run here holds, and does not where that one rule is broken
-//! ([`corelog_engine::replication::rules`]).
+//! Scenarios for rules in `docs/replication.md` that matter only after a specific sequence of rare
+//! events, which random runs miss. Each passes normally and fails when its rule is disabled
+//! ([`corelog_engine::replication::mutations`]).
 
-use corelog_engine::identity::BrokerId;
+use corelog_engine::ids::BrokerId;
 use corelog_engine::log::LogPhase;
 use corelog_engine::replication::{Append, PeerBody};
 
 use super::Scenario;
-use super::script::{is_append, patient_clients};
-use crate::cluster::network::{Content, Parcel};
+use super::script::{is_append, long_client_timeout};
+use crate::cluster::network::{Envelope, Payload};
 use crate::cluster::plan::Plan;
 use crate::cluster::world::World;
 use crate::sim::disk::Disk;
-use crate::sim::violation::{Checked, Violation};
+use crate::sim::violation::{CheckResult, Violation};
 
-/// All of them, in the order of the rules.
+/// The scenarios of this module, in rule order.
 pub const SCENARIOS: &[Scenario] = &[
     Scenario {
-        name: "an-old-acknowledgement-comes-late",
-        about: "AcknowledgementOfEpoch: only what is acknowledged in the leader's own epoch counts",
+        name: "late-acknowledgement-from-old-epoch",
+        description: "AcknowledgementOfEpoch: the leader counts only acknowledgements from its own epoch",
         variants: 1,
-        plan: Plan::calm,
-        play: an_old_acknowledgement_comes_late,
+        plan: Plan::fault_free,
+        run: late_acknowledgement_from_old_epoch,
     },
     Scenario {
-        name: "a-disk-loses-a-promise-in-secret",
-        about: "RecordedPromise: whoever starts again promises the epoch on record before it hears any leader",
+        name: "disk-silently-loses-promise",
+        description: "RecordedPromise: a restarted replica promises the epoch in the metadata before \
+         accepting appends",
         variants: 1,
-        plan: Plan::calm,
-        play: a_disk_loses_a_promise_in_secret,
+        plan: Plan::fault_free,
+        run: disk_silently_loses_promise,
     },
     Scenario {
-        name: "a-late-append-reaches-whoever-started-again",
-        about: "AgreedAcknowledgement: a history entry is taken only where all below it is agreed",
+        name: "late-append-after-follower-restart",
+        description: "AgreedAcknowledgement: a follower adopts an epoch entry only if its log matches up to \
+         that entry",
         variants: 1,
-        plan: one_batch_in_each_append,
-        play: a_late_append_reaches_whoever_started_again,
+        plan: one_batch_per_append,
+        run: late_append_after_follower_restart,
     },
     Scenario {
-        name: "a-stalled-write-is-in-the-way",
-        about: "LandedWrites: a promise waits for writes in flight, and so does whatever takes their place",
+        name: "stalled-write-across-epochs",
+        description: "LandedWrites: promises and overwrites wait for in-flight writes",
         variants: 2,
-        plan: Plan::calm,
-        play: a_stalled_write_is_in_the_way,
+        plan: Plan::fault_free,
+        run: stalled_write_across_epochs,
     },
     Scenario {
-        name: "an-epoch-commits-only-what-is-older",
-        about: "EntryInAnswer: an election is told the newest history entry, not the last record's epoch",
+        name: "epoch-commits-only-older-records",
+        description: "EntryInAnswer: an election response reports the newest epoch entry, not the last \
+         record's epoch",
         variants: 1,
-        plan: Plan::calm,
-        play: an_epoch_commits_only_what_is_older,
+        plan: Plan::fault_free,
+        run: epoch_commits_only_older_records,
     },
     Scenario {
-        name: "half-of-a-tail-reaches-a-quorum",
-        about: "EntryBeforeCommit: older records are not committed before a quorum holds the epoch's entry",
+        name: "partial-tail-reaches-quorum",
+        description: "EntryBeforeCommit: older records commit only after a quorum has the epoch entry",
         variants: 1,
-        plan: one_batch_in_each_append,
-        play: half_of_a_tail_reaches_a_quorum,
+        plan: one_batch_per_append,
+        run: partial_tail_reaches_quorum,
     },
     Scenario {
-        name: "an-offset-is-given-away-under-a-publish",
-        about: "OwnBatch: a publish is answered for its own batch, not for what stands at its offset",
+        name: "offset-reused-during-publish",
+        description: "OwnBatch: a publish is not acknowledged when a different batch commits at its offset",
         variants: 2,
-        plan: patient_clients,
-        play: an_offset_is_given_away_under_a_publish,
+        plan: long_client_timeout,
+        run: offset_reused_during_publish,
     },
     Scenario {
-        name: "a-watermark-is-heard-before-the-cut",
-        about: "AgreedWatermark: a follower shows nothing that is not agreed",
+        name: "high-watermark-before-truncation",
+        description: "AgreedWatermark: a follower serves no records beyond its match offset",
         variants: 1,
-        plan: Plan::calm,
-        play: a_watermark_is_heard_before_the_cut,
+        plan: Plan::fault_free,
+        run: high_watermark_before_truncation,
     },
     Scenario {
-        name: "epochs-without-records-are-missed",
-        about: "EntriesInOrder: a follower skips no history entry",
+        name: "follower-misses-empty-epochs",
+        description: "EntriesInOrder: a follower skips no epoch entry",
         variants: 2,
-        plan: Plan::calm,
-        play: epochs_without_records_are_missed,
+        plan: Plan::fault_free,
+        run: follower_misses_empty_epochs,
     },
 ];
 
-fn one_batch_in_each_append() -> Plan {
-    let mut plan = Plan::calm();
+fn one_batch_per_append() -> Plan {
+    let mut plan = Plan::fault_free();
     plan.core.replication.append_bytes = 1;
     plan
 }
 
-/// The append that a parcel brings.
-fn append_of(parcel: &Parcel) -> Option<&Append> {
-    match &parcel.content {
-        Content::Peer(_, message) => match &message.body {
+fn as_append(envelope: &Envelope) -> Option<&Append> {
+    match &envelope.payload {
+        Payload::Peer(_, message) => match &message.body {
             PeerBody::Append(append) => Some(append),
             _ => None,
         },
@@ -98,289 +100,309 @@ fn append_of(parcel: &Parcel) -> Option<&Append> {
     }
 }
 
-fn acknowledges(parcel: &Parcel) -> bool {
-    matches!(&parcel.content, Content::Peer(_, message) if matches!(message.body, PeerBody::Acknowledge(_)))
+fn is_acknowledgement(envelope: &Envelope) -> bool {
+    matches!(&envelope.payload, Payload::Peer(_, message) if matches!(message.body, PeerBody::Acknowledge(_)))
 }
 
-fn brings_batches(parcel: &Parcel) -> bool {
-    append_of(parcel).is_some_and(|append| !append.batches.is_empty())
+fn has_batches(envelope: &Envelope) -> bool {
+    as_append(envelope).is_some_and(|append| !append.batches.is_empty())
 }
 
-/// Where the broker's log ends.
-fn end_of(world: &World, id: BrokerId) -> u64 {
-    let replica = world.broker(id).replica(world.the_partition());
+fn log_end_offset(world: &World, id: BrokerId) -> u64 {
+    let replica = world.broker(id).replica(world.first_partition());
     replica.map_or(0, |(_, replica, _)| replica.log.end().get())
 }
 
-/// A leader is cut off with so many batches that nobody else gets. A second one leads, and has as many as the other
-/// number says for itself. Then this one is cut off instead, and the first can lead again with the last, which has
-/// heard of neither's epoch: it was behind, so that it could only say so. Gives the three in that order.
-fn two_lead_for_themselves(
+/// Creates two successive leaders with unreplicated tails of `batches[0]` and `batches[1]` batches.
+///
+/// The second leader ends up isolated, so the first can be reelected with the third replica. That
+/// replica was lagging and could not adopt the second leader's epoch entry. Returns the three
+/// brokers in that order.
+fn create_divergent_leaders(
     world: &mut World,
     batches: [usize; 2],
 ) -> Result<[BrokerId; 3], Violation> {
-    world.publish_some(1)?;
-    let roles = world.roles()?;
-    let (first, second, last) = (roles[0], roles[1], roles[2]);
-    world.let_control(last)?;
+    world.publish_batches(1)?;
+    let voters = world.voters()?;
+    let (first, second, last) = (voters[0], voters[1], voters[2]);
+    world.move_controller(last)?;
     world
         .network
-        .hold(move |parcel| parcel.to == last && brings_batches(parcel));
-    world.publish_some(1)?;
-    world.cut_off(first);
+        .hold(move |envelope| envelope.to == last && has_batches(envelope));
+    world.publish_batches(1)?;
+    world.isolate(first);
     (0..batches[0]).for_each(|_| {
         world.send_to(first);
     });
-    world.await_other_leader(first)?;
-    world.pass_ms(50)?;
+    world.await_new_leader(first)?;
+    world.run_for_ms(50)?;
     (0..batches[1]).for_each(|_| {
         world.send_to(second);
     });
-    world.pass_ms(50)?;
-    world.join(first);
-    world.cut_off(second);
-    world.network.let_pass();
+    world.run_for_ms(50)?;
+    world.reconnect(first);
+    world.isolate(second);
+    world.network.stop_holding();
     Ok([first, second, last])
 }
 
-/// One is cut off, and another, which was, is back: those two that are left find a leader. In the end all follow it.
-fn change_places(world: &mut World, out: BrokerId, back: BrokerId) -> Checked {
-    world.join(back);
-    world.cut_off(out);
-    world.network.let_pass();
-    world.await_other_leader(out)?;
-    world.publish_some(1)?;
-    world.join(out);
-    world.all_follow(&[out, back])
+/// Isolates one broker and reconnects another, waits for a new leader, and then lets both catch up.
+fn swap_isolated_broker(
+    world: &mut World,
+    to_isolate: BrokerId,
+    to_reconnect: BrokerId,
+) -> CheckResult {
+    world.reconnect(to_reconnect);
+    world.isolate(to_isolate);
+    world.network.stop_holding();
+    world.await_new_leader(to_isolate)?;
+    world.publish_batches(1)?;
+    world.reconnect(to_isolate);
+    world.await_in_sync(&[to_isolate, to_reconnect])
 }
 
-/// A leader loses what only one follower has kept, and leads again without that one. Then it hears how far that one had
-/// come.
-fn an_old_acknowledgement_comes_late(world: &mut World, _: u64) -> Checked {
-    world.publish_some(1)?;
-    let roles = world.roles()?;
-    let (leader, ahead, other) = (roles[0], roles[1], roles[2]);
-    world.let_control(other)?;
+/// A leader crashes, loses batches that only one follower stored, and is reelected without that
+/// follower. Then the follower's old acknowledgements arrive.
+fn late_acknowledgement_from_old_epoch(world: &mut World, _: u64) -> CheckResult {
+    world.publish_batches(1)?;
+    let voters = world.voters()?;
+    let (leader, ahead, other) = (voters[0], voters[1], voters[2]);
+    world.move_controller(other)?;
     world.stall_batches(leader);
-    world.network.hold(move |parcel| {
-        let is_told = parcel.from == ahead && acknowledges(parcel);
-        is_told || (parcel.to == other && brings_batches(parcel))
+    world.network.hold(move |envelope| {
+        let is_delayed_ack = envelope.from == ahead && is_acknowledgement(envelope);
+        is_delayed_ack || (envelope.to == other && has_batches(envelope))
     });
     (0..4).for_each(|_| {
         world.send_to(leader);
     });
-    world.pass_ms(100)?;
+    world.run_for_ms(100)?;
     let mut late = world.network.release();
-    late.retain(acknowledges);
-    world.cut_off(ahead);
-    world.plan.restart_us = 1_000;
+    late.retain(is_acknowledgement);
+    world.isolate(ahead);
+    world.plan.restart_delay_us = 1_000;
     world.kill(leader);
-    world.go_on(leader);
+    world.resume(leader);
     world.move_leader(leader)?;
-    world.pass_ms(500)?;
+    world.run_for_ms(500)?;
     world
         .network
-        .hold(move |parcel| parcel.to == other && brings_batches(parcel));
+        .hold(move |envelope| envelope.to == other && has_batches(envelope));
     (0..30).for_each(|_| {
         world.send_to(leader);
     });
-    world.pass_ms(100)?;
-    world.network.mend(ahead, leader);
-    late.into_iter().for_each(|parcel| world.post(parcel));
-    world.pass_ms(100)?;
-    change_places(world, leader, ahead)
+    world.run_for_ms(100)?;
+    world.network.reconnect(ahead, leader);
+    late.into_iter()
+        .for_each(|envelope| world.transmit(envelope));
+    world.run_for_ms(100)?;
+    swap_isolated_broker(world, leader, ahead)
 }
 
-/// A leader is cut off with a record that nobody else has, and another one takes its place. A follower of that one comes
-/// back with disks that know nothing of the new epoch, and hears the old leader first.
-fn a_disk_loses_a_promise_in_secret(world: &mut World, _: u64) -> Checked {
-    world.publish_some(3)?;
-    let roles = world.roles()?;
-    let old = roles[0];
-    world.let_control(roles[2])?;
-    world.all_follow(&roles)?;
-    world.pass_ms(100)?;
-    let copies = |world: &World, id| -> Vec<Disk> {
+/// An isolated leader with an unreplicated record is replaced. A follower of the new leader
+/// restarts with its disks rolled back to the old epoch, and the old leader contacts it first.
+fn disk_silently_loses_promise(world: &mut World, _: u64) -> CheckResult {
+    world.publish_batches(3)?;
+    let voters = world.voters()?;
+    let old_leader = voters[0];
+    world.move_controller(voters[2])?;
+    world.await_in_sync(&voters)?;
+    world.run_for_ms(100)?;
+    let snapshot_disks = |world: &World, id| -> Vec<Disk> {
         let disks = world.broker(id).disks.iter();
-        disks.map(Disk::copy).collect()
+        disks.map(Disk::snapshot).collect()
     };
-    let before = [copies(world, roles[1]), copies(world, roles[2])];
-    world.cut_off(old);
-    world.send_to(old);
-    let leader = world.await_other_leader(old)?;
-    world.publish_some(1)?;
-    let follower = world.third(old, leader);
-    world.take_down(follower);
-    let [first, second] = before;
-    let disks = if follower == roles[1] { first } else { second };
-    world.turn_back(follower, disks);
-    world.cut_between(follower, leader);
-    world.network.mend(old, follower);
-    world.network.mend(follower, old);
-    world.bring_back(follower);
-    world.pass_ms(1_500)?;
-    world.join(old);
-    world.join(follower);
-    world.publish_some(1)
+    let snapshots = [
+        snapshot_disks(world, voters[1]),
+        snapshot_disks(world, voters[2]),
+    ];
+    world.isolate(old_leader);
+    world.send_to(old_leader);
+    let leader = world.await_new_leader(old_leader)?;
+    world.publish_batches(1)?;
+    let follower = world.third_broker(old_leader, leader);
+    world.stop_broker(follower);
+    let [first, second] = snapshots;
+    let disks = if follower == voters[1] { first } else { second };
+    world.roll_back_disks(follower, disks);
+    world.disconnect(follower, leader);
+    world.network.reconnect(old_leader, follower);
+    world.network.reconnect(follower, old_leader);
+    world.restart_broker(follower);
+    world.run_for_ms(1_500)?;
+    world.reconnect(old_leader);
+    world.reconnect(follower);
+    world.publish_batches(1)
 }
 
-/// A follower that has caught up starts again, and knows nothing of agreement any more. The first that it hears is an
-/// append from the time when it was behind. Then its leader is gone, and only it has the last record.
-fn a_late_append_reaches_whoever_started_again(world: &mut World, _: u64) -> Checked {
-    world.publish_some(1)?;
-    let roles = world.roles()?;
-    let (old, slow) = (roles[0], roles[2]);
-    world.let_control(roles[1])?;
-    let behind = end_of(world, slow);
-    world.cut_off(slow);
-    world.publish_some(3)?;
+/// A caught-up follower restarts, which resets its match offset. Its first message is a delayed
+/// append from when it was lagging. Then the leader is isolated, leaving only this follower with
+/// the last record.
+fn late_append_after_follower_restart(world: &mut World, _: u64) -> CheckResult {
+    world.publish_batches(1)?;
+    let voters = world.voters()?;
+    let (old_leader, slow) = (voters[0], voters[2]);
+    world.move_controller(voters[1])?;
+    let lagging_end = log_end_offset(world, slow);
+    world.isolate(slow);
+    world.publish_batches(3)?;
     let epoch = world.epoch();
-    world.kill(old);
-    world.until("another epoch has a leader", |world| {
+    world.kill(old_leader);
+    world.run_until("another epoch has a leader", |world| {
         world.epoch() > epoch && world.leader().is_some()
     })?;
-    let leader = world.roles()?[0];
-    world.network.hold(move |parcel| {
-        let is_first = |append: &Append| append.preceding.offset.get() == behind;
-        parcel.to == slow && brings_batches(parcel) && append_of(parcel).is_some_and(is_first)
+    let leader = world.voters()?[0];
+    world.network.hold(move |envelope| {
+        let is_first = |append: &Append| append.preceding.offset.get() == lagging_end;
+        envelope.to == slow && has_batches(envelope) && as_append(envelope).is_some_and(is_first)
     });
-    world.join(slow);
-    world.until("an append is late", |world| {
+    world.reconnect(slow);
+    world.run_until("an append is held", |world| {
         !world.network.held().is_empty()
     })?;
     let late = world.network.release();
-    world.until("the slow one follows", |world| world.holds_all(slow))?;
-    let other = world.third(leader, slow);
-    world.let_control(other)?;
+    world.run_until("the slow follower catches up", |world| {
+        world.is_in_sync(slow)
+    })?;
+    let other = world.third_broker(leader, slow);
+    world.move_controller(other)?;
     world
         .network
-        .hold(move |parcel| parcel.to == other && is_append(parcel));
-    world.publish_some(1)?;
-    // From here on nobody hears the leader but by what is late.
+        .hold(move |envelope| envelope.to == other && is_append(envelope));
+    world.publish_batches(1)?;
+    // From here on, only the delayed appends are delivered.
     world.network.hold(is_append);
-    world.plan.restart_us = 1_000;
+    world.plan.restart_delay_us = 1_000;
     world.kill(slow);
-    let partition = world.the_partition();
-    world.until("its log is open again", |world| {
+    let partition = world.first_partition();
+    world.run_until("the follower's log is open", |world| {
         let replica = world.broker(slow).replica(partition);
         replica.is_some_and(|(_, replica, _)| replica.log.phase() == LogPhase::Ready)
     })?;
-    late.into_iter().for_each(|parcel| world.post(parcel));
-    world.pass_ms(50)?;
-    change_places(world, leader, other)
+    late.into_iter()
+        .for_each(|envelope| world.transmit(envelope));
+    world.run_for_ms(50)?;
+    swap_isolated_broker(world, leader, other)
 }
 
-/// A follower has a write in flight when it is asked for its promise, and no election can end without it; or a leader
-/// that was cut off has one when it hears of another record at that offset.
-fn a_stalled_write_is_in_the_way(world: &mut World, variant: u64) -> Checked {
-    world.publish_some(1)?;
-    let roles = world.roles()?;
-    let old = roles[0];
-    world.let_control(roles[1])?;
-    let stalled = if variant == 0 { roles[2] } else { old };
+/// Variant 0: a follower has a write in flight when an election needs its promise. Variant 1: a
+/// deposed leader has a write in flight when it learns that its log diverges at that offset.
+fn stalled_write_across_epochs(world: &mut World, variant: u64) -> CheckResult {
+    world.publish_batches(1)?;
+    let voters = world.voters()?;
+    let old_leader = voters[0];
+    world.move_controller(voters[1])?;
+    let stalled = if variant == 0 { voters[2] } else { old_leader };
     world.stall_batches(stalled);
     if variant == 0 {
-        world.send_to(old);
-        world.pass_ms(50)?;
-        world.cut_off(old);
+        world.send_to(old_leader);
+        world.run_for_ms(50)?;
+        world.isolate(old_leader);
     } else {
-        world.cut_off(old);
-        world.send_to(old);
-        world.await_other_leader(old)?;
-        world.join(old);
+        world.isolate(old_leader);
+        world.send_to(old_leader);
+        world.await_new_leader(old_leader)?;
+        world.reconnect(old_leader);
     }
-    world.pass_ms(3_000)?;
-    world.go_on(stalled);
-    world.await_other_leader(old)?;
-    world.publish_some(1)?;
-    world.join(old);
-    world.until("the old leader follows", |world| world.holds_all(old))
+    world.run_for_ms(3_000)?;
+    world.resume(stalled);
+    world.await_new_leader(old_leader)?;
+    world.publish_batches(1)?;
+    world.reconnect(old_leader);
+    world.run_until("the old leader catches up", |world| {
+        world.is_in_sync(old_leader)
+    })
 }
 
-/// The third epoch brings a record of the first to a quorum, and has none of its own. The second epoch has one that
-/// nobody else has, and its leader is asked next.
-fn an_epoch_commits_only_what_is_older(world: &mut World, _: u64) -> Checked {
-    let [first, second, _] = two_lead_for_themselves(world, [1, 1])?;
-    let end = end_of(world, first);
-    world.until("the old record is committed", |world| {
+/// The third epoch commits a record from the first and appends none itself. The next election
+/// includes the second epoch's leader, which has an unreplicated record.
+fn epoch_commits_only_older_records(world: &mut World, _: u64) -> CheckResult {
+    let [first, second, _] = create_divergent_leaders(world, [1, 1])?;
+    let end = log_end_offset(world, first);
+    world.run_until("the old record is committed", |world| {
         world.committed_end() >= end
     })?;
-    change_places(world, first, second)
+    swap_isolated_broker(world, first, second)
 }
 
-/// The third epoch brings one of two records of the first to a quorum, and its entry stands behind both. The leader
-/// of the second epoch has neither, and is asked next.
-fn half_of_a_tail_reaches_a_quorum(world: &mut World, _: u64) -> Checked {
-    let [first, second, last] = two_lead_for_themselves(world, [2, 0])?;
-    let end = end_of(world, second);
-    world.network.hold(move |parcel| {
-        let is_rest = |append: &Append| append.preceding.offset.get() > end;
-        brings_batches(parcel) && append_of(parcel).is_some_and(is_rest)
+/// The third epoch replicates one of two records from the first to a quorum; its epoch entry
+/// follows both. The next election includes the second epoch's leader, which has neither.
+fn partial_tail_reaches_quorum(world: &mut World, _: u64) -> CheckResult {
+    let [first, second, last] = create_divergent_leaders(world, [2, 0])?;
+    let end = log_end_offset(world, second);
+    world.network.hold(move |envelope| {
+        let is_remainder = |append: &Append| append.preceding.offset.get() > end;
+        has_batches(envelope) && as_append(envelope).is_some_and(is_remainder)
     });
-    world.until("half of the tail is there", |world| {
-        end_of(world, last) > end
+    world.run_until("the first batch of the tail is replicated", |world| {
+        log_end_offset(world, last) > end
     })?;
-    world.pass_ms(100)?;
-    change_places(world, first, second)
+    world.run_for_ms(100)?;
+    swap_isolated_broker(world, first, second)
 }
 
-/// A publish waits at a leader that is cut off. Another leader gives its offset to another record, and the first one
-/// hears that this is committed.
-fn an_offset_is_given_away_under_a_publish(world: &mut World, variant: u64) -> Checked {
-    world.publish_some(1)?;
-    let old = world.roles()?[0];
-    world.let_control(world.roles()?[1])?;
-    world.cut_off(old);
-    let waiting = world.send_to(old);
-    world.await_other_leader(old)?;
-    world.publish_some(2)?;
-    world.join(old);
-    world.until("the old leader follows", |world| world.holds_all(old))?;
+/// A publish is pending on an isolated leader. The new leader commits another record at its offset,
+/// and the old leader learns of that commit.
+fn offset_reused_during_publish(world: &mut World, variant: u64) -> CheckResult {
+    world.publish_batches(1)?;
+    let old_leader = world.voters()?[0];
+    world.move_controller(world.voters()?[1])?;
+    world.isolate(old_leader);
+    let waiting = world.send_to(old_leader);
+    world.await_new_leader(old_leader)?;
+    world.publish_batches(2)?;
+    world.reconnect(old_leader);
+    world.run_until("the old leader catches up", |world| {
+        world.is_in_sync(old_leader)
+    })?;
     if variant == 1 {
-        world.move_leader(old)?;
-        world.publish_some(1)?;
+        world.move_leader(old_leader)?;
+        world.publish_batches(1)?;
     }
-    let is_kept = world.acknowledged(waiting).is_some();
-    world.expect(!is_kept, "what was cut off is not acknowledged")
+    let is_acknowledged = world.acknowledged_offset(waiting).is_some();
+    world.expect(!is_acknowledged, "the truncated batch is not acknowledged")
 }
 
-/// An old leader with records of its own hears how far the new one has committed, and not yet what.
-fn a_watermark_is_heard_before_the_cut(world: &mut World, _: u64) -> Checked {
-    world.publish_some(1)?;
-    let old = world.roles()?[0];
-    world.let_control(world.roles()?[1])?;
-    world.cut_off(old);
-    world.send_to(old);
-    world.send_to(old);
-    // The first that it hears must tell a watermark.
+/// A former leader with a divergent tail receives the new high watermark before the new batches.
+fn high_watermark_before_truncation(world: &mut World, _: u64) -> CheckResult {
+    world.publish_batches(1)?;
+    let old_leader = world.voters()?[0];
+    world.move_controller(world.voters()?[1])?;
+    world.isolate(old_leader);
+    world.send_to(old_leader);
+    world.send_to(old_leader);
+    // The first append that it receives must carry the advanced high watermark.
     world
         .network
-        .hold(move |parcel| parcel.to == old && is_append(parcel));
-    world.await_other_leader(old)?;
-    // More than the old leader has, so that all of that would be shown.
-    world.publish_some(20)?;
+        .hold(move |envelope| envelope.to == old_leader && is_append(envelope));
+    world.await_new_leader(old_leader)?;
+    // Commit past the old leader's log end, so that the mutation would expose its entire tail.
+    world.publish_batches(20)?;
     world
         .network
-        .hold(move |parcel| parcel.to == old && brings_batches(parcel));
-    world.join(old);
-    world.pass_ms(1_000)?;
-    world.release();
-    world.until("the old leader follows", |world| world.holds_all(old))
+        .hold(move |envelope| envelope.to == old_leader && has_batches(envelope));
+    world.reconnect(old_leader);
+    world.run_for_ms(1_000)?;
+    world.release_messages();
+    world.run_until("the old leader catches up", |world| {
+        world.is_in_sync(old_leader)
+    })
 }
 
-/// Leaders change while a follower is away, and at most the last of them has a record before it is back.
-fn epochs_without_records_are_missed(world: &mut World, variant: u64) -> Checked {
-    world.publish_some(1)?;
-    let roles = world.roles()?;
-    let away = roles[2];
-    world.let_control(roles[1])?;
-    world.cut_off(away);
-    for to in [roles[1], roles[0]] {
+/// Leadership changes twice while a follower is isolated. At most the last epoch has a record when
+/// it reconnects.
+fn follower_misses_empty_epochs(world: &mut World, variant: u64) -> CheckResult {
+    world.publish_batches(1)?;
+    let voters = world.voters()?;
+    let isolated = voters[2];
+    world.move_controller(voters[1])?;
+    world.isolate(isolated);
+    for to in [voters[1], voters[0]] {
         world.move_leader(to)?;
     }
     if variant == 1 {
-        world.publish_some(1)?;
+        world.publish_batches(1)?;
     }
-    world.join(away);
-    world.all_follow(&[away])
+    world.reconnect(isolated);
+    world.await_in_sync(&[isolated])
 }

@@ -1,305 +1,324 @@
-//! The ten schedules at the end of `docs/REPLICATION.md`.
+//! The ten schedules at the end of `docs/replication.md`.
 
-use corelog_engine::controller::Wish;
-use corelog_engine::identity::{BrokerId, Offset};
-use corelog_engine::metadata::{MetadataRecord, Office};
+use corelog_engine::controller::AdminCommand;
+use corelog_engine::ids::{BrokerId, Offset};
+use corelog_engine::metadata::{Leadership, MetadataRecord};
 use corelog_engine::replication::PeerBody;
 
 use super::Scenario;
-use super::script::{is_append, patient_clients};
-use crate::cluster::network::{Content, Parcel};
+use super::script::{is_append, long_client_timeout};
+use crate::cluster::network::{Envelope, Payload};
 use crate::cluster::plan::Plan;
 use crate::cluster::world::World;
-use crate::sim::batches::Signature;
-use crate::sim::violation::Checked;
+use crate::sim::batches::ProducerSequence;
+use crate::sim::violation::CheckResult;
 
-/// All of them, in their order.
+/// The scenarios of this module, in schedule order.
 pub const SCENARIOS: &[Scenario] = &[
     Scenario {
         name: "figure-8",
-        about: "schedule 1: figure 8 over four epochs, with late acknowledgements",
+        description: "schedule 1: figure 8 of the Raft paper over four epochs, with late acknowledgements",
         variants: 8,
-        plan: Plan::calm,
-        play: figure_8,
+        plan: Plan::fault_free,
+        run: figure_8,
     },
     Scenario {
-        name: "stalled-writes-land-late",
-        about: "schedule 2: disks stall, another leads, the writes land, late acknowledgements reach a zombie",
+        name: "stalled-writes-complete-late",
+        description: "schedule 2: stalled writes complete after a failover, and late acknowledgements reach \
+         the deposed leader",
         variants: 4,
-        plan: Plan::calm,
-        play: stalled_writes_land_late,
+        plan: Plan::fault_free,
+        run: stalled_writes_complete_late,
     },
     Scenario {
-        name: "a-slow-disk-leads-and-dies",
-        about: "schedule 3: a leader with a slow disk is killed, and killed between appointment and office",
+        name: "leader-with-slow-disk-crashes",
+        description: "schedule 3: a leader with a slow disk crashes, and its successor crashes just after \
+         assignment",
         variants: 6,
-        plan: Plan::calm,
-        play: a_slow_disk_leads_and_dies,
+        plan: Plan::fault_free,
+        run: leader_with_slow_disk_crashes,
     },
     Scenario {
         name: "late-appends-and-interleaved-epochs",
-        about: "schedule 4: late and doubled appends, a crash, and the search for agreement",
+        description: "schedule 4: late and duplicated appends, a crash, and log reconciliation",
         variants: 4,
-        plan: doubled_messages,
-        play: late_appends_and_interleaved_epochs,
+        plan: duplicated_messages,
+        run: late_appends_and_interleaved_epochs,
     },
     Scenario {
-        name: "a-watermark-reaches-whoever-is-not-reconciled",
-        about: "schedule 5: a new leader's watermark reaches a follower that is not reconciled",
+        name: "high-watermark-reaches-divergent-follower",
+        description: "schedule 5: a new leader's high watermark reaches a follower that is not reconciled",
         variants: 2,
-        plan: Plan::calm,
-        play: a_watermark_reaches_whoever_is_not_reconciled,
+        plan: Plan::fault_free,
+        run: high_watermark_reaches_divergent_follower,
     },
     Scenario {
-        name: "every-ok-matches-its-record",
-        about: "schedule 6: a publish waits at A, its offset is used again, B keeps it, A leads again",
+        name: "acknowledgement-matches-record",
+        description: "schedule 6: a publish is pending on A, its offset is reused, B stores the retry, and A \
+         is reelected",
         variants: 2,
-        plan: patient_clients,
-        play: every_ok_matches_its_record,
+        plan: long_client_timeout,
+        run: acknowledgement_matches_record,
     },
     Scenario {
-        name: "a-disk-is-emptied-during-an-election",
-        about: "schedule 7: a disk emptied at each step of an election, or not mounted, and its return",
+        name: "disk-wiped-during-election",
+        description: "schedule 7: a disk is wiped, or unmounted and later remounted, at each step of an election",
         variants: 60,
-        plan: Plan::calm,
-        play: a_disk_is_emptied_during_an_election,
+        plan: Plan::fault_free,
+        run: disk_wiped_during_election,
     },
     Scenario {
-        name: "a-zone-is-lost-during-a-move",
-        about: "schedule 8: a replica moves while a zone is lost at each step; two controllers race",
+        name: "zone-loss-during-replica-move",
+        description: "schedule 8: a zone fails at each step of a replica move; two controllers race",
         variants: 60,
         plan: one_spare_broker,
-        play: a_zone_is_lost_during_a_move,
+        run: zone_loss_during_replica_move,
     },
     Scenario {
-        name: "power-goes-everywhere",
-        about: "schedule 9: a power cut of all three, with rot, or after a cut below the checkpoint",
+        name: "cluster-wide-power-loss",
+        description: "schedule 9: all brokers lose power, optionally with corruption or after a truncation \
+         below the checkpoint",
         variants: 12,
         plan: many_writes_in_flight,
-        play: power_goes_everywhere,
+        run: cluster_wide_power_loss,
     },
     Scenario {
-        name: "retention-against-everything",
-        about: "schedule 10: retention, a laggard that begins anew, an empty log, a clock that jumps",
+        name: "retention-under-faults",
+        description: "schedule 10: retention with a follower reset, an empty log and a clock step",
         variants: 24,
-        plan: little_is_retained,
-        play: retention_against_everything,
+        plan: small_retention,
+        run: retention_under_faults,
     },
 ];
 
-fn is_acknowledgement(parcel: &Parcel) -> bool {
-    matches!(&parcel.content, Content::Peer(_, message) if matches!(message.body, PeerBody::Acknowledge(_)))
+fn is_acknowledgement(envelope: &Envelope) -> bool {
+    matches!(&envelope.payload, Payload::Peer(_, message) if matches!(message.body, PeerBody::Acknowledge(_)))
 }
 
-/// A has a record that nobody else has, B leads and has another one, A leads again and brings its old record to
-/// a quorum; then B leads again. The old record is committed only if A's newest epoch was.
-fn figure_8(world: &mut World, variant: u64) -> Checked {
-    world.publish_some(1)?;
-    let first = world.roles()?[0];
-    world.let_control(world.roles()?[2])?;
-    world.cut_off(first);
+/// Figure 8 of the Raft paper. A and then B each lead and append an unreplicated record. A is
+/// reelected and replicates its record to a quorum, and then B is reelected. A's record is
+/// committed only if A's newest epoch entry was.
+fn figure_8(world: &mut World, variant: u64) -> CheckResult {
+    world.publish_batches(1)?;
+    let first = world.voters()?[0];
+    world.move_controller(world.voters()?[2])?;
+    world.isolate(first);
     world.send_to(first);
     world.network.hold(is_append);
-    let second = world.await_other_leader(first)?;
-    world.pass_ms(50)?;
+    let second = world.await_new_leader(first)?;
+    world.run_for_ms(50)?;
     world.send_to(second);
-    world.pass_ms(50)?;
-    let last = world.third(first, second);
-    world.let_control(last)?;
-    world.join(first);
-    world.cut_off(second);
-    // Acknowledgements of the third epoch stay on their way.
+    world.run_for_ms(50)?;
+    let last = world.third_broker(first, second);
+    world.move_controller(last)?;
+    world.reconnect(first);
+    world.isolate(second);
+    // Delay the acknowledgements of the third epoch.
     world.network.hold(is_acknowledgement);
-    world.await_other_leader(second)?;
-    world.pass_ms(variant * 20)?;
-    world.join(second);
-    world.cut_off(first);
+    world.await_new_leader(second)?;
+    world.run_for_ms(variant * 20)?;
+    world.reconnect(second);
+    world.isolate(first);
     if variant.is_multiple_of(2) {
-        world.release();
+        world.release_messages();
     } else {
-        world.network.let_pass();
+        world.network.stop_holding();
     }
-    world.await_other_leader(first)?;
-    world.publish_some(1)?;
-    world.release();
-    world.pass_ms(200)?;
-    world.join(first);
-    world.publish_some(1)
+    world.await_new_leader(first)?;
+    world.publish_batches(1)?;
+    world.release_messages();
+    world.run_for_ms(200)?;
+    world.reconnect(first);
+    world.publish_batches(1)
 }
 
-/// What was written in an old epoch lands when a new one has its leader.
-fn stalled_writes_land_late(world: &mut World, variant: u64) -> Checked {
-    world.publish_some(2)?;
-    let roles = world.roles()?;
-    let (leader, slow, other) = (roles[0], roles[1], roles[2]);
-    world.let_control(other)?;
+/// Writes from an old epoch complete after a new leader is elected.
+fn stalled_writes_complete_late(world: &mut World, variant: u64) -> CheckResult {
+    world.publish_batches(2)?;
+    let voters = world.voters()?;
+    let (leader, slow, other) = (voters[0], voters[1], voters[2]);
+    world.move_controller(other)?;
     world.stall(leader);
     world.stall(slow);
     world.network.hold(is_acknowledgement);
     let waiting = [world.send_to(leader), world.send_to(leader)];
-    world.pass_ms(50)?;
-    // The old leader hears the slow follower only.
-    world.cut_between(leader, other);
-    world.pass_ms(variant * 500)?;
+    world.run_for_ms(50)?;
+    // The old leader can reach only the slow follower.
+    world.disconnect(leader, other);
+    world.run_for_ms(variant * 500)?;
     if variant.is_multiple_of(2) {
-        world.cut_between(leader, slow);
+        world.disconnect(leader, slow);
     }
-    world.go_on(slow);
-    world.await_other_leader(leader)?;
-    world.go_on(leader);
-    world.join(leader);
-    world.release();
-    world.publish_some(2)?;
+    world.resume(slow);
+    world.await_new_leader(leader)?;
+    world.resume(leader);
+    world.reconnect(leader);
+    world.release_messages();
+    world.publish_batches(2)?;
     let _ = waiting;
     Ok(())
 }
 
-/// A leader commits on the two others' disks, and is killed before its own has anything.
-fn a_slow_disk_leads_and_dies(world: &mut World, variant: u64) -> Checked {
-    world.publish_some(2)?;
-    let leader = world.roles()?[0];
-    world.let_control(world.roles()?[1])?;
-    world.plan.restart_us = 5_000;
+/// A leader commits batches on its two followers and crashes before its own writes complete.
+fn leader_with_slow_disk_crashes(world: &mut World, variant: u64) -> CheckResult {
+    world.publish_batches(2)?;
+    let leader = world.voters()?[0];
+    world.move_controller(world.voters()?[1])?;
+    world.plan.restart_delay_us = 5_000;
     world.stall(leader);
-    world.publish_some(3)?;
-    world.cut_power(leader);
-    world.go_on(leader);
+    world.publish_batches(3)?;
+    world.power_off(leader);
+    world.resume(leader);
     if variant == 0 {
-        return world.publish_some(2);
+        return world.publish_batches(2);
     }
-    // Whoever is appointed next dies before it hears so, or soon after.
-    world.plan.metadata_us = 20_000;
-    let partition = world.the_partition();
+    // The next leader crashes just before or after it learns of its assignment.
+    world.plan.metadata_delay_us = 20_000;
+    let partition = world.first_partition();
     let epoch = world.epoch();
-    world.until("an appointment", |world| {
-        let known = world.consensus.image.partition(partition);
-        known.is_some_and(|known| known.leader_epoch > epoch && known.office != Office::Vacant)
+    world.run_until("a leader is assigned", |world| {
+        let metadata = world.consensus.image.partition(partition);
+        metadata.is_some_and(|metadata| {
+            metadata.leader_epoch > epoch && metadata.leadership != Leadership::Vacant
+        })
     })?;
-    world.pass_ms((variant - 1) * 5)?;
-    let known = world.consensus.image.partition(partition);
-    let appointed = known.map_or(leader, |known| known.leader);
-    world.cut_power(appointed);
-    world.publish_some(2)
+    world.run_for_ms((variant - 1) * 5)?;
+    let metadata = world.consensus.image.partition(partition);
+    let assigned = metadata.map_or(leader, |metadata| metadata.leader);
+    world.power_off(assigned);
+    world.publish_batches(2)
 }
 
-fn doubled_messages() -> Plan {
-    let mut plan = Plan::calm();
-    plan.weather.doubled_one_in = 2;
-    plan.weather.late_one_in = 4;
-    plan.weather.late_us = 2_000_000;
+fn duplicated_messages() -> Plan {
+    let mut plan = Plan::fault_free();
+    plan.conditions.duplicated_one_in = 2;
+    plan.conditions.late_one_in = 4;
+    plan.conditions.late_us = 2_000_000;
     plan
 }
 
-/// One epoch after the other leaves a tail, and old appends come late to all of them.
-fn late_appends_and_interleaved_epochs(world: &mut World, variant: u64) -> Checked {
-    world.publish_some(2)?;
+/// Successive epochs each leave a divergent tail while delayed appends from earlier epochs arrive.
+fn late_appends_and_interleaved_epochs(world: &mut World, variant: u64) -> CheckResult {
+    world.publish_batches(2)?;
     for _ in 0..4 {
-        let leader = world.roles()?[0];
-        world.let_control(world.roles()?[2])?;
-        world.cut_off(leader);
+        let leader = world.voters()?[0];
+        world.move_controller(world.voters()?[2])?;
+        world.isolate(leader);
         world.send_to(leader);
         if variant.is_multiple_of(2) {
             world.send_to(leader);
         }
-        world.await_other_leader(leader)?;
+        world.await_new_leader(leader)?;
         if variant / 2 == 0 {
-            world.publish_some(1)?;
+            world.publish_batches(1)?;
         }
-        world.join(leader);
+        world.reconnect(leader);
     }
     for id in world.broker_ids() {
-        world.cut_power(id);
+        world.power_off(id);
     }
-    world.publish_some(2)
+    world.publish_batches(2)
 }
 
-/// The old leader, on which readers wait, hears how far the new one is before it hears what it has.
-fn a_watermark_reaches_whoever_is_not_reconciled(world: &mut World, variant: u64) -> Checked {
-    world.publish_some(1)?;
-    let old = world.roles()?[0];
-    world.let_control(world.roles()?[1])?;
-    world.cut_off(old);
+/// A former leader with long-polling consumers receives the new leader's high watermark before its
+/// batches.
+fn high_watermark_reaches_divergent_follower(world: &mut World, variant: u64) -> CheckResult {
+    world.publish_batches(1)?;
+    let old_leader = world.voters()?[0];
+    world.move_controller(world.voters()?[1])?;
+    world.isolate(old_leader);
     (0..4).for_each(|_| {
-        world.send_to(old);
+        world.send_to(old_leader);
     });
-    world.poll(old, world.committed_end());
-    world.await_other_leader(old)?;
-    world.publish_some(6)?;
-    // Only heartbeats, with the watermark, get through.
-    world.network.hold(move |parcel| match &parcel.content {
-        Content::Peer(_, message) => match &message.body {
-            PeerBody::Append(append) => parcel.to == old && !append.batches.is_empty(),
+    world.long_poll(old_leader, world.committed_end());
+    world.await_new_leader(old_leader)?;
+    world.publish_batches(6)?;
+    // Deliver only heartbeats, which carry the high watermark.
+    world.network.hold(move |envelope| match &envelope.payload {
+        Payload::Peer(_, message) => match &message.body {
+            PeerBody::Append(append) => envelope.to == old_leader && !append.batches.is_empty(),
             PeerBody::Diverge(_) => variant == 1,
             _ => false,
         },
         _ => false,
     });
-    world.join(old);
-    world.poll(old, 0);
-    world.pass_ms(2_000)?;
-    world.release();
-    world.until("the old leader follows", |world| world.holds_all(old))
+    world.reconnect(old_leader);
+    world.long_poll(old_leader, 0);
+    world.run_for_ms(2_000)?;
+    world.release_messages();
+    world.run_until("the old leader catches up", |world| {
+        world.is_in_sync(old_leader)
+    })
 }
 
-/// A publish waits at a leader that is deposed; its offset goes to another record; the client has it kept
-/// elsewhere; and the first leader leads again with the request still open, or not.
-fn every_ok_matches_its_record(world: &mut World, variant: u64) -> Checked {
-    world.publish_some(1)?;
-    let partition = world.the_partition();
-    let old = world.roles()?[0];
-    world.let_control(world.roles()?[1])?;
-    let signature = Signature {
+/// A publish is pending on a deposed leader, its offset is reused, and the client retries on the
+/// new leader. The first leader is then reelected, possibly with the request still pending.
+fn acknowledgement_matches_record(world: &mut World, variant: u64) -> CheckResult {
+    world.publish_batches(1)?;
+    let partition = world.first_partition();
+    let old_leader = world.voters()?[0];
+    world.move_controller(world.voters()?[1])?;
+    let producer_sequence = ProducerSequence {
         id: 78,
         epoch: 0,
         sequence: 0,
     };
-    let batch = world.build(partition, Some(signature));
-    world.cut_off(old);
-    let waiting = world.send_batch(old, batch);
-    let lost = world.send_to(old);
-    let new = world.await_other_leader(old)?;
-    world.publish_some(2)?;
-    let kept = world.send_until_kept(new, batch)?;
-    world.publish_some(2)?;
-    world.join(old);
+    let batch = world.build_batch(partition, Some(producer_sequence));
+    world.isolate(old_leader);
+    let waiting = world.send_batch(old_leader, batch);
+    let lost = world.send_to(old_leader);
+    let new_leader = world.await_new_leader(old_leader)?;
+    world.publish_batches(2)?;
+    let original_offset = world.send_until_acknowledged(new_leader, batch)?;
+    world.publish_batches(2)?;
+    world.reconnect(old_leader);
     if variant == 1 {
-        world.until("the old leader follows", |world| world.holds_all(old))?;
+        world.run_until("the old leader catches up", |world| {
+            world.is_in_sync(old_leader)
+        })?;
     }
-    world.move_leader(old)?;
-    world.publish_some(2)?;
-    let told = world.acknowledged(waiting);
+    world.move_leader(old_leader)?;
+    world.publish_batches(2)?;
+    let acknowledged_offset = world.acknowledged_offset(waiting);
     world.expect(
-        told.is_none_or(|told| told == kept),
-        "the answer is about this record",
+        acknowledged_offset
+            .is_none_or(|acknowledged_offset| acknowledged_offset == original_offset),
+        "the acknowledgement has the record's committed offset",
     )?;
     world.expect(
-        world.acknowledged(lost).is_none(),
-        "what was cut off is not acknowledged",
+        world.acknowledged_offset(lost).is_none(),
+        "the truncated batch is not acknowledged",
     )?;
-    let again = world.send_until_kept(old, batch)?;
-    world.expect(again == kept, "a repeat gets its first offset")
+    let retry_offset = world.send_until_acknowledged(old_leader, batch)?;
+    world.expect(
+        retry_offset == original_offset,
+        "a duplicate returns the original offset",
+    )
 }
 
-/// A leader dies, and another disk is lost at one step after the other of the election.
-fn a_disk_is_emptied_during_an_election(world: &mut World, variant: u64) -> Checked {
-    world.publish_some(3)?;
-    let roles = world.roles()?;
+/// The leader crashes and a follower loses its disk, at a different election step in each variant.
+fn disk_wiped_during_election(world: &mut World, variant: u64) -> CheckResult {
+    world.publish_batches(3)?;
+    let voters = world.voters()?;
     let (step, unmounts) = (variant / 2, variant % 2 == 1);
-    world.plan.restart_us = 20_000;
-    world.kill(roles[0]);
-    world.pass_steps(step)?;
-    let lost = roles[1];
-    world.expect(world.may_lose(&[lost]), "one copy may be lost")?;
-    world.cut_power(lost);
+    world.plan.restart_delay_us = 20_000;
+    world.kill(voters[0]);
+    world.run_steps(step)?;
+    let lost = voters[1];
+    world.expect(
+        world.may_lose(&[lost]),
+        "the partition tolerates the loss of one replica",
+    )?;
+    world.power_off(lost);
     match unmounts {
         true => world.unmount(lost),
-        false => world.empty_disks(lost),
+        false => world.wipe_disks(lost),
     }
-    world.publish_some(2)?;
+    world.publish_batches(2)?;
     if unmounts {
-        world.cut_power(lost);
+        world.power_off(lost);
         world.mount(lost);
-        world.publish_some(2)?;
+        world.publish_batches(2)?;
     }
     Ok(())
 }
@@ -307,90 +326,91 @@ fn a_disk_is_emptied_during_an_election(world: &mut World, variant: u64) -> Chec
 fn one_spare_broker() -> Plan {
     Plan {
         zones: vec!["a", "b", "c", "c"],
-        ..Plan::calm()
+        ..Plan::fault_free()
     }
 }
 
 /// A replica moves within its zone, while that zone or another one is lost.
-fn a_zone_is_lost_during_a_move(world: &mut World, variant: u64) -> Checked {
-    world.publish_some(3)?;
-    let partition = world.the_partition();
-    let (step, way) = (variant / 3 * 4, variant % 3);
-    let is_there = |id| world.consensus.image.replica(partition, id).is_some();
-    let (from, to) = match is_there(BrokerId(3)) {
+fn zone_loss_during_replica_move(world: &mut World, variant: u64) -> CheckResult {
+    world.publish_batches(3)?;
+    let partition = world.first_partition();
+    let (step, failure_case) = (variant / 3 * 4, variant % 3);
+    let has_replica = |id| world.consensus.image.replica(partition, id).is_some();
+    let (from, to) = match has_replica(BrokerId(3)) {
         true => (BrokerId(3), BrokerId(4)),
         false => (BrokerId(4), BrokerId(3)),
     };
-    world.let_control(BrokerId(2))?;
-    world.wish(Wish::MoveReplica {
+    world.move_controller(BrokerId(2))?;
+    world.submit_command(AdminCommand::MoveReplica {
         partition,
         from,
         to,
     })?;
-    world.pass_steps(step)?;
-    let lost = match way {
+    world.run_steps(step)?;
+    let lost = match failure_case {
         0 => vec![from, to],
         1 => vec![BrokerId(1)],
         _ => vec![from],
     };
     for id in &lost {
         world.broker_mut(*id).stays_down = true;
-        world.cut_power(*id);
+        world.power_off(*id);
     }
-    world.publish_some(2)?;
-    if way == 2 {
-        // What was to take the dead one's place dies, too, and another controller decides.
-        world.take_down(to);
-        world.plan.stale_office_us = 3_000_000;
-        world.let_control(BrokerId(1))?;
-        world.publish_some(2)?;
-        world.bring_back(to);
+    world.publish_batches(2)?;
+    if failure_case == 2 {
+        // The replacement also fails, and the controller changes.
+        world.stop_broker(to);
+        world.plan.stale_controller_us = 3_000_000;
+        world.move_controller(BrokerId(1))?;
+        world.publish_batches(2)?;
+        world.restart_broker(to);
     }
-    lost.iter().for_each(|id| world.bring_back(*id));
-    world.publish_some(2)
+    lost.iter().for_each(|id| world.restart_broker(*id));
+    world.publish_batches(2)
 }
 
 fn many_writes_in_flight() -> Plan {
-    let mut plan = Plan::calm();
+    let mut plan = Plan::fault_free();
     plan.core.log.writes_in_flight_max = 4;
     plan.core.log.parallel_bytes_min = 1;
     plan.core.log.checkpoint_bytes = 8 << 10;
-    plan.disk_us = 10_000;
+    plan.disk_latency_us = 10_000;
     plan.sizes.block_one_in = 2;
     plan.clients = (2, 2, 1, 0);
-    plan.pause_us = 5_000;
+    plan.client_pause_us = 5_000;
     plan
 }
 
-/// Power goes on all three with writes in flight that land in any order.
-fn power_goes_everywhere(world: &mut World, variant: u64) -> Checked {
-    world.publish_some(1)?;
-    world.pass_ms(200 + 7 * variant)?;
-    let roles = world.roles()?;
+/// All three brokers lose power with in-flight writes that persist in arbitrary order.
+fn cluster_wide_power_loss(world: &mut World, variant: u64) -> CheckResult {
+    world.publish_batches(1)?;
+    world.run_for_ms(200 + 7 * variant)?;
+    let voters = world.voters()?;
     if variant % 3 == 2 {
-        // A tail above a checkpoint, which is cut off just before.
-        world.let_control(roles[1])?;
-        world.cut_off(roles[0]);
+        // Create a divergent tail that crosses a checkpoint and is truncated just before the power
+        // loss.
+        world.move_controller(voters[1])?;
+        world.isolate(voters[0]);
         for _ in 0..12 {
-            world.send_to(roles[0]);
+            world.send_to(voters[0]);
         }
-        world.await_other_leader(roles[0])?;
-        world.join(roles[0]);
-        world.pass_ms(variant)?;
+        world.await_new_leader(voters[0])?;
+        world.reconnect(voters[0]);
+        world.run_for_ms(variant)?;
     }
-    world.plan.restart_us = 100_000;
+    world.plan.restart_delay_us = 100_000;
     for id in world.broker_ids() {
-        world.cut_power(id);
+        world.power_off(id);
     }
     if variant % 3 == 1 {
-        let partition = world.the_partition();
-        world.rot_last_batch(roles[2], partition);
+        let partition = world.first_partition();
+        world.corrupt_last_batch(voters[2], partition);
     }
-    world.publish_some(2)
+    world.publish_batches(2)
 }
 
-fn little_is_retained() -> Plan {
-    let mut plan = Plan::calm();
+fn small_retention() -> Plan {
+    let mut plan = Plan::fault_free();
     plan.topics[0].settings.segment_bytes = 8 << 10;
     plan.topics[0].settings.retention_bytes = Some(8 << 10);
     plan.sizes.block_one_in = 2;
@@ -398,9 +418,9 @@ fn little_is_retained() -> Plan {
     plan
 }
 
-/// From now on records go by age, and not by size.
-fn keep_for_a_week(world: &mut World) {
-    let partition = world.the_partition();
+/// Switches the topic from size-based to time-based retention.
+fn set_one_week_retention(world: &mut World) {
+    let partition = world.first_partition();
     let topic = world.consensus.image.topic(partition.topic);
     if let Some(mut settings) = topic.map(|topic| topic.settings.clone()) {
         settings.retention_bytes = None;
@@ -412,50 +432,57 @@ fn keep_for_a_week(world: &mut World) {
     }
 }
 
-fn log_start(world: &World, id: BrokerId) -> Option<Offset> {
-    let (_, replica, _) = world.broker(id).replica(world.the_partition())?;
+fn log_start_offset(world: &World, id: BrokerId) -> Option<Offset> {
+    let (_, replica, _) = world.broker(id).replica(world.first_partition())?;
     Some(replica.log.start())
 }
 
-/// A follower misses more than is retained, begins anew, and is killed half way; with the old leader gone an
-/// empty log may lead.
-fn retention_against_everything(world: &mut World, variant: u64) -> Checked {
-    world.publish_some(5)?;
-    let roles = world.roles()?;
-    world.let_control(roles[1])?;
-    world.take_down(roles[2]);
-    world.publish_some(30)?;
+/// A follower falls behind the log start offset and is killed while resetting its log. After the
+/// old leader stops, an empty log may be elected.
+fn retention_under_faults(world: &mut World, variant: u64) -> CheckResult {
+    world.publish_batches(5)?;
+    let voters = world.voters()?;
+    world.move_controller(voters[1])?;
+    world.stop_broker(voters[2]);
+    world.publish_batches(30)?;
     if variant % 4 == 3 {
-        keep_for_a_week(world);
-        world.pass_ms(1_000)?;
-        let before = log_start(world, roles[0]);
-        // Everything is old at once, if only the leader's clock counted.
-        world.broker_mut(roles[0]).wall_off_ms = 366 * 24 * 3_600_000;
-        world.pass_ms(3_000)?;
-        let is_kept = log_start(world, roles[0]) == before;
-        world.expect(is_kept, "a clock that jumps alone deletes nothing")?;
+        set_one_week_retention(world);
+        world.run_for_ms(1_000)?;
+        let before = log_start_offset(world, voters[0]);
+        // All records would expire if retention used only the leader's clock.
+        world.broker_mut(voters[0]).wall_offset_ms = 366 * 24 * 3_600_000;
+        world.run_for_ms(3_000)?;
+        let is_retained = log_start_offset(world, voters[0]) == before;
+        world.expect(
+            is_retained,
+            "a clock step on the leader alone deletes no records",
+        )?;
     }
-    world.pass_ms(3_000)?;
-    world.publish_some(5)?;
-    world.plan.restart_us = 5_000;
-    world.bring_back(roles[2]);
-    world.pass_steps(2 * variant)?;
-    world.kill(roles[2]);
+    world.run_for_ms(3_000)?;
+    world.publish_batches(5)?;
+    world.plan.restart_delay_us = 5_000;
+    world.restart_broker(voters[2]);
+    world.run_steps(2 * variant)?;
+    world.kill(voters[2]);
     if variant.is_multiple_of(2) {
-        world.publish_some(3)?;
+        world.publish_batches(3)?;
     }
-    world.until("the laggard follows", |world| world.holds_all(roles[2]))?;
-    world.take_down(roles[0]);
-    world.publish_some(2)?;
-    world.bring_back(roles[0]);
-    // Two stay together, and none of them hears the control plane.
-    world.until("the old leader follows", |world| world.holds_all(roles[0]))?;
-    let leader = world.roles()?[0];
-    let other = world.roles()?[1];
-    let last = world.third(leader, other);
-    world.let_control(last)?;
-    world.cut_off(last);
-    world.pass_ms(2_000)?;
-    world.join(last);
-    world.publish_some(2)
+    world.run_until("the lagging follower catches up", |world| {
+        world.is_in_sync(voters[2])
+    })?;
+    world.stop_broker(voters[0]);
+    world.publish_batches(2)?;
+    world.restart_broker(voters[0]);
+    // Partition the controller from two voters that remain connected to each other.
+    world.run_until("the old leader catches up", |world| {
+        world.is_in_sync(voters[0])
+    })?;
+    let leader = world.voters()?[0];
+    let other = world.voters()?[1];
+    let last = world.third_broker(leader, other);
+    world.move_controller(last)?;
+    world.isolate(last);
+    world.run_for_ms(2_000)?;
+    world.reconnect(last);
+    world.publish_batches(2)
 }

@@ -1,53 +1,51 @@
-//! Steps that scenarios are written in.
+//! Building blocks for scenarios.
 
-use corelog_engine::controller::Wish;
-use corelog_engine::identity::{
-    BrokerId, LeaderEpoch, Offset, PartitionId, PartitionIndex, TopicId,
-};
+use corelog_engine::controller::AdminCommand;
+use corelog_engine::ids::{BrokerId, LeaderEpoch, Offset, PartitionId, PartitionIndex, TopicId};
 use corelog_engine::rejection::Rejection;
 use corelog_engine::replication::PeerBody;
 use corelog_engine::request::{RequestId, Response};
 
-use crate::cluster::asking::Outcome;
-use crate::cluster::clients::{Route, SCRIPT};
-use crate::cluster::network::{Content, Parcel};
+use crate::cluster::clients::{Route, SCENARIO_CLIENT};
+use crate::cluster::network::{Envelope, Payload};
 use crate::cluster::plan::Plan;
-use crate::cluster::world::{Coming, World};
-use crate::sim::ledger::SentIndex;
-use crate::sim::violation::{Checked, Violation, hold};
+use crate::cluster::requests::Outcome;
+use crate::cluster::world::{SimEvent, World};
+use crate::sim::ledger::BatchIndex;
+use crate::sim::violation::{CheckResult, Violation, ensure};
 
-const NOWHERE: PartitionId = PartitionId {
+const PLACEHOLDER_PARTITION: PartitionId = PartitionId {
     topic: TopicId::ZERO,
     partition: PartitionIndex::ZERO,
 };
 
-/// How long a step may take, in microseconds.
-const STEP_US_MAX: u64 = 30_000_000;
+/// Timeout for one scenario step, in microseconds.
+const STEP_TIMEOUT_US: u64 = 30_000_000;
 
-/// Nothing out of the way, and clients that wait for an answer as long as it takes.
-pub fn patient_clients() -> Plan {
+/// A fault-free plan with a 25-second publish timeout.
+pub fn long_client_timeout() -> Plan {
     Plan {
-        patience_ms: vec![25_000],
-        ..Plan::calm()
+        publish_timeouts_ms: vec![25_000],
+        ..Plan::fault_free()
     }
 }
 
-/// Whether it is from a leader: batches, or a heartbeat.
-pub fn is_append(parcel: &Parcel) -> bool {
-    matches!(&parcel.content, Content::Peer(_, message) if matches!(message.body, PeerBody::Append(_)))
+/// Whether the message is an append, including an empty one sent as a heartbeat.
+pub fn is_append(envelope: &Envelope) -> bool {
+    matches!(&envelope.payload, Payload::Peer(_, message) if matches!(message.body, PeerBody::Append(_)))
 }
 
-/// A publish of a scenario.
+/// Identifies a publish sent by a scenario.
 #[derive(Clone, Copy, Debug)]
-pub struct Sending {
+pub struct PublishHandle {
     request: RequestId,
-    /// What was sent.
-    pub batch: SentIndex,
+    /// The published batch.
+    pub batch: BatchIndex,
 }
 
-/// A scenario did not come to where it wanted to.
-fn off_script(what: impl Into<String>) -> Violation {
-    Violation::new("a scenario goes as it is written", what)
+/// Returns the violation for a scenario step that could not complete.
+fn step_failed(description: impl Into<String>) -> Violation {
+    Violation::new("every scenario step completes", description)
 }
 
 impl World {
@@ -55,33 +53,35 @@ impl World {
     ///
     /// # Panics
     /// If there is none.
-    pub fn the_partition(&self) -> PartitionId {
+    pub fn first_partition(&self) -> PartitionId {
         let first = self.consensus.image.partitions().next();
-        assert!(first.is_some(), "a scenario has a partition");
-        first.map_or(NOWHERE, |(id, _)| id)
+        assert!(first.is_some(), "the scenario has no partition");
+        first.map_or(PLACEHOLDER_PARTITION, |(id, _)| id)
     }
 
-    /// Who leads the first partition, if its process runs.
+    /// Returns the leader of the first partition, if it is up.
     pub fn leader(&self) -> Option<BrokerId> {
-        let partition = self.consensus.image.partition(self.the_partition())?;
-        let leader = self.consensus.image.leader_in_office(partition)?;
+        let partition = self.consensus.image.partition(self.first_partition())?;
+        let leader = self.consensus.image.active_leader(partition)?;
         self.broker(leader.broker).is_up().then_some(leader.broker)
     }
 
     /// The newest epoch of the first partition.
     pub fn epoch(&self) -> LeaderEpoch {
-        let partition = self.consensus.image.partition(self.the_partition());
+        let partition = self.consensus.image.partition(self.first_partition());
         partition.map_or(LeaderEpoch::ZERO, |partition| partition.leader_epoch)
     }
 
-    /// The brokers that vote in the first partition, its leader first.
+    /// Returns the voters of the first partition, leader first.
     ///
     /// # Errors
-    /// If it has no leader.
-    pub fn roles(&self) -> Result<Vec<BrokerId>, Violation> {
-        let leader = self.leader().ok_or_else(|| off_script("no leader"))?;
-        let partition = self.consensus.image.partition(self.the_partition());
-        let voters = partition.into_iter().flat_map(|known| &known.replicas);
+    /// If the partition has no leader.
+    pub fn voters(&self) -> Result<Vec<BrokerId>, Violation> {
+        let leader = self.leader().ok_or_else(|| step_failed("no leader"))?;
+        let partition = self.consensus.image.partition(self.first_partition());
+        let voters = partition
+            .into_iter()
+            .flat_map(|metadata| &metadata.replicas);
         let voters = voters.filter(|replica| replica.votes.any());
         let others = voters
             .map(|replica| replica.broker)
@@ -90,197 +90,210 @@ impl World {
     }
 
     /// The first broker that is neither of these two.
-    pub fn third(&self, one: BrokerId, other: BrokerId) -> BrokerId {
+    pub fn third_broker(&self, broker: BrokerId, other: BrokerId) -> BrokerId {
         let mut brokers = self.broker_ids().into_iter();
-        brokers.find(|id| *id != one && *id != other).unwrap_or(one)
+        brokers
+            .find(|id| *id != broker && *id != other)
+            .unwrap_or(broker)
     }
 
-    /// Lets time pass.
+    /// Runs for `ms` milliseconds of simulation time.
     ///
     /// # Errors
-    /// If a rule did not hold.
-    pub fn pass_ms(&mut self, ms: u64) -> Checked {
-        let until = self.now_us + ms * 1_000;
-        self.schedule(ms * 1_000, Coming::Nothing);
-        while self.now_us < until && self.happen()? {}
+    /// If an invariant is violated.
+    pub fn run_for_ms(&mut self, ms: u64) -> CheckResult {
+        let deadline = self.now_us + ms * 1_000;
+        self.schedule(ms * 1_000, SimEvent::Noop);
+        while self.now_us < deadline && self.run_next_event()? {}
         Ok(())
     }
 
-    /// Lets the cores take so many steps.
+    /// Runs for the given number of core steps.
     ///
     /// # Errors
-    /// If a rule did not hold.
-    pub fn pass_steps(&mut self, steps: u64) -> Checked {
-        let until = self.trace.events() + steps;
-        while self.trace.events() < until && self.happen()? {}
+    /// If an invariant is violated.
+    pub fn run_steps(&mut self, steps: u64) -> CheckResult {
+        let target_steps = self.trace.events() + steps;
+        while self.trace.events() < target_steps && self.run_next_event()? {}
         Ok(())
     }
 
-    /// Lets things happen until it is so.
+    /// Runs until `condition` holds.
     ///
     /// # Errors
-    /// If a rule did not hold, or it does not come to that.
-    pub fn until(&mut self, what: &'static str, is_so: impl FnMut(&mut Self) -> bool) -> Checked {
-        self.wait(what, STEP_US_MAX, is_so)
-    }
-
-    /// Wishes something again every second until it is so, as an operator does whose wish was refused, or forgotten by
-    /// a controller that lost its office.
-    ///
-    /// # Errors
-    /// If a rule did not hold, or it does not come to that.
-    pub fn wish_until(
+    /// If an invariant is violated or the step times out.
+    pub fn run_until(
         &mut self,
-        wishes: &[Wish],
-        what: &'static str,
-        is_so: impl Fn(&Self) -> bool,
-    ) -> Checked {
-        for _ in 0..STEP_US_MAX / 1_000_000 {
-            for wish in wishes {
-                self.wish(wish.clone())?;
+        description: &'static str,
+        condition: impl FnMut(&mut Self) -> bool,
+    ) -> CheckResult {
+        self.wait(description, STEP_TIMEOUT_US, condition)
+    }
+
+    /// Submits the commands every second until `condition` holds, because they may be rejected or
+    /// lost in a controller failover.
+    ///
+    /// # Errors
+    /// If an invariant is violated or the step times out.
+    pub fn submit_until(
+        &mut self,
+        commands: &[AdminCommand],
+        description: &'static str,
+        condition: impl Fn(&Self) -> bool,
+    ) -> CheckResult {
+        for _ in 0..STEP_TIMEOUT_US / 1_000_000 {
+            for command in commands {
+                self.submit_command(command.clone())?;
             }
-            self.pass_ms(1_000)?;
-            if is_so(self) {
+            self.run_for_ms(1_000)?;
+            if condition(self) {
                 return Ok(());
             }
         }
-        self.until(what, |world| is_so(world))
+        self.run_until(description, |world| condition(world))
     }
 
-    /// Moves the lead of the first partition to this broker.
+    /// Transfers leadership of the first partition to this broker.
     ///
     /// # Errors
-    /// If a rule did not hold, or it does not come to that.
-    pub fn move_leader(&mut self, to: BrokerId) -> Checked {
-        let partition = self.the_partition();
-        let wish = Wish::MoveLeader { partition, to };
-        self.wish_until(&[wish], "the leader has moved", |world| {
+    /// If an invariant is violated or the step times out.
+    pub fn move_leader(&mut self, to: BrokerId) -> CheckResult {
+        let partition = self.first_partition();
+        let command = AdminCommand::MoveLeader { partition, to };
+        self.submit_until(&[command], "the leader has moved", |world| {
             world.leader() == Some(to)
         })
     }
 
-    /// An operator accepts that records of the first partition are lost from this offset on: nobody is held to them.
-    pub fn accept_loss(&mut self, lost_from: Offset) {
-        let partition = self.the_partition();
-        self.watch.accept_loss(partition, lost_from.get());
-        self.ledger.accept_loss(partition, lost_from.get());
+    /// Makes the checkers permit the loss of the first partition's records from offset `accept_loss_from`
+    /// onward.
+    pub fn accept_loss(&mut self, accept_loss_from: Offset) {
+        let partition = self.first_partition();
+        self.invariants
+            .accept_loss(partition, accept_loss_from.get());
+        self.ledger.accept_loss(partition, accept_loss_from.get());
     }
 
-    /// Waits for another leader of the first partition than this one.
+    /// Waits until a broker other than `previous` leads the first partition.
     ///
     /// # Errors
-    /// If none comes.
-    pub fn await_other_leader(&mut self, than: BrokerId) -> Result<BrokerId, Violation> {
-        let is_other = |world: &mut Self| world.leader().is_some_and(|leader| leader != than);
-        self.until("another leader", is_other)?;
-        self.leader().ok_or_else(|| off_script("no leader"))
+    /// If an invariant is violated or the step times out.
+    pub fn await_new_leader(&mut self, previous: BrokerId) -> Result<BrokerId, Violation> {
+        let is_other = |world: &mut Self| world.leader().is_some_and(|leader| leader != previous);
+        self.run_until("a new leader is elected", is_other)?;
+        self.leader().ok_or_else(|| step_failed("no leader"))
     }
 
-    /// Sends a new batch that nobody signs to this broker, whether it leads or not.
-    pub fn send_to(&mut self, broker: BrokerId) -> Sending {
-        let partition = self.the_partition();
-        let batch = self.build(partition, None);
+    /// Sends a new non-idempotent batch to this broker, which need not be the leader.
+    pub fn send_to(&mut self, broker: BrokerId) -> PublishHandle {
+        let partition = self.first_partition();
+        let batch = self.build_batch(partition, None);
         self.send_batch(broker, batch)
     }
 
-    /// Sends a batch, perhaps once more, to this broker.
-    pub fn send_batch(&mut self, broker: BrokerId, batch: SentIndex) -> Sending {
-        let partition = self.the_partition();
-        let route = self.way_to(broker);
-        let request = self.publish(SCRIPT, partition, route, &[batch]);
-        Sending { request, batch }
+    /// Sends or resends a batch to this broker.
+    pub fn send_batch(&mut self, broker: BrokerId, batch: BatchIndex) -> PublishHandle {
+        let partition = self.first_partition();
+        let route = self.route_to(broker);
+        let request = self.publish(SCENARIO_CLIENT, partition, route, &[batch]);
+        PublishHandle { request, batch }
     }
 
-    /// Sends a batch to whoever leads, first to this broker, until it is acknowledged; gives its offset.
+    /// Sends a batch to this broker and retries on the current leader until it is acknowledged.
+    /// Returns its offset.
     ///
     /// # Errors
-    /// If it is not.
-    pub fn send_until_kept(
+    /// If an invariant is violated or the step times out.
+    pub fn send_until_acknowledged(
         &mut self,
         broker: BrokerId,
-        batch: SentIndex,
+        batch: BatchIndex,
     ) -> Result<u64, Violation> {
-        let until = self.now_us + STEP_US_MAX;
+        let deadline = self.now_us + STEP_TIMEOUT_US;
         let mut to = broker;
-        while self.now_us < until {
-            let sending = self.send_batch(to, batch);
-            self.until("an answer", |world| {
-                world.clients.outcomes.contains_key(&sending.request)
+        while self.now_us < deadline {
+            let handle = self.send_batch(to, batch);
+            self.run_until("the publish completes", |world| {
+                world.clients.outcomes.contains_key(&handle.request)
             })?;
-            if let Some(offset) = self.acknowledged(sending) {
+            if let Some(offset) = self.acknowledged_offset(handle) {
                 return Ok(offset);
             }
-            self.pass_ms(50)?;
+            self.run_for_ms(50)?;
             to = self.leader().unwrap_or(broker);
         }
-        Err(off_script("a batch is not kept"))
+        Err(step_failed(
+            "the batch was not acknowledged before the timeout",
+        ))
     }
 
     /// One past the last committed record of the first partition.
     pub fn committed_end(&self) -> u64 {
-        self.watch.committed_end(self.the_partition())
+        self.invariants.committed_end(self.first_partition())
     }
 
-    /// Whether the broker holds all that the leader of the first partition has committed, and knows it.
-    pub fn holds_all(&self, id: BrokerId) -> bool {
-        let partition = self.the_partition();
+    /// Whether the broker has the same log end offset and high watermark as the leader of the first
+    /// partition.
+    pub fn is_in_sync(&self, id: BrokerId) -> bool {
+        let partition = self.first_partition();
         let leader = self
             .leader()
             .and_then(|leader| self.broker(leader).replica(partition));
-        let here = self.broker(id).replica(partition);
-        match (leader, here) {
-            (Some((_, leader, _)), Some((_, here, _))) => {
-                here.watermark() == leader.watermark() && here.log.end() == leader.log.end()
+        let replica = self.broker(id).replica(partition);
+        match (leader, replica) {
+            (Some((_, leader, _)), Some((_, replica, _))) => {
+                replica.high_watermark() == leader.high_watermark()
+                    && replica.log.end() == leader.log.end()
             }
             _ => false,
         }
     }
 
-    /// Waits until these brokers hold all that the leader does.
+    /// Waits until these brokers are in sync with the leader.
     ///
     /// # Errors
-    /// If they do not in time.
-    pub fn all_follow(&mut self, brokers: &[BrokerId]) -> Checked {
-        self.until("all follow", |world| {
-            brokers.iter().all(|id| world.holds_all(*id))
+    /// If an invariant is violated or the step times out.
+    pub fn await_in_sync(&mut self, brokers: &[BrokerId]) -> CheckResult {
+        self.run_until("the followers catch up", |world| {
+            brokers.iter().all(|id| world.is_in_sync(*id))
         })
     }
 
-    /// The power of these brokers goes at once, and none of them starts again by itself.
-    pub fn lose_for_good(&mut self, brokers: &[BrokerId]) {
+    /// Powers off these brokers and disables their automatic restart.
+    pub fn fail_permanently(&mut self, brokers: &[BrokerId]) {
         for id in brokers {
             self.broker_mut(*id).stays_down = true;
-            self.cut_power(*id);
+            self.power_off(*id);
         }
     }
 
-    /// The first offset of what was sent, once it is acknowledged.
-    pub fn acknowledged(&self, sending: Sending) -> Option<u64> {
-        match self.clients.outcomes.get(&sending.request)? {
-            Outcome::Answered(Ok(Response::Published(published))) => {
+    /// Returns the base offset of the publish if it was acknowledged.
+    pub fn acknowledged_offset(&self, handle: PublishHandle) -> Option<u64> {
+        match self.clients.outcomes.get(&handle.request)? {
+            Outcome::Completed(Ok(Response::Published(published))) => {
                 Some(published.first_offset.get())
             }
             _ => None,
         }
     }
 
-    /// Why what was sent was refused, once it is.
-    pub fn refused(&self, sending: Sending) -> Option<Rejection> {
-        match self.clients.outcomes.get(&sending.request)? {
-            Outcome::Answered(Err(rejection)) => Some(*rejection),
+    /// Returns the error of the publish if it was rejected.
+    pub fn rejection(&self, handle: PublishHandle) -> Option<Rejection> {
+        match self.clients.outcomes.get(&handle.request)? {
+            Outcome::Completed(Err(rejection)) => Some(*rejection),
             _ => None,
         }
     }
 
-    /// Asks this broker for what stands from `offset` on, and lets it wait for that.
-    pub fn poll(&mut self, broker: BrokerId, offset: u64) -> RequestId {
-        let partition = self.the_partition();
-        let route = self.way_to(broker);
-        self.fetch(SCRIPT, partition, route, offset, None, 10_000)
+    /// Sends this broker a fetch from `offset` that waits up to 10 seconds.
+    pub fn long_poll(&mut self, broker: BrokerId, offset: u64) -> RequestId {
+        let partition = self.first_partition();
+        let route = self.route_to(broker);
+        self.fetch(SCENARIO_CLIENT, partition, route, offset, None, 10_000)
     }
 
-    fn way_to(&self, broker: BrokerId) -> Route {
-        let replica = self.consensus.image.replica(self.the_partition(), broker);
+    fn route_to(&self, broker: BrokerId) -> Route {
+        let replica = self.consensus.image.replica(self.first_partition(), broker);
         Route {
             broker,
             core: replica.map_or(0, |replica| replica.core.0.into()),
@@ -288,99 +301,102 @@ impl World {
         }
     }
 
-    /// Sends a new batch to the leader, again and again until one is acknowledged; gives its offset.
+    /// Sends new batches to the leader until one is acknowledged. Returns its offset.
     ///
     /// # Errors
-    /// If none is.
+    /// If an invariant is violated or the step times out.
     pub fn publish_one(&mut self) -> Result<u64, Violation> {
-        let until = self.now_us + STEP_US_MAX;
-        while self.now_us < until {
+        let deadline = self.now_us + STEP_TIMEOUT_US;
+        while self.now_us < deadline {
             let Some(leader) = self.leader() else {
-                self.pass_ms(50)?;
+                self.run_for_ms(50)?;
                 continue;
             };
-            let sending = self.send_to(leader);
-            self.until("an answer", |world| {
-                world.clients.outcomes.contains_key(&sending.request)
+            let handle = self.send_to(leader);
+            self.run_until("the publish completes", |world| {
+                world.clients.outcomes.contains_key(&handle.request)
             })?;
-            if let Some(offset) = self.acknowledged(sending) {
+            if let Some(offset) = self.acknowledged_offset(handle) {
                 return Ok(offset);
             }
-            self.pass_ms(50)?;
+            self.run_for_ms(50)?;
         }
-        Err(off_script("no publish is taken"))
+        Err(step_failed(
+            "no publish was acknowledged before the timeout",
+        ))
     }
 
-    /// Sends this many batches to the leader, one after the other.
+    /// Publishes `count` batches, waiting for each acknowledgement.
     ///
     /// # Errors
-    /// If one is not taken.
-    pub fn publish_some(&mut self, count: usize) -> Checked {
+    /// If an invariant is violated or a publish times out.
+    pub fn publish_batches(&mut self, count: usize) -> CheckResult {
         (0..count).try_for_each(|_| self.publish_one().map(|_| ()))
     }
 
-    /// Nobody hears the broker, and it hears nobody.
-    pub fn cut_off(&mut self, id: BrokerId) {
+    /// Partitions the broker from all others.
+    pub fn isolate(&mut self, id: BrokerId) {
         for other in self.broker_ids() {
-            self.cut_between(id, other);
+            self.disconnect(id, other);
         }
     }
 
-    /// Two brokers do not hear each other.
-    pub fn cut_between(&mut self, one: BrokerId, other: BrokerId) {
-        self.network.cut(one, other);
-        self.network.cut(other, one);
+    /// Blocks messages between two brokers in both directions.
+    pub fn disconnect(&mut self, broker: BrokerId, other: BrokerId) {
+        self.network.disconnect(broker, other);
+        self.network.disconnect(other, broker);
     }
 
-    /// The broker hears everybody again, and they it.
-    pub fn join(&mut self, id: BrokerId) {
+    /// Restores all links to and from the broker.
+    pub fn reconnect(&mut self, id: BrokerId) {
         for other in self.broker_ids() {
-            self.network.mend(id, other);
-            self.network.mend(other, id);
+            self.network.reconnect(id, other);
+            self.network.reconnect(other, id);
         }
     }
 
-    /// The broker's disks answer nothing until [`World::go_on`].
+    /// Stalls all of the broker's disk operations until [`World::resume`].
     pub fn stall(&mut self, id: BrokerId) {
         self.broker_mut(id).is_stalled = true;
     }
 
-    /// No write of batches completes on the broker's disks until [`World::go_on`]; promises, entries and reads do.
+    /// Stalls the broker's segment writes until [`World::resume`]. Promises, epoch entries and
+    /// reads still complete.
     pub fn stall_batches(&mut self, id: BrokerId) {
         self.broker_mut(id).has_stalled_batches = true;
     }
 
-    /// The process is killed, and does not start again by itself.
-    pub fn take_down(&mut self, id: BrokerId) {
+    /// Kills the broker and disables its automatic restart.
+    pub fn stop_broker(&mut self, id: BrokerId) {
         self.broker_mut(id).stays_down = true;
         self.kill(id);
     }
 
-    /// The process starts again.
-    pub fn bring_back(&mut self, id: BrokerId) {
+    /// Starts a stopped broker.
+    pub fn restart_broker(&mut self, id: BrokerId) {
         self.broker_mut(id).stays_down = false;
-        self.schedule(1, Coming::Start(id));
+        self.schedule(1, SimEvent::Start(id));
     }
 
-    /// The broker controls the cluster from now on.
+    /// Makes this broker the controller and waits until it is active.
     ///
     /// # Errors
-    /// If a rule did not hold.
-    pub fn let_control(&mut self, id: BrokerId) -> Checked {
-        self.appoint_controller(id);
-        self.until("the controller is in office", |world| {
-            let life = world.broker(id).life.as_ref();
-            life.is_some_and(|life| life.controller.is_in_office)
+    /// If an invariant is violated or the step times out.
+    pub fn move_controller(&mut self, id: BrokerId) -> CheckResult {
+        self.set_controller(id);
+        self.run_until("the controller is active", |world| {
+            let incarnation = world.broker(id).incarnation.as_ref();
+            incarnation.is_some_and(|incarnation| incarnation.controller.is_active)
         })
     }
 
-    /// What a scenario expects.
+    /// Checks a scenario's expectation.
     ///
     /// # Errors
-    /// If it is not so.
-    pub fn expect(&self, is_so: bool, what: &'static str) -> Checked {
-        hold(is_so, "a scenario ends as it should", || {
-            format!("{what}; {}", self.standing())
+    /// If `condition` is false.
+    pub fn expect(&self, condition: bool, description: &'static str) -> CheckResult {
+        ensure(condition, "scenario expectations hold", || {
+            format!("{description}; {}", self.describe_state())
         })
     }
 }

@@ -35,15 +35,15 @@ import org.apache.kafka.common.protocol.Errors;
 import org.apache.kafka.common.serialization.StringDeserializer;
 import org.apache.kafka.common.serialization.StringSerializer;
 
-/** Kafka's own client. The command line is that of all clients: {@code docs/KAFKA.md}. */
+/** Test driver for the Apache Kafka Java client. See {@code docs/KAFKA.md} for the shared command-line interface. */
 public final class JavaClient {
     private static final ObjectMapper JSON = new ObjectMapper();
 
     private JavaClient() {}
 
-    /** One call of an admin. */
+    /** An admin command. */
     private interface Call {
-        Object answer(String[] words) throws ExecutionException, InterruptedException;
+        Object execute(String[] words) throws ExecutionException, InterruptedException;
     }
 
     public static void main(String[] arguments) throws Exception {
@@ -55,7 +55,7 @@ public final class JavaClient {
                     int count = Integer.parseInt(arguments[5]);
                     produce(properties, arguments[2], arguments[3], codec, count, Long.parseLong(arguments[6]));
                 }
-                say("answer", null);
+                emit("answer", null);
             }
             case "consume" -> consume(properties, arguments[2], arguments[3], Long.parseLong(arguments[4]));
             case "probe" -> probe(properties, arguments[2], Integer.parseInt(arguments[3]));
@@ -64,10 +64,10 @@ public final class JavaClient {
         }
     }
 
-    private static synchronized void say(String name, Object answer) throws IOException {
-        Map<String, Object> told = new LinkedHashMap<>();
-        told.put(name, answer);
-        System.out.println(JSON.writeValueAsString(told));
+    private static synchronized void emit(String name, Object response) throws IOException {
+        Map<String, Object> output = new LinkedHashMap<>();
+        output.put(name, response);
+        System.out.println(JSON.writeValueAsString(output));
     }
 
     private static void produce(Properties all, String topic, String prefix, String codec, int count, long pauseMs)
@@ -89,8 +89,8 @@ public final class JavaClient {
                 Thread.sleep(pauseMs);
             }
             producer.flush();
-            for (var one : sent) {
-                one.get();
+            for (var item : sent) {
+                item.get();
             }
         }
     }
@@ -105,26 +105,26 @@ public final class JavaClient {
                 for (var acknowledgement : sent) {
                     acknowledgement.get();
                 }
-                say("answer", null);
+                emit("answer", null);
                 Thread.sleep(10);
             }
         }
     }
 
-    private static List<Object> told(ConsumerRecord<String, String> record) {
+    private static List<Object> formatRecord(ConsumerRecord<String, String> record) {
         Map<String, String> headers = new LinkedHashMap<>();
         record.headers().forEach(header -> headers.put(header.key(), new String(header.value())));
-        var told = new ArrayList<Object>(List.of(record.partition(), record.offset(), record.timestamp(), record.key()));
-        told.add(record.value());
-        told.add(headers);
-        return told;
+        var output = new ArrayList<Object>(List.of(record.partition(), record.offset(), record.timestamp(), record.key()));
+        output.add(record.value());
+        output.add(headers);
+        return output;
     }
 
-    /** Tells what a member has. */
+    /** Prints the member's assignment when it changes. */
     private static final class Listener implements ConsumerRebalanceListener {
-        private static void tell(Collection<TopicPartition> partitions) {
+        private static void emitAssignment(Collection<TopicPartition> partitions) {
             try {
-                say("assigned", partitions.stream().map(TopicPartition::partition).toList());
+                emit("assigned", partitions.stream().map(TopicPartition::partition).toList());
             } catch (IOException error) {
                 throw new IllegalStateException(error);
             }
@@ -132,12 +132,12 @@ public final class JavaClient {
 
         @Override
         public void onPartitionsRevoked(Collection<TopicPartition> revoked) {
-            tell(List.of());
+            emitAssignment(List.of());
         }
 
         @Override
         public void onPartitionsAssigned(Collection<TopicPartition> assigned) {
-            tell(assigned);
+            emitAssignment(assigned);
         }
     }
 
@@ -154,7 +154,7 @@ public final class JavaClient {
             try {
                 System.in.transferTo(java.io.OutputStream.nullOutputStream());
             } catch (IOException error) {
-                // Nobody wants more then, either.
+                // Treat a read error as end of input.
             }
         });
         input.start();
@@ -163,16 +163,16 @@ public final class JavaClient {
                 consumer.subscribe(List.of(topic), new Listener());
             } else {
                 var partitions = consumer.partitionsFor(topic).stream();
-                consumer.assign(partitions.map(one -> new TopicPartition(topic, one.partition())).toList());
+                consumer.assign(partitions.map(item -> new TopicPartition(topic, item.partition())).toList());
             }
             if (fromMs > 0) {
                 Map<TopicPartition, Long> times = new LinkedHashMap<>();
-                consumer.assignment().forEach(one -> times.put(one, fromMs));
-                consumer.offsetsForTimes(times).forEach((partition, found) -> {
-                    if (found == null) {
+                consumer.assignment().forEach(item -> times.put(item, fromMs));
+                consumer.offsetsForTimes(times).forEach((partition, result) -> {
+                    if (result == null) {
                         consumer.seekToEnd(List.of(partition));
                     } else {
-                        consumer.seek(partition, found.offset());
+                        consumer.seek(partition, result.offset());
                     }
                 });
             }
@@ -181,14 +181,14 @@ public final class JavaClient {
                 if (records.isEmpty()) {
                     continue;
                 }
-                List<Object> told = new ArrayList<>();
-                records.forEach(record -> told.add(told(record)));
-                say("records", told);
+                List<Object> output = new ArrayList<>();
+                records.forEach(record -> output.add(formatRecord(record)));
+                emit("records", output);
                 if (isMember) {
                     try {
                         consumer.commitSync();
                     } catch (CommitFailedException | RebalanceInProgressException error) {
-                        // What was not committed is read again.
+                        // Uncommitted records are redelivered.
                     }
                 }
             }
@@ -208,10 +208,10 @@ public final class JavaClient {
         var described = admin.describeTopics(List.of(topic)).allTopicNames().get().get(topic);
         Map<TopicPartition, OffsetSpec> wanted = new LinkedHashMap<>();
         described.partitions().forEach(
-                one -> wanted.put(new TopicPartition(topic, one.partition()), OffsetSpec.forTimestamp(timeMs)));
-        var found = admin.listOffsets(wanted).all().get();
+                item -> wanted.put(new TopicPartition(topic, item.partition()), OffsetSpec.forTimestamp(timeMs)));
+        var result = admin.listOffsets(wanted).all().get();
         List<Object> offsets = new ArrayList<>();
-        wanted.keySet().forEach(one -> offsets.add(found.get(one).offset() < 0 ? null : found.get(one).offset()));
+        wanted.keySet().forEach(item -> offsets.add(result.get(item).offset() < 0 ? null : result.get(item).offset()));
         return offsets;
     }
 
@@ -230,7 +230,7 @@ public final class JavaClient {
             return admin.createTopics(List.of(topic.configs(configs(words, 3)))).all().get();
         });
         calls.put("delete", words -> admin.deleteTopics(List.of(words[1])).all().get());
-        calls.put("groups", words -> admin.listGroups().all().get().stream().map(one -> one.groupId()).toList());
+        calls.put("groups", words -> admin.listGroups().all().get().stream().map(item -> item.groupId()).toList());
         calls.put("describe-group", words -> {
             var described = admin.describeConsumerGroups(List.of(words[1])).all().get().get(words[1]);
             return described.groupState() == GroupState.DEAD ? null : described.members().size();
@@ -268,12 +268,12 @@ public final class JavaClient {
             for (String line = lines.readLine(); line != null; line = lines.readLine()) {
                 String[] words = line.split(" ");
                 try {
-                    say("answer", calls.get(words[0]).answer(words));
+                    emit("answer", calls.get(words[0]).execute(words));
                 } catch (ExecutionException error) {
-                    if (!(error.getCause() instanceof ApiException refused)) {
+                    if (!(error.getCause() instanceof ApiException brokerError)) {
                         throw error;
                     }
-                    say("error", Errors.forException(refused).code());
+                    emit("error", Errors.forException(brokerError).code());
                 }
             }
         }

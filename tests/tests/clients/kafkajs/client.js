@@ -1,4 +1,4 @@
-// kafkajs, with the codecs that its users register. The command line is that of all clients: `docs/KAFKA.md`.
+// Test driver for kafkajs with the usual codec plugins. See `docs/KAFKA.md` for the shared command-line interface.
 'use strict'
 
 const readline = require('readline')
@@ -14,13 +14,13 @@ const CODECS = {
   zstd: CompressionTypes.ZSTD,
 }
 
-const say = answer => process.stdout.write(JSON.stringify(answer) + '\n')
+const emit = message => process.stdout.write(JSON.stringify(message) + '\n')
 const pause = ms => new Promise(resolve => setTimeout(resolve, ms))
 
 async function registerCodecs() {
   const zstd = await new Promise(resolve => ZstdCodec.run(resolve))
-  const whole = new zstd.Simple()
-  // Others do not write how long a frame will be.
+  const simple = new zstd.Simple()
+  // Other clients omit the content size from the frame header.
   const stream = new zstd.Streaming()
   CompressionCodecs[CompressionTypes.Snappy] = require('kafkajs-snappy')
   CompressionCodecs[CompressionTypes.LZ4] = () => ({
@@ -28,22 +28,22 @@ async function registerCodecs() {
     decompress: buffer => lz4.decompressFrame(buffer),
   })
   CompressionCodecs[CompressionTypes.ZSTD] = () => ({
-    compress: async encoder => Buffer.from(whole.compress(encoder.buffer)),
+    compress: async encoder => Buffer.from(simple.compress(encoder.buffer)),
     decompress: async buffer => Buffer.from(stream.decompress(buffer)),
   })
 }
 
-// One key at a time, so many records that they are worth compressing. It remembers what is acknowledged by broker, not by
-// partition: where leaders move meanwhile, a send to several partitions leaves some out, or does some twice.
+// Sends one key at a time, in batches large enough to compress. kafkajs tracks acks per broker, not per partition, so a
+// multi-partition send can drop or duplicate records when leaders move.
 async function produce(kafka, topic, prefix, codecs, count, pauseMs) {
   const producer = kafka.producer({ idempotent: true, maxInFlightRequests: 1 })
   await producer.connect()
-  const together = pauseMs > 0 ? 50 : 100
+  const batchSize = pauseMs > 0 ? 50 : 100
   for (const codec of codecs.split(',')) {
     const send = messages => producer.send({ topic, messages, compression: CODECS[codec] })
     const record = (key, value) => ({ key, value, headers: { codec } })
-    for (let first = 0; first < count; first += together) {
-      const end = Math.min(first + together, count)
+    for (let first = 0; first < count; first += batchSize) {
+      const end = Math.min(first + batchSize, count)
       for (let key = first; key < Math.min(first + 10, end); key++) {
         const messages = []
         for (let number = key; number < end; number += 10) {
@@ -56,15 +56,15 @@ async function produce(kafka, topic, prefix, codecs, count, pauseMs) {
     await send([record(`${prefix}-${codec}`, null)])
   }
   await producer.disconnect()
-  say({ answer: null })
+  emit({ answer: null })
 }
 
 async function consume(kafka, topic, group, fromMs) {
-  // It reads as a group or not at all.
+  // kafkajs cannot consume without a group.
   const groupId = group === '-' ? `alone-${process.pid}-${Date.now()}` : group
   const consumer = kafka.consumer({ groupId, sessionTimeout: 10000, heartbeatInterval: 500, maxWaitTimeInMs: 200 })
-  consumer.on(consumer.events.GROUP_JOIN, ({ payload }) => say({ assigned: payload.memberAssignment[topic] || [] }))
-  consumer.on(consumer.events.REBALANCING, () => say({ assigned: [] }))
+  consumer.on(consumer.events.GROUP_JOIN, ({ payload }) => emit({ assigned: payload.memberAssignment[topic] || [] }))
+  consumer.on(consumer.events.REBALANCING, () => emit({ assigned: [] }))
   consumer.on(consumer.events.CRASH, ({ payload }) => {
     process.stderr.write(`${payload.error.stack}\n`)
     process.exit(1)
@@ -74,13 +74,13 @@ async function consume(kafka, topic, group, fromMs) {
   const starts = fromMs > 0 ? await startsFrom(kafka, topic, fromMs) : []
   const running = consumer.run({
     eachBatch: async ({ batch }) => {
-      const records = batch.messages.map(one => {
-        const headers = Object.entries(one.headers || {}).map(([name, value]) => [name, value.toString()])
-        const value = one.value === null ? null : one.value.toString()
-        const place = [batch.partition, Number(one.offset), Number(one.timestamp)]
-        return [...place, one.key.toString(), value, Object.fromEntries(headers)]
+      const records = batch.messages.map(item => {
+        const headers = Object.entries(item.headers || {}).map(([name, value]) => [name, value.toString()])
+        const value = item.value === null ? null : item.value.toString()
+        const position = [batch.partition, Number(item.offset), Number(item.timestamp)]
+        return [...position, item.key.toString(), value, Object.fromEntries(headers)]
       })
-      say({ records })
+      emit({ records })
     },
   })
   starts.forEach(({ partition, offset }) => consumer.seek({ topic, partition, offset }))
@@ -102,12 +102,12 @@ function adminCalls(kafka, admin) {
   const configs = words => words.map(word => word.split('=')).map(([name, value]) => ({ name, value }))
   return {
     create: async (topic, partitions, ...words) => {
-      const wanted = { topic, numPartitions: Number(partitions), replicationFactor: -1, configEntries: configs(words) }
-      // It tells by false that a topic exists.
-      if (!(await admin.createTopics({ topics: [wanted] }))) return { error: 36 }
+      const spec = { topic, numPartitions: Number(partitions), replicationFactor: -1, configEntries: configs(words) }
+      // createTopics returns false if the topic already exists.
+      if (!(await admin.createTopics({ topics: [spec] }))) return { error: 36 }
     },
     delete: async topic => admin.deleteTopics({ topics: [topic] }),
-    groups: async () => (await admin.listGroups()).groups.map(one => one.groupId),
+    groups: async () => (await admin.listGroups()).groups.map(item => item.groupId),
     'describe-group': async group => {
       const [described] = (await admin.describeGroups([group])).groups
       return described.state === 'Dead' ? null : described.members.length
@@ -116,19 +116,19 @@ function adminCalls(kafka, admin) {
       await admin.deleteGroups([group])
     },
     offsets: async (topic, timeMs) => {
-      const found = await admin.fetchTopicOffsetsByTimestamp(topic, Number(timeMs))
+      const result = await admin.fetchTopicOffsetsByTimestamp(topic, Number(timeMs))
       const ends = await admin.fetchTopicOffsets(topic)
-      found.sort((one, other) => one.partition - other.partition)
-      // It puts the end where no record is that young.
-      const end = one => ends.find(other => other.partition === one.partition).high
-      return found.map(one => (one.offset === end(one) ? null : Number(one.offset)))
+      result.sort((item, other) => item.partition - other.partition)
+      // kafkajs returns the end offset if no record is at or after the timestamp.
+      const end = item => ends.find(other => other.partition === item.partition).high
+      return result.map(item => (item.offset === end(item) ? null : Number(item.offset)))
     },
     'delete-records': async (topic, partition, offset) => {
-      // It does not look for the leaders of a topic that it knows nothing of yet.
+      // Load the metadata first: deleteTopicRecords does not look up the leaders of an unknown topic.
       await admin.fetchTopicOffsets(topic)
       await admin.deleteTopicRecords({ topic, partitions: [{ partition: Number(partition), offset }] })
-      const places = await admin.fetchTopicOffsets(topic)
-      return Number(places.find(one => one.partition === Number(partition)).low)
+      const offsets = await admin.fetchTopicOffsets(topic)
+      return Number(offsets.find(item => item.partition === Number(partition)).low)
     },
     'add-partitions': async (topic, count) => {
       await admin.createPartitions({ topicPartitions: [{ topic, count: Number(count) }] })
@@ -147,32 +147,32 @@ function adminCalls(kafka, admin) {
     },
     config: async (topic, name) => {
       const { resources } = await admin.describeConfigs({ includeSynonyms: false, resources: [{ type: 2, name: topic }] })
-      return resources[0].configEntries.find(one => one.configName === name).configValue
+      return resources[0].configEntries.find(item => item.configName === name).configValue
     },
   }
 }
 
-// The code on the wire of what was refused; whatever else went wrong ends the program.
+// Returns the Kafka error code of a broker error. Rethrows any other error.
 function codeOf(error) {
-  for (let one = error; one; one = one.cause || one.error || (one.errors || one.groups || one.partitions || [])[0]) {
-    if (one instanceof KafkaJSProtocolError) return one.code
-    if (one.errorCode > 0) return one.errorCode
+  for (let item = error; item; item = item.cause || item.error || (item.errors || item.groups || item.partitions || [])[0]) {
+    if (item instanceof KafkaJSProtocolError) return item.code
+    if (item.errorCode > 0) return item.errorCode
   }
   throw error
 }
 
 async function administer(kafka) {
-  // A topic that is not there is asked for again and again; seconds are enough.
+  // kafkajs retries requests for unknown topics. Limit the retries to a few seconds.
   const admin = kafka.admin({ retry: { retries: 2 } })
   await admin.connect()
   const calls = adminCalls(kafka, admin)
   for await (const line of readline.createInterface({ input: process.stdin })) {
     const [call, ...words] = line.split(' ')
     try {
-      const answer = await calls[call](...words)
-      say(answer && answer.error ? answer : { answer: answer === undefined ? null : answer })
+      const response = await calls[call](...words)
+      emit(response && response.error ? response : { answer: response === undefined ? null : response })
     } catch (error) {
-      say({ error: codeOf(error) })
+      emit({ error: codeOf(error) })
     }
   }
   await admin.disconnect()

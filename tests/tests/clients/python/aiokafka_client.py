@@ -1,4 +1,4 @@
-"""aiokafka."""
+"""Test driver for aiokafka."""
 
 import asyncio
 import sys
@@ -36,10 +36,10 @@ def produce(*arguments):
 
 class Listener(ConsumerRebalanceListener):
     def on_partitions_revoked(self, revoked):
-        line.say({"assigned": []})
+        line.emit({"assigned": []})
 
     def on_partitions_assigned(self, assigned):
-        line.say({"assigned": [one.partition for one in assigned]})
+        line.emit({"assigned": [item.partition for item in assigned]})
 
 
 async def read_all(brokers, topic, group, from_ms):
@@ -57,26 +57,26 @@ async def read_all(brokers, topic, group, from_ms):
     if not group:
         consumer.assign([TopicPartition(topic, number) for number in await partitions_of(brokers, topic)])
     if from_ms:
-        found = await consumer.offsets_for_times({one: from_ms for one in consumer.assignment()})
-        for partition, place in found.items():
-            if place:
-                consumer.seek(partition, place.offset)
+        result = await consumer.offsets_for_times({item: from_ms for item in consumer.assignment()})
+        for partition, target in result.items():
+            if target:
+                consumer.seek(partition, target.offset)
             else:
                 await consumer.seek_to_end(partition)
-    ended = line.input_end()
+    ended = line.stdin_closed()
     while not ended.is_set():
         batches = await consumer.getmany(timeout_ms=100)
         if not batches:
             continue
-        line.say({"records": [
-            line.record(one.partition, one.offset, one.timestamp, one.key, one.value, one.headers)
-            for batch in batches.values() for one in batch
+        line.emit({"records": [
+            line.record(item.partition, item.offset, item.timestamp, item.key, item.value, item.headers)
+            for batch in batches.values() for item in batch
         ]})
         if group:
             try:
                 await consumer.commit()
             except CommitFailedError:
-                # What was not committed is read again.
+                # Uncommitted records are redelivered.
                 pass
     await consumer.stop()
 
@@ -86,14 +86,14 @@ async def partitions_of(brokers, topic):
     await client.start()
     (described,) = await client.describe_topics([topic])
     await client.close()
-    return [one["partition"] for one in described["partitions"]]
+    return [item["partition"] for item in described["partitions"]]
 
 
 def consume(*arguments):
     asyncio.run(read_all(*arguments))
 
 
-def checked(code):
+def raise_on_error(code):
     if code:
         raise for_code(code)
 
@@ -103,49 +103,49 @@ async def administer(brokers):
     await client.start()
 
     async def create(topic, partitions, *configs):
-        configs = dict(one.split("=") for one in configs)
-        # It has no way to leave the number of replicas to the broker.
+        configs = dict(item.split("=") for item in configs)
+        # aiokafka cannot request the broker's default replication factor.
         replicas = len(brokers.split(","))
-        answer = await client.create_topics([NewTopic(topic, int(partitions), replicas, topic_configs=configs)])
-        checked(answer.topic_errors[0][1])
+        response = await client.create_topics([NewTopic(topic, int(partitions), replicas, topic_configs=configs)])
+        raise_on_error(response.topic_errors[0][1])
 
     async def delete(topic):
-        answer = await client.delete_topics([topic])
-        checked(answer.topic_error_codes[0][1])
+        response = await client.delete_topics([topic])
+        raise_on_error(response.topic_error_codes[0][1])
 
     async def groups():
         return [group for group, _ in await client.list_consumer_groups()]
 
     async def describe_group(group):
-        (answer,) = await client.describe_consumer_groups([group])
-        described = answer.groups[0]
-        checked(described[0])
+        (response,) = await client.describe_consumer_groups([group])
+        described = response.groups[0]
+        raise_on_error(described[0])
         return None if described[2] == "Dead" else len(described[5])
 
     async def offsets(topic, time_ms):
         consumer = AIOKafkaConsumer(bootstrap_servers=brokers)
         await consumer.start()
         partitions = [TopicPartition(topic, number) for number in sorted(await partitions_of(brokers, topic))]
-        found = await consumer.offsets_for_times({one: int(time_ms) for one in partitions})
+        result = await consumer.offsets_for_times({item: int(time_ms) for item in partitions})
         await consumer.stop()
-        return [found[one] and found[one].offset for one in partitions]
+        return [result[item] and result[item].offset for item in partitions]
 
     async def delete_records(topic, partition, before):
-        place = TopicPartition(topic, int(partition))
-        return (await client.delete_records({place: RecordsToDelete(int(before))}))[place]
+        target = TopicPartition(topic, int(partition))
+        return (await client.delete_records({target: RecordsToDelete(int(before))}))[target]
 
     async def add_partitions(topic, count):
-        answer = await client.create_partitions({topic: NewPartitions(int(count))})
-        checked(answer.topic_errors[0][1])
+        response = await client.create_partitions({topic: NewPartitions(int(count))})
+        raise_on_error(response.topic_errors[0][1])
 
     async def configure(topic, config):
         configs = dict([config.split("=")])
-        (answer,) = await client.alter_configs([ConfigResource(ConfigResourceType.TOPIC, topic, configs)])
-        checked(answer.resources[0][0])
+        (response,) = await client.alter_configs([ConfigResource(ConfigResourceType.TOPIC, topic, configs)])
+        raise_on_error(response.resources[0][0])
 
     async def config_of(topic, name):
-        (answer,) = await client.describe_configs([ConfigResource(ConfigResourceType.TOPIC, topic)])
-        return next(one[1] for one in answer.resources[0][4] if one[0] == name)
+        (response,) = await client.describe_configs([ConfigResource(ConfigResourceType.TOPIC, topic)])
+        return next(item[1] for item in response.resources[0][4] if item[0] == name)
 
     async def publish(topic, length):
         async with AIOKafkaProducer(bootstrap_servers=brokers) as producer:
@@ -159,9 +159,9 @@ async def administer(brokers):
     loop = asyncio.get_running_loop()
     while words := (await loop.run_in_executor(None, sys.stdin.readline)).split():
         try:
-            line.say({"answer": await calls[words[0]](*words[1:])})
+            line.emit({"answer": await calls[words[0]](*words[1:])})
         except BrokerResponseError as error:
-            line.say_refused(error, error.errno)
+            line.emit_error(error, error.errno)
     await client.close()
 
 

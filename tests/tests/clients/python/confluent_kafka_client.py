@@ -1,11 +1,11 @@
-"""confluent-kafka, which stands on librdkafka."""
+"""Test driver for confluent-kafka, which wraps librdkafka."""
 
 from confluent_kafka import OFFSET_BEGINNING, Consumer, ConsumerGroupState, KafkaException, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, AlterConfigOpType, ConfigEntry, ConfigResource, NewPartitions, NewTopic
 
 import line
 
-# A group that is about to be shared anew refuses commits: what was not committed is read again.
+# Commit errors expected during a rebalance. Uncommitted records are redelivered.
 REBALANCING = {22, 25, 27}
 
 
@@ -26,7 +26,7 @@ def produce(brokers, topic, codec, records, pause_s):
     for key, value in records:
         producer.produce(topic, key=key, value=value, headers={"codec": codec}, on_delivery=delivered)
         producer.poll(pause_s)
-    left = producer.flush(line.PATIENCE_S)
+    left = producer.flush(line.TIMEOUT_S)
     assert left == 0 and not failures, (left, failures[:3])
 
 
@@ -39,7 +39,7 @@ def probe(brokers, topic, partitions):
         while len(errors) < partitions:
             producer.poll(0.01)
         assert not any(errors), errors
-        line.say({"answer": None})
+        line.emit({"answer": None})
         producer.poll(0.01)
 
 
@@ -54,14 +54,14 @@ def consume(brokers, topic, group, from_ms):
     })
     if group:
         def on_assign(_, partitions):
-            line.say({"assigned": [one.partition for one in partitions]})
+            line.emit({"assigned": [item.partition for item in partitions]})
 
-        consumer.subscribe([topic], on_assign=on_assign, on_revoke=lambda _, __: line.say({"assigned": []}))
+        consumer.subscribe([topic], on_assign=on_assign, on_revoke=lambda _, __: line.emit({"assigned": []}))
     else:
-        partitions = consumer.list_topics(topic, line.PATIENCE_S).topics[topic].partitions
+        partitions = consumer.list_topics(topic, line.TIMEOUT_S).topics[topic].partitions
         start = [TopicPartition(topic, number, from_ms or OFFSET_BEGINNING) for number in partitions]
-        consumer.assign(consumer.offsets_for_times(start, line.PATIENCE_S) if from_ms else start)
-    ended = line.input_end()
+        consumer.assign(consumer.offsets_for_times(start, line.TIMEOUT_S) if from_ms else start)
+    ended = line.stdin_closed()
     while not ended.is_set():
         messages = consumer.consume(500, 0.1)
         for message in messages:
@@ -69,9 +69,9 @@ def consume(brokers, topic, group, from_ms):
                 raise KafkaException(message.error())
         if not messages:
             continue
-        line.say({"records": [
-            line.record(one.partition(), one.offset(), one.timestamp()[1], one.key(), one.value(), one.headers())
-            for one in messages
+        line.emit({"records": [
+            line.record(item.partition(), item.offset(), item.timestamp()[1], item.key(), item.value(), item.headers())
+            for item in messages
         ]})
         if group:
             try:
@@ -87,22 +87,22 @@ def admin(brokers):
 
     def result(futures):
         (future,) = futures.values()
-        return future.result(line.PATIENCE_S)
+        return future.result(line.TIMEOUT_S)
 
     def create(topic, partitions, *configs):
-        config = dict(one.split("=") for one in configs)
+        config = dict(item.split("=") for item in configs)
         result(client.create_topics([NewTopic(topic, int(partitions), config=config)]))
 
     def delete(topic):
         result(client.delete_topics([topic]))
 
     def groups():
-        listed = client.list_consumer_groups().result(line.PATIENCE_S)
+        listed = client.list_consumer_groups().result(line.TIMEOUT_S)
         if listed.errors:
             raise KafkaException(listed.errors[0])
-        return [one.group_id for one in listed.valid]
+        return [item.group_id for item in listed.valid]
 
-    # An admin client never looks for a group's coordinator again: a new one does.
+    # The admin client never refreshes its cached group coordinator, so use a new client.
     def describe_group(group):
         client = AdminClient({"bootstrap.servers": brokers})
         described = result(client.describe_consumer_groups([group]))
@@ -114,11 +114,11 @@ def admin(brokers):
 
     def offsets(topic, time_ms):
         consumer = Consumer({"bootstrap.servers": brokers, "group.id": "none"})
-        partitions = consumer.list_topics(topic, line.PATIENCE_S).topics[topic].partitions
+        partitions = consumer.list_topics(topic, line.TIMEOUT_S).topics[topic].partitions
         wanted = [TopicPartition(topic, number, int(time_ms)) for number in sorted(partitions)]
-        found = consumer.offsets_for_times(wanted, line.PATIENCE_S)
+        found = consumer.offsets_for_times(wanted, line.TIMEOUT_S)
         consumer.close()
-        return [one.offset if one.offset >= 0 else None for one in found]
+        return [item.offset if item.offset >= 0 else None for item in found]
 
     def delete_records(topic, partition, before):
         return result(client.delete_records([TopicPartition(topic, int(partition), int(before))])).low_watermark
@@ -139,7 +139,7 @@ def admin(brokers):
         outcomes = []
         producer = Producer({"bootstrap.servers": brokers})
         producer.produce(topic, value=b"x" * int(length), on_delivery=lambda error, _: outcomes.append(error))
-        assert producer.flush(line.PATIENCE_S) == 0
+        assert producer.flush(line.TIMEOUT_S) == 0
         if outcomes[0] is not None:
             raise KafkaException(outcomes[0])
 
@@ -150,11 +150,11 @@ def admin(brokers):
         "publish": publish,
     }
 
-    for call, *words in line.asked():
+    for call, *words in line.read_commands():
         try:
-            line.say({"answer": calls[call](*words)})
+            line.emit({"answer": calls[call](*words)})
         except KafkaException as error:
-            line.say_refused(error, error.args[0].code())
+            line.emit_error(error, error.args[0].code())
 
 
 line.run(produce, consume, admin, probe)

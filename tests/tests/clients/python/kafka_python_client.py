@@ -1,4 +1,4 @@
-"""kafka-python."""
+"""Test driver for kafka-python."""
 
 import time
 
@@ -22,18 +22,18 @@ def produce(brokers, topic, codec, records, pause_s):
         value = None if value is None else value.encode()
         sent.append(producer.send(topic, key=key.encode(), value=value, headers=headers))
         time.sleep(pause_s)
-    producer.flush(line.PATIENCE_S)
-    for one in sent:
-        one.get(line.PATIENCE_S)
+    producer.flush(line.TIMEOUT_S)
+    for item in sent:
+        item.get(line.TIMEOUT_S)
     producer.close()
 
 
 class Listener(ConsumerRebalanceListener):
     def on_partitions_revoked(self, revoked):
-        line.say({"assigned": []})
+        line.emit({"assigned": []})
 
     def on_partitions_assigned(self, assigned):
-        line.say({"assigned": [one.partition for one in assigned]})
+        line.emit({"assigned": [item.partition for item in assigned]})
 
 
 def consume(brokers, topic, group, from_ms):
@@ -50,25 +50,25 @@ def consume(brokers, topic, group, from_ms):
     else:
         consumer.assign([TopicPartition(topic, number) for number in consumer.partitions_for_topic(topic)])
     if from_ms:
-        for partition, found in consumer.offsets_for_times({one: from_ms for one in consumer.assignment()}).items():
-            if found:
-                consumer.seek(partition, found.offset)
+        for partition, result in consumer.offsets_for_times({item: from_ms for item in consumer.assignment()}).items():
+            if result:
+                consumer.seek(partition, result.offset)
             else:
                 consumer.seek_to_end(partition)
-    ended = line.input_end()
+    ended = line.stdin_closed()
     while not ended.is_set():
         batches = consumer.poll(timeout_ms=100)
         if not batches:
             continue
-        line.say({"records": [
-            line.record(one.partition, one.offset, one.timestamp, one.key, one.value, one.headers)
-            for batch in batches.values() for one in batch
+        line.emit({"records": [
+            line.record(item.partition, item.offset, item.timestamp, item.key, item.value, item.headers)
+            for batch in batches.values() for item in batch
         ]})
         if group:
             try:
                 consumer.commit()
             except (CommitFailedError, RebalanceInProgressError):
-                # What was not committed is read again.
+                # Uncommitted records are redelivered.
                 pass
     consumer.close()
 
@@ -77,16 +77,16 @@ def admin(brokers):
     client = KafkaAdminClient(bootstrap_servers=brokers.split(","))
 
     def create(topic, partitions, *configs):
-        configs = dict(one.split("=") for one in configs)
+        configs = dict(item.split("=") for item in configs)
         client.create_topics([NewTopic(topic, int(partitions), -1, topic_configs=configs)])
 
     def delete(topic):
         client.delete_topics([topic])
 
     def groups():
-        return [one["group_id"] for one in client.list_groups()]
+        return [item["group_id"] for item in client.list_groups()]
 
-    # An admin client never looks for a group's coordinator again: a new one does.
+    # The admin client never refreshes its cached group coordinator, so use a new client.
     def describe_group(group):
         client = KafkaAdminClient(bootstrap_servers=brokers.split(","))
         described = client.describe_groups([group])[group]
@@ -103,13 +103,13 @@ def admin(brokers):
     def offsets(topic, time_ms):
         consumer = KafkaConsumer(bootstrap_servers=brokers.split(","))
         partitions = [TopicPartition(topic, number) for number in sorted(consumer.partitions_for_topic(topic))]
-        found = consumer.offsets_for_times({one: int(time_ms) for one in partitions})
+        result = consumer.offsets_for_times({item: int(time_ms) for item in partitions})
         consumer.close()
-        return [found[one] and found[one].offset for one in partitions]
+        return [result[item] and result[item].offset for item in partitions]
 
     def delete_records(topic, partition, before):
-        place = TopicPartition(topic, int(partition))
-        return client.delete_records({place: int(before)})[place]["low_watermark"]
+        target = TopicPartition(topic, int(partition))
+        return client.delete_records({target: int(before)})[target]["low_watermark"]
 
     def add_partitions(topic, count):
         client.create_partitions({topic: int(count)})
@@ -117,7 +117,7 @@ def admin(brokers):
     def configure(topic, config):
         resource = ConfigResource("topic", topic, dict([config.split("=")]))
         outcome = client.alter_configs([resource], raise_on_unknown=False)["topic"][topic]
-        # It tells a refusal as text that begins with "[Error CODE]".
+        # kafka-python reports errors as strings that start with "[Error CODE]".
         if outcome != "OK":
             raise errors.for_code(int(outcome.split("]")[0].split()[1]))
 
@@ -128,7 +128,7 @@ def admin(brokers):
     def publish(topic, length):
         producer = KafkaProducer(bootstrap_servers=brokers.split(","))
         try:
-            producer.send(topic, b"x" * int(length)).get(line.PATIENCE_S)
+            producer.send(topic, b"x" * int(length)).get(line.TIMEOUT_S)
         finally:
             producer.close()
 
@@ -138,11 +138,11 @@ def admin(brokers):
         "add-partitions": add_partitions, "configure": configure, "config": config_of,
         "publish": publish,
     }
-    for call, *words in line.asked():
+    for call, *words in line.read_commands():
         try:
-            line.say({"answer": calls[call](*words)})
+            line.emit({"answer": calls[call](*words)})
         except BrokerResponseError as error:
-            line.say_refused(error, error.errno)
+            line.emit_error(error, error.errno)
     client.close()
 
 

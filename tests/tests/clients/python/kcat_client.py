@@ -1,4 +1,4 @@
-"""kcat: what it is asked on its own command line, and what it says."""
+"""Test driver that runs kcat and translates its output."""
 
 import json
 import subprocess
@@ -26,53 +26,53 @@ def produce(brokers, topic, codec, records, pause_s):
 
 
 def consume(brokers, topic, group, from_ms):
-    as_member = ["auto.offset.reset=earliest", "session.timeout.ms=10000", "heartbeat.interval.ms=500"]
-    as_member = [word for setting in as_member for word in ("-X", setting)]
-    which = ["-G", group, *as_member, topic] if group else ["-C", "-t", topic, "-o", f"s@{from_ms}" if from_ms else "beginning"]
-    kcat = subprocess.Popen(["kcat", "-b", brokers, "-J", "-u", *which], stdout=subprocess.PIPE, stderr=subprocess.PIPE)
+    group_args = ["auto.offset.reset=earliest", "session.timeout.ms=10000", "heartbeat.interval.ms=500"]
+    group_args = [word for setting in group_args for word in ("-X", setting)]
+    mode_args = ["-G", group, *group_args, topic] if group else ["-C", "-t", topic, "-o", f"s@{from_ms}" if from_ms else "beginning"]
+    kcat = subprocess.Popen(["kcat", "-b", brokers, "-J", "-u", *mode_args], stdout=subprocess.PIPE, stderr=subprocess.PIPE)
 
-    def tell_assigned():
+    def report_assignments():
         for text in kcat.stderr:
             text = text.decode()
             if "assigned:" in text:
                 partitions = text.split("assigned:")[1].split(",")
-                line.say({"assigned": [int(one.split("[")[1].rstrip("]\n")) for one in partitions if "[" in one]})
+                line.emit({"assigned": [int(item.split("[")[1].rstrip("]\n")) for item in partitions if "[" in item]})
             elif "revoked:" in text:
-                line.say({"assigned": []})
+                line.emit({"assigned": []})
             else:
                 sys.stderr.write(text)
 
-    def end():
+    def stop_on_eof():
         ended.wait()
-        # It leaves its group when it is told to end.
+        # kcat leaves its group on SIGTERM.
         kcat.terminate()
 
-    ended = line.input_end()
-    threading.Thread(target=tell_assigned, daemon=True).start()
-    threading.Thread(target=end, daemon=True).start()
+    ended = line.stdin_closed()
+    threading.Thread(target=report_assignments, daemon=True).start()
+    threading.Thread(target=stop_on_eof, daemon=True).start()
     for text in kcat.stdout:
-        one = json.loads(text)
-        names = one.get("headers", [])
+        item = json.loads(text)
+        names = item.get("headers", [])
         headers = dict(zip(names[::2], names[1::2]))
-        line.say({"records": [[one["partition"], one["offset"], one["ts"], one["key"], one["payload"], headers]]})
+        line.emit({"records": [[item["partition"], item["offset"], item["ts"], item["key"], item["payload"], headers]]})
     status = kcat.wait()
-    assert ended.is_set() and status == 0, f"kcat ended with {status}"
+    assert ended.is_set() and status == 0, f"kcat exited with status {status}"
 
 
 def admin(brokers):
     def offsets(topic, time_ms):
         described = subprocess.run(["kcat", "-L", "-J", "-b", brokers, "-t", topic], stdout=subprocess.PIPE, check=True)
         partitions = json.loads(described.stdout)["topics"][0]["partitions"]
-        found = []
-        for number in sorted(one["partition"] for one in partitions):
-            asked = ["kcat", "-Q", "-b", brokers, "-t", f"{topic}:{number}:{time_ms}"]
-            said = subprocess.run(asked, stdout=subprocess.PIPE, text=True, check=True).stdout
-            offset = int(said.split()[-1])
-            found.append(offset if offset >= 0 else None)
-        return found
+        result = []
+        for number in sorted(item["partition"] for item in partitions):
+            command = ["kcat", "-Q", "-b", brokers, "-t", f"{topic}:{number}:{time_ms}"]
+            output = subprocess.run(command, stdout=subprocess.PIPE, text=True, check=True).stdout
+            offset = int(output.split()[-1])
+            result.append(offset if offset >= 0 else None)
+        return result
 
-    for _, *words in line.asked():
-        line.say({"answer": offsets(*words)})
+    for _, *words in line.read_commands():
+        line.emit({"answer": offsets(*words)})
 
 
 line.run(produce, consume, admin)

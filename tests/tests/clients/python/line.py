@@ -1,31 +1,31 @@
-"""The one command line of all clients, for those in Python; `docs/KAFKA.md` tells what it says."""
+"""The shared command-line interface of the test drivers, for Python clients. See `docs/KAFKA.md`."""
 
 import json
 import sys
 import threading
 
-PATIENCE_S = 60
+TIMEOUT_S = 60
 
 
-def say(answer):
-    print(json.dumps(answer), flush=True)
+def emit(response):
+    print(json.dumps(response), flush=True)
 
 
 def records(prefix, codec, count):
-    """Keys and values, and at last one that is deleted."""
+    """Yields `count` key-value pairs followed by a tombstone."""
     for number in range(count):
         yield f"{prefix}-{number % 10}", f"{prefix} {codec} {number} " + "x" * 100
     yield f"{prefix}-{codec}", None
 
 
 def record(partition, offset, time_ms, key, value, headers):
-    """A record as it is told."""
+    """Converts a record to its output format."""
     headers = {name: text.decode() for name, text in headers or []}
     return [partition, offset, time_ms, key.decode(), None if value is None else value.decode(), headers]
 
 
-def input_end():
-    """Set once nobody wants more."""
+def stdin_closed():
+    """Returns an event that is set when stdin is closed."""
     ended = threading.Event()
 
     def wait():
@@ -36,16 +36,16 @@ def input_end():
     return ended
 
 
-def asked():
-    """What an admin is asked, a line each, as words."""
+def read_commands():
+    """Reads one admin command per line from stdin and splits it into words."""
     return (line.split() for line in sys.stdin)
 
 
-def say_refused(error, code):
-    """A refusal is its code on the wire; whatever else went wrong ends the program."""
+def emit_error(error, code):
+    """Prints the Kafka error code of a broker error. Raises any other error."""
     if not code:
         raise error
-    say({"error": code})
+    emit({"error": code})
 
 
 def run(produce, consume, admin, probe=None):
@@ -54,7 +54,7 @@ def run(produce, consume, admin, probe=None):
         topic, prefix, codecs, count, pause_ms = arguments
         for codec in codecs.split(","):
             produce(brokers, topic, codec, records(prefix, codec, int(count)), int(pause_ms) / 1000)
-        say({"answer": None})
+        emit({"answer": None})
     elif command == "consume":
         topic, group, from_ms = arguments
         consume(brokers, topic, None if group == "-" else group, int(from_ms))
@@ -64,4 +64,4 @@ def run(produce, consume, admin, probe=None):
         topic, partitions = arguments
         probe(brokers, topic, int(partitions))
     else:
-        sys.exit(f"no command {command}")
+        sys.exit(f"unknown command {command}")

@@ -1,4 +1,4 @@
-//! The formulas.
+//! The sizing formulas of a capacity plan.
 
 mod network;
 mod partitions;
@@ -12,27 +12,28 @@ pub use self::peak::peak;
 pub use self::processors::processors;
 pub use self::storage::{disks, object_storage};
 use super::Demand;
-use super::figure::Estimate;
+use super::item::Estimate;
 use crate::calibration::Interval;
 
-/// The least whole number that is not below `value`, but for what calculating has added to it.
-fn whole(value: f64) -> f64 {
+/// Rounds up to an integer, ignoring floating-point rounding error.
+fn round_up(value: f64) -> f64 {
     (value * (1.0 - 1e-12)).ceil()
 }
 
-/// `amount` divided by a rate: the better the rate, the less.
-fn divided(amount: f64, rate: Interval) -> Estimate {
+/// Divides `amount` by a rate interval. The highest rate yields the lowest estimate.
+fn divide_by_rate(amount: f64, rate: Interval) -> Estimate {
     Estimate {
-        middle: amount / rate.median,
+        median: amount / rate.median,
         low: amount / rate.high,
         high: amount / rate.low,
     }
 }
 
-/// The two halves of the day with the peak: what is published and what all groups read, in bytes per second.
+/// Returns the name, publish rate and total read rate of the peak and catch-up phases, in bytes per
+/// second.
 fn phases(demand: &Demand) -> [(&'static str, f64, f64); 2] {
     let groups = f64::from(demand.consumer_groups) * demand.record_bytes;
-    // Nobody reads faster than it is published, unless something is left from before.
+    // Without a backlog, consumers cannot read faster than the publish rate.
     let read_in_peak = demand
         .peak_consumed_records_per_s
         .min(demand.peak_records_per_s);
@@ -52,8 +53,8 @@ fn phases(demand: &Demand) -> [(&'static str, f64, f64); 2] {
     ]
 }
 
-/// The phase in which `load` is highest, and how high.
-fn highest(demand: &Demand, load: impl Fn(f64, f64) -> f64) -> (&'static str, f64, f64) {
+/// Returns the phase that maximizes `load`.
+fn busiest_phase(demand: &Demand, load: impl Fn(f64, f64) -> f64) -> (&'static str, f64, f64) {
     let [peak, after] = phases(demand);
     if load(after.1, after.2) > load(peak.1, peak.2) {
         after

@@ -1,83 +1,89 @@
-//! What goes over the network.
+//! Network bandwidth requirements.
 
-use super::highest;
-use crate::plan::figure::{Estimate, Figure};
+use super::busiest_phase;
+use crate::plan::item::{Estimate, PlanItem};
 use crate::plan::quantity::Unit;
 use crate::plan::{Demand, Section};
 
-/// What goes over the network.
+/// Computes the producer, replication, consumer and per-zone bandwidth.
 pub fn network(demand: &Demand) -> Section {
     let replicas = f64::from(demand.replicas);
     let published = demand.peak_bytes_per_s();
-    let from_producers = Figure::new(
+    let from_producers = PlanItem::new(
         "network_in_bytes_per_s",
         Unit::BytesPerS,
-        Estimate::certain(published),
+        Estimate::exact(published),
         "peak_records_per_s * record_bytes",
     )
-    .with(
+    .with_input(
         "peak_records_per_s",
         demand.peak_records_per_s,
         Unit::CountPerS,
     )
-    .with("record_bytes", demand.record_bytes, Unit::Bytes);
-    let between_zones = Figure::new(
+    .with_input("record_bytes", demand.record_bytes, Unit::Bytes);
+    let between_zones = PlanItem::new(
         "network_replication_bytes_per_s",
         Unit::BytesPerS,
-        Estimate::certain(published * (replicas - 1.0)),
+        Estimate::exact(published * (replicas - 1.0)),
         "network_in_bytes_per_s * (replicas - 1)",
     )
-    .with("network_in_bytes_per_s", published, Unit::BytesPerS)
-    .with("replicas", replicas, Unit::Count);
-    let (phase, _, read) = highest(demand, |_, read| read);
+    .with_input("network_in_bytes_per_s", published, Unit::BytesPerS)
+    .with_input("replicas", replicas, Unit::Count);
+    let (phase, _, read) = busiest_phase(demand, |_, read| read);
     let groups = f64::from(demand.consumer_groups);
-    let to_consumers = Figure::new(
+    let to_consumers = PlanItem::new(
         "network_consumers_bytes_per_s",
         Unit::BytesPerS,
-        Estimate::certain(read),
+        Estimate::exact(read),
         "read_by_each_group * consumer_groups",
     )
-    .with(
+    .with_input(
         "read_by_each_group",
         read / groups.max(1.0),
         Unit::BytesPerS,
     )
-    .with("consumer_groups", groups, Unit::Count)
+    .with_input("consumer_groups", groups, Unit::Count)
     .limited_by(phase);
-    // Leaders are spread evenly, so each zone sends and takes its share.
-    let (phase, published, read) = highest(demand, |published, read| {
+    // Leaders are spread evenly, so all zones send and receive the same amount.
+    let (phase, published, read) = busiest_phase(demand, |published, read| {
         published * (replicas - 1.0) + read
     });
-    let out = Figure::new(
+    let outbound = PlanItem::new(
         "network_out_bytes_per_s",
         Unit::BytesPerS,
-        Estimate::certain(published * (replicas - 1.0) + read),
+        Estimate::exact(published * (replicas - 1.0) + read),
         "published * (replicas - 1) + read",
     )
-    .with("published", published, Unit::BytesPerS)
-    .with("replicas", replicas, Unit::Count)
-    .with("read", read, Unit::BytesPerS)
+    .with_input("published", published, Unit::BytesPerS)
+    .with_input("replicas", replicas, Unit::Count)
+    .with_input("read", read, Unit::BytesPerS)
     .limited_by(phase);
     let (received, sent) = (
         demand.peak_bytes_per_s() * replicas,
         published * (replicas - 1.0) + read,
     );
-    let of_zone = Figure::new(
+    let per_zone = PlanItem::new(
         "zone_network_bytes_per_s",
         Unit::BytesPerS,
-        Estimate::certain(received.max(sent) / replicas),
+        Estimate::exact(received.max(sent) / replicas),
         "max(received, sent) / zones",
     )
-    .with("received", received, Unit::BytesPerS)
-    .with("sent", sent, Unit::BytesPerS)
-    .with("zones", replicas, Unit::Count)
+    .with_input("received", received, Unit::BytesPerS)
+    .with_input("sent", sent, Unit::BytesPerS)
+    .with_input("zones", replicas, Unit::Count)
     .limited_by(if received >= sent {
-        "what it receives"
+        "inbound traffic"
     } else {
-        "what it sends"
+        "outbound traffic"
     });
     Section {
         title: "Network",
-        figures: vec![from_producers, between_zones, to_consumers, out, of_zone],
+        figures: vec![
+            from_producers,
+            between_zones,
+            to_consumers,
+            outbound,
+            per_zone,
+        ],
     }
 }

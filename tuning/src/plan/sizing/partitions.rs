@@ -1,67 +1,70 @@
-//! How many partitions the peak needs.
+//! Partition count requirements.
 
-use super::{divided, whole};
+use super::{divide_by_rate, round_up};
 use crate::plan::capacity::{Capacity, PartitionCapacity};
-use crate::plan::figure::{Estimate, Figure};
-use crate::plan::quantity::{Unit, counted};
+use crate::plan::item::{Estimate, PlanItem};
+use crate::plan::quantity::{Unit, pluralize};
 use crate::plan::{Demand, Section};
 
-/// Partitions for the peak.
+/// Computes the number of partitions needed at the peak rate.
 pub fn partitions(demand: &Demand, capacity: &Capacity) -> Section {
-    const LEAST: &str = "max(partitions_by_bytes, partitions_by_records)";
+    const MINIMUM: &str = "max(partitions_by_bytes, partitions_by_records)";
     const WITH_HEADROOM: &str = "ceil(partitions_exactly * (1 + headroom))";
-    const POWER: &str = "next power of two from partitions_with_headroom";
+    const POWER_OF_TWO: &str = "next power of two from partitions_with_headroom";
     let title = "Partitions";
     let capacity = match &capacity.partition {
         Ok(capacity) => capacity,
-        Err(why) => {
-            let unknown = |name, formula| Figure::unknown(name, Unit::Count, why, formula);
-            let figures = vec![
-                unknown("partitions_min", LEAST),
+        Err(reason) => {
+            let unknown = |name, formula| PlanItem::unknown(name, Unit::Count, reason, formula);
+            let items = vec![
+                unknown("partitions_min", MINIMUM),
                 unknown("partitions_with_headroom", WITH_HEADROOM),
-                unknown("partitions", POWER),
+                unknown("partitions", POWER_OF_TWO),
             ];
-            return Section { title, figures };
+            return Section {
+                title,
+                figures: items,
+            };
         }
     };
-    let (by_bytes, by_records, exactly) = exact_partitions(demand, capacity);
-    let mut figures = Vec::new();
+    let (by_bytes, by_records, unrounded) = unrounded_partitions(demand, capacity);
+    let mut items = Vec::new();
     if let (Some(estimate), Some(rate)) = (by_bytes, capacity.bytes_per_s) {
         let formula = "ceil(peak_bytes_per_s / partition_bytes_per_s)";
-        let figure = Figure::new(
+        let item = PlanItem::new(
             "partitions_by_bytes",
             Unit::Count,
-            estimate.map(whole),
+            estimate.map(round_up),
             formula,
         );
-        let figure = figure.with(
+        let item = item.with_input(
             "peak_bytes_per_s",
             demand.peak_bytes_per_s(),
             Unit::BytesPerS,
         );
-        figures.push(figure.with("partition_bytes_per_s", rate.median, Unit::BytesPerS));
+        items.push(item.with_input("partition_bytes_per_s", rate.median, Unit::BytesPerS));
     }
     if let (Some(estimate), Some(rate)) = (by_records, capacity.records_per_s) {
         let formula = "ceil(peak_records_per_s / partition_records_per_s)";
-        let figure = Figure::new(
+        let item = PlanItem::new(
             "partitions_by_records",
             Unit::Count,
-            estimate.map(whole),
+            estimate.map(round_up),
             formula,
         );
-        let figure = figure.with(
+        let item = item.with_input(
             "peak_records_per_s",
             demand.peak_records_per_s,
             Unit::CountPerS,
         );
-        figures.push(figure.with("partition_records_per_s", rate.median, Unit::CountPerS));
+        items.push(item.with_input("partition_records_per_s", rate.median, Unit::CountPerS));
     }
-    let middle = |estimate: Option<Estimate>| estimate.map_or(0.0, |estimate| estimate.middle);
+    let median = |estimate: Option<Estimate>| estimate.map_or(0.0, |estimate| estimate.median);
     let limited_by = capacity.limited_by.clone().unwrap_or_else(|| {
-        let is_bytes = middle(by_bytes) > middle(by_records);
-        let is_both = middle(by_bytes) == middle(by_records);
+        let is_bytes = median(by_bytes) > median(by_records);
+        let is_both = median(by_bytes) == median(by_records);
         let name = if is_both {
-            "bytes and records alike"
+            "both bytes and records"
         } else if is_bytes {
             "bytes"
         } else {
@@ -69,80 +72,82 @@ pub fn partitions(demand: &Demand, capacity: &Capacity) -> Section {
         };
         name.to_owned()
     });
-    let least = exactly.map(whole);
-    let mut figure =
-        Figure::new("partitions_min", Unit::Count, least, LEAST).limited_by(&limited_by);
+    let min = unrounded.map(round_up);
+    let mut item =
+        PlanItem::new("partitions_min", Unit::Count, min, MINIMUM).limited_by(&limited_by);
     for (name, estimate) in [
         ("partitions_by_bytes", by_bytes),
         ("partitions_by_records", by_records),
     ] {
         if let Some(estimate) = estimate {
-            figure = figure.with(name, whole(estimate.middle), Unit::Count);
+            item = item.with_input(name, round_up(estimate.median), Unit::Count);
         }
     }
     let mut notes = capacity.notes.clone();
-    let least_partitions = whole(exactly.middle);
-    notes.extend(capacity.keys.filter(|keys| (*keys as f64) < least_partitions).map(|keys| {
+    let min_partitions = round_up(unrounded.median);
+    notes.extend(capacity.keys.filter(|keys| (*keys as f64) < min_partitions).map(|keys| {
         format!(
-            "{} can reach no more partitions than that, and those carry less than is asked for, however many others there are",
-            counted(keys, "key", "keys")
+            "{} cannot cover the required partitions, because each key maps to one partition; \
+             adding partitions will not achieve the required rate",
+            pluralize(keys, "key", "keys")
         )
     }));
-    figures.push(figure.noted(notes));
-    let with_headroom = exactly.map(|partitions| whole(partitions * (1.0 + demand.headroom)));
-    figures.push(
-        Figure::new(
+    items.push(item.with_notes(notes));
+    let with_headroom = unrounded.map(|partitions| round_up(partitions * (1.0 + demand.headroom)));
+    items.push(
+        PlanItem::new(
             "partitions_with_headroom",
             Unit::Count,
             with_headroom,
             WITH_HEADROOM,
         )
-        .with("partitions_exactly", exactly.middle, Unit::Count)
-        .with("headroom", demand.headroom, Unit::Count)
+        .with_input("partitions_exactly", unrounded.median, Unit::Count)
+        .with_input("headroom", demand.headroom, Unit::Count)
         .limited_by(&limited_by),
     );
-    figures.push(
-        Figure::new(
+    items.push(
+        PlanItem::new(
             "partitions",
             Unit::Count,
             with_headroom.map(next_power_of_two),
-            POWER,
+            POWER_OF_TWO,
         )
-        .with(
+        .with_input(
             "partitions_with_headroom",
-            with_headroom.middle,
+            with_headroom.median,
             Unit::Count,
         )
         .limited_by(&limited_by),
     );
-    let figures = figures
+    let items = items
         .into_iter()
-        .map(|figure| figure.bounded(capacity.bound));
+        .map(|item| item.with_bound(capacity.bound));
     Section {
         title,
-        figures: figures.collect(),
+        figures: items.collect(),
     }
 }
 
-/// Partitions by bytes, by records, and the more of both; not yet whole.
-pub(super) fn exact_partitions(
+/// Returns the partitions needed for the byte rate, those needed for the record rate, and the
+/// larger of the two.
+pub(super) fn unrounded_partitions(
     demand: &Demand,
     capacity: &PartitionCapacity,
 ) -> (Option<Estimate>, Option<Estimate>, Estimate) {
     let by_bytes = capacity
         .bytes_per_s
-        .map(|rate| divided(demand.peak_bytes_per_s(), rate));
+        .map(|rate| divide_by_rate(demand.peak_bytes_per_s(), rate));
     let by_records = capacity
         .records_per_s
-        .map(|rate| divided(demand.peak_records_per_s, rate));
-    let none = Estimate::certain(0.0);
-    let (bytes, records) = (by_bytes.unwrap_or(none), by_records.unwrap_or(none));
-    let exactly = Estimate {
-        middle: bytes.middle.max(records.middle),
+        .map(|rate| divide_by_rate(demand.peak_records_per_s, rate));
+    let zero = Estimate::exact(0.0);
+    let (bytes, records) = (by_bytes.unwrap_or(zero), by_records.unwrap_or(zero));
+    let unrounded = Estimate {
+        median: bytes.median.max(records.median),
         low: bytes.low.max(records.low),
         high: bytes.high.max(records.high),
     };
-    (by_bytes, by_records, exactly)
+    (by_bytes, by_records, unrounded)
 }
 
 fn next_power_of_two(value: f64) -> f64 {

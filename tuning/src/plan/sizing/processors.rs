@@ -1,17 +1,17 @@
-//! Cores, brokers and memory.
+//! Core, broker and memory requirements.
 
-use super::partitions::exact_partitions;
-use super::{divided, whole};
-use crate::plan::capacity::{BrokersCapacity, Capacity, bound};
-use crate::plan::figure::{Bound, Estimate, Figure};
-use crate::plan::quantity::{Unit, counted};
-use crate::plan::{Demand, Equipment, Section};
+use super::partitions::unrounded_partitions;
+use super::{divide_by_rate, round_up};
+use crate::plan::capacity::{Capacity, ClusterCapacity, bound};
+use crate::plan::item::{Bound, Estimate, PlanItem};
+use crate::plan::quantity::{Unit, pluralize};
+use crate::plan::{Demand, Hardware, Section};
 
-/// What groups may take on each core beside `memory_bytes_per_core`.
+/// Per-core memory for consumer group state, in addition to `memory_bytes_per_core`.
 const GROUP_BYTES_PER_CORE: f64 = 268_435_456.0;
 
-/// Cores, brokers, and the memory that they take.
-pub fn processors(demand: &Demand, capacity: &Capacity, equipment: &Equipment) -> Section {
+/// Computes the number of brokers and cores, and their total memory.
+pub fn processors(demand: &Demand, capacity: &Capacity, hardware: &Hardware) -> Section {
     const PER_ZONE: &str =
         "ceil(peak_records_per_s * (1 + headroom) / core_records_per_s / broker_cores / zones)";
     const CORES: &str = "brokers_per_zone * zones * broker_cores";
@@ -20,73 +20,79 @@ pub fn processors(demand: &Demand, capacity: &Capacity, equipment: &Equipment) -
     let zones = f64::from(demand.replicas);
     let (per_zone, cores) = match (&capacity.brokers, &capacity.partition) {
         (Ok(brokers), _) => {
-            let of_all = f64::from(brokers.count * brokers.cores);
+            let measured_cores = f64::from(brokers.count * brokers.cores);
             let peak = demand.peak_records_per_s * (1.0 + demand.headroom);
-            let exact_cores = divided(peak * of_all, brokers.records_per_s);
+            let exact_cores = divide_by_rate(peak * measured_cores, brokers.records_per_s);
             let broker_cores = f64::from(brokers.cores);
-            let per_zone = exact_cores.map(|cores| whole(cores / broker_cores / zones));
-            let (bound, notes) = trust(demand, brokers, per_zone.middle * zones);
-            let core_rate = brokers.records_per_s.median / of_all;
-            let brokers_figure = Figure::new("brokers_per_zone", Unit::Count, per_zone, PER_ZONE)
-                .with(
+            let per_zone = exact_cores.map(|cores| round_up(cores / broker_cores / zones));
+            let (bound, notes) = scaling_bound(demand, brokers, per_zone.median * zones);
+            let core_rate = brokers.records_per_s.median / measured_cores;
+            let brokers_item = PlanItem::new("brokers_per_zone", Unit::Count, per_zone, PER_ZONE)
+                .with_input(
                     "peak_records_per_s",
                     demand.peak_records_per_s,
                     Unit::CountPerS,
                 )
-                .with("headroom", demand.headroom, Unit::Count)
-                .with("core_records_per_s", core_rate, Unit::CountPerS)
-                .with("broker_cores", broker_cores, Unit::Count)
-                .with("zones", zones, Unit::Count)
+                .with_input("headroom", demand.headroom, Unit::Count)
+                .with_input("core_records_per_s", core_rate, Unit::CountPerS)
+                .with_input("broker_cores", broker_cores, Unit::Count)
+                .with_input("zones", zones, Unit::Count)
                 .limited_by(&brokers.limited_by)
-                .bounded(bound)
-                .noted(notes);
+                .with_bound(bound)
+                .with_notes(notes);
             let cores = per_zone.map(|brokers| brokers * zones * broker_cores);
-            let cores_figure = Figure::new("cores", Unit::Count, cores, CORES)
-                .with("brokers_per_zone", per_zone.middle, Unit::Count)
-                .with("zones", zones, Unit::Count)
-                .with("broker_cores", broker_cores, Unit::Count)
+            let cores_item = PlanItem::new("cores", Unit::Count, cores, CORES)
+                .with_input("brokers_per_zone", per_zone.median, Unit::Count)
+                .with_input("zones", zones, Unit::Count)
+                .with_input("broker_cores", broker_cores, Unit::Count)
                 .limited_by(&brokers.limited_by)
-                .bounded(bound);
-            (brokers_figure, cores_figure)
+                .with_bound(bound);
+            (brokers_item, cores_item)
         }
-        (Err(why), Ok(partition)) if partition.limited_by.is_none() => {
-            // A copy of a partition is the work of one core, which so carries no less than a partition does.
-            let (_, _, exactly) = exact_partitions(demand, partition);
+        (Err(reason), Ok(partition)) if partition.limited_by.is_none() => {
+            // Each replica runs on one core, so a core sustains at least the throughput of one
+            // partition.
+            let (_, _, unrounded) = unrounded_partitions(demand, partition);
             let with_headroom =
-                exactly.map(|partitions| whole(partitions * (1.0 + demand.headroom)));
+                unrounded.map(|partitions| round_up(partitions * (1.0 + demand.headroom)));
             let cores = with_headroom.map(|partitions| partitions * zones);
-            let cores_figure = Figure::new("cores", Unit::Count, cores, "partitions_with_headroom * replicas")
-                .with("partitions_with_headroom", with_headroom.middle, Unit::Count)
-                .with("replicas", zones, Unit::Count)
-                .bounded(Bound::AtMost)
-                .noted(Some("a copy of a partition takes one core at most; a calibration tells how many share one".to_owned()));
+            let cores_item = PlanItem::new("cores", Unit::Count, cores, "partitions_with_headroom * replicas")
+                .with_input("partitions_with_headroom", with_headroom.median, Unit::Count)
+                .with_input("replicas", zones, Unit::Count)
+                .with_bound(Bound::AtMost)
+                .with_notes(Some("assumes one core per replica; calibrate to determine how many replicas can share a core".to_owned()));
             (
-                Figure::unknown("brokers_per_zone", Unit::Count, why, PER_ZONE),
-                cores_figure,
+                PlanItem::unknown("brokers_per_zone", Unit::Count, reason, PER_ZONE),
+                cores_item,
             )
         }
-        (Err(why), _) => (
-            Figure::unknown("brokers_per_zone", Unit::Count, why, PER_ZONE),
-            Figure::unknown("cores", Unit::Count, why, CORES),
+        (Err(reason), _) => (
+            PlanItem::unknown("brokers_per_zone", Unit::Count, reason, PER_ZONE),
+            PlanItem::unknown("cores", Unit::Count, reason, CORES),
         ),
     };
-    let per_core = equipment.memory_bytes_per_core + GROUP_BYTES_PER_CORE;
+    let per_core = hardware.memory_bytes_per_core + GROUP_BYTES_PER_CORE;
     let memory = match cores.value {
-        Some(count) => Figure::new(
+        Some(count) => PlanItem::new(
             "memory_bytes",
             Unit::Bytes,
-            Estimate::certain(count.0 * per_core),
+            Estimate::exact(count.0 * per_core),
             MEMORY,
         )
-        .with("cores", count.0, Unit::Count)
-        .with(
+        .with_input("cores", count.0, Unit::Count)
+        .with_input(
             "memory_bytes_per_core",
-            equipment.memory_bytes_per_core,
+            hardware.memory_bytes_per_core,
             Unit::Bytes,
         )
-        .with("group_bytes_per_core", GROUP_BYTES_PER_CORE, Unit::Bytes)
-        .bounded(cores.bound),
-        None => Figure::unknown("memory_bytes", Unit::Bytes, "it goes by the cores", MEMORY),
+        .with_input("group_bytes_per_core", GROUP_BYTES_PER_CORE, Unit::Bytes)
+        .with_bound(cores.bound),
+        None => PlanItem::unknown(
+            "memory_bytes",
+            Unit::Bytes,
+            "requires the core count",
+            MEMORY,
+        ),
     };
     Section {
         title,
@@ -94,16 +100,28 @@ pub fn processors(demand: &Demand, capacity: &Capacity, equipment: &Equipment) -
     }
 }
 
-/// How far brokers are to be trusted that are more than were measured.
-fn trust(demand: &Demand, measured: &BrokersCapacity, brokers: f64) -> (Bound, Vec<String>) {
-    let (of_copies, mut notes) = bound(measured.copies, demand.replicas, &measured.limited_by);
+/// Returns the bound and caveats for a broker count, which may exceed the measured cluster size.
+fn scaling_bound(
+    demand: &Demand,
+    measured: &ClusterCapacity,
+    brokers: f64,
+) -> (Bound, Vec<String>) {
+    let (replica_bound, mut notes) = bound(
+        measured.measured_replicas,
+        demand.replicas,
+        &measured.limited_by,
+    );
     if brokers <= f64::from(measured.count) {
-        return (of_copies, notes);
+        return (replica_bound, notes);
     }
     notes.push(format!(
-        "{}, with {} each: whether more of them carry as much each was not measured, so more may be needed",
-        counted(measured.count.into(), "broker was measured", "brokers were measured"),
-        counted(measured.cores.into(), "core", "cores")
+        "{}, with {} each; larger clusters may not scale linearly, so more may be needed",
+        pluralize(
+            measured.count.into(),
+            "broker was measured",
+            "brokers were measured"
+        ),
+        pluralize(measured.cores.into(), "core", "cores")
     ));
-    (of_copies.and(Bound::AtLeast), notes)
+    (replica_bound.combine(Bound::AtLeast), notes)
 }

@@ -1,141 +1,143 @@
-//! The disks, and what stands between them and the file system.
+//! Checks of disks and stacked block devices.
 
-use super::{Finding, Grade, finding};
+use super::{Finding, Severity, finding};
 use crate::probe::Report;
 use crate::probe::storage::{Disk, Layer, LayerKind};
 
-pub(super) fn judge(report: &Report, findings: &mut Vec<Finding>) {
+pub(super) fn check(report: &Report, findings: &mut Vec<Finding>) {
     for layer in &report.storage.between {
-        judge_layer(layer, findings);
+        check_layer(layer, findings);
     }
     let is_virtual = report.system.is_virtual == Some(true);
     for disk in &report.storage.disks {
-        // A host's disks are often said to turn when they do not.
-        let turns = disk.rotational == Some(true) && !is_virtual;
-        if turns {
+        // Virtual disks are often misreported as rotational.
+        let is_rotational = disk.rotational == Some(true) && !is_virtual;
+        if is_rotational {
             findings.push(finding(
-                Grade::Slows,
+                Severity::Slows,
                 "disk.rotational",
-                format!("{} turns", disk.name),
-                "each durable write waits for the disk to come round, some 4 to 8 ms",
-                "a disk without moving parts",
+                format!("{} is a rotational disk", disk.name),
+                "each durable write incurs about 4 to 8 ms of rotational latency",
+                "use an SSD",
             ));
         }
-        flushes(disk, findings);
-        if !turns {
-            scheduler(disk, findings);
+        check_write_cache(disk, findings);
+        if !is_rotational {
+            check_scheduler(disk, findings);
         }
     }
-    interrupts(report, findings);
+    check_interrupts(report, findings);
 }
 
-fn judge_layer(layer: &Layer, findings: &mut Vec<Finding>) {
+fn check_layer(layer: &Layer, findings: &mut Vec<Finding>) {
     let Layer { name, detail, .. } = layer;
     let detail = detail.as_deref().unwrap_or_default();
     match layer.kind {
         LayerKind::Loop => findings.push(finding(
-            Grade::Slows,
+            Severity::Slows,
             "disk.loop",
-            format!("{name} is a file, {detail}"),
+            format!("{name} is a loop device backed by {detail}"),
             "each write passes through two file systems",
-            "a partition or a volume in its place",
+            "use a disk partition or logical volume",
         )),
         LayerKind::Crypt => findings.push(finding(
-            Grade::Hint,
+            Severity::Hint,
             "disk.encryption",
             format!("{name} is encrypted"),
-            "each byte is enciphered by a processor, by default in another thread of the kernel",
+            "encryption uses CPU time for every byte, by default in a separate kernel thread",
             format!(
                 "cryptsetup refresh --perf-no_read_workqueue --perf-no_write_workqueue {detail}"
             ),
         )),
         LayerKind::Raid if matches!(detail, "raid4" | "raid5" | "raid6") => findings.push(finding(
-            Grade::Slows,
+            Severity::Slows,
             "disk.raid_level",
-            format!("{name} is a {detail}"),
-            "a small durable write reads and writes several disks",
-            "raid1, raid10, or a disk for each broker and copies in three zones",
+            format!("{name} is a {detail} array"),
+            "small durable writes require a read-modify-write cycle across several disks",
+            "use raid1, raid10, or one disk per broker with replicas in three zones",
         )),
         _ => {}
     }
     if layer.missing > 0 {
         findings.push(finding(
-            Grade::Slows,
+            Severity::Slows,
             "disk.raid_degraded",
-            format!("{name} lacks {} of its disks", layer.missing),
-            "the next one to fail may take all records of this broker along",
+            format!("{name} is degraded: {} of its disks missing", layer.missing),
+            "another disk failure may destroy all records on this broker",
             format!(
-                "`mdadm --detail /dev/{name}` tells which; then `mdadm /dev/{name} --add DISK`"
+                "identify the missing disk with `mdadm --detail /dev/{name}`, then run `mdadm \
+                 /dev/{name} --add DISK`"
             ),
         ));
     }
 }
 
-fn flushes(disk: &Disk, findings: &mut Vec<Finding>) {
+fn check_write_cache(disk: &Disk, findings: &mut Vec<Finding>) {
     if disk.write_cache.as_deref() != Some("write back") || disk.fua != Some(false) {
         return;
     }
     let remedy = if disk.is_virtio {
-        "the host decides: a disk passed through (NVMe), or one that it offers with FUA (QEMU: `scsi-hd` with `dpofua=on`)"
+        "configure the hypervisor to pass through an NVMe disk or to provide FUA (QEMU: \
+         `scsi-hd` with `dpofua=on`)"
     } else {
-        "a disk whose cache outlives a loss of power; it says `write through`, or has FUA"
+        "use a disk with power-loss protection that reports `write through` or supports FUA"
     };
     findings.push(finding(
-        Grade::Slows,
+        Severity::Slows,
         "disk.flush",
         format!("{} has a volatile write cache and no FUA", disk.name),
-        "each durable write becomes two steps, the write and a flush of the whole cache",
+        "each durable write requires an additional flush of the entire cache",
         remedy,
     ));
 }
 
-fn scheduler(disk: &Disk, findings: &mut Vec<Finding>) {
-    let costs = match disk.scheduler.as_deref() {
+fn check_scheduler(disk: &Disk, findings: &mut Vec<Finding>) {
+    let impact = match disk.scheduler.as_deref() {
         Some("mq-deadline" | "deadline") => {
-            "it serves reads first: durable writes wait tens of milliseconds while somebody reads old records"
+            "the scheduler prioritizes reads, so durable writes wait tens of milliseconds while \
+             consumers read old records"
         }
-        Some("bfq" | "cfq") => {
-            "it shares the disk out among programs, and costs time for each request"
-        }
+        Some("bfq" | "cfq") => "fair queuing between processes adds overhead to each request",
         _ => return,
     };
     let (name, scheduler) = (&disk.name, disk.scheduler.as_deref().unwrap_or_default());
     findings.push(finding(
-        Grade::Slows,
+        Severity::Slows,
         "disk.scheduler",
-        format!("requests to {name} are ordered by `{scheduler}`"),
-        costs,
+        format!("{name} uses the `{scheduler}` I/O scheduler"),
+        impact,
         format!("echo none > /sys/block/{name}/queue/scheduler"),
     ));
 }
 
-/// A disk and a network that interrupt one and the same CPU, while others are idle.
-fn interrupts(report: &Report, findings: &mut Vec<Finding>) {
+/// Reports a disk and a network interface that interrupt the same CPU although other CPUs are
+/// available.
+fn check_interrupts(report: &Report, findings: &mut Vec<Finding>) {
     for disk in &report.storage.disks {
-        let Some(cpu) = disk.interrupts.only_cpu() else {
+        let Some(cpu) = disk.interrupts.dominant_cpu() else {
             continue;
         };
         let usable = &report.processors.usable;
         let Some(other) = usable.iter().find(|usable| **usable != cpu) else {
             continue;
         };
-        let mut busy = report.interfaces.iter().filter(|one| one.is_up());
-        let Some(interface) = busy.find(|one| one.interrupts.only_cpu() == Some(cpu)) else {
+        let mut active = report.interfaces.iter().filter(|nic| nic.is_up());
+        let Some(interface) = active.find(|nic| nic.interrupts.dominant_cpu() == Some(cpu)) else {
             continue;
         };
-        let numbers = interface.interrupts.numbers.iter().map(u32::to_string);
+        let irqs = interface.interrupts.numbers.iter().map(u32::to_string);
         findings.push(finding(
-            Grade::Slows,
+            Severity::Slows,
             "processors.interrupts",
             format!(
-                "CPU {cpu} hears both of {} and of {}",
+                "CPU {cpu} handles the interrupts of both {} and {}",
                 disk.name, interface.name
             ),
-            "the core that stands there does less than the others",
+            "the broker core on that CPU has less capacity than the others",
             format!(
-                "`for irq in {}; do echo {other} > /proc/irq/$irq/smp_affinity_list; done`, and no irqbalance that \
-                 moves them again",
-                numbers.collect::<Vec<_>>().join(" ")
+                "run `for irq in {}; do echo {other} > /proc/irq/$irq/smp_affinity_list; done` \
+                 and exclude these IRQs from irqbalance",
+                irqs.collect::<Vec<_>>().join(" ")
             ),
         ));
     }

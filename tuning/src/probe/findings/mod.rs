@@ -1,9 +1,9 @@
-//! What of a machine will hurt a broker, with what it costs and what to do.
+//! Detects host problems that impair a broker, and reports the impact and remedy of each.
 //!
-//! Nothing is judged that could not be read.
+//! Unreadable values produce no findings.
 
 mod disks;
-mod folder;
+mod directory;
 mod machine;
 mod network;
 
@@ -11,20 +11,20 @@ use serde::Serialize;
 
 use super::Report;
 
-/// How much a finding hurts. The worst comes first.
+/// The severity of a finding, ordered from most to least severe.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Grade {
-    /// A broker does not start, or does not keep what it has acknowledged.
+pub enum Severity {
+    /// The broker cannot start or can lose acknowledged records.
     Stops,
-    /// It works, and is slower or more uneven than this machine could be.
+    /// The broker works, but with reduced or less consistent performance.
     Slows,
-    /// Worth knowing; it may be as it should.
+    /// Informational. The configuration may be intentional.
     Hint,
 }
 
-impl Grade {
-    /// As it is printed.
+impl Severity {
+    /// The display name.
     pub fn name(self) -> &'static str {
         match self {
             Self::Stops => "stops",
@@ -34,30 +34,30 @@ impl Grade {
     }
 }
 
-/// One finding.
+/// A problem detected on the host.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Finding {
-    /// How much it hurts.
-    pub grade: Grade,
-    /// What it is about, a name that stays the same.
+    /// The severity.
+    pub grade: Severity,
+    /// A stable identifier, such as `disk.scheduler`.
     pub about: &'static str,
-    /// What was found.
+    /// The detected condition.
     pub found: String,
-    /// What it costs.
+    /// The impact on a broker.
     pub costs: String,
-    /// What to do: a command where there is one.
+    /// The recommended fix, as a command where possible.
     pub remedy: String,
 }
 
 fn finding(
-    grade: Grade,
+    severity: Severity,
     about: &'static str,
     found: impl Into<String>,
     costs: impl Into<String>,
     remedy: impl Into<String>,
 ) -> Finding {
     Finding {
-        grade,
+        grade: severity,
         about,
         found: found.into(),
         costs: costs.into(),
@@ -65,13 +65,13 @@ fn finding(
     }
 }
 
-/// All findings, the worst first.
-pub(super) fn judge(report: &Report) -> Vec<Finding> {
+/// Runs all checks and returns the findings, most severe first.
+pub(super) fn check(report: &Report) -> Vec<Finding> {
     let mut findings = Vec::new();
-    machine::judge(report, &mut findings);
-    folder::judge(report, &mut findings);
-    disks::judge(report, &mut findings);
-    network::judge(report, &mut findings);
+    machine::check(report, &mut findings);
+    directory::check(report, &mut findings);
+    disks::check(report, &mut findings);
+    network::check(report, &mut findings);
     findings.sort_by_key(|finding| finding.grade);
     findings
 }

@@ -1,65 +1,67 @@
-//! Network interfaces.
+//! Checks of the network configuration.
 
-use super::{Finding, Grade, finding};
+use super::{Finding, Severity, finding};
 use crate::probe::Report;
 
-/// Up to this speed a network carries less than any disk of today, in 10^6 bits per second.
+/// Link speed up to which the network is slower than any modern disk, in 10^6 bits per second.
 const SLOW_MBIT_PER_S: u64 = 1_000;
 
-/// From so many CPUs on one of them alone is little for all that comes.
-const CPUS_TO_SPREAD_OVER: usize = 4;
+/// CPU count from which receive processing on a single CPU becomes a bottleneck.
+const MULTI_QUEUE_CPUS_MIN: usize = 4;
 
-/// Connections that a broker lets wait.
+/// The listen backlog that a broker requests.
 const BACKLOG: u64 = 1_024;
 
-pub(super) fn judge(report: &Report, findings: &mut Vec<Finding>) {
-    for interface in report.interfaces.iter().filter(|one| one.is_up()) {
+pub(super) fn check(report: &Report, findings: &mut Vec<Finding>) {
+    for interface in report.interfaces.iter().filter(|nic| nic.is_up()) {
         let name = &interface.name;
         if let Some(speed) = interface.mbit_per_s.filter(|mbit| *mbit <= SLOW_MBIT_PER_S) {
             findings.push(finding(
-                Grade::Slows,
+                Severity::Slows,
                 "network.speed",
-                format!("{name} has {speed} Mbit/s"),
+                format!("{name} has a link speed of {speed} Mbit/s"),
                 format!(
-                    "all that brokers and clients send each other is at most {} MB/s, and each record goes to two more zones",
+                    "client and replication traffic share {} MB/s, and each record is \
+                     replicated to two other zones",
                     speed / 8
                 ),
-                "a network of 10 Gbit/s or more; `corelog tune net` measures what there is",
+                "use a network of 10 Gbit/s or more; `corelog tune net` measures the actual throughput",
             ));
         }
         if interface.is_full_duplex == Some(false) {
             findings.push(finding(
-                Grade::Slows,
+                Severity::Slows,
                 "network.duplex",
-                format!("{name} sends and receives in turns"),
-                "packets collide and are sent again",
+                format!("{name} is in half-duplex mode"),
+                "collisions cause retransmissions",
                 format!("ethtool -s {name} autoneg on"),
             ));
         }
         let online = report.processors.online.unwrap_or(0);
-        let is_alone = interface.receive_queues == 1 && interface.is_spread == Some(false);
-        if is_alone && interface.driver.is_some() && online >= CPUS_TO_SPREAD_OVER {
+        let uses_single_cpu = interface.receive_queues == 1 && interface.is_spread == Some(false);
+        if uses_single_cpu && interface.driver.is_some() && online >= MULTI_QUEUE_CPUS_MIN {
             // Masks above 32 CPUs have commas; the first 32 are enough.
             let mask = (1_u64 << online.min(32)) - 1;
             findings.push(finding(
-                Grade::Hint,
+                Severity::Hint,
                 "network.queues",
-                format!("{name} has one queue for what comes, and one CPU of {online} takes all of it"),
-                "under load that CPU is the limit of all cores",
+                format!("{name} has one receive queue, so one of {online} CPUs processes all incoming packets"),
+                "under load, that CPU limits the throughput of all cores",
                 format!(
-                    "`ethtool -L {name} combined {online}` where it has more queues, else `echo {mask:x} > \
+                    "run `ethtool -L {name} combined {online}` if the device supports more \
+                     queues, otherwise `echo {mask:x} > \
                      /sys/class/net/{name}/queues/rx-0/rps_cpus`"
                 ),
             ));
         }
     }
-    let waiting = report.system.connections_waiting_max;
-    if let Some(waiting) = waiting.filter(|waiting| *waiting < BACKLOG) {
+    let backlog = report.system.connections_waiting_max;
+    if let Some(backlog) = backlog.filter(|backlog| *backlog < BACKLOG) {
         findings.push(finding(
-            Grade::Hint,
+            Severity::Hint,
             "network.backlog",
-            format!("at most {waiting} connections may wait to be accepted"),
-            "when thousands of clients connect at once, some try again after a second",
+            format!("the listen backlog is limited to {backlog} connections"),
+            "when thousands of clients connect at once, some must retry after a second",
             "sysctl -w net.core.somaxconn=4096",
         ));
     }

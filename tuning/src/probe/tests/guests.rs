@@ -1,4 +1,4 @@
-//! Virtual machines, containers, and machines that tell nothing.
+//! Tests with virtual machines, containers and hosts without readable system information.
 
 use super::*;
 
@@ -51,36 +51,36 @@ const GUEST: &str = "\
 ";
 
 #[test]
-fn a_guest_hears_all_that_will_hurt_with_what_to_type() {
-    let mut tried = all_well((254, 0));
-    tried.stat_later = Some(String::from("cpu  200 0 100 9800 0 0 0 100 0 0\n"));
-    let report = Report::new(&readings(GUEST), tried);
+fn misconfigured_guest_reports_findings_with_commands() {
+    let mut checks = passing_checks((254, 0));
+    checks.stat_later = Some(String::from("cpu  200 0 100 9800 0 0 0 100 0 0\n"));
+    let report = Report::new(&readings(GUEST), checks);
     assert_eq!(
-        judged(&report),
+        finding_ids(&report),
         [
-            (Grade::Slows, "clock"),
-            (Grade::Slows, "processors.stolen"),
-            (Grade::Slows, "memory.huge_pages"),
-            (Grade::Slows, "disk.flush"),
-            (Grade::Slows, "disk.scheduler"),
-            (Grade::Slows, "processors.interrupts"),
-            (Grade::Hint, "memory.swap"),
-            (Grade::Hint, "folder.mount_options"),
-            (Grade::Hint, "network.queues"),
-            (Grade::Hint, "network.backlog"),
+            (Severity::Slows, "clock"),
+            (Severity::Slows, "processors.stolen"),
+            (Severity::Slows, "memory.huge_pages"),
+            (Severity::Slows, "disk.flush"),
+            (Severity::Slows, "disk.scheduler"),
+            (Severity::Slows, "processors.interrupts"),
+            (Severity::Hint, "memory.swap"),
+            (Severity::Hint, "folder.mount_options"),
+            (Severity::Hint, "network.queues"),
+            (Severity::Hint, "network.backlog"),
         ]
     );
     assert!(remedy(&report, "clock").starts_with("echo kvm-clock > /sys/"));
     assert!(remedy(&report, "processors.interrupts").contains("for irq in 38; do echo 0 >"));
     assert!(remedy(&report, "network.queues").contains("echo f > /sys/class/net/eth0/"));
-    // A host's disks are said to turn whatever they are, and -1 is no speed.
+    // The rotational flag of a virtio disk is unreliable, and a speed of -1 means unknown.
     assert_eq!(report.storage.disks[0].rotational, None);
     assert_eq!(report.interfaces[0].mbit_per_s, None);
     assert_eq!(report.processors.stolen_percent_now, Some(50.0));
 }
 
 #[test]
-fn a_container_is_judged_by_its_own_limits() {
+fn container_is_checked_against_cgroup_limits() {
     let mut container = readings(GUEST);
     container.add_text(
         "/proc/self/mountinfo",
@@ -94,18 +94,22 @@ fn a_container_is_judged_by_its_own_limits() {
         "/proc/self/status",
         "Cpus_allowed_list:\t0-3\nSeccomp:\t2\n",
     );
-    let mut tried = all_well((0, 50));
-    tried.io_uring = RingAnswer::Refused {
-        says: String::from("Operation not permitted (os error 1)"),
+    let mut checks = passing_checks((0, 50));
+    checks.io_uring = RingProbe::Unavailable {
+        error: String::from("Operation not permitted (os error 1)"),
         is_forbidden: true,
     };
-    tried.limits.locked_memory_shortfall = Some(Shortfall {
+    checks.limits.locked_memory_shortfall = Some(Shortfall {
         needed_bytes: 96 << 20,
         limit_bytes: 64 << 10,
     });
-    let report = Report::new(&container, tried);
-    let findings = judged(&report);
-    assert!(findings.iter().all(|(grade, _)| *grade != Grade::Stops));
+    let report = Report::new(&container, checks);
+    let findings = finding_ids(&report);
+    assert!(
+        findings
+            .iter()
+            .all(|(severity, _)| *severity != Severity::Stops)
+    );
     assert!(remedy(&report, "io_uring").contains("seccomp=unconfined"));
     assert!(remedy(&report, "limits.locked_memory").contains("ulimit -l 98304"));
     assert!(remedy(&report, "folder.file_system").contains("--volume"));
@@ -113,18 +117,21 @@ fn a_container_is_judged_by_its_own_limits() {
     assert_eq!(report.processors.quota_cpus, Some(1.5));
     assert_eq!(report.memory.limit_bytes, Some(1 << 30));
     assert!(remedy(&report, "memory.size").contains("memory_bytes_per_core = 402653184"));
-    assert!(report.storage.disks.is_empty(), "no disk is guessed");
+    assert!(
+        report.storage.disks.is_empty(),
+        "overlay mount must not resolve to a disk"
+    );
 }
 
 #[test]
-fn nothing_is_concluded_from_what_cannot_be_read() {
-    let mut tried = all_well((0, 0));
-    tried.folder.available_bytes = None;
-    tried.folder.direct_io = DirectIo::Unknown {
+fn unreadable_values_produce_no_findings() {
+    let mut checks = passing_checks((0, 0));
+    checks.directory.available_bytes = None;
+    checks.directory.direct_io = DirectIo::Unknown {
         says: String::from("Input/output error (os error 5)"),
     };
-    let report = Report::new(&Readings::default(), tried);
-    assert_eq!(judged(&report), []);
+    let report = Report::new(&Readings::default(), checks);
+    assert_eq!(finding_ids(&report), []);
     assert_eq!(report.processors, Processors::default());
     assert_eq!(report.memory, Memory::default());
     assert_eq!(report.storage, Storage::default());
@@ -132,10 +139,13 @@ fn nothing_is_concluded_from_what_cannot_be_read() {
 }
 
 #[test]
-fn memory_that_plays_a_disk_keeps_nothing() {
+fn tmpfs_data_directory_is_fatal() {
     let mut guest = readings(GUEST);
     let mounts = "30 22 0:28 / /srv rw - tmpfs tmpfs rw,size=1g\n";
     guest.add_text("/proc/self/mountinfo", mounts);
-    let report = Report::new(&guest, all_well((0, 28)));
-    assert_eq!(judged(&report)[0], (Grade::Stops, "folder.file_system"));
+    let report = Report::new(&guest, passing_checks((0, 28)));
+    assert_eq!(
+        finding_ids(&report)[0],
+        (Severity::Stops, "folder.file_system")
+    );
 }

@@ -1,12 +1,13 @@
 #![allow(clippy::unwrap_used, clippy::panic)]
 
 mod guests;
-mod parts;
+mod parsing;
 mod servers;
 
 use super::*;
 
-/// A machine as text: `PATH = TEXT`, `PATH -> TARGET`, or `PATH:` with indented lines below it.
+/// Parses a host fixture. Each entry is `PATH = TEXT`, `PATH -> TARGET`, or `PATH:` followed by
+/// indented lines.
 fn readings(machine: &str) -> Readings {
     let mut readings = Readings::default();
     let mut lines = machine.lines().peekable();
@@ -23,24 +24,24 @@ fn readings(machine: &str) -> Readings {
             }
             readings.add_text(path, text);
         } else {
-            assert!(line.is_empty(), "no line of a machine: {line}");
+            assert!(line.is_empty(), "invalid fixture line: {line}");
         }
     }
     readings
 }
 
-/// A ring with all that there is today.
-fn full_ring() -> RingAnswer {
-    RingAnswer::Given {
+/// An io_uring probe result with all known features and operations.
+fn full_ring() -> RingProbe {
+    RingProbe::Available {
         features: 0x3ffff,
         operations: (0..60).collect(),
     }
 }
 
-/// Trials that all went well, of a broker on two cores.
-fn all_well(device: (u32, u32)) -> Tried {
-    Tried {
-        folder: Folder {
+/// Successful check results for a two-core broker.
+fn passing_checks(device: (u32, u32)) -> RuntimeChecks {
+    RuntimeChecks {
+        directory: DataDirectory {
             path: String::from("/srv/corelog"),
             total_bytes: Some(1 << 40),
             available_bytes: Some(1 << 39),
@@ -64,19 +65,16 @@ fn all_well(device: (u32, u32)) -> Tried {
     }
 }
 
-/// What the findings are about, with their grades, in their order.
-fn judged(report: &Report) -> Vec<(Grade, &'static str)> {
+/// Returns the severity and identifier of each finding, in order.
+fn finding_ids(report: &Report) -> Vec<(Severity, &'static str)> {
     let findings = report.findings.iter();
     findings
         .map(|finding| (finding.grade, finding.about))
         .collect()
 }
 
-fn remedy<'a>(report: &'a Report, about: &str) -> &'a str {
-    let found = report
-        .findings
-        .iter()
-        .find(|finding| finding.about == about);
-    let found = found.unwrap_or_else(|| panic!("nothing about {about}: {:?}", report.findings));
+fn remedy<'a>(report: &'a Report, id: &str) -> &'a str {
+    let found = report.findings.iter().find(|finding| finding.about == id);
+    let found = found.unwrap_or_else(|| panic!("no finding for {id}: {:?}", report.findings));
     &found.remedy
 }

@@ -1,9 +1,9 @@
-//! Machines without a hypervisor.
+//! Tests with bare-metal hosts.
 
 use super::*;
 
-/// Two sockets of 32 cores with two threads each, a memory node and a network card at each, records on a volume of an
-/// NVMe disk.
+/// A server with two sockets of 32 two-thread cores, one NUMA node per socket, a network card, and
+/// an LVM data volume on an NVMe disk.
 fn server() -> Readings {
     let mut machine = String::from(
         "\
@@ -80,24 +80,24 @@ fn server() -> Readings {
         machine += &format!("/sys/class/block/nvme0n1/mq/{queue}/cpu_list = {queue}\n");
     }
     for cpu in 0..128 {
-        let folder = format!("/sys/devices/system/cpu/cpu{cpu}");
+        let directory = format!("/sys/devices/system/cpu/cpu{cpu}");
         let (core, socket) = (cpu % 32, cpu % 64 / 32);
         let (first, second) = (cpu % 64, cpu % 64 + 64);
         machine += &format!(
             "\
-{folder}/topology/core_id = {core}
-{folder}/topology/physical_package_id = {socket}
-{folder}/cpufreq/scaling_driver = intel_pstate
-{folder}/cpufreq/scaling_governor = powersave
-{folder}/cpufreq/energy_performance_preference = balance_performance
-{folder}/cache/index0/level = 1
-{folder}/cache/index0/type = Data
-{folder}/cache/index0/size = 48K
-{folder}/cache/index0/shared_cpu_list = {first},{second}
-{folder}/cache/index3/level = 3
-{folder}/cache/index3/type = Unified
-{folder}/cache/index3/size = 160M
-{folder}/cache/index3/shared_cpu_list = node{socket}
+{directory}/topology/core_id = {core}
+{directory}/topology/physical_package_id = {socket}
+{directory}/cpufreq/scaling_driver = intel_pstate
+{directory}/cpufreq/scaling_governor = powersave
+{directory}/cpufreq/energy_performance_preference = balance_performance
+{directory}/cache/index0/level = 1
+{directory}/cache/index0/type = Data
+{directory}/cache/index0/size = 48K
+{directory}/cache/index0/shared_cpu_list = {first},{second}
+{directory}/cache/index3/level = 3
+{directory}/cache/index3/type = Unified
+{directory}/cache/index3/size = 160M
+{directory}/cache/index3/shared_cpu_list = node{socket}
 "
         );
     }
@@ -105,8 +105,8 @@ fn server() -> Readings {
 }
 
 #[test]
-fn a_server_is_described_as_it_is() {
-    let report = Report::new(&server(), all_well((253, 0)));
+fn report_describes_server_hardware() {
+    let report = Report::new(&server(), passing_checks((253, 0)));
     let processors = &report.processors;
     assert_eq!(
         (processors.online, processors.cores, processors.sockets),
@@ -125,19 +125,23 @@ fn a_server_is_described_as_it_is() {
 
     let storage = &report.storage;
     assert_eq!(storage.mount.as_ref().unwrap().at, "/srv");
-    let between: Vec<&str> = storage.between.iter().map(|one| &one.name[..]).collect();
-    assert_eq!(between, ["dm-0", "nvme0n1p1"]);
+    let layers: Vec<&str> = storage
+        .between
+        .iter()
+        .map(|layer| &layer.name[..])
+        .collect();
+    assert_eq!(layers, ["dm-0", "nvme0n1p1"]);
     let [disk] = &storage.disks[..] else {
-        panic!("one disk: {:?}", storage.disks);
+        panic!("expected one disk: {:?}", storage.disks);
     };
     assert_eq!(disk.model.as_deref(), Some("SAMSUNG MZWLO3T8HCLS-00A07"));
     assert_eq!((disk.queues, disk.fua), (Some(63), Some(true)));
-    // Neither the bridge's interrupts nor one CPU alone.
+    // The bridge's interrupts are excluded, and no CPU dominates.
     assert_eq!(disk.interrupts.numbers, [130, 131]);
-    assert_eq!(disk.interrupts.only_cpu(), None);
+    assert_eq!(disk.interrupts.dominant_cpu(), None);
 
     let [network] = &report.interfaces[..] else {
-        panic!("one interface: {:?}", report.interfaces);
+        panic!("expected one interface: {:?}", report.interfaces);
     };
     assert_eq!(network.driver.as_deref(), Some("mlx5_core"));
     assert_eq!(
@@ -147,19 +151,19 @@ fn a_server_is_described_as_it_is() {
 }
 
 #[test]
-fn on_a_good_server_only_hints_are_left() {
-    let report = Report::new(&server(), all_well((253, 0)));
+fn well_configured_server_reports_only_hints() {
+    let report = Report::new(&server(), passing_checks((253, 0)));
     assert_eq!(
-        judged(&report),
+        finding_ids(&report),
         [
-            (Grade::Hint, "processors.governor"),
-            (Grade::Hint, "processors.numa"),
+            (Severity::Hint, "processors.governor"),
+            (Severity::Hint, "processors.numa"),
         ]
     );
 }
 
 #[test]
-fn a_processor_that_is_told_to_be_quick_needs_no_governor() {
+fn performance_preference_suppresses_governor_finding() {
     let mut server = server();
     for cpu in 0..128 {
         server.add_text(
@@ -167,26 +171,28 @@ fn a_processor_that_is_told_to_be_quick_needs_no_governor() {
             "performance",
         );
     }
-    let report = Report::new(&server, all_well((253, 0)));
-    assert_eq!(judged(&report), [(Grade::Hint, "processors.numa")]);
+    let report = Report::new(&server, passing_checks((253, 0)));
+    assert_eq!(finding_ids(&report), [(Severity::Hint, "processors.numa")]);
 }
 
 #[test]
-fn a_slow_network_and_a_disk_that_turns_are_named() {
+fn slow_network_and_rotational_disk_are_reported() {
     let mut server = server();
     server.add_text("/sys/class/net/ens1/speed", "1000");
     server.add_text("/sys/class/block/nvme0n1/queue/rotational", "1");
     server.add_text("/sys/class/block/nvme0n1/queue/write_cache", "write back");
     server.add_text("/sys/class/block/nvme0n1/queue/fua", "0");
-    let report = Report::new(&server, all_well((253, 0)));
-    let slows = judged(&report);
-    let slows = slows.iter().filter(|(grade, _)| *grade == Grade::Slows);
-    let slows: Vec<&str> = slows.map(|(_, about)| *about).collect();
-    assert_eq!(slows, ["disk.rotational", "disk.flush", "network.speed"]);
+    let report = Report::new(&server, passing_checks((253, 0)));
+    let warnings = finding_ids(&report);
+    let warnings = warnings
+        .iter()
+        .filter(|(severity, _)| *severity == Severity::Slows);
+    let warnings: Vec<&str> = warnings.map(|(_, id)| *id).collect();
+    assert_eq!(warnings, ["disk.rotational", "disk.flush", "network.speed"]);
 }
 
 #[test]
-fn a_raid_is_followed_to_its_disks() {
+fn raid_resolves_to_member_disks() {
     let mut server = server();
     for (path, text) in [
         ("md0/dev", "9:0"),
@@ -198,13 +204,13 @@ fn a_raid_is_followed_to_its_disks() {
         server.add_text(format!("/sys/class/block/{path}"), text);
     }
     for disk in ["sda", "sdb"] {
-        let place = format!("/sys/devices/pci0000:00/0000:00:17.0/ata1/block/{disk}");
-        server.add_link(format!("/sys/class/block/md0/slaves/{disk}"), &place);
-        server.add_link(format!("/sys/class/block/{disk}"), &place);
+        let device_path = format!("/sys/devices/pci0000:00/0000:00:17.0/ata1/block/{disk}");
+        server.add_link(format!("/sys/class/block/md0/slaves/{disk}"), &device_path);
+        server.add_link(format!("/sys/class/block/{disk}"), &device_path);
     }
     let mounts = "40 22 9:0 / /srv rw shared:20 - ext4 /dev/md0 rw\n";
     server.add_text("/proc/self/mountinfo", mounts);
-    let report = Report::new(&server, all_well((9, 0)));
+    let report = Report::new(&server, passing_checks((9, 0)));
     assert_eq!(report.storage.disks.len(), 2);
     assert!(remedy(&report, "disk.raid_degraded").contains("/dev/md0"));
     assert!(remedy(&report, "disk.raid_level").contains("raid10"));

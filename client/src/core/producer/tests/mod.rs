@@ -10,8 +10,8 @@ use corelog_wire::{
 
 use super::*;
 
-mod any_connection;
-mod promises;
+mod faults;
+mod guarantees;
 
 const PARTITIONS: u32 = 4;
 const BROKERS: [i32; 2] = [1, 2];
@@ -53,20 +53,20 @@ fn producer(settings: ProducerSettings) -> ProducerCore {
     producer
 }
 
-/// One that every partition has acknowledged a record of: the next sequence is 1 everywhere.
-fn known_producer(settings: ProducerSettings, metadata: &Metadata) -> ProducerCore {
+/// A producer with one acknowledged record in each partition, so every next sequence is 1.
+fn established_producer(settings: ProducerSettings, metadata: &Metadata) -> ProducerCore {
     let mut producer = producer(settings);
     (0..PARTITIONS as i32).for_each(|partition| {
         publish_to(&mut producer, partition, 0);
     });
     while let Some(send) = producer.next_request(metadata, 0) {
-        producer.on_response(send.id, &answer(&send, |_| ErrorCode::NONE), 0);
+        producer.on_response(send.id, &response_to(&send, |_| ErrorCode::NONE), 0);
     }
     assert_eq!(outcomes(&mut producer).len(), PARTITIONS as usize);
     producer
 }
 
-fn at_once() -> ProducerSettings {
+fn no_linger() -> ProducerSettings {
     ProducerSettings {
         linger_ms: 0,
         retry_backoff_ms: 10,
@@ -75,16 +75,16 @@ fn at_once() -> ProducerSettings {
 }
 
 fn publish_to(producer: &mut ProducerCore, partition: i32, now_ms: u64) -> PublishId {
-    let record = RecordToPublish {
+    let record = ProducerRecord {
         partition: Some(partition),
         value: Some(b"value"),
-        ..RecordToPublish::to("t")
+        ..ProducerRecord::to("t")
     };
     producer.publish(&record, 0, now_ms).unwrap()
 }
 
 /// Headers of a request's batches, by partition.
-fn headers(send: &ProduceToSend) -> Vec<(i32, BatchHeader)> {
+fn headers(send: &OutgoingProduce) -> Vec<(i32, BatchHeader)> {
     let partitions = send
         .request
         .topic_data
@@ -99,7 +99,7 @@ fn headers(send: &ProduceToSend) -> Vec<(i32, BatchHeader)> {
         .collect()
 }
 
-fn answer(send: &ProduceToSend, code: impl Fn(i32) -> ErrorCode) -> ProduceResponse {
+fn response_to(send: &OutgoingProduce, code: impl Fn(i32) -> ErrorCode) -> ProduceResponse {
     let partition_responses = headers(send)
         .into_iter()
         .map(|(index, _)| PartitionProduceResponse {
@@ -124,7 +124,7 @@ fn outcomes(producer: &mut ProducerCore) -> Vec<BatchOutcome> {
 }
 
 #[test]
-fn a_batch_lingers_unless_it_is_full_or_flushed() {
+fn batch_lingers_unless_full_or_flushed() {
     let settings = ProducerSettings {
         linger_ms: 10,
         batch_bytes_max: 200,
@@ -148,16 +148,16 @@ fn a_batch_lingers_unless_it_is_full_or_flushed() {
     assert_eq!((flushed.broker, headers(&flushed)[0].0), (2, 1));
 }
 
-/// A script that publishes line by line starts a producer for each.
+/// Models a script that starts a new producer for each record.
 #[test]
-fn producers_of_one_record_each_use_all_partitions() {
+fn single_record_producers_use_all_partitions() {
     let mut used = BTreeSet::new();
-    for random in 0..40 {
-        let (mut producer, metadata) = (ProducerCore::new(at_once(), random), metadata());
+    for seed in 0..40 {
+        let (mut producer, metadata) = (ProducerCore::new(no_linger(), seed), metadata());
         producer.set_topic("t", NonZeroU32::new(PARTITIONS).unwrap());
         producer.producer_id_request().unwrap();
         producer.on_producer_id(Ok((100, 0)));
-        producer.publish(&RecordToPublish::to("t"), 0, 0).unwrap();
+        producer.publish(&ProducerRecord::to("t"), 0, 0).unwrap();
         let send = producer.next_request(&metadata, 0).unwrap();
         used.extend(headers(&send).into_iter().map(|(partition, _)| partition));
     }
@@ -165,8 +165,8 @@ fn producers_of_one_record_each_use_all_partitions() {
 }
 
 #[test]
-fn a_request_carries_the_batches_of_one_broker() {
-    let (mut producer, metadata) = (producer(at_once()), metadata());
+fn requests_group_batches_by_leader() {
+    let (mut producer, metadata) = (producer(no_linger()), metadata());
     (0..4).for_each(|partition| {
         publish_to(&mut producer, partition, 0);
     });
@@ -181,11 +181,11 @@ fn a_request_carries_the_batches_of_one_broker() {
 }
 
 #[test]
-fn keys_go_where_every_kafka_client_puts_them() {
-    let (mut producer, metadata) = (producer(at_once()), metadata());
-    let record = RecordToPublish {
+fn keys_use_kafka_default_partitioner() {
+    let (mut producer, metadata) = (producer(no_linger()), metadata());
+    let record = ProducerRecord {
         key: Some(b"foobar"),
-        ..RecordToPublish::to("t")
+        ..ProducerRecord::to("t")
     };
     producer.publish(&record, 0, 0).unwrap();
     let send = producer.next_request(&metadata, 0).unwrap();
@@ -194,42 +194,42 @@ fn keys_go_where_every_kafka_client_puts_them() {
 }
 
 #[test]
-fn an_acknowledged_batch_tells_its_offset_and_its_records() {
-    let (mut producer, metadata) = (producer(at_once()), metadata());
+fn acknowledged_batch_reports_record_offsets() {
+    let (mut producer, metadata) = (producer(no_linger()), metadata());
     let ids = [
         publish_to(&mut producer, 0, 0),
         publish_to(&mut producer, 0, 0),
     ];
     let send = producer.next_request(&metadata, 0).unwrap();
-    producer.on_response(send.id, &answer(&send, |_| ErrorCode::NONE), 1);
-    let told = outcomes(&mut producer);
-    assert_eq!(told.len(), 1);
-    let records: Vec<_> = told[0].records().collect();
+    producer.on_response(send.id, &response_to(&send, |_| ErrorCode::NONE), 1);
+    let completed = outcomes(&mut producer);
+    assert_eq!(completed.len(), 1);
+    let records: Vec<_> = completed[0].records().collect();
     assert_eq!(records.len(), ids.len());
     for (index, (record, id)) in records.into_iter().zip(ids).enumerate() {
         assert_eq!(record.id, id);
         let receipt = record.result.unwrap();
         assert_eq!(receipt.offset, Some(50 + index as i64));
-        assert_eq!(receipt.durability, Durability::NotTold);
+        assert_eq!(receipt.durability, Durability::Unspecified);
     }
     assert_eq!(producer.buffered_bytes(), 0);
 }
 
 #[test]
-fn a_repeat_that_the_broker_recognised_is_a_success() {
-    let (mut producer, metadata) = (producer(at_once()), metadata());
+fn duplicate_sequence_is_success() {
+    let (mut producer, metadata) = (producer(no_linger()), metadata());
     publish_to(&mut producer, 0, 0);
     let send = producer.next_request(&metadata, 0).unwrap();
-    let duplicate = answer(&send, |_| ErrorCode::DUPLICATE_SEQUENCE_NUMBER);
+    let duplicate = response_to(&send, |_| ErrorCode::DUPLICATE_SEQUENCE_NUMBER);
     producer.on_response(send.id, &duplicate, 1);
-    let told = outcomes(&mut producer);
-    assert!(matches!(told[0].outcome, Outcome::Yes { .. }));
+    let completed = outcomes(&mut producer);
+    assert!(matches!(completed[0].outcome, Outcome::Stored { .. }));
 }
 
 #[test]
-fn sequences_count_records_and_stay_with_a_batch_that_is_sent_again() {
+fn sequences_count_records_and_survive_retries() {
     let metadata = metadata();
-    let mut producer = known_producer(at_once(), &metadata);
+    let mut producer = established_producer(no_linger(), &metadata);
     publish_to(&mut producer, 0, 0);
     publish_to(&mut producer, 0, 0);
     let first = producer.next_request(&metadata, 0).unwrap();
@@ -238,16 +238,19 @@ fn sequences_count_records_and_stay_with_a_batch_that_is_sent_again() {
     assert_eq!(headers(&first)[0].1.base_sequence, 1);
     assert_eq!(headers(&second)[0].1.base_sequence, 3);
 
-    // The first is refused for now, so the second comes too early.
-    let moved = answer(&first, |_| ErrorCode::NOT_LEADER_OR_FOLLOWER);
-    producer.on_response(first.id, &moved, 2);
-    assert!(producer.take_metadata_wanted(2));
-    let early = answer(&second, |_| ErrorCode::OUT_OF_ORDER_SEQUENCE_NUMBER);
-    producer.on_response(second.id, &early, 3);
+    // The first batch gets a retriable error, so the second is out of order.
+    let not_leader = response_to(&first, |_| ErrorCode::NOT_LEADER_OR_FOLLOWER);
+    producer.on_response(first.id, &not_leader, 2);
+    assert!(producer.take_metadata_refresh(2));
+    let out_of_order = response_to(&second, |_| ErrorCode::OUT_OF_ORDER_SEQUENCE_NUMBER);
+    producer.on_response(second.id, &out_of_order, 3);
     publish_to(&mut producer, 0, 3);
-    assert!(producer.next_request(&metadata, 3).is_none(), "it rests");
+    assert!(
+        producer.next_request(&metadata, 3).is_none(),
+        "the partition is backing off"
+    );
 
-    let again: Vec<i32> = (0..3)
+    let retry: Vec<i32> = (0..3)
         .map(|_| {
             headers(&producer.next_request(&metadata, 12).unwrap())[0]
                 .1
@@ -255,39 +258,39 @@ fn sequences_count_records_and_stay_with_a_batch_that_is_sent_again() {
         })
         .collect();
     assert_eq!(
-        again,
+        retry,
         [1, 3, 4],
-        "in the order of their sequences, the new one last"
+        "retries are sent in sequence order before the new batch"
     );
     assert!(outcomes(&mut producer).is_empty());
 }
 
 #[test]
-fn no_new_batch_overtakes_one_that_waits_to_be_sent_again() {
-    let (mut producer, metadata) = (producer(at_once()), metadata());
+fn new_batch_does_not_overtake_retry() {
+    let (mut producer, metadata) = (producer(no_linger()), metadata());
     publish_to(&mut producer, 0, 0);
     let first = producer.next_request(&metadata, 0).unwrap();
     producer.on_send_failed(first.id, true, 0);
     publish_to(&mut producer, 0, 0);
     assert!(producer.next_request(&metadata, 5).is_none());
-    let again = producer.next_request(&metadata, 10).unwrap();
-    assert_eq!(headers(&again)[0].1.base_sequence, 0);
+    let retry = producer.next_request(&metadata, 10).unwrap();
+    assert_eq!(headers(&retry)[0].1.base_sequence, 0);
 }
 
-/// The second batch of a new producer could take the place of the first, which was refused for a moment.
+/// Otherwise, a transient rejection of the first batch could let the second overtake it.
 #[test]
-fn nothing_follows_the_first_batch_before_the_partition_has_it() {
-    let (mut producer, metadata) = (producer(at_once()), metadata());
+fn pipelining_starts_after_first_acknowledgment() {
+    let (mut producer, metadata) = (producer(no_linger()), metadata());
     publish_to(&mut producer, 0, 0);
     let first = producer.next_request(&metadata, 0).unwrap();
     publish_to(&mut producer, 0, 0);
     assert!(producer.next_request(&metadata, 0).is_none());
-    let moved = answer(&first, |_| ErrorCode::NOT_LEADER_OR_FOLLOWER);
-    producer.on_response(first.id, &moved, 1);
-    let again = producer.next_request(&metadata, 20).unwrap();
-    assert_eq!(headers(&again)[0].1.base_sequence, 0);
+    let not_leader = response_to(&first, |_| ErrorCode::NOT_LEADER_OR_FOLLOWER);
+    producer.on_response(first.id, &not_leader, 1);
+    let retry = producer.next_request(&metadata, 20).unwrap();
+    assert_eq!(headers(&retry)[0].1.base_sequence, 0);
     assert!(producer.next_request(&metadata, 20).is_none());
-    producer.on_response(again.id, &answer(&again, |_| ErrorCode::NONE), 21);
+    producer.on_response(retry.id, &response_to(&retry, |_| ErrorCode::NONE), 21);
     let second = producer.next_request(&metadata, 21).unwrap();
     assert_eq!(headers(&second)[0].1.base_sequence, 1);
 }
@@ -297,10 +300,10 @@ fn at_most_five_batches_of_a_partition_are_in_flight() {
     let settings = ProducerSettings {
         batches_in_flight_per_partition_max: 50,
         requests_in_flight_per_broker_max: 50,
-        ..at_once()
+        ..no_linger()
     };
     let metadata = metadata();
-    let mut producer = known_producer(settings, &metadata);
+    let mut producer = established_producer(settings, &metadata);
     let mut sent = 0;
     for _ in 0..10 {
         publish_to(&mut producer, 0, 0);
@@ -310,50 +313,50 @@ fn at_most_five_batches_of_a_partition_are_in_flight() {
 }
 
 #[test]
-fn a_final_refusal_is_no_and_what_follows_starts_over_in_another_epoch() {
+fn non_retriable_error_fails_batch_and_bumps_epoch() {
     let metadata = metadata();
-    let mut producer = known_producer(at_once(), &metadata);
+    let mut producer = established_producer(no_linger(), &metadata);
     publish_to(&mut producer, 0, 0);
     let first = producer.next_request(&metadata, 0).unwrap();
     publish_to(&mut producer, 0, 0);
     let second = producer.next_request(&metadata, 0).unwrap();
-    let refused = answer(&first, |_| ErrorCode::MESSAGE_TOO_LARGE);
-    producer.on_response(first.id, &refused, 1);
+    let rejected = response_to(&first, |_| ErrorCode::MESSAGE_TOO_LARGE);
+    producer.on_response(first.id, &rejected, 1);
     assert!(
         producer.next_request(&metadata, 20).is_none(),
-        "one is still on its way"
+        "the epoch bump waits for the in-flight batch"
     );
-    let gap = answer(&second, |_| ErrorCode::OUT_OF_ORDER_SEQUENCE_NUMBER);
+    let gap = response_to(&second, |_| ErrorCode::OUT_OF_ORDER_SEQUENCE_NUMBER);
     producer.on_response(second.id, &gap, 20);
-    let again = producer.next_request(&metadata, 20).unwrap();
-    let header = headers(&again)[0].1;
+    let retry = producer.next_request(&metadata, 20).unwrap();
+    let header = headers(&retry)[0].1;
     let identity = (header.producer_id, header.producer_epoch);
     assert_eq!((identity, header.base_sequence), ((100, 1), 0));
-    let told = outcomes(&mut producer);
-    assert_eq!(told.len(), 1);
+    let completed = outcomes(&mut producer);
+    assert_eq!(completed.len(), 1);
     assert!(matches!(
-        told[0].outcome,
-        Outcome::No(PublishFailure::Refused { .. })
+        completed[0].outcome,
+        Outcome::Failed(PublishFailure::Rejected { .. })
     ));
 }
 
-/// The broker refuses whatever holds the record "5", and takes batches only in the order of their sequences.
+/// The broker rejects any batch that contains the record "5" and enforces sequence order.
 #[test]
-fn a_refused_record_takes_no_other_with_it() {
+fn invalid_record_does_not_fail_other_records() {
     let codecs = [Codec::None, Codec::Zstd];
-    let known = if cfg!(feature = "compression") { 2 } else { 1 };
-    for codec in codecs.into_iter().take(known) {
+    let codec_count = if cfg!(feature = "compression") { 2 } else { 1 };
+    for codec in codecs.into_iter().take(codec_count) {
         let settings = ProducerSettings {
             linger_ms: 10,
             codec,
-            ..at_once()
+            ..no_linger()
         };
         let (mut producer, metadata) = (producer(settings), metadata());
         for value in [b"0", b"1", b"2", b"3", b"4", b"5", b"6", b"7", b"8"] {
-            let record = RecordToPublish {
+            let record = ProducerRecord {
                 partition: Some(0),
                 value: Some(value),
-                ..RecordToPublish::to("t")
+                ..ProducerRecord::to("t")
             };
             producer.publish(&record, u64::from(value[0]), 0).unwrap();
         }
@@ -367,9 +370,11 @@ fn a_refused_record_takes_no_other_with_it() {
                 expected = (header.producer_epoch, 0);
             }
             assert_eq!((header.producer_epoch, header.base_sequence), expected);
-            let body = corelog_batch::open(&batch, 10_000).unwrap();
+            let body = corelog_batch::decompress(&batch, 10_000).unwrap();
             let records = corelog_batch::record_refs(&header, &body);
-            let values: Vec<u8> = records.map(|one| one.unwrap().value.unwrap()[0]).collect();
+            let values: Vec<u8> = records
+                .map(|entry| entry.unwrap().value.unwrap()[0])
+                .collect();
             let code = if values.contains(&b'5') {
                 ErrorCode::INVALID_TIMESTAMP
             } else {
@@ -377,31 +382,31 @@ fn a_refused_record_takes_no_other_with_it() {
                 stored.extend(values);
                 ErrorCode::NONE
             };
-            producer.on_response(send.id, &answer(&send, |_| code), 10);
+            producer.on_response(send.id, &response_to(&send, |_| code), 10);
         }
         assert_eq!(stored, b"01234678", "{codec}");
-        let told = outcomes(&mut producer);
-        let refused = told.iter().flat_map(BatchOutcome::records);
-        let refused: Vec<u64> = refused
-            .filter(|one| one.result.is_err())
-            .map(|one| one.tag)
+        let completed = outcomes(&mut producer);
+        let rejected = completed.iter().flat_map(BatchOutcome::records);
+        let rejected: Vec<u64> = rejected
+            .filter(|entry| entry.result.is_err())
+            .map(|entry| entry.tag)
             .collect();
-        assert_eq!(refused, [u64::from(b'5')], "{codec}");
+        assert_eq!(rejected, [u64::from(b'5')], "{codec}");
         assert_eq!(producer.buffered_bytes(), 0);
     }
 }
 
-/// What one partition lost is no reason to doubt the others.
+/// A sequence gap in one partition must not fail unconfirmed batches of other partitions.
 #[test]
-fn one_partition_starts_over_alone() {
-    let (mut producer, metadata) = (producer(at_once()), metadata());
+fn epoch_bump_affects_only_one_partition() {
+    let (mut producer, metadata) = (producer(no_linger()), metadata());
     publish_to(&mut producer, 0, 0);
     publish_to(&mut producer, 1, 0);
-    let refused = producer.next_request(&metadata, 0).unwrap();
+    let rejected = producer.next_request(&metadata, 0).unwrap();
     let lost = producer.next_request(&metadata, 0).unwrap();
     producer.on_response(
-        refused.id,
-        &answer(&refused, |_| ErrorCode::MESSAGE_TOO_LARGE),
+        rejected.id,
+        &response_to(&rejected, |_| ErrorCode::MESSAGE_TOO_LARGE),
         0,
     );
     producer.on_send_failed(lost.id, true, 0);
@@ -413,12 +418,16 @@ fn one_partition_starts_over_alone() {
         }
     }
     assert_eq!(epochs, BTreeMap::from([(0, 1), (1, 0)]));
-    assert_eq!(outcomes(&mut producer).len(), 1, "the refused one alone");
+    assert_eq!(
+        outcomes(&mut producer).len(),
+        1,
+        "only the rejected batch completes"
+    );
 }
 
 #[test]
-fn another_producer_id_is_asked_for_when_the_epochs_are_used_up() {
-    let (mut producer, metadata) = (ProducerCore::new(at_once(), SEED), metadata());
+fn epoch_exhaustion_requests_new_producer_id() {
+    let (mut producer, metadata) = (ProducerCore::new(no_linger(), SEED), metadata());
     producer.set_topic("t", NonZeroU32::new(PARTITIONS).unwrap());
     producer.producer_id_request().unwrap();
     producer.on_producer_id(Ok((100, i16::MAX)));
@@ -426,7 +435,7 @@ fn another_producer_id_is_asked_for_when_the_epochs_are_used_up() {
     let first = producer.next_request(&metadata, 0).unwrap();
     producer.on_response(
         first.id,
-        &answer(&first, |_| ErrorCode::MESSAGE_TOO_LARGE),
+        &response_to(&first, |_| ErrorCode::MESSAGE_TOO_LARGE),
         0,
     );
     publish_to(&mut producer, 0, 0);
@@ -439,132 +448,133 @@ fn another_producer_id_is_asked_for_when_the_epochs_are_used_up() {
 }
 
 #[test]
-fn a_batch_that_may_be_stored_is_never_sent_in_another_epoch() {
-    let (mut producer, metadata) = (producer(at_once()), metadata());
+fn unconfirmed_batch_is_not_resent_in_new_epoch() {
+    let (mut producer, metadata) = (producer(no_linger()), metadata());
     publish_to(&mut producer, 0, 0);
     let lost = producer.next_request(&metadata, 0).unwrap();
     producer.on_send_failed(lost.id, true, 0);
-    let again = producer.next_request(&metadata, 10).unwrap();
-    let forgotten = answer(&again, |_| ErrorCode::UNKNOWN_PRODUCER_ID);
-    producer.on_response(again.id, &forgotten, 10);
+    let retry = producer.next_request(&metadata, 10).unwrap();
+    let unknown_producer = response_to(&retry, |_| ErrorCode::UNKNOWN_PRODUCER_ID);
+    producer.on_response(retry.id, &unknown_producer, 10);
     assert!(producer.next_request(&metadata, 1_000).is_none());
-    let told = outcomes(&mut producer);
+    let completed = outcomes(&mut producer);
     let expected = Outcome::Unknown(PublishFailure::ProducerStateLost);
-    assert_eq!(told[0].outcome, expected);
+    assert_eq!(completed[0].outcome, expected);
 }
 
 #[test]
-fn the_delivery_timeout_says_no_or_unknown_by_what_was_sent() {
+fn expired_batch_is_unknown_if_sent_and_failed_otherwise() {
     let settings = ProducerSettings {
         delivery_timeout_ms: 100,
-        ..at_once()
+        ..no_linger()
     };
     let (mut producer, metadata) = (producer(settings), metadata());
     publish_to(&mut producer, 0, 0);
     let lost = producer.next_request(&metadata, 0).unwrap();
     producer.on_send_failed(lost.id, true, 95);
-    // Never sent: its partition's leader is gone.
+    // This record is never sent, because its partition has no leader.
     publish_to(&mut producer, 1, 0);
     assert!(producer.next_request(&Metadata::default(), 100).is_none());
-    let told = outcomes(&mut producer);
-    let of = |partition: i32| {
-        let found = told.iter().find(|one| one.partition == partition);
+    let completed = outcomes(&mut producer);
+    let outcome_of = |partition: i32| {
+        let found = completed.iter().find(|entry| entry.partition == partition);
         &found.unwrap().outcome
     };
     assert!(matches!(
-        of(0),
+        outcome_of(0),
         Outcome::Unknown(PublishFailure::TimedOut { .. })
     ));
     assert!(matches!(
-        of(1),
-        Outcome::No(PublishFailure::TimedOut { .. })
+        outcome_of(1),
+        Outcome::Failed(PublishFailure::TimedOut { .. })
     ));
-    assert!(producer.is_settled());
+    assert!(producer.is_drained());
 }
 
 #[test]
-fn a_fenced_producer_ends_and_takes_no_more() {
-    let (mut producer, metadata) = (producer(at_once()), metadata());
+fn fenced_producer_rejects_records() {
+    let (mut producer, metadata) = (producer(no_linger()), metadata());
     publish_to(&mut producer, 0, 0);
     let send = producer.next_request(&metadata, 0).unwrap();
-    producer.on_response(send.id, &answer(&send, |_| ErrorCode::PRODUCER_FENCED), 1);
+    producer.on_response(
+        send.id,
+        &response_to(&send, |_| ErrorCode::PRODUCER_FENCED),
+        1,
+    );
     assert_eq!(outcomes(&mut producer).len(), 1);
-    let record = RecordToPublish {
+    let record = ProducerRecord {
         value: None,
         timestamp_ms: 1,
-        ..RecordToPublish::to("t")
+        ..ProducerRecord::to("t")
     };
-    assert_eq!(producer.publish(&record, 0, 2), Err(PublishRefusal::Ended));
+    assert_eq!(producer.publish(&record, 0, 2), Err(EnqueueError::Closed));
 }
 
 #[test]
-fn a_full_buffer_refuses_and_has_room_after_an_outcome() {
+fn full_buffer_rejects_records_until_batch_completes() {
     let settings = ProducerSettings {
         buffered_bytes_max: 400,
-        ..at_once()
+        ..no_linger()
     };
     let (mut producer, metadata) = (producer(settings), metadata());
     let value = [0_u8; 250];
-    let record = RecordToPublish {
+    let record = ProducerRecord {
         partition: Some(0),
         value: Some(&value),
-        ..RecordToPublish::to("t")
+        ..ProducerRecord::to("t")
     };
     producer.publish(&record, 0, 0).unwrap();
     assert_eq!(
         producer.publish(&record, 0, 0),
-        Err(PublishRefusal::Full {
+        Err(EnqueueError::BufferFull {
             buffered_bytes_max: 400
         })
     );
     let send = producer.next_request(&metadata, 0).unwrap();
-    producer.on_response(send.id, &answer(&send, |_| ErrorCode::NONE), 1);
+    producer.on_response(send.id, &response_to(&send, |_| ErrorCode::NONE), 1);
     producer.publish(&record, 0, 1).unwrap();
 }
 
 #[test]
-fn records_that_can_never_be_taken_are_refused_by_name() {
+fn invalid_records_return_specific_errors() {
     let mut producer = producer(ProducerSettings {
         batch_bytes_max: 100,
-        ..at_once()
+        ..no_linger()
     });
     let value = vec![0_u8; 32 << 20];
-    let record = RecordToPublish {
+    let record = ProducerRecord {
         partition: Some(9),
         value: Some(&value),
-        ..RecordToPublish::to("t")
+        ..ProducerRecord::to("t")
     };
-    let refused = |record: &RecordToPublish<'_>, producer: &mut ProducerCore| {
+    let rejected = |record: &ProducerRecord<'_>, producer: &mut ProducerCore| {
         producer.publish(record, 0, 0).unwrap_err()
     };
     assert!(matches!(
-        refused(&record, &mut producer),
-        PublishRefusal::PartitionUnknown { partition: 9, .. }
+        rejected(&record, &mut producer),
+        EnqueueError::UnknownPartition { partition: 9, .. }
     ));
-    let record = RecordToPublish {
+    let record = ProducerRecord {
         partition: Some(0),
         ..record
     };
     assert!(matches!(
-        refused(&record, &mut producer),
-        PublishRefusal::TooLarge { .. }
+        rejected(&record, &mut producer),
+        EnqueueError::TooLarge { .. }
     ));
-    let record = RecordToPublish {
+    let record = ProducerRecord {
         topic: "other",
         ..record
     };
-    assert_eq!(
-        refused(&record, &mut producer),
-        PublishRefusal::TopicUnknown
-    );
+    assert_eq!(rejected(&record, &mut producer), EnqueueError::UnknownTopic);
     let name = "t".repeat(40_000);
-    let record = RecordToPublish {
+    let record = ProducerRecord {
         topic: &name,
         ..record
     };
     assert_eq!(
-        refused(&record, &mut producer),
-        PublishRefusal::TopicName { name_bytes: 40_000 },
-        "a name that no request can carry is not looked up"
+        rejected(&record, &mut producer),
+        EnqueueError::InvalidTopicName { name_bytes: 40_000 },
+        "an oversized topic name must not trigger a lookup"
     );
 }

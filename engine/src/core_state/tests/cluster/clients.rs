@@ -1,4 +1,4 @@
-//! What clients ask of the brokers.
+//! Client requests for the test cluster.
 
 use std::string::{String, ToString};
 
@@ -6,13 +6,13 @@ use bytes::Bytes;
 use corelog_batch::{BatchBuilder, BatchOptions};
 
 use super::{Cluster, orders};
+use crate::batch_validation::VerifiedBatches;
 use crate::effect::Event;
-use crate::identity::{Offset, PartitionId};
-use crate::publish::VerifiedBatches;
+use crate::ids::{Offset, PartitionId};
 use crate::rejection::Rejection;
 use crate::request::{
-    Answer, Fetch, FetchPartition, FetchRefusal, Fetched, FindOffset, OffsetQuery, Publish,
-    Published, Request, RequestId, Response,
+    Fetch, FetchPartition, FetchRejection, Fetched, FindOffset, OffsetQuery, Publish, Published,
+    Request, RequestId, RequestResult, Response,
 };
 use crate::time::Monotonic;
 
@@ -24,23 +24,23 @@ impl Cluster {
         id
     }
 
-    pub fn answer(&mut self, broker: u32, id: RequestId) -> Option<Answer> {
-        self.nodes.get_mut(&broker).unwrap().answers.remove(&id)
+    pub fn take_response(&mut self, broker: u32, id: RequestId) -> Option<RequestResult> {
+        self.nodes.get_mut(&broker).unwrap().responses.remove(&id)
     }
 
-    pub fn ask(&mut self, broker: u32, request: Request) -> Answer {
+    pub fn call(&mut self, broker: u32, request: Request) -> RequestResult {
         let id = self.send(broker, request);
         self.run();
-        self.answer(broker, id).unwrap()
+        self.take_response(broker, id).unwrap()
     }
 
-    /// One record of producer 7, epoch 0, on its way.
+    /// Sends one record as producer 7, epoch 0, without waiting for the response.
     pub fn send_publish(&mut self, broker: u32, to: PartitionId, sequence: i32) -> RequestId {
         self.send(broker, publish(to, sequence))
     }
 
     pub fn publish(&mut self, broker: u32, sequence: i32) -> Result<Published, Rejection> {
-        match self.ask(broker, publish(orders(), sequence))? {
+        match self.call(broker, publish(orders(), sequence))? {
             Response::Published(published) => Ok(published),
             other => panic!("{other:?}"),
         }
@@ -51,69 +51,73 @@ impl Cluster {
         broker: u32,
         id: RequestId,
     ) -> Option<Result<Published, Rejection>> {
-        let answer = self.answer(broker, id)?;
-        Some(answer.map(|response| match response {
+        let response = self.take_response(broker, id)?;
+        Some(response.map(|response| match response {
             Response::Published(published) => published,
             other => panic!("{other:?}"),
         }))
     }
 
-    /// What a consumer gets from `offset` on.
-    pub fn fetch(&mut self, broker: u32, offset: u64) -> Result<Fetched, FetchRefusal> {
+    /// Fetches from `offset` and waits for the response.
+    pub fn fetch(&mut self, broker: u32, offset: u64) -> Result<Fetched, FetchRejection> {
         let id = self.send_fetch(broker, offset, None);
         self.run();
-        Self::fetched(self.answer(broker, id).unwrap())
+        Self::fetched(self.take_response(broker, id).unwrap())
     }
 
-    /// As [`Cluster::fetch`], for a consumer that stands in the zone of broker `near`.
-    pub fn fetch_near(
+    /// Like [`Cluster::fetch`], for a consumer in `zone`. Each broker's zone is its ID.
+    pub fn fetch_from_zone(
         &mut self,
         broker: u32,
-        near: u32,
+        zone: u32,
         offset: u64,
-    ) -> Result<Fetched, FetchRefusal> {
-        let id = self.send_fetch(broker, offset, Some(near.to_string()));
+    ) -> Result<Fetched, FetchRejection> {
+        let id = self.send_fetch(broker, offset, Some(zone.to_string()));
         self.run();
-        Self::fetched(self.answer(broker, id).unwrap())
+        Self::fetched(self.take_response(broker, id).unwrap())
     }
 
-    /// Begins to wait for what comes at `offset`, for a consumer in the zone of that broker; it has no end by itself.
-    pub fn wait_near(&mut self, broker: u32, offset: u64) -> RequestId {
+    /// Sends a fetch without a deadline for a consumer in the broker's zone.
+    pub fn long_poll_in_zone(&mut self, broker: u32, offset: u64) -> RequestId {
         let zone = Some(broker.to_string());
         self.send(broker, fetch(offset, zone, Monotonic(u64::MAX)))
     }
 
-    /// As [`Cluster::fetch`], if it needs no disk.
-    pub fn try_fetch(&mut self, broker: u32, offset: u64) -> Option<Result<Fetched, FetchRefusal>> {
+    /// Like [`Cluster::fetch`], but returns `None` if the fetch needs a disk read.
+    pub fn try_fetch(
+        &mut self,
+        broker: u32,
+        offset: u64,
+    ) -> Option<Result<Fetched, FetchRejection>> {
         let id = self.send_fetch(broker, offset, None);
-        self.answer(broker, id).map(Self::fetched)
+        self.take_response(broker, id).map(Self::fetched)
     }
 
-    fn fetched(answer: Answer) -> Result<Fetched, FetchRefusal> {
-        match answer.unwrap() {
+    fn fetched(response: RequestResult) -> Result<Fetched, FetchRejection> {
+        match response.unwrap() {
             Response::Fetched(mut parts) => parts.remove(0).result,
             other => panic!("{other:?}"),
         }
     }
 
-    fn send_fetch(&mut self, broker: u32, offset: u64, reader_zone: Option<String>) -> RequestId {
-        self.send(broker, fetch(offset, reader_zone, Monotonic(0)))
+    fn send_fetch(&mut self, broker: u32, offset: u64, client_zone: Option<String>) -> RequestId {
+        self.send(broker, fetch(offset, client_zone, Monotonic(0)))
     }
 
-    pub fn latest(&mut self, broker: u32) -> Result<Offset, Rejection> {
-        let find = Request::FindOffset(FindOffset {
+    pub fn latest_offset(&mut self, broker: u32) -> Result<Offset, Rejection> {
+        let request = Request::FindOffset(FindOffset {
             partition: orders(),
-            by: OffsetQuery::Latest,
+            query: OffsetQuery::Latest,
             leader_epoch: None,
         });
-        match self.ask(broker, find)? {
+        match self.call(broker, request)? {
             Response::OffsetFound(found) => Ok(found.offset.unwrap()),
             other => panic!("{other:?}"),
         }
     }
 }
 
-fn fetch(offset: u64, reader_zone: Option<String>, wait_until: Monotonic) -> Request {
+fn fetch(offset: u64, client_zone: Option<String>, wait_until: Monotonic) -> Request {
     Request::Fetch(Fetch {
         partitions: std::vec![FetchPartition {
             partition: orders(),
@@ -125,7 +129,7 @@ fn fetch(offset: u64, reader_zone: Option<String>, wait_until: Monotonic) -> Req
         bytes_min: 0,
         bytes_max: 1 << 20,
         wait_until,
-        reader_zone,
+        client_zone,
     })
 }
 
@@ -133,7 +137,7 @@ pub fn publish(to: PartitionId, sequence: i32) -> Request {
     publish_as(7, to, sequence)
 }
 
-/// One record of that producer.
+/// A publish request with one record from the given producer.
 pub fn publish_as(producer_id: i64, to: PartitionId, sequence: i32) -> Request {
     let mut builder = BatchBuilder::new(BatchOptions {
         producer_id,
@@ -148,10 +152,10 @@ pub fn publish_as(producer_id: i64, to: PartitionId, sequence: i32) -> Request {
     let batch: Bytes = builder.build().unwrap().freeze();
     Request::Publish(Publish {
         partition: to,
-        batches: VerifiedBatches::own(batch),
+        batches: VerifiedBatches::from_internal(batch),
         leader_epoch: None,
         deadline: Monotonic(u64::MAX),
-        follows_refused: false,
+        follows_rejected: false,
         ignores_min_insync: false,
     })
 }

@@ -1,4 +1,4 @@
-//! The cluster in words.
+//! Diagnostic output for the test cluster.
 
 use std::string::String;
 use std::vec::Vec;
@@ -7,16 +7,16 @@ use super::{Cluster, orders};
 use crate::replication::ReplicaReport;
 
 impl Cluster {
-    /// How everything stands, for a test that fails.
-    pub fn state(&self) -> String {
+    /// Formats the cluster state for a failure message.
+    pub fn dump_state(&self) -> String {
         let partition = self.image.partition(orders()).unwrap();
         let mut state = std::format!("{partition:#?}\npromises {:?}", self.promises(orders()));
-        for (broker, log_id, report) in &self.told {
-            if matches!(report, ReplicaReport::Forgot { .. }) {
+        for (broker, log_id, report) in &self.controller_reports {
+            if matches!(report, ReplicaReport::LogLost { .. }) {
                 state += &std::format!("\nbroker {broker}, log {log_id}: {report:?}");
             }
         }
-        for (broker, report) in self.reports_of_stopped() {
+        for (broker, report) in self.log_failure_reports() {
             state += &std::format!("\nbroker {broker}: {report:?}");
         }
         for broker in self.nodes.keys() {
@@ -37,8 +37,8 @@ impl Cluster {
                     .collect::<Vec<_>>(),
                 log.promised(),
                 log.durable_promise(),
-                replica.promising(),
-                replica.watermark(),
+                replica.election_epoch(),
+                replica.high_watermark(),
                 replica.role()
             );
         }

@@ -74,17 +74,17 @@ func (franz) Probe(brokers []string, topic string, partitions int32) error {
 		if err := client.ProduceSync(context.Background(), records...).FirstErr(); err != nil {
 			return err
 		}
-		line.Say("answer", nil)
+		line.Emit("answer", nil)
 		time.Sleep(10 * time.Millisecond)
 	}
 }
 
-// assignment is told whenever it changes: members keep what stays theirs.
+// assignment tracks the full partition set, because cooperative rebalancing reports only changes.
 type assignment map[int32]bool
 
-func (assigned assignment) change(partitions []int32, isOurs bool) {
+func (assigned assignment) change(partitions []int32, isAssigned bool) {
 	for _, partition := range partitions {
-		if isOurs {
+		if isAssigned {
 			assigned[partition] = true
 		} else {
 			delete(assigned, partition)
@@ -94,7 +94,7 @@ func (assigned assignment) change(partitions []int32, isOurs bool) {
 	for partition := range assigned {
 		all = append(all, partition)
 	}
-	line.Say("assigned", all)
+	line.Emit("assigned", all)
 }
 
 func (franz) Consume(brokers []string, topic, group string, fromMs int64, ended <-chan struct{}) error {
@@ -106,14 +106,14 @@ func (franz) Consume(brokers []string, topic, group string, fromMs int64, ended 
 		kgo.SeedBrokers(brokers...),
 		kgo.ConsumeTopics(topic),
 		kgo.ConsumeResetOffset(start),
-		// Partitions that a member is given wait until the fetch that runs ends.
+		// Newly assigned partitions are not fetched until the in-flight fetch completes.
 		kgo.FetchMaxWait(500 * time.Millisecond),
 	}
 	if group != "" {
 		assigned := assignment{}
-		changed := func(isOurs bool) func(context.Context, *kgo.Client, map[string][]int32) {
+		changed := func(isAssigned bool) func(context.Context, *kgo.Client, map[string][]int32) {
 			return func(_ context.Context, _ *kgo.Client, partitions map[string][]int32) {
-				assigned.change(partitions[topic], isOurs)
+				assigned.change(partitions[topic], isAssigned)
 			}
 		}
 		options = append(options,
@@ -145,16 +145,16 @@ func (franz) Consume(brokers []string, topic, group string, fromMs int64, ended 
 		if err := fetches.Err(); err != nil {
 			return err
 		}
-		told := [][]any{}
+		rows := [][]any{}
 		fetches.EachRecord(func(record *kgo.Record) {
 			headers := map[string]string{}
 			for _, header := range record.Headers {
 				headers[header.Key] = string(header.Value)
 			}
-			told = append(told, line.Told(record.Partition, record.Offset, record.Timestamp, record.Key, record.Value, headers))
+			rows = append(rows, line.FormatRecord(record.Partition, record.Offset, record.Timestamp, record.Key, record.Value, headers))
 		})
-		if len(told) > 0 {
-			line.Say("records", told)
+		if len(rows) > 0 {
+			line.Emit("records", rows)
 		}
 		if group != "" {
 			if err := client.CommitUncommittedOffsets(context.Background()); err != nil {
@@ -166,9 +166,9 @@ func (franz) Consume(brokers []string, topic, group string, fromMs int64, ended 
 }
 
 func code(err error) int {
-	var refused *kerr.Error
-	if errors.As(err, &refused) {
-		return int(refused.Code)
+	var brokerError *kerr.Error
+	if errors.As(err, &brokerError) {
+		return int(brokerError.Code)
 	}
 	return 0
 }
@@ -178,22 +178,22 @@ func (franz) Admin(brokers []string) (map[string]line.Call, func(error) int, err
 	if err != nil {
 		return nil, nil, err
 	}
-	now := context.Background()
+	ctx := context.Background()
 	return map[string]line.Call{
 		"create": func(words []string) (any, error) {
-			_, err := client.CreateTopic(now, int32(line.Number(words[1])), -1, line.Configs(words[2:]), words[0])
+			_, err := client.CreateTopic(ctx, int32(line.Number(words[1])), -1, line.Configs(words[2:]), words[0])
 			return nil, err
 		},
 		"delete": func(words []string) (any, error) {
-			_, err := client.DeleteTopic(now, words[0])
+			_, err := client.DeleteTopic(ctx, words[0])
 			return nil, err
 		},
 		"groups": func([]string) (any, error) {
-			listed, err := client.ListGroups(now)
+			listed, err := client.ListGroups(ctx)
 			return listed.Groups(), err
 		},
 		"describe-group": func(words []string) (any, error) {
-			described, err := client.DescribeGroups(now, words[0])
+			described, err := client.DescribeGroups(ctx, words[0])
 			if err != nil {
 				return nil, err
 			}
@@ -204,19 +204,19 @@ func (franz) Admin(brokers []string) (map[string]line.Call, func(error) int, err
 			return len(group.Members), nil
 		},
 		"delete-group": func(words []string) (any, error) {
-			_, err := client.DeleteGroup(now, words[0])
+			_, err := client.DeleteGroup(ctx, words[0])
 			return nil, err
 		},
 		"offsets": func(words []string) (any, error) {
-			listed, err := client.ListOffsetsAfterMilli(now, line.Number(words[1]), words[0])
+			listed, err := client.ListOffsetsAfterMilli(ctx, line.Number(words[1]), words[0])
 			if err != nil {
 				return nil, err
 			}
 			offsets := make([]any, len(listed[words[0]]))
-			for partition, found := range listed[words[0]] {
-				// It puts the end where no record is that young, without a time.
-				if found.Timestamp >= 0 {
-					offsets[partition] = found.Offset
+			for partition, result := range listed[words[0]] {
+				// If no record is at or after the timestamp, kadm returns the end offset without a timestamp.
+				if result.Timestamp >= 0 {
+					offsets[partition] = result.Offset
 				}
 			}
 			return offsets, listed.Error()
@@ -225,14 +225,14 @@ func (franz) Admin(brokers []string) (map[string]line.Call, func(error) int, err
 			before := kadm.Offsets{}
 			partition := int32(line.Number(words[1]))
 			before.AddOffset(words[0], partition, line.Number(words[2]), -1)
-			deleted, err := client.DeleteRecords(now, before)
+			deleted, err := client.DeleteRecords(ctx, before)
 			if err != nil {
 				return nil, err
 			}
 			return deleted[words[0]][partition].LowWatermark, deleted.Error()
 		},
 		"add-partitions": func(words []string) (any, error) {
-			added, err := client.UpdatePartitions(now, int(line.Number(words[1])), words[0])
+			added, err := client.UpdatePartitions(ctx, int(line.Number(words[1])), words[0])
 			if err != nil {
 				return nil, err
 			}
@@ -243,7 +243,7 @@ func (franz) Admin(brokers []string) (map[string]line.Call, func(error) int, err
 			for name, value := range line.Configs(words[1:]) {
 				changes = append(changes, kadm.AlterConfig{Op: kadm.SetConfig, Name: name, Value: value})
 			}
-			altered, err := client.AlterTopicConfigs(now, changes, words[0])
+			altered, err := client.AlterTopicConfigs(ctx, changes, words[0])
 			if err != nil {
 				return nil, err
 			}
@@ -257,10 +257,10 @@ func (franz) Admin(brokers []string) (map[string]line.Call, func(error) int, err
 			}
 			defer producer.Close()
 			sent := &kgo.Record{Topic: words[0], Value: make([]byte, line.Number(words[1]))}
-			return nil, producer.ProduceSync(now, sent).FirstErr()
+			return nil, producer.ProduceSync(ctx, sent).FirstErr()
 		},
 		"config": func(words []string) (any, error) {
-			described, err := client.DescribeTopicConfigs(now, words[0])
+			described, err := client.DescribeTopicConfigs(ctx, words[0])
 			if err != nil {
 				return nil, err
 			}

@@ -1,4 +1,4 @@
-// Package line is the one command line of all clients, for those in Go; docs/KAFKA.md tells what it says.
+// Package line implements the shared command-line interface of the test drivers for Go clients. See docs/KAFKA.md.
 package line
 
 import (
@@ -12,19 +12,19 @@ import (
 	"time"
 )
 
-// Record is what a producer sends. A deleted one has no value.
+// Record is a record to produce. A tombstone has a nil Value.
 type Record struct {
 	Key   string
 	Value []byte
 }
 
-// Client is one library.
+// Client adapts a Kafka client library.
 type Client interface {
-	// Produce sends records as idempotent batches and comes back once they are acknowledged.
+	// Produce sends records as idempotent batches and returns once they are acknowledged.
 	Produce(brokers []string, topic, codec string, records []Record, pause time.Duration) error
-	// Consume tells everything from that time on, until ended is closed. Without a group it reads all partitions.
+	// Consume prints records from timestamp fromMs until ended is closed. Without a group it reads all partitions.
 	Consume(brokers []string, topic, group string, fromMs int64, ended <-chan struct{}) error
-	// Admin has the calls by name; code tells the code on the wire of a refusal, and 0 of anything else.
+	// Admin returns the admin commands by name, and a function that maps an error to its Kafka error code, or 0.
 	Admin(brokers []string) (calls map[string]Call, code func(error) int, err error)
 }
 
@@ -34,20 +34,20 @@ type Prober interface {
 	Probe(brokers []string, topic string, partitions int32) error
 }
 
-// Call is one call of an admin.
+// Call is an admin command.
 type Call func(words []string) (any, error)
 
-// Say tells one answer.
-func Say(name string, answer any) {
-	text, err := json.Marshal(map[string]any{name: answer})
+// Emit prints one response as a JSON line.
+func Emit(name string, response any) {
+	text, err := json.Marshal(map[string]any{name: response})
 	if err != nil {
 		panic(err)
 	}
 	fmt.Println(string(text))
 }
 
-// Told is a record as it is told.
-func Told(partition int32, offset int64, at time.Time, key, value []byte, headers map[string]string) []any {
+// FormatRecord converts a record to its output format.
+func FormatRecord(partition int32, offset int64, at time.Time, key, value []byte, headers map[string]string) []any {
 	var text any
 	if value != nil {
 		text = string(value)
@@ -55,7 +55,7 @@ func Told(partition int32, offset int64, at time.Time, key, value []byte, header
 	return []any{partition, offset, at.UnixMilli(), string(key), text, headers}
 }
 
-// Configs are words like name=value.
+// Configs parses name=value arguments.
 func Configs(words []string) map[string]*string {
 	configs := map[string]*string{}
 	for _, word := range words {
@@ -65,7 +65,7 @@ func Configs(words []string) map[string]*string {
 	return configs
 }
 
-// Number is a word as a number.
+// Number parses a decimal integer and panics if it is invalid.
 func Number(word string) int64 {
 	number, err := strconv.ParseInt(word, 10, 64)
 	if err != nil {
@@ -74,17 +74,17 @@ func Number(word string) int64 {
 	return number
 }
 
-// records are keys and values, and at last one that is deleted.
+// records returns count records followed by a tombstone.
 func records(prefix, codec string, count int64) []Record {
-	made := make([]Record, 0, count+1)
+	result := make([]Record, 0, count+1)
 	for number := range count {
 		value := fmt.Sprintf("%s %s %d %s", prefix, codec, number, strings.Repeat("x", 100))
-		made = append(made, Record{fmt.Sprintf("%s-%d", prefix, number%10), []byte(value)})
+		result = append(result, Record{fmt.Sprintf("%s-%d", prefix, number%10), []byte(value)})
 	}
-	return append(made, Record{prefix + "-" + codec, nil})
+	return append(result, Record{prefix + "-" + codec, nil})
 }
 
-// Run does what the command line says.
+// Run executes the command given in os.Args.
 func Run(client Client) {
 	if err := run(client, os.Args[1], strings.Split(os.Args[2], ","), os.Args[3:]); err != nil {
 		fmt.Fprintln(os.Stderr, err)
@@ -101,7 +101,7 @@ func run(client Client, command string, brokers, words []string) error {
 				return err
 			}
 		}
-		Say("answer", nil)
+		Emit("answer", nil)
 		return nil
 	case "consume":
 		ended := make(chan struct{})
@@ -121,7 +121,7 @@ func run(client Client, command string, brokers, words []string) error {
 	case "admin":
 		return administer(client, brokers)
 	}
-	return fmt.Errorf("no command %s", command)
+	return fmt.Errorf("unknown command %s", command)
 }
 
 func administer(client Client, brokers []string) error {
@@ -132,14 +132,14 @@ func administer(client Client, brokers []string) error {
 	lines := bufio.NewScanner(os.Stdin)
 	for lines.Scan() {
 		words := strings.Fields(lines.Text())
-		answer, err := calls[words[0]](words[1:])
+		response, err := calls[words[0]](words[1:])
 		switch {
 		case err == nil:
-			Say("answer", answer)
+			Emit("answer", response)
 		case code(err) == 0:
 			return err
 		default:
-			Say("error", code(err))
+			Emit("error", code(err))
 		}
 	}
 	return lines.Err()

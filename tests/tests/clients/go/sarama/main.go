@@ -61,12 +61,12 @@ func (client) Produce(brokers []string, topic, codec string, records []line.Reco
 	return producer.Close()
 }
 
-func told(message *sarama.ConsumerMessage) []any {
+func formatMessage(message *sarama.ConsumerMessage) []any {
 	headers := map[string]string{}
 	for _, header := range message.Headers {
 		headers[string(header.Key)] = string(header.Value)
 	}
-	return line.Told(message.Partition, message.Offset, message.Timestamp, message.Key, message.Value, headers)
+	return line.FormatRecord(message.Partition, message.Offset, message.Timestamp, message.Key, message.Value, headers)
 }
 
 func (client) Consume(brokers []string, topic, group string, fromMs int64, ended <-chan struct{}) error {
@@ -93,22 +93,22 @@ func (client) Consume(brokers []string, topic, group string, fromMs int64, ended
 	for _, partition := range partitions {
 		start := sarama.OffsetOldest
 		if fromMs > 0 {
-			// Where no record is that young, this is what it calls the newest.
+			// GetOffset returns OffsetNewest if no record is at or after the timestamp.
 			if start, err = connected.GetOffset(topic, partition, fromMs); err != nil {
 				return err
 			}
 		}
-		one, err := consumer.ConsumePartition(topic, partition, start)
+		reader, err := consumer.ConsumePartition(topic, partition, start)
 		if err != nil {
 			return err
 		}
 		go func() {
-			for message := range one.Messages() {
+			for message := range reader.Messages() {
 				messages <- message
 			}
 		}()
 		go func() {
-			for failed := range one.Errors() {
+			for failed := range reader.Errors() {
 				failures <- failed
 			}
 		}()
@@ -116,7 +116,7 @@ func (client) Consume(brokers []string, topic, group string, fromMs int64, ended
 	for {
 		select {
 		case message := <-messages:
-			line.Say("records", [][]any{told(message)})
+			line.Emit("records", [][]any{formatMessage(message)})
 		case failed := <-failures:
 			return failed
 		case <-ended:
@@ -125,33 +125,33 @@ func (client) Consume(brokers []string, topic, group string, fromMs int64, ended
 	}
 }
 
-// member tells what it reads; its claims are read side by side.
+// member prints the records it consumes. Its claims are consumed concurrently.
 type member struct {
 	topic string
 	lock  sync.Mutex
 }
 
-func (one *member) Setup(session sarama.ConsumerGroupSession) error {
-	line.Say("assigned", append([]int32{}, session.Claims()[one.topic]...))
+func (reader *member) Setup(session sarama.ConsumerGroupSession) error {
+	line.Emit("assigned", append([]int32{}, session.Claims()[reader.topic]...))
 	return nil
 }
 
-func (one *member) Cleanup(sarama.ConsumerGroupSession) error {
-	line.Say("assigned", []int32{})
+func (reader *member) Cleanup(sarama.ConsumerGroupSession) error {
+	line.Emit("assigned", []int32{})
 	return nil
 }
 
-func (one *member) ConsumeClaim(session sarama.ConsumerGroupSession, claim sarama.ConsumerGroupClaim) error {
+func (reader *member) ConsumeClaim(session sarama.ConsumerGroupSession, claim sarama.ConsumerGroupClaim) error {
 	for {
 		select {
 		case message, isOpen := <-claim.Messages():
 			if !isOpen {
 				return nil
 			}
-			one.lock.Lock()
-			line.Say("records", [][]any{told(message)})
+			reader.lock.Lock()
+			line.Emit("records", [][]any{formatMessage(message)})
 			session.MarkMessage(message, "")
-			one.lock.Unlock()
+			reader.lock.Unlock()
 		case <-session.Context().Done():
 			return nil
 		}
@@ -178,9 +178,9 @@ func consumeAsGroup(brokers []string, topic, group string, config *sarama.Config
 		}
 		stop()
 	}()
-	one := &member{topic: topic}
+	reader := &member{topic: topic}
 	for running.Err() == nil {
-		if err := members.Consume(running, []string{topic}, one); err != nil {
+		if err := members.Consume(running, []string{topic}, reader); err != nil {
 			return err
 		}
 	}
@@ -201,9 +201,9 @@ func code(err error) int {
 	if errors.As(err, &partition) {
 		return int(partition.Err)
 	}
-	var refused sarama.KError
-	if errors.As(err, &refused) {
-		return int(refused)
+	var brokerError sarama.KError
+	if errors.As(err, &brokerError) {
+		return int(brokerError)
 	}
 	return 0
 }
@@ -252,7 +252,7 @@ func (client) Admin(brokers []string) (map[string]line.Call, func(error) int, er
 		},
 		"delete-group": func(words []string) (any, error) { return nil, admin.DeleteConsumerGroup(words[0]) },
 		"offsets": func(words []string) (any, error) {
-			// It would not know of partitions that were added since.
+			// Cached metadata may lack recently added partitions.
 			if err := connected.RefreshMetadata(words[0]); err != nil {
 				return nil, err
 			}

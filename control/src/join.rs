@@ -1,0 +1,381 @@
+//! Joins the Raft group at startup and tracks its leader.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use corelog_engine::ids::{BrokerId, ClusterId, IncarnationId};
+use openraft::{BasicNode, Raft, RaftMetrics};
+use tokio::net::TcpListener;
+use tokio::sync::{mpsc, watch};
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::admission::Admission;
+use crate::discovery::AddressBook;
+use crate::error::ControlError;
+use crate::handshake::{ConnectionKind, Secret};
+use crate::members::Members;
+use crate::network::Network;
+use crate::proposer::LEADER_TIMEOUT;
+use crate::rpc::{Request, Response};
+use crate::rpc_client::{Identity, connect, handshake_error};
+use crate::server::Inbound;
+use crate::types::TypeConfig;
+
+/// Timeout of a join request, which includes the time for the leader to send its log.
+const JOIN_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Delay before retrying a peer that is unreachable or is not the leader.
+const RETRY_INTERVAL: Duration = Duration::from_millis(100);
+
+/// How long to wait for another process with the same broker id to exit.
+pub(crate) const DUPLICATE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Interval between log messages while startup waits for other brokers.
+const LOG_INTERVAL: Duration = Duration::from_secs(5);
+
+/// A leader that no quorum has acknowledged for this many milliseconds stops reporting itself as
+/// leader. By then the other voters have elected a successor if they can.
+const QUORUM_TIMEOUT_MS: u64 = 2_000;
+
+/// How long to retry binding an address that is in use, since the previous process may still be
+/// exiting.
+const BIND_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Network and membership options for the control plane of a clustered broker.
+#[derive(Clone, Debug)]
+pub struct PeerOptions {
+    /// The address to listen on.
+    pub listen: SocketAddr,
+    /// The `host:port` that other brokers connect to.
+    pub advertised: String,
+    /// The secret shared by all brokers of the cluster.
+    pub secret: Secret,
+    /// The cluster id.
+    pub cluster: ClusterId,
+    /// The incarnation id of this broker process.
+    pub incarnation: IncarnationId,
+    /// Addresses of the brokers to join through; empty for the first broker of a cluster. Also used
+    /// to find members whose addresses changed.
+    pub seeds: Vec<String>,
+    /// Maximum number of voters: one, three or five.
+    pub voters_max: usize,
+    /// Generates handshake nonces.
+    pub random_id: fn() -> [u8; 16],
+    /// Receives messages and disconnect events from other brokers.
+    pub inbound: mpsc::Sender<Inbound>,
+}
+
+impl PeerOptions {
+    pub(crate) fn identity(&self, broker: BrokerId) -> Identity {
+        Identity {
+            secret: self.secret.clone(),
+            cluster: self.cluster,
+            broker,
+            incarnation: self.incarnation,
+            random_id: self.random_id,
+            discovered: AddressBook::default(),
+        }
+    }
+}
+
+pub(crate) async fn listen(address: SocketAddr) -> Result<TcpListener, ControlError> {
+    let deadline = Instant::now() + BIND_TIMEOUT;
+    loop {
+        match TcpListener::bind(address).await {
+            Ok(listener) => return Ok(listener),
+            Err(error) if error.kind() == io::ErrorKind::AddrInUse && Instant::now() < deadline => {
+                sleep(RETRY_INTERVAL).await;
+            }
+            Err(error) => {
+                let message = format!("failed to listen for brokers on {address}: {error}");
+                return Err(ControlError::Unreachable(message));
+            }
+        }
+    }
+}
+
+/// Returns the cluster id of the brokers at `addresses`. Waits until that cluster has a quorum,
+/// because a cluster without one may be recovered under a new id.
+///
+/// # Errors
+/// [`ControlError::Unreachable`] if a handshake is rejected, which is not retriable.
+pub async fn discover_cluster_id(
+    addresses: &[String],
+    broker: BrokerId,
+    secret: &Secret,
+    random_id: fn() -> [u8; 16],
+) -> Result<ClusterId, ControlError> {
+    let identity = Identity {
+        secret: secret.clone(),
+        cluster: ClusterId::ZERO,
+        broker,
+        incarnation: IncarnationId::ZERO,
+        random_id,
+        discovered: AddressBook::default(),
+    };
+    let mut logged_at = Instant::now();
+    loop {
+        for address in addresses {
+            let connected = connect(address, &identity, ConnectionKind::Consensus);
+            match timeout(Duration::from_secs(2), connected).await {
+                Ok(Ok(peer)) => {
+                    let identity = Identity {
+                        cluster: peer.cluster,
+                        ..identity.clone()
+                    };
+                    if has_quorum(address, identity).await {
+                        return Ok(peer.cluster);
+                    }
+                }
+                Ok(Err(error)) if handshake_error(&error).is_some() => {
+                    return Err(ControlError::Unreachable(format!("{address}: {error}")));
+                }
+                Ok(Err(_)) | Err(_) => {}
+            }
+        }
+        if logged_at.elapsed() >= LOG_INTERVAL {
+            logged_at = Instant::now();
+            tracing::info!(
+                ?addresses,
+                "waiting for a broker of the cluster that has a quorum"
+            );
+        }
+        sleep(RETRY_INTERVAL).await;
+    }
+}
+
+/// Whether the broker at `address`, or its leader, can commit an empty entry.
+async fn has_quorum(address: &str, identity: Identity) -> bool {
+    let network = Network::new(Some(Arc::new(identity)), Arc::default());
+    let propose = |address: &str| {
+        let client = network.client(address, ConnectionKind::Consensus);
+        async {
+            client?
+                .call(&Request::Propose(Vec::new()), LEADER_TIMEOUT)
+                .await
+                .ok()
+        }
+    };
+    let response = match propose(address).await {
+        Some(Response::NotLeader(Some(leader))) => propose(&leader).await,
+        response => response,
+    };
+    matches!(response, Some(Response::Proposed { .. }))
+}
+
+/// The state that a starting broker needs to join the Raft group.
+pub(crate) struct JoiningMember<'a> {
+    pub(crate) raft: &'a Raft<TypeConfig>,
+    pub(crate) members: &'a Members,
+    pub(crate) network: &'a Network,
+    pub(crate) node: u64,
+    pub(crate) peers: &'a PeerOptions,
+    pub(crate) admission: &'a Admission,
+}
+
+impl JoiningMember<'_> {
+    /// Waits until this broker may take part in Raft. A broker with an empty store must wait until
+    /// no member has its id.
+    ///
+    /// # Errors
+    /// [`ControlError::RolledBack`] after the group has removed this member, whose store must then
+    /// be replaced; [`ControlError::DuplicateBrokerId`], [`ControlError::Stopped`].
+    pub(crate) async fn prepare(&self, is_new: bool) -> Result<(), ControlError> {
+        if !is_new {
+            let checked = self.admission.check().await;
+            if let Err(ControlError::RolledBack(proof)) = &checked {
+                tracing::error!(
+                    proof,
+                    "the data directory was rolled back; rebuilding it once the other voters have a majority"
+                );
+                self.leave().await?;
+            }
+            return checked;
+        }
+        if self.peers.seeds.is_empty() {
+            let own = BasicNode::new(&self.peers.advertised);
+            let first = BTreeMap::from([(self.node, own)]);
+            let initialized = self.raft.initialize(first).await;
+            initialized.map_err(|error| ControlError::Stopped(error.to_string()))?;
+        } else {
+            self.leave().await?;
+        }
+        self.admission.admit_new().await
+    }
+
+    async fn leave(&self) -> Result<(), ControlError> {
+        let broker = u32::try_from(self.node).unwrap_or(u32::MAX);
+        self.call_leader(&Request::Leave { broker }, |response| {
+            matches!(response, Response::Removed)
+        })
+        .await
+    }
+
+    /// Returns when the group has a leader that knows the address of this broker.
+    ///
+    /// # Errors
+    /// [`ControlError::DuplicateBrokerId`].
+    pub(crate) async fn join(&self) -> Result<(), ControlError> {
+        let broker = u32::try_from(self.node).unwrap_or(u32::MAX);
+        let join = Request::Join {
+            broker,
+            address: self.peers.advertised.clone(),
+        };
+        // This broker learns the membership only when its own log has reached that entry.
+        let is_known = |response: &Response| {
+            matches!(response, Response::Joined) && self.members.nodes().contains_key(&self.node)
+        };
+        self.call_leader(&join, is_known).await
+    }
+
+    /// Sends `request` to the leader, retrying until `is_done` accepts the response.
+    async fn call_leader(
+        &self,
+        request: &Request,
+        is_done: impl Fn(&Response) -> bool,
+    ) -> Result<(), ControlError> {
+        let mut logged_at = Instant::now();
+        let mut duplicate_since = None;
+        let mut attempt = 0_usize;
+        let mut redirect = None;
+        loop {
+            // Following a redirect must not skip an address of the rotation.
+            let step = usize::from(redirect.is_none());
+            let response = self.call_once(request, attempt, redirect.take()).await;
+            if is_done(&response) {
+                return Ok(());
+            }
+            attempt += step;
+            let is_duplicate = matches!(response, Response::DuplicateBrokerId);
+            let reason = match response {
+                Response::Joined => String::from("catching up with the metadata log"),
+                Response::NotLeader(leader) => {
+                    // The others may still name this broker's previous process as their leader.
+                    redirect = leader.filter(|address| *address != self.peers.advertised);
+                    String::from("no controller elected yet")
+                }
+                Response::Failed(reason) => reason,
+                Response::DuplicateBrokerId => {
+                    String::from("another process is using this broker id")
+                }
+                _ => String::from("unexpected response type"),
+            };
+            let since = *duplicate_since.get_or_insert_with(Instant::now);
+            if !is_duplicate {
+                duplicate_since = None;
+            } else if since.elapsed() >= DUPLICATE_TIMEOUT {
+                return Err(ControlError::DuplicateBrokerId(self.node));
+            }
+            if logged_at.elapsed() >= LOG_INTERVAL {
+                logged_at = Instant::now();
+                let nodes = self.members.nodes().into_iter();
+                let members: Vec<String> = nodes
+                    .map(|(id, node)| format!("{id}@{}", node.addr))
+                    .collect();
+                tracing::info!(
+                    reason,
+                    ?members,
+                    "waiting for the control plane: a majority of the voters must be running"
+                );
+            }
+            sleep(RETRY_INTERVAL).await;
+        }
+    }
+
+    /// Rotates through the peers that may know the leader. The leader contacts only members, so a
+    /// removed broker has to search for it.
+    fn next_peer_address(&self, attempt: usize) -> Option<String> {
+        let others = self.admission.addresses();
+        others
+            .iter()
+            .nth(attempt / 2 % others.len().max(1))
+            .cloned()
+    }
+
+    async fn call_once(
+        &self,
+        request: &Request,
+        attempt: usize,
+        redirect: Option<String>,
+    ) -> Response {
+        let leader = self.raft.metrics().borrow().current_leader;
+        if leader == Some(self.node) {
+            let address = self.peers.advertised.clone();
+            return self.members.join(self.node, address).await;
+        }
+        let nodes = self.members.nodes();
+        let known = leader.and_then(|leader| nodes.get_key_value(&leader));
+        // The stored vote of a member that receives no appends may name a leader that is long gone.
+        let known = known.filter(|_| attempt.is_multiple_of(2));
+        let client = match (redirect, known) {
+            (None, Some((id, node))) => {
+                self.network
+                    .member_client(*id, node, ConnectionKind::Consensus)
+            }
+            (redirect, _) => redirect
+                .or_else(|| self.next_peer_address(attempt))
+                .and_then(|address| self.network.client(&address, ConnectionKind::Consensus)),
+        };
+        match client {
+            Some(client) => match client.call(request, JOIN_TIMEOUT).await {
+                Ok(response) => response,
+                Err(error) => Response::Failed(error.to_string()),
+            },
+            None => Response::NotLeader(None),
+        }
+    }
+}
+
+fn has_other_voters(metrics: &RaftMetrics<u64, BasicNode>) -> bool {
+    metrics.membership_config.voter_ids().nth(1).is_some()
+}
+
+/// The Raft leader as known to this member. Returns `None` on a leader that has lost contact with
+/// its quorum: it cannot commit, and a successor may have been elected.
+pub(crate) fn leader(metrics: &RaftMetrics<u64, BasicNode>) -> Option<BrokerId> {
+    let is_leader = metrics.current_leader == Some(metrics.id);
+    let since_ack_ms = metrics.millis_since_quorum_ack.unwrap_or(0);
+    if is_leader && has_other_voters(metrics) && since_ack_ms > QUORUM_TIMEOUT_MS {
+        return None;
+    }
+    let leader = metrics.current_leader?;
+    u32::try_from(leader).ok().map(BrokerId)
+}
+
+/// Publishes every leader change to `leader_tx`.
+pub(crate) async fn watch_leader(
+    raft: Raft<TypeConfig>,
+    leader_tx: watch::Sender<Option<BrokerId>>,
+) {
+    let mut metrics = raft.metrics();
+    let quorum_timeout = Duration::from_millis(QUORUM_TIMEOUT_MS);
+    loop {
+        let leader = leader(&metrics.borrow_and_update());
+        leader_tx.send_if_modified(|known| {
+            let has_changed = *known != leader;
+            *known = leader;
+            has_changed
+        });
+        // A healthy leader updates its metrics continuously. Otherwise it has stalled, for example
+        // on a full disk.
+        match timeout(quorum_timeout, metrics.changed()).await {
+            Ok(Ok(())) => {}
+            Ok(Err(_)) => return,
+            Err(_) => {
+                let is_leader = {
+                    let metrics = metrics.borrow();
+                    metrics.current_leader == Some(metrics.id) && has_other_voters(&metrics)
+                };
+                if is_leader {
+                    leader_tx.send_if_modified(|known| known.take().is_some());
+                }
+                if metrics.changed().await.is_err() {
+                    return;
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,200 @@
+//! RPC messages between members of the Raft group, and their framing.
+//!
+//! A frame consists of the body length (`u32`), a correlation id (`u64`), both little-endian, and
+//! the body. The client assigns correlation ids, and responses may arrive in any order.
+
+use openraft::error::{InstallSnapshotError, RaftError};
+use openraft::raft::{
+    AppendEntriesRequest, AppendEntriesResponse, InstallSnapshotRequest, InstallSnapshotResponse,
+    VoteRequest, VoteResponse,
+};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use tokio::io::{self, AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+
+use crate::admission::Status;
+use crate::quorum::QuorumDescription;
+use crate::types::TypeConfig;
+
+/// Maximum frame body in bytes. Fits several entries of the maximum size, or a snapshot chunk.
+const BODY_BYTES_MAX: usize = 64 << 20;
+
+/// The receive buffer grows by this many bytes at a time, so a length prefix alone cannot force a
+/// large allocation.
+const READ_CHUNK_BYTES: usize = 1 << 20;
+
+/// A request to another member.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) enum Request {
+    /// Raft `AppendEntries`, which is also the heartbeat.
+    Append(AppendEntriesRequest<TypeConfig>),
+    /// Raft `RequestVote`.
+    Vote(VoteRequest<u64>),
+    /// Raft `InstallSnapshot`, with one chunk.
+    Snapshot(InstallSnapshotRequest<TypeConfig>),
+    /// Encoded metadata records, to be stored as one entry.
+    Propose(Vec<u8>),
+    /// Removes the sender from the membership, if present. A broker that has lost its state must
+    /// leave before it joins.
+    Leave {
+        /// The sender's broker id.
+        broker: u32,
+    },
+    /// Adds the sender to the group, or updates its address.
+    Join {
+        /// The sender's broker id.
+        broker: u32,
+        /// The `host:port` of the sender's control plane.
+        address: String,
+    },
+    /// An opaque controller message.
+    Message(Vec<u8>),
+    /// Requests the leader's view of the quorum.
+    DescribeQuorum,
+    /// The caller's current address, for use until the membership records it. Since version 2.
+    Announce(String),
+    /// The sender's state, for detecting rollbacks and duplicates.
+    Status(Box<Status>),
+}
+
+/// The response to a [`Request`].
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) enum Response {
+    Append(Result<AppendEntriesResponse<u64>, RaftError<u64>>),
+    Vote(Result<VoteResponse<u64>, RaftError<u64>>),
+    Snapshot(Result<InstallSnapshotResponse<u64>, RaftError<u64, InstallSnapshotError>>),
+    /// The records were applied in entry `index`, except for those in `rejected`.
+    Proposed {
+        index: u64,
+        rejected: Vec<(u32, String)>,
+    },
+    Joined,
+    /// The broker is no longer a member.
+    Removed,
+    /// Another live process has the sender's broker id.
+    DuplicateBrokerId,
+    Message(Vec<u8>),
+    /// The recipient is not the leader. Contains the leader's address if it is known.
+    NotLeader(Option<String>),
+    /// The request failed for the given reason.
+    Failed(String),
+    /// `None` unless the responding member leads a quorum.
+    Quorum(Option<QuorumDescription>),
+    Announced,
+    Status(Box<Status>),
+}
+
+pub(crate) fn encode(message: &impl Serialize) -> io::Result<Vec<u8>> {
+    postcard::to_allocvec(message).map_err(io::Error::other)
+}
+
+pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> io::Result<T> {
+    let decoded = postcard::from_bytes(bytes);
+    decoded.map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error.to_string()))
+}
+
+/// Writes and flushes one frame.
+pub(crate) async fn write_frame(
+    stream: &mut (impl AsyncWrite + Unpin),
+    correlation_id: u64,
+    body: &[u8],
+) -> io::Result<()> {
+    if body.len() > BODY_BYTES_MAX {
+        let message = format!(
+            "message of {} bytes exceeds the limit of {BODY_BYTES_MAX} bytes",
+            body.len()
+        );
+        return Err(io::Error::new(io::ErrorKind::InvalidInput, message));
+    }
+    let mut header = (body.len() as u32).to_le_bytes().to_vec();
+    header.extend(correlation_id.to_le_bytes());
+    stream.write_all(&header).await?;
+    stream.write_all(body).await?;
+    stream.flush().await
+}
+
+/// Reads one frame and returns its correlation id and body.
+pub(crate) async fn read_frame(
+    stream: &mut (impl AsyncRead + Unpin),
+) -> io::Result<(u64, Vec<u8>)> {
+    let length = stream.read_u32_le().await? as usize;
+    let correlation_id = stream.read_u64_le().await?;
+    if length > BODY_BYTES_MAX {
+        let message =
+            format!("message of {length} bytes exceeds the limit of {BODY_BYTES_MAX} bytes");
+        return Err(io::Error::new(io::ErrorKind::InvalidData, message));
+    }
+    let mut body = Vec::new();
+    while body.len() < length {
+        let from = body.len();
+        body.resize(length.min(from + READ_CHUNK_BYTES), 0);
+        stream
+            .read_exact(body.get_mut(from..).unwrap_or_default())
+            .await?;
+    }
+    Ok((correlation_id, body))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::{BTreeMap, BTreeSet};
+
+    use openraft::{BasicNode, CommittedLeaderId, EntryPayload, Membership, Vote};
+
+    use super::*;
+    use crate::types::{Entry, LogId, Proposal};
+
+    #[tokio::test]
+    async fn raft_messages_round_trip() {
+        let log_id = |index| LogId::new(CommittedLeaderId::new(3, 1), index);
+        let nodes = BTreeMap::from([(1, BasicNode::new("a:1")), (2, BasicNode::new("b:2"))]);
+        let membership = Membership::new(vec![BTreeSet::from([1, 2])], nodes);
+        let payloads = [
+            EntryPayload::Blank,
+            EntryPayload::Normal(Proposal {
+                records: vec![7; 3_000_000],
+            }),
+            EntryPayload::Membership(membership),
+        ];
+        let entries = (8..).zip(payloads);
+        let request = AppendEntriesRequest::<TypeConfig> {
+            vote: Vote::new_committed(3, 1),
+            prev_log_id: Some(log_id(7)),
+            entries: entries
+                .map(|(index, payload)| Entry {
+                    log_id: log_id(index),
+                    payload,
+                })
+                .collect(),
+            leader_commit: None,
+        };
+        let expected = format!("{request:?}");
+        let mut wire = Vec::new();
+        let body = encode(&Request::Append(request)).unwrap();
+        write_frame(&mut wire, 5, &body).await.unwrap();
+        let (correlation_id, body) = read_frame(&mut wire.as_slice()).await.unwrap();
+        let Request::Append(decoded) = decode(&body).unwrap() else {
+            panic!("unexpected request type");
+        };
+        assert_eq!((correlation_id, format!("{decoded:?}")), (5, expected));
+        let rejected = Response::Vote(Ok(VoteResponse::new(
+            Vote::new(4, 2),
+            Some(log_id(9)),
+            false,
+        )));
+        let body = encode(&rejected).unwrap();
+        let decoded: Response = decode(&body).unwrap();
+        assert_eq!(format!("{decoded:?}"), format!("{rejected:?}"));
+    }
+
+    #[tokio::test]
+    async fn read_frame_rejects_truncated_and_oversized_frames() {
+        let mut wire = (BODY_BYTES_MAX as u32).to_le_bytes().to_vec();
+        wire.extend([0; 12]);
+        let truncated = read_frame(&mut wire.as_slice()).await.unwrap_err();
+        assert_eq!(truncated.kind(), io::ErrorKind::UnexpectedEof);
+        wire[..4].copy_from_slice(&u32::MAX.to_le_bytes());
+        let oversized = read_frame(&mut wire.as_slice()).await.unwrap_err();
+        assert_eq!(oversized.kind(), io::ErrorKind::InvalidData);
+    }
+}

@@ -1,0 +1,27 @@
+//! Codec stubs for builds without the `compression` feature. Compression and decompression always
+//! fail.
+
+use std::io;
+
+use bytes::Bytes;
+
+use crate::decompression::{Output, Step, StepError};
+use crate::error::BodyError;
+use crate::header::Codec;
+
+pub(crate) fn compress(_: Codec, _: Option<i32>, _: &[u8], _: &mut Vec<u8>) -> io::Result<()> {
+    Err(io::ErrorKind::Unsupported.into())
+}
+
+/// Uninhabited, because [`Stream::new`] always fails.
+pub(crate) enum Stream {}
+
+impl Stream {
+    pub fn new(_: Codec, _: Bytes, _: usize) -> Result<Self, BodyError> {
+        Err(BodyError::CompressionDisabled)
+    }
+
+    pub fn step(&mut self, _: &mut Output) -> Result<Step, StepError> {
+        match *self {}
+    }
+}

@@ -1,0 +1,540 @@
+//! Validates producer batches once, on the core that received them.
+//!
+//! Invariants:
+//! 1. A [`VerifiedBatches`] holds complete, consecutive batches. Each has a valid magic, length and
+//!    CRC-32C, a known codec, and records that can be parsed and are within the size limit.
+//! 2. It is constructed only by [`BatchValidator`] (for clients), by
+//!    [`VerifiedBatches::from_internal`] (for the broker's own records), or by deserializing
+//!    batches that another broker has validated.
+//!
+//! A compressed batch is decompressed incrementally for validation, because an unreadable batch
+//! would stop every consumer at its offset. It is stored as the producer built it unless the topic
+//! sets `compression.type`.
+
+use alloc::vec::Vec;
+
+use bytes::Bytes;
+use corelog_batch::{
+    BatchError, BatchErrorKind, BatchHeader, BatchLimits, Codec, Compression, DecompressStatus,
+    Decompressor,
+};
+use serde::de::Error;
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+
+use crate::limits::{BATCH_BYTES_MAX, BATCH_DECOMPRESSED_BYTES_MAX};
+use crate::metadata::{Setting, TimestampType, TopicSettings};
+use crate::producer::BatchStart;
+use crate::rejection::Rejection;
+use crate::time::Wall;
+
+/// Maximum number of batches in one publish to one partition.
+pub const BATCHES_PER_PUBLISH_MAX: usize = 1_024;
+
+/// The header and byte range of one batch in a [`VerifiedBatches`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct VerifiedBatch {
+    /// The batch header.
+    pub header: BatchHeader,
+    /// The index of the first byte.
+    pub start: usize,
+    /// The index after the last byte.
+    pub end: usize,
+}
+
+/// One or more complete producer batches whose structure, checksum and records have been validated.
+#[derive(Clone, Debug)]
+pub struct VerifiedBatches {
+    bytes: Bytes,
+    batches: Vec<VerifiedBatch>,
+}
+
+impl VerifiedBatches {
+    /// The concatenated batches.
+    pub fn bytes(&self) -> &Bytes {
+        &self.bytes
+    }
+
+    /// The batches, in order.
+    pub fn batches(&self) -> &[VerifiedBatch] {
+        &self.batches
+    }
+
+    /// The total number of records, which is the number of offsets that the batches occupy.
+    pub fn record_count(&self) -> u64 {
+        self.batches
+            .iter()
+            .map(|batch| u64::from(batch.header.last_offset_delta.unsigned_abs()) + 1)
+            .sum()
+    }
+
+    /// The producer and base sequence, if this is a single batch with a producer id. Idempotent
+    /// producers send one batch per publish.
+    pub fn start(&self) -> Option<BatchStart> {
+        match &self.batches[..] {
+            [only] => BatchStart::from_header(&only.header),
+            _ => None,
+        }
+    }
+
+    /// Replaces the producer's timestamps with the broker's append time, for topics that use
+    /// `LogAppendTime`. The checksum covers the timestamp, so it is recomputed.
+    #[must_use]
+    pub fn with_append_time(self, append_time_ms: u64) -> Self {
+        let timestamp = i64::try_from(append_time_ms).unwrap_or(i64::MAX);
+        let mut bytes = match self.bytes.try_into_mut() {
+            Ok(unique) => unique,
+            Err(shared) => bytes::BytesMut::from(&shared[..]),
+        };
+        let mut batches = self.batches;
+        for batch in &mut batches {
+            let range = &mut bytes[batch.start..batch.end];
+            corelog_batch::stamp_log_append_time(range, timestamp);
+            if let Ok(header) = BatchHeader::parse(range) {
+                batch.header = header;
+            }
+        }
+        Self {
+            bytes: bytes.freeze(),
+            batches,
+        }
+    }
+
+    /// Whether every batch uses `codec`.
+    pub fn uses_codec(&self, codec: Codec) -> bool {
+        self.batches
+            .iter()
+            .all(|batch| batch.header.codec() == Ok(codec))
+    }
+
+    /// The same records with another compression. This can take seconds, so it must not run on a core's thread.
+    ///
+    /// # Errors
+    /// [`Rejection::MessageTooLarge`] if a batch grows beyond `batch_bytes_max`; [`Rejection::Overloaded`] if the encoder fails.
+    pub fn recompress(
+        mut self,
+        compression: Compression,
+        batch_bytes_max: usize,
+    ) -> Result<Self, PublishRejection> {
+        let mut bytes = bytes::BytesMut::new();
+        for batch in &mut self.batches {
+            let original = self.bytes.slice(batch.start..batch.end);
+            let body = corelog_batch::decompress(&original, BATCH_DECOMPRESSED_BYTES_MAX)?;
+            let encoded = corelog_batch::recompress(batch.header, &body, compression)
+                .map_err(|_| Rejection::Overloaded)?;
+            let batch_bytes = encoded.len();
+            if batch_bytes > batch_bytes_max {
+                return Err(BatchError::TooLarge {
+                    batch_bytes,
+                    batch_bytes_max,
+                }
+                .into());
+            }
+            batch.header = BatchHeader::parse(&encoded)?;
+            (batch.start, batch.end) = (bytes.len(), bytes.len() + batch_bytes);
+            bytes.unsplit(encoded);
+        }
+        self.bytes = bytes.freeze();
+        Ok(self)
+    }
+
+    /// Returns the buffer and the batch ranges without cloning, so that a uniquely owned buffer
+    /// stays uniquely owned.
+    pub fn into_parts(self) -> (Bytes, Vec<VerifiedBatch>) {
+        (self.bytes, self.batches)
+    }
+
+    /// Wraps one batch that the broker built itself.
+    ///
+    /// # Panics
+    /// If the batch is invalid, which indicates a bug in the batch builder.
+    pub fn from_internal(batch: Bytes) -> Self {
+        let header = match corelog_batch::verify_stored_batch(&batch) {
+            Ok(header) => header,
+            Err(error) => panic_invalid_internal_batch(&error),
+        };
+        let end = batch.len();
+        Self {
+            bytes: batch,
+            batches: alloc::vec![VerifiedBatch {
+                header,
+                start: 0,
+                end
+            }],
+        }
+    }
+}
+
+/// Serializes only the bytes.
+impl Serialize for VerifiedBatches {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        self.bytes.serialize(serializer)
+    }
+}
+
+/// Verifies checksums and lengths again. The records were already validated by the broker that
+/// received them from the producer.
+impl<'de> Deserialize<'de> for VerifiedBatches {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        let bytes = Bytes::deserialize(deserializer)?;
+        let mut batches = Vec::new();
+        let mut start = 0;
+        for batch in corelog_batch::batches(bytes.clone()) {
+            let (_, batch) = batch.map_err(D::Error::custom)?;
+            let header = corelog_batch::verify_stored_batch(&batch).map_err(D::Error::custom)?;
+            let end = start + batch.len();
+            batches.push(VerifiedBatch { header, start, end });
+            start = end;
+        }
+        if !(1..=BATCHES_PER_PUBLISH_MAX).contains(&batches.len()) {
+            return Err(D::Error::custom(
+                "batch count of a publish is zero or exceeds the limit",
+            ));
+        }
+        Ok(Self { bytes, batches })
+    }
+}
+
+#[allow(clippy::panic)]
+fn panic_invalid_internal_batch(error: &BatchError) -> ! {
+    panic!("internally built batch is invalid: {error}")
+}
+
+/// The limits that a publish is validated against.
+#[derive(Clone, Copy, Debug)]
+pub struct PublishRules {
+    /// Largest batch (topic setting `max.message.bytes`).
+    pub batch_bytes_max: usize,
+    /// Largest batch after decompression, in bytes.
+    pub decompressed_bytes_max: usize,
+    /// Largest record of a compressed batch, in bytes (`max.decompressed.message.bytes`).
+    pub decompressed_record_bytes_max: usize,
+    /// Maximum number of batches. A Kafka produce request has one per partition.
+    pub batches_max: usize,
+    /// Earliest and latest valid timestamp, inclusive, in milliseconds since the Unix epoch.
+    pub timestamps_ms: (i64, i64),
+    /// The compression of stored batches; `None` keeps the producer's.
+    pub compression: Option<Compression>,
+}
+
+impl PublishRules {
+    /// Accepts every publish that a log can store.
+    pub const PERMISSIVE: Self = Self {
+        batch_bytes_max: BATCH_BYTES_MAX,
+        decompressed_bytes_max: BATCH_DECOMPRESSED_BYTES_MAX,
+        decompressed_record_bytes_max: usize::MAX,
+        batches_max: BATCHES_PER_PUBLISH_MAX,
+        timestamps_ms: (i64::MIN, i64::MAX),
+        compression: None,
+    };
+
+    /// The rules for publishing one batch to a topic at the time `now`.
+    pub fn for_topic(settings: &TopicSettings, now: Wall) -> Self {
+        let now_ms = i64::try_from(now.0).unwrap_or(i64::MAX);
+        Self {
+            batch_bytes_max: settings.max_message_bytes as usize,
+            decompressed_bytes_max: BATCH_DECOMPRESSED_BYTES_MAX,
+            decompressed_record_bytes_max: settings.integer(Setting::MaxDecompressedBytes) as usize,
+            batches_max: 1,
+            timestamps_ms: match settings.timestamp_type {
+                TimestampType::CreateTime => (
+                    now_ms.saturating_sub(settings.integer(Setting::TimestampBeforeMaxMs)),
+                    now_ms.saturating_add(settings.integer(Setting::TimestampAfterMaxMs)),
+                ),
+                TimestampType::LogAppendTime => Self::PERMISSIVE.timestamps_ms,
+            },
+            compression: settings.compression(),
+        }
+    }
+}
+
+/// A rejected publish, with details for diagnosing the producer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct PublishRejection {
+    /// The error returned to the client.
+    pub rejection: Rejection,
+    /// The batch error that caused the rejection, if any.
+    pub error: Option<BatchError>,
+}
+
+impl From<Rejection> for PublishRejection {
+    fn from(rejection: Rejection) -> Self {
+        Self {
+            rejection,
+            error: None,
+        }
+    }
+}
+
+impl From<BatchError> for PublishRejection {
+    fn from(error: BatchError) -> Self {
+        let rejection = match error.kind() {
+            BatchErrorKind::CorruptMessage => Rejection::CorruptMessage,
+            BatchErrorKind::MessageTooLarge => Rejection::MessageTooLarge,
+            BatchErrorKind::UnsupportedCompression => Rejection::UnsupportedCompressionType,
+            BatchErrorKind::InvalidTimestamp => Rejection::InvalidTimestamp,
+            BatchErrorKind::InvalidRecord => Rejection::InvalidRecord,
+        };
+        Self {
+            rejection,
+            error: Some(error),
+        }
+    }
+}
+
+/// The result of one validation step.
+#[derive(Debug)]
+pub enum Progress {
+    /// More data remains to be decompressed; call [`BatchValidator::step`] again.
+    More,
+    /// All batches are valid.
+    Done(VerifiedBatches),
+}
+
+/// Validates a publish incrementally, so that a large compressed batch does not block its core.
+#[derive(Debug)]
+pub struct BatchValidator {
+    bytes: Bytes,
+    rules: PublishRules,
+    batches: Vec<VerifiedBatch>,
+    decompressor: Option<Decompressor>,
+    checked_end: usize,
+    has_wrong_max_timestamp: bool,
+}
+
+impl BatchValidator {
+    /// Creates a validator for `bytes`, the record batches published to one partition.
+    pub fn new(bytes: Bytes, rules: PublishRules) -> Self {
+        Self {
+            bytes,
+            rules,
+            batches: Vec::new(),
+            decompressor: None,
+            checked_end: 0,
+            has_wrong_max_timestamp: false,
+        }
+    }
+
+    /// Continues validation, decompressing up to approximately `budget_bytes`.
+    ///
+    /// # Errors
+    /// The first validation failure. No batch of the publish may then be appended.
+    pub fn step(&mut self, budget_bytes: usize) -> Result<Progress, PublishRejection> {
+        loop {
+            if let Some(mut decompressor) = self.decompressor.take() {
+                match decompressor.advance(budget_bytes)? {
+                    DecompressStatus::Pending => {
+                        self.decompressor = Some(decompressor);
+                        return Ok(Progress::More);
+                    }
+                    DecompressStatus::Done(body) => self.validate_records(&body)?,
+                }
+                continue;
+            }
+            if self.checked_end == self.bytes.len() {
+                return self.finish();
+            }
+            self.begin_batch()?;
+        }
+    }
+
+    fn begin_batch(&mut self) -> Result<(), PublishRejection> {
+        if self.batches.len() == self.rules.batches_max.min(BATCHES_PER_PUBLISH_MAX) {
+            return Err(Rejection::InvalidRecord.into());
+        }
+        let start = self.checked_end;
+        let rest = self.bytes.slice(start..);
+        let declared_bytes = BatchHeader::parse(&rest)?.batch_bytes();
+        let batch = if declared_bytes <= rest.len() {
+            rest.slice(..declared_bytes)
+        } else {
+            rest
+        };
+        let limits = BatchLimits {
+            batch_bytes_max: self.rules.batch_bytes_max,
+            ..BatchLimits::default()
+        };
+        let header = corelog_batch::verify_producer_batch(&batch, &limits)?;
+        if header.attributes.is_transactional() {
+            return Err(Rejection::TransactionalIdAuthorizationFailed.into());
+        }
+        self.batches.push(VerifiedBatch {
+            header,
+            start,
+            end: start + batch.len(),
+        });
+        if header.codec()? == Codec::None {
+            self.validate_records(&batch.slice(corelog_batch::HEADER_BYTES..))
+        } else {
+            self.decompressor = Some(Decompressor::new(
+                &batch,
+                self.rules.decompressed_bytes_max,
+            )?);
+            Ok(())
+        }
+    }
+
+    fn validate_records(&mut self, body: &Bytes) -> Result<(), PublishRejection> {
+        let Some(batch) = self.batches.last_mut() else {
+            return Err(Rejection::InvalidRecord.into());
+        };
+        let scan = corelog_batch::scan_records(&batch.header, body)?;
+        let limit = self.rules.decompressed_record_bytes_max;
+        if body.len() > limit
+            && batch.header.codec()? != Codec::None
+            && corelog_batch::record_lengths(body).any(|length| length > limit)
+        {
+            return Err(Rejection::InvalidRecord.into());
+        }
+        let (earliest_ms, latest_ms) = self.rules.timestamps_ms;
+        if scan.min_timestamp_ms < earliest_ms || scan.max_timestamp_ms > latest_ms {
+            return Err(Rejection::InvalidTimestamp.into());
+        }
+        self.checked_end = batch.end;
+        if batch.header.max_timestamp_ms != scan.max_timestamp_ms {
+            batch.header.max_timestamp_ms = scan.max_timestamp_ms;
+            self.has_wrong_max_timestamp = true;
+        }
+        Ok(())
+    }
+
+    fn finish(&mut self) -> Result<Progress, PublishRejection> {
+        if self.batches.is_empty() {
+            return Err(Rejection::InvalidRecord.into());
+        }
+        let mut batches = core::mem::take(&mut self.batches);
+        let mut bytes = core::mem::take(&mut self.bytes);
+        if self.has_wrong_max_timestamp {
+            bytes = rewrite_max_timestamps(&bytes, &mut batches);
+        }
+        assert_eq!(
+            batches.last().map(|batch| batch.end),
+            Some(bytes.len()),
+            "unvalidated bytes after the last batch"
+        );
+        Ok(Progress::Done(VerifiedBatches { bytes, batches }))
+    }
+}
+
+/// Writes the actual max timestamp into each batch and recomputes its checksum, as Kafka brokers
+/// do. Some clients leave the field unset, and timestamp lookups rely on it.
+fn rewrite_max_timestamps(bytes: &[u8], batches: &mut [VerifiedBatch]) -> Bytes {
+    const CRC: core::ops::Range<usize> = 17..21;
+    const MAX_TIMESTAMP: core::ops::Range<usize> = 35..43;
+    let mut out = bytes.to_vec();
+    for batch in batches {
+        let Some(range) = out.get_mut(batch.start..batch.end) else {
+            continue;
+        };
+        range[MAX_TIMESTAMP].copy_from_slice(&batch.header.max_timestamp_ms.to_be_bytes());
+        let crc = crc32c::crc32c(&range[corelog_batch::CRC_COVERS_FROM..]);
+        range[CRC].copy_from_slice(&crc.to_be_bytes());
+        batch.header.crc = crc;
+    }
+    Bytes::from(out)
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used, clippy::panic)]
+mod tests {
+    use super::*;
+    use corelog_batch::{BatchBuilder, BatchOptions};
+
+    const RULES: PublishRules = PublishRules {
+        decompressed_bytes_max: BATCH_DECOMPRESSED_BYTES_MAX,
+        batch_bytes_max: 1 << 20,
+        decompressed_record_bytes_max: 1_000,
+        batches_max: 2,
+        timestamps_ms: (0, 1_000_000),
+        compression: None,
+    };
+
+    fn batch(codec: Codec, timestamps: &[i64], value: &[u8]) -> Vec<u8> {
+        let mut builder = BatchBuilder::new(BatchOptions {
+            codec,
+            ..BatchOptions::default()
+        });
+        for timestamp in timestamps {
+            builder
+                .append(*timestamp, Some(b"k"), Some(value), &[])
+                .unwrap();
+        }
+        builder.build().unwrap().to_vec()
+    }
+
+    fn validate(bytes: Vec<u8>) -> Result<VerifiedBatches, Rejection> {
+        let mut validator = BatchValidator::new(Bytes::from(bytes), RULES);
+        for _ in 0..10_000 {
+            if let Progress::Done(batches) = validator
+                .step(64)
+                .map_err(|rejection| rejection.rejection)?
+            {
+                return Ok(batches);
+            }
+        }
+        panic!("validation did not terminate")
+    }
+
+    #[test]
+    fn oversized_record_is_rejected_for_every_codec() {
+        for codec in [Codec::Gzip, Codec::Snappy, Codec::Lz4, Codec::Zstd] {
+            assert!(
+                validate(batch(codec, &[1, 2], &[7; 900])).is_ok(),
+                "{codec:?}"
+            );
+            let rejected = validate(batch(codec, &[1, 2], &[7; 1_000]));
+            assert_eq!(rejected.unwrap_err(), Rejection::InvalidRecord, "{codec:?}");
+        }
+    }
+
+    #[test]
+    fn corrupt_compressed_body_is_rejected() {
+        for codec in [Codec::Gzip, Codec::Snappy, Codec::Lz4, Codec::Zstd] {
+            let mut bytes = batch(codec, &[1, 2, 3], &[7; 100]);
+            let end = bytes.len();
+            bytes[end - 9..].fill(0xff);
+            let crc = crc32c::crc32c(&bytes[21..]);
+            bytes[17..21].copy_from_slice(&crc.to_be_bytes());
+            assert!(validate(bytes).is_err(), "{codec:?}");
+        }
+    }
+
+    #[test]
+    fn timestamp_too_far_in_future_is_rejected() {
+        let latest_ms = 1_000_000;
+        assert!(validate(batch(Codec::None, &[latest_ms], b"v")).is_ok());
+        assert_eq!(
+            validate(batch(Codec::None, &[1, latest_ms + 1], b"v")).unwrap_err(),
+            Rejection::InvalidTimestamp
+        );
+    }
+
+    #[test]
+    fn wrong_max_timestamp_is_corrected() {
+        let mut bytes = batch(Codec::None, &[5, 9, 7], b"v");
+        bytes[35..43].copy_from_slice(&(-1_i64).to_be_bytes());
+        let crc = crc32c::crc32c(&bytes[21..]);
+        bytes[17..21].copy_from_slice(&crc.to_be_bytes());
+        let checked = validate(bytes).unwrap();
+        let header = corelog_batch::verify_stored_batch(checked.bytes()).unwrap();
+        assert_eq!(header.max_timestamp_ms, 9);
+        assert_eq!(checked.batches()[0].header, header);
+    }
+
+    #[test]
+    fn excess_and_truncated_batches_are_rejected() {
+        let single = batch(Codec::None, &[1], b"v");
+        let three = [single.clone(), single.clone(), single.clone()].concat();
+        assert_eq!(validate(three).unwrap_err(), Rejection::InvalidRecord);
+        assert_eq!(
+            validate([single.clone(), single.clone()].concat())
+                .unwrap()
+                .batches()
+                .len(),
+            2
+        );
+        assert!(validate(Vec::new()).is_err());
+        for end in 1..single.len() {
+            assert!(validate(single[..end].to_vec()).is_err());
+        }
+    }
+}

@@ -1,0 +1,610 @@
+//! Admin commands. A command is fully validated before any record is proposed.
+//!
+//! A command stays pending until the image reflects it, and then the caller gets a response. Any
+//! remaining work, such as copying replicas, is driven by the image and survives a controller
+//! failover.
+
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::format;
+use alloc::string::{String, ToString};
+use alloc::vec;
+use alloc::vec::Vec;
+
+use super::decisions::Decisions;
+use super::replica_sets::{can_host_successor, is_obsolete, place_successor};
+use super::view::{LeaderCounts, View};
+use super::work_queue::WorkQueue;
+use super::{AdminCommand, ControllerEffect, ControllerSettings, reassignment};
+use crate::ids::{BrokerId, LeaderEpoch, LogId, Offset, PartitionId};
+use crate::metadata::{
+    DetailedRejection, Image, LossAccepted, MetadataRecord, Partition, REPLICAS_MAX, Replica,
+};
+use crate::rejection::Rejection;
+use crate::time::Monotonic;
+
+const PENDING_COMMANDS_MAX: usize = 1_000;
+
+/// Commands that the image does not reflect yet.
+#[derive(Debug, Default)]
+pub(super) struct PendingCommands {
+    pending: BTreeMap<u64, PendingCommand>,
+    /// When to process the commands next.
+    wake: Option<Monotonic>,
+}
+
+#[derive(Debug)]
+struct PendingCommand {
+    command: AdminCommand,
+    deadline: Monotonic,
+    /// The earliest time for another attempt.
+    retry_at: Monotonic,
+    /// For an unsafe recovery, the partition's loss epoch at submission.
+    previous_loss_epoch: Option<LeaderEpoch>,
+    /// For a replica move, the source replica's log at submission.
+    source_log: Option<LogId>,
+}
+
+impl PendingCommands {
+    /// Queues a command, to be processed in the current step.
+    ///
+    /// # Errors
+    /// [`Rejection::Overloaded`] if too many commands are pending.
+    pub(super) fn submit(
+        &mut self,
+        id: u64,
+        command: AdminCommand,
+        image: &Image,
+        settings: &ControllerSettings,
+        now: Monotonic,
+    ) -> Result<(), DetailedRejection> {
+        if self.pending.len() >= PENDING_COMMANDS_MAX {
+            let detail = "too many pending admin commands; retry later";
+            return Err(DetailedRejection::new(Rejection::Overloaded, detail));
+        }
+        let previous_loss_epoch = match &command {
+            AdminCommand::UnsafeRecover { partition, .. } => {
+                let current = image.partition(*partition);
+                current.and_then(|current| current.loss_epoch)
+            }
+            _ => None,
+        };
+        let source_log = match &command {
+            AdminCommand::MoveReplica {
+                partition, from, ..
+            } => image
+                .replica(*partition, *from)
+                .map(|replica| replica.log_id),
+            _ => None,
+        };
+        let pending = PendingCommand {
+            command,
+            deadline: now.plus_ms(settings.command_timeout_ms),
+            retry_at: now,
+            previous_loss_epoch,
+            source_log,
+        };
+        self.pending.insert(id, pending);
+        self.wake = Some(now);
+        Ok(())
+    }
+
+    pub(super) fn on_metadata_changed(&mut self, now: Monotonic) {
+        if !self.pending.is_empty() {
+            self.wake = Some(now);
+        }
+    }
+
+    pub(super) fn next_wake(&self) -> Option<Monotonic> {
+        self.wake
+    }
+
+    /// Responds to the commands that completed, failed or timed out, and attempts the others.
+    pub(super) fn process_due<'a>(
+        &mut self,
+        view: &View<'a>,
+        queue: &mut WorkQueue,
+        out: &mut Decisions<'a>,
+    ) {
+        if self.wake.is_none_or(|wake| view.now < wake) {
+            return;
+        }
+        self.pending.retain(|&id, pending| {
+            let result = if pending.is_recorded(view) {
+                Ok(())
+            } else if pending.deadline <= view.now {
+                Err(DetailedRejection::new(
+                    Rejection::RequestTimedOut,
+                    "admin command timed out; changes already recorded in the metadata will continue",
+                ))
+            } else if view.now < pending.retry_at {
+                return true;
+            } else {
+                match pending.command.plan(view, queue, out) {
+                    Ok(records) => {
+                        pending.retry_at = view.now.plus_ms(view.settings.proposal_ms);
+                        if !records.is_empty() {
+                            out.propose(records);
+                        }
+                        return true;
+                    }
+                    Err(error) => Err(error),
+                }
+            };
+            out.respond(id, result);
+            false
+        });
+        let pending = self.pending.values();
+        self.wake = pending
+            .map(|pending| pending.deadline.min(pending.retry_at))
+            .min();
+    }
+
+    /// Fails all pending commands when the controller loses leadership.
+    pub(super) fn reject_all(self, effects: &mut Vec<ControllerEffect>) {
+        for id in self.pending.into_keys() {
+            effects.push(ControllerEffect::Respond {
+                id,
+                result: Err(not_controller()),
+            });
+        }
+    }
+}
+
+/// The error for a command on a controller that is not active.
+pub(super) fn not_controller() -> DetailedRejection {
+    DetailedRejection::new(
+        Rejection::NotController,
+        "this broker is not the active controller; the command may or may not have been applied",
+    )
+}
+
+impl PendingCommand {
+    fn is_recorded(&self, view: &View<'_>) -> bool {
+        match &self.command {
+            AdminCommand::MoveLeader { partition, to } => {
+                let leader = view.image.partition(*partition);
+                let leader = leader.and_then(|partition| view.leader(partition));
+                leader.is_some_and(|leader| leader.broker == *to)
+            }
+            AdminCommand::MoveReplica { partition, to, .. } => {
+                let current = view.image.partition(*partition);
+                current
+                    .zip(self.source_log)
+                    .is_some_and(|(current, source_log)| {
+                        let target = current.replica_on(*to);
+                        let is_source_removed = current.replica_of(source_log).is_none();
+                        target.is_some_and(|target| {
+                            target.replaces == Some(source_log) || is_source_removed
+                        })
+                    })
+            }
+            AdminCommand::AddReplica { partition, to } => {
+                let current = view.image.partition(*partition);
+                current.is_some_and(|current| {
+                    let target = current.replica_on(*to);
+                    target.is_some_and(|target| !is_obsolete(current, target, view))
+                })
+            }
+            AdminCommand::Reassign {
+                partition,
+                replicas,
+            } => {
+                let current = view.image.partition(*partition);
+                current.is_some_and(|current| current.target_brokers() == *replicas)
+            }
+            AdminCommand::CancelMoves { partition } => {
+                let current = view.image.partition(*partition);
+                current.is_some_and(|current| {
+                    cancelable_learners(current, view).next().is_none() && !current.is_shrinking()
+                })
+            }
+            AdminCommand::Cordon { broker, cordoned } => {
+                let current = view.image.broker(*broker);
+                current.is_some_and(|current| current.cordoned == *cordoned)
+            }
+            AdminCommand::Decommission(broker) => view.is_draining(*broker),
+            AdminCommand::UnsafeRecover { partition, .. } => {
+                let current = view.image.partition(*partition);
+                current.is_some_and(|current| current.loss_epoch > self.previous_loss_epoch)
+            }
+        }
+    }
+}
+
+impl AdminCommand {
+    /// The records that implement the command. Empty while it waits for a leadership transfer or
+    /// another replica change.
+    fn plan<'a>(
+        &self,
+        view: &View<'a>,
+        queue: &mut WorkQueue,
+        out: &mut Decisions<'a>,
+    ) -> Result<Vec<MetadataRecord>, DetailedRejection> {
+        match self {
+            Self::MoveLeader { partition, to } => move_leader(*partition, *to, view, queue),
+            Self::MoveReplica {
+                partition,
+                from,
+                to,
+            } => move_replica(*partition, *from, *to, view, out),
+            Self::AddReplica { partition, to } => add_replica(*partition, *to, view, out),
+            Self::Reassign {
+                partition,
+                replicas,
+            } => reassignment::plan(*partition, replicas, view, out),
+            Self::CancelMoves { partition: id } => {
+                let partition = find_partition(*id, view)?;
+                let removals = cancelable_learners(partition, view).map(|learner| {
+                    MetadataRecord::ReplicaRemoved {
+                        partition: *id,
+                        log_id: learner.log_id,
+                    }
+                });
+                let cancel_shrink =
+                    partition
+                        .is_shrinking()
+                        .then(|| MetadataRecord::ReplicasReassigned {
+                            partition: *id,
+                            order: Vec::new(),
+                            retiring: Vec::new(),
+                        });
+                Ok(cancel_shrink.into_iter().chain(removals).collect())
+            }
+            Self::Cordon { broker, cordoned } => cordon(*broker, *cordoned, view),
+            Self::Decommission(broker) => decommission(*broker, view),
+            Self::UnsafeRecover {
+                partition: id,
+                survivors,
+                accept_loss_from,
+            } => {
+                let partition = find_partition(*id, view)?;
+                let state = queue.get_mut(*id);
+                let recovery = UnsafeRecovery {
+                    id: *id,
+                    partition,
+                    survivors,
+                    accept_loss_from: *accept_loss_from,
+                    reported_lost: state
+                        .map_or_else(BTreeSet::new, |state| state.reported_lost_logs().collect()),
+                };
+                recovery.plan(view, out)
+            }
+        }
+    }
+}
+
+fn move_leader(
+    id: PartitionId,
+    to: BrokerId,
+    view: &View<'_>,
+    queue: &mut WorkQueue,
+) -> Result<Vec<MetadataRecord>, DetailedRejection> {
+    let partition = find_partition(id, view)?;
+    let successor = partition
+        .replica_on(to)
+        .filter(|successor| successor.votes.elected);
+    let Some(successor) = successor else {
+        return reject(format!("broker {to} has no voting replica of {id}"));
+    };
+    if !view.accepts_replicas(to) {
+        return reject(format!("broker {to} is cordoned or unreachable"));
+    }
+    let state = queue.enqueue(id, partition, view.now);
+    if state.is_stuck(successor.log_id) {
+        return reject(format!(
+            "broker {to} recently failed to commit writes to {id}; retry in a minute"
+        ));
+    }
+    state.handover_target = Some(successor.log_id);
+    Ok(Vec::new())
+}
+
+fn move_replica<'a>(
+    id: PartitionId,
+    from: BrokerId,
+    to: BrokerId,
+    view: &View<'a>,
+    out: &mut Decisions<'a>,
+) -> Result<Vec<MetadataRecord>, DetailedRejection> {
+    let partition = find_partition(id, view)?;
+    let source = partition.replica_on(from);
+    let Some(source) = source.filter(|source| source.votes.any()) else {
+        return reject(format!("broker {from} has no voting replica of {id}"));
+    };
+    let mut replicas = partition.replicas.iter();
+    let is_successor =
+        |other: &&Replica| other.replaces == Some(source.log_id) && !other.marked_lost;
+    if let Some(other) = replicas.find(is_successor) {
+        let target = other.broker;
+        return reject(format!(
+            "the replica of {id} on broker {from} is already moving to broker {target}"
+        ));
+    }
+    if !can_host_successor(partition, source, to, view) {
+        return reject(format!(
+            "cannot move the replica of {id} to broker {to}: the broker already has one, is \
+             cordoned or unreachable, or shares a zone with another replica"
+        ));
+    }
+    let Some(replica) = out.assign_replica(view, partition, to) else {
+        return reject(format!("broker {to} has reached its partition limit"));
+    };
+    Ok(vec![MetadataRecord::ReplicaAdded {
+        partition: id,
+        replica,
+        replaces: Some(source.log_id),
+    }])
+}
+
+/// Learners that an admin command added. The controller does not recreate them if they are removed.
+fn cancelable_learners<'a>(
+    partition: &'a Partition,
+    view: &'a View<'_>,
+) -> impl Iterator<Item = &'a Replica> {
+    let is_needed = |replaced: LogId| {
+        let replaced = partition.replica_of(replaced);
+        replaced.is_none_or(|replaced| view.needs_successor(replaced))
+    };
+    let replicas = partition.replicas.iter();
+    replicas.filter(move |replica| {
+        !replica.votes.any() && !replica.marked_lost && !replica.replaces.is_some_and(is_needed)
+    })
+}
+
+/// Adds a learner, which becomes a voter once it has caught up.
+fn add_replica<'a>(
+    id: PartitionId,
+    to: BrokerId,
+    view: &View<'a>,
+    out: &mut Decisions<'a>,
+) -> Result<Vec<MetadataRecord>, DetailedRejection> {
+    let partition = find_partition(id, view)?;
+    let zone = |broker| view.image.broker(broker).map(|info| &info.zone);
+    let replicas = partition.replicas.iter();
+    let mut in_zone = replicas.filter(|other| zone(other.broker) == zone(to));
+    let existing = in_zone.next();
+    // Wait for the obsolete replica to be removed.
+    if existing.is_some_and(|existing| is_obsolete(partition, existing, view)) {
+        return Ok(Vec::new());
+    }
+    // Remove a replica that `unsafe-recover` left on a failed broker.
+    let is_abandoned = |existing: &&Replica| {
+        !existing.votes.any() && existing.replaces.is_none() && !view.is_live(existing.broker)
+    };
+    let abandoned = existing.filter(is_abandoned);
+    let is_zone_free = existing.is_none() || abandoned.is_some();
+    if !view.accepts_replicas(to) || !is_zone_free {
+        return reject(format!(
+            "cannot add a replica of {id} on broker {to}: the broker is cordoned or \
+             unreachable, or its zone already has a replica"
+        ));
+    }
+    if partition.replication_factor() >= REPLICAS_MAX {
+        return reject(format!(
+            "{id} already has the maximum of {REPLICAS_MAX} replicas"
+        ));
+    }
+    let Some(replica) = out.assign_replica(view, partition, to) else {
+        return reject(format!("broker {to} has reached its partition limit"));
+    };
+    let removed = abandoned.map(|abandoned| MetadataRecord::ReplicaRemoved {
+        partition: id,
+        log_id: abandoned.log_id,
+    });
+    let added = MetadataRecord::ReplicaAdded {
+        partition: id,
+        replica,
+        replaces: None,
+    };
+    Ok(removed.into_iter().chain([added]).collect())
+}
+
+fn cordon(
+    broker: BrokerId,
+    cordoned: bool,
+    view: &View<'_>,
+) -> Result<Vec<MetadataRecord>, DetailedRejection> {
+    if view.image.broker(broker).is_none() {
+        return reject(format!("broker {broker} is unknown"));
+    }
+    Ok(vec![MetadataRecord::BrokerCordoned {
+        broker,
+        cordoned,
+        draining: false,
+    }])
+}
+
+fn decommission(
+    broker: BrokerId,
+    view: &View<'_>,
+) -> Result<Vec<MetadataRecord>, DetailedRejection> {
+    if view.image.broker(broker).is_none() {
+        return reject(format!("broker {broker} is unknown"));
+    }
+    // Simulate the placements in sequence, so that each one counts as load for the next.
+    let mut dummy_id = || [0; 16];
+    let mut dry_run = Decisions::new(LeaderCounts::default(), usize::MAX, &mut dummy_id);
+    let replicas = view.image.partitions().flat_map(|(id, partition)| {
+        let hosted = partition.replicas.iter();
+        // A lost log remains a voter until a successor replaces it.
+        let has_successor = |log| {
+            partition
+                .replicas
+                .iter()
+                .any(|replica| replica.replaces == Some(log))
+        };
+        let hosted = hosted.filter(move |replica| {
+            let must_move =
+                !replica.marked_lost || (replica.votes.any() && !has_successor(replica.log_id));
+            replica.broker == broker && must_move && !replica.retiring
+        });
+        hosted.map(move |replica| (id, partition, replica))
+    });
+    for (id, partition, replica) in replicas {
+        let moving = Replica {
+            marked_lost: false,
+            ..*replica
+        };
+        let target = place_successor(partition, &moving, view, &mut dry_run);
+        if target
+            .and_then(|other| dry_run.assign_replica(view, partition, other))
+            .is_none()
+        {
+            return reject(format!(
+                "cannot move {id} off broker {broker}: no broker in the same zone, or in a zone \
+                 without a replica, has capacity; add a broker first"
+            ));
+        }
+    }
+    Ok(vec![MetadataRecord::BrokerCordoned {
+        broker,
+        cordoned: true,
+        draining: true,
+    }])
+}
+
+/// The inputs for planning an unsafe recovery.
+struct UnsafeRecovery<'a, 'b> {
+    id: PartitionId,
+    partition: &'a Partition,
+    survivors: &'b [BrokerId],
+    accept_loss_from: Offset,
+    /// Logs that lost durable state but are not marked lost, because no intact voter remains.
+    reported_lost: BTreeSet<LogId>,
+}
+
+impl<'a> UnsafeRecovery<'a, '_> {
+    fn plan(
+        &self,
+        view: &View<'a>,
+        out: &mut Decisions<'a>,
+    ) -> Result<Vec<MetadataRecord>, DetailedRejection> {
+        let id = self.id;
+        if i64::try_from(self.accept_loss_from.get()).is_err() {
+            return reject(format!("offset {} is out of range", self.accept_loss_from));
+        }
+        let is_intact =
+            |voter: &Replica| !voter.marked_lost && !self.reported_lost.contains(&voter.log_id);
+        let is_available = |voter: &Replica| is_intact(voter) && view.is_live(voter.broker);
+        if self.partition.has_fence_quorum(is_available) {
+            return reject(format!(
+                "{id} still has a quorum; unsafe recovery is not needed"
+            ));
+        }
+        let mut voters = self
+            .partition
+            .replicas
+            .iter()
+            .filter(|replica| replica.votes.any());
+        let is_unlisted =
+            |voter: &&Replica| is_available(voter) && !self.survivors.contains(&voter.broker);
+        if let Some(unlisted) = voters.find(is_unlisted) {
+            let broker = unlisted.broker;
+            return reject(format!(
+                "broker {broker} is still running; stop it or list it as a survivor"
+            ));
+        }
+        let mut all_voters = self
+            .partition
+            .replicas
+            .iter()
+            .filter(|replica| replica.votes.any());
+        if !all_voters.any(is_intact) {
+            return self.reset_to_empty(view, out);
+        }
+        let mut survivors = Vec::new();
+        for &broker in self.survivors {
+            let voter = self.partition.replica_on(broker);
+            let voter = voter.filter(|voter| voter.votes.any() && is_available(voter));
+            match voter {
+                Some(voter) if !survivors.contains(&voter.log_id) => survivors.push(voter.log_id),
+                _ => {
+                    return reject(format!(
+                        "broker {broker} has no intact voting replica of {id}, is unreachable, or is listed twice"
+                    ));
+                }
+            }
+        }
+        if survivors.is_empty() {
+            return reject(
+                "no survivors given; list the brokers whose replicas should be kept".to_string(),
+            );
+        }
+        Ok(vec![self.loss_record(survivors, 1)])
+    }
+
+    /// Restarts the partition with an empty log after all voters lost their data.
+    fn reset_to_empty(
+        &self,
+        view: &View<'a>,
+        out: &mut Decisions<'a>,
+    ) -> Result<Vec<MetadataRecord>, DetailedRejection> {
+        let id = self.id;
+        let existing = match self.survivors {
+            [broker] => self
+                .partition
+                .replicas
+                .iter()
+                .find(|replica| replica.broker == *broker),
+            _ => None,
+        };
+        let existing = existing.filter(|existing| view.is_live(existing.broker));
+        let (Some(existing), Offset::ZERO) = (existing, self.accept_loss_from) else {
+            return reject(format!(
+                "all replicas of {id} are lost; specify one of its live brokers and offset 0 to \
+                 restart it empty"
+            ));
+        };
+        let Some(replica) = out.assign_replica(view, self.partition, existing.broker) else {
+            return reject(format!(
+                "broker {} has reached its partition limit",
+                existing.broker
+            ));
+        };
+        let mut records = Vec::new();
+        if let Some(lost) = self.partition.replica_on(existing.broker) {
+            records.push(MetadataRecord::LogMarkedLost {
+                partition: id,
+                log_id: lost.log_id,
+            });
+        }
+        records.push(MetadataRecord::ReplicaAdded {
+            partition: id,
+            replica,
+            replaces: None,
+        });
+        // Marking the log lost may have incremented the epoch.
+        records.push(self.loss_record(vec![replica.log_id], 2));
+        Ok(records)
+    }
+
+    fn loss_record(&self, voters: Vec<LogId>, epoch_increment: u32) -> MetadataRecord {
+        MetadataRecord::LossAccepted(LossAccepted {
+            partition: self.id,
+            epoch: LeaderEpoch(
+                self.partition
+                    .leader_epoch
+                    .0
+                    .saturating_add(epoch_increment),
+            ),
+            voters,
+            accept_loss_from: self.accept_loss_from,
+        })
+    }
+}
+
+fn find_partition<'a>(
+    id: PartitionId,
+    view: &View<'a>,
+) -> Result<&'a Partition, DetailedRejection> {
+    view.image.partition(id).ok_or_else(|| {
+        DetailedRejection::new(
+            Rejection::UnknownTopicOrPartition,
+            format!("partition {id} does not exist"),
+        )
+    })
+}
+
+fn reject<T>(detail: String) -> Result<T, DetailedRejection> {
+    Err(DetailedRejection::new(Rejection::InvalidRequest, detail))
+}

@@ -1,0 +1,111 @@
+//! Repair of corrupt batches from peers, and reopening of failed logs.
+
+use super::cluster::{Cluster, log_of, orders};
+use super::harness::{Broker, ORDERS, partition};
+use crate::disk::{DiskError, DiskRequest, LogFile};
+use crate::effect::Report;
+use crate::ids::Offset;
+use crate::log::LogPhase;
+use crate::rejection::Rejection;
+use crate::replication::ReplicaReport;
+
+const SEGMENT: LogFile = LogFile::Segment(Offset::ZERO);
+
+fn is_batch_write(request: &DiskRequest) -> bool {
+    matches!(request, DiskRequest::Write { file, .. } if matches!(file.file, LogFile::Segment(_)))
+}
+
+/// A cluster without a tail cache that stores the given number of batches.
+fn uncached_cluster(batches: i32) -> Cluster {
+    let mut cluster = Cluster::with(3, &[(ORDERS, "orders")], |settings| {
+        settings.tail_cache_bytes = 0;
+    });
+    for sequence in 0..batches {
+        cluster.publish(1, sequence).unwrap();
+    }
+    cluster
+}
+
+fn segment_of(cluster: &mut Cluster, broker: u32) -> std::vec::Vec<u8> {
+    let disk = cluster.disk(broker, orders());
+    disk.file_mut(SEGMENT).bytes.clone()
+}
+
+#[test]
+fn corrupt_batch_on_leader_is_repaired_from_follower() {
+    let mut cluster = uncached_cluster(20);
+    let original = segment_of(&mut cluster, 1);
+    // Corrupt a record, a length and an offset, so that repair cannot rely on batch headers.
+    for position in [70, 400, 700] {
+        cluster.disk(1, orders()).file_mut(SEGMENT).bytes[position] ^= 1;
+    }
+    let rejection = cluster.fetch(1, 0).unwrap_err();
+    assert_eq!(rejection.rejection, Rejection::StorageError);
+    cluster.advance_ms(2_000);
+    let fetched = cluster.fetch(1, 0).unwrap();
+    assert!(!fetched.batches.is_empty());
+    let repaired = segment_of(&mut cluster, 1);
+    let end = repaired.iter().rposition(|byte| *byte != 0).unwrap() + 1;
+    assert!(
+        repaired[..end] == original[..end],
+        "the segment differs after repair"
+    );
+    let is_repair_report =
+        |(_, report): &(u32, Report)| matches!(report, Report::BatchRepaired(..));
+    assert!(cluster.reports.iter().any(is_repair_report));
+    assert!(cluster.core(1).counters().batches_repaired > 0);
+    assert!(cluster.log_failure_reports().is_empty());
+    cluster.publish(1, 20).unwrap();
+}
+
+#[test]
+fn repair_tries_next_peer_if_first_is_also_corrupt() {
+    let mut cluster = uncached_cluster(20);
+    for broker in [1, 2] {
+        cluster.disk(broker, orders()).file_mut(SEGMENT).bytes[70] ^= 1;
+    }
+    cluster.fetch(1, 0).unwrap_err();
+    cluster.advance_ms(10_000);
+    assert!(!cluster.fetch(1, 0).unwrap().batches.is_empty());
+    // Broker 2 detected its own corruption while serving the repair request.
+    assert!(cluster.core(2).counters().batches_repaired > 0);
+}
+
+#[test]
+fn unreplicated_log_is_reopened_after_write_failure() {
+    let mut broker = Broker::new();
+    let orders = partition(ORDERS, 0);
+    broker.publish(orders, 0).unwrap();
+    let disk = broker.disks.get_mut(&orders).unwrap();
+    disk.fail_next = Some((is_batch_write, DiskError::Full));
+    assert_eq!(
+        broker.publish(orders, 1).unwrap_err(),
+        Rejection::StorageFull
+    );
+    // Durable records remain readable.
+    assert!(broker.fetch(orders, 0).unwrap() > 0);
+    broker.advance_ms(3_000);
+    broker.publish(orders, 1).unwrap();
+    assert_eq!(broker.core.counters().logs_reopened, 1);
+}
+
+#[test]
+fn leader_does_not_resume_epoch_after_write_failure() {
+    let mut cluster = uncached_cluster(3);
+    cluster.disk(1, orders()).fail_next = Some((is_batch_write, DiskError::Failed("worn".into())));
+    let id = cluster.send_publish(1, orders(), 3);
+    cluster.run();
+    assert!(cluster.published(1, id).unwrap().is_err());
+    cluster.advance_ms(3_000);
+    assert_eq!(cluster.replica(1, orders()).log.phase(), LogPhase::Ready);
+    cluster.publish(1, 4).unwrap_err();
+    let has_resigned = |(_, log, report): &(u32, _, ReplicaReport)| {
+        *log == log_of(ORDERS, 1) && matches!(report, ReplicaReport::Resigned { .. })
+    };
+    assert!(cluster.controller_reports.iter().any(has_resigned));
+    cluster.elect(orders());
+    cluster.advance_ms(1_000);
+    let is_leader = |broker: &u32| cluster.replica(*broker, orders()).check_leader().is_ok();
+    let leader = (1..=3).find(is_leader).unwrap();
+    cluster.publish(leader, 3).unwrap();
+}

@@ -1,0 +1,223 @@
+//! Tracks a coordinator's pending requests and in-flight appends. Both are bounded.
+//!
+//! Invariants:
+//! 1. Only a registered request receives a response, and responding unregisters it. A request
+//!    therefore never receives two responses, or a response after it was canceled.
+//! 2. The state change of an append is stored with it and applied when the append is committed.
+//!    Successes are reported in token order, which is log order.
+
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::string::String;
+use alloc::sync::Arc;
+use alloc::vec::Vec;
+
+use bytes::Bytes;
+
+use super::expiry::ExpiryClock;
+use super::record::StoredOffset;
+use super::{AppendToken, GroupEffect, GroupEffects, GroupRecord, Settings};
+use crate::ids::{Generation, PartitionId, TopicId};
+use crate::rejection::Rejection;
+use crate::request::{GroupResponse, Join, RequestId};
+use crate::time::Now;
+
+/// The state change to apply when an append is committed.
+#[derive(Debug)]
+pub(super) enum Change {
+    /// Stores offsets. The per-partition results were determined during validation.
+    Offsets {
+        id: RequestId,
+        offsets: Vec<(PartitionId, StoredOffset)>,
+        results: Vec<(PartitionId, Result<(), Rejection>)>,
+        /// Set if the append also records that the group became empty in this generation.
+        emptied: Option<Generation>,
+    },
+    /// Installs the leader's assignment for a generation.
+    Assignment {
+        generation: Generation,
+        assignments: BTreeMap<String, Bytes>,
+    },
+    /// Records that the group became empty in this generation.
+    Emptied(Generation),
+    /// Transfers instance ids to restarted static members.
+    StaticReplacements(Vec<(RequestId, Join)>),
+    /// Reserves the generations up to and including this one.
+    GenerationsReserved(Generation),
+    /// Deletes the group and its offsets.
+    Deletion(Option<RequestId>),
+    /// Removes offsets.
+    OffsetsRemoved {
+        id: Option<RequestId>,
+        partitions: Vec<PartitionId>,
+        results: Vec<(PartitionId, Result<(), Rejection>)>,
+    },
+    /// Removes the topic's offsets from every group.
+    TopicPurged(TopicId),
+    /// A snapshot begins.
+    SnapshotBegin,
+    /// The next part of a snapshot is written.
+    SnapshotPart,
+    /// A snapshot is complete.
+    SnapshotEnd,
+}
+
+/// An in-flight append.
+#[derive(Debug)]
+pub(super) struct PendingAppend {
+    pub group: Option<Arc<str>>,
+    pub change: Change,
+    /// The value of the group record in the append, if any.
+    pub recorded: Option<Bytes>,
+    pub bytes: usize,
+}
+
+/// Pending requests and in-flight appends.
+#[derive(Debug, Default)]
+pub(super) struct PendingOperations {
+    /// For a parked join or sync, the value is its group.
+    requests: BTreeMap<RequestId, Option<Arc<str>>>,
+    appends: BTreeMap<AppendToken, PendingAppend>,
+    append_bytes: usize,
+    next_token: u64,
+    last_committed: Option<AppendToken>,
+}
+
+impl PendingOperations {
+    /// Registers a request that needs a response.
+    pub(super) fn register(&mut self, id: RequestId) {
+        let previous = self.requests.insert(id, None);
+        assert!(previous.is_none(), "request id is already in use");
+    }
+
+    /// The number of pending requests.
+    pub(super) fn requests_waiting(&self) -> usize {
+        self.requests.len()
+    }
+
+    /// Records the group in which a request is waiting.
+    pub(super) fn park(&mut self, id: RequestId, group: &Arc<str>) {
+        if let Some(entry) = self.requests.get_mut(&id) {
+            *entry = Some(group.clone());
+        }
+    }
+
+    /// Whether the request is still pending.
+    pub(super) fn is_waiting(&self, id: RequestId) -> bool {
+        self.requests.contains_key(&id)
+    }
+
+    /// Unregisters a request without responding. Returns `None` if it was not pending, and
+    /// otherwise the group in which it was parked, if any.
+    pub(super) fn cancel(&mut self, id: RequestId) -> Option<Option<Arc<str>>> {
+        self.requests.remove(&id)
+    }
+
+    /// Fails all pending requests with `rejection` and discards all in-flight appends.
+    pub(super) fn reject_all(&mut self, rejection: Rejection, out: &mut GroupEffects) {
+        for id in core::mem::take(&mut self.requests).into_keys() {
+            out.push(GroupEffect::Reply {
+                id,
+                response: Err(rejection),
+            });
+        }
+        self.appends.clear();
+        self.append_bytes = 0;
+    }
+
+    /// Removes and returns a completed append.
+    pub(super) fn take_append(&mut self, token: AppendToken, committed: bool) -> PendingAppend {
+        if committed {
+            assert!(
+                self.last_committed.is_none_or(|previous| previous < token),
+                "appends were committed out of token order"
+            );
+            self.last_committed = Some(token);
+        }
+        let Some(append) = self.appends.remove(&token) else {
+            panic_unknown_append(token)
+        };
+        self.append_bytes -= append.bytes;
+        append
+    }
+
+    /// Whether an offset commit is in flight.
+    pub(super) fn has_commits(&self) -> bool {
+        self.appends
+            .values()
+            .any(|append| matches!(append.change, Change::Offsets { .. }))
+    }
+}
+
+#[allow(clippy::panic)]
+fn panic_unknown_append(token: AppendToken) -> ! {
+    panic!("{token:?} was reported twice or never requested")
+}
+
+/// The coordinator state that a group can access during one call.
+pub(super) struct Context<'a> {
+    pub settings: &'a Settings,
+    pub outstanding: &'a mut PendingOperations,
+    pub clock: &'a ExpiryClock,
+    pub purging_topics: &'a BTreeSet<TopicId>,
+    /// Estimated memory of all other groups on the core, in bytes.
+    pub other_bytes: usize,
+    pub now: Now,
+    pub out: &'a mut GroupEffects,
+}
+
+impl Context<'_> {
+    /// Responds to a request, unless it was canceled.
+    pub(super) fn reply(&mut self, id: RequestId, response: Result<GroupResponse, Rejection>) {
+        if self.outstanding.requests.remove(&id).is_some() {
+            self.out.push(GroupEffect::Reply { id, response });
+        }
+    }
+
+    /// Rejects a request, unless it was canceled.
+    pub(super) fn reject(&mut self, id: RequestId, rejection: Rejection) {
+        self.reply(id, Err(rejection));
+    }
+
+    /// Requests an append.
+    ///
+    /// # Errors
+    /// [`Rejection::CoordinatorUnavailable`] if too many appends are in flight; clients retry this
+    /// error in every group API. [`Rejection::RecordListTooLarge`] if the records do not fit in one
+    /// batch.
+    pub(super) fn append(
+        &mut self,
+        group: Option<&Arc<str>>,
+        records: Vec<GroupRecord>,
+        recorded: Option<Bytes>,
+        change: Change,
+    ) -> Result<AppendToken, Rejection> {
+        let bytes: usize = records.iter().map(GroupRecord::bytes_len).sum();
+        let is_snapshot_part = matches!(change, Change::SnapshotPart);
+        let extra_bytes = if is_snapshot_part {
+            self.settings.snapshot_part_bytes
+        } else {
+            0
+        };
+        if bytes > self.settings.append_bytes_max.saturating_add(extra_bytes) {
+            return Err(Rejection::RecordListTooLarge);
+        }
+        let pending = &mut *self.outstanding;
+        if pending.appends.len() >= self.settings.appends_waiting_max
+            || pending.append_bytes.saturating_add(bytes) > self.settings.append_bytes_waiting_max
+        {
+            return Err(Rejection::CoordinatorUnavailable);
+        }
+        let token = AppendToken(pending.next_token);
+        pending.next_token += 1;
+        pending.append_bytes += bytes;
+        let append = PendingAppend {
+            group: group.cloned(),
+            change,
+            recorded,
+            bytes,
+        };
+        pending.appends.insert(token, append);
+        self.out.push(GroupEffect::Append { token, records });
+        Ok(token)
+    }
+}

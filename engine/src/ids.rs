@@ -1,0 +1,250 @@
+//! Newtypes for offsets, positions, epochs, generations and ids.
+
+use core::fmt;
+
+use serde::{Deserialize, Deserializer, Serialize, de};
+
+/// Rejects a number from a peer that does not fit its signed wire type, and on which `to_wire` would panic.
+fn deserialize_bounded<'de, D, T, Wire>(deserializer: D) -> Result<T, D::Error>
+where
+    D: Deserializer<'de>,
+    T: Deserialize<'de> + Copy,
+    Wire: TryFrom<T>,
+{
+    let value = T::deserialize(deserializer)?;
+    match Wire::try_from(value) {
+        Ok(_) => Ok(value),
+        Err(_) => Err(de::Error::custom("number exceeds its wire type")),
+    }
+}
+
+macro_rules! number {
+    ($(#[$doc:meta])* $name:ident($(#[$field:meta])* $inner:ty)) => {
+        $(#[$doc])*
+        #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+        pub struct $name($(#[$field])* pub $inner);
+
+        impl $name {
+            /// The smallest value, zero.
+            pub const ZERO: Self = Self(0);
+            /// Returns the underlying integer.
+            pub const fn get(self) -> $inner {
+                self.0
+            }
+        }
+
+        impl fmt::Debug for $name {
+            fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+                write!(f, "{}({})", stringify!($name), self.0)
+            }
+        }
+
+        impl fmt::Display for $name {
+            fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+                fmt::Display::fmt(&self.0, f)
+            }
+        }
+    };
+}
+
+macro_rules! random_id {
+    ($(#[$doc:meta])* $name:ident) => {
+        $(#[$doc])*
+        #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+        pub struct $name(pub [u8; 16]);
+
+        impl $name {
+            /// The all-zero value, which means "no id".
+            pub const ZERO: Self = Self([0; 16]);
+            /// The 16 bytes, big-endian.
+            pub const fn bytes(&self) -> &[u8; 16] {
+                &self.0
+            }
+        }
+
+        impl fmt::Display for $name {
+            fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+                self.0.iter().try_for_each(|byte| write!(f, "{byte:02x}"))
+            }
+        }
+
+        impl fmt::Debug for $name {
+            fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+                write!(f, "{}({self})", stringify!($name))
+            }
+        }
+    };
+}
+
+number!(
+    /// A record offset in a partition's log, at most `i64::MAX`. End offsets are exclusive.
+    Offset(#[serde(deserialize_with = "deserialize_bounded::<_, _, i64>")] u64)
+);
+number!(
+    /// A byte position in a file.
+    Position(u64)
+);
+number!(
+    /// A partition's leader epoch. It increases by at least one whenever the leader or the voters
+    /// change.
+    LeaderEpoch(#[serde(deserialize_with = "deserialize_bounded::<_, _, i32>")] u32)
+);
+number!(
+    /// The index of a partition within its topic.
+    PartitionIndex(u32)
+);
+number!(
+    /// The id of a broker within its cluster.
+    BrokerId(u32)
+);
+number!(
+    /// The index of a core within its broker.
+    CoreIndex(u16)
+);
+number!(
+    /// The id of an idempotent producer. Never negative: a missing producer id is `None`.
+    ProducerId(u64)
+);
+number!(
+    /// Fences older incarnations of one producer id. At most `i16::MAX`.
+    ProducerEpoch(u16)
+);
+number!(
+    /// The sequence number of a producer's record in one partition. Wraps to zero after `i32::MAX`.
+    Sequence(u32)
+);
+number!(
+    /// A consumer group generation. It increases with every rebalance, and members of older
+    /// generations are fenced.
+    Generation(u32)
+);
+
+random_id!(
+    /// The unique id of a topic. A topic that is deleted and recreated under the same name gets a
+    /// new id.
+    TopicId
+);
+random_id!(
+    /// Identifies a log on disk. It is created and lost together with the log, so the same broker
+    /// with a different log id is a different replica.
+    LogId
+);
+random_id!(
+    /// The id of a cluster. Brokers with a different cluster id are rejected.
+    ClusterId
+);
+random_id!(
+    /// Identifies one run of a broker process. A leader that restarts loses its leadership.
+    IncarnationId
+);
+
+impl Offset {
+    /// The offset from a signed wire field; `None` if negative.
+    pub fn from_wire(value: i64) -> Option<Self> {
+        u64::try_from(value).ok().map(Self)
+    }
+
+    /// The signed wire form.
+    ///
+    /// # Panics
+    /// If the offset is above `i64::MAX`, which no log reaches.
+    pub fn to_wire(self) -> i64 {
+        assert!(self.0 <= i64::MAX as u64, "offset exceeds i64::MAX");
+        self.0 as i64
+    }
+
+    /// Returns this offset advanced by `count` records.
+    ///
+    /// # Panics
+    /// If the result exceeds `i64::MAX`.
+    #[must_use]
+    pub fn plus(self, count: u64) -> Self {
+        match self.0.checked_add(count) {
+            Some(sum) if sum <= i64::MAX as u64 => Self(sum),
+            _ => panic_offset_range(),
+        }
+    }
+}
+
+#[allow(clippy::panic)]
+fn panic_offset_range() -> ! {
+    panic!("offset exceeds i64::MAX")
+}
+
+impl Position {
+    /// Returns this position advanced by `bytes`.
+    ///
+    /// # Panics
+    /// On overflow.
+    #[must_use]
+    pub fn plus(self, bytes: u64) -> Self {
+        match self.0.checked_add(bytes) {
+            Some(sum) => Self(sum),
+            None => panic_offset_range(),
+        }
+    }
+}
+
+impl LeaderEpoch {
+    /// The signed wire form.
+    ///
+    /// # Panics
+    /// If the epoch is above `i32::MAX`.
+    pub fn to_wire(self) -> i32 {
+        assert!(self.0 <= i32::MAX as u32, "leader epoch exceeds i32::MAX");
+        self.0 as i32
+    }
+
+    /// The epoch from a signed wire field; `None` if negative (meaning "unknown").
+    pub fn from_wire(value: i32) -> Option<Self> {
+        u32::try_from(value).ok().map(Self)
+    }
+}
+
+impl ProducerEpoch {
+    /// The highest producer epoch. A producer that exhausts it is assigned a new id.
+    pub const MAX: Self = Self(i16::MAX as u16);
+}
+
+impl Sequence {
+    /// The sequence `count` records later; wraps after `i32::MAX`, as Kafka's does.
+    #[must_use]
+    pub fn plus(self, count: u32) -> Self {
+        Self(((u64::from(self.0) + u64::from(count)) % (1 << 31)) as u32)
+    }
+
+    /// The sequence `count` records earlier.
+    #[must_use]
+    pub fn minus(self, count: u32) -> Self {
+        Self(self.0.wrapping_sub(count) & 0x7fff_ffff)
+    }
+
+    /// The number of records from this sequence to `later`.
+    pub fn distance_to(self, later: Self) -> u32 {
+        later.0.wrapping_sub(self.0) & 0x7fff_ffff
+    }
+}
+
+/// Identifies a partition by topic id and index.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub struct PartitionId {
+    /// The topic id.
+    pub topic: TopicId,
+    /// The partition index.
+    pub partition: PartitionIndex,
+}
+
+impl fmt::Display for PartitionId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}/{}", self.topic, self.partition)
+    }
+}
+
+/// A producer id and epoch.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub struct Producer {
+    /// The producer id.
+    pub id: ProducerId,
+    /// The producer epoch.
+    pub epoch: ProducerEpoch,
+}

@@ -1,0 +1,220 @@
+//! Tracks rejected batches so that later batches of the same producer cannot overtake them.
+//!
+//! A partition accepts any sequence from an unknown producer, because it may have evicted the
+//! producer's state. A producer has several batches in flight. If the first is rejected for a
+//! transient reason, such as a missing leader or a full queue, the second could be accepted and
+//! stored ahead of it. The component that rejects a batch therefore records it and rejects later
+//! batches as out of order, so the producer resends them in order.
+//!
+//! Only retriable errors are recorded, because after any other error the producer continues without
+//! the batch. The state is local to the process, and a new leader starts without it.
+//!
+//! Invariants:
+//! 1. The number of entries never exceeds the capacity. At capacity, the oldest rejection is
+//!    evicted.
+//! 2. A producer that abandons a batch is blocked for at most [`REJECTION_TTL_MS`]. A conforming
+//!    producer bumps its epoch in that case, which unblocks it immediately.
+
+use alloc::collections::BTreeMap;
+
+use corelog_batch::BatchHeader;
+
+use super::{batch_producer, sequence_range};
+use crate::ids::{Producer, ProducerEpoch, ProducerId, Sequence};
+use crate::time::Monotonic;
+
+/// How long a rejected batch is tracked, in milliseconds. Equals the default `delivery.timeout.ms`
+/// of Kafka producers.
+pub const REJECTION_TTL_MS: u64 = 120_000;
+
+/// Sequences wrap, so half of the sequence space counts as ahead of a given sequence and half as
+/// behind it.
+const HALF_SEQUENCE_SPACE: u32 = 1 << 30;
+
+/// The producer and base sequence of a batch.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct BatchStart {
+    /// The producer id and epoch.
+    pub producer: Producer,
+    /// The sequence of the first record.
+    pub sequence: Sequence,
+}
+
+impl BatchStart {
+    /// Returns `None` for a batch without a producer id.
+    pub fn from_header(header: &BatchHeader) -> Option<Self> {
+        let producer = batch_producer(header)?;
+        let (sequence, _) = sequence_range(header);
+        Some(Self { producer, sequence })
+    }
+}
+
+#[derive(Clone, Copy, Debug)]
+struct RejectedBatch {
+    epoch: ProducerEpoch,
+    /// The earliest rejected sequence.
+    sequence: Sequence,
+    rejected_at: Monotonic,
+}
+
+/// The earliest rejected batch of each producer and partition. `P` is the caller's partition key.
+#[derive(Debug)]
+pub struct RejectedBatches<P> {
+    entries: BTreeMap<(P, ProducerId), RejectedBatch>,
+    count_max: usize,
+}
+
+impl<P: Ord + Clone> RejectedBatches<P> {
+    /// Creates a tracker for at most `count_max` pairs of producer and partition.
+    pub fn new(count_max: usize) -> Self {
+        Self {
+            entries: BTreeMap::new(),
+            count_max,
+        }
+    }
+
+    /// Whether no rejection is tracked, which is the common case.
+    pub fn is_empty(&self) -> bool {
+        self.entries.is_empty()
+    }
+
+    /// Records a rejected batch. Only the producer's earliest batch is kept, with the time of its
+    /// latest rejection. Later batches do not extend its expiry, because the producer may have
+    /// abandoned it.
+    pub fn record(&mut self, partition: P, start: BatchStart, now: Monotonic) {
+        let key = (partition, start.producer.id);
+        let existing = self.entries.get(&key);
+        let is_new = existing.is_none();
+        let keep_existing = existing.is_some_and(|existing| {
+            !existing.is_expired(now)
+                && (existing.epoch > start.producer.epoch
+                    || existing.epoch == start.producer.epoch && existing.is_before(start.sequence))
+        });
+        if keep_existing {
+            return;
+        }
+        if is_new && self.entries.len() >= self.count_max {
+            self.evict(now);
+        }
+        let rejected = RejectedBatch {
+            epoch: start.producer.epoch,
+            sequence: start.sequence,
+            rejected_at: now,
+        };
+        self.entries.insert(key, rejected);
+    }
+
+    /// Whether an earlier batch of the same producer was rejected and has not been accepted since.
+    pub fn has_earlier(&self, partition: P, start: BatchStart, now: Monotonic) -> bool {
+        let rejected = self.entries.get(&(partition, start.producer.id));
+        rejected.is_some_and(|rejected| {
+            !rejected.is_expired(now)
+                && rejected.epoch == start.producer.epoch
+                && rejected.is_before(start.sequence)
+        })
+    }
+
+    /// Removes a producer's entry after a batch that was not blocked has been accepted.
+    pub fn remove(&mut self, partition: P, producer: ProducerId) {
+        self.entries.remove(&(partition, producer));
+    }
+
+    fn evict(&mut self, now: Monotonic) {
+        self.entries.retain(|_, rejected| !rejected.is_expired(now));
+        let oldest = self
+            .entries
+            .iter()
+            .min_by_key(|(_, rejected)| rejected.rejected_at);
+        if let Some(key) = oldest.map(|(key, _)| key.clone())
+            && self.entries.len() >= self.count_max
+        {
+            self.entries.remove(&key);
+        }
+    }
+}
+
+impl RejectedBatch {
+    fn is_expired(&self, now: Monotonic) -> bool {
+        self.rejected_at.plus_ms(REJECTION_TTL_MS) <= now
+    }
+
+    fn is_before(&self, sequence: Sequence) -> bool {
+        (1..HALF_SEQUENCE_SPACE).contains(&self.sequence.distance_to(sequence))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const NOW: Monotonic = Monotonic(0);
+
+    fn start(id: u64, epoch: u16, sequence: u32) -> BatchStart {
+        BatchStart {
+            producer: Producer {
+                id: ProducerId(id),
+                epoch: ProducerEpoch(epoch),
+            },
+            sequence: Sequence(sequence),
+        }
+    }
+
+    #[test]
+    fn earliest_rejected_batch_blocks_later_batches() {
+        let mut rejected = RejectedBatches::new(8);
+        rejected.record('p', start(7, 0, 5), NOW);
+        rejected.record('p', start(7, 0, 3), NOW);
+        rejected.record('p', start(7, 0, 9), NOW);
+        assert!(rejected.has_earlier('p', start(7, 0, 4), NOW));
+        assert!(!rejected.has_earlier('p', start(7, 0, 3), NOW));
+        assert!(!rejected.has_earlier('q', start(7, 0, 4), NOW));
+        assert!(!rejected.has_earlier('p', start(8, 0, 4), NOW));
+        rejected.remove('p', ProducerId(7));
+        assert!(rejected.is_empty());
+    }
+
+    #[test]
+    fn sequences_wrap() {
+        let mut rejected = RejectedBatches::new(8);
+        rejected.record('p', start(7, 0, i32::MAX as u32), NOW);
+        assert!(rejected.has_earlier('p', start(7, 0, 0), NOW));
+        assert!(!rejected.has_earlier('p', start(7, 0, i32::MAX as u32 - 1), NOW));
+    }
+
+    #[test]
+    fn new_epoch_or_expiry_unblocks_producer() {
+        let mut rejected = RejectedBatches::new(8);
+        rejected.record('p', start(7, 0, 3), NOW);
+        assert!(!rejected.has_earlier('p', start(7, 1, 4), NOW));
+        let late = NOW.plus_ms(REJECTION_TTL_MS);
+        assert!(!rejected.has_earlier('p', start(7, 0, 4), late));
+        // A rejection in an older epoch does not affect a newer epoch.
+        rejected.record('p', start(7, 1, 6), NOW);
+        rejected.record('p', start(7, 0, 1), NOW);
+        assert!(!rejected.has_earlier('p', start(7, 1, 6), NOW));
+        assert!(rejected.has_earlier('p', start(7, 1, 7), NOW));
+    }
+
+    #[test]
+    fn later_batches_do_not_extend_expiry() {
+        let mut rejected = RejectedBatches::new(8);
+        rejected.record('p', start(7, 0, 3), NOW);
+        rejected.record('p', start(7, 0, 4), NOW.plus_ms(REJECTION_TTL_MS - 1));
+        assert!(!rejected.has_earlier('p', start(7, 0, 5), NOW.plus_ms(REJECTION_TTL_MS)));
+        // An expired entry is replaced when a later batch is rejected.
+        rejected.record('p', start(7, 0, 500), NOW.plus_ms(2 * REJECTION_TTL_MS));
+        assert!(!rejected.has_earlier('p', start(7, 0, 500), NOW.plus_ms(2 * REJECTION_TTL_MS)));
+    }
+
+    #[test]
+    fn oldest_entry_is_evicted_at_capacity() {
+        let mut rejected = RejectedBatches::new(2);
+        for id in 0..3 {
+            rejected.record('p', start(id, 0, 0), NOW.plus_ms(id));
+        }
+        let blocked: alloc::vec::Vec<bool> = (0..3)
+            .map(|id| rejected.has_earlier('p', start(id, 0, 1), NOW.plus_ms(3)))
+            .collect();
+        assert_eq!(blocked, [false, true, true]);
+    }
+}

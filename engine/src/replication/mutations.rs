@@ -1,0 +1,168 @@
+//! Mutation testing of the protocol's safety rules (marked * in `docs/replication.md`). Breaking
+//! one loses acknowledged data or exposes uncommitted records. Replica rules are listed first, then
+//! controller rules.
+//!
+//! The code that enforces a rule checks [`holds`], which is always true in normal builds. The
+//! `broken-rules` feature can disable one rule, to verify that the simulator detects the violation.
+
+/// A safety rule that a test build can break.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[repr(u8)]
+pub enum Rule {
+    /// A promise is durable before it is reported. If broken, a promise in memory suffices.
+    DurablePromise,
+    /// An append from an epoch below the promised one is rejected. If broken, it is accepted as
+    /// current.
+    KeptPromise,
+    /// A restarted replica promises the epoch in the metadata before it accepts any leader's
+    /// messages. If broken, it uses the promise on its disk.
+    RecordedPromise,
+    /// A leader that has promised a newer epoch stops appending, committing and responding. If
+    /// broken, it continues.
+    FencedLeader,
+    /// Acknowledged records, and records below an epoch entry, match the leader's log. If broken,
+    /// they only need to be durable.
+    MatchedAcknowledgement,
+    /// Acknowledged records are durable. If broken, in-flight writes count.
+    DurableAcknowledgement,
+    /// An acknowledgment counts only for its own epoch. If broken, it counts for any epoch.
+    AcknowledgementOfEpoch,
+    /// An acknowledgment counts only for the log ID in the metadata. If broken, any log on that
+    /// broker counts.
+    AcknowledgementOfLogId,
+    /// A follower has the record preceding an append. If broken, only the log length is checked.
+    PrecedingHeld,
+    /// A late append never truncates. If broken, the log is truncated to the end of the append.
+    LateAppendNeverTruncates,
+    /// A message without batches confirms a match only up to its preceding offset. If broken, it
+    /// confirms the whole log.
+    ProbeMatchesToPreceding,
+    /// In-flight writes complete before a promise is reported and before their range is
+    /// overwritten. If broken, they may complete later.
+    CompletedWrites,
+    /// An election response contains the newest durable epoch entry. If broken, it contains the
+    /// last record's epoch.
+    EntryInResponse,
+    /// An election response contains the durable end offset. If broken, only epoch entries are
+    /// compared.
+    EndInResponse,
+    /// No record is committed until a quorum has the epoch entry. If broken, the entry is not
+    /// required.
+    EntryBeforeCommit,
+    /// A publish is acknowledged only when its own batch commits. If broken, any batch at its
+    /// offset counts.
+    OwnBatch,
+    /// A follower's high watermark is capped at its match offset. If broken, it adopts the leader's
+    /// on receipt, capped only at its durable end offset.
+    MatchedHighWatermark,
+    /// The producer table is truncated with the log. If broken, it keeps truncated batches.
+    ProducersTruncated,
+    /// An epoch is led once, by one broker incarnation. If broken, a restarted leader resumes its
+    /// epoch.
+    LeadershipOnce,
+    /// Epoch entries that the leader lacks are removed. If broken, they remain.
+    StaleEntriesRemoved,
+    /// No epoch entry is skipped. If broken, the newest is added first.
+    EntriesInOrder,
+    /// Adding an epoch entry truncates the batches at and above its offset. If broken, they remain.
+    EntryTruncates,
+    /// An epoch entry is added before any batch at or above its offset. If broken, batches are
+    /// appended first.
+    EntryBeforeBatch,
+    /// Truncation removes the epoch entries above the new log end. If broken, they remain.
+    EntriesTruncatedWithLog,
+    /// An epoch entry is added once all preceding records are durable. If broken, they only need to
+    /// match.
+    EntryOnceDurable,
+    /// An election requires a fence quorum of the established set. If broken, a quorum of the
+    /// pending set suffices.
+    FenceOfEstablished,
+    /// An election requires a fence quorum of the pending set. If broken, a quorum of the
+    /// established set suffices.
+    FenceOfPending,
+    /// The elected log is the most up to date of all responses and is among the new voters. If
+    /// broken, only the new voters are compared.
+    PickOfAll,
+    /// No membership change starts while a set is pending. If broken, a third set replaces the
+    /// pending one.
+    OneChange,
+    /// Applying a leader assignment checks that the election is still open. If broken, a late or
+    /// second assignment takes effect.
+    CheckedOnApply,
+    /// A set that had a leader stays pending until a later epoch entry is committed. If broken, it
+    /// stays only until the established set has a leader again.
+    PendingThoughWithdrawn,
+    /// Only voters respond to an election, and a response counts only for the log that sent it. If
+    /// broken, a broker's replacement log responds for the lost one.
+    ResponseOfLogId,
+}
+
+impl Rule {
+    /// All rules.
+    pub const ALL: [Self; 32] = [
+        Self::DurablePromise,
+        Self::KeptPromise,
+        Self::RecordedPromise,
+        Self::FencedLeader,
+        Self::MatchedAcknowledgement,
+        Self::DurableAcknowledgement,
+        Self::AcknowledgementOfEpoch,
+        Self::AcknowledgementOfLogId,
+        Self::PrecedingHeld,
+        Self::LateAppendNeverTruncates,
+        Self::ProbeMatchesToPreceding,
+        Self::CompletedWrites,
+        Self::EntryInResponse,
+        Self::EndInResponse,
+        Self::EntryBeforeCommit,
+        Self::OwnBatch,
+        Self::MatchedHighWatermark,
+        Self::ProducersTruncated,
+        Self::LeadershipOnce,
+        Self::StaleEntriesRemoved,
+        Self::EntriesInOrder,
+        Self::EntryTruncates,
+        Self::EntryBeforeBatch,
+        Self::EntriesTruncatedWithLog,
+        Self::EntryOnceDurable,
+        Self::FenceOfEstablished,
+        Self::FenceOfPending,
+        Self::PickOfAll,
+        Self::OneChange,
+        Self::CheckedOnApply,
+        Self::PendingThoughWithdrawn,
+        Self::ResponseOfLogId,
+    ];
+}
+
+/// Whether the rule is enforced. Always true in this build.
+#[cfg(not(feature = "broken-rules"))]
+#[inline]
+pub const fn holds(_rule: Rule) -> bool {
+    true
+}
+
+#[cfg(feature = "broken-rules")]
+pub use injection::{break_rule, holds};
+
+#[cfg(feature = "broken-rules")]
+mod injection {
+    use core::sync::atomic::{AtomicU8, Ordering};
+
+    use super::Rule;
+
+    const NONE: u8 = u8::MAX;
+
+    /// The rule that is broken, process-wide.
+    static BROKEN: AtomicU8 = AtomicU8::new(NONE);
+
+    /// Breaks `rule` for the whole process and restores the previously broken rule.
+    pub fn break_rule(rule: Option<Rule>) {
+        BROKEN.store(rule.map_or(NONE, |rule| rule as u8), Ordering::Relaxed);
+    }
+
+    /// Whether the rule is enforced.
+    pub fn holds(rule: Rule) -> bool {
+        BROKEN.load(Ordering::Relaxed) != rule as u8
+    }
+}

@@ -1,0 +1,401 @@
+//! The leader's view of one follower: its match offset and in-flight appends.
+//!
+//! Batches are never retransmitted on a timer. A follower that missed an append rejects the next
+//! append or heartbeat, and the leader resumes from the follower's position.
+//!
+//! Invariants:
+//! 1. `match_offset` was acknowledged by the follower in this epoch, with the epoch entry durable.
+//!    It never decreases.
+//! 2. Message timestamps are unique, so a response identifies its request.
+//! 3. Unacknowledged bytes are limited to the window plus one append.
+
+use alloc::collections::VecDeque;
+
+use super::message::{Acknowledge, Diverge};
+use super::mutations::{Rule, holds};
+use super::settings::ReplicationSettings;
+use crate::ids::{LeaderEpoch, LogId, Offset};
+use crate::limits::REPLICA_LAG_MS_MAX;
+use crate::time::Monotonic;
+
+/// Number of probes without a response after which the backoff reaches the heartbeat interval.
+const FAST_PROBES: u32 = 7;
+
+/// The replication state of a follower.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Mode {
+    /// The leader is searching for the offset up to which the logs match.
+    Probing,
+    /// Batches are sent as they are appended.
+    Streaming,
+    /// The follower's log is being reset to the batch that contains the leader's log start offset.
+    Resetting,
+    /// The follower lost acknowledged data and no longer counts toward a quorum.
+    Lost,
+}
+
+/// The kind of message to send next.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum NextMessage {
+    /// No message is due.
+    Nothing,
+    /// An append without batches.
+    Heartbeat,
+    /// Batches from [`FollowerProgress::next_offset`], or from the log start offset if that is
+    /// higher.
+    Batches,
+    /// A log reset to [`FollowerProgress::next_offset`].
+    Reset,
+}
+
+/// The offsets of the leader's log.
+#[derive(Clone, Copy, Debug)]
+pub struct LeaderOffsets {
+    /// The log start offset.
+    pub start: Offset,
+    /// The log end offset.
+    pub end: Offset,
+    /// All records below this offset are committed.
+    pub high_watermark: Offset,
+}
+
+/// The replication progress of one follower.
+#[derive(Debug)]
+pub struct FollowerProgress {
+    /// The follower's log ID.
+    pub log_id: LogId,
+    /// Whether its acknowledgments count toward the quorum.
+    pub is_voter: bool,
+    mode: Mode,
+    next_offset: Offset,
+    match_offset: Option<Offset>,
+    /// The timestamp of the last message sent before `match_offset` was acknowledged. A response to
+    /// any later message must reflect that acknowledgment.
+    acknowledged_after: Monotonic,
+    in_flight: VecDeque<(Offset, usize)>,
+    in_flight_bytes: usize,
+    /// Messages sent since the last response, for the probe backoff.
+    probes: u32,
+    /// When the last message was sent. `None` makes the next one due immediately.
+    last_sent_at: Option<Monotonic>,
+    /// The timestamp of the last message.
+    timestamp: Monotonic,
+    /// Responses to messages older than this are stale.
+    stale_before: Monotonic,
+    last_contact: Option<Monotonic>,
+    /// The follower holds every record that was committed at this time.
+    caught_up_at: Option<Monotonic>,
+    /// The high watermark at an earlier time, which the follower has not reached yet.
+    catch_up_target: Option<(Offset, Monotonic)>,
+    sent_high_watermark: Offset,
+    /// A log start offset of the leader, and the base offset of the batch that contains it.
+    reset_base: Option<(Offset, Offset)>,
+    /// Whether a catch-up read is in flight.
+    pub is_reading: bool,
+    /// Reads are paused until the next heartbeat, because one failed or the read limit was reached.
+    is_paused: bool,
+}
+
+impl FollowerProgress {
+    /// Creates the progress of a follower whose position is unknown. Probing starts at `next`.
+    pub fn new(log_id: LogId, is_voter: bool, next_offset: Offset) -> Self {
+        Self {
+            log_id,
+            is_voter,
+            mode: Mode::Probing,
+            next_offset,
+            match_offset: None,
+            acknowledged_after: Monotonic::default(),
+            in_flight: VecDeque::new(),
+            in_flight_bytes: 0,
+            probes: 0,
+            last_sent_at: None,
+            timestamp: Monotonic::default(),
+            stale_before: Monotonic::default(),
+            last_contact: None,
+            caught_up_at: None,
+            catch_up_target: None,
+            sent_high_watermark: Offset::ZERO,
+            reset_base: None,
+            is_reading: false,
+            is_paused: false,
+        }
+    }
+
+    /// The first offset that has not been sent.
+    pub fn next_offset(&self) -> Offset {
+        self.next_offset
+    }
+
+    /// The follower's durable match offset. `None` until it has the epoch entry, or if it is lost.
+    pub fn match_offset(&self) -> Option<Offset> {
+        self.match_offset.filter(|_| !self.is_lost())
+    }
+
+    /// Whether the follower lost data that it had acknowledged.
+    pub fn is_lost(&self) -> bool {
+        self.mode == Mode::Lost
+    }
+
+    /// Whether the follower responded to a message sent at or after `earliest`.
+    pub fn has_responded_since(&self, earliest: Monotonic) -> bool {
+        !self.is_lost()
+            && self
+                .last_contact
+                .is_some_and(|last_contact| last_contact >= earliest)
+    }
+
+    /// Whether the follower has reached the high watermark and receives batches as they are
+    /// appended.
+    pub fn is_caught_up(&self, log: &LeaderOffsets) -> bool {
+        self.mode == Mode::Streaming
+            && self.next_offset >= log.end
+            && !self.is_reading
+            && self.match_offset() >= Some(log.high_watermark)
+    }
+
+    /// Updates the follower's lag after an acknowledgement. Under load the slower follower is always behind the
+    /// current high watermark, so it is also compared with an earlier one.
+    pub fn track_lag(&mut self, high_watermark: Offset, now: Monotonic) {
+        let matched = self.match_offset();
+        if let Some((_, at)) = self
+            .catch_up_target
+            .take_if(|(target, _)| matched >= Some(*target))
+        {
+            self.caught_up_at = Some(at);
+        }
+        if matched >= Some(high_watermark) {
+            self.caught_up_at = Some(now);
+        } else {
+            self.catch_up_target.get_or_insert((high_watermark, now));
+        }
+    }
+
+    /// Whether the follower lags by at most [`REPLICA_LAG_MS_MAX`].
+    pub fn is_in_sync(&self, now: Monotonic) -> bool {
+        let is_recent = |at| now.ms_since(at) <= REPLICA_LAG_MS_MAX;
+        !self.is_lost() && self.caught_up_at.is_some_and(is_recent)
+    }
+
+    /// Whether the follower is within one append of the log end.
+    pub fn is_nearly_caught_up(&self, log: &LeaderOffsets, settings: &ReplicationSettings) -> bool {
+        self.mode == Mode::Streaming
+            && self.next_offset >= log.end
+            && self.in_flight_bytes <= settings.append_bytes
+    }
+
+    /// Handles an acknowledgment in the leader's epoch.
+    pub fn on_acknowledge(&mut self, ack: &Acknowledge, epoch: LeaderEpoch, now: Monotonic) {
+        self.record_response(ack.sent_at, now);
+        let is_after = ack.sent_at > self.acknowledged_after;
+        let expected_epoch = match holds(Rule::AcknowledgementOfEpoch) {
+            true => epoch,
+            false => ack.epoch,
+        };
+        if ack.history_epoch == Some(expected_epoch) || !holds(Rule::EntryBeforeCommit) {
+            if self.match_offset < Some(ack.end) {
+                self.match_offset = Some(ack.end);
+                self.acknowledged_after = self.timestamp;
+            }
+        } else if self.match_offset.is_some() && is_after {
+            // The follower lost an epoch entry that was durable.
+            self.mode = Mode::Lost;
+        }
+        while let Some((_, bytes)) = self.in_flight.pop_front_if(|(end, _)| *end <= ack.end) {
+            self.in_flight_bytes -= bytes;
+        }
+        let is_searching = matches!(self.mode, Mode::Probing | Mode::Resetting);
+        if is_searching && self.last_sent_at.is_some() && ack.sent_at >= self.stale_before {
+            self.mode = Mode::Streaming;
+        }
+    }
+
+    /// Handles a rejected append. `local_epoch_end` is the leader's newest epoch at or below the
+    /// one in the response, with its end offset.
+    pub fn on_diverge(
+        &mut self,
+        divergence: &Diverge,
+        local_epoch_end: Option<(LeaderEpoch, Offset)>,
+        log_start_offset: Offset,
+        now: Monotonic,
+    ) {
+        self.record_response(divergence.sent_at, now);
+        if divergence.sent_at < self.stale_before
+            || !matches!(self.mode, Mode::Probing | Mode::Streaming)
+        {
+            return;
+        }
+        // A log with the current epoch entry can always report an epoch. If it reports none, the
+        // request's epoch was no longer in the leader's history.
+        let has_lost = divergence.last_epoch.is_some()
+            && self
+                .match_offset
+                .is_some_and(|matched| divergence.end < matched);
+        if has_lost && divergence.sent_at > self.acknowledged_after {
+            self.mode = Mode::Lost;
+            return;
+        }
+        let common_end = match local_epoch_end {
+            Some((_, end)) => divergence.end.min(end),
+            None => divergence.end.min(log_start_offset),
+        };
+        // Every round must move backward, regardless of the response.
+        let next = if common_end < divergence.rejected_offset {
+            common_end
+        } else {
+            log_start_offset
+        };
+        if next < log_start_offset || divergence.rejected_offset <= log_start_offset {
+            return self.start_reset(log_start_offset);
+        }
+        // Logs that share an epoch match up to the smaller of their end offsets for it.
+        let is_match =
+            local_epoch_end.is_some_and(|(epoch, _)| divergence.last_epoch == Some(epoch));
+        self.resume_from(next);
+        self.mode = match is_match {
+            true => Mode::Streaming,
+            false => Mode::Probing,
+        };
+    }
+
+    /// Starts a reset if the follower needs records below `log_start_offset`, which are deleted.
+    pub fn reset_if_below(&mut self, log_start_offset: Offset) {
+        let lowest = self.base_of(log_start_offset);
+        let needs_reset = match self.mode {
+            Mode::Probing | Mode::Streaming => {
+                self.next_offset < lowest.unwrap_or(log_start_offset)
+            }
+            Mode::Resetting => lowest.is_none() && self.next_offset != log_start_offset,
+            Mode::Lost => false,
+        };
+        if needs_reset {
+            self.start_reset(log_start_offset);
+        }
+    }
+
+    /// Whether the follower must be reset but the base offset is not known yet.
+    pub fn needs_reset_base(&self, log_start_offset: Offset) -> bool {
+        self.mode == Mode::Resetting && self.base_of(log_start_offset).is_none()
+    }
+
+    /// Records that the batch containing `log_start_offset` starts at `base`, the target offset for a
+    /// reset.
+    pub fn set_reset_base(&mut self, log_start_offset: Offset, base: Offset) {
+        self.reset_base = Some((log_start_offset, base));
+        if self.mode == Mode::Resetting {
+            self.resume_from(base);
+        }
+    }
+
+    fn base_of(&self, log_start_offset: Offset) -> Option<Offset> {
+        let cached = self
+            .reset_base
+            .filter(|(start, _)| *start == log_start_offset);
+        cached.map(|(_, base)| base)
+    }
+
+    fn start_reset(&mut self, log_start_offset: Offset) {
+        self.resume_from(self.base_of(log_start_offset).unwrap_or(log_start_offset));
+        self.mode = Mode::Resetting;
+    }
+
+    fn resume_from(&mut self, next: Offset) {
+        self.next_offset = next;
+        self.in_flight.clear();
+        self.in_flight_bytes = 0;
+        self.last_sent_at = None;
+        self.stale_before = Monotonic(self.timestamp.0 + 1);
+    }
+
+    /// Records contact as of the request's send time, which is on the leader's clock.
+    fn record_response(&mut self, sent_at: Monotonic, now: Monotonic) {
+        self.probes = 0;
+        self.last_contact = self.last_contact.max(Some(sent_at.min(now)));
+    }
+
+    /// Returns the kind of message to send now.
+    pub fn next_message(
+        &self,
+        log: &LeaderOffsets,
+        now: Monotonic,
+        window_bytes: usize,
+        settings: &ReplicationSettings,
+    ) -> NextMessage {
+        let has_capacity = self.in_flight_bytes < window_bytes;
+        let has_more = self.mode == Mode::Streaming && self.next_offset < log.end && has_capacity;
+        let may_read = !self.is_reading && !self.is_paused;
+        if (has_more || self.needs_reset_base(log.start)) && may_read {
+            return NextMessage::Batches;
+        }
+        match self.next_deadline(log, settings) {
+            Some(due) if due <= now => match self.mode {
+                // The paused read is retried after the heartbeat.
+                Mode::Resetting if self.needs_reset_base(log.start) && self.is_paused => {
+                    NextMessage::Heartbeat
+                }
+                Mode::Resetting if self.needs_reset_base(log.start) => NextMessage::Nothing,
+                Mode::Resetting => NextMessage::Reset,
+                _ => NextMessage::Heartbeat,
+            },
+            _ => NextMessage::Nothing,
+        }
+    }
+
+    /// When the next heartbeat or retry is due.
+    pub fn next_deadline(
+        &self,
+        log: &LeaderOffsets,
+        settings: &ReplicationSettings,
+    ) -> Option<Monotonic> {
+        let after_ms = match self.mode {
+            Mode::Lost => return None,
+            Mode::Resetting => settings.heartbeat_ms.max(settings.report_retry_ms),
+            Mode::Streaming if self.sent_high_watermark < log.high_watermark => {
+                settings.high_watermark_delay_ms.min(settings.heartbeat_ms)
+            }
+            // The follower may not know the partition yet, so the first probes are retried quickly.
+            Mode::Probing => (settings.heartbeat_ms >> (FAST_PROBES - self.probes)).max(1),
+            Mode::Streaming => settings.heartbeat_ms,
+        };
+        Some(
+            self.last_sent_at
+                .map_or(Monotonic::default(), |sent_at| sent_at.plus_ms(after_ms)),
+        )
+    }
+
+    /// Pauses or resumes reads for this follower.
+    pub fn set_paused(&mut self, is_paused: bool) {
+        self.is_paused = is_paused;
+    }
+
+    /// The timestamp of the last message.
+    pub fn last_timestamp(&self) -> Monotonic {
+        self.timestamp
+    }
+
+    /// Makes the next heartbeat due immediately, with a timestamp later than `last`.
+    pub fn schedule_heartbeat(&mut self, last: Monotonic) {
+        self.timestamp = self.timestamp.max(last);
+        if self.mode == Mode::Streaming {
+            self.last_sent_at = None;
+        }
+    }
+
+    /// Records that a message with `high_watermark` is being sent, and returns its unique
+    /// timestamp.
+    pub fn next_timestamp(&mut self, high_watermark: Offset, now: Monotonic) -> Monotonic {
+        self.is_paused = false;
+        self.probes = (self.probes + 1).min(FAST_PROBES);
+        self.last_sent_at = Some(now);
+        self.sent_high_watermark = high_watermark;
+        self.timestamp = now.max(Monotonic(self.timestamp.0 + 1));
+        self.timestamp
+    }
+
+    /// Records that batches up to `end` are in flight.
+    pub fn record_sent(&mut self, end: Offset, bytes: usize) {
+        self.next_offset = end;
+        self.in_flight.push_back((end, bytes));
+        self.in_flight_bytes += bytes;
+    }
+}

@@ -1,0 +1,249 @@
+//! Validates messages from the leader before a follower uses them.
+//!
+//! Invariants of a [`LeaderMessage`]:
+//! 1. Its epoch history is ascending and bounded. In an append, it ends with the message's own
+//!    epoch.
+//! 2. Its batches are complete, have valid checksums, continue from the preceding offset without
+//!    gaps, and have the epochs that the history assigns to their offsets.
+
+use alloc::collections::VecDeque;
+use alloc::vec::Vec;
+
+use bytes::Bytes;
+use corelog_batch::BatchHeader;
+
+use super::message::{Append, EpochStart, LogStart, Preceding, Reset};
+use crate::ids::{LeaderEpoch, LogId, Offset};
+use crate::limits::{BATCH_BYTES_MAX, HISTORY_ENTRIES_MAX};
+use crate::producer::ProducerTable;
+use crate::time::Monotonic;
+
+/// A validated append or reset, which a follower queues until it is applied.
+#[derive(Debug)]
+pub struct LeaderMessage {
+    /// The leader's log ID.
+    pub from: LogId,
+    /// The leader's epoch.
+    pub epoch: LeaderEpoch,
+    /// The part of the leader's epoch history that was sent.
+    pub history: Vec<EpochStart>,
+    /// The record preceding the first unapplied batch.
+    pub preceding: Preceding,
+    /// The batches that are not applied yet.
+    pub batches: VecDeque<StoredBatch>,
+    /// The payload size, in bytes.
+    pub bytes: usize,
+    /// The append time of the last batch, in milliseconds.
+    pub append_time_ms: u64,
+    /// The start of the leader's log.
+    pub log_start_offset: LogStart,
+    /// The leader's high watermark.
+    pub high_watermark: Offset,
+    /// The send time, on the leader's clock.
+    pub sent_at: Monotonic,
+    /// Epoch entries that the leader lacks were removed, except those that the log must retain.
+    pub stale_epochs_removed: bool,
+    /// The number of steps executed for this message.
+    pub steps: usize,
+    /// The message has no batches, so the leader expects an immediate response.
+    pub is_probe: bool,
+    /// For a reset, the producer table at the new log start.
+    pub reset: Option<ProducerTable>,
+}
+
+/// A batch with its offset and leader epoch assigned.
+#[derive(Clone, Debug)]
+pub struct StoredBatch {
+    /// The parsed header.
+    pub header: BatchHeader,
+    /// The encoded batch, including the header.
+    pub bytes: Bytes,
+    /// The offset of its first record.
+    pub first: Offset,
+    /// The offset after its last record.
+    pub end: Offset,
+    /// The leader epoch.
+    pub epoch: LeaderEpoch,
+}
+
+/// The reason that a message is invalid. The message is dropped, and the sender retries if
+/// necessary.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct MalformedMessage(pub &'static str);
+
+impl StoredBatch {
+    /// Validates the stored batch at the start of `bytes`. Its offset and epoch are taken from the
+    /// header.
+    ///
+    /// # Errors
+    /// If the batch is too large or corrupt, or has a negative offset or epoch.
+    pub fn validate(header: &BatchHeader, bytes: Bytes) -> Result<Self, MalformedMessage> {
+        if header.batch_bytes() > BATCH_BYTES_MAX {
+            return Err(MalformedMessage("batch exceeds the size limit"));
+        }
+        let header = corelog_batch::verify_stored_batch(&bytes)
+            .map_err(|_| MalformedMessage("corrupt batch"))?;
+        let offsets = (
+            Offset::from_wire(header.base_offset),
+            Offset::from_wire(header.next_offset()),
+            LeaderEpoch::from_wire(header.leader_epoch),
+        );
+        let (Some(first), Some(end), Some(epoch)) = offsets else {
+            return Err(MalformedMessage("batch has a negative offset or epoch"));
+        };
+        Ok(Self {
+            header,
+            bytes,
+            first,
+            end,
+            epoch,
+        })
+    }
+}
+
+impl LeaderMessage {
+    /// Validates an append.
+    ///
+    /// # Errors
+    /// If its epoch history, offsets or batches are invalid.
+    pub fn append(from: LogId, append: Append) -> Result<Self, MalformedMessage> {
+        check_history(&append.history, append.epoch)?;
+        check_offsets(&[
+            append.preceding.offset,
+            append.log_start_offset.offset,
+            append.high_watermark,
+        ])?;
+        let mut batches = VecDeque::new();
+        let mut expected = append.preceding.offset;
+        let mut bytes = 0;
+        for chunk in append.batches {
+            for batch in corelog_batch::batches(chunk) {
+                let (header, encoded) = batch.map_err(|_| MalformedMessage("truncated batch"))?;
+                let batch = StoredBatch::validate(&header, encoded)?;
+                if batch.first != expected {
+                    return Err(MalformedMessage("batch offsets are not contiguous"));
+                }
+                if epoch_at(&append.history, batch.first) != Some(batch.epoch) {
+                    return Err(MalformedMessage(
+                        "batch epoch does not match the epoch history",
+                    ));
+                }
+                expected = batch.end;
+                bytes += batch.bytes.len();
+                batches.push_back(batch);
+            }
+        }
+        Ok(Self {
+            from,
+            stale_epochs_removed: false,
+            steps: 0,
+            is_probe: batches.is_empty(),
+            epoch: append.epoch,
+            history: append.history,
+            preceding: append.preceding,
+            batches,
+            bytes,
+            append_time_ms: append.append_time_ms,
+            log_start_offset: append.log_start_offset,
+            high_watermark: append.high_watermark,
+            sent_at: append.sent_at,
+            reset: None,
+        })
+    }
+
+    /// Validates a reset.
+    ///
+    /// # Errors
+    /// If its offset, epoch history or producer snapshot is invalid.
+    pub fn reset(from: LogId, reset: Reset) -> Result<Self, MalformedMessage> {
+        let start = reset.log_start_offset;
+        check_offsets(&[start.offset])?;
+        let in_order = reset.history.len() <= HISTORY_ENTRIES_MAX && is_ascending(&reset.history);
+        let is_below = reset
+            .history
+            .last()
+            .is_none_or(|last| last.first_offset <= start.offset && last.epoch <= reset.epoch);
+        let has_valid_epochs = reset.epoch.0 <= i32::MAX as u32 && start.epoch <= Some(reset.epoch);
+        if !in_order || !is_below || !has_valid_epochs {
+            return Err(MalformedMessage("invalid epoch history"));
+        }
+        let mut producers = match reset.producers.is_empty() {
+            true => ProducerTable::default(),
+            false => ProducerTable::restore(&reset.producers)
+                .map_err(|_| MalformedMessage("invalid producer snapshot"))?,
+        };
+        // Batches beyond the new log end would be out of order with the next append.
+        producers.truncate(start.offset);
+        Ok(Self {
+            from,
+            stale_epochs_removed: false,
+            steps: 0,
+            is_probe: true,
+            epoch: reset.epoch,
+            history: reset.history,
+            preceding: start,
+            batches: VecDeque::new(),
+            bytes: reset.producers.len(),
+            append_time_ms: reset.append_time_ms,
+            log_start_offset: start,
+            // A leader's log start offset never exceeds its high watermark.
+            high_watermark: start.offset,
+            sent_at: reset.sent_at,
+            reset: Some(producers),
+        })
+    }
+
+    /// Removes the first `count` batches and advances `preceding` past them.
+    pub fn take_batches(&mut self, count: usize) -> Vec<StoredBatch> {
+        let taken: Vec<StoredBatch> = self.batches.drain(..count).collect();
+        if let Some(last) = taken.last() {
+            self.preceding = Preceding {
+                offset: last.end,
+                epoch: Some(last.epoch),
+            };
+        }
+        taken
+    }
+
+    /// Drops the batches, turning the message into a probe. The leader resends them.
+    pub fn drop_batches(&mut self) {
+        self.is_probe = true;
+        self.batches = VecDeque::new();
+        self.bytes = 0;
+    }
+}
+
+fn is_ascending(history: &[EpochStart]) -> bool {
+    history.is_sorted_by(|previous, next| {
+        previous.epoch < next.epoch && previous.first_offset <= next.first_offset
+    })
+}
+
+fn check_history(history: &[EpochStart], epoch: LeaderEpoch) -> Result<(), MalformedMessage> {
+    let offsets = history.iter().map(|entry| entry.first_offset);
+    let ends_with_epoch = history.last().is_some_and(|last| last.epoch == epoch);
+    let is_bounded = history.len() <= HISTORY_ENTRIES_MAX
+        && epoch.0 <= i32::MAX as u32
+        && offsets
+            .max()
+            .is_none_or(|offset| offset.0 <= i64::MAX as u64);
+    if ends_with_epoch && is_bounded && is_ascending(history) {
+        Ok(())
+    } else {
+        Err(MalformedMessage("invalid epoch history"))
+    }
+}
+
+fn check_offsets(offsets: &[Offset]) -> Result<(), MalformedMessage> {
+    // Half of the range, so that a log that starts at such an offset can still grow.
+    match offsets.iter().all(|offset| offset.0 <= i64::MAX as u64 / 2) {
+        true => Ok(()),
+        false => Err(MalformedMessage("offset out of range")),
+    }
+}
+
+/// The epoch of the record at `offset`, if `history` covers it.
+fn epoch_at(history: &[EpochStart], offset: Offset) -> Option<LeaderEpoch> {
+    let after = history.partition_point(|entry| entry.first_offset <= offset);
+    Some(history.get(after.checked_sub(1)?)?.epoch)
+}

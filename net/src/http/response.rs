@@ -1,0 +1,90 @@
+//! HTTP responses, ready to be written to a connection.
+
+use bytes::Bytes;
+use serde::Serialize;
+
+use super::problem::Problem;
+use corelog_engine::rejection::Rejection;
+
+/// The status, headers and body of a response. The body is fully buffered, so its length is known.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct HttpResponse {
+    /// The status code.
+    pub status: u16,
+    /// The `content-type` header, or `None` if there is no body.
+    pub content_type: Option<&'static str>,
+    /// The `retry-after` header, in seconds.
+    pub retry_after_s: Option<u32>,
+    /// The `allow` header, set for status 405 and for `OPTIONS` requests.
+    pub allow: Option<&'static str>,
+    /// The `etag` header.
+    pub etag: Option<String>,
+    /// The body.
+    pub body: Bytes,
+}
+
+impl HttpResponse {
+    /// Creates a response with a JSON body.
+    pub fn json(status: u16, body: &impl Serialize) -> Self {
+        // All body types have string keys, and writing to memory cannot fail.
+        let Ok(bytes) = serde_json::to_vec(body) else {
+            unreachable!("response body must be serializable as JSON")
+        };
+        Self {
+            status,
+            content_type: Some("application/json"),
+            retry_after_s: None,
+            allow: None,
+            etag: None,
+            body: Bytes::from(bytes),
+        }
+    }
+
+    /// Creates a 204 response, as used for delete, heartbeat and leave requests.
+    pub const fn no_content() -> Self {
+        Self {
+            status: 204,
+            content_type: None,
+            retry_after_s: None,
+            allow: None,
+            etag: None,
+            body: Bytes::new(),
+        }
+    }
+}
+
+/// Builds the response to `OPTIONS`, which lists the allowed methods.
+pub fn options_response(allow: &'static str) -> HttpResponse {
+    HttpResponse {
+        allow: Some(allow),
+        ..HttpResponse::no_content()
+    }
+}
+
+/// Builds the response to `GET /health/live` or `GET /health/ready`: 200 with `{"status":"ok"}`, or
+/// 503 with the reason.
+pub fn health_response(state: Result<(), &str>) -> HttpResponse {
+    #[derive(Serialize)]
+    struct Health {
+        status: &'static str,
+    }
+    match state {
+        Ok(()) => HttpResponse::json(200, &Health { status: "ok" }),
+        Err(reason) => Problem::rejected(Rejection::CoordinatorLoading)
+            .with_kind("not_ready", 503, "the broker is not ready; retry shortly")
+            .with_detail(reason)
+            .into_response(),
+    }
+}
+
+/// Builds the response to `GET /metrics` from the OpenMetrics exposition `text`.
+pub const fn metrics_response(text: Bytes) -> HttpResponse {
+    HttpResponse {
+        status: 200,
+        content_type: Some("application/openmetrics-text; version=1.0.0; charset=utf-8"),
+        retry_after_s: None,
+        allow: None,
+        etag: None,
+        body: text,
+    }
+}

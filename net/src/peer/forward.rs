@@ -1,0 +1,187 @@
+//! Client requests forwarded to the core that leads a partition on another broker, and their
+//! responses.
+//!
+//! A frame consists of its length (4 bytes, little-endian, excluding this field) and a
+//! postcard-encoded [`ForwardedRequest`] or [`ForwardedResponse`]. Deadlines are sent as remaining
+//! time, because each broker has its own monotonic clock.
+
+use bytes::{BufMut, Bytes, BytesMut};
+use corelog_engine::request::{Request, RequestId, RequestResult};
+use corelog_engine::time::Monotonic;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+
+use super::CodecError;
+use super::replication::{FRAME_BYTES_MAX, LENGTH_BYTES};
+
+/// A message to the partition leader.
+#[derive(Debug, Serialize, Deserialize)]
+pub enum ForwardedRequest {
+    /// A request, with an id chosen by the sender.
+    Request(RequestId, Box<Request>),
+    /// Completes a waiting fetch immediately.
+    CompleteEarly(RequestId),
+}
+
+/// A response from the partition leader. Responses may arrive in any order.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct ForwardedResponse {
+    /// The id of the request.
+    pub id: RequestId,
+    /// The result of the request.
+    pub result: RequestResult,
+}
+
+/// Encodes a request as a frame, with its deadline relative to `now`.
+///
+/// # Errors
+/// [`CodecError`] if the frame exceeds the size limit.
+pub fn encode_request(message: ForwardedRequest, now: Monotonic) -> Result<Bytes, CodecError> {
+    let message = match message {
+        ForwardedRequest::Request(id, request) => {
+            let to_relative = |deadline: Monotonic| Monotonic(deadline.0.saturating_sub(now.0));
+            ForwardedRequest::Request(id, map_deadline(request, to_relative))
+        }
+        other @ ForwardedRequest::CompleteEarly(_) => other,
+    };
+    encode(&message)
+}
+
+/// Decodes a request frame without its length prefix. The deadline is computed from `now`, the time
+/// of arrival.
+///
+/// # Errors
+/// [`CodecError`] if the frame is malformed.
+pub fn decode_request(frame: &[u8], now: Monotonic) -> Result<ForwardedRequest, CodecError> {
+    Ok(match decode(frame)? {
+        ForwardedRequest::Request(id, request) => {
+            let to_absolute = |remaining: Monotonic| Monotonic(now.0.saturating_add(remaining.0));
+            ForwardedRequest::Request(id, map_deadline(request, to_absolute))
+        }
+        other @ ForwardedRequest::CompleteEarly(_) => other,
+    })
+}
+
+/// Encodes a response as a frame.
+///
+/// # Errors
+/// [`CodecError`] if the frame exceeds the size limit.
+pub fn encode_response(response: &ForwardedResponse) -> Result<Bytes, CodecError> {
+    encode(response)
+}
+
+/// Decodes a response frame without its length prefix.
+///
+/// # Errors
+/// [`CodecError`] if the frame is malformed.
+pub fn decode_response(frame: &[u8]) -> Result<ForwardedResponse, CodecError> {
+    decode(frame)
+}
+
+fn map_deadline(
+    mut request: Box<Request>,
+    convert: impl Fn(Monotonic) -> Monotonic,
+) -> Box<Request> {
+    match &mut *request {
+        Request::Publish(publish) => publish.deadline = convert(publish.deadline),
+        Request::Fetch(fetch) => fetch.wait_until = convert(fetch.wait_until),
+        _ => {}
+    }
+    request
+}
+
+fn encode(message: &impl Serialize) -> Result<Bytes, CodecError> {
+    let body = postcard::to_allocvec(message).map_err(CodecError::new)?;
+    if body.len() > FRAME_BYTES_MAX {
+        return Err(CodecError::new(format_args!(
+            "frame of {} bytes exceeds the limit of {FRAME_BYTES_MAX} bytes",
+            body.len()
+        )));
+    }
+    let mut frame = BytesMut::with_capacity(LENGTH_BYTES + body.len());
+    frame.put_u32_le(body.len() as u32);
+    frame.put_slice(&body);
+    Ok(frame.freeze())
+}
+
+fn decode<T: DeserializeOwned>(frame: &[u8]) -> Result<T, CodecError> {
+    postcard::from_bytes(frame).map_err(CodecError::new)
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used, clippy::panic)]
+
+    use corelog_batch::{BatchBuilder, BatchOptions};
+    use corelog_engine::batch_validation::VerifiedBatches;
+    use corelog_engine::ids::{LeaderEpoch, Offset, PartitionId, PartitionIndex, TopicId};
+    use corelog_engine::rejection::Rejection;
+    use corelog_engine::request::Publish;
+
+    use super::*;
+
+    fn publish(deadline: u64) -> ForwardedRequest {
+        let mut builder = BatchBuilder::new(BatchOptions::default());
+        builder.append(1, None, Some(b"value"), &[]).unwrap();
+        let publish = Publish {
+            partition: PartitionId {
+                topic: TopicId([7; 16]),
+                partition: PartitionIndex(3),
+            },
+            batches: VerifiedBatches::from_internal(builder.build().unwrap().freeze()),
+            leader_epoch: None,
+            deadline: Monotonic(deadline),
+            follows_rejected: false,
+            ignores_min_insync: false,
+        };
+        ForwardedRequest::Request(RequestId(9), Box::new(Request::Publish(publish)))
+    }
+
+    #[test]
+    fn deadlines_are_sent_as_remaining_time() {
+        let frame = encode_request(publish(1_500), Monotonic(1_000)).unwrap();
+        let decoded = decode_request(&frame[LENGTH_BYTES..], Monotonic(70)).unwrap();
+        let ForwardedRequest::Request(id, request) = decoded else {
+            panic!("{decoded:?}");
+        };
+        let Request::Publish(publish) = *request else {
+            panic!("{request:?}");
+        };
+        assert_eq!((id, publish.deadline), (RequestId(9), Monotonic(570)));
+        assert_eq!(publish.batches.record_count(), 1);
+    }
+
+    #[test]
+    fn corrupt_batch_fails_to_decode() {
+        let frame = encode_request(publish(0), Monotonic(0)).unwrap();
+        for position in frame.len() - 20..frame.len() - 3 {
+            let mut corrupted = frame[LENGTH_BYTES..].to_vec();
+            corrupted[position - LENGTH_BYTES] ^= 1;
+            let decoded = decode_request(&corrupted, Monotonic(0));
+            assert!(decoded.is_err(), "byte {position}: {decoded:?}");
+        }
+    }
+
+    #[test]
+    fn out_of_range_numbers_and_empty_publishes_are_malformed() {
+        let bytes = |number: u64| postcard::to_allocvec(&number).unwrap();
+        assert!(decode::<Offset>(&bytes((1 << 63) - 1)).is_ok());
+        assert!(decode::<Offset>(&bytes(1 << 63)).is_err());
+        assert!(decode::<LeaderEpoch>(&bytes(1 << 31)).is_err());
+        assert!(decode::<VerifiedBatches>(&bytes(0)).is_err());
+    }
+
+    #[test]
+    fn all_rejections_round_trip() {
+        for rejection in Rejection::ALL {
+            let response = ForwardedResponse {
+                id: RequestId(1),
+                result: Err(*rejection),
+            };
+            let frame = encode_response(&response).unwrap();
+            let decoded = decode_response(&frame[LENGTH_BYTES..]).unwrap();
+            let label = decoded.result.unwrap_err().label();
+            assert_eq!(label, rejection.label());
+        }
+    }
+}

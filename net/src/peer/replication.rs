@@ -1,0 +1,403 @@
+//! Replication messages, sent directly between the cores that own the replicas.
+//!
+//! A frame consists of its length (4 bytes, excluding this field), the header length (4 bytes), the
+//! header, and a payload. The payload contains record batches or a producer table and is passed
+//! through unmodified. Integers are little-endian.
+
+use bytes::{Buf, BufMut, Bytes, BytesMut};
+use corelog_engine::limits::{BATCH_BYTES_MAX, HISTORY_ENTRIES_MAX};
+use corelog_engine::replication::{
+    Acknowledge, Append, Diverge, EpochStart, PeerBody, PeerMessage, Preceding, Reset,
+};
+use corelog_engine::time::Monotonic;
+use rkyv::rancor::Error;
+use rkyv::{Archive, Deserialize, Serialize};
+
+use super::{
+    CodecError, WirePartitionId, epoch, log_id_from_wire, offset, partition_from_wire,
+    partition_to_wire,
+};
+
+/// Maximum frame size, in bytes. Fits an append that ends with a maximum-size batch, or a large
+/// producer table.
+pub const FRAME_BYTES_MAX: usize = 4 * BATCH_BYTES_MAX;
+
+/// Size of a frame's length prefix, in bytes.
+pub const LENGTH_BYTES: usize = 4;
+
+/// Maximum header size, in bytes. Fits a full epoch history.
+const HEADER_BYTES_MAX: usize = 1_024 + 16 * HISTORY_ENTRIES_MAX;
+
+#[derive(Archive, Serialize, Deserialize)]
+struct Header {
+    partition: WirePartitionId,
+    from: [u8; 16],
+    to: [u8; 16],
+    body: WireBody,
+}
+
+#[derive(Archive, Serialize, Deserialize)]
+struct OffsetAndEpoch {
+    offset: u64,
+    epoch: Option<u32>,
+}
+
+#[derive(Archive, Serialize, Deserialize)]
+enum WireBody {
+    Append {
+        epoch: u32,
+        preceding: OffsetAndEpoch,
+        history: Vec<(u32, u64)>,
+        append_time_ms: u64,
+        log_start_offset: OffsetAndEpoch,
+        high_watermark: u64,
+        sent_at: u64,
+    },
+    Acknowledge {
+        epoch: u32,
+        history_epoch: Option<u32>,
+        end: u64,
+        sent_at: u64,
+    },
+    Diverge {
+        epoch: u32,
+        last_epoch: Option<u32>,
+        end: u64,
+        rejected_offset: u64,
+        sent_at: u64,
+    },
+    Stale {
+        promised: u32,
+    },
+    RepairRequest {
+        offset: u64,
+    },
+    RepairResponse,
+    Reset {
+        epoch: u32,
+        log_start_offset: OffsetAndEpoch,
+        history: Vec<(u32, u64)>,
+        append_time_ms: u64,
+        sent_at: u64,
+    },
+}
+
+fn preceding_to_wire(preceding: Preceding) -> OffsetAndEpoch {
+    OffsetAndEpoch {
+        offset: preceding.offset.0,
+        epoch: preceding.epoch.map(|epoch| epoch.0),
+    }
+}
+
+fn preceding_from_wire(point: &OffsetAndEpoch) -> Preceding {
+    Preceding {
+        offset: offset(point.offset),
+        epoch: point.epoch.map(epoch),
+    }
+}
+
+fn history_to_wire(history: &[EpochStart]) -> Vec<(u32, u64)> {
+    let entry = |start: &EpochStart| (start.epoch.0, start.first_offset.0);
+    history.iter().map(entry).collect()
+}
+
+fn history_from_wire(entries: &[(u32, u64)]) -> Vec<EpochStart> {
+    let entry = |(raw, first): &(u32, u64)| EpochStart {
+        epoch: epoch(*raw),
+        first_offset: offset(*first),
+    };
+    entries.iter().map(entry).collect()
+}
+
+/// Encodes a message as a frame. The returned buffers must be written in order.
+///
+/// # Errors
+/// [`CodecError`] if the frame or its header exceeds the size limit.
+pub fn encode(message: PeerMessage) -> Result<Vec<Bytes>, CodecError> {
+    let (body, payload) = split_body(message.body);
+    let header = Header {
+        partition: partition_to_wire(message.partition),
+        from: message.from.0,
+        to: message.to.0,
+        body,
+    };
+    let header = rkyv::to_bytes::<Error>(&header).map_err(CodecError::new)?;
+    let payload_bytes: usize = payload.iter().map(Bytes::len).sum();
+    let length = LENGTH_BYTES + header.len() + payload_bytes;
+    if length > FRAME_BYTES_MAX || header.len() > HEADER_BYTES_MAX {
+        return Err(CodecError::new(format_args!(
+            "frame of {length} bytes exceeds the frame or header size limit"
+        )));
+    }
+    let mut prefix = BytesMut::with_capacity(2 * LENGTH_BYTES + header.len());
+    prefix.put_u32_le(length as u32);
+    prefix.put_u32_le(header.len() as u32);
+    prefix.put_slice(&header);
+    let mut parts = Vec::with_capacity(1 + payload.len());
+    parts.push(prefix.freeze());
+    parts.extend(payload);
+    Ok(parts)
+}
+
+/// Splits a message body into its header fields and its payload.
+fn split_body(body: PeerBody) -> (WireBody, Vec<Bytes>) {
+    let header = match body {
+        PeerBody::Append(append) => {
+            let header = WireBody::Append {
+                epoch: append.epoch.0,
+                preceding: preceding_to_wire(append.preceding),
+                history: history_to_wire(&append.history),
+                append_time_ms: append.append_time_ms,
+                log_start_offset: preceding_to_wire(append.log_start_offset),
+                high_watermark: append.high_watermark.0,
+                sent_at: append.sent_at.0,
+            };
+            return (header, append.batches);
+        }
+        PeerBody::Reset(reset) => {
+            let header = WireBody::Reset {
+                epoch: reset.epoch.0,
+                log_start_offset: preceding_to_wire(reset.log_start_offset),
+                history: history_to_wire(&reset.history),
+                append_time_ms: reset.append_time_ms,
+                sent_at: reset.sent_at.0,
+            };
+            return (header, vec![reset.producers]);
+        }
+        PeerBody::RepairResponse { batch } => return (WireBody::RepairResponse, vec![batch]),
+        PeerBody::Acknowledge(response) => WireBody::Acknowledge {
+            epoch: response.epoch.0,
+            history_epoch: response.history_epoch.map(|epoch| epoch.0),
+            end: response.end.0,
+            sent_at: response.sent_at.0,
+        },
+        PeerBody::Diverge(response) => WireBody::Diverge {
+            epoch: response.epoch.0,
+            last_epoch: response.last_epoch.map(|epoch| epoch.0),
+            end: response.end.0,
+            rejected_offset: response.rejected_offset.0,
+            sent_at: response.sent_at.0,
+        },
+        PeerBody::StaleEpoch { promised } => WireBody::Stale {
+            promised: promised.0,
+        },
+        PeerBody::RepairRequest { offset } => WireBody::RepairRequest { offset: offset.0 },
+    };
+    (header, Vec::new())
+}
+
+/// Decodes the length prefix at the start of `bytes`. Returns `None` if the prefix is incomplete.
+///
+/// # Errors
+/// [`CodecError`] if the length exceeds [`FRAME_BYTES_MAX`].
+pub fn frame_length(bytes: &[u8]) -> Result<Option<usize>, CodecError> {
+    let Some(length) = bytes.first_chunk::<LENGTH_BYTES>() else {
+        return Ok(None);
+    };
+    match u32::from_le_bytes(*length) as usize {
+        length if length <= FRAME_BYTES_MAX => Ok(Some(length)),
+        length => Err(CodecError::new(format_args!(
+            "frame of {length} bytes exceeds the limit of {FRAME_BYTES_MAX} bytes"
+        ))),
+    }
+}
+
+/// Decodes a frame whose length prefix has been removed.
+///
+/// # Errors
+/// [`CodecError`] if the frame is malformed.
+pub fn decode(mut frame: Bytes) -> Result<PeerMessage, CodecError> {
+    let header_bytes = frame.try_get_u32_le().map_err(CodecError::new)? as usize;
+    if header_bytes > frame.len().min(HEADER_BYTES_MAX) {
+        return Err(CodecError::new(
+            "header length exceeds the frame length or the header size limit",
+        ));
+    }
+    let header = frame.split_to(header_bytes);
+    let header = rkyv::from_bytes::<Header, Error>(&header).map_err(CodecError::new)?;
+    Ok(PeerMessage {
+        partition: partition_from_wire(header.partition),
+        from: log_id_from_wire(header.from),
+        to: log_id_from_wire(header.to),
+        body: assemble_body(header.body, frame),
+    })
+}
+
+fn assemble_body(header: WireBody, payload: Bytes) -> PeerBody {
+    match header {
+        WireBody::Append {
+            epoch: raw,
+            preceding: previous,
+            history: entries,
+            append_time_ms,
+            log_start_offset,
+            high_watermark,
+            sent_at,
+        } => PeerBody::Append(Append {
+            epoch: epoch(raw),
+            preceding: preceding_from_wire(&previous),
+            history: history_from_wire(&entries),
+            append_time_ms,
+            log_start_offset: preceding_from_wire(&log_start_offset),
+            high_watermark: offset(high_watermark),
+            sent_at: Monotonic(sent_at),
+            batches: match payload.is_empty() {
+                true => Vec::new(),
+                false => vec![payload],
+            },
+        }),
+        WireBody::Acknowledge {
+            epoch: raw,
+            history_epoch,
+            end,
+            sent_at,
+        } => PeerBody::Acknowledge(Acknowledge {
+            epoch: epoch(raw),
+            history_epoch: history_epoch.map(epoch),
+            end: offset(end),
+            sent_at: Monotonic(sent_at),
+        }),
+        WireBody::Diverge {
+            epoch: raw,
+            last_epoch,
+            end,
+            rejected_offset,
+            sent_at,
+        } => PeerBody::Diverge(Diverge {
+            epoch: epoch(raw),
+            last_epoch: last_epoch.map(epoch),
+            end: offset(end),
+            rejected_offset: offset(rejected_offset),
+            sent_at: Monotonic(sent_at),
+        }),
+        WireBody::Stale { promised } => PeerBody::StaleEpoch {
+            promised: epoch(promised),
+        },
+        WireBody::RepairRequest { offset: raw } => PeerBody::RepairRequest {
+            offset: offset(raw),
+        },
+        WireBody::RepairResponse => PeerBody::RepairResponse { batch: payload },
+        WireBody::Reset {
+            epoch: raw,
+            log_start_offset,
+            history: entries,
+            append_time_ms,
+            sent_at,
+        } => PeerBody::Reset(Reset {
+            epoch: epoch(raw),
+            log_start_offset: preceding_from_wire(&log_start_offset),
+            history: history_from_wire(&entries),
+            producers: payload,
+            append_time_ms,
+            sent_at: Monotonic(sent_at),
+        }),
+    }
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used, clippy::panic)]
+pub(super) mod tests {
+    use corelog_engine::ids::PartitionId;
+    use corelog_engine::ids::{LeaderEpoch, LogId, Offset, PartitionIndex, TopicId};
+
+    use super::*;
+
+    pub fn messages() -> Vec<PeerMessage> {
+        let previous = Preceding {
+            offset: Offset(70),
+            epoch: Some(LeaderEpoch(3)),
+        };
+        let history = vec![
+            EpochStart {
+                epoch: LeaderEpoch(3),
+                first_offset: Offset(50),
+            },
+            EpochStart {
+                epoch: LeaderEpoch(5),
+                first_offset: Offset(i64::MAX as u64),
+            },
+        ];
+        let bodies = [
+            PeerBody::Append(Append {
+                epoch: LeaderEpoch(5),
+                preceding: previous,
+                history: history.clone(),
+                append_time_ms: 8,
+                log_start_offset: Preceding::default(),
+                high_watermark: Offset(60),
+                sent_at: Monotonic(9),
+                batches: vec![Bytes::from_static(b"batch")],
+            }),
+            PeerBody::Acknowledge(Acknowledge {
+                epoch: LeaderEpoch(5),
+                history_epoch: None,
+                end: Offset(4),
+                sent_at: Monotonic(u64::MAX),
+            }),
+            PeerBody::Diverge(Diverge {
+                epoch: LeaderEpoch(5),
+                last_epoch: Some(LeaderEpoch(1)),
+                end: Offset(2),
+                rejected_offset: Offset(3),
+                sent_at: Monotonic(4),
+            }),
+            PeerBody::StaleEpoch {
+                promised: LeaderEpoch(7),
+            },
+            PeerBody::RepairRequest { offset: Offset(8) },
+            PeerBody::RepairResponse {
+                batch: Bytes::from_static(b"copy"),
+            },
+            PeerBody::Reset(Reset {
+                epoch: LeaderEpoch(5),
+                log_start_offset: previous,
+                history,
+                producers: Bytes::new(),
+                append_time_ms: 1,
+                sent_at: Monotonic(2),
+            }),
+        ];
+        let message = |body| PeerMessage {
+            partition: PartitionId {
+                topic: TopicId([1; 16]),
+                partition: PartitionIndex(2),
+            },
+            from: LogId([3; 16]),
+            to: LogId([4; 16]),
+            body,
+        };
+        bodies.into_iter().map(message).collect()
+    }
+
+    fn frame(message: &PeerMessage) -> Bytes {
+        let parts = encode(message.clone()).unwrap();
+        Bytes::from(parts.concat())
+    }
+
+    #[test]
+    fn all_messages_round_trip() {
+        for message in messages() {
+            let frame = frame(&message);
+            let length = frame_length(&frame).unwrap();
+            assert_eq!(length, Some(frame.len() - LENGTH_BYTES));
+            assert_eq!(decode(frame.slice(LENGTH_BYTES..)).unwrap(), message);
+        }
+    }
+
+    #[test]
+    fn decoding_corrupt_input_does_not_panic() {
+        for message in messages() {
+            let frame = frame(&message).slice(LENGTH_BYTES..);
+            for length in 0..frame.len() {
+                let _ = decode(frame.slice(..length));
+            }
+            for bit in 0..frame.len() * 8 {
+                let mut corrupted = frame.to_vec();
+                corrupted[bit / 8] ^= 1 << (bit % 8);
+                let _ = decode(Bytes::from(corrupted));
+            }
+        }
+        assert!(frame_length(&u32::MAX.to_le_bytes()).is_err());
+        assert_eq!(frame_length(&[1, 0, 0]), Ok(None));
+    }
+}

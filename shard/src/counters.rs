@@ -1,0 +1,140 @@
+//! Per-core counters of the Kafka and HTTP APIs, which supplement the engine's counters.
+//!
+//! Invariant: the set of counters is fixed, so client input cannot increase the cardinality of
+//! `/metrics`.
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+
+/// A counter and its labels.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Counter {
+    /// A Kafka connection closed because of a client error.
+    KafkaConnectionError(CloseReason),
+    /// An HTTP connection closed because of a client error.
+    HttpConnectionError(CloseReason),
+    /// A decodable Kafka request, by API name.
+    KafkaRequest(&'static str),
+    /// A Kafka request with an unsupported API or version, by API key; `None` for keys outside 0 to 127.
+    KafkaUnsupported(Option<u8>),
+    /// An HTTP response, by route label and status class (the status code divided by 100).
+    HttpResponse(&'static str, u8),
+    /// An operation rejected before it reached the engine.
+    Rejected(AdmissionRejection),
+    /// A frame, body or response that waited for the memory budget.
+    BudgetWait,
+    /// A Metadata or FindCoordinator response that waited for a leader election.
+    FailoverWait,
+    /// An attempt to commit an offset past the end of its log.
+    CommitPastEnd(PastEndOutcome),
+}
+
+/// The reason why the broker closed a connection.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum CloseReason {
+    /// A frame length is invalid, or the HTTP headers exceed their limits.
+    TooLarge,
+    /// A Kafka request header or HTTP request head is malformed.
+    Header,
+    /// The body does not match its header.
+    Body,
+    /// The API or version is unsupported.
+    Unsupported,
+    /// A partly received frame or HTTP request head timed out.
+    SlowSender,
+    /// A produce request with `acks=0` was rejected. Closing the connection is the only way to
+    /// notify the client.
+    Acks0Rejected,
+}
+
+impl CloseReason {
+    /// The metric label.
+    pub const fn label(self) -> &'static str {
+        match self {
+            Self::TooLarge => "too_large",
+            Self::Header => "malformed_header",
+            Self::Body => "malformed_body",
+            Self::Unsupported => "unsupported",
+            Self::SlowSender => "slow_sender",
+            Self::Acks0Rejected => "acks0_rejected",
+        }
+    }
+}
+
+/// The reason why the shard rejected an operation without involving the engine.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum AdmissionRejection {
+    /// The target core's inbox is full.
+    CoreQueueFull,
+    /// Too many metadata changes are queued.
+    MetadataQueueFull,
+    /// The request exceeds the core's entire memory budget.
+    ExceedsBudget,
+    /// The core has reached its connection limit, or its inbox is too full to receive the
+    /// connection.
+    Connection,
+    /// The send queue to another broker's core is full, so a message was dropped.
+    LinkFull,
+    /// The disk is low or full, and the request would fill it further.
+    DiskLevel,
+    /// A published batch is malformed or violates its topic's size or timestamp limits.
+    BatchValidation,
+}
+
+impl AdmissionRejection {
+    /// The metric label.
+    pub const fn label(self) -> &'static str {
+        match self {
+            Self::CoreQueueFull => "core_queue_full",
+            Self::MetadataQueueFull => "metadata_queue_full",
+            Self::ExceedsBudget => "above_budget",
+            Self::Connection => "connection",
+            Self::LinkFull => "link_full",
+            Self::DiskLevel => "disk_level",
+            Self::BatchValidation => "batch_validation",
+        }
+    }
+}
+
+/// The outcome of an offset commit past the end of a log.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum PastEndOutcome {
+    /// The offset was stored, as Kafka clients expect.
+    Stored,
+    /// The commit was rejected, as the HTTP API specifies.
+    Rejected,
+}
+
+impl PastEndOutcome {
+    /// The metric label.
+    pub const fn label(self) -> &'static str {
+        match self {
+            Self::Stored => "stored",
+            Self::Rejected => "rejected",
+        }
+    }
+}
+
+/// The value of each counter.
+pub type CounterValues = BTreeMap<Counter, u64>;
+
+/// The counters of one core.
+#[derive(Debug, Default)]
+pub struct ShardCounters(RefCell<CounterValues>);
+
+impl ShardCounters {
+    /// Adds one to `counter`.
+    pub fn increment(&self, counter: Counter) {
+        *self.0.borrow_mut().entry(counter).or_default() += 1;
+    }
+
+    /// Counts an admission rejection.
+    pub fn record_rejection(&self, reason: AdmissionRejection) {
+        self.increment(Counter::Rejected(reason));
+    }
+
+    /// Returns a copy of the current values.
+    pub fn snapshot(&self) -> CounterValues {
+        self.0.borrow().clone()
+    }
+}

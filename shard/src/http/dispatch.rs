@@ -1,0 +1,335 @@
+//! Routes a request to its handler and converts the result to a hyper response.
+
+use std::cell::Cell;
+use std::net::IpAddr;
+use std::rc::Rc;
+
+use corelog_engine::admission::Principal;
+use corelog_engine::rejection::Rejection;
+use corelog_net::http::{
+    HttpResponse, Problem, RequestHead, Route, check_head, check_headers, malformed_request,
+    openapi_response, options_response, route,
+};
+use hyper::body::Incoming;
+use hyper::header::{
+    ALLOW, CONNECTION, CONTENT_ENCODING, CONTENT_LENGTH, CONTENT_TYPE, ETAG, EXPECT, HeaderMap,
+    HeaderName, HeaderValue, RETRY_AFTER, TRANSFER_ENCODING,
+};
+use hyper::http::request::Parts;
+use hyper::{Request, Response, StatusCode, Version};
+
+use super::body::{BodyLimits, ResponseBody};
+use super::context::RequestContext;
+use super::{
+    cluster, fetch, groups, health, messages, metrics, offsets, producers, publish, topics,
+};
+use crate::connection_limit::ConnectionSlot;
+use crate::counters::Counter;
+use crate::randomness::random_id;
+use crate::reservation::Reservation;
+use crate::shard::Shard;
+
+/// Correlates client and broker logs. An id supplied by the client is reused.
+const REQUEST_ID: HeaderName = HeaderName::from_static("x-request-id");
+
+/// Metric label for requests that match no route.
+const NO_ROUTE: &str = "none";
+
+/// Maximum length of a client-supplied request id.
+const REQUEST_ID_BYTES_MAX: usize = 128;
+
+/// Handles one request and returns its response.
+pub(super) async fn serve_request(
+    shard: Rc<Shard>,
+    client: IpAddr,
+    slot: &ConnectionSlot,
+    request: Request<Incoming>,
+) -> Response<ResponseBody> {
+    let (parts, body) = request.into_parts();
+    let id = request_id(&parts.headers);
+    let has_body = has_body(&parts);
+    let (label, api_response, reservation, has_unread_body) =
+        match parse_head(&shard, client, parts, body) {
+            Ok((route, _)) if !slot.admit(is_admin(&route)) => {
+                shard.reject_connection();
+                let detail = "the broker has reached connections_per_core_max; retry later";
+                let problem = Problem::rejected(Rejection::Overloaded).with_detail(detail);
+                (route.label(), problem.into_response(), None, true)
+            }
+            Ok((route, mut context)) => {
+                let result = handle(&route, &mut context).await;
+                if let Err(problem) = &result {
+                    tracing::debug!(
+                        request = ?id,
+                        route = route.label(),
+                        status = problem.status(),
+                        kind = problem.kind(),
+                        detail = problem.detail(),
+                        "HTTP request rejected"
+                    );
+                }
+                let api_response = result.unwrap_or_else(Problem::into_response);
+                if context.has_unread_body {
+                    context.drain_body().await;
+                }
+                let reservation = context.response_reservation.take();
+                (
+                    route.label(),
+                    api_response,
+                    reservation,
+                    context.has_unread_body,
+                )
+            }
+            Err((label, problem)) => (label, problem.into_response(), None, has_body),
+        };
+    let status_class = u8::try_from(api_response.status / 100).unwrap_or_default();
+    shard
+        .counters
+        .increment(Counter::HttpResponse(label, status_class));
+    build_response(
+        api_response,
+        reservation,
+        id,
+        has_unread_body || shard.is_stopping(),
+    )
+}
+
+/// Determines the route and the principal without reading the body. An error includes the route's
+/// metric label.
+fn parse_head(
+    shard: &Rc<Shard>,
+    client: IpAddr,
+    parts: Parts,
+    body: Incoming,
+) -> Result<(Route, RequestContext), (&'static str, Problem)> {
+    let header_lines = parts.headers.iter();
+    let header_lines = header_lines.map(|(name, value)| (name.as_str(), value.as_bytes()));
+    check_headers(parts.version == Version::HTTP_10, header_lines)
+        .map_err(|problem| (NO_ROUTE, problem))?;
+    let uri = &parts.uri;
+    let route = route(parts.method.as_str(), uri.path(), uri.query())
+        .map_err(|problem| (NO_ROUTE, problem))?;
+    let bytes_max = route.body_bytes_max();
+    let header = |name: HeaderName| parts.headers.get(name).map(HeaderValue::as_bytes);
+    let content_length = header(CONTENT_LENGTH)
+        .filter(|_| !parts.headers.contains_key(TRANSFER_ENCODING))
+        .and_then(|length| str::from_utf8(length).ok())
+        .and_then(|length| length.parse().ok());
+    let head = RequestHead {
+        content_type: header(CONTENT_TYPE),
+        content_encoding: header(CONTENT_ENCODING),
+        content_length,
+        expect: header(EXPECT),
+    };
+    check_head(&head, &route).map_err(|problem| (route.label(), problem))?;
+    let rules = BodyLimits {
+        content_length,
+        bytes_max,
+        memory_factor: 1,
+        is_admin: is_admin(&route),
+    };
+    let context = RequestContext {
+        shard: Rc::clone(shard),
+        principal: Principal::anonymous(),
+        client,
+        has_unread_body: has_body(&parts),
+        headers: parts.headers,
+        body: (bytes_max > 0).then_some((body, rules)),
+        body_reservation: None,
+        response_reservation: None,
+    };
+    Ok((route, context))
+}
+
+async fn handle(route: &Route, context: &mut RequestContext) -> Result<HttpResponse, Problem> {
+    match route {
+        Route::CreateTopic => topics::create(context).await,
+        Route::ListTopics(page) => topics::list(context, page),
+        Route::DescribeTopic { topic } => topics::describe(context, topic).await,
+        Route::ChangeTopic { topic } => topics::change(context, topic).await,
+        Route::DeleteTopic { topic } => topics::delete(context, topic).await,
+        Route::Publish { topic, parameters } => publish::publish(context, topic, parameters).await,
+        Route::DeleteMessages { topic } => messages::delete(context, topic).await,
+        Route::ReadMessage {
+            topic,
+            partition,
+            offset,
+        } => messages::read(context, topic, *partition, *offset).await,
+        Route::InitProducer => producers::init(context).await,
+        Route::Fetch { group } => fetch::fetch(context, group).await,
+        Route::CommitOffsets { group } => offsets::commit(context, group).await,
+        Route::ResetOffsets { group } => offsets::reset(context, group).await,
+        Route::JoinGroup { group } => groups::join(context, group).await,
+        Route::Heartbeat { group } => groups::heartbeat(context, group).await,
+        Route::LeaveGroup { group } => groups::leave(context, group).await,
+        Route::ListGroups(page) => groups::list(context, page).await,
+        Route::DescribeGroup { group } => groups::describe(context, group).await,
+        Route::DeleteGroup { group } => groups::delete(context, group).await,
+        Route::DescribeCluster => cluster::describe(context),
+        Route::ClusterHealth => cluster::health(context),
+        Route::ChangeCluster => cluster::change(context).await,
+        Route::OpenApi => Ok(openapi_response()),
+        Route::Options { allow } => Ok(options_response(allow)),
+        Route::Live => Ok(health::live()),
+        Route::Ready => Ok(health::ready(&context.shard).await),
+        Route::Metrics => metrics::metrics(&context.shard).await,
+    }
+}
+
+/// Whether the route is served even when connections or memory are exhausted.
+fn is_admin(route: &Route) -> bool {
+    !matches!(
+        route,
+        Route::Publish { .. }
+            | Route::Fetch { .. }
+            | Route::ReadMessage { .. }
+            | Route::JoinGroup { .. }
+    )
+}
+
+/// Whether the headers announce a body.
+fn has_body(parts: &Parts) -> bool {
+    let length = parts.headers.get(CONTENT_LENGTH);
+    parts.headers.contains_key(TRANSFER_ENCODING) || length.is_some_and(|length| length != "0")
+}
+
+fn build_response(
+    api_response: HttpResponse,
+    reservation: Option<Reservation>,
+    id: HeaderValue,
+    closes_connection: bool,
+) -> Response<ResponseBody> {
+    let mut response = Response::new(ResponseBody::new(api_response.body, reservation));
+    *response.status_mut() =
+        StatusCode::from_u16(api_response.status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
+    let headers = response.headers_mut();
+    headers.insert(REQUEST_ID, id);
+    if let Some(content_type) = api_response.content_type {
+        headers.insert(CONTENT_TYPE, HeaderValue::from_static(content_type));
+    }
+    if let Some(seconds) = api_response.retry_after_s {
+        headers.insert(RETRY_AFTER, HeaderValue::from(seconds));
+    }
+    if let Some(tag) = api_response
+        .etag
+        .and_then(|tag| HeaderValue::try_from(tag).ok())
+    {
+        headers.insert(ETAG, tag);
+    }
+    if let Some(allow) = api_response.allow {
+        headers.insert(ALLOW, HeaderValue::from_static(allow));
+    }
+    if closes_connection {
+        headers.insert(CONNECTION, HeaderValue::from_static("close"));
+    }
+    response
+}
+
+/// Rewrites the bodiless response that hyper generates for a malformed request in the API's
+/// standard error format. Returns `None` if `bare` was not generated by hyper.
+pub(super) fn expand_parse_error(bare: &[u8]) -> Option<Vec<u8>> {
+    let head = str::from_utf8(bare).ok()?.strip_suffix("\r\n\r\n")?;
+    let (status_line, header_lines) = head.split_once("\r\n")?;
+    if header_lines.contains(REQUEST_ID.as_str()) {
+        return None;
+    }
+    let status = status_line.split(' ').nth(1)?.parse().ok()?;
+    let id = request_id(&HeaderMap::new());
+    tracing::debug!(request = ?id, status, "malformed HTTP request rejected");
+    let api_response = malformed_request(status).into_response();
+    let body = api_response.body.clone();
+    let mut expanded = format!("{status_line}\r\ncontent-length: {}\r\n", body.len());
+    let date = header_lines
+        .split("\r\n")
+        .find(|line| line.starts_with("date:"));
+    if let Some(line) = date {
+        expanded += &format!("{line}\r\n");
+    }
+    for (name, value) in build_response(api_response, None, id, true).headers() {
+        expanded += &format!("{name}: {}\r\n", value.to_str().ok()?);
+    }
+    Some([expanded.as_bytes(), b"\r\n", &body].concat())
+}
+
+/// Returns the next value of a per-core counter that starts at a random value.
+fn next_id() -> u128 {
+    thread_local! {
+        static NEXT: Cell<u128> = Cell::new(u128::from_be_bytes(random_id()));
+    }
+    NEXT.with(|next| next.replace(next.get().wrapping_add(1)))
+}
+
+fn request_id(headers: &HeaderMap) -> HeaderValue {
+    let provided = headers.get(REQUEST_ID).filter(|id| {
+        let bytes = id.as_bytes();
+        (1..=REQUEST_ID_BYTES_MAX).contains(&bytes.len()) && bytes.iter().all(u8::is_ascii_graphic)
+    });
+    provided.cloned().unwrap_or_else(|| {
+        let digits = format!("{:032x}", next_id());
+        HeaderValue::from_str(&digits).unwrap_or(HeaderValue::from_static("-"))
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn with_id(id: &'static str) -> HeaderMap {
+        let mut headers = HeaderMap::new();
+        headers.insert(REQUEST_ID, HeaderValue::from_static(id));
+        headers
+    }
+
+    #[test]
+    fn client_request_id_is_echoed() {
+        assert_eq!(request_id(&with_id("abc-1")), "abc-1");
+    }
+
+    #[test]
+    fn missing_or_invalid_request_id_is_replaced() {
+        let long: &'static str = "x".repeat(REQUEST_ID_BYTES_MAX + 1).leak();
+        for headers in [HeaderMap::new(), with_id(""), with_id("a b"), with_id(long)] {
+            let id = request_id(&headers);
+            assert_eq!(id.len(), 32, "{id:?}");
+            assert!(id.as_bytes().iter().all(u8::is_ascii_hexdigit));
+        }
+        assert_ne!(request_id(&HeaderMap::new()), request_id(&HeaderMap::new()));
+    }
+
+    #[test]
+    fn only_hyper_parse_errors_are_expanded() {
+        let bare = b"HTTP/1.1 431 Request Header Fields Too Large\r\ncontent-length: 0\r\ndate: today\r\n\r\n";
+        let expanded =
+            String::from_utf8(expand_parse_error(bare).unwrap_or_default()).unwrap_or_default();
+        let (head, body) = expanded.split_once("\r\n\r\n").unwrap_or_default();
+        assert!(head.starts_with("HTTP/1.1 431 Request Header Fields Too Large\r\n"));
+        for line in [
+            "\r\ndate: today",
+            "\r\nconnection: close",
+            "\r\nx-request-id: ",
+            "\r\ncontent-type: application/problem+json",
+            &format!("\r\ncontent-length: {}", body.len()),
+        ] {
+            assert_eq!(head.matches(line).count(), 1, "{line} in {head}");
+        }
+        assert!(body.contains("\"status\":431"), "{body}");
+        assert_eq!(expand_parse_error(expanded.as_bytes()), None);
+        let no_content = b"HTTP/1.1 204 No Content\r\nx-request-id: 1\r\n\r\n";
+        assert_eq!(expand_parse_error(no_content), None);
+    }
+
+    #[test]
+    fn response_sets_headers_and_connection_close() {
+        let problem = Problem::rejected(Rejection::Overloaded);
+        let id = HeaderValue::from_static("1");
+        let response = build_response(problem.into_response(), None, id.clone(), true);
+        assert_eq!(response.status(), 429);
+        assert_eq!(response.headers()[CONTENT_TYPE], "application/problem+json");
+        assert_eq!(response.headers()[RETRY_AFTER], "1");
+        assert_eq!(response.headers()[CONNECTION], "close");
+        let response = build_response(HttpResponse::no_content(), None, id, false);
+        assert_eq!(response.status(), 204);
+        assert!(!response.headers().contains_key(CONTENT_TYPE));
+        assert!(!response.headers().contains_key(CONNECTION));
+    }
+}

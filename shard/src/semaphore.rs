@@ -1,0 +1,106 @@
+//! A FIFO semaphore for the tasks of one core.
+//!
+//! Invariant: the number of permits is constant, even if a task is dropped while it waits for or
+//! holds one.
+
+use std::cell::{Cell, RefCell};
+use std::collections::VecDeque;
+use std::rc::Rc;
+
+use crate::uring::channel::{LocalReply, local_reply};
+
+/// Limits the number of tasks that run an operation concurrently.
+#[derive(Debug)]
+pub struct Semaphore {
+    available: Cell<usize>,
+    waiters: RefCell<VecDeque<LocalReply<Permit>>>,
+}
+
+/// A permit, released on drop.
+#[derive(Debug)]
+pub struct Permit(Option<Rc<Semaphore>>);
+
+impl Semaphore {
+    /// Creates a semaphore with the given number of permits.
+    pub fn new(permits: usize) -> Rc<Self> {
+        Rc::new(Self {
+            available: Cell::new(permits),
+            waiters: RefCell::default(),
+        })
+    }
+
+    /// Waits for a permit.
+    pub async fn acquire(self: &Rc<Self>) -> Permit {
+        let available = self.available.get();
+        if available > 0 {
+            self.available.set(available - 1);
+            return Permit(Some(Rc::clone(self)));
+        }
+        let (reply, permit) = local_reply();
+        self.waiters.borrow_mut().push_back(reply);
+        // The fallback is unreachable: `self` keeps the semaphore alive, and it replies to every
+        // waiter.
+        permit.await.unwrap_or(Permit(None))
+    }
+}
+
+impl Drop for Permit {
+    fn drop(&mut self) {
+        let Some(semaphore) = self.0.take() else {
+            return;
+        };
+        loop {
+            let next = semaphore.waiters.borrow_mut().pop_front();
+            let Some(next) = next else {
+                return semaphore.available.set(semaphore.available.get() + 1);
+            };
+            match next.send(Permit(Some(Rc::clone(&semaphore)))) {
+                Ok(()) => return,
+                // The waiter was canceled.
+                Err(mut permit) => drop(permit.0.take()),
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::panic)]
+
+    use std::future::Future;
+    use std::pin::pin;
+    use std::task::{Context, Poll, Waker};
+
+    use super::*;
+
+    #[test]
+    fn permits_are_granted_in_order_and_never_leak() {
+        let semaphore = Semaphore::new(1);
+        let mut context = Context::from_waker(Waker::noop());
+        let mut first = Box::pin(semaphore.acquire());
+        let Poll::Ready(permit) = first.as_mut().poll(&mut context) else {
+            panic!("a permit should be available");
+        };
+        let mut canceled = Box::pin(semaphore.acquire());
+        let mut canceled_after_grant = Box::pin(semaphore.acquire());
+        let mut last = pin!(semaphore.acquire());
+        assert!(canceled.as_mut().poll(&mut context).is_pending());
+        assert!(
+            canceled_after_grant
+                .as_mut()
+                .poll(&mut context)
+                .is_pending()
+        );
+        assert!(last.as_mut().poll(&mut context).is_pending());
+        drop(canceled);
+        drop(permit);
+        assert!(last.as_mut().poll(&mut context).is_pending());
+        // This waiter is dropped after the grant but before it receives the permit.
+        drop(canceled_after_grant);
+        let Poll::Ready(permit) = last.as_mut().poll(&mut context) else {
+            panic!("the permit leaked");
+        };
+        drop(permit);
+        assert_eq!(semaphore.available.get(), 1);
+    }
+}

@@ -1,0 +1,61 @@
+//! Settings of the Kafka and HTTP APIs.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
+
+use corelog_engine::ids::BrokerId;
+use corelog_engine::metadata::decisions::TopicDefaults;
+
+use crate::links::PeerIdentity;
+use crate::resources::Resources;
+
+/// Settings shared by all client connections of a broker.
+#[derive(Clone, Debug)]
+pub struct ApiSettings {
+    /// The cluster ID, in hexadecimal.
+    pub cluster: String,
+    /// The broker ID.
+    pub broker: BrokerId,
+    /// The broker's zone.
+    pub zone: String,
+    /// The local port of the external Kafka listener, if there is one.
+    pub external_port: Option<u16>,
+    /// The data directory.
+    pub data_dir: PathBuf,
+    /// Whether an unknown topic is created when a client first uses it.
+    pub auto_create_topics: bool,
+    /// Default settings for new topics.
+    pub defaults: TopicDefaults,
+    /// The number of cores of this broker.
+    pub cores: u16,
+    /// The number of nodes on the virtual node listener, or zero if it is disabled.
+    pub virtual_nodes: u16,
+    /// Maximum bytes of in-flight requests per Kafka connection.
+    pub request_bytes_per_connection: usize,
+    /// Memory, connection and disk limits.
+    pub resources: Resources,
+    /// Maximum incremental fetch sessions per connection.
+    pub fetch_sessions_max: usize,
+    /// The identity presented to other brokers, or `None` for a standalone broker.
+    pub peers: Option<PeerIdentity>,
+    /// The last known controller's broker ID plus one, or zero if there is none. Cores only read
+    /// it.
+    pub controller_id: Arc<AtomicU32>,
+    /// Faults that the control plane has detected.
+    pub control_faults: Arc<corelog_control::FaultCounters>,
+}
+
+impl ApiSettings {
+    /// The current controller, if known.
+    pub fn known_controller_id(&self) -> Option<BrokerId> {
+        let leader = self.controller_id.load(Ordering::Relaxed);
+        leader.checked_sub(1).map(BrokerId)
+    }
+
+    /// The controller to advertise to clients. Defaults to this broker if none is known, because
+    /// every broker accepts controller requests.
+    pub fn controller_id(&self) -> BrokerId {
+        self.known_controller_id().unwrap_or(self.broker)
+    }
+}

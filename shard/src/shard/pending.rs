@@ -1,0 +1,127 @@
+//! The future for a request sent to the core that owns a partition.
+
+use std::future::Future;
+use std::pin::Pin;
+use std::rc::Rc;
+use std::task::{Context, Poll};
+
+use corelog_engine::ids::{BrokerId, CoreIndex};
+use corelog_engine::rejection::Rejection;
+use corelog_engine::request::{RequestId, RequestResult};
+
+use super::Shard;
+use crate::forwarding::Owner;
+use crate::uring::channel::{LocalReplyReceiver, ReplyReceiver};
+
+pub(super) enum ResponseState {
+    Local(LocalReplyReceiver<RequestResult>),
+    Remote(ReplyReceiver<RequestResult>),
+    Rejected(Rejection),
+    Completed,
+}
+
+/// Resolves to the response to a request. Dropping it completes a waiting fetch early.
+pub struct PendingResponse {
+    pub(super) shard: Option<Rc<Shard>>,
+    pub(super) owner: Owner,
+    pub(super) id: RequestId,
+    pub(super) state: ResponseState,
+}
+
+impl std::fmt::Debug for PendingResponse {
+    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(
+            formatter,
+            "PendingResponse({:?} from {:?})",
+            self.id, self.owner
+        )
+    }
+}
+
+impl PendingResponse {
+    /// Creates the response to a request that was rejected before it was sent.
+    pub fn rejected(rejection: Rejection) -> Self {
+        Self {
+            shard: None,
+            owner: (BrokerId::ZERO, CoreIndex::ZERO),
+            id: RequestId(0),
+            state: ResponseState::Rejected(rejection),
+        }
+    }
+
+    /// Creates the future for a request forwarded to another broker.
+    pub(super) fn forwarded(
+        shard: Rc<Shard>,
+        owner: Owner,
+        id: RequestId,
+        receiver: LocalReplyReceiver<RequestResult>,
+    ) -> Self {
+        Self {
+            shard: Some(shard),
+            owner,
+            id,
+            state: ResponseState::Local(receiver),
+        }
+    }
+
+    /// The rejection, if the request was never sent.
+    pub fn rejection(&self) -> Option<Rejection> {
+        match self.state {
+            ResponseState::Rejected(rejection) => Some(rejection),
+            _ => None,
+        }
+    }
+
+    /// The request ID.
+    pub fn id(&self) -> RequestId {
+        self.id
+    }
+
+    /// The broker and core that the request was sent to.
+    pub fn owner(&self) -> Owner {
+        self.owner
+    }
+
+    /// Makes a waiting fetch respond immediately with the available records.
+    pub fn complete_early(&self) {
+        if let Some(shard) = &self.shard
+            && matches!(
+                self.state,
+                ResponseState::Local(_) | ResponseState::Remote(_)
+            )
+        {
+            match self.owner {
+                (broker, core) if broker == shard.settings().broker => {
+                    shard.complete_early(core, self.id)
+                }
+                owner => shard.forwarder().complete_early(shard, owner, self.id),
+            }
+        }
+    }
+}
+
+impl Future for PendingResponse {
+    type Output = RequestResult;
+
+    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<RequestResult> {
+        let polled = match &mut self.state {
+            ResponseState::Local(receiver) => Pin::new(receiver).poll(context),
+            ResponseState::Remote(receiver) => Pin::new(receiver).poll(context),
+            ResponseState::Rejected(rejection) => return Poll::Ready(Err(*rejection)),
+            ResponseState::Completed => return Poll::Ready(Err(Rejection::NotLeader)),
+        };
+        match polled {
+            Poll::Pending => Poll::Pending,
+            Poll::Ready(response) => {
+                self.state = ResponseState::Completed;
+                Poll::Ready(response.unwrap_or(Err(Rejection::NotLeader)))
+            }
+        }
+    }
+}
+
+impl Drop for PendingResponse {
+    fn drop(&mut self) {
+        self.complete_early();
+    }
+}

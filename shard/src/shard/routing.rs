@@ -1,0 +1,146 @@
+//! Routes requests to the core that owns a partition, on this broker or another.
+
+use std::rc::Rc;
+
+use corelog_engine::effect::Event;
+use corelog_engine::ids::{CoreIndex, PartitionId};
+use corelog_engine::rejection::Rejection;
+use corelog_engine::request::{Request, RequestId};
+
+use super::pending::ResponseState;
+use super::{CORE_SHIFT, PendingResponse, Responder, Shard};
+use crate::counters::AdmissionRejection;
+use crate::forwarding::{Forwarder, Owner};
+use crate::mesh::ToCore;
+use crate::uring::channel::{SendError, local_reply, reply};
+
+impl Shard {
+    fn next_request_id(&self) -> RequestId {
+        let counter = self.next_id.get();
+        self.next_id.set(counter + 1);
+        RequestId(u64::from(self.core.get()) << CORE_SHIFT | counter)
+    }
+
+    /// The core that owns a partition's replica on this broker.
+    pub fn owner_of(&self, partition: PartitionId) -> Option<CoreIndex> {
+        let broker = self.settings.broker;
+        self.image(|image| image.replica(partition, broker).map(|replica| replica.core))
+    }
+
+    /// Sends a request to the local core that owns `partition`. The request is enqueued before this
+    /// returns, so calls are processed in order.
+    pub fn send_request(
+        self: &Rc<Self>,
+        partition: PartitionId,
+        request: Request,
+    ) -> PendingResponse {
+        match self.owner_of(partition) {
+            Some(core) => self.send_to_core(core, request),
+            // The partition has replicas only on other brokers.
+            None if self.image(|image| image.partition(partition).is_some()) => {
+                PendingResponse::rejected(Rejection::NotLeader)
+            }
+            None => PendingResponse::rejected(Rejection::UnknownTopicOrPartition),
+        }
+    }
+
+    /// Sends a request to a core of this broker.
+    pub fn send_to_core(self: &Rc<Self>, core: CoreIndex, request: Request) -> PendingResponse {
+        let id = self.next_request_id();
+        if core == self.core {
+            let (reply_to, receiver) = local_reply();
+            self.responders
+                .borrow_mut()
+                .insert(id, Responder::Local(reply_to));
+            self.step(Event::Request { id, request });
+            return PendingResponse {
+                shard: Some(Rc::clone(self)),
+                owner: (self.settings.broker, core),
+                id,
+                state: ResponseState::Local(receiver),
+            };
+        }
+        // During shutdown, a core does not read messages that arrive after the one that ends its
+        // loop.
+        let inbox = self.cores.get(usize::from(core.get()));
+        let Some(inbox) = inbox.filter(|_| !self.is_stopping()) else {
+            return PendingResponse::rejected(Rejection::NotLeader);
+        };
+        let (reply_to, receiver) = reply();
+        match inbox.try_send(ToCore::Request {
+            id,
+            request,
+            reply: reply_to,
+        }) {
+            Ok(()) => PendingResponse {
+                shard: Some(Rc::clone(self)),
+                owner: (self.settings.broker, core),
+                id,
+                state: ResponseState::Remote(receiver),
+            },
+            Err(SendError::Full(_)) => {
+                self.counters
+                    .record_rejection(AdmissionRejection::CoreQueueFull);
+                PendingResponse::rejected(Rejection::Overloaded)
+            }
+            Err(SendError::Closed(_)) => PendingResponse::rejected(Rejection::NotLeader),
+        }
+    }
+
+    /// Sends a request to the leader of `partition`, on any broker.
+    pub fn send_to_leader(
+        self: &Rc<Self>,
+        partition: PartitionId,
+        request: Request,
+    ) -> PendingResponse {
+        match self.leader_of(partition) {
+            Some(owner) => self.send_to_owner(owner, request),
+            None => self.send_request(partition, request),
+        }
+    }
+
+    /// Sends a request to a core of any broker.
+    pub fn send_to_owner(self: &Rc<Self>, owner: Owner, request: Request) -> PendingResponse {
+        match &self.settings.peers {
+            Some(peers) if owner.0 != self.settings.broker => {
+                let id = self.next_request_id();
+                match self
+                    .forwarder
+                    .send_request(self, peers, owner, (id, request))
+                {
+                    Ok(receiver) => {
+                        PendingResponse::forwarded(Rc::clone(self), owner, id, receiver)
+                    }
+                    Err(rejection) => PendingResponse::rejected(rejection),
+                }
+            }
+            _ => self.send_to_core(owner.1, request),
+        }
+    }
+
+    /// The broker and core of a partition's leader, according to the local metadata image.
+    pub fn leader_of(&self, partition: PartitionId) -> Option<Owner> {
+        self.image(|image| {
+            let active_leader = image.active_leader(image.partition(partition)?);
+            // Without a leader, use the local replica, which returns the appropriate error.
+            let leader =
+                active_leader.or_else(|| image.replica(partition, self.settings.broker))?;
+            Some((leader.broker, leader.core))
+        })
+    }
+
+    /// The forwarder for requests to other brokers.
+    pub(crate) fn forwarder(&self) -> &Forwarder {
+        &self.forwarder
+    }
+
+    /// Completes a fetch that is waiting on a core of this broker.
+    pub(crate) fn complete_early(self: &Rc<Self>, core: CoreIndex, id: RequestId) {
+        if core == self.core {
+            self.step(Event::CompleteEarly(id));
+        } else if let Some(inbox) = self.cores.get(usize::from(core.get())) {
+            // If the inbox is full, the fetch completes at its own deadline.
+            let _ = inbox.try_send(ToCore::CompleteEarly(id));
+        }
+    }
+}

@@ -1,0 +1,365 @@
+//! Drives the engine's controller on this broker.
+//!
+//! The controller assigns partition leaders while this broker leads the Raft group. Every broker
+//! sends heartbeats to all members, so a newly elected controller knows immediately which brokers
+//! are down.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
+use std::time::Duration;
+
+use corelog_control::{Control, ControlError, Inbound, Subscription};
+use corelog_engine::controller::{
+    AdminCommand, Controller, ControllerEffect, ControllerEvent, ControllerSettings,
+};
+use corelog_engine::health::Observation;
+use corelog_engine::ids::{BrokerId, IncarnationId};
+use corelog_engine::metadata::MetadataRecord;
+use corelog_engine::metadata::decisions::{TopicLimits, missing_replicas};
+use corelog_engine::time::Monotonic;
+use corelog_net::peer::controller::{self, ControllerMessage, ControllerResponse};
+use tokio::sync::{mpsc, oneshot, watch};
+use tokio::time::MissedTickBehavior;
+
+use super::health_monitor::HealthMonitor;
+use crate::mesh::{CoreSenders, ToCore};
+use crate::randomness::random_id;
+use crate::uring::clock;
+
+/// Interval between broker heartbeats.
+const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(500);
+
+/// How often the placement of internal topics and voters is checked. A new cluster cannot survive
+/// the loss of its first broker until both span all zones.
+const REDUNDANCY_CHECK_INTERVAL: Duration = Duration::from_millis(500);
+
+/// Timeout for controller messages other than admin commands.
+const MESSAGE_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Timeout for admin commands. Must exceed the controller's own timeout.
+const ADMIN_TIMEOUT: Duration = Duration::from_secs(40);
+
+struct ControllerDriver {
+    controller: Controller,
+    control: Control,
+    cores: CoreSenders,
+    health: HealthMonitor,
+    is_controller: bool,
+    /// Broker incarnations whose connections have closed. They are reported to the controller again
+    /// when it becomes active.
+    disconnected: HashMap<BrokerId, IncarnationId>,
+    pending_commands: HashMap<u64, oneshot::Sender<Vec<u8>>>,
+    next_command_id: u64,
+}
+
+/// Drives this broker's controller until the control plane stops.
+pub(crate) async fn run_controller(
+    limits: TopicLimits,
+    control: Control,
+    local_broker: BrokerId,
+    cores: CoreSenders,
+    mut inbound: mpsc::Receiver<Inbound>,
+    health: HealthMonitor,
+) {
+    let Subscription {
+        image, mut records, ..
+    } = control.subscribe();
+    let mut leader = control.leader();
+    let settings = ControllerSettings {
+        partitions_per_broker_max: limits.partitions_per_broker_max,
+        ..ControllerSettings::default()
+    };
+    let mut driver = ControllerDriver {
+        controller: Controller::new(settings, image, clock::now()),
+        control,
+        cores,
+        health,
+        is_controller: false,
+        disconnected: HashMap::new(),
+        pending_commands: HashMap::new(),
+        next_command_id: 0,
+    };
+    let is_controller = *leader.borrow_and_update() == Some(local_broker);
+    driver.set_leadership(is_controller);
+    let mut redundancy_checks = tokio::time::interval(REDUNDANCY_CHECK_INTERVAL);
+    redundancy_checks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    loop {
+        let deadline = driver.controller.next_wake();
+        tokio::select! {
+            biased;
+            applied = records.recv() => match applied {
+                Some(applied) => driver.step(ControllerEvent::Metadata(applied.record)),
+                None => return,
+            },
+            changed = leader.changed() => {
+                if changed.is_err() {
+                    return;
+                }
+                let is_controller = *leader.borrow_and_update() == Some(local_broker);
+                driver.set_leadership(is_controller);
+            }
+            received = inbound.recv() => match received {
+                Some(received) => driver.on_inbound(received),
+                None => return,
+            },
+            () = sleep_until(deadline) => driver.step(ControllerEvent::Tick),
+            _ = redundancy_checks.tick() => driver.ensure_redundancy(),
+        }
+    }
+}
+
+async fn sleep_until(deadline: Option<Monotonic>) {
+    match deadline {
+        Some(deadline) => {
+            let wait_us = deadline.0.saturating_sub(clock::monotonic().0);
+            tokio::time::sleep(Duration::from_micros(wait_us.max(500))).await;
+        }
+        None => std::future::pending().await,
+    }
+}
+
+impl ControllerDriver {
+    fn set_leadership(&mut self, is_controller: bool) {
+        self.is_controller = is_controller;
+        self.step(ControllerEvent::LeadershipChanged(is_controller));
+        for (broker, incarnation) in self.disconnected.clone() {
+            self.step(ControllerEvent::ProcessExited {
+                broker,
+                incarnation,
+            });
+        }
+    }
+
+    /// Adapts to membership changes: adds missing replicas to internal topics and selects the most
+    /// fault-tolerant set of voters.
+    fn ensure_redundancy(&mut self) {
+        if !self.is_controller {
+            return;
+        }
+        let (control, disconnected) = (self.control.clone(), self.disconnected.clone());
+        tokio::spawn(async move { control.rebalance_voters(&disconnected).await });
+        for (partition, to) in missing_replicas(self.controller.image()) {
+            let id = self.next_command_id;
+            self.next_command_id += 1;
+            let command = AdminCommand::AddReplica { partition, to };
+            self.step(ControllerEvent::Command { id, command });
+        }
+    }
+
+    fn step(&mut self, event: ControllerEvent) {
+        let mut effects = Vec::new();
+        let mut random_id = random_id;
+        let now = clock::now();
+        self.controller
+            .step(event, now, &mut random_id, &mut effects);
+        for effect in effects {
+            self.perform(effect);
+        }
+    }
+
+    fn perform(&mut self, effect: ControllerEffect) {
+        match effect {
+            ControllerEffect::Propose(records) => {
+                tokio::spawn(propose(self.control.clone(), records));
+            }
+            ControllerEffect::SendRequest {
+                broker,
+                core,
+                partition,
+                request,
+            } => {
+                let message = ControllerMessage::Request(core, partition, request);
+                tokio::spawn(send_to_broker(self.control.clone(), broker, message));
+            }
+            ControllerEffect::Respond { id, result } => {
+                let result = result.map_err(|rejection| rejection.to_string());
+                let reply = self.pending_commands.remove(&id);
+                respond(reply, &ControllerResponse::CommandResult(result));
+            }
+        }
+    }
+
+    fn on_inbound(&mut self, received: Inbound) {
+        match received {
+            Inbound::Disconnected(caller) => {
+                let (broker, incarnation) = (caller.broker, caller.incarnation);
+                for core in &self.cores {
+                    // A core with a full inbox merely responds to leader lookups without waiting.
+                    let _ = core.try_send(ToCore::PeerDisconnected(broker, incarnation));
+                }
+                self.disconnected.insert(broker, incarnation);
+                self.step(ControllerEvent::ProcessExited {
+                    broker,
+                    incarnation,
+                });
+            }
+            Inbound::Message {
+                from,
+                payload,
+                response: reply,
+            } => {
+                let (broker, incarnation) = (from.broker, from.incarnation);
+                self.disconnected.remove(&broker);
+                let message = match controller::decode(&payload) {
+                    Ok(message) => message,
+                    Err(error) => {
+                        return tracing::warn!(%broker, %error, "failed to decode a controller message");
+                    }
+                };
+                self.on_message(message, (broker, incarnation), reply);
+            }
+        }
+    }
+
+    fn on_message(
+        &mut self,
+        message: ControllerMessage,
+        (broker, incarnation): (BrokerId, IncarnationId),
+        reply: oneshot::Sender<Vec<u8>>,
+    ) {
+        if message == ControllerMessage::Health {
+            return respond(
+                Some(reply),
+                &ControllerResponse::Health(self.health.local()),
+            );
+        }
+        if let ControllerMessage::Request(core, partition, request) = message {
+            if let Some(core) = self.cores.get(usize::from(core.get())) {
+                // The controller retries if necessary.
+                let _ = core.try_send(ToCore::Control(partition, request));
+            }
+            return respond(Some(reply), &ControllerResponse::Ack(clock::wall()));
+        }
+        if !self.is_controller {
+            if matches!(message, ControllerMessage::Heartbeat) {
+                self.step(ControllerEvent::Heartbeat {
+                    broker,
+                    incarnation,
+                });
+            }
+            return respond(Some(reply), &ControllerResponse::NotController);
+        }
+        let event = match message {
+            ControllerMessage::AdminCommand(command) => {
+                let id = self.next_command_id;
+                self.next_command_id += 1;
+                self.pending_commands.insert(id, reply);
+                return self.step(ControllerEvent::Command { id, command });
+            }
+            ControllerMessage::Report(partition, log_id, report) => ControllerEvent::Replica {
+                partition,
+                log_id,
+                report,
+            },
+            _ => ControllerEvent::Heartbeat {
+                broker,
+                incarnation,
+            },
+        };
+        respond(Some(reply), &ControllerResponse::Ack(clock::wall()));
+        self.step(event);
+    }
+}
+
+fn respond(reply: Option<oneshot::Sender<Vec<u8>>>, response: &ControllerResponse) {
+    // The caller may have timed out.
+    if let (Some(reply), Ok(bytes)) = (reply, controller::encode_response(response)) {
+        let _ = reply.send(bytes);
+    }
+}
+
+async fn propose(control: Control, records: Vec<MetadataRecord>) {
+    if let Err(error) = control.propose(records).await {
+        // The controller reevaluates the metadata and proposes again.
+        tracing::debug!(%error, "failed to commit a controller proposal");
+    }
+}
+
+/// Sends a message to a broker without retrying. Returns `None` if no valid response arrives.
+pub(crate) async fn send_to_broker(
+    control: Control,
+    to: BrokerId,
+    message: ControllerMessage,
+) -> Option<ControllerResponse> {
+    let timeout = match message {
+        ControllerMessage::AdminCommand(_) => ADMIN_TIMEOUT,
+        _ => MESSAGE_TIMEOUT,
+    };
+    let bytes = controller::encode(&message).ok()?;
+    let response = control.call(to, bytes, timeout).await;
+    let response = response.inspect_err(|error: &ControlError| {
+        tracing::debug!(broker = %to, %error, "no response to a controller message");
+    });
+    controller::decode_response(&response.ok()?).ok()
+}
+
+/// Sends a message to the controller. Tries the last known controller first and then the other
+/// voters, in case it has changed. An admin command is not resent once it may have been received.
+pub(crate) async fn send_to_controller(
+    control: Control,
+    message: ControllerMessage,
+) -> Option<ControllerResponse> {
+    let leader = *control.leader().borrow();
+    let members = control.members().into_iter();
+    let voters = members.filter_map(|(broker, _, is_voter)| is_voter.then_some(broker));
+    let others = voters.filter(|broker| Some(*broker) != leader);
+    for broker in leader.into_iter().chain(others) {
+        match send_to_broker(control.clone(), broker, message.clone()).await {
+            Some(ControllerResponse::NotController) => {}
+            None if matches!(message, ControllerMessage::Report(..)) => {}
+            response => return response,
+        }
+    }
+    None
+}
+
+/// Sends periodic heartbeats and notifies the cores when the controller acknowledges one.
+pub(crate) async fn run_heartbeats(
+    control: Control,
+    cores: CoreSenders,
+    controller_id: Arc<AtomicU32>,
+    health: HealthMonitor,
+) {
+    let mut leader: watch::Receiver<Option<BrokerId>> = control.leader();
+    loop {
+        let current = *leader.borrow_and_update();
+        let encoded = current.map_or(0, |leader| leader.get().saturating_add(1));
+        controller_id.store(encoded, Ordering::Relaxed);
+        // Non-voters are included because they detect the exit of this process by the end of this connection.
+        for (broker, ..) in control.members() {
+            tokio::spawn(send_heartbeat(
+                control.clone(),
+                broker,
+                cores.clone(),
+                health.clone(),
+            ));
+        }
+        tokio::select! {
+            changed = leader.changed() => if changed.is_err() {
+                return;
+            },
+            () = tokio::time::sleep(HEARTBEAT_INTERVAL) => {}
+        }
+    }
+}
+
+async fn send_heartbeat(
+    control: Control,
+    broker: BrokerId,
+    cores: CoreSenders,
+    health: HealthMonitor,
+) {
+    let Some(response) = send_to_broker(control, broker, ControllerMessage::Heartbeat).await else {
+        return;
+    };
+    let is_controller = matches!(response, ControllerResponse::Ack(_));
+    health
+        .observe(broker, Observation::Heartbeat { is_controller })
+        .await;
+    if let ControllerResponse::Ack(wall) = response {
+        for core in &cores {
+            let _ = core.try_send(ToCore::HeartbeatAcked(wall));
+        }
+    }
+}

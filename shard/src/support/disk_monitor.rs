@@ -1,0 +1,101 @@
+//! Monitors free disk space and the existence of the data directory.
+
+use std::io;
+use std::path::Path;
+use std::time::Duration;
+
+use corelog_control::ControlError;
+use corelog_engine::disk::DiskLevel;
+use tokio::sync::watch;
+
+use super::SupportOptions;
+use crate::data_directory::DataDirectory;
+use crate::mesh::{CoreSenders, ToCore};
+
+/// The regular interval between two checks.
+const CHECK_INTERVAL: Duration = Duration::from_millis(500);
+
+/// Close to the full threshold, free space is checked often enough for this write rate, in bytes per
+/// millisecond. The reserve of a small volume would not last for [`CHECK_INTERVAL`].
+const WRITE_BYTES_PER_MS: u64 = 2 << 20;
+
+/// The shortest interval between two checks.
+const CHECK_INTERVAL_MIN: Duration = Duration::from_millis(20);
+
+/// Consecutive failed checks after which the data directory counts as removed.
+const MISSING_CHECKS_MAX: u32 = 3;
+
+/// Notifies every core when the disk level or the preallocation limit changes.
+pub(super) async fn watch_space(
+    options: SupportOptions,
+    cores: CoreSenders,
+    level_sender: watch::Sender<DiskLevel>,
+) {
+    let mut level = DiskLevel::Normal;
+    let mut preallocation = 0;
+    loop {
+        let free = free_bytes(&options.data_dir);
+        let new_level = match free {
+            Ok(free) => disk_level(free, level, &options),
+            // A failed check does not mean that the disk is full, so keep the current level.
+            Err(_) => level,
+        };
+        if new_level != level {
+            level = new_level;
+            tracing::warn!(level = ?level, "free disk space level changed");
+            level_sender.send_replace(level);
+            for core in &cores {
+                let _ = core.send(ToCore::DiskLevel(level)).await;
+            }
+        }
+        let mut interval = CHECK_INTERVAL;
+        if let Ok(free) = free {
+            let limit = options.resources.preallocation_limit(free) / cores.len().max(1) as u64;
+            if std::mem::replace(&mut preallocation, limit) != limit {
+                for core in &cores {
+                    let _ = core.send(ToCore::PreallocationLimit(limit)).await;
+                }
+            }
+            if let Some(headroom) = free.checked_sub(options.resources.disk_full_free_bytes) {
+                interval = Duration::from_millis(headroom / WRITE_BYTES_PER_MS);
+            }
+        }
+        tokio::time::sleep(interval.clamp(CHECK_INTERVAL_MIN, CHECK_INTERVAL)).await;
+    }
+}
+
+/// Completes when the data directory has been removed. Writes to its open files would still
+/// succeed, but their data would be lost.
+pub(super) async fn wait_for_directory_removal(data_dir: &Path) -> ControlError {
+    let mut missed = 0;
+    while missed < MISSING_CHECKS_MAX {
+        missed = match DataDirectory::is_removed(data_dir) {
+            true => missed + 1,
+            false => 0,
+        };
+        tokio::time::sleep(CHECK_INTERVAL).await;
+    }
+    ControlError::Storage(format!(
+        "{} was removed while the broker was running",
+        data_dir.display()
+    ))
+}
+
+/// Applies hysteresis: leaving a level requires 10% more free space than its threshold.
+fn disk_level(free: u64, current: DiskLevel, options: &SupportOptions) -> DiskLevel {
+    let below = |threshold: u64, level: DiskLevel| {
+        let hysteresis = if current >= level { threshold / 10 } else { 0 };
+        free < threshold.saturating_add(hysteresis)
+    };
+    if below(options.resources.disk_full_free_bytes, DiskLevel::Full) {
+        DiskLevel::Full
+    } else if below(options.resources.disk_low_free_bytes, DiskLevel::Low) {
+        DiskLevel::Low
+    } else {
+        DiskLevel::Normal
+    }
+}
+
+fn free_bytes(path: &Path) -> io::Result<u64> {
+    crate::uring::directory::space_blocking(path).map(|space| space.available_bytes)
+}

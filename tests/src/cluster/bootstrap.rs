@@ -1,0 +1,74 @@
+//! Cluster bootstrap: registers brokers and creates topics and clients.
+
+use corelog_engine::ids::{BrokerId, CoreIndex, LogId, TopicId};
+use corelog_engine::metadata::{
+    DEFAULT_TENANT, MetadataRecord, OFFSETS_TOPIC, PartitionAssignment, Partitioner,
+    ReplicaAssignment, TopicCreated,
+};
+
+use super::plan::TopicPlan;
+use super::world::{SimEvent, World};
+use crate::sim::violation::CheckResult;
+
+impl World {
+    /// Starts the brokers, creates the topics and clients, and schedules the first fault.
+    ///
+    /// # Errors
+    /// Returns the first invariant violation.
+    pub fn boot(&mut self) -> CheckResult {
+        let brokers = self.broker_ids();
+        brokers.iter().for_each(|id| self.spawn_process(*id));
+        self.set_controller(BrokerId(1));
+        brokers.iter().try_for_each(|id| self.register(*id))?;
+        for topic in self.plan.topics.clone() {
+            self.create_topic(&topic);
+        }
+        if self.plan.clients.3 > 0 {
+            self.create_topic(&TopicPlan::offsets());
+        }
+        self.add_clients();
+        self.schedule(100_000, SimEvent::CheckController);
+        let delay_us = self.rng.skewed(400_000);
+        self.schedule(delay_us, SimEvent::Fault);
+        Ok(())
+    }
+
+    /// Creates a topic, placing the replicas of each partition in distinct zones.
+    pub(super) fn create_topic(&mut self, topic: &TopicPlan) {
+        let partitions = (0..topic.partitions).map(|_| self.assign_replicas(topic.replicas));
+        let partitions = partitions.collect();
+        let record = MetadataRecord::TopicCreated(TopicCreated {
+            topic: TopicId(self.rng.id()),
+            tenant: String::from(DEFAULT_TENANT),
+            name: String::from(topic.name),
+            partitioner: Partitioner::Murmur2,
+            slots: 64,
+            internal: topic.name == OFFSETS_TOPIC,
+            settings: topic.settings.clone(),
+            partitions,
+        });
+        self.commit(record);
+    }
+
+    fn assign_replicas(&mut self, replicas: usize) -> PartitionAssignment {
+        let mut candidates: Vec<(BrokerId, &'static str)> = self
+            .brokers
+            .iter()
+            .map(|broker| (broker.id, broker.zone))
+            .collect();
+        let mut placed = Vec::new();
+        while placed.len() < replicas && !candidates.is_empty() {
+            let (broker, zone) = self.rng.pick(&candidates);
+            candidates.retain(|(_, other)| *other != zone);
+            placed.push(ReplicaAssignment {
+                broker,
+                log_id: LogId(self.rng.id()),
+                core: CoreIndex(self.rng.below(self.plan.cores.into()) as u16),
+            });
+        }
+        PartitionAssignment {
+            leader: placed[0].broker,
+            replicas: placed,
+        }
+    }
+}

@@ -1,0 +1,183 @@
+//! Simulated producers. An idempotent producer retries each batch on the current leader until it is
+//! acknowledged. A non-idempotent producer sends each batch once and may never learn the outcome.
+
+use bytes::BytesMut;
+use corelog_engine::ids::PartitionId;
+use corelog_engine::rejection::Rejection;
+use corelog_engine::request::{Publish, Request, RequestId};
+use corelog_engine::time::Monotonic;
+
+use super::clients::{Route, SCENARIO_CLIENT};
+use super::requests::{Outcome, PendingRequest, RequestKind, check_rejection};
+use super::world::World;
+use crate::sim::batches;
+use crate::sim::ledger::BatchIndex;
+use crate::sim::producer_state::WINDOW;
+use crate::sim::violation::{CheckResult, ensure};
+
+impl World {
+    pub(super) fn produce(&mut self, client: usize) {
+        let Some(producer) = self.clients.producer(client) else {
+            return;
+        };
+        let (topic, number) = (producer.topic, producer.partition_index);
+        let target = self.partition_named(topic, number);
+        let Some(producer) = self.clients.producer(client) else {
+            return;
+        };
+        producer.set_target(target);
+        let is_non_idempotent = producer.is_non_idempotent();
+        let Some(target) = target else {
+            return;
+        };
+        if is_non_idempotent {
+            return self.produce_non_idempotent(client, target);
+        }
+        self.fill_window(client, target);
+        for _ in 0..WINDOW {
+            let next = self
+                .clients
+                .producer(client)
+                .and_then(|producer| producer.next_batch());
+            let Some(next) = next else {
+                return;
+            };
+            if self.rng.one_in(4) {
+                return;
+            }
+            let Some(route) = self.route(target) else {
+                return;
+            };
+            let id = self.publish(client, target, route, &[next]);
+            if let Some(producer) = self.clients.producer(client) {
+                producer.mark_sent(next, id);
+            }
+        }
+    }
+
+    fn fill_window(&mut self, client: usize, target: PartitionId) {
+        if self.in_liveness_phase {
+            return;
+        }
+        let bump_epoch = self.rng.one_in(30);
+        let window_size = self.rng.between(1, WINDOW as u64) as usize;
+        if bump_epoch && let Some(producer) = self.clients.producer(client) {
+            producer.bump_epoch();
+        }
+        while let Some(producer) = self.clients.producer(client)
+            && producer.window_len() < window_size
+        {
+            let producer_sequence = producer.producer_sequence();
+            let batch = self.build_batch(target, producer_sequence);
+            let records = self.ledger.sent(batch).batch.timestamps.len();
+            if let Some(producer) = self.clients.producer(client) {
+                producer.enqueue(batch, records);
+            }
+        }
+    }
+
+    fn produce_non_idempotent(&mut self, client: usize, target: PartitionId) {
+        let route = self.route(target);
+        if let Some(route) = route.filter(|_| !self.in_liveness_phase) {
+            let count = self.rng.pick(&[1, 1, 2]);
+            let sent: Vec<BatchIndex> =
+                (0..count).map(|_| self.build_batch(target, None)).collect();
+            self.publish(client, target, route, &sent);
+        }
+    }
+
+    /// Builds a unique batch and registers it in the ledger.
+    pub(super) fn build_batch(
+        &mut self,
+        target: PartitionId,
+        producer_sequence: Option<batches::ProducerSequence>,
+    ) -> BatchIndex {
+        let tag = self.ledger.next_tag();
+        let wall_ms = 1_700_000_000_000 + self.now_us / 1_000;
+        let sizes = self.plan.sizes;
+        let built = batches::build(tag, producer_sequence, wall_ms, sizes, &mut self.rng);
+        self.ledger.register_batch(target, built)
+    }
+
+    /// Sends a publish request with these batches.
+    pub(super) fn publish(
+        &mut self,
+        client: usize,
+        partition: PartitionId,
+        route: Route,
+        sent: &[BatchIndex],
+    ) -> RequestId {
+        let bytes = match sent {
+            [only] => self.ledger.sent(*only).batch.bytes.clone(),
+            several => {
+                let mut bytes = BytesMut::new();
+                for index in several {
+                    bytes.extend_from_slice(&self.ledger.sent(*index).batch.bytes);
+                }
+                bytes.freeze()
+            }
+        };
+        let sends_epoch = client != SCENARIO_CLIENT && self.rng.one_in(4);
+        let epoch = sends_epoch.then_some(route.epoch);
+        let pending = PendingRequest {
+            client,
+            broker: route.broker,
+            core: route.core,
+            partition,
+            epoch,
+            timeout_ms: self.rng.pick(&self.plan.publish_timeouts_ms),
+            kind: RequestKind::Publish(sent.to_vec()),
+        };
+        let request = Request::Publish(Publish {
+            partition,
+            batches: batches::validate(bytes),
+            leader_epoch: epoch,
+            deadline: Monotonic::default(),
+            follows_rejected: false,
+            ignores_min_insync: false,
+        });
+        self.send_request(pending, request)
+    }
+
+    /// Updates a producer with the outcome of a publish.
+    pub(super) fn on_produced(
+        &mut self,
+        id: RequestId,
+        pending: &PendingRequest,
+        outcome: Outcome,
+    ) -> CheckResult {
+        let Some(producer) = self.clients.producer(pending.client) else {
+            return Ok(());
+        };
+        let rejection = match outcome {
+            Outcome::Completed(Ok(_)) => {
+                producer.acknowledge(id);
+                return Ok(());
+            }
+            Outcome::Unknown => {
+                producer.retry(id);
+                return Ok(());
+            }
+            Outcome::Completed(Err(rejection)) => rejection,
+        };
+        let window_index = producer.retry(id);
+        let is_sequence_error = matches!(
+            rejection,
+            Rejection::OutOfOrderSequence
+                | Rejection::DuplicateSequence
+                | Rejection::InvalidProducerEpoch
+        );
+        if !is_sequence_error {
+            return check_rejection(pending, rejection);
+        }
+        // A sequence error is expected if earlier batches may not have arrived, or if a retry has
+        // superseded this request.
+        let is_expected = window_index != Some(0)
+            && (window_index.is_none() || rejection == Rejection::OutOfOrderSequence);
+        ensure(
+            is_expected,
+            "a correct producer gets no sequence or epoch error",
+            || format!("{pending:?}: {rejection:?} at window index {window_index:?}"),
+        )
+    }
+}

@@ -1,0 +1,176 @@
+//! Client-side producer state. Like Kafka's clients, an idempotent producer retries each batch
+//! until it is acknowledged, with at most five in flight.
+
+use std::collections::VecDeque;
+
+use corelog_engine::ids::PartitionId;
+use corelog_engine::request::RequestId;
+
+use super::batches::{ProducerSequence, sequence_after};
+use super::ledger::BatchIndex;
+
+/// Maximum number of unacknowledged batches per producer.
+pub(crate) const WINDOW: usize = 5;
+
+/// The delivery state of a batch.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum BatchState {
+    /// Waiting to be sent or retried.
+    Queued,
+    InFlight(RequestId),
+    Acknowledged,
+}
+
+/// A producer of one partition.
+#[derive(Debug)]
+pub(crate) struct Producer {
+    pub topic: &'static str,
+    pub partition_index: u32,
+    /// The producer ID, or `None` for a non-idempotent producer.
+    id: Option<i64>,
+    epoch: i16,
+    sequence: i32,
+    /// The target partition. Changes when the topic is recreated.
+    target: Option<PartitionId>,
+    window: VecDeque<(BatchIndex, BatchState)>,
+    /// Whether a batch was acknowledged for the current target and epoch.
+    has_acknowledgement: bool,
+}
+
+impl Producer {
+    pub fn new(topic: &'static str, partition_index: u32, id: Option<i64>, sequence: i32) -> Self {
+        Self {
+            topic,
+            partition_index,
+            id,
+            epoch: 0,
+            sequence,
+            target: None,
+            window: VecDeque::new(),
+            has_acknowledgement: false,
+        }
+    }
+
+    /// Sets the target partition. A change discards all outstanding batches.
+    pub fn set_target(&mut self, target: Option<PartitionId>) {
+        if target != self.target {
+            self.target = target;
+            self.window.clear();
+            self.has_acknowledgement = false;
+        }
+    }
+
+    pub fn target(&self) -> Option<PartitionId> {
+        self.target
+    }
+
+    pub fn is_non_idempotent(&self) -> bool {
+        self.id.is_none()
+    }
+
+    /// Whether the broker has fenced the previous producer epoch.
+    pub fn has_fenced_epoch(&self) -> bool {
+        self.epoch > 0 && self.has_acknowledgement
+    }
+
+    /// Bumps the producer epoch if the current epoch has been used and all its batches are
+    /// acknowledged.
+    pub fn bump_epoch(&mut self) {
+        if self.window.is_empty() && self.has_acknowledgement {
+            self.epoch += 1;
+            self.sequence = 0;
+            self.has_acknowledgement = false;
+        }
+    }
+
+    /// Returns the idempotence fields for the next batch.
+    pub fn producer_sequence(&self) -> Option<ProducerSequence> {
+        self.id.map(|id| ProducerSequence {
+            id,
+            epoch: self.epoch,
+            sequence: self.sequence,
+        })
+    }
+
+    /// Returns the idempotence fields of a zombie producer from the previous epoch.
+    pub fn fenced_sequence(&self) -> Option<ProducerSequence> {
+        self.id.map(|id| ProducerSequence {
+            id,
+            epoch: self.epoch - 1,
+            sequence: 7,
+        })
+    }
+
+    /// Queues a batch and advances the sequence number.
+    pub fn enqueue(&mut self, batch: BatchIndex, records: usize) {
+        self.sequence = sequence_after(self.sequence, records);
+        self.window.push_back((batch, BatchState::Queued));
+    }
+
+    /// Returns the number of batches in the send window.
+    pub fn window_len(&self) -> usize {
+        self.window.len()
+    }
+
+    pub fn mark_sent(&mut self, batch: BatchIndex, id: RequestId) {
+        if let Some((_, state)) = self.window.iter_mut().find(|(index, _)| *index == batch) {
+            *state = BatchState::InFlight(id);
+        }
+    }
+
+    /// Whether all batches are acknowledged.
+    pub fn is_done(&self) -> bool {
+        self.window.is_empty()
+    }
+
+    /// Marks the request's batch as acknowledged.
+    pub fn acknowledge(&mut self, id: RequestId) {
+        self.has_acknowledgement |= self.set_state(id, BatchState::Acknowledged).is_some();
+    }
+
+    /// Requeues the request's batch. Returns its index relative to the first unacknowledged batch.
+    pub fn retry(&mut self, id: RequestId) -> Option<usize> {
+        self.set_state(id, BatchState::Queued)
+    }
+
+    fn set_state(&mut self, id: RequestId, state: BatchState) -> Option<usize> {
+        let index = self
+            .window
+            .iter()
+            .position(|(_, current)| *current == BatchState::InFlight(id))?;
+        self.window[index].1 = state;
+        let first_unacknowledged = self
+            .window
+            .iter()
+            .position(|(_, state)| *state != BatchState::Acknowledged)
+            .unwrap_or(self.window.len());
+        while self.window.front().map(|(_, state)| *state) == Some(BatchState::Acknowledged) {
+            self.window.pop_front();
+        }
+        Some(index.saturating_sub(first_unacknowledged))
+    }
+
+    /// Switches to a new producer ID, abandoning batches whose outcome is unknown.
+    pub fn reset(&mut self) {
+        self.id = self.id.map(|id| id + 1_000);
+        self.epoch = 0;
+        self.sequence = 0;
+        self.window.clear();
+        self.has_acknowledgement = false;
+    }
+
+    /// Returns the oldest queued batch. Until the first acknowledgement, only one batch may be in
+    /// flight.
+    pub fn next_batch(&self) -> Option<BatchIndex> {
+        let mut states = self.window.iter().map(|(_, state)| *state);
+        if !self.has_acknowledgement && states.any(|state| matches!(state, BatchState::InFlight(_)))
+        {
+            return None;
+        }
+        let queued = self
+            .window
+            .iter()
+            .find(|(_, state)| *state == BatchState::Queued);
+        queued.map(|(index, _)| *index)
+    }
+}
