@@ -15,9 +15,9 @@ use std::process::{Child, Command, Stdio};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use corelog_shard::uring::core::spawn_local;
-use corelog_shard::uring::http::HttpStream;
-use corelog_shard::uring::{CoreOptions, Listener, SocketOptions, run_core};
+use corelog_runtime::core::spawn_local;
+use corelog_runtime::http::HttpStream;
+use corelog_runtime::{CoreOptions, Listener, SocketOptions, run_core};
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper::{Request, Response, body::Incoming};

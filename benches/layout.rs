@@ -13,8 +13,8 @@ use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use std::time::Duration;
 
-use corelog_shard::uring::channel::{LocalReply, local_reply};
-use corelog_shard::uring::{
+use corelog_runtime::channel::{LocalReply, local_reply};
+use corelog_runtime::{
     BLOCK_BYTES, CoreOptions, DirectBuffer, DirectFile, MachineShare, SyncMode, Task, clock,
     directory, place_cores, run_core, sleep, spawn_background, spawn_local,
 };

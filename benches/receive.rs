@@ -7,8 +7,8 @@ use std::io::{self, Write};
 use std::net::{SocketAddr, TcpStream};
 
 use bytes::BytesMut;
-use corelog_shard::uring::channel::reply;
-use corelog_shard::uring::{
+use corelog_runtime::channel::reply;
+use corelog_runtime::{
     CoreOptions, Listener, MachineShare, SocketOptions, clock, place_cores, run_core,
 };
 

@@ -16,7 +16,7 @@ mod table;
 use std::process::ExitCode;
 
 use clap::{CommandFactory, Parser, Subcommand};
-use corelog_shard::uring::IoAllocator;
+use corelog_runtime::IoAllocator;
 use tikv_jemallocator::Jemalloc;
 
 use crate::failure::Failure;

@@ -24,8 +24,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use corelog_shard::uring::channel::{Receiver, Reply, Sender, bounded, reply};
-use corelog_shard::uring::{
+use corelog_runtime::channel::{Receiver, Reply, Sender, bounded, reply};
+use corelog_runtime::{
     Connector, CoreOptions, DirectBuffer, DirectFile, Listener, MachineShare, SocketOptions,
     Stream, SyncMode, check_locked_memory, clock, directory, place_cores, run_core, sleep,
     spawn_background, spawn_local, yield_now,

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use corelog_shard::uring::clock;
+use corelog_runtime::clock;
 
 /// Stall threshold in microseconds.
 pub const STALL_US: u64 = 50_000;

@@ -4,10 +4,11 @@ use std::io;
 use std::rc::Rc;
 use std::time::Duration;
 
+use corelog_runtime::channel::reply;
+use corelog_runtime::{Accepted, BoundAddress, sleep, spawn_local, timeout};
+
 use crate::mesh::ToCore;
 use crate::shard::Shard;
-use crate::uring::channel::reply;
-use crate::uring::{Accepted, BoundAddress, sleep, spawn_local, timeout};
 
 /// Delay after a failed accept, for example when no file descriptor is available.
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(50);

@@ -17,6 +17,11 @@ use corelog_engine::producer::ProducerLimits;
 use corelog_engine::replication::ReplicationSettings;
 use corelog_net::endpoint::{Endpoint, ListenerAddress};
 use corelog_net::kafka::{EXTERNAL_LISTENER, NODE_LISTENERS, NODE_STRIDE};
+use corelog_runtime::channel::{Reply, Sender, bounded, reply};
+use corelog_runtime::{
+    Accepted, BoundAddress, CoreHandle, CoreOptions, IoBackend, MachineShare, SocketOptions,
+    check_io_uring, check_locked_memory, clock, place_cores, run_core, spawn_local,
+};
 
 use crate::acceptor::accept;
 use crate::counters::AdmissionRejection;
@@ -32,11 +37,6 @@ use crate::resources::{Capacity, ProcessLimits, ResourceOptions, Resources};
 use crate::shard::{ApiSettings, Shard};
 use crate::support::startup::{PROGRESS_INTERVAL, StartupServer};
 use crate::support::{self, PeerSettings, SupportOptions, SupportThread};
-use crate::uring::channel::{Reply, Sender, bounded, reply};
-use crate::uring::{
-    Accepted, BoundAddress, CoreHandle, CoreOptions, IoBackend, MachineShare, SocketOptions,
-    check_io_uring, check_locked_memory, clock, place_cores, run_core, spawn_local,
-};
 
 /// Timeout for a graceful shutdown. Logs that are not closed by then are recovered at the next
 /// start.
@@ -660,7 +660,7 @@ async fn run(setup: CoreSetup) {
 
 async fn log_recovery_progress(shard: Rc<Shard>) {
     loop {
-        crate::uring::sleep(PROGRESS_INTERVAL).await;
+        corelog_runtime::sleep(PROGRESS_INTERVAL).await;
         let report = shard.report();
         if report.is_ready || shard.is_stopping() {
             return;

@@ -11,10 +11,9 @@ use corelog_engine::disk::{
     DiskError, DiskReply, DiskRequest, DiskResult, FileId, LogFile, Preallocation, directory_path,
 };
 use corelog_engine::ids::{PartitionId, Position};
-
-use crate::directories::Directories;
-use crate::uring::directory::TEMP_SUFFIX;
-use crate::uring::{DirectBuffer, DirectFile, SyncMode, directory, yield_now};
+use corelog_runtime::directory::TEMP_SUFFIX;
+use corelog_runtime::directory_sync::Directories;
+use corelog_runtime::{DirectBuffer, DirectFile, SyncMode, directory, yield_now};
 
 /// Size of each write when preallocating with zeros, in bytes.
 const ZERO_CHUNK_BYTES: u64 = 1 << 20;

@@ -20,14 +20,14 @@ use corelog_engine::ids::{BrokerId, CoreIndex};
 use corelog_engine::rejection::Rejection;
 use corelog_engine::request::{Request, RequestId, RequestResult};
 use corelog_net::peer::forward::{self, ForwardedRequest, ForwardedResponse};
+use corelog_runtime::channel::{
+    LocalReply, LocalReplyReceiver, Receiver, Sender, bounded, local_reply,
+};
+use corelog_runtime::{Stream, spawn_local, timeout};
 
 use crate::counters::AdmissionRejection;
 use crate::links::{CONNECT_TIMEOUT, PeerIdentity, connect, read_frame};
 use crate::shard::Shard;
-use crate::uring::channel::{
-    LocalReply, LocalReplyReceiver, Receiver, Sender, bounded, local_reply,
-};
-use crate::uring::{Stream, spawn_local, timeout};
 
 /// Maximum pending requests per remote core.
 const REQUESTS_MAX: usize = 4_096;

@@ -4,10 +4,8 @@
 //! Modules are listed in dependency order.
 #![cfg_attr(test, allow(clippy::unwrap_used, clippy::panic))]
 
-pub mod uring;
 pub mod randomness;
 pub mod data_directory;
-mod directories;
 pub mod io_limits;
 pub mod disk;
 pub mod disk_queue;
@@ -41,10 +39,10 @@ pub use corelog_engine::limits::TOPIC_PARTITIONS_MAX;
 pub use corelog_engine::metadata::decisions::TopicLimits;
 pub use corelog_engine::producer::ProducerLimits;
 pub use corelog_net::endpoint::{Endpoint, ListenerAddress};
+pub use corelog_runtime::{IoBackend, MachineShare, check_io_uring};
 pub use io_limits::IoLimits;
 pub use resources::{Capacity, ProcessLimits, ResourceOptions};
 pub use tune_core::tune_core;
 pub use tune_disk::tune_disk;
 pub use tune_net::{serve_tune_net, tune_net};
 pub use tune_probe::tune_probe;
-pub use uring::{IoBackend, MachineShare, check_io_uring};

@@ -21,6 +21,11 @@ use corelog_engine::ids::{BrokerId, ClusterId, CoreIndex, IncarnationId};
 use corelog_engine::limits::BATCH_BYTES_MAX;
 use corelog_engine::replication::{PeerBody, PeerMessage};
 use corelog_net::peer::replication::{self, LENGTH_BYTES};
+use corelog_runtime::channel::{Receiver, Sender, bounded};
+use corelog_runtime::dns::resolve;
+use corelog_runtime::{
+    BoundAddress, Connector, SocketOptions, Stream, sleep, spawn_local, timeout,
+};
 
 use crate::acceptor::accept;
 use crate::counters::AdmissionRejection;
@@ -28,9 +33,6 @@ use crate::forwarding;
 use crate::randomness::random_id;
 use crate::reservation::{Pool, Reservation};
 use crate::shard::Shard;
-use crate::uring::channel::{Receiver, Sender, bounded};
-use crate::uring::dns::resolve;
-use crate::uring::{BoundAddress, Connector, SocketOptions, Stream, sleep, spawn_local, timeout};
 
 /// The listener name under which a broker registers the address of its first core. The other cores
 /// use the following ports.

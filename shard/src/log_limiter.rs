@@ -17,12 +17,11 @@ use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
 use corelog_engine::time::Monotonic;
+use corelog_runtime::channel::{Receiver, Sender, bounded};
+use corelog_runtime::clock;
 use tracing::callsite::Identifier;
 use tracing::field::Field;
 use tracing::{Event, Level};
-
-use crate::uring::channel::{Receiver, Sender, bounded};
-use crate::uring::clock;
 
 /// The limits apply to windows of this length, and suppressed lines are reported at this interval.
 const WINDOW_MS: u64 = 10_000;

@@ -15,10 +15,10 @@ use corelog_engine::metadata::{DetailedRejection, MetadataRecord, TopicTag};
 use corelog_engine::replication::{ControlRequest, PeerMessage, ReplicaReport};
 use corelog_engine::request::{PartitionDescription, Request, RequestId, RequestResult};
 use corelog_engine::time::Wall;
+use corelog_runtime::Accepted;
+use corelog_runtime::channel::{Receiver, Reply, Sender};
 
 use crate::counters::CounterValues;
-use crate::uring::Accepted;
-use crate::uring::channel::{Receiver, Reply, Sender};
 
 /// Capacity of a core's inbox. When it is full, requests are rejected with `Overloaded`.
 pub const INBOX_MESSAGES_MAX: usize = 16_384;
@@ -90,7 +90,7 @@ pub struct CoreReport {
     /// Whether every log is open and every coordinator has loaded.
     pub is_ready: bool,
     /// The I/O backend in use.
-    pub io_backend: crate::uring::IoBackend,
+    pub io_backend: corelog_runtime::IoBackend,
     /// The number of open logs and the total number of logs.
     pub opened: (usize, usize),
     /// The engine's counters.

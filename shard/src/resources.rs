@@ -7,10 +7,10 @@ use corelog_engine::core_state::CoreSettings;
 use corelog_engine::group;
 use corelog_engine::limits::FETCHES_WAITING_PER_CORE_MAX;
 use corelog_engine::metadata::decisions::TopicLimits;
+use corelog_runtime::process_limits::{memory_limit, raise_descriptor_limit};
+use corelog_runtime::{directory, nearest_existing_directory};
 
 use crate::disk_queue::IN_FLIGHT_MAX;
-use crate::uring::process_limits::{memory_limit, raise_descriptor_limit};
-use crate::uring::{directory, nearest_existing_directory};
 
 /// Registered I/O memory of each core, in bytes, unless the memory budget is small.
 pub(crate) const IO_MEMORY_BYTES: usize = 32 << 20;

@@ -7,7 +7,7 @@ use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
 use std::rc::Rc;
 
-use crate::uring::channel::{LocalReply, local_reply};
+use corelog_runtime::channel::{LocalReply, local_reply};
 
 /// Limits the number of tasks that run an operation concurrently.
 #[derive(Debug)]

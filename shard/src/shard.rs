@@ -34,6 +34,8 @@ use corelog_engine::replica::Replica;
 use corelog_engine::replication::PeerMessage;
 use corelog_engine::request::{RequestId, RequestResult};
 use corelog_engine::time::{Monotonic, Now};
+use corelog_runtime::channel::{LocalReply, Reply, SendError, Sender, reply};
+use corelog_runtime::{blocking, clock, sleep, spawn_background, spawn_local, yield_now};
 
 use crate::connection_limit::ConnectionLimit;
 use crate::counters::{AdmissionRejection, ShardCounters};
@@ -45,8 +47,6 @@ use crate::mesh::{CoreReport, CoreSenders, Protocol, ToCore, ToSupport, TopicRes
 use crate::reservation::{Pool, Pools, Reservation};
 use crate::semaphore::Semaphore;
 use crate::stop_signal::{StopSignal, StopWait};
-use crate::uring::channel::{LocalReply, Reply, SendError, Sender, reply};
-use crate::uring::{blocking, clock, sleep, spawn_background, spawn_local, yield_now};
 
 mod pending;
 mod routing;
@@ -369,7 +369,7 @@ impl Shard {
     pub fn on_message(
         self: &Rc<Self>,
         message: ToCore,
-    ) -> Option<(crate::uring::Accepted, Protocol)> {
+    ) -> Option<(corelog_runtime::Accepted, Protocol)> {
         match message {
             ToCore::Request { id, request, reply } => {
                 self.responders
@@ -422,7 +422,7 @@ impl Shard {
         let budget = (state.budget().used_bytes(), state.budget().limit_bytes());
         CoreReport {
             is_ready: state.is_ready() && !self.is_stopping(),
-            io_backend: crate::uring::active_backend(),
+            io_backend: corelog_runtime::active_backend(),
             opened: state.open_progress(),
             counters: state.counters().clone(),
             shard_counters: self.counters.snapshot(),

@@ -35,6 +35,8 @@ use corelog_engine::metadata::decisions::{
 use corelog_engine::metadata::{DetailedRejection, Image, MetadataRecord, TopicTag};
 use corelog_engine::rejection::Rejection;
 use corelog_net::peer::controller::{ControllerMessage, ControllerResponse};
+use corelog_runtime::channel::{Receiver, reply};
+use corelog_runtime::clock;
 use tokio::sync::{Mutex, mpsc, watch};
 
 use self::controller::{run_controller, run_heartbeats, send_to_controller};
@@ -45,8 +47,6 @@ use crate::links::PeerIdentity;
 use crate::mesh::{CoreSenders, ToCore, ToSupport};
 use crate::randomness::random_id;
 use crate::resources::Resources;
-use crate::uring::channel::{Receiver, reply};
-use crate::uring::clock;
 
 /// Capacity of the queue of messages from other brokers.
 const INBOUND_MAX: usize = 4_096;

@@ -14,11 +14,13 @@ use bytes::Bytes;
 use corelog_batch::{BatchBuilder, BatchOptions};
 use corelog_engine::batch_validation::{BatchValidator, Progress, PublishRules, VerifiedBatches};
 use corelog_engine::limits::BATCH_BYTES_MAX;
+use corelog_runtime::{
+    CoreOptions, MachineShare, clock, directory, place_cores, run_core, yield_now,
+};
 use corelog_tuning::core_cost::{CoreCell, CoreMeasurement, CorePlan, CpuUsage, Stage};
 
 use crate::tune_disk::pseudorandom_bytes;
 use crate::tune_steps::{Steps, raise_locked_memory_limit};
-use crate::uring::{CoreOptions, MachineShare, clock, directory, place_cores, run_core, yield_now};
 
 /// The temporary subdirectory of the data directory that holds the logs.
 const DIRECTORY_NAME: &str = "tune-core.tmp";

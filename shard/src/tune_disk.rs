@@ -5,16 +5,16 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
+use corelog_runtime::{
+    CoreOptions, DirectBuffer, DirectFile, FilledBuffer, MachineShare, SyncMode, clock, directory,
+    place_cores, run_core, spawn_local, yield_now,
+};
 use corelog_tuning::{DiskCell, DiskMeasurement, DiskPlan, DiskReport, Latencies};
 
 use futures_lite::future::zip;
 
 use crate::resources::IO_MEMORY_BYTES;
 use crate::tune_steps::{Steps, raise_locked_memory_limit};
-use crate::uring::{
-    CoreOptions, DirectBuffer, DirectFile, FilledBuffer, MachineShare, SyncMode, clock, directory,
-    place_cores, run_core, spawn_local, yield_now,
-};
 
 /// The temporary file in the data directory that the measurement uses.
 const FILE_NAME: &str = "tune-disk.tmp";

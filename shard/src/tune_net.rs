@@ -13,6 +13,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::BytesMut;
+use corelog_runtime::channel::reply;
+use corelog_runtime::{
+    Connector, CoreOptions, Listener, MachineShare, SocketOptions, Stream, clock, place_cores,
+    run_core, sleep, spawn_local, timeout,
+};
 use corelog_tuning::Latencies;
 use corelog_tuning::net::{
     CONNECTIONS_MAX, Handshake, MESSAGE_BYTES_MAX, NetCell, NetMeasurement, NetPlan,
@@ -21,11 +26,6 @@ use futures_lite::future::or;
 
 use crate::tune_disk::pseudorandom_bytes;
 use crate::tune_steps::{Steps, raise_locked_memory_limit};
-use crate::uring::channel::reply;
-use crate::uring::{
-    Connector, CoreOptions, Listener, MachineShare, SocketOptions, Stream, clock, place_cores,
-    run_core, sleep, spawn_local, timeout,
-};
 
 /// The server exits after this time without a new connection.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(600);

@@ -8,14 +8,14 @@ use std::path::{Path, PathBuf};
 use std::thread;
 use std::time::Duration;
 
+use corelog_runtime::{
+    check_locked_memory, directory, nearest_existing_directory, probe_direct_io, probe_io_uring,
+};
 use corelog_tuning::probe::readings::{PATH_PATTERNS, TEXT_BYTES_MAX, cgroup_limit_paths};
 use corelog_tuning::probe::{DataDirectory, Limits, Readings, Report, RuntimeChecks, Shortfall};
 
 use crate::broker::BrokerOptions;
 use crate::resources::Resources;
-use crate::uring::{
-    check_locked_memory, directory, nearest_existing_directory, probe_direct_io, probe_io_uring,
-};
 
 /// The interval over which CPU steal time is measured. The kernel counts it in 10 ms ticks.
 const STEAL_SAMPLE_INTERVAL: Duration = Duration::from_secs(1);

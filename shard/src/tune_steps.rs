@@ -5,10 +5,9 @@ use std::future::Future;
 use std::io;
 use std::time::Duration;
 
+use corelog_runtime::core::in_flight;
+use corelog_runtime::{check_locked_memory, sleep};
 use futures_lite::future::or;
-
-use crate::uring::core::in_flight;
-use crate::uring::{check_locked_memory, sleep};
 
 /// How often the progress callback is called.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);

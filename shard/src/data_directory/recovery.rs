@@ -18,10 +18,10 @@ use corelog_engine::ids::{BrokerId, ClusterId};
 use corelog_engine::metadata::identity_file::DataDirectoryIdentity;
 use corelog_engine::metadata::recovery::RecoveryRequest;
 pub use corelog_net::http::cluster::RecoveryRecord;
+use corelog_runtime::clock;
 
 use super::{DataDirectory, IDENTITY_NAME, lock, read_or_create_identity, write_durably};
 use crate::randomness::random_id;
-use crate::uring::clock;
 
 /// An empty file that exists while the store and the identity file may disagree.
 const MARKER_NAME: &str = "recovery.pending";

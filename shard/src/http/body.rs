@@ -10,12 +10,12 @@ use std::time::Duration;
 use bytes::{Buf, Bytes, BytesMut};
 use corelog_engine::rejection::Rejection;
 use corelog_net::http::{Problem, body_timeout, body_too_large};
+use corelog_runtime::timeout;
 use http_body_util::BodyExt;
 use hyper::body::{Body, Frame, Incoming, SizeHint};
 
 use crate::reservation::{ADMIN_REQUEST_BYTES, Pool, Reservation};
 use crate::shard::Shard;
-use crate::uring::timeout;
 
 /// Maximum wait for the next chunk of a body.
 const READ_TIMEOUT: Duration = Duration::from_secs(10);

@@ -10,6 +10,8 @@ use std::rc::Rc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use corelog_runtime::http::HttpStream;
+use corelog_runtime::{Stream, sleep, timeout};
 use hyper::rt::{Read, ReadBufCursor, Write};
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
@@ -19,8 +21,6 @@ use super::write_buffer::BufferedStream;
 use crate::connection_limit::ConnectionSlot;
 use crate::counters::{CloseReason, Counter};
 use crate::shard::Shard;
-use crate::uring::http::HttpStream;
-use crate::uring::{Stream, sleep, timeout};
 
 /// A connection without a request for this long is closed.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(600);

@@ -16,6 +16,8 @@ use corelog_engine::request::{
     Response,
 };
 use corelog_net::http::Problem;
+use corelog_runtime::core::blocking;
+use corelog_runtime::timeout;
 use http_body_util::BodyExt;
 use hyper::body::{Body, Incoming};
 use hyper::header::{HeaderMap, HeaderName, HeaderValue};
@@ -24,8 +26,6 @@ use super::body::{BodyLimits, read_body};
 use crate::reservation::Reservation;
 use crate::shard::Shard;
 use crate::shard::retry::RetriedRequest;
-use crate::uring::core::blocking;
-use crate::uring::timeout;
 
 /// Maximum in-flight cross-core requests per HTTP request. All senders share a core's inbox, which
 /// holds [`crate::mesh::INBOX_MESSAGES_MAX`] messages.

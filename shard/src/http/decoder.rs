@@ -5,10 +5,10 @@ use corelog_batch::batches;
 use corelog_engine::ids::{Offset, PartitionIndex};
 use corelog_engine::rejection::Rejection;
 use corelog_net::http::{BatchReadError, Message, MessageReader, NextBatch, PendingBatch};
+use corelog_runtime::yield_now;
 
 use super::context::INLINE_WORK_BYTES_MAX;
 use crate::reservation::Reservation;
-use crate::uring::yield_now;
 
 /// Bytes decompressed per step.
 const DECOMPRESS_STEP_BYTES: usize = 256 << 10;

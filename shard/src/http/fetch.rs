@@ -22,6 +22,7 @@ use corelog_net::http::fetch::{
 };
 use corelog_net::http::limits::{FETCH_BYTES_MAX, PARTITIONS_MAX};
 use corelog_net::http::{HttpResponse, Message, Problem, parse_body};
+use corelog_runtime::sleep;
 use futures_lite::future::or;
 
 use super::body::reserve;
@@ -31,7 +32,6 @@ use crate::forwarding::Owner;
 use crate::reservation::Reservation;
 use crate::shard::PendingResponse;
 use crate::shard::retry::{RETRY_DELAY, RETRY_TIMEOUT_MS, is_retriable};
-use crate::uring::sleep;
 
 /// Maximum wait for a member without partitions, because it may receive an assignment meanwhile.
 const UNASSIGNED_WAIT: Duration = Duration::from_secs(1);

@@ -7,11 +7,11 @@ use corelog_engine::disk::DiskLevel;
 use corelog_engine::ids::CoreIndex;
 use corelog_net::http::cluster_health::quorum_problem;
 use corelog_net::http::{HttpResponse, health_response};
+use corelog_runtime::channel::reply;
+use corelog_runtime::timeout;
 
 use crate::mesh::{CoreReport, ToCore};
 use crate::shard::Shard;
-use crate::uring::channel::reply;
-use crate::uring::timeout;
 
 /// A core that does not report its status within this time counts as not ready.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(2);

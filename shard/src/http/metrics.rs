@@ -21,6 +21,7 @@ use corelog_engine::ids::CoreIndex;
 use corelog_engine::rejection::Rejection;
 use corelog_net::http::cluster::PartitionCounts;
 use corelog_net::http::{HttpResponse, Problem, metrics_response};
+use corelog_runtime::core::blocking;
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::DescriptorEncoder;
 use prometheus_client::registry::Registry;
@@ -32,7 +33,6 @@ use self::logs::{LogMetrics, collect_log_metrics};
 use super::context::offload_if_large;
 use crate::mesh::CoreReport;
 use crate::shard::Shard;
-use crate::uring::core::blocking;
 
 /// The values of one scrape.
 #[derive(Debug)]

@@ -11,9 +11,8 @@ use std::rc::Rc;
 use std::task::{Context, Poll, ready};
 
 use bytes::{Buf, BytesMut};
+use corelog_runtime::http::HttpStream;
 use hyper::rt::{Read, ReadBufCursor, Write};
-
-use crate::uring::http::HttpStream;
 
 /// Buffer capacity. Larger writes bypass the buffer.
 const BUFFER_BYTES_MAX: usize = 16 << 10;

@@ -9,6 +9,7 @@ use corelog_engine::admission::Principal;
 use corelog_engine::limits::REJECTED_BATCHES_PER_CONNECTION_MAX;
 use corelog_engine::producer::RejectedBatches;
 use corelog_net::kafka::TopicKey;
+use corelog_runtime::{Stream, spawn_local, timeout};
 use corelog_wire::frame::{HeaderError, decode_request_header, encode_unsupported_api_versions};
 use corelog_wire::{ApiKey, DecodeLimits};
 
@@ -22,7 +23,6 @@ use crate::connection_limit::ConnectionSlot;
 use crate::counters::Counter;
 use crate::reservation::{ADMIN_REQUEST_BYTES, Pool, Reservation};
 use crate::shard::{InFlightGuard, Shard};
-use crate::uring::{Stream, spawn_local, timeout};
 
 /// How long pending responses are still sent after a half-close or the start of shutdown.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);

@@ -7,12 +7,12 @@ use std::time::Duration;
 use corelog_engine::admission::Action;
 use corelog_engine::ids::PartitionId;
 use corelog_engine::metadata::{Image, Topic};
+use corelog_runtime::sleep;
 use corelog_wire::{FindCoordinatorRequest, MetadataRequest};
 
 use super::call::{Call, Pending};
 use super::cluster::{self, KEY_LIST_FROM, topic_key};
 use crate::counters::Counter;
-use crate::uring::sleep;
 
 /// How often a delayed request checks the metadata image.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);

@@ -4,13 +4,13 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use corelog_engine::limits::FRAME_BYTES_MAX;
+use corelog_runtime::{Stream, timeout};
 use corelog_wire::ApiKey;
 use corelog_wire::frame::frame_length;
 
 use super::call::Disconnect;
 use super::response_queue::ResponseQueue;
 use crate::reservation::Reservation;
-use crate::uring::{Stream, timeout};
 
 /// A connection with no new or in-flight requests is closed after this time (Kafka:
 /// `connections.max.idle.ms`).

@@ -9,6 +9,7 @@ use corelog_engine::rejection::Rejection;
 use corelog_engine::request::{ActiveProducer, Request, Response};
 use corelog_net::kafka::logs::{describe_log_dir, describe_producers as described_producers};
 use corelog_net::kafka::{TopicKey, error_code, resolve_partition};
+use corelog_runtime::directory;
 use corelog_wire::{
     AlterReplicaLogDirPartitionResult, AlterReplicaLogDirTopicResult, AlterReplicaLogDirsRequest,
     AlterReplicaLogDirsResponse, DescribeLogDirsRequest, DescribeLogDirsResponse,
@@ -17,7 +18,6 @@ use corelog_wire::{
 };
 
 use super::call::{Call, Pending, expect_response};
-use crate::uring::directory;
 
 /// Maximum number of producers in one response.
 const PRODUCERS_MAX: usize = 100_000;

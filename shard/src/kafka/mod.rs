@@ -36,10 +36,11 @@ mod topics;
 
 use std::rc::Rc;
 
+use corelog_runtime::Stream;
+
 use crate::connection_limit::ConnectionSlot;
 use crate::counters::Counter;
 use crate::shard::Shard;
-use crate::uring::Stream;
 
 /// Serves a connection until it closes. `node` is the virtual node that the client connected to, if
 /// the listener advertises several per broker.

@@ -11,6 +11,7 @@ use corelog_net::kafka::replicas::{
     reassignment_command, reassignment_result, to_kafka_error,
 };
 use corelog_net::kafka::{error_code, resolve_partition};
+use corelog_runtime::spawn_local;
 use corelog_wire::{
     AlterPartitionReassignmentsRequest, AlterPartitionReassignmentsResponse, ElectLeadersRequest,
     ElectLeadersResponse, ErrorCode, ListPartitionReassignmentsRequest,
@@ -19,7 +20,6 @@ use corelog_wire::{
 };
 
 use super::call::{Call, Pending};
-use crate::uring::spawn_local;
 
 /// Maximum in-flight admin commands per request.
 const IN_FLIGHT_COMMANDS_MAX: usize = 64;

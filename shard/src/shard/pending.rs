@@ -8,10 +8,10 @@ use std::task::{Context, Poll};
 use corelog_engine::ids::{BrokerId, CoreIndex};
 use corelog_engine::rejection::Rejection;
 use corelog_engine::request::{RequestId, RequestResult};
+use corelog_runtime::channel::{LocalReplyReceiver, ReplyReceiver};
 
 use super::Shard;
 use crate::forwarding::Owner;
-use crate::uring::channel::{LocalReplyReceiver, ReplyReceiver};
 
 pub(super) enum ResponseState {
     Local(LocalReplyReceiver<RequestResult>),

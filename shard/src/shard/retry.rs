@@ -11,9 +11,9 @@ use corelog_engine::ids::{PartitionId, PartitionIndex, TopicId};
 use corelog_engine::rejection::Rejection;
 use corelog_engine::request::{GroupAction, Request, RequestResult};
 use corelog_engine::time::Monotonic;
+use corelog_runtime::sleep;
 
 use super::{PendingResponse, Shard};
-use crate::uring::sleep;
 
 /// How long a request is retried, in milliseconds. A failover usually takes less than a second.
 pub const RETRY_TIMEOUT_MS: u64 = 5_000;

@@ -6,13 +6,13 @@ use corelog_engine::effect::Event;
 use corelog_engine::ids::{CoreIndex, PartitionId};
 use corelog_engine::rejection::Rejection;
 use corelog_engine::request::{Request, RequestId};
+use corelog_runtime::channel::{SendError, local_reply, reply};
 
 use super::pending::ResponseState;
 use super::{CORE_SHIFT, PendingResponse, Responder, Shard};
 use crate::counters::AdmissionRejection;
 use crate::forwarding::{Forwarder, Owner};
 use crate::mesh::ToCore;
-use crate::uring::channel::{SendError, local_reply, reply};
 
 impl Shard {
     fn next_request_id(&self) -> RequestId {

@@ -19,13 +19,13 @@ use corelog_engine::metadata::MetadataRecord;
 use corelog_engine::metadata::decisions::{TopicLimits, missing_replicas};
 use corelog_engine::time::Monotonic;
 use corelog_net::peer::controller::{self, ControllerMessage, ControllerResponse};
+use corelog_runtime::clock;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::MissedTickBehavior;
 
 use super::health_monitor::HealthMonitor;
 use crate::mesh::{CoreSenders, ToCore};
 use crate::randomness::random_id;
-use crate::uring::clock;
 
 /// Interval between broker heartbeats.
 const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(500);

@@ -97,5 +97,5 @@ fn disk_level(free: u64, current: DiskLevel, options: &SupportOptions) -> DiskLe
 }
 
 fn free_bytes(path: &Path) -> io::Result<u64> {
-    crate::uring::directory::space_blocking(path).map(|space| space.available_bytes)
+    corelog_runtime::directory::space_blocking(path).map(|space| space.available_bytes)
 }

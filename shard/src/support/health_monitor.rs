@@ -11,13 +11,13 @@ use corelog_engine::ids::BrokerId;
 use corelog_engine::metadata::BROKERS_MAX;
 use corelog_net::http::cluster_health::quorum_problem;
 use corelog_net::peer::controller::{ControllerMessage, ControllerResponse};
+use corelog_runtime::channel::reply;
+use corelog_runtime::clock;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
 
 use super::controller::send_to_broker;
 use crate::mesh::{CoreSenders, ToCore};
-use crate::uring::channel::reply;
-use crate::uring::clock;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 

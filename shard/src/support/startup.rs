@@ -12,6 +12,7 @@ use corelog_control::Control;
 use corelog_engine::ids::BrokerId;
 use corelog_net::http::cluster_health::ClusterHealth;
 use corelog_net::http::{HttpResponse, Route, health_response, metrics_response, route};
+use corelog_runtime::BoundAddress;
 use hyper::StatusCode;
 use socket2::Socket;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
@@ -19,8 +20,6 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::oneshot;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
-
-use crate::uring::BoundAddress;
 
 /// A normal start completes sooner. Until then connections are rejected, so that clients try another broker.
 const LISTEN_DELAY: Duration = Duration::from_secs(2);

@@ -8,11 +8,11 @@ use corelog_engine::disk::{DiskRequest, OperationId};
 use corelog_engine::effect::{Effect, Effects};
 use corelog_engine::ids::{LeaderEpoch, LogId, PartitionId, PartitionIndex, TopicId};
 use corelog_engine::log::{DiskQueue, Log, LogError, LogProgress, LogSettings, OperationIds};
+use corelog_runtime::clock;
 use corelog_tuning::core_cost::CpuUsage;
 
 use super::{Sample, verify};
 use crate::disk::Disk;
-use crate::uring::clock;
 
 /// Batches appended before the first is durable, so that writes are coalesced as they are under
 /// load.

@@ -5,10 +5,10 @@ use std::net::{Ipv4Addr, SocketAddr, TcpStream};
 use std::thread;
 
 use bytes::{Bytes, BytesMut};
+use corelog_runtime::{Listener, SocketOptions, Stream, blocking, clock};
 use corelog_tuning::core_cost::CpuUsage;
 
 use super::Sample;
-use crate::uring::{Listener, SocketOptions, Stream, blocking, clock};
 
 /// Size of the length prefix of a frame.
 const PREFIX_BYTES: usize = 4;

@@ -16,6 +16,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ),
     ("corelog-control", &["corelog-engine"]),
     ("corelog-tuning", &["corelog-engine"]),
+    ("corelog-runtime", &["corelog-engine", "corelog-tuning"]),
     ("corelog-client", &["corelog-batch", "corelog-wire"]),
     (
         "corelog-shard",
@@ -26,6 +27,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
             "corelog-net",
             "corelog-control",
             "corelog-tuning",
+            "corelog-runtime",
         ],
     ),
     ("corelog", ALL),
@@ -42,7 +44,9 @@ const ALL: &[&str] = &[
     "corelog-control",
     "corelog-tuning",
     "corelog-client",
+    "corelog-runtime",
     "corelog-shard",
+    "corelog-tests",
 ];
 
 const SECTIONS: [&str; 3] = ["dependencies", "dev-dependencies", "build-dependencies"];

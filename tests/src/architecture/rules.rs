@@ -33,7 +33,7 @@ pub const API_RESTRICTIONS: &[ApiRestriction] = &[
         subject: "reactor internals",
         patterns: &["io_uring::", "async_task"],
         scope: &[],
-        allowed: &["shard/src/uring/"],
+        allowed: &["shard/runtime/src/"],
     },
     ApiRestriction {
         subject: "tokio, which must stay off the data path",
@@ -43,7 +43,7 @@ pub const API_RESTRICTIONS: &[ApiRestriction] = &[
             "control/",
             "client/",
             "shard/src/support",
-            "shard/src/uring/channel",
+            "shard/runtime/src/channel",
             "src/",
             "tests/",
             "benches/",
@@ -55,7 +55,7 @@ pub const API_RESTRICTIONS: &[ApiRestriction] = &[
         scope: &[],
         allowed: &[
             "shard/src/clock",
-            "shard/src/uring/clock",
+            "shard/runtime/src/clock",
             "client/src/transport",
             "control/",
             "src/",
@@ -69,7 +69,7 @@ pub const API_RESTRICTIONS: &[ApiRestriction] = &[
         scope: &[],
         allowed: &[
             "shard/src/randomness",
-            "shard/src/uring/randomness",
+            "shard/runtime/src/randomness",
             "client/src/transport",
             "src/",
             "tests/",
@@ -81,7 +81,7 @@ pub const API_RESTRICTIONS: &[ApiRestriction] = &[
         patterns: &["flume", "shared_channel", "mpsc"],
         scope: &[],
         allowed: &[
-            "shard/src/uring/",
+            "shard/runtime/src/",
             "shard/src/support",
             "control/",
             "tests/",

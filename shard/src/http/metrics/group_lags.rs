@@ -14,12 +14,12 @@ use corelog_engine::ids::{CoreIndex, Offset, PartitionId, TopicId};
 use corelog_engine::request::{
     CommittedOffset, GroupAction, GroupRequest, GroupResponse, OffsetFetch, Request, Response,
 };
+use corelog_runtime::timeout;
 
 use super::exposition::Labels;
 use crate::http::lag::positions;
 use crate::mesh::CoreReport;
 use crate::shard::Shard;
-use crate::uring::timeout;
 
 /// Maximum number of groups queried, in name order.
 const GROUPS_MAX: usize = 1_000;

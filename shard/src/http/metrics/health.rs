@@ -5,13 +5,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use corelog_engine::health::ClusterView;
+use corelog_runtime::core::blocking;
+use corelog_runtime::directory::{Space, space_blocking};
+use corelog_runtime::timeout;
 
 use super::exposition::Exposition;
 use crate::log_limiter::suppressed_total;
 use crate::shard::Shard;
-use crate::uring::core::blocking;
-use crate::uring::directory::{Space, space_blocking};
-use crate::uring::timeout;
 
 /// A file system that hangs must not block the scrape.
 const SPACE_TIMEOUT: Duration = Duration::from_secs(1);

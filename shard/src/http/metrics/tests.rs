@@ -5,11 +5,11 @@ use corelog_engine::health::ClusterView;
 use corelog_engine::ids::{BrokerId, LeaderEpoch, Offset};
 use corelog_engine::request::PartitionDescription;
 use corelog_engine::time::Monotonic;
+use corelog_runtime::directory::Space;
 
 use super::logs::TopicTotals;
 use super::*;
 use crate::counters::{AdmissionRejection, CloseReason, Counter, CounterValues, PastEndOutcome};
-use crate::uring::directory::Space;
 
 const REFERENCE: &str = include_str!("../../../../docs/metrics.md");
 

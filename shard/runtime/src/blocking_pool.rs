@@ -1,0 +1,202 @@
+//! Per-core thread pools for blocking calls.
+
+use std::cell::RefCell;
+use std::io;
+use std::pin::pin;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::thread::{self, JoinHandle, LocalKey};
+
+use futures_lite::future::poll_once;
+use rustix::thread::{CpuSet, sched_setaffinity};
+
+use crate::channel::{Receiver, SendError, Sender, bounded, reply};
+use crate::tasks::yield_now;
+
+/// Maximum number of general-purpose threads per core. Threads start on demand.
+const THREADS_MAX: usize = 8;
+
+/// Maximum number of file I/O threads per core, which is the disk queue depth of the epoll backend.
+const DISK_THREADS_MAX: usize = 32;
+
+/// Capacity of a pool's job queue. Callers wait while it is full.
+const QUEUED_JOBS_MAX: usize = 1_024;
+
+type Job = Box<dyn FnOnce() + Send>;
+
+struct ThreadPool {
+    name: String,
+    /// The affinity of the pool's threads. They would otherwise inherit the core's CPU and compete
+    /// with it.
+    cpus: CpuSet,
+    sender: Sender<Job>,
+    receiver: Arc<Mutex<Receiver<Job>>>,
+    threads: Vec<JoinHandle<()>>,
+    threads_max: usize,
+    /// Whether a failure to start a thread was logged. Under a process limit it recurs on every call.
+    has_warned: bool,
+    /// The number of jobs that are queued or running.
+    in_flight: Arc<AtomicUsize>,
+}
+
+type PoolKey = LocalKey<RefCell<Option<ThreadPool>>>;
+
+thread_local! {
+    static GENERAL: RefCell<Option<ThreadPool>> = const { RefCell::new(None) };
+    /// File I/O of the epoll backend. A separate pool keeps appends from queueing behind slow calls such as deletions.
+    static DISK: RefCell<Option<ThreadPool>> = const { RefCell::new(None) };
+}
+
+/// Creates the pools of this core, whose threads will run on `cpus`.
+pub(super) fn open(name: &str, cpus: CpuSet) {
+    for (pool, suffix, threads_max) in [
+        (&GENERAL, "calls", THREADS_MAX),
+        (&DISK, "disk", DISK_THREADS_MAX),
+    ] {
+        let (sender, receiver) = bounded(QUEUED_JOBS_MAX);
+        pool.set(Some(ThreadPool {
+            name: format!("{name}-{suffix}"),
+            cpus,
+            sender,
+            receiver: Arc::new(Mutex::new(receiver)),
+            threads: Vec::new(),
+            threads_max,
+            has_warned: false,
+            in_flight: Arc::default(),
+        }));
+    }
+}
+
+/// Waits for all queued jobs and joins the threads.
+pub(super) fn close() {
+    for thread_pool in [GENERAL.take(), DISK.take()].into_iter().flatten() {
+        drop(thread_pool.sender);
+        for thread in thread_pool.threads {
+            // A panic has already been reported.
+            let _ = thread.join();
+        }
+    }
+}
+
+/// The number of queued or running jobs of this core.
+pub(super) fn in_flight() -> usize {
+    let count = |thread_pool: &Option<ThreadPool>| {
+        thread_pool.as_ref().map_or(0, |thread_pool| {
+            thread_pool.in_flight.load(Ordering::Acquire)
+        })
+    };
+    GENERAL.with_borrow(count) + DISK.with_borrow(count)
+}
+
+/// Runs a blocking function on the core's thread pool.
+///
+/// Once queued, the job runs even if this future is dropped.
+///
+/// # Panics
+/// If this thread is not a core, or the job panics.
+pub async fn blocking<T: Send + 'static>(job: impl FnOnce() -> T + Send + 'static) -> T {
+    run_in(&GENERAL, job).await
+}
+
+/// Like [`blocking`], on the pool for file reads, writes and syncs.
+pub(super) async fn disk_io<T: Send + 'static>(job: impl FnOnce() -> T + Send + 'static) -> T {
+    let mut operation = pin!(run_in(&DISK, job));
+    let Some(output) = poll_once(&mut operation).await else {
+        return operation.await;
+    };
+    // Yield as an io_uring operation does, so that a loop over a fast disk cannot starve other tasks.
+    yield_now().await;
+    output
+}
+
+async fn run_in<T: Send + 'static>(
+    pool: &'static PoolKey,
+    job: impl FnOnce() -> T + Send + 'static,
+) -> T {
+    let reservation = pool.with_borrow_mut(|thread_pool| match thread_pool {
+        Some(thread_pool) => thread_pool.reserve(),
+        None => unreachable!("blocking pool used outside a core thread"),
+    });
+    let Some((sender, guard)) = reservation else {
+        // No thread could be started. Stalling the core is better than failing.
+        return job();
+    };
+    let (result_tx, result_rx) = reply();
+    let job: Job = Box::new(move || {
+        let output = job();
+        drop(guard);
+        // The caller may have been dropped.
+        let _ = result_tx.send(output);
+    });
+    if let Err(SendError::Full(job)) = sender.try_send(job) {
+        let _ = sender.send(job).await;
+    }
+    drop(sender);
+    match result_rx.await {
+        Ok(output) => output,
+        Err(closed) => unreachable!("blocking job panicked: {closed}"),
+    }
+}
+
+/// The CPU affinity for the auxiliary threads of this core.
+///
+/// # Panics
+/// If this thread is not a core.
+pub(super) fn cpus() -> CpuSet {
+    GENERAL.with_borrow(|thread_pool| match thread_pool {
+        Some(thread_pool) => thread_pool.cpus,
+        None => unreachable!("blocking pool used outside a core thread"),
+    })
+}
+
+/// Sets the affinity of the current thread. On failure the thread shares the core's CPU.
+pub(super) fn set_affinity(cpus: &CpuSet) {
+    let _ = sched_setaffinity(None, cpus);
+}
+
+/// One idle thread waits on the channel and the others on the lock, which is released before the
+/// job runs.
+fn next_job(receiver: &Mutex<Receiver<Job>>) -> Option<Job> {
+    let receiver = receiver.lock().unwrap_or_else(PoisonError::into_inner);
+    receiver.recv_blocking().ok()
+}
+
+/// Decrements the in-flight count when a job completes, panics or is dropped.
+struct InFlightGuard(Arc<AtomicUsize>);
+
+impl Drop for InFlightGuard {
+    fn drop(&mut self) {
+        self.0.fetch_sub(1, Ordering::AcqRel);
+    }
+}
+
+impl ThreadPool {
+    /// Counts a new job, starts a thread if needed, and returns the queue. Returns `None` if the
+    /// pool has no thread.
+    fn reserve(&mut self) -> Option<(Sender<Job>, InFlightGuard)> {
+        let in_flight = self.in_flight.fetch_add(1, Ordering::AcqRel) + 1;
+        let guard = InFlightGuard(Arc::clone(&self.in_flight));
+        if self.threads.len() < in_flight.min(self.threads_max) {
+            match self.start_thread() {
+                Ok(thread) => self.threads.push(thread),
+                Err(_) if self.has_warned => {}
+                Err(error) => {
+                    self.has_warned = true;
+                    tracing::warn!(%error, "failed to start a blocking pool thread");
+                }
+            }
+        }
+        (!self.threads.is_empty()).then(|| (self.sender.clone(), guard))
+    }
+
+    fn start_thread(&self) -> io::Result<JoinHandle<()>> {
+        let (receiver, cpus) = (Arc::clone(&self.receiver), self.cpus);
+        let builder = thread::Builder::new().name(self.name.clone());
+        builder.spawn(move || {
+            set_affinity(&cpus);
+            while let Some(job) = next_job(&receiver) {
+                job();
+            }
+        })
+    }
+}

@@ -1,0 +1,348 @@
+//! Channels between cores, and between cores and the support thread. This is the only module that
+//! depends on the channel library.
+//!
+//! A channel is bounded and has any number of senders and one receiver. Both ends work on any
+//! thread and any runtime.
+
+use std::cell::{Cell, RefCell};
+use std::fmt;
+use std::future::Future;
+use std::pin::Pin;
+use std::rc::Rc;
+use std::task::{Context, Poll, Waker};
+
+use crate::core::{on_core, yield_now};
+
+/// The number of messages that a receiver returns without waiting before it yields to the reactor.
+const MESSAGES_PER_YIELD: u32 = 256;
+
+/// Maximum capacity of a channel.
+pub const CAPACITY_MAX: usize = 1 << 20;
+
+/// A failed send. Contains the unsent message.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum SendError<T> {
+    /// The channel is full.
+    Full(T),
+    /// The receiver was dropped.
+    Closed(T),
+}
+
+impl<T> fmt::Display for SendError<T> {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str(match self {
+            Self::Full(_) => "the channel is full",
+            Self::Closed(_) => "the receiver was dropped",
+        })
+    }
+}
+
+impl<T: fmt::Debug> std::error::Error for SendError<T> {}
+
+/// The other end of the channel was dropped.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Closed;
+
+impl fmt::Display for Closed {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str("channel closed")
+    }
+}
+
+impl std::error::Error for Closed {}
+
+/// Creates a channel that holds up to `capacity` messages.
+///
+/// # Panics
+/// If `capacity` is zero or above [`CAPACITY_MAX`].
+pub fn bounded<T>(capacity: usize) -> (Sender<T>, Receiver<T>) {
+    assert!(
+        (1..=CAPACITY_MAX).contains(&capacity),
+        "invalid channel capacity: {capacity}"
+    );
+    let (sender, receiver) = flume::bounded(capacity);
+    (
+        Sender { sender },
+        Receiver {
+            receiver,
+            received: Cell::new(0),
+        },
+    )
+}
+
+/// The sending side. Clones send into the same channel.
+pub struct Sender<T> {
+    sender: flume::Sender<T>,
+}
+
+impl<T> Clone for Sender<T> {
+    fn clone(&self) -> Self {
+        Self {
+            sender: self.sender.clone(),
+        }
+    }
+}
+
+impl<T> fmt::Debug for Sender<T> {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(
+            formatter,
+            "Sender({} of {:?} messages)",
+            self.sender.len(),
+            self.sender.capacity()
+        )
+    }
+}
+
+impl<T> Sender<T> {
+    /// Sends a message without waiting.
+    ///
+    /// # Errors
+    /// Returns the message if the channel is full or closed.
+    pub fn try_send(&self, message: T) -> Result<(), SendError<T>> {
+        self.sender.try_send(message).map_err(|error| match error {
+            flume::TrySendError::Full(message) => SendError::Full(message),
+            flume::TrySendError::Disconnected(message) => SendError::Closed(message),
+        })
+    }
+
+    /// Sends a message, waiting for capacity. Waiting messages do not count toward the capacity, so
+    /// the caller must bound the number of sending tasks.
+    ///
+    /// # Errors
+    /// Returns the message if the channel is closed.
+    pub async fn send(&self, message: T) -> Result<(), SendError<T>> {
+        self.sender
+            .send_async(message)
+            .await
+            .map_err(|error| SendError::Closed(error.0))
+    }
+
+    /// The number of queued messages.
+    pub fn len(&self) -> usize {
+        self.sender.len()
+    }
+
+    /// Whether the channel is empty.
+    pub fn is_empty(&self) -> bool {
+        self.sender.is_empty()
+    }
+
+    /// Whether the receiver was dropped.
+    pub fn is_closed(&self) -> bool {
+        self.sender.is_disconnected()
+    }
+}
+
+/// The receiving side.
+pub struct Receiver<T> {
+    receiver: flume::Receiver<T>,
+    /// Messages received since the last wait or yield.
+    received: Cell<u32>,
+}
+
+impl<T> fmt::Debug for Receiver<T> {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(
+            formatter,
+            "Receiver({} of {:?} messages)",
+            self.receiver.len(),
+            self.receiver.capacity()
+        )
+    }
+}
+
+impl<T> Receiver<T> {
+    /// Waits for the next message. This method is cancellation safe.
+    ///
+    /// On a core, it yields periodically even if messages are always available.
+    ///
+    /// # Errors
+    /// [`Closed`] if the channel is empty and all senders were dropped.
+    pub async fn recv(&self) -> Result<T, Closed> {
+        if self.received.get() >= MESSAGES_PER_YIELD && on_core() {
+            self.received.set(0);
+            yield_now().await;
+        }
+        if let Some(message) = self.try_recv()? {
+            self.received.set(self.received.get() + 1);
+            return Ok(message);
+        }
+        self.received.set(0);
+        self.receiver.recv_async().await.map_err(|_| Closed)
+    }
+
+    /// Returns the next message, or `None` if the channel is empty.
+    ///
+    /// # Errors
+    /// [`Closed`] if the channel is empty and all senders were dropped.
+    pub fn try_recv(&self) -> Result<Option<T>, Closed> {
+        match self.receiver.try_recv() {
+            Ok(message) => Ok(Some(message)),
+            Err(flume::TryRecvError::Empty) => Ok(None),
+            Err(flume::TryRecvError::Disconnected) => Err(Closed),
+        }
+    }
+
+    /// Blocks the thread until a message arrives.
+    ///
+    /// # Errors
+    /// [`Closed`] if the channel is empty and all senders were dropped.
+    ///
+    /// # Panics
+    /// If this thread is a core.
+    pub fn recv_blocking(&self) -> Result<T, Closed> {
+        assert!(!on_core(), "blocking receive on a core thread");
+        self.receiver.recv().map_err(|_| Closed)
+    }
+
+    /// The number of queued messages.
+    pub fn len(&self) -> usize {
+        self.receiver.len()
+    }
+
+    /// Whether the channel is empty.
+    pub fn is_empty(&self) -> bool {
+        self.receiver.is_empty()
+    }
+}
+
+/// Creates a oneshot channel that works across threads.
+pub fn reply<T>() -> (Reply<T>, ReplyReceiver<T>) {
+    let (sender, receiver) = tokio::sync::oneshot::channel();
+    (Reply { sender }, ReplyReceiver { receiver })
+}
+
+/// The sender of a oneshot channel. If it is dropped without sending, the receiver gets [`Closed`].
+#[derive(Debug)]
+pub struct Reply<T> {
+    sender: tokio::sync::oneshot::Sender<T>,
+}
+
+impl<T> Reply<T> {
+    /// Sends the value.
+    ///
+    /// # Errors
+    /// Returns the value if the receiver was dropped.
+    pub fn send(self, value: T) -> Result<(), T> {
+        self.sender.send(value)
+    }
+
+    /// Whether the receiver was dropped.
+    pub fn is_closed(&self) -> bool {
+        self.sender.is_closed()
+    }
+}
+
+/// A future that resolves to the value sent through a [`Reply`].
+#[derive(Debug)]
+pub struct ReplyReceiver<T> {
+    receiver: tokio::sync::oneshot::Receiver<T>,
+}
+
+impl<T> Future for ReplyReceiver<T> {
+    type Output = Result<T, Closed>;
+
+    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
+        Pin::new(&mut self.receiver)
+            .poll(context)
+            .map(|value| value.map_err(|_| Closed))
+    }
+}
+
+/// Creates a oneshot channel for tasks on the same core. It uses no atomics or locks.
+pub fn local_reply<T>() -> (LocalReply<T>, LocalReplyReceiver<T>) {
+    let slot = Rc::new(RefCell::new(Slot {
+        state: SlotState::Waiting,
+        waker: None,
+    }));
+    (
+        LocalReply {
+            slot: Rc::clone(&slot),
+        },
+        LocalReplyReceiver { slot },
+    )
+}
+
+struct Slot<T> {
+    state: SlotState<T>,
+    waker: Option<Waker>,
+}
+
+enum SlotState<T> {
+    Waiting,
+    Ready(T),
+    /// The value was received, or the sender was dropped without sending.
+    Closed,
+}
+
+/// The sender of a core-local oneshot channel.
+pub struct LocalReply<T> {
+    slot: Rc<RefCell<Slot<T>>>,
+}
+
+impl<T> fmt::Debug for LocalReply<T> {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str("LocalReply")
+    }
+}
+
+impl<T> LocalReply<T> {
+    /// Sends the value.
+    ///
+    /// # Errors
+    /// Returns the value if the receiver was dropped.
+    pub fn send(self, value: T) -> Result<(), T> {
+        if self.is_closed() {
+            return Err(value);
+        }
+        self.slot.borrow_mut().state = SlotState::Ready(value);
+        Ok(())
+    }
+
+    /// Whether the receiver was dropped.
+    pub fn is_closed(&self) -> bool {
+        Rc::strong_count(&self.slot) == 1
+    }
+}
+
+impl<T> Drop for LocalReply<T> {
+    fn drop(&mut self) {
+        let mut slot = self.slot.borrow_mut();
+        if matches!(slot.state, SlotState::Waiting) {
+            slot.state = SlotState::Closed;
+        }
+        let waker = slot.waker.take();
+        drop(slot);
+        if let Some(waker) = waker {
+            waker.wake();
+        }
+    }
+}
+
+/// A future that resolves to the value sent through a [`LocalReply`].
+pub struct LocalReplyReceiver<T> {
+    slot: Rc<RefCell<Slot<T>>>,
+}
+
+impl<T> fmt::Debug for LocalReplyReceiver<T> {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str("LocalReplyReceiver")
+    }
+}
+
+impl<T> Future for LocalReplyReceiver<T> {
+    type Output = Result<T, Closed>;
+
+    fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
+        let mut slot = self.slot.borrow_mut();
+        if matches!(slot.state, SlotState::Waiting) {
+            slot.waker = Some(context.waker().clone());
+            return Poll::Pending;
+        }
+        match std::mem::replace(&mut slot.state, SlotState::Closed) {
+            SlotState::Ready(value) => Poll::Ready(Ok(value)),
+            SlotState::Waiting | SlotState::Closed => Poll::Ready(Err(Closed)),
+        }
+    }
+}

@@ -1,0 +1,205 @@
+//! Starts core threads, and provides task spawning and timers on them.
+
+use std::future::Future;
+use std::io;
+use std::marker::PhantomData;
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
+use std::thread;
+use std::time::Duration;
+
+use async_task::FallibleTask;
+use futures_lite::future::{block_on, poll_once};
+
+use crate::backend::IoBackend;
+use crate::channel::ReplyReceiver;
+use crate::reactor::Reactor;
+use crate::tasks::{self, Priority};
+use crate::timers::Sleep;
+use crate::{blocking_pool, ring};
+
+pub use crate::blocking_pool::blocking;
+pub use crate::tasks::yield_now;
+
+/// The polling interval of [`CoreHandle::wait_for_reply`].
+const REPLY_POLL_INTERVAL: Duration = Duration::from_micros(200);
+
+/// Makes a type neither `Send` nor `Sync`. Required for every handle into a thread-local table.
+pub(super) type ThreadBound = PhantomData<*const ()>;
+
+/// Options for [`run_core`].
+#[derive(Clone, Debug)]
+pub struct CoreOptions {
+    /// The CPU to pin the thread to; `None` leaves it to the scheduler.
+    pub cpu: Option<usize>,
+    /// How long to busy-poll before sleeping, in microseconds. A value of 50 makes a round trip
+    /// between cores ten times faster. Must be 0 if there are more reactors than CPUs (see
+    /// `affinity`).
+    pub busy_poll_us: u64,
+    /// Registered memory for disk I/O, in bytes. It counts against the locked-memory limit.
+    pub io_memory_bytes: usize,
+    /// The size of the submission queue. A larger burst of operations takes several system calls.
+    pub ring_depth: u32,
+    /// The kernel interface for I/O.
+    pub io_backend: IoBackend,
+    /// The thread's name.
+    pub name: String,
+}
+
+impl Default for CoreOptions {
+    fn default() -> Self {
+        Self {
+            cpu: None,
+            busy_poll_us: 0,
+            io_memory_bytes: 16 << 20,
+            ring_depth: 256,
+            io_backend: IoBackend::Auto,
+            name: String::from("core"),
+        }
+    }
+}
+
+/// A running core.
+#[derive(Debug)]
+pub struct CoreHandle<T> {
+    thread: thread::JoinHandle<Option<T>>,
+}
+
+impl<T> CoreHandle<T> {
+    /// Waits for the core to exit and returns its output.
+    ///
+    /// # Errors
+    /// If the core thread panicked.
+    pub fn join(self) -> io::Result<T> {
+        let output = self.thread.join().ok().flatten();
+        output.ok_or_else(|| io::Error::other("core thread panicked"))
+    }
+
+    /// Blocks until the core replies. Returns `None` if it drops the sender or exits first.
+    pub fn wait_for_reply<A>(&self, mut receiver: ReplyReceiver<A>) -> Option<A> {
+        loop {
+            let response = block_on(poll_once(&mut receiver));
+            if let Some(response) = response {
+                return response.ok();
+            }
+            if self.is_finished() {
+                return None;
+            }
+            thread::sleep(REPLY_POLL_INTERVAL);
+        }
+    }
+
+    /// Whether the core has exited.
+    pub fn is_finished(&self) -> bool {
+        self.thread.is_finished()
+    }
+}
+
+/// Starts a core: a thread with a reactor that runs the future returned by `main` to completion.
+///
+/// The core then drops its remaining tasks and waits for submitted disk operations.
+///
+/// # Errors
+/// If the thread or the reactor cannot be created, for example because io_uring is required but
+/// unavailable, or the CPU does not exist.
+pub fn run_core<G, F, T>(options: CoreOptions, main: G) -> io::Result<CoreHandle<T>>
+where
+    G: FnOnce() -> F + Send + 'static,
+    F: Future<Output = T> + 'static,
+    T: Send + 'static,
+{
+    let (started_tx, started_rx) = std::sync::mpsc::sync_channel::<io::Result<()>>(1);
+    let builder = thread::Builder::new().name(options.name.clone());
+    let thread = builder.spawn(move || {
+        let reactor = match Reactor::start(&options) {
+            Ok(reactor) => reactor,
+            Err(error) => {
+                let _ = started_tx.send(Err(error));
+                return None;
+            }
+        };
+        let _ = started_tx.send(Ok(()));
+        Some(reactor.run(main()))
+    })?;
+    match started_rx.recv() {
+        Ok(Ok(())) => Ok(CoreHandle { thread }),
+        Ok(Err(error)) => Err(error),
+        Err(_) => Err(io::Error::other("core thread exited during startup")),
+    }
+}
+
+/// Whether this thread is running a reactor.
+pub(super) fn on_core() -> bool {
+    tasks::is_initialized()
+}
+
+/// The number of disk operations and blocking jobs in flight on this core.
+pub fn in_flight() -> usize {
+    ring::disk_operations() + blocking_pool::in_flight()
+}
+
+/// A handle to a task on this core. Dropping it cancels the task; see [`Task::detach`].
+#[derive(Debug)]
+#[must_use = "dropping a task cancels it; call `detach` to keep it running"]
+pub struct Task<T> {
+    task: FallibleTask<T, Priority>,
+}
+
+impl<T: 'static> Task<T> {
+    /// Lets the task run to completion without a handle.
+    pub fn detach(self) {
+        self.task.detach();
+    }
+
+    /// Cancels the task and waits for it to stop. Returns its output if it had already completed.
+    pub async fn cancel(self) -> Option<T> {
+        self.task.cancel().await
+    }
+}
+
+impl<T> Future for Task<T> {
+    type Output = T;
+
+    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<T> {
+        match ready!(Pin::new(&mut self.task).poll(context)) {
+            Some(output) => Poll::Ready(output),
+            // The core is shutting down and will also drop the awaiting task.
+            None => Poll::Pending,
+        }
+    }
+}
+
+/// Spawns a foreground task on this core.
+///
+/// # Panics
+/// If this thread is not a core.
+pub fn spawn_local<T: 'static>(future: impl Future<Output = T> + 'static) -> Task<T> {
+    let task = tasks::spawn(Priority::Foreground, future);
+    Task { task }
+}
+
+/// Spawns a background task on this core. Background tasks get a tenth of the CPU time while
+/// foreground tasks are ready, and must call [`yield_now`] between short units of work.
+///
+/// # Panics
+/// If this thread is not a core.
+pub fn spawn_background<T: 'static>(future: impl Future<Output = T> + 'static) -> Task<T> {
+    let task = tasks::spawn(Priority::Background, future);
+    Task { task }
+}
+
+/// Waits until `duration` has elapsed.
+pub async fn sleep(duration: Duration) {
+    Sleep::new(duration).await;
+}
+
+/// Returns the output of `future`, or drops it and returns `None` after `duration`.
+///
+/// I/O that completed before the deadline takes precedence, even if the core was stalled past it.
+pub async fn timeout<T>(duration: Duration, future: impl Future<Output = T>) -> Option<T> {
+    let timed_out = async {
+        sleep(duration).await;
+        None
+    };
+    futures_lite::future::or(async { Some(future.await) }, timed_out).await
+}

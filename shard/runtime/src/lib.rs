@@ -1,0 +1,61 @@
+//! The per-core async runtime. This is the only module that uses io_uring, or epoll where io_uring
+//! is unavailable ([`IoBackend`]).
+//!
+//! It provides pinned threads, tasks, timers and clocks ([`core`], [`clock`], [`affinity`]), direct
+//! disk I/O ([`mod@file`], [`directory`], [`buffer`]), channels between cores and to the support
+//! thread ([`channel`]), and TCP ([`tcp`], [`stream`], [`http`]).
+//!
+//! Each core has one ring. One system call per loop iteration ([`mod@reactor`]) submits the queued
+//! operations, collects completions, and sleeps if no task is ready.
+//!
+//! Invariants:
+//! 1. A started disk operation runs to completion with its buffer and file alive, even if its task
+//!    is dropped ([`ring`]).
+//! 2. A core thread exits only after all its disk operations have completed ([`mod@reactor`]).
+//! 3. Tasks are not starved: streams and receivers that are always ready yield after a bounded
+//!    amount of work ([`core::yield_now`]).
+#![cfg_attr(test, allow(clippy::unwrap_used, clippy::panic))]
+
+pub mod allocator;
+mod backend;
+pub mod buffer;
+mod blocking_pool;
+pub mod channel;
+pub mod clock;
+pub mod core;
+mod direct_io;
+pub mod directory;
+pub mod directory_sync;
+mod epoll;
+pub mod file;
+pub mod http;
+mod interrupts;
+mod memory;
+pub mod dns;
+pub mod affinity;
+pub mod process_limits;
+mod reactor;
+mod ring;
+mod probe;
+pub mod stream;
+mod tasks;
+pub mod tcp;
+#[cfg(test)]
+mod tests;
+mod timers;
+
+pub use affinity::{CorePlacement, MachineShare, check_locked_memory, place_cores};
+pub use allocator::IoAllocator;
+pub use backend::IoBackend;
+pub use buffer::{BLOCK_BYTES, DirectBuffer, FilledBuffer};
+pub use core::{
+    CoreHandle, CoreOptions, Task, blocking, run_core, sleep, spawn_background, spawn_local,
+    timeout, yield_now,
+};
+pub use direct_io::probe_direct_io;
+pub use file::{DirectFile, SyncMode};
+pub use interrupts::nearest_existing_directory;
+pub use probe::{check_io_uring, probe_io_uring};
+pub use ring::active_backend;
+pub use stream::Stream;
+pub use tcp::{Accepted, BoundAddress, Connector, Listener, SocketOptions};

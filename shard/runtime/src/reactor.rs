@@ -1,0 +1,135 @@
+//! The event loop of a core. Each iteration runs the ready tasks, submits their I/O and collects
+//! completions in one system call, and sleeps if there is no work.
+
+use std::cell::Cell;
+use std::future::Future;
+use std::io;
+use std::marker::PhantomData;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use rustix::event::{EventfdFlags, eventfd};
+use rustix::thread::{CpuSet, sched_getaffinity, sched_setaffinity};
+
+use crate::core::{CoreOptions, ThreadBound};
+use crate::tasks::{Priority, RemoteHandle};
+use crate::{blocking_pool, clock, memory, ring, tasks, timers};
+
+/// An arbitrary upper bound on one sleep. Correctness does not depend on it.
+const SLEEP_MAX: Duration = Duration::from_secs(60);
+
+/// The reactor of this thread.
+pub(super) struct Reactor {
+    remote: Arc<RemoteHandle>,
+    spin: Duration,
+    _thread: ThreadBound,
+}
+
+impl Reactor {
+    /// Initializes the runtime on the current thread.
+    ///
+    /// # Errors
+    /// If io_uring is required but unavailable, or the CPU does not exist.
+    #[allow(unsafe_code)]
+    pub(super) fn start(options: &CoreOptions) -> io::Result<Self> {
+        let allowed_cpus = sched_getaffinity(None)?;
+        if let Some(cpu) = options.cpu {
+            pin(cpu)?;
+        }
+        // The ring reads this eventfd, and polls it for readiness like a socket.
+        let event = Arc::new(eventfd(0, EventfdFlags::CLOEXEC)?);
+        let reactor = Self {
+            remote: tasks::open(Arc::clone(&event)),
+            spin: Duration::from_micros(options.busy_poll_us),
+            _thread: PhantomData,
+        };
+        let memory = memory::open(options.io_memory_bytes);
+        // SAFETY: `Reactor::drop` closes the ring before it releases the memory.
+        unsafe { ring::open(options, event, memory) }?;
+        blocking_pool::open(&options.name, allowed_cpus);
+        Ok(reactor)
+    }
+
+    /// Runs `main` and the tasks it spawns until `main` completes.
+    pub(super) fn run<T: 'static>(self, main: impl Future<Output = T> + 'static) -> T {
+        let output = Rc::new(Cell::new(None));
+        let output_slot = Rc::clone(&output);
+        let main = async move { output_slot.set(Some(main.await)) };
+        tasks::spawn(Priority::Foreground, main).detach();
+        loop {
+            tasks::run_ready();
+            if let Some(output) = output.take() {
+                return output;
+            }
+            if !tasks::has_ready_tasks(&self.remote) {
+                self.wait();
+            } else if ring::needs_submit() {
+                ring::submit(None);
+            }
+            ring::dispatch_completions();
+            if let Some(now_us) = timers::expired() {
+                // Everything that arrived before `now_us` is queued ahead of the timeouts.
+                ring::drain();
+                tasks::queue_remote_wakeups();
+                timers::fire(now_us);
+            }
+        }
+    }
+
+    /// Waits for a completion, a remote wakeup or the next timer.
+    fn wait(&self) {
+        if self.poll_for_work() {
+            return;
+        }
+        ring::arm_wakeup();
+        if self.remote.prepare_to_sleep() {
+            ring::submit(Some(until_next_timer()));
+            self.remote.mark_awake();
+        }
+    }
+
+    /// Returns whether work is available, busy-polling for the configured duration.
+    fn poll_for_work(&self) -> bool {
+        let spin = (!self.spin.is_zero()).then(|| self.spin.min(until_next_timer()));
+        let deadline_us = spin.map(|spin| clock::monotonic().0 + spin.as_micros() as u64);
+        loop {
+            if self.remote.has_wakeups() || ring::has_completions() {
+                return true;
+            }
+            if deadline_us.is_none_or(|deadline_us| clock::monotonic().0 >= deadline_us) {
+                return false;
+            }
+            if ring::needs_submit() {
+                ring::submit(None);
+            } else {
+                std::hint::spin_loop();
+            }
+        }
+    }
+}
+
+fn until_next_timer() -> Duration {
+    timers::until_next().map_or(SLEEP_MAX, |until| until.min(SLEEP_MAX))
+}
+
+impl Drop for Reactor {
+    /// Drops all tasks, then waits for in-flight I/O and blocking jobs.
+    fn drop(&mut self) {
+        tasks::close(&self.remote);
+        ring::close();
+        blocking_pool::close();
+        memory::close();
+    }
+}
+
+/// Pins the current thread to `cpu`.
+fn pin(cpu: usize) -> io::Result<()> {
+    if cpu >= CpuSet::MAX_CPU {
+        return Err(io::Error::other(format!("CPU {cpu} does not exist")));
+    }
+    let mut cpus = CpuSet::new();
+    cpus.set(cpu);
+    let pinned = sched_setaffinity(None, &cpus);
+    pinned.map_err(|error| io::Error::other(format!("failed to pin thread to CPU {cpu}: {error}")))
+}

@@ -1,0 +1,460 @@
+//! A TCP connection owned by one core.
+//!
+//! Receiving takes one system call per arrival, and the kernel copies directly into the caller's
+//! buffer, which may be uninitialized. After draining the socket, the stream waits for readiness
+//! before it reads again.
+
+use std::cell::RefCell;
+use std::future::{Future, poll_fn};
+use std::io::{self, IoSlice};
+use std::mem::MaybeUninit;
+use std::net::{Shutdown, SocketAddr};
+use std::os::fd::AsRawFd;
+use std::pin::Pin;
+use std::rc::Rc;
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use bytes::{Buf, Bytes, BytesMut};
+use socket2::{SockRef, Socket};
+
+use crate::ring::Operation;
+use crate::tcp::{SocketOptions, local_address, peer_address};
+use crate::timers::Sleep;
+
+/// Bytes that one direction transfers without waiting before it yields, and the limit of one send
+/// of parts. A produce request needs several reactor iterations, which large fetch responses would
+/// otherwise prolong.
+const BYTES_PER_YIELD: usize = 512 << 10;
+
+/// System calls that one direction makes without waiting before it yields.
+const CALLS_PER_YIELD: u32 = 64;
+
+/// Maximum number of buffers in one vectored send.
+const PARTS_PER_CALL: usize = 64;
+
+/// The work that one direction may do before it yields to the reactor.
+struct Budget {
+    bytes_left: usize,
+    calls_left: u32,
+    /// Whether the task has yielded since the budget ran out.
+    has_yielded: bool,
+}
+
+impl Budget {
+    const fn new() -> Self {
+        Self {
+            bytes_left: BYTES_PER_YIELD,
+            calls_left: CALLS_PER_YIELD,
+            has_yielded: false,
+        }
+    }
+
+    fn refill(&mut self) {
+        *self = Self::new();
+    }
+
+    fn spend(&mut self, bytes: usize) {
+        self.bytes_left = self.bytes_left.saturating_sub(bytes);
+        self.calls_left = self.calls_left.saturating_sub(1);
+    }
+
+    /// Yields once if the budget is exhausted, then refills it.
+    fn poll_proceed(&mut self, context: &mut Context<'_>) -> Poll<()> {
+        if self.bytes_left == 0 || self.calls_left == 0 {
+            if !self.has_yielded {
+                self.has_yielded = true;
+                context.waker().wake_by_ref();
+                return Poll::Pending;
+            }
+            self.refill();
+        }
+        Poll::Ready(())
+    }
+}
+
+struct Connection {
+    /// Declared before `socket`, so that the waits are canceled first on drop.
+    readable: Option<Operation>,
+    writable: Option<Operation>,
+    socket: Rc<Socket>,
+    read_budget: Budget,
+    write_budget: Budget,
+    /// Whether the last read emptied the socket, so that the next one should wait for readiness
+    /// first.
+    is_drained: bool,
+    /// Timeout for a send that makes no progress.
+    write_timeout: Option<Duration>,
+    /// Runs while a send makes no progress.
+    stall_timer: Option<Sleep>,
+    /// Whether `stall_timer` has expired, which makes the next send the final attempt.
+    has_timed_out: bool,
+}
+
+/// A TCP connection on this core. Clones are cheap and share the connection. At most one task may
+/// read and one task may write at a time.
+#[derive(Clone)]
+pub struct Stream {
+    connection: Rc<RefCell<Connection>>,
+    peer: SocketAddr,
+}
+
+impl std::fmt::Debug for Stream {
+    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(formatter, "Stream({})", self.peer)
+    }
+}
+
+impl Stream {
+    /// Wraps a connected, non-blocking socket.
+    pub(super) fn new(socket: Rc<Socket>, options: &SocketOptions) -> io::Result<Self> {
+        options.apply(&SockRef::from(&*socket))?;
+        let peer = peer_address(&socket)?;
+        let connection = Connection {
+            readable: None,
+            writable: None,
+            socket,
+            read_budget: Budget::new(),
+            write_budget: Budget::new(),
+            is_drained: true,
+            write_timeout: options.write_timeout.filter(|timeout| !timeout.is_zero()),
+            stall_timer: None,
+            has_timed_out: false,
+        };
+        Ok(Self {
+            connection: Rc::new(RefCell::new(connection)),
+            peer,
+        })
+    }
+
+    /// The peer's address.
+    pub fn peer_address(&self) -> SocketAddr {
+        self.peer
+    }
+
+    /// The local address.
+    ///
+    /// # Errors
+    /// Any error from `getsockname`.
+    pub fn local_address(&self) -> io::Result<SocketAddr> {
+        local_address(&self.connection.borrow().socket)
+    }
+
+    /// Waits for data and reads it into `buffer`. Returns the number of bytes read, or 0 at end of
+    /// stream.
+    ///
+    /// # Errors
+    /// Any socket error.
+    pub async fn read(&self, buffer: &mut [u8]) -> io::Result<usize> {
+        poll_fn(|context| self.poll_read(context, buffer)).await
+    }
+
+    /// Fills `buffer`.
+    ///
+    /// # Errors
+    /// `UnexpectedEof` if the stream ends first, or any socket error.
+    pub async fn read_exact(&self, buffer: &mut [u8]) -> io::Result<()> {
+        let mut filled = 0;
+        while filled < buffer.len() {
+            let count = self.read(&mut buffer[filled..]).await?;
+            if count == 0 {
+                return Err(unexpected_eof(filled, buffer.len()));
+            }
+            filled += count;
+        }
+        Ok(())
+    }
+
+    /// Waits for data and appends it to `buffer` without growing its capacity. Returns the number
+    /// of bytes read, or 0 at end of stream.
+    ///
+    /// # Errors
+    /// Any socket error.
+    ///
+    /// # Panics
+    /// If `buffer` has no spare capacity.
+    pub async fn read_into(&self, buffer: &mut BytesMut) -> io::Result<usize> {
+        let available = buffer.capacity() - buffer.len();
+        self.read_up_to(buffer, available).await
+    }
+
+    /// Reserves and appends exactly `count` bytes. The caller must first check `count` against its
+    /// limits.
+    ///
+    /// # Errors
+    /// `UnexpectedEof` if the stream ends first, or any socket error.
+    pub async fn read_exact_into(&self, buffer: &mut BytesMut, count: usize) -> io::Result<()> {
+        buffer.reserve(count);
+        let mut remaining = count;
+        while remaining > 0 {
+            let received = self.read_up_to(buffer, remaining).await?;
+            if received == 0 {
+                return Err(unexpected_eof(count - remaining, count));
+            }
+            remaining -= received;
+        }
+        Ok(())
+    }
+
+    /// Waits for data and appends at most `count` bytes to `buffer`. Returns the number of bytes
+    /// read, or 0 at end of stream.
+    ///
+    /// # Errors
+    /// Any socket error.
+    ///
+    /// # Panics
+    /// If `buffer` has no spare capacity, or `count` is zero.
+    #[allow(unsafe_code)]
+    pub async fn read_up_to(&self, buffer: &mut BytesMut, count: usize) -> io::Result<usize> {
+        let available = buffer.spare_capacity_mut();
+        let available = available.len().min(count);
+        assert!(available > 0, "read into a full buffer");
+        let received = poll_fn(|context| {
+            self.poll_read_uninit(context, &mut buffer.spare_capacity_mut()[..available])
+        })
+        .await?;
+        assert!(
+            received <= available,
+            "read of {received} bytes exceeds the buffer size {available}"
+        );
+        // SAFETY: `poll_read_uninit` initialized the first `received` bytes of the spare capacity,
+        // and `received` does not exceed it.
+        unsafe { buffer.set_len(buffer.len() + received) };
+        Ok(received)
+    }
+
+    /// Writes all of `bytes`.
+    ///
+    /// # Errors
+    /// `TimedOut` if no progress was made for the write timeout, or any socket error. After an
+    /// error the amount sent is unknown, so the connection must be discarded.
+    pub async fn write_all(&self, mut bytes: &[u8]) -> io::Result<()> {
+        while !bytes.is_empty() {
+            let sent = poll_fn(|context| self.poll_write(context, bytes)).await?;
+            bytes = &bytes[sent..];
+        }
+        Ok(())
+    }
+
+    /// Writes all parts in order, using vectored sends.
+    ///
+    /// # Errors
+    /// See [`Stream::write_all`].
+    pub async fn write_all_parts(&self, parts: &mut [Bytes]) -> io::Result<()> {
+        let mut parts = parts;
+        loop {
+            let empty = parts.iter().take_while(|part| part.is_empty()).count();
+            parts = &mut parts[empty..];
+            if parts.is_empty() {
+                return Ok(());
+            }
+            let mut sent = poll_fn(|context| self.poll_write_parts(context, parts)).await?;
+            for part in parts.iter_mut() {
+                let from_part = sent.min(part.len());
+                part.advance(from_part);
+                sent -= from_part;
+                if sent == 0 {
+                    break;
+                }
+            }
+        }
+    }
+
+    /// Shuts down the write half of the connection. The stream can still be read.
+    ///
+    /// # Errors
+    /// Any socket error.
+    pub fn shutdown_write(&self) -> io::Result<()> {
+        self.connection.borrow().socket.shutdown(Shutdown::Write)
+    }
+
+    /// Resets the connection immediately, discarding unsent data and waking the tasks that wait on
+    /// it.
+    pub fn abort(&self) {
+        self.connection.borrow().reset();
+    }
+
+    /// The polling version of [`Stream::read`].
+    #[allow(unsafe_code)]
+    pub(super) fn poll_read(
+        &self,
+        context: &mut Context<'_>,
+        buffer: &mut [u8],
+    ) -> Poll<io::Result<usize>> {
+        if buffer.is_empty() {
+            return Poll::Ready(Ok(0));
+        }
+        // SAFETY: `MaybeUninit<u8>` has the layout of `u8`, and only initialized bytes are written
+        // to the buffer.
+        let buffer = unsafe { &mut *(std::ptr::from_mut(buffer) as *mut [MaybeUninit<u8>]) };
+        self.poll_read_uninit(context, buffer)
+    }
+
+    /// Reads into possibly uninitialized memory, and returns the length of the prefix that it
+    /// initialized.
+    fn poll_read_uninit(
+        &self,
+        context: &mut Context<'_>,
+        buffer: &mut [MaybeUninit<u8>],
+    ) -> Poll<io::Result<usize>> {
+        let mut connection = self.connection.borrow_mut();
+        ready!(connection.read_budget.poll_proceed(context));
+        loop {
+            ready!(connection.poll_readable(context))?;
+            match connection.receive(buffer) {
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
+                    connection.is_drained = true;
+                }
+                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+                received => return Poll::Ready(received),
+            }
+        }
+    }
+
+    /// Sends a prefix of `bytes` and returns its length. Fails like [`Stream::write_all`].
+    pub(super) fn poll_write(
+        &self,
+        context: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        self.poll_write_slices(context, &[IoSlice::new(bytes)])
+    }
+
+    /// Sends a prefix of `parts` and returns its length in bytes.
+    fn poll_write_parts(
+        &self,
+        context: &mut Context<'_>,
+        parts: &[Bytes],
+    ) -> Poll<io::Result<usize>> {
+        let mut available = BYTES_PER_YIELD;
+        let slices: Vec<IoSlice<'_>> = parts
+            .iter()
+            .take(PARTS_PER_CALL)
+            .map_while(|part| {
+                let prefix = part
+                    .get(..part.len().min(available))
+                    .filter(|_| available > 0)?;
+                available -= prefix.len();
+                Some(IoSlice::new(prefix))
+            })
+            .collect();
+        self.poll_write_slices(context, &slices)
+    }
+
+    /// Sends a prefix of `slices`, which must not all be empty, and returns its length in bytes.
+    pub(super) fn poll_write_slices(
+        &self,
+        context: &mut Context<'_>,
+        slices: &[IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        let slices = slices.get(..PARTS_PER_CALL).unwrap_or(slices);
+        let mut connection = self.connection.borrow_mut();
+        ready!(connection.write_budget.poll_proceed(context));
+        loop {
+            // Finish a pending wait for writability before sending again.
+            if connection.writable.is_some() {
+                ready!(connection.poll_writable(context))?;
+            }
+            match connection.send(slices) {
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
+                    if connection.has_timed_out {
+                        // Frees the send buffer and wakes the reader, which would otherwise keep the connection open.
+                        connection.reset();
+                        return Poll::Ready(Err(io::ErrorKind::TimedOut.into()));
+                    }
+                    ready!(connection.poll_writable(context))?;
+                }
+                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+                sent => return Poll::Ready(sent),
+            }
+        }
+    }
+}
+
+impl Connection {
+    /// Sends a reset now, by connecting to `AF_UNSPEC` (connect(2)). `shutdown` would send a FIN, which the peer takes for an
+    /// orderly end, and `SO_LINGER` acts only when the last reference to the socket is dropped.
+    #[allow(unsafe_code)]
+    fn reset(&self) {
+        let address = libc::sockaddr {
+            sa_family: libc::AF_UNSPEC as libc::sa_family_t,
+            sa_data: [0; 14],
+        };
+        let length = size_of_val(&address) as libc::socklen_t;
+        // SAFETY: the socket is open, and the kernel reads `length` bytes of a live address.
+        if unsafe { libc::connect(self.socket.as_raw_fd(), &raw const address, length) } != 0 {
+            // For sandboxes without that call. Both fail only if the connection has already ended.
+            let _ = self.socket.set_linger(Some(Duration::ZERO));
+            let _ = self.socket.shutdown(Shutdown::Both);
+        }
+    }
+
+    /// Receives the available data without blocking.
+    fn receive(&mut self, buffer: &mut [MaybeUninit<u8>]) -> io::Result<usize> {
+        let count = self.socket.recv(buffer)?;
+        self.is_drained = count < buffer.len();
+        self.read_budget.spend(count);
+        Ok(count)
+    }
+
+    /// Sends as much as the socket buffer accepts without blocking.
+    fn send(&mut self, slices: &[IoSlice<'_>]) -> io::Result<usize> {
+        let flags = libc::MSG_NOSIGNAL;
+        let count = match slices {
+            [slice] => self.socket.send_with_flags(slice, flags)?,
+            several => self.socket.send_vectored_with_flags(several, flags)?,
+        };
+        self.write_budget.spend(count);
+        self.stall_timer = None;
+        self.has_timed_out = false;
+        Ok(count)
+    }
+
+    /// Ready once the socket may be readable.
+    fn poll_readable(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        if !self.is_drained {
+            return Poll::Ready(Ok(()));
+        }
+        let socket = &self.socket;
+        let readable = self
+            .readable
+            .get_or_insert_with(|| Operation::wait(socket, libc::POLLIN));
+        let Poll::Ready((result, _)) = Pin::new(readable).poll(context) else {
+            self.read_budget.refill();
+            return Poll::Pending;
+        };
+        self.readable = None;
+        self.is_drained = false;
+        Poll::Ready(result.map(drop))
+    }
+
+    /// Ready once the socket may be writable, or the write timeout has expired. A send may succeed
+    /// even then: the kernel reports writability only when a third of the buffer is free, which can
+    /// take a slow reader longer than the timeout.
+    fn poll_writable(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        let socket = &self.socket;
+        let writable = self
+            .writable
+            .get_or_insert_with(|| Operation::wait(socket, libc::POLLOUT));
+        if let Poll::Ready((result, _)) = Pin::new(writable).poll(context) {
+            self.writable = None;
+            return Poll::Ready(result.map(drop));
+        }
+        self.write_budget.refill();
+        if let Some(timeout) = self.write_timeout {
+            let stall_timer = self.stall_timer.get_or_insert_with(|| Sleep::new(timeout));
+            ready!(Pin::new(stall_timer).poll(context));
+            self.writable = None;
+            self.has_timed_out = true;
+            return Poll::Ready(Ok(()));
+        }
+        Poll::Pending
+    }
+}
+
+fn unexpected_eof(received: usize, expected: usize) -> io::Error {
+    io::Error::new(
+        io::ErrorKind::UnexpectedEof,
+        format!("the stream ended after {received} of {expected} bytes"),
+    )
+}

@@ -1,0 +1,327 @@
+//! The task scheduler of a core: run queues and wakeups from other threads.
+//!
+//! Invariants:
+//! 1. A task runs and is dropped on the core that spawned it.
+//! 2. A reactor iteration runs only the tasks that were ready at its start, so the reactor checks
+//!    for completions and remote wakeups before a newly woken task runs ([`yield_now`]).
+//! 3. No wakeup is lost: a core sets `is_asleep` before its final check of the remote queue, and a
+//!    waker reads the flag after it has queued the task.
+
+use std::cell::RefCell;
+use std::collections::VecDeque;
+use std::future::{Future, poll_fn};
+use std::marker::PhantomData;
+use std::os::fd::OwnedFd;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering, fence};
+use std::task::{Context, Poll, Waker};
+
+use async_task::{Builder, FallibleTask, Runnable};
+use crossbeam_queue::SegQueue;
+use pin_project_lite::pin_project;
+use slab::Slab;
+
+use crate::core::ThreadBound;
+use crate::{clock, ring};
+
+/// Maximum number of foreground tasks that run before the reactor checks for completions.
+const TASKS_PER_ITERATION: usize = 64;
+
+/// While foreground tasks are ready, background work pauses for this multiple of its last run time.
+const BACKGROUND_PAUSE_FACTOR: u64 = 9;
+
+/// The scheduling priority of a task.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Priority {
+    Foreground,
+    Background,
+}
+
+/// A task that is ready to run.
+type ReadyTask = Runnable<Priority>;
+
+struct Scheduler {
+    remote: Arc<RemoteHandle>,
+    foreground: VecDeque<ReadyTask>,
+    background: VecDeque<ReadyTask>,
+    /// The monotonic time, in microseconds, from which a background task may run although
+    /// foreground tasks are ready.
+    background_due_us: u64,
+    /// The waker of each unfinished task, used to drop the tasks at shutdown.
+    live_tasks: Slab<Option<Waker>>,
+}
+
+thread_local! {
+    static SCHEDULER: RefCell<Option<Scheduler>> = const { RefCell::new(None) };
+}
+
+/// The part of a scheduler that other threads use to wake its tasks.
+pub(super) struct RemoteHandle {
+    /// Tasks woken by other threads. Bounded by the number of tasks, because each is queued at most
+    /// once.
+    woken: SegQueue<ReadyTask>,
+    is_asleep: AtomicBool,
+    event: Arc<OwnedFd>,
+}
+
+impl RemoteHandle {
+    fn schedule(self: &Arc<Self>, ready: ReadyTask) {
+        let mut ready = Some(ready);
+        // If the scheduler is destroyed or currently borrowed, the task goes through the remote
+        // queue.
+        let _ = SCHEDULER.try_with(|scheduler| {
+            let Ok(mut scheduler) = scheduler.try_borrow_mut() else {
+                return;
+            };
+            if let Some(scheduler) = scheduler
+                .as_mut()
+                .filter(|local| Arc::ptr_eq(&local.remote, self))
+            {
+                scheduler.enqueue(ready.take());
+            }
+        });
+        if let Some(ready) = ready {
+            self.woken.push(ready);
+            fence(Ordering::SeqCst);
+            if self.is_asleep.swap(false, Ordering::SeqCst) {
+                ring::wake(&self.event);
+            }
+        }
+    }
+
+    /// Whether other threads have woken a task.
+    pub(super) fn has_wakeups(&self) -> bool {
+        !self.woken.is_empty()
+    }
+
+    /// Marks this core as asleep and returns `true`, unless a remote wakeup is pending.
+    pub(super) fn prepare_to_sleep(&self) -> bool {
+        self.is_asleep.store(true, Ordering::SeqCst);
+        fence(Ordering::SeqCst);
+        if self.has_wakeups() {
+            self.mark_awake();
+            return false;
+        }
+        true
+    }
+
+    pub(super) fn mark_awake(&self) {
+        self.is_asleep.store(false, Ordering::SeqCst);
+    }
+}
+
+impl Scheduler {
+    fn queue_remote_wakeups(&mut self) {
+        while let Some(ready) = self.remote.woken.pop() {
+            self.enqueue(Some(ready));
+        }
+    }
+
+    fn enqueue(&mut self, ready: Option<ReadyTask>) {
+        let Some(ready) = ready else { return };
+        match ready.metadata() {
+            Priority::Foreground => self.foreground.push_back(ready),
+            Priority::Background => self.background.push_back(ready),
+        }
+    }
+}
+
+/// Initializes the scheduler of this thread.
+///
+/// # Panics
+/// If it is already initialized.
+pub(super) fn open(event: Arc<OwnedFd>) -> Arc<RemoteHandle> {
+    let remote = Arc::new(RemoteHandle {
+        woken: SegQueue::new(),
+        is_asleep: AtomicBool::new(false),
+        event,
+    });
+    let previous = SCHEDULER.replace(Some(Scheduler {
+        remote: Arc::clone(&remote),
+        foreground: VecDeque::new(),
+        background: VecDeque::new(),
+        background_due_us: 0,
+        live_tasks: Slab::new(),
+    }));
+    assert!(previous.is_none(), "scheduler already initialized");
+    remote
+}
+
+/// Drops all tasks of this core.
+pub(super) fn close(remote: &RemoteHandle) {
+    loop {
+        let live_tasks = SCHEDULER.with_borrow_mut(|scheduler| {
+            let scheduler = scheduler.as_mut()?;
+            if scheduler.live_tasks.is_empty() {
+                return None;
+            }
+            let wakers = scheduler
+                .live_tasks
+                .iter_mut()
+                .filter_map(|(_, waker)| waker.take());
+            Some(wakers.collect::<Vec<Waker>>())
+        });
+        let Some(wakers) = live_tasks else { break };
+        // Waking a task queues it, and dropping a queued task drops its future.
+        wakers.into_iter().for_each(Waker::wake);
+        let next = || {
+            SCHEDULER.with_borrow_mut(|scheduler| {
+                let scheduler = scheduler.as_mut()?;
+                let task = scheduler.foreground.pop_front();
+                task.or_else(|| scheduler.background.pop_front())
+                    .or_else(|| remote.woken.pop())
+            })
+        };
+        while let Some(ready) = next() {
+            drop(ready);
+        }
+        // Another thread may have woken a task without having queued it yet.
+        std::thread::yield_now();
+    }
+    drop(SCHEDULER.take());
+}
+
+/// Whether this thread has a scheduler.
+pub(super) fn is_initialized() -> bool {
+    SCHEDULER
+        .try_with(|scheduler| {
+            scheduler
+                .try_borrow()
+                .is_ok_and(|scheduler| scheduler.is_some())
+        })
+        .unwrap_or(false)
+}
+
+/// Whether any task is ready to run.
+pub(super) fn has_ready_tasks(remote: &RemoteHandle) -> bool {
+    remote.has_wakeups()
+        || SCHEDULER.with_borrow(|scheduler| {
+            let queues = scheduler
+                .as_ref()
+                .map(|scheduler| (&scheduler.foreground, &scheduler.background));
+            queues.is_some_and(|(foreground, background)| {
+                !foreground.is_empty() || !background.is_empty()
+            })
+        })
+}
+
+/// Spawns a task on this core.
+///
+/// # Panics
+/// If this thread is not a core.
+pub(super) fn spawn<T: 'static>(
+    priority: Priority,
+    future: impl Future<Output = T> + 'static,
+) -> FallibleTask<T, Priority> {
+    let (remote, registration) = SCHEDULER.with_borrow_mut(|scheduler| match scheduler {
+        Some(scheduler) => (
+            Arc::clone(&scheduler.remote),
+            Registration(scheduler.live_tasks.insert(None), PhantomData),
+        ),
+        None => unreachable!("task spawned outside a core thread"),
+    });
+    let key = registration.0;
+    let tracked = TrackedFuture {
+        future,
+        registration,
+    };
+    let schedule = move |ready| remote.schedule(ready);
+    let (ready, task) = Builder::new()
+        .metadata(priority)
+        .spawn_local(|_| tracked, schedule);
+    let waker = ready.waker();
+    SCHEDULER.with_borrow_mut(|scheduler| {
+        let registration = scheduler
+            .as_mut()
+            .and_then(|scheduler| scheduler.live_tasks.get_mut(key));
+        registration.map(|registration| registration.insert(waker));
+    });
+    ready.schedule();
+    task.fallible()
+}
+
+pin_project! {
+    /// A task's future with its registration. An `async` block would double the future's size.
+    struct TrackedFuture<F> {
+        #[pin]
+        future: F,
+        registration: Registration,
+    }
+}
+
+impl<F: Future> Future for TrackedFuture<F> {
+    type Output = F::Output;
+
+    fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<F::Output> {
+        self.project().future.poll(context)
+    }
+}
+
+/// A task's key in `live_tasks`. Removes the entry when the task's future is dropped.
+struct Registration(usize, ThreadBound);
+
+impl Drop for Registration {
+    fn drop(&mut self) {
+        let key = self.0;
+        let waker = SCHEDULER.try_with(|scheduler| {
+            let mut scheduler = scheduler.borrow_mut();
+            scheduler
+                .as_mut()
+                .map(|scheduler| scheduler.live_tasks.try_remove(key))
+        });
+        // This may be the task's last waker, so it is dropped outside the borrow.
+        drop(waker);
+    }
+}
+
+/// Moves the tasks that other threads have woken to the run queues.
+pub(super) fn queue_remote_wakeups() {
+    SCHEDULER.with_borrow_mut(|scheduler| scheduler.as_mut().map(Scheduler::queue_remote_wakeups));
+}
+
+/// Runs up to [`TASKS_PER_ITERATION`] foreground tasks, and one background task if it is due.
+pub(super) fn run_ready() {
+    let (mut remaining, is_background_due) = SCHEDULER.with_borrow_mut(|scheduler| {
+        let Some(scheduler) = scheduler else {
+            return (0, false);
+        };
+        scheduler.queue_remote_wakeups();
+        let is_due = !scheduler.background.is_empty()
+            && (scheduler.foreground.is_empty()
+                || clock::monotonic().0 >= scheduler.background_due_us);
+        (scheduler.foreground.len().min(TASKS_PER_ITERATION), is_due)
+    });
+    let next = || SCHEDULER.with_borrow_mut(|scheduler| scheduler.as_mut()?.foreground.pop_front());
+    while remaining > 0 {
+        let Some(ready) = next() else { break };
+        ready.run();
+        remaining -= 1;
+    }
+    if is_background_due {
+        let start_us = clock::monotonic().0;
+        let ready =
+            SCHEDULER.with_borrow_mut(|scheduler| scheduler.as_mut()?.background.pop_front());
+        ready.map(ReadyTask::run);
+        let end_us = clock::monotonic().0;
+        SCHEDULER.with_borrow_mut(|scheduler| {
+            if let Some(scheduler) = scheduler {
+                scheduler.background_due_us =
+                    end_us + (end_us - start_us) * BACKGROUND_PAUSE_FACTOR;
+            }
+        });
+    }
+}
+
+/// Yields until the reactor has checked for completions and for wakeups from other threads.
+pub async fn yield_now() {
+    let mut has_yielded = false;
+    poll_fn(|context| {
+        if std::mem::replace(&mut has_yielded, true) {
+            return Poll::Ready(());
+        }
+        context.waker().wake_by_ref();
+        Poll::Pending
+    })
+    .await;
+}

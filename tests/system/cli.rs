@@ -1,0 +1,480 @@
+//! End-to-end tests of the command line, each with its own broker if it needs one.
+
+use std::fs::File;
+use std::io::{BufRead, BufReader, Write};
+use std::process::{Child, Command, Output, Stdio};
+use std::time::{Duration, Instant};
+
+use corelog_tests::broker::{Broker, Options, binary, free_ports};
+use corelog_tests::scratch::Scratch;
+use corelog_tests::wait;
+use serde_json::Value;
+
+/// Runs commands against a test broker.
+struct Shell {
+    broker: Broker,
+}
+
+impl Shell {
+    /// Waits until a running command has sent enough requests to have received a response.
+    fn wait_for_publishes(&self) {
+        let publishes = || self.broker.counter("corelog_publishes_total").unwrap();
+        let before = publishes();
+        wait::until("the command publishes", || publishes() > before + 10);
+    }
+
+    fn start() -> Self {
+        let broker = Broker::start(Options::default()).unwrap();
+        Self { broker }
+    }
+
+    /// Builds a command from whitespace-separated arguments.
+    fn command(&self, arguments: &str) -> Command {
+        let mut command = Command::new(binary().unwrap());
+        command
+            .args(arguments.split_whitespace())
+            .env("CORELOG_BOOTSTRAP", self.broker.kafka_address())
+            .env("CORELOG_HTTP", self.broker.http_address())
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .stderr(Stdio::piped());
+        command
+    }
+
+    /// Runs a command with `input` on its standard input.
+    fn try_run(&self, arguments: &str, input: &str) -> Output {
+        let mut child = self.command(arguments).spawn().unwrap();
+        let mut stdin = child.stdin.take().unwrap();
+        stdin.write_all(input.as_bytes()).unwrap();
+        drop(stdin);
+        child.wait_with_output().unwrap()
+    }
+
+    /// Runs a command that must succeed and returns its standard output.
+    fn run(&self, arguments: &str, input: &str) -> String {
+        let output = self.try_run(arguments, input);
+        let stderr = String::from_utf8_lossy(&output.stderr);
+        assert!(output.status.success(), "{arguments}: {stderr}");
+        String::from_utf8(output.stdout).unwrap()
+    }
+
+    /// Runs a command with JSON output and returns one object per line.
+    fn run_json(&self, arguments: &str) -> Vec<Value> {
+        let printed = self.run(&format!("{arguments} --output json"), "");
+        let lines = printed.lines();
+        lines
+            .map(|line| serde_json::from_str(line).unwrap())
+            .collect()
+    }
+
+    /// Runs a command that must fail and returns its standard error.
+    fn run_failing(&self, arguments: &str) -> String {
+        let output = self.try_run(arguments, "");
+        assert!(
+            !output.status.success(),
+            "{arguments} succeeded unexpectedly"
+        );
+        String::from_utf8(output.stderr).unwrap()
+    }
+
+    /// The number of members in group `g`.
+    fn member_count(&self) -> usize {
+        let description = self.run_json("group describe g");
+        description[0]["members"].as_array().unwrap().len()
+    }
+
+    fn partition_count(&self, topic: &str) -> usize {
+        let description = self.run_json(&format!("topic describe {topic}"));
+        description[0]["partitions"].as_array().unwrap().len()
+    }
+
+    fn setting(&self, topic: &str, name: &str) -> String {
+        let description = self.run_json(&format!("topic describe {topic}"));
+        let settings = description[0]["settings"].as_array().unwrap();
+        let entry = settings.iter().find(|entry| entry["name"] == name).unwrap();
+        entry["value"].as_str().unwrap().to_owned()
+    }
+}
+
+/// Sends SIGINT and waits for the process to exit.
+fn interrupt(mut child: Child) -> Output {
+    let id = child.id().to_string();
+    let sent = Command::new("kill").args(["-INT", &id]).status().unwrap();
+    assert!(sent.success());
+    let deadline = Instant::now() + wait::TIMEOUT;
+    // Keep standard input open so that only the signal can stop the process.
+    let stdin = child.stdin.take();
+    while child.try_wait().unwrap().is_none() {
+        if Instant::now() > deadline {
+            child.kill().unwrap();
+            panic!("the process did not exit after SIGINT");
+        }
+        std::thread::sleep(Duration::from_millis(20));
+    }
+    drop(stdin);
+    child.wait_with_output().unwrap()
+}
+
+#[test]
+fn topic_alter_is_atomic() {
+    let shell = Shell::start();
+    shell.run("topic create orders --partitions 2", "");
+    let before = shell.setting("orders", "retention.ms");
+
+    let both = "topic alter orders --partitions 4 --config retention.ms=3600000";
+    shell.run(&format!("{both} --dry-run"), "");
+    assert_eq!(shell.partition_count("orders"), 2);
+    assert_eq!(shell.setting("orders", "retention.ms"), before);
+
+    shell.run(both, "");
+    assert_eq!(shell.partition_count("orders"), 4);
+    assert_eq!(shell.setting("orders", "retention.ms"), "3600000");
+
+    let fewer =
+        shell.run_failing("topic alter orders --partitions 3 --config retention.ms=7200000");
+    assert!(fewer.contains("partitions"), "{fewer}");
+    let unknown = shell.run_failing("topic alter orders --partitions 8 --config retention.weeks=2");
+    assert!(unknown.contains("retention.weeks"), "{unknown}");
+    assert_eq!(shell.partition_count("orders"), 4);
+    assert_eq!(shell.setting("orders", "retention.ms"), "3600000");
+
+    let strict = "topic alter orders --partitions 5 --config corelog.key_order=strict";
+    assert!(shell.run_failing(strict).contains("key_order"));
+    assert_eq!(shell.partition_count("orders"), 4);
+    assert_ne!(shell.setting("orders", "corelog.key_order"), "strict");
+
+    shell.run("topic alter orders --delete-config retention.ms", "");
+    assert_eq!(shell.setting("orders", "retention.ms"), before);
+    let no_changes = shell.run_failing("topic alter orders");
+    assert!(no_changes.contains("--partitions"), "{no_changes}");
+}
+
+#[test]
+fn delete_records_removes_only_earlier_offsets() {
+    let shell = Shell::start();
+    shell.run("topic create orders --partitions 1", "");
+    shell.run("publish orders", "one\ntwo\nthree\n");
+    for (invalid_flags, expected) in [
+        ("--before 2", "--partition"),
+        ("--before 2 --partition 9", "no partition 9"),
+    ] {
+        let rejected = shell.try_run(&format!("topic delete-records orders {invalid_flags}"), "");
+        let stderr = String::from_utf8(rejected.stderr).unwrap();
+        assert!(stderr.contains(expected), "{stderr}");
+        assert_eq!(rejected.status.code(), Some(2), "{stderr}");
+    }
+
+    let starts = shell.run_json("topic delete-records orders --partition 0 --before 2");
+    assert_eq!(starts[0]["earliest"], 2);
+    let read = shell.run("consume orders --from earliest --exit-at-end", "");
+    assert!(read.contains("three") && !read.contains("two"), "{read}");
+
+    let past_the_end = shell.run_failing("topic delete-records orders --partition 0 --before 9");
+    assert!(
+        past_the_end.contains("OFFSET_OUT_OF_RANGE"),
+        "{past_the_end}"
+    );
+    let all = shell.run_json("topic delete-records orders --before latest");
+    assert_eq!(all[0]["earliest"], 3);
+}
+
+#[test]
+fn group_reset_changes_offsets_unless_dry_run() {
+    let shell = Shell::start();
+    shell.run("topic create orders --partitions 1", "");
+    shell.run("publish orders", "one\ntwo\nthree\n");
+    shell.run(
+        "consume orders --group billing --from earliest --exit-at-end",
+        "",
+    );
+    let position = || {
+        let description = shell.run_json("group describe billing");
+        description[0]["positions"][0]["offset"].as_i64().unwrap()
+    };
+    assert_eq!(position(), 3);
+    shell.run("group reset billing --topic orders --to 1 --dry-run", "");
+    assert_eq!(position(), 3);
+    shell.run("group reset billing --topic orders --to 1", "");
+    assert_eq!(position(), 1);
+    let listed = shell.run_json("group list");
+    assert_eq!(listed[0]["group"], "billing");
+    shell.run("group delete billing", "");
+    assert_eq!(shell.run_json("group list").len(), 0);
+}
+
+#[test]
+fn group_describe_shows_assignments_without_commits() {
+    let shell = Shell::start();
+    shell.run("topic create orders --partitions 2", "");
+    let consumer = shell.command("consume orders --group g").spawn().unwrap();
+    let deadline = Instant::now() + Duration::from_secs(30);
+    let positions = loop {
+        let output = shell.try_run("group describe g --json", "");
+        let description: Value = serde_json::from_slice(&output.stdout).unwrap_or_default();
+        match description["positions"].as_array() {
+            Some(positions) if !positions.is_empty() => break positions.clone(),
+            _ => assert!(Instant::now() < deadline, "{description}"),
+        }
+        std::thread::sleep(Duration::from_millis(100));
+    };
+    interrupt(consumer);
+    assert_eq!(positions.len(), 2);
+    assert!(
+        positions
+            .iter()
+            .all(|entry| entry["offset"].is_null() && entry["lag_records"] == 0)
+    );
+}
+
+#[test]
+fn consumer_leaves_group_when_stdout_fails() {
+    let shell = Shell::start();
+    shell.run("topic create orders --partitions 1", "");
+    shell.run("publish orders", "one\ntwo\n");
+    let consume = "consume orders --group g --from earliest";
+
+    let mut closed = shell.command(consume).spawn().unwrap();
+    let mut first = String::new();
+    let mut printed = BufReader::new(closed.stdout.take().unwrap());
+    printed.read_line(&mut first).unwrap();
+    assert_eq!(first, "one\n");
+    drop(printed);
+    assert!(closed.wait().unwrap().success());
+    assert_eq!(shell.member_count(), 0);
+
+    shell.run("group reset g --topic orders --to earliest", "");
+    let full = File::options().write(true).open("/dev/full").unwrap();
+    let full = shell.command(consume).stdout(full).output().unwrap();
+    assert_eq!(full.status.code(), Some(1));
+    assert_eq!(shell.member_count(), 0);
+}
+
+#[test]
+fn sigint_stops_publisher_waiting_for_input() {
+    let shell = Shell::start();
+    shell.run("topic create orders --partitions 1", "");
+    let mut publisher = shell.command("publish orders").spawn().unwrap();
+    let stdin = publisher.stdin.as_mut().unwrap();
+    stdin.write_all(b"whole\nhal").unwrap();
+    shell.run("consume orders --from earliest --max-records 1", "");
+    let output = interrupt(publisher);
+    assert!(output.status.success(), "{output:?}");
+    let read = shell.run("consume orders --from earliest --exit-at-end", "");
+    assert_eq!(read, "whole\n");
+}
+
+#[test]
+fn interrupted_file_publish_exits_with_130() {
+    let shell = Shell::start();
+    shell.run("topic create long", "");
+    let file = std::env::current_dir().unwrap().join("long-file");
+    std::fs::write(&file, "x\n".repeat(20_000_000)).unwrap();
+    let arguments = format!("publish long --file {}", file.display());
+    let publisher = shell.command(&arguments).spawn().unwrap();
+    shell.wait_for_publishes();
+    let output = interrupt(publisher);
+    std::fs::remove_file(&file).unwrap();
+    assert_eq!(output.status.code(), Some(130), "{output:?}");
+    let stderr = String::from_utf8(output.stderr).unwrap();
+    assert!(stderr.contains("interrupted after line"), "{stderr}");
+}
+
+#[test]
+fn sigint_stops_benchmark_and_prints_results() {
+    let shell = Shell::start();
+    for kind in ["publish", "round-trip"] {
+        let arguments =
+            format!("bench {kind} --topic load --rate 100 --warm-up-seconds 0 --seconds 60 --json");
+        let child = shell.command(&arguments).spawn().unwrap();
+        shell.wait_for_publishes();
+        let output = interrupt(child);
+        assert!(output.status.success(), "{kind}: {output:?}");
+        let results: Value = serde_json::from_slice(&output.stdout).unwrap();
+        assert!(results["records"].as_u64().unwrap() > 0, "{results}");
+        assert!(results["seconds"].as_f64().unwrap() < 60.0, "{results}");
+        assert_eq!(results["errors"], 0, "{results}");
+    }
+}
+
+/// A command that needs no broker.
+fn offline_command(arguments: &str) -> Command {
+    let mut command = Command::new(binary().unwrap());
+    command
+        .args(arguments.split_whitespace())
+        .stdout(Stdio::piped())
+        .stderr(Stdio::piped());
+    command
+}
+
+#[test]
+fn probe_describes_machine_and_succeeds_despite_findings() {
+    let probe = |arguments: &str| {
+        let arguments = format!("tune probe --data-dir /proc/not-there {arguments}");
+        let output = offline_command(&arguments).output().unwrap();
+        assert!(output.status.success(), "{output:?}");
+        String::from_utf8(output.stdout).unwrap()
+    };
+    let report: Value = serde_json::from_str(&probe("--json")).unwrap();
+    for finding in report["findings"].as_array().unwrap() {
+        assert!(!finding["remedy"].as_str().unwrap().is_empty(), "{finding}");
+    }
+    assert!(report["memory"]["total_bytes"].as_u64().unwrap() > 0);
+    let text = probe("--cores 18446744073709551615");
+    for fact in ["processors", "memory", "io_uring", "data dir"] {
+        assert!(text.lines().any(|line| line.starts_with(fact)), "{text}");
+    }
+    assert!(text.contains("(processors.too_few)"), "{text}");
+
+    let rejected = offline_command("tune probe --data-dir /proc/version").output();
+    let rejected = rejected.unwrap();
+    assert_eq!(rejected.status.code(), Some(1));
+    let stderr = String::from_utf8(rejected.stderr).unwrap();
+    assert!(stderr.contains("not a directory"), "{stderr}");
+}
+
+#[test]
+fn tune_core_reports_stages_and_baselines() {
+    let directory = std::env::current_dir().unwrap().join("tune-core-test");
+    let arguments = format!(
+        "tune core --data-dir {} --seconds 1 --json",
+        directory.display()
+    );
+    let measured = offline_command(&arguments).output().unwrap();
+    assert!(measured.status.success(), "{measured:?}");
+    assert!(
+        !directory.exists(),
+        "the command must remove the directory that it created"
+    );
+    let report: Value = serde_json::from_slice(&measured.stdout).unwrap();
+    for result in report["figures"].as_array().unwrap() {
+        let costs = result["costs"].as_array().unwrap();
+        let stages: Vec<&str> = costs
+            .iter()
+            .map(|cost| cost["stage"].as_str().unwrap())
+            .collect();
+        assert_eq!(
+            stages,
+            ["receive", "verify", "append", "send", "checksum", "copy"]
+        );
+        assert!(result["publish_records_per_s"].as_f64().unwrap() > 0.0);
+    }
+}
+
+/// Interrupts a measurement that writes to disk, well before its first result.
+fn interrupt_measurement(kind: &str) {
+    let directory = std::env::current_dir().unwrap();
+    let directory = directory.join(format!("tune-{kind}-signal"));
+    let arguments = format!(
+        "tune {kind} --data-dir {} --seconds 3600",
+        directory.display()
+    );
+    let child = offline_command(&arguments).spawn().unwrap();
+    while !directory.exists() {
+        std::thread::sleep(Duration::from_millis(10));
+    }
+    std::thread::sleep(Duration::from_secs(1));
+    let output = interrupt(child);
+    let stderr = String::from_utf8(output.stderr).unwrap();
+    assert!(stderr.contains("before anything was measured"), "{stderr}");
+    assert!(!directory.exists(), "tune {kind} left files behind");
+}
+
+#[test]
+fn sigint_stops_measurement_and_removes_its_files() {
+    interrupt_measurement("disk");
+    interrupt_measurement("core");
+}
+
+#[test]
+fn tune_net_client_and_server_measure_and_exit() {
+    let mut server = offline_command("tune net --listen 127.0.0.1:0 --json")
+        .spawn()
+        .unwrap();
+    let mut info = String::new();
+    let mut stdout = BufReader::new(server.stdout.take().unwrap());
+    stdout.read_line(&mut info).unwrap();
+    let info: Value = serde_json::from_str(&info).unwrap();
+    let address = info["address"].as_str().unwrap();
+    let connect = format!("tune net --seconds 1 --json --connect {address}");
+    let measured = offline_command(&connect).output().unwrap();
+    assert!(measured.status.success(), "{measured:?}");
+    let report: Value = serde_json::from_slice(&measured.stdout).unwrap();
+    assert_eq!(report["peer"], address);
+    let results = report["figures"].as_array().unwrap();
+    assert!(!results.is_empty());
+    for result in results {
+        assert!(result["messages_per_s"].as_f64().unwrap() > 0.0, "{result}");
+    }
+    assert!(server.wait().unwrap().success());
+
+    let no_server = offline_command(&connect).output().unwrap();
+    assert_eq!(no_server.status.code(), Some(1));
+    let stderr = String::from_utf8(no_server.stderr).unwrap();
+    assert!(stderr.contains("--listen"), "{stderr}");
+}
+
+#[test]
+fn broker_creates_no_files_if_port_is_in_use() {
+    let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let port = listener.local_addr().unwrap().port();
+    let directory = std::env::current_dir().unwrap().join("taken-port");
+    let arguments = format!(
+        "dev --data-dir {} --kafka-port 0 --http-port {port}",
+        directory.display()
+    );
+    let rejected = offline_command(&arguments).output().unwrap();
+    assert_eq!(rejected.status.code(), Some(1));
+    let stderr = String::from_utf8(rejected.stderr).unwrap();
+    let address = format!("127.0.0.1:{port}");
+    assert!(stderr.contains(&address), "{stderr}");
+    assert!(stderr.contains("another port"), "{stderr}");
+    assert!(!directory.exists());
+}
+
+#[test]
+fn local_cluster_recovers_from_interrupted_first_start() {
+    let scratch = Scratch::new("dev-zones").unwrap();
+    let directory = scratch.path().join("data");
+    let ports: [u16; 6] = free_ports().unwrap();
+    let start = |kafka: u16, http: u16| {
+        let arguments =
+            format!("dev --zones 3 --json --kafka-port {kafka} --http-port {http} --data-dir");
+        offline_command(&arguments).arg(&directory).spawn().unwrap()
+    };
+    let rejected = start(ports[0], ports[1]).wait_with_output().unwrap();
+    let stderr = String::from_utf8(rejected.stderr).unwrap();
+    assert!(stderr.contains("assigned twice"), "{stderr}");
+
+    let mut first = start(ports[0], ports[3]);
+    let deadline = Instant::now() + Duration::from_secs(30);
+    while !directory.join("zone-a/corelog.identity").exists() && Instant::now() < deadline {
+        std::thread::sleep(Duration::from_millis(1));
+    }
+    first.kill().unwrap();
+    first.wait().unwrap();
+    // The orphaned brokers stop on their own, but hold their ports until they exit.
+    let (cluster, line) = loop {
+        let mut cluster = start(ports[0], ports[3]);
+        let mut line = String::new();
+        let printed = cluster.stdout.as_mut().unwrap();
+        BufReader::new(printed).read_line(&mut line).unwrap();
+        if !line.is_empty() {
+            break (cluster, line);
+        }
+        let rejected = cluster.wait_with_output().unwrap();
+        let stderr = String::from_utf8(rejected.stderr).unwrap();
+        let shutdown_errors = ["is in use", "open in another process"];
+        assert!(
+            shutdown_errors
+                .iter()
+                .any(|fragment| stderr.contains(fragment)),
+            "{stderr}"
+        );
+        assert!(Instant::now() < deadline, "{stderr}");
+        std::thread::sleep(Duration::from_millis(20));
+    };
+    let info: Value = serde_json::from_str(&line).unwrap();
+    assert_eq!(info["brokers"].as_array().unwrap().len(), 3, "{info}");
+    let output = interrupt(cluster);
+    assert!(output.status.success(), "{output:?}");
+}

@@ -1,0 +1,154 @@
+//! SIGKILL and power loss under load.
+
+use std::time::Duration;
+
+use corelog_tests::broker::{Broker, Options};
+use corelog_tests::crash::ledger::History;
+use corelog_tests::crash::load::{Addresses, Load};
+use corelog_tests::crash::{PARTITIONS, TOPIC, check};
+use corelog_tests::http::Connection;
+use corelog_tests::power_cut::rng::SplitMix64;
+use corelog_tests::{message_api, power_cut};
+
+use super::Disk;
+
+/// Kills before starting over with an empty disk. This bounds the check after each kill, which
+/// reads all data while the load continues.
+const KILLS_PER_DISK: u64 = 10;
+/// Power cuts before starting over with an empty disk.
+const POWER_CUTS_PER_DISK: u64 = 5;
+
+fn env_u64(variable: &str, default: u64) -> u64 {
+    std::env::var(variable).map_or(default, |text| text.parse().unwrap())
+}
+
+fn crash_count() -> u64 {
+    env_u64("CORELOG_CRASHES", 50)
+}
+
+fn addresses(broker: &Broker) -> Addresses {
+    Addresses {
+        kafka: broker.kafka_address(),
+        http: broker.http_address(),
+    }
+}
+
+fn create_topic(broker: &Broker) {
+    let mut http = Connection::open(&broker.http_address()).unwrap();
+    message_api::create_topic(&mut http, TOPIC, PARTITIONS.unsigned_abs()).unwrap();
+}
+
+fn sleep_up_to(ms: u64, rng: &mut SplitMix64) {
+    std::thread::sleep(Duration::from_millis(rng.below(ms + 1)));
+}
+
+/// Asserts that every write acknowledged before the last restart is present.
+fn assert_durable(broker: &Broker, load: &Load, acknowledged: &History, round: &str) {
+    let current = || load.ledger().history();
+    let violations = check::check(&broker.kafka_address(), acknowledged, &current).unwrap();
+    assert!(violations.is_empty(), "{round}:\n{}", violations.join("\n"));
+}
+
+#[test]
+fn acknowledged_writes_survive_kills() {
+    for seed in seeds(KILLS_PER_DISK) {
+        run_kills(seed);
+    }
+}
+
+/// One seed for each disk needed to reach the configured number of crashes.
+fn seeds(crashes_per_disk: u64) -> impl Iterator<Item = u64> {
+    let first = env_u64("CORELOG_SEED", 1).wrapping_mul(1_000);
+    (0..crash_count().div_ceil(crashes_per_disk)).map(move |disk| first.wrapping_add(disk))
+}
+
+fn run_kills(seed: u64) {
+    let mut rng = SplitMix64::new(seed);
+    let mut broker = Broker::start(Options::default()).unwrap();
+    create_topic(&broker);
+    let load = Load::start(&addresses(&broker), seed);
+    for round in 0..KILLS_PER_DISK {
+        sleep_up_to(500, &mut rng);
+        broker.kill9().unwrap();
+        let acknowledged = load.ledger().history();
+        if rng.below(4) == 0 {
+            // Kill the broker again during recovery.
+            broker.spawn().unwrap();
+            sleep_up_to(100, &mut rng);
+            broker.kill9().unwrap();
+        }
+        let ready_after = broker.restart().unwrap();
+        assert_durable(
+            &broker,
+            &load,
+            &acknowledged,
+            &format!("disk {seed}, kill {round}"),
+        );
+        let stored = acknowledged.stored.len();
+        eprintln!(
+            "disk {seed}, kill {round}: {stored} records verified, ready after {ready_after:?}"
+        );
+    }
+    stop_and_verify(broker, load, seed);
+}
+
+#[test]
+#[ignore = "needs the built program, /dev/fuse and the right to mount: ./test --only crashes"]
+fn acknowledged_writes_survive_power_cuts() {
+    for seed in seeds(POWER_CUTS_PER_DISK) {
+        run_power_cuts(seed, seed % 3 != 0);
+    }
+}
+
+/// Cuts the power of one broker several times. If `is_randomized`, each unsynced write
+/// independently survives, is lost or is torn. Otherwise all are lost.
+fn run_power_cuts(seed: u64, is_randomized: bool) {
+    let mut rng = SplitMix64::new(seed);
+    let disk = Disk::new(power_cut::Options {
+        seed: is_randomized.then_some(seed),
+        ..power_cut::Options::default()
+    });
+    let mut broker = disk.start_broker();
+    create_topic(&broker);
+    let load = Load::start(&addresses(&broker), seed);
+    for round in 0..POWER_CUTS_PER_DISK {
+        sleep_up_to(800, &mut rng);
+        disk.power().cut();
+        broker.kill9().unwrap();
+        let acknowledged = load.ledger().history();
+        disk.power().restore();
+        let ready_after = broker.restart().unwrap();
+        assert_durable(
+            &broker,
+            &load,
+            &acknowledged,
+            &format!("disk {seed}, power cut {round}"),
+        );
+        let stored = acknowledged.stored.len();
+        eprintln!(
+            "disk {seed}, power cut {round}: {stored} records verified, ready after {ready_after:?}"
+        );
+    }
+    stop_and_verify(broker, load, seed);
+}
+
+/// Stops the load and verifies all data before and after a clean shutdown.
+fn stop_and_verify(mut broker: Broker, load: Load, seed: u64) {
+    assert!(
+        load.ledger().stored_count() > 0,
+        "no record was acknowledged"
+    );
+    let ledger = load.stop();
+    let acknowledged = ledger.history();
+    for phase in ["at the end", "after a clean shutdown"] {
+        let current = || ledger.history();
+        let violations = check::check(&broker.kafka_address(), &acknowledged, &current).unwrap();
+        assert!(
+            violations.is_empty(),
+            "seed {seed} {phase}:\n{}",
+            violations.join("\n")
+        );
+        assert!(broker.stop().unwrap().success());
+        broker.restart().unwrap();
+    }
+}

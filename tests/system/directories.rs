@@ -1,0 +1,463 @@
+//! On-disk compatibility: every build must open, and append to, data directories written by earlier
+//! builds.
+//!
+//! `tests/data/directory_N.tar.gz` contains a data directory and `kept.json`, a manifest of the
+//! acknowledged writes. Add an archive whenever the version of an on-disk format changes:
+//!
+//! ```sh
+//! cargo build --release
+//! CORELOG_WRITE_DIRECTORY=tests/data/directory_4.tar.gz \
+//!     cargo test --release -p corelog-tests --test directories -- --ignored current_format
+//! ```
+//!
+//! Never modify an existing archive. Each contains batches in every codec, closed segments with
+//! their indexes and seals, a clean-shutdown checkpoint followed by more writes and a SIGKILL, a
+//! deleted topic, producer state, and group offsets committed over Kafka and HTTP. Time-based
+//! retention is disabled.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use bytes::Bytes;
+use corelog_batch::{BatchBuilder, BatchOptions, Codec, HeaderRef};
+use corelog_tests::broker::{Broker, Options};
+use corelog_tests::scratch::Scratch;
+use corelog_tests::{http, kafka, message_api};
+use corelog_wire::{CreatableTopic, CreatableTopicConfig, CreateTopicsRequest, ErrorCode};
+use serde_json::{Value, json};
+
+/// Environment variable with the path at which to save a new archive.
+const ARCHIVE_PATH_VARIABLE: &str = "CORELOG_WRITE_DIRECTORY";
+
+/// Size limit for an archive, which is checked into the repository.
+const ARCHIVE_BYTES_MAX: u64 = 200 << 10;
+
+/// The writes that a broker acknowledged.
+#[derive(Default)]
+struct Manifest {
+    /// Batches as they were published, by topic, partition and offset.
+    batches: BTreeMap<(String, i32, i64), Bytes>,
+    /// Offsets by group, topic and partition.
+    offsets: BTreeMap<(String, String, i32), i64>,
+    /// The next sequence number, by producer id, producer epoch, topic and partition.
+    producers: BTreeMap<(i64, i16, String, i32), i32>,
+}
+
+fn hex(bytes: &[u8]) -> String {
+    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
+}
+
+fn unhex(text: &str) -> Bytes {
+    let digits: Vec<u8> = text
+        .chars()
+        .map(|digit| digit.to_digit(16).unwrap() as u8)
+        .collect();
+    digits
+        .chunks(2)
+        .map(|pair| pair[0] << 4 | pair[1])
+        .collect()
+}
+
+impl Manifest {
+    fn to_json(&self) -> Value {
+        let batches = self.batches.iter();
+        let batches = batches.map(|((topic, partition, offset), batch)| {
+            json!({ "topic": topic, "partition": partition, "offset": offset, "batch": hex(batch) })
+        });
+        let offsets = self.offsets.iter();
+        let offsets = offsets.map(|((group, topic, partition), offset)| {
+            json!({ "group": group, "topic": topic, "partition": partition, "offset": offset })
+        });
+        let producers = self.producers.iter();
+        let producers = producers.map(|((id, epoch, topic, partition), next)| {
+            json!({ "id": id, "epoch": epoch, "topic": topic, "partition": partition, "next": next })
+        });
+        json!({
+            "batches": batches.collect::<Vec<_>>(),
+            "offsets": offsets.collect::<Vec<_>>(),
+            "producers": producers.collect::<Vec<_>>(),
+        })
+    }
+
+    fn from_json(document: &Value) -> Self {
+        let entries = |name: &str| document[name].as_array().unwrap().clone();
+        let text = |entry: &Value, name: &str| entry[name].as_str().unwrap().to_owned();
+        let number = |entry: &Value, name: &str| entry[name].as_i64().unwrap();
+        let topic_partition =
+            |entry: &Value| (text(entry, "topic"), number(entry, "partition") as i32);
+        let mut manifest = Self::default();
+        for entry in entries("batches") {
+            let (topic, partition) = topic_partition(&entry);
+            let key = (topic, partition, number(&entry, "offset"));
+            manifest.batches.insert(key, unhex(&text(&entry, "batch")));
+        }
+        for entry in entries("offsets") {
+            let (topic, partition) = topic_partition(&entry);
+            let key = (text(&entry, "group"), topic, partition);
+            manifest.offsets.insert(key, number(&entry, "offset"));
+        }
+        for entry in entries("producers") {
+            let (topic, partition) = topic_partition(&entry);
+            let key = (
+                number(&entry, "id"),
+                number(&entry, "epoch") as i16,
+                topic,
+                partition,
+            );
+            manifest
+                .producers
+                .insert(key, number(&entry, "next") as i32);
+        }
+        manifest
+    }
+
+    fn publish(
+        &mut self,
+        kafka: &mut kafka::Connection,
+        topic: &str,
+        partition: i32,
+        batch: Bytes,
+    ) -> i64 {
+        let response = kafka.produce(topic, partition, batch.clone()).unwrap();
+        assert_eq!(response.error_code, ErrorCode::NONE);
+        let key = (topic.to_owned(), partition, response.base_offset);
+        assert!(
+            self.batches.insert(key, batch).is_none(),
+            "duplicate base offset"
+        );
+        response.base_offset
+    }
+
+    fn commit(&mut self, kafka: &mut kafka::Connection, group: &str, topic: &str, offset: i64) {
+        kafka.commit(group, topic, 0, offset).unwrap();
+        let key = (group.to_owned(), topic.to_owned(), 0);
+        self.offsets.insert(key, offset);
+    }
+}
+
+fn batch(codec: Codec, producer: Option<(i64, i16)>, sequence: i32, values: &[Vec<u8>]) -> Bytes {
+    let (producer_id, producer_epoch) = producer.unwrap_or((-1, -1));
+    let mut builder = BatchBuilder::new(BatchOptions {
+        codec,
+        producer_id,
+        producer_epoch,
+        base_sequence: sequence,
+        ..BatchOptions::default()
+    });
+    let headers = [HeaderRef {
+        key: b"kind",
+        value: Some(b"kept"),
+    }];
+    for (value, timestamp_ms) in values.iter().zip(1_700_000_000_000_i64..) {
+        let key = value.get(..4);
+        builder
+            .append(timestamp_ms, key, Some(value), &headers)
+            .unwrap();
+    }
+    builder.build().unwrap().freeze()
+}
+
+fn values(from: u32, count: u32) -> Vec<Vec<u8>> {
+    (from..from + count)
+        .map(|number| format!("{number:04} a record that is kept").into_bytes())
+        .collect()
+}
+
+fn create_topics(kafka: &mut kafka::Connection) {
+    let setting = |name: &str, value: &str| CreatableTopicConfig {
+        name: name.into(),
+        value: Some(value.into()),
+    };
+    let topic = |name: &str, partitions: i32| CreatableTopic {
+        name: name.into(),
+        num_partitions: partitions,
+        replication_factor: -1,
+        configs: vec![
+            setting("retention.ms", "-1"),
+            setting("segment.bytes", "262144"),
+        ],
+        ..CreatableTopic::default()
+    };
+    let request = CreateTopicsRequest {
+        topics: vec![
+            topic("codecs", 2),
+            topic("rolled", 1),
+            topic("gone", 1),
+            topic("empty", 3),
+        ],
+        ..CreateTopicsRequest::default()
+    };
+    let response = kafka.request(&request, 4).unwrap();
+    for created in response.topics {
+        assert_eq!(created.error_code, ErrorCode::NONE, "{created:?}");
+    }
+}
+
+fn start(data: &Path) -> Broker {
+    Broker::start(Options {
+        data_directory: Some(data.to_owned()),
+        ..Options::default()
+    })
+    .unwrap()
+}
+
+/// Populates a data directory in two broker runs. The first ends with a clean shutdown and the
+/// second with SIGKILL.
+fn populate_directory(data: &Path) -> Manifest {
+    let mut manifest = Manifest::default();
+    let mut broker = start(data);
+    let mut kafka = kafka::Connection::open(&broker.kafka_address()).unwrap();
+    create_topics(&mut kafka);
+    let producer = kafka.init_producer().unwrap();
+    let mut next_sequence = 0;
+    for is_first_run in [true, false] {
+        for (number, codec) in (0..).zip(Codec::ALL) {
+            let non_idempotent = batch(codec, None, -1, &values(number * 10, 3));
+            manifest.publish(&mut kafka, "codecs", 0, non_idempotent);
+            let idempotent = batch(
+                codec,
+                Some(producer),
+                next_sequence,
+                &values(number * 10, 2),
+            );
+            manifest.publish(&mut kafka, "codecs", 1, idempotent);
+            next_sequence += 2;
+        }
+        // These records fill segments but compress to almost nothing in the archive.
+        for fill in 0..9 {
+            let large = batch(Codec::None, None, -1, &[vec![fill; 60_000]]);
+            manifest.publish(&mut kafka, "rolled", 0, large);
+        }
+        manifest.commit(
+            &mut kafka,
+            "kafka-readers",
+            "codecs",
+            if is_first_run { 3 } else { 7 },
+        );
+        if is_first_run {
+            manifest.commit(&mut kafka, "early-readers", "rolled", 2);
+            kafka
+                .produce("gone", 0, batch(Codec::None, None, -1, &values(0, 1)))
+                .unwrap();
+            let mut http = http::Connection::open(&broker.http_address()).unwrap();
+            let deleted = http.request("DELETE", "/v1/topics/gone", b"").unwrap();
+            assert_eq!(deleted.status, 204);
+            assert!(broker.stop().unwrap().success());
+            broker.restart().unwrap();
+            kafka = kafka::Connection::open(&broker.kafka_address()).unwrap();
+        }
+    }
+    manifest.producers.insert(
+        (producer.0, producer.1, "codecs".to_owned(), 1),
+        next_sequence,
+    );
+    let mut http = http::Connection::open(&broker.http_address()).unwrap();
+    let messages = message_api::fetch(&mut http, "http-readers", "rolled", 3, 1_000).unwrap();
+    message_api::commit(&mut http, "http-readers", "rolled", &messages).unwrap();
+    let key = ("http-readers".to_owned(), "rolled".to_owned(), 0);
+    manifest.offsets.insert(key, messages.len() as i64);
+    broker.kill9().unwrap();
+    manifest
+}
+
+/// Asserts that this build reads everything in the manifest and accepts further writes.
+fn assert_opens(data: &Path, manifest: &Manifest) {
+    assert!(
+        manifest.batches.len() > 20 && manifest.offsets.len() > 2 && !manifest.producers.is_empty()
+    );
+    let mut broker = start(data);
+    for phase in ["on first open", "after a kill", "after a clean shutdown"] {
+        let mut kafka = kafka::Connection::open(&broker.kafka_address()).unwrap();
+        assert_batches(&mut kafka, manifest, phase);
+        for ((group, topic, partition), offset) in &manifest.offsets {
+            let found = kafka.committed(group, topic, *partition).unwrap();
+            assert_eq!(found, *offset, "{group} in {topic}, {phase}");
+        }
+        let deleted = kafka.fetch("gone", 0, 0).unwrap();
+        assert_eq!(deleted.error_code, ErrorCode::UNKNOWN_TOPIC_OR_PARTITION);
+        let empty = kafka.fetch("empty", 2, 0).unwrap();
+        assert_eq!(
+            (empty.error_code, empty.high_watermark),
+            (ErrorCode::NONE, 0)
+        );
+        assert_producers(&mut kafka, manifest, phase);
+        match phase {
+            "on first open" => broker.kill9().unwrap(),
+            _ => assert!(broker.stop().unwrap().success()),
+        }
+        broker.restart().unwrap();
+    }
+    assert_accepts_writes(&broker, manifest);
+}
+
+/// Asserts that every batch is at its original offset and that there are no other batches.
+fn assert_batches(kafka: &mut kafka::Connection, manifest: &Manifest, phase: &str) {
+    let mut remaining = manifest.batches.clone();
+    let partitions: Vec<(String, i32)> = manifest
+        .batches
+        .keys()
+        .map(|(topic, partition, _)| (topic.clone(), *partition))
+        .collect();
+    for (topic, partition) in partitions {
+        let mut next_offset = 0;
+        loop {
+            let fetched = kafka.fetch(&topic, partition, next_offset).unwrap();
+            assert_eq!(fetched.error_code, ErrorCode::NONE);
+            if next_offset >= fetched.high_watermark {
+                break;
+            }
+            for found in corelog_batch::batches(fetched.records.to_bytes()) {
+                // The last batch may be truncated.
+                let Ok((header, bytes)) = found else { break };
+                corelog_batch::verify_stored_batch(&bytes).unwrap();
+                let key = (topic.clone(), partition, header.base_offset);
+                if let Some(published) = remaining.remove(&key) {
+                    // Skip the base offset and leader epoch, which the broker assigns.
+                    assert_eq!(bytes[8..12], published[8..12], "{key:?} {phase}");
+                    assert_eq!(bytes[16..], published[16..], "{key:?} {phase}");
+                } else {
+                    assert!(manifest.batches.contains_key(&key), "{key:?} {phase}");
+                }
+                next_offset = header.next_offset();
+            }
+        }
+    }
+    let missing: Vec<_> = remaining.keys().collect();
+    assert!(missing.is_empty(), "{missing:?} are missing {phase}");
+}
+
+/// Asserts that each producer's last batch is deduplicated and that a sequence gap is rejected.
+fn assert_producers(kafka: &mut kafka::Connection, manifest: &Manifest, phase: &str) {
+    for ((id, epoch, topic, partition), next_sequence) in &manifest.producers {
+        let is_in_partition =
+            |(name, number, _): &&(String, i32, i64)| name == topic && number == partition;
+        let last = manifest.batches.keys().rfind(is_in_partition).unwrap();
+        let duplicate = kafka
+            .produce(topic, *partition, manifest.batches[last].clone())
+            .unwrap();
+        assert_eq!(
+            (duplicate.error_code, duplicate.base_offset),
+            (ErrorCode::NONE, last.2),
+            "the last batch of {id}, {phase}"
+        );
+        let gap = batch(
+            Codec::None,
+            Some((*id, *epoch)),
+            next_sequence + 5,
+            &values(0, 1),
+        );
+        let rejected = kafka.produce(topic, *partition, gap).unwrap();
+        assert_eq!(
+            rejected.error_code,
+            ErrorCode::OUT_OF_ORDER_SEQUENCE_NUMBER,
+            "{phase}"
+        );
+    }
+}
+
+/// Asserts that appends continue at the log end offset, and that new producers and topics do not
+/// reuse old ids or data.
+fn assert_accepts_writes(broker: &Broker, manifest: &Manifest) {
+    let mut kafka = kafka::Connection::open(&broker.kafka_address()).unwrap();
+    for ((id, epoch, topic, partition), next_sequence) in &manifest.producers {
+        let new = batch(
+            Codec::Zstd,
+            Some((*id, *epoch)),
+            *next_sequence,
+            &values(0, 2),
+        );
+        let end = kafka.fetch(topic, *partition, 0).unwrap().high_watermark;
+        let stored = kafka.produce(topic, *partition, new).unwrap();
+        assert_eq!(
+            (stored.error_code, stored.base_offset),
+            (ErrorCode::NONE, end)
+        );
+        assert_ne!(
+            kafka.init_producer().unwrap().0,
+            *id,
+            "producer id was reused"
+        );
+    }
+    let mut http = http::Connection::open(&broker.http_address()).unwrap();
+    let committed_offset = &manifest.offsets[&("http-readers".to_owned(), "rolled".to_owned(), 0)];
+    let messages = message_api::fetch(&mut http, "http-readers", "rolled", 1, 1_000).unwrap();
+    assert_eq!(
+        messages[0].offset, *committed_offset,
+        "the group must resume at its committed offset"
+    );
+    message_api::create_topic(&mut http, "gone", 1).unwrap();
+    assert_eq!(kafka.fetch("gone", 0, 0).unwrap().high_watermark, 0);
+    message_api::publish(&mut http, "empty", &[("key", "not any more")]).unwrap();
+}
+
+fn tar(arguments: &[&str], archive: &Path, directory: &Path) {
+    let status = Command::new("tar")
+        .args(arguments)
+        .arg(archive)
+        .arg("-C")
+        .arg(directory)
+        .args(if arguments[0] == "-x" {
+            &[]
+        } else {
+            &["data", "kept.json"][..]
+        })
+        .status()
+        .unwrap();
+    assert!(status.success(), "tar {arguments:?}: {status}");
+}
+
+fn repository() -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).to_owned()
+}
+
+#[test]
+fn archived_directories_open_and_accept_writes() {
+    let mut archives: Vec<PathBuf> = fs::read_dir(repository().join("tests/data"))
+        .unwrap()
+        .map(|entry| entry.unwrap().path())
+        .filter(|path| path.to_string_lossy().ends_with(".tar.gz"))
+        .collect();
+    archives.sort();
+    assert!(!archives.is_empty());
+    for archive in archives {
+        let scratch = Scratch::new("kept-directory").unwrap();
+        tar(&["-x", "-z", "-f"], &archive, scratch.path());
+        let text = fs::read(scratch.path().join("kept.json")).unwrap();
+        let manifest = Manifest::from_json(&serde_json::from_slice(&text).unwrap());
+        eprintln!("{}: {} batches", archive.display(), manifest.batches.len());
+        assert_opens(&scratch.path().join("data"), &manifest);
+    }
+}
+
+/// Reopens a directory written by this build. If [`ARCHIVE_PATH_VARIABLE`] is set, also saves it
+/// for testing later builds.
+#[test]
+fn current_format_opens_and_accepts_writes() {
+    let scratch = Scratch::new("new-directory").unwrap();
+    let data = scratch.path().join("data");
+    let manifest = populate_directory(&data);
+    fs::write(
+        scratch.path().join("kept.json"),
+        manifest.to_json().to_string(),
+    )
+    .unwrap();
+    let archive = match std::env::var_os(ARCHIVE_PATH_VARIABLE) {
+        Some(path) => repository().join(path),
+        None => scratch.path().join("directory.tar.gz"),
+    };
+    let owner = ["--owner=0", "--group=0", "--numeric-owner"];
+    tar(
+        &["-c", "--sparse", owner[0], owner[1], owner[2], "-z", "-f"],
+        &archive,
+        scratch.path(),
+    );
+    let bytes = fs::metadata(&archive).unwrap().len();
+    eprintln!("{}: {bytes} bytes", archive.display());
+    assert!(
+        bytes < ARCHIVE_BYTES_MAX,
+        "archive of {bytes} bytes exceeds the limit of {ARCHIVE_BYTES_MAX}"
+    );
+    assert_opens(&data, &Manifest::from_json(&manifest.to_json()));
+}

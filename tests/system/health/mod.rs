@@ -1,0 +1,401 @@
+//! Readiness, metrics, alerts, exit codes and logs of real brokers during real outages.
+//!
+//! Run with `./test --only health`. Tests named `privileged_*` need root.
+
+mod alerts;
+
+use std::fmt::Debug;
+use std::process::Command;
+use std::time::{Duration, Instant};
+
+use corelog_tests::broker::{Broker, Options, binary};
+use corelog_tests::http::Connection;
+use corelog_tests::message_api;
+use corelog_tests::power_cut::{self, PowerCut};
+use corelog_tests::scratch::Scratch;
+use corelog_tests::zones::network::Network;
+use corelog_tests::zones::{BrokerSpec, TestCluster, partition_states};
+use serde_json::{Value, json};
+
+use crate::health::alerts::Scrape;
+
+const TOPIC: &str = "orders";
+const LEADERLESS: &str = "corelog_cluster_leaderless_partitions";
+
+/// The status and body of a response; status 0 if the broker does not respond.
+fn get(broker: &Broker, path: &str) -> (u16, String) {
+    Connection::open(&broker.http_address())
+        .and_then(|mut connection| connection.request("GET", path, b""))
+        .map(|response| {
+            (
+                response.status,
+                String::from_utf8_lossy(&response.body).into_owned(),
+            )
+        })
+        .unwrap_or_default()
+}
+
+/// Runs a command against `brokers`, and returns its exit code and JSON output.
+fn cli(brokers: &[&Broker], command: &str) -> (i32, Value) {
+    let http: Vec<String> = brokers.iter().map(|broker| broker.http_address()).collect();
+    let output = Command::new(binary().unwrap())
+        .args(command.split(' '))
+        .args(["--json", "--http", &http.join(",")])
+        .env("CORELOG_BOOTSTRAP", brokers[0].kafka_address())
+        .output()
+        .unwrap();
+    (
+        output.status.code().unwrap(),
+        serde_json::from_slice(&output.stdout).unwrap_or_default(),
+    )
+}
+
+#[track_caller]
+fn wait_for<T: Debug>(observe: impl Fn() -> T, condition: impl Fn(&T) -> bool) {
+    let deadline = Instant::now() + Duration::from_secs(90);
+    loop {
+        let observed = observe();
+        if condition(&observed) {
+            return;
+        }
+        assert!(
+            Instant::now() < deadline,
+            "timed out; last observed {observed:?}"
+        );
+        std::thread::sleep(Duration::from_millis(100));
+    }
+}
+
+#[track_caller]
+fn wait_for_metric(broker: &Broker, name: &str, expected: u64) {
+    wait_for(
+        || broker.counter(name).ok(),
+        |value| *value == Some(expected),
+    );
+}
+
+/// Waits until `cluster health` exits with `code` and its output contains `text`.
+#[track_caller]
+fn wait_for_health(broker: &Broker, code: i32, text: &str) {
+    wait_for(
+        || cli(&[broker], "cluster health"),
+        |(exit, health)| *exit == code && health.to_string().contains(text),
+    );
+}
+
+fn read_log(broker: &Broker) -> String {
+    std::fs::read_to_string(broker.log_path()).unwrap()
+}
+
+#[track_caller]
+fn wait_for_log(broker: &Broker, text: &str) {
+    wait_for(
+        || (text, read_log(broker).contains(text)),
+        |(_, found)| *found,
+    );
+}
+
+/// Checks HTTP and the CLI, which reads the Kafka Metadata response through the native client.
+#[track_caller]
+fn wait_for_in_sync(broker: &Broker, expected: &[usize]) {
+    let matches = |ids: &Vec<Value>| {
+        ids.len() == expected.len() && expected.iter().all(|index| ids.contains(&json!(index + 1)))
+    };
+    let list = |value: &Value| value.as_array().cloned().unwrap_or_default();
+    let from_cli =
+        || list(&cli(&[broker], "topic describe orders").1["partitions"][0]["in_sync_replicas"]);
+    wait_for(from_cli, matches);
+    let from_http = || {
+        let states = partition_states(broker, TOPIC).unwrap_or_default();
+        let replicas = states.iter().flat_map(|state| list(&state["replicas"]));
+        replicas
+            .filter(|replica| replica["in_sync"] == true)
+            .map(|replica| replica["broker"].clone())
+            .collect()
+    };
+    wait_for(from_http, matches);
+}
+
+fn wait_until_healthy(zones: &TestCluster) {
+    for broker in &zones.brokers {
+        wait_for_metric(broker, "corelog_quorum_reachable_voters", 3);
+        wait_for_health(broker, 0, "healthy");
+    }
+}
+
+/// Starts three brokers with one partition that holds a record, and scrapes them once they are healthy.
+fn start(configure: impl Fn(usize, &mut BrokerSpec)) -> (TestCluster, Scrape) {
+    let mut specs = ["a", "b", "c"].map(BrokerSpec::in_zone);
+    for (index, spec) in specs.iter_mut().enumerate() {
+        configure(index, spec);
+    }
+    let zones = TestCluster::start_brokers(specs.into()).unwrap();
+    zones.create_topic(TOPIC, 1).unwrap();
+    let mut http = Connection::open(&zones.brokers[0].http_address()).unwrap();
+    message_api::publish(&mut http, TOPIC, &[("key", "value")]).unwrap();
+    wait_until_healthy(&zones);
+    let baseline = Scrape::collect(&zones.brokers);
+    (zones, baseline)
+}
+
+/// The indexes of the three brokers, starting with the controller.
+fn controller_first(zones: &TestCluster) -> [usize; 3] {
+    let id = zones.brokers[0].counter("corelog_controller_id").unwrap() as usize;
+    [id - 1, id % 3, (id + 1) % 3]
+}
+
+fn assert_quorum_lost(broker: &Broker) {
+    wait_for_health(broker, 1, "quorum lost (1 of 3 voters reachable)");
+    for path in ["/health/ready", "/v1/cluster/health"] {
+        let (status, body) = get(broker, path);
+        assert!(
+            status == 503 && body.contains("no controller"),
+            "{path}: {body}"
+        );
+    }
+    assert_eq!(get(broker, "/health/live").0, 200);
+    let (code, status) = cli(&[broker], "cluster status");
+    assert_eq!((code, &status["controller_id"]), (1, &Value::Null));
+    assert_eq!(status["leaderless"], status["partitions"]);
+    wait_for_metric(broker, LEADERLESS, status["partitions"].as_u64().unwrap());
+    wait_for_metric(broker, "corelog_controller_active", 0);
+    wait_for_metric(broker, "corelog_cluster_offline_brokers", 2);
+    wait_for_log(broker, "no controller: quorum lost");
+}
+
+const TWO_DOWN: &[&str] = &[
+    "BrokerDown",
+    "QuorumLost",
+    "PartitionsLeaderless",
+    "PartitionsUnderReplicated",
+];
+
+#[test]
+#[ignore = "needs the built program and promtool; ./test --only health"]
+fn one_broker_down_degrades_the_cluster_until_it_returns() {
+    let (mut zones, baseline) = start(|_, _| {});
+    let [victim, first, second] = controller_first(&zones);
+    let id = victim + 1;
+    zones.brokers[victim].kill9().unwrap();
+    for survivor in [first, second].map(|index| &zones.brokers[index]) {
+        wait_for_health(survivor, 3, &format!("broker {id} is down"));
+        wait_for_in_sync(survivor, &[first, second]);
+        assert!(survivor.is_ready());
+        assert_eq!(cli(&[survivor], "cluster status").0, 0);
+        let controller = survivor.counter("corelog_controller_id").unwrap();
+        wait_for_log(survivor, &format!("broker {controller} elected controller"));
+        wait_for_log(survivor, &format!("broker {id} is down"));
+        wait_for_log(survivor, &format!("broker {id} is unreachable"));
+        wait_for_log(survivor, "elected leader of ");
+    }
+    baseline.assert_alerts(
+        &zones.brokers,
+        &["BrokerDown", "PartitionsUnderReplicated"],
+        &[],
+    );
+    let survivor = &zones.brokers[first];
+    assert_eq!(
+        cli(
+            &[survivor],
+            "topic alter orders --config min.insync.replicas=3"
+        )
+        .0,
+        0
+    );
+    wait_for_health(survivor, 1, "below min.insync.replicas");
+    zones.brokers[victim].restart().unwrap();
+    wait_for_log(
+        &zones.brokers[first],
+        &format!("broker {id} is reachable again"),
+    );
+    wait_for_in_sync(&zones.brokers[first], &[0, 1, 2]);
+    wait_until_healthy(&zones);
+    baseline.assert_alerts(&zones.brokers, &[], &[]);
+}
+
+/// Kills all brokers but the one at `position` in [`controller_first`], then restarts that one alone.
+fn lose_quorum(position: usize) {
+    let (mut zones, baseline) = start(|_, _| {});
+    let index = controller_first(&zones)[position];
+    let victims = [(index + 1) % 3, (index + 2) % 3];
+    for victim in victims {
+        zones.brokers[victim].kill9().unwrap();
+    }
+    assert_quorum_lost(&zones.brokers[index]);
+    baseline.assert_alerts(&zones.brokers, TWO_DOWN, &[]);
+
+    let survivor = &mut zones.brokers[index];
+    survivor.kill9().unwrap();
+    std::fs::remove_file(survivor.log_path()).unwrap();
+    survivor.spawn().unwrap();
+    wait_for_health(survivor, 1, "waiting for the quorum");
+    assert_eq!(get(survivor, "/health/live").0, 200);
+    assert_eq!(get(survivor, "/health/ready").0, 503);
+    assert_eq!(cli(&[survivor], "cluster status").0, 1);
+    baseline.assert_alerts(&zones.brokers, &["BrokerDown", "QuorumLost"], &[]);
+    wait_for_log(&zones.brokers[index], "waiting for the control plane");
+    wait_for_log(
+        &zones.brokers[index],
+        &format!("127.0.0.1:{}", zones.control_ports[victims[0]]),
+    );
+
+    for victim in victims {
+        zones.brokers[victim].spawn().unwrap();
+    }
+    wait_until_healthy(&zones);
+}
+
+#[test]
+#[ignore = "needs the built program and promtool; ./test --only health"]
+fn surviving_controller_reports_quorum_loss() {
+    lose_quorum(0);
+}
+
+#[test]
+#[ignore = "needs the built program and promtool; ./test --only health"]
+fn surviving_follower_reports_quorum_loss() {
+    lose_quorum(1);
+}
+
+#[test]
+#[ignore = "needs the built program, promtool and root; ./test --only health"]
+fn privileged_isolated_broker_is_unready_while_the_cluster_stays_available() {
+    let network = Network::new(3).unwrap();
+    let (zones, baseline) = start(|index, spec| spec.host = Some(network.hosts()[index].clone()));
+    let [isolated, others @ ..] = controller_first(&zones);
+    for other in others {
+        network.partition(isolated, other).unwrap();
+    }
+    assert_quorum_lost(&zones.brokers[isolated]);
+    for other in others {
+        wait_for_health(&zones.brokers[other], 3, "is down");
+    }
+    let both = [&zones.brokers[isolated], &zones.brokers[others[0]]];
+    wait_for(|| cli(&both, "cluster health"), |(code, _)| *code == 3);
+    baseline.assert_alerts(
+        &zones.brokers,
+        &["BrokerIsolated", "PartitionsUnderReplicated"],
+        &[],
+    );
+    network.heal().unwrap();
+    wait_until_healthy(&zones);
+    wait_for_log(both[1], &format!("broker {} is up again", isolated + 1));
+}
+
+#[test]
+#[ignore = "needs the built program, promtool and root; ./test --only health"]
+fn privileged_running_follower_that_cannot_replicate_is_out_of_sync() {
+    let network = Network::new(3).unwrap();
+    let (zones, baseline) = start(|index, spec| spec.host = Some(network.hosts()[index].clone()));
+    let (_, topic) = cli(&[&zones.brokers[0]], "topic describe orders");
+    let leader = topic["partitions"][0]["leader"].as_u64().unwrap() as usize - 1;
+    let (lagging, other) = ((leader + 1) % 3, (leader + 2) % 3);
+    // Only the replication port is blocked, so the broker keeps its controller session.
+    network
+        .block_ports(&[zones.control_ports[lagging] + 1])
+        .unwrap();
+    for observer in [leader, other] {
+        wait_for_in_sync(&zones.brokers[observer], &[leader, other]);
+        wait_for_metric(
+            &zones.brokers[observer],
+            "corelog_cluster_offline_brokers",
+            0,
+        );
+    }
+    // The broker may lead partitions of the offsets topic.
+    baseline.assert_alerts(
+        &zones.brokers,
+        &["PartitionsUnderReplicated"],
+        &["PartitionsLeaderless"],
+    );
+    network.heal().unwrap();
+    wait_for_in_sync(&zones.brokers[other], &[0, 1, 2]);
+}
+
+#[test]
+#[ignore = "needs the built program, promtool, root and /dev/fuse; ./test --only health"]
+fn privileged_low_and_full_disks_are_reported() {
+    let scratch = Scratch::new("health").unwrap();
+    let disk = PowerCut::mount(scratch.path(), power_cut::Options::default()).unwrap();
+    let (zones, baseline) = start(|index, spec| {
+        spec.data_directory = (index == 2).then(|| disk.path().join("data"));
+    });
+    let (observer, affected) = (&zones.brokers[0], &zones.brokers[2]);
+    let free_bytes = || affected.counter("corelog_disk_free_bytes").unwrap();
+    assert!(free_bytes() > 2_000_000);
+    disk.limit_free_bytes(Some(1_900_000));
+    wait_for_health(observer, 3, "broker 3 is low on disk space");
+    assert!((1..2_000_000).contains(&free_bytes()));
+    baseline.assert_alerts(&zones.brokers, &["DiskLow"], &[]);
+
+    disk.limit_free_bytes(Some(0));
+    wait_for_health(observer, 3, "broker 3 has a full disk");
+    assert!(!affected.is_ready());
+    // These depend on whether the broker had to write.
+    baseline.assert_alerts(
+        &zones.brokers,
+        &["DiskFull"],
+        &["LogStopped", "PartitionsUnderReplicated"],
+    );
+    disk.limit_free_bytes(None);
+    wait_until_healthy(&zones);
+}
+
+#[test]
+#[ignore = "needs the built program and promtool; ./test --only health"]
+fn standalone_broker_is_healthy_and_logs_changes_with_a_rate_limit() {
+    let mut brokers = [Broker::start(Options::default()).unwrap()];
+    let baseline = Scrape::collect(&brokers);
+    let mut http = Connection::open(&brokers[0].http_address()).unwrap();
+    message_api::create_topic(&mut http, TOPIC, 1).unwrap();
+    let join = json!({ "topics": [TOPIC], "session_timeout_ms": 500 });
+    http.post("/v1/groups/billing/members:join", &join).unwrap();
+    wait_for_health(&brokers[0], 0, "healthy");
+    wait_for_in_sync(&brokers[0], &[0]);
+    baseline.assert_alerts(&brokers, &[], &[]);
+
+    let changes = 100;
+    let mut request = |method, body: String| {
+        let response = http.request(method, "/v1/topics/orders", body.as_bytes());
+        assert!(response.unwrap().status < 300);
+    };
+    request("PATCH", json!({ "partitions": 2 }).to_string());
+    for change in 0..changes {
+        let retention = (60_000 + change % 2).to_string();
+        request(
+            "PATCH",
+            json!({ "settings": { "retention.ms": retention } }).to_string(),
+        );
+    }
+    request("DELETE", String::new());
+    let [broker] = &mut brokers;
+    for text in [
+        "topic orders created",
+        "topic orders partitions added",
+        "topic orders deleted",
+        "rebalance started: a member joined",
+        "rebalance started: a member's session timed out",
+        "rebalance completed",
+    ] {
+        wait_for_log(broker, text);
+    }
+    broker.stop().unwrap();
+    let (mut written, mut suppressed) = (0, 0);
+    for line in read_log(broker)
+        .lines()
+        .filter(|line| line.contains("settings changed"))
+    {
+        match line
+            .split(' ')
+            .skip_while(|word| *word != "suppressed")
+            .nth(1)
+        {
+            Some(count) => suppressed += count.parse::<u32>().unwrap(),
+            None => written += 1,
+        }
+    }
+    assert!(
+        suppressed > 0 && written + suppressed == changes,
+        "{written} + {suppressed}"
+    );
+}

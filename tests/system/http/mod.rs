@@ -1,0 +1,640 @@
+//! Black-box tests of the HTTP API as specified in `docs/http.md`, including SIGKILL of the broker
+//! and malformed requests.
+
+mod long_polls;
+mod errors;
+mod topics;
+
+use std::io::{Read, Write};
+use std::net::TcpStream;
+use std::time::Duration;
+
+use corelog_tests::broker::{Broker, Options};
+use corelog_tests::http::{Connection, Response};
+use serde_json::{Value, json};
+
+/// A broker and a connection to it.
+struct Fixture {
+    broker: Broker,
+    http: Connection,
+}
+
+impl Fixture {
+    fn start() -> Self {
+        let broker = Broker::start(Options::default()).unwrap();
+        let http = Connection::open(&broker.http_address()).unwrap();
+        Self { broker, http }
+    }
+
+    fn kill_and_restart(&mut self) {
+        self.broker.kill9().unwrap();
+        self.broker.restart().unwrap();
+        self.http = Connection::open(&self.broker.http_address()).unwrap();
+    }
+
+    fn send(&mut self, method: &str, path: &str, body: &Value) -> Response {
+        let body = match body {
+            Value::Null => String::new(),
+            body => body.to_string(),
+        };
+        self.http.request(method, path, body.as_bytes()).unwrap()
+    }
+
+    fn post(&mut self, path: &str, body: Value) -> Value {
+        let response = self.send("POST", path, &body);
+        let text = String::from_utf8_lossy(&response.body).into_owned();
+        assert!(
+            response.status < 300,
+            "POST {path}: {} {text}",
+            response.status
+        );
+        if response.body.is_empty() {
+            return Value::Null;
+        }
+        response.json().unwrap()
+    }
+
+    fn get(&mut self, path: &str) -> Value {
+        let response = self.send("GET", path, &Value::Null);
+        assert_eq!(response.status, 200, "GET {path}");
+        response.json().unwrap()
+    }
+
+    /// Sends a request that must fail. Returns the status and the problem `type`.
+    fn expect_error(&mut self, method: &str, path: &str, body: Value) -> (u16, String) {
+        let response = self.send(method, path, &body);
+        let problem = response.json().unwrap();
+        assert_eq!(problem["status"], response.status, "{problem}");
+        (
+            response.status,
+            problem["type"].as_str().unwrap().to_owned(),
+        )
+    }
+
+    fn publish(&mut self, topic: &str, messages: Value) -> Value {
+        let path = format!("/v1/topics/{topic}/messages:publish");
+        self.post(&path, json!({ "messages": messages }))
+    }
+
+    fn fetch(&mut self, group: &str, body: Value) -> Value {
+        self.post(&format!("/v1/groups/{group}/messages:fetch"), body)
+    }
+
+    fn commit(&mut self, group: &str, body: Value) -> Value {
+        self.post(&format!("/v1/groups/{group}/offsets:commit"), body)
+    }
+
+    /// Sends raw bytes on a new connection and reads until the response headers are complete or the
+    /// connection closes.
+    fn send_raw(&self, bytes: &[u8]) -> String {
+        let mut stream = TcpStream::connect(self.broker.http_address()).unwrap();
+        stream
+            .set_read_timeout(Some(Duration::from_secs(30)))
+            .unwrap();
+        // The broker may reject the request and close the connection before reading all of it.
+        let _ = stream.write_all(bytes);
+        let mut response = Vec::new();
+        let mut buffer = [0; 4096];
+        while let Ok(count @ 1..) = stream.read(&mut buffer) {
+            response.extend(&buffer[..count]);
+            if !bytes.is_empty() && response.windows(4).any(|end| end == b"\r\n\r\n") {
+                break;
+            }
+        }
+        String::from_utf8_lossy(&response).into_owned()
+    }
+
+    fn raw_status(&self, bytes: &[u8]) -> u16 {
+        let response = self.send_raw(bytes);
+        let code = response
+            .split(' ')
+            .nth(1)
+            .and_then(|code| code.parse().ok());
+        code.unwrap_or_else(|| panic!("no status line in {response:?}"))
+    }
+}
+
+fn payloads(fetched: &Value) -> Vec<&str> {
+    let messages = fetched["messages"].as_array().unwrap();
+    messages
+        .iter()
+        .map(|message| message["payload"].as_str().unwrap())
+        .collect()
+}
+
+#[test]
+fn messages_and_commits_survive_a_kill() {
+    let mut fixture = Fixture::start();
+    let created = fixture.post(
+        "/v1/topics",
+        json!({ "name": "orders", "partitions": 4, "settings": { "retention.ms": "604800000" } }),
+    );
+    assert_eq!(created["durability"], "one-disk");
+    assert_eq!(created["settings"], json!({ "retention.ms": "604800000" }));
+    let response = fixture.publish(
+        "orders",
+        json!([
+            { "message_key": "k", "payload": "one", "headers": { "source": "shop" }, "message_id": "m-1" },
+            { "message_key": "k", "payload_base64": "AP8=" },
+            { "message_key": "k", "payload": null },
+        ]),
+    );
+    assert_eq!(response["failed"], 0);
+    let partition = response["messages"][0]["partition"].clone();
+    for (offset, message) in response["messages"].as_array().unwrap().iter().enumerate() {
+        assert_eq!(message["status"], "stored");
+        assert_eq!(
+            message["partition"], partition,
+            "equal keys must map to one partition"
+        );
+        assert_eq!(message["offset"], offset);
+    }
+    let first = fixture.fetch("billing", json!({ "topic": "orders", "max_messages": 1 }));
+    assert_eq!(payloads(&first), ["one"]);
+    assert_eq!(first["messages"][0]["message_id"], "m-1");
+    assert_eq!(
+        first["messages"][0]["headers"],
+        json!([{ "name": "source", "value": "shop" }])
+    );
+    fixture.commit(
+        "billing",
+        json!({ "topic": "orders", "offsets": [{ "partition": partition, "offset": 1, "metadata": "n" }] }),
+    );
+
+    fixture.kill_and_restart();
+
+    let rest = fixture.fetch("billing", json!({ "topic": "orders" }));
+    let messages = rest["messages"].as_array().unwrap();
+    assert_eq!(messages.len(), 2, "{rest}");
+    assert_eq!(messages[0]["payload_base64"], "AP8=");
+    assert_eq!(messages[1]["payload"], Value::Null);
+    assert!(messages[1].as_object().unwrap().contains_key("payload"));
+    assert_eq!(fixture.get("/v1/topics/orders")["id"], created["id"]);
+    let group = fixture.get("/v1/groups/billing");
+    assert_eq!(
+        (&group["state"], &group["lag_records"]),
+        (&json!("Empty"), &json!(2))
+    );
+    assert!(group["lag_bytes"].as_u64().unwrap() > 0);
+    assert!(group["lag_ms"].as_u64().is_some());
+    let listed = fixture.get("/v1/groups");
+    assert_eq!(listed["groups"][0]["group"], "billing");
+}
+
+#[test]
+fn long_poll_completes_on_publish_to_any_core() {
+    let mut fixture = Fixture::start();
+    fixture.post("/v1/topics", json!({ "name": "t", "partitions": 8 }));
+    for partition in 0..8 {
+        let mut waiting = Connection::open(&fixture.broker.http_address()).unwrap();
+        let reader = std::thread::spawn(move || {
+            let body = json!({ "topic": "t", "from": "latest", "max_wait_ms": 30_000 });
+            let path = "/v1/groups/g/messages:fetch";
+            waiting.request("POST", path, body.to_string().as_bytes())
+        });
+        // Keep publishing, because a fetch that starts late waits for the next message.
+        while !reader.is_finished() {
+            fixture.publish("t", json!([{ "partition": partition, "payload": "now" }]));
+            std::thread::sleep(Duration::from_millis(20));
+        }
+        let fetched = reader.join().unwrap().unwrap().json().unwrap();
+        assert_eq!(fetched["messages"][0]["partition"], partition, "{fetched}");
+    }
+}
+
+#[test]
+fn duplicate_publish_is_stored_once_before_and_after_kill() {
+    let mut fixture = Fixture::start();
+    fixture.post("/v1/topics", json!({ "name": "t" }));
+    let mut body = fixture.post("/v1/producers", json!({}));
+    body["messages"] = json!([
+        { "partition": 0, "sequence": 0, "payload": "a" },
+        { "partition": 0, "sequence": 1, "payload": "b" },
+    ]);
+    let path = "/v1/topics/t/messages:publish";
+    let stored = fixture.post(path, body.clone());
+    assert_eq!(stored["messages"][1]["status"], "stored");
+    for kill in [false, true] {
+        if kill {
+            fixture.kill_and_restart();
+        }
+        let duplicate = fixture.post(path, body.clone());
+        assert_eq!(
+            duplicate["messages"][1]["status"], "duplicate",
+            "{duplicate}"
+        );
+        assert_eq!(duplicate["messages"][1]["offset"], 1);
+    }
+    body["messages"] = json!([{ "partition": 0, "sequence": 5, "payload": "gap" }]);
+    let (status, error_type) = fixture.expect_error("POST", path, body.clone());
+    assert_eq!(
+        (status, error_type.as_str()),
+        (409, "out_of_order_sequence_number")
+    );
+    let fetched = fixture.fetch("g", json!({ "topic": "t" }));
+    assert_eq!(payloads(&fetched), ["a", "b"]);
+}
+
+#[test]
+fn members_share_partitions_and_an_old_generation_is_fenced() {
+    let mut fixture = Fixture::start();
+    fixture.post("/v1/topics", json!({ "name": "t", "partitions": 4 }));
+    let join = "/v1/groups/g/members:join";
+    let first = fixture.post(
+        join,
+        json!({ "topics": ["t"], "session_timeout_ms": 30_000 }),
+    );
+    assert_eq!(first["assignment"][0]["partitions"], json!([0, 1, 2, 3]));
+    assert_eq!(first["lease_ms"], 30_000);
+
+    let mut other = Connection::open(&fixture.broker.http_address()).unwrap();
+    let second = std::thread::spawn(move || {
+        other.post(
+            join,
+            &json!({ "topics": ["t"], "session_timeout_ms": 30_000 }),
+        )
+    });
+    let member = |member: &Value| json!({ "member_id": member["member_id"], "generation": member["generation"] });
+    let heartbeat = "/v1/groups/g/members:heartbeat";
+    let rejected = loop {
+        let response = fixture.send("POST", heartbeat, &member(&first));
+        if response.status != 204 {
+            break response.json().unwrap();
+        }
+        std::thread::sleep(Duration::from_millis(20));
+    };
+    assert_eq!(rejected["type"], "rebalance_in_progress");
+    let rejoined =
+        json!({ "topics": ["t"], "session_timeout_ms": 30_000, "member_id": first["member_id"] });
+    let rejoined = fixture.post(join, rejoined);
+    let second = second.join().unwrap().unwrap();
+    assert_eq!(rejoined["generation"], second["generation"]);
+    let mut assigned: Vec<u64> = [&rejoined, &second]
+        .iter()
+        .flat_map(|member| member["assignment"][0]["partitions"].as_array().unwrap())
+        .map(|partition| partition.as_u64().unwrap())
+        .collect();
+    assigned.sort_unstable();
+    assert_eq!(assigned, [0, 1, 2, 3]);
+
+    let fetch = "/v1/groups/g/messages:fetch";
+    let (status, error_type) = fixture.expect_error("POST", fetch, member(&first));
+    assert_eq!((status, error_type.as_str()), (409, "illegal_generation"));
+    let messages: Vec<Value> = (0..4)
+        .map(|partition| json!({ "partition": partition, "payload": "x" }))
+        .collect();
+    fixture.publish("t", json!(messages));
+    let fetched = fixture.fetch("g", member(&rejoined));
+    assert_eq!(fetched["messages"].as_array().unwrap().len(), 2);
+    let mut commit = member(&first);
+    commit["topic"] = json!("t");
+    commit["offsets"] = json!([{ "partition": 0, "offset": 1 }]);
+    let path = "/v1/groups/g/offsets:commit";
+    assert_eq!(
+        fixture.expect_error("POST", path, commit.clone()).1,
+        "illegal_generation"
+    );
+    commit["generation"] = rejoined["generation"].clone();
+    assert_eq!(fixture.commit("g", commit)["failed"], 0);
+
+    let group = fixture.get("/v1/groups/g");
+    assert_eq!(group["state"], "Stable");
+    assert_eq!(group["members"].as_array().unwrap().len(), 2);
+    assert_eq!(group["lag_records"], 3);
+    for leaving in [&rejoined, &second] {
+        fixture.post(
+            "/v1/groups/g/members:leave",
+            json!({ "member_id": leaving["member_id"] }),
+        );
+    }
+    assert_eq!(
+        fixture.expect_error("POST", heartbeat, member(&rejoined)).1,
+        "unknown_member_id"
+    );
+    assert_eq!(
+        fixture.send("DELETE", "/v1/groups/g", &Value::Null).status,
+        204
+    );
+    assert_eq!(
+        fixture
+            .expect_error("DELETE", "/v1/groups/g", Value::Null)
+            .1,
+        "group_id_not_found"
+    );
+}
+
+#[test]
+fn offset_reset_is_atomic_and_commit_past_end_is_rejected() {
+    let mut fixture = Fixture::start();
+    fixture.post("/v1/topics", json!({ "name": "t", "partitions": 2 }));
+    for timestamp_ms in [1_000, 2_000, 3_000] {
+        fixture.publish(
+            "t",
+            json!([{ "partition": 0, "payload": "x", "created_at_ms": timestamp_ms }]),
+        );
+    }
+    let reset = "/v1/groups/g/offsets:reset";
+    let offset_of = |response: &Value| response["offsets"][0]["offset"].as_u64().unwrap();
+    let dry_run = fixture.post(
+        reset,
+        json!({ "topic": "t", "to": "latest", "dry_run": true }),
+    );
+    assert_eq!(offset_of(&dry_run), 3);
+    let by_time = fixture.post(
+        reset,
+        json!({ "topic": "t", "to": { "time_ms": 1_500 }, "partitions": [0] }),
+    );
+    assert_eq!(
+        by_time["offsets"],
+        json!([{ "partition": 0, "previous_offset": null, "offset": 1 }])
+    );
+    let rejected = fixture.send(
+        "POST",
+        reset,
+        &json!({ "topic": "t", "to": { "offset": 2 } }),
+    );
+    let problem = rejected.json().unwrap();
+    assert_eq!(
+        (rejected.status, &problem["type"]),
+        (416, &json!("offset_out_of_range"))
+    );
+    assert_eq!(
+        problem["retained"],
+        json!([{ "topic": "t", "partition": 1, "log_start_offset": 0, "high_watermark": 0 }])
+    );
+    let earliest = fixture.post(
+        reset,
+        json!({ "topic": "t", "to": "earliest", "partitions": [0] }),
+    );
+    assert_eq!(
+        earliest["offsets"][0]["previous_offset"], 1,
+        "the rejected reset must not change any offset"
+    );
+    let path = "/v1/groups/g/offsets:commit";
+    let past_end = json!({ "topic": "t", "offsets": [{ "partition": 0, "offset": 4 }] });
+    assert_eq!(
+        fixture.expect_error("POST", path, past_end),
+        (409, "commit_past_end".to_owned())
+    );
+    let end = fixture.commit("g", json!({ "topic": "t", "offsets": [{ "partition": 0, "offset": 3 }, { "partition": 9, "offset": 0 }] }));
+    assert_eq!(end["failed"], 1);
+    assert_eq!(
+        end["offsets"][1]["error"]["type"],
+        "unknown_topic_or_partition"
+    );
+}
+
+#[test]
+fn topic_list_is_paginated_and_errors_are_problem_details() {
+    let mut fixture = Fixture::start();
+    for name in ["a", "b", "c"] {
+        fixture.post("/v1/topics", json!({ "name": name }));
+    }
+    let page = fixture.get("/v1/topics?page_size=2");
+    let token = page["next_page_token"].as_str().unwrap();
+    let page = fixture.get(&format!("/v1/topics?page_size=2&page_token={token}"));
+    assert_eq!(page["topics"].as_array().unwrap().len(), 1);
+    assert_eq!(page["next_page_token"], Value::Null);
+    for (method, path, body, status, error_type) in [
+        (
+            "POST",
+            "/v1/topics",
+            json!({ "name": "a" }),
+            409,
+            "topic_already_exists",
+        ),
+        (
+            "POST",
+            "/v1/topics",
+            json!({ "name": "a/b" }),
+            400,
+            "invalid_topic",
+        ),
+        (
+            "POST",
+            "/v1/topics",
+            json!({ "name": "d", "partitions": 0 }),
+            400,
+            "invalid_partitions",
+        ),
+        (
+            "POST",
+            "/v1/topics",
+            json!({ "name": "d", "settings": { "x": "y" } }),
+            400,
+            "invalid_config",
+        ),
+        (
+            "POST",
+            "/v1/topics",
+            json!({ "nam": "d" }),
+            400,
+            "invalid_request",
+        ),
+        (
+            "GET",
+            "/v1/topics/none",
+            Value::Null,
+            404,
+            "unknown_topic_or_partition",
+        ),
+        ("GET", "/v1/nothing", Value::Null, 404, "no_such_route"),
+        ("PUT", "/v1/topics", Value::Null, 405, "method_not_allowed"),
+        (
+            "POST",
+            "/v1/topics/none/messages:publish",
+            json!({ "messages": [{ "payload": "" }] }),
+            404,
+            "unknown_topic_or_partition",
+        ),
+        (
+            "POST",
+            "/v1/groups/g/messages:fetch",
+            json!({ "topic": "none" }),
+            404,
+            "unknown_topic_or_partition",
+        ),
+        (
+            "POST",
+            "/v1/groups/g/messages:fetch",
+            json!({}),
+            400,
+            "invalid_request",
+        ),
+    ] {
+        let rejected = fixture.expect_error(method, path, body);
+        assert_eq!(rejected, (status, error_type.to_owned()), "{method} {path}");
+    }
+    assert_eq!(
+        fixture.send("DELETE", "/v1/topics/a", &Value::Null).status,
+        204
+    );
+    assert_eq!(
+        fixture.expect_error("GET", "/v1/topics/a", Value::Null).0,
+        404
+    );
+}
+
+#[test]
+fn oversized_message_is_rejected_and_others_are_stored() {
+    let mut fixture = Fixture::start();
+    fixture.post("/v1/topics", json!({ "name": "t" }));
+    let large = "x".repeat(256 << 10);
+    let response = fixture.publish(
+        "t",
+        json!([{ "payload": "a" }, { "payload": large }, { "payload": "b" }]),
+    );
+    assert_eq!(response["failed"], 1);
+    assert_eq!(response["messages"][1]["status"], "rejected");
+    assert_eq!(
+        response["messages"][1]["error"]["type"],
+        "message_too_large"
+    );
+    assert_eq!(response["messages"][2]["offset"], 1);
+}
+
+#[test]
+fn malformed_requests_get_errors_without_affecting_other_clients() {
+    let mut fixture = Fixture::start();
+    fixture.post("/v1/topics", json!({ "name": "t" }));
+    for garbage in [
+        &b"\x16\x03\x01\x02\x00\x01\x00\x01\xfc\x03\x03"[..],
+        b"GET\r\n\r\n",
+        b"GET / HTTP/9.9\r\n\r\n",
+        b"POST /v1/topics HTTP/1.1\r\nhost: x\r\ncontent-length: -1\r\n\r\n",
+        b"POST /v1/topics HTTP/1.1\r\nhost: x\r\ncontent-length: 1\r\ncontent-length: 2\r\n\r\n{}",
+        b"POST /v1/topics HTTP/1.1\r\nhost: x\r\ntransfer-encoding: chunked\r\n\r\nzz\r\n",
+    ] {
+        assert_eq!(
+            fixture.raw_status(garbage),
+            400,
+            "{:?}",
+            String::from_utf8_lossy(garbage)
+        );
+    }
+    let head = |lines: &str| {
+        format!("POST /v1/topics/t/messages:publish HTTP/1.1\r\nhost: x\r\n{lines}\r\n")
+    };
+    let many_headers = "a: b\r\n".repeat(101);
+    assert_eq!(fixture.raw_status(head(&many_headers).as_bytes()), 431);
+    let long_header = format!("a: {}\r\n", "b".repeat(100 << 10));
+    assert_eq!(fixture.raw_status(head(&long_header).as_bytes()), 431);
+    let long_path = format!(
+        "GET /v1/topics/{} HTTP/1.1\r\nhost: x\r\n\r\n",
+        "a".repeat(5_000)
+    );
+    assert_eq!(fixture.raw_status(long_path.as_bytes()), 414);
+    let oversized = head("content-length: 999999999\r\n");
+    assert_eq!(fixture.raw_status(oversized.as_bytes()), 413);
+    // A chunked body has no declared length, so the broker stops reading once it exceeds the limit.
+    let mut chunked =
+        b"POST /v1/topics HTTP/1.1\r\nhost: x\r\ntransfer-encoding: chunked\r\n\r\n".to_vec();
+    for _ in 0..5 {
+        chunked.extend_from_slice(b"100000\r\n");
+        chunked.resize(chunked.len() + (1 << 20), b' ');
+        chunked.extend_from_slice(b"\r\n");
+    }
+    assert_eq!(fixture.raw_status(&chunked), 413);
+    let wrong_type = head("content-type: text/html\r\ncontent-length: 2\r\n") + "{}";
+    assert_eq!(fixture.raw_status(wrong_type.as_bytes()), 415);
+    assert_eq!(fixture.get("/health/live"), json!({ "status": "ok" }));
+}
+
+#[test]
+fn request_id_is_echoed_and_pipelined_responses_are_ordered() {
+    let fixture = Fixture::start();
+    let response =
+        fixture.send_raw(b"GET /health/live HTTP/1.1\r\nhost: x\r\nx-request-id: mine-1\r\n\r\n");
+    assert!(
+        response
+            .to_ascii_lowercase()
+            .contains("x-request-id: mine-1\r\n"),
+        "{response}"
+    );
+    let mut stream = TcpStream::connect(fixture.broker.http_address()).unwrap();
+    stream
+        .write_all(
+            b"GET /health/live HTTP/1.1\r\nhost: x\r\nx-request-id: 1\r\n\r\n\
+              HEAD /v1/topics HTTP/1.1\r\nhost: x\r\nx-request-id: 2\r\n\r\n\
+              GET /v1/none HTTP/1.1\r\nhost: x\r\nx-request-id: 3\r\nconnection: close\r\n\r\n",
+        )
+        .unwrap();
+    let mut responses = String::new();
+    stream.read_to_string(&mut responses).unwrap();
+    let position_of = |id: u32| responses.find(&format!("x-request-id: {id}\r\n")).unwrap();
+    assert!(
+        position_of(1) < position_of(2) && position_of(2) < position_of(3),
+        "{responses}"
+    );
+    assert_eq!(responses.matches("HTTP/1.1 200 OK").count(), 2);
+    assert_eq!(responses.matches("HTTP/1.1 404 Not Found").count(), 1);
+}
+
+#[test]
+fn graceful_shutdown_closes_idle_connections_and_sends_connection_close() {
+    let mut fixture = Fixture::start();
+    fixture.post("/v1/topics", json!({ "name": "t" }));
+    let connect = || {
+        let stream = TcpStream::connect(fixture.broker.http_address()).unwrap();
+        stream
+            .set_read_timeout(Some(Duration::from_secs(30)))
+            .unwrap();
+        stream
+    };
+    let mut idle = connect();
+    idle.write_all(b"GET /health/live HTTP/1.1\r\nhost: x\r\n\r\n")
+        .unwrap();
+    let mut buffer = [0; 4096];
+    let count = idle.read(&mut buffer).unwrap();
+    let live = String::from_utf8_lossy(&buffer[..count]).to_ascii_lowercase();
+    assert!(!live.contains("connection: close"), "{live}");
+    let mut silent = connect();
+    let mut waiting = connect();
+    let body = r#"{"topic":"t","max_messages":1,"max_wait_ms":30000}"#;
+    let head = "POST /v1/groups/g/messages:fetch HTTP/1.1\r\nhost: x\r\n\
+                content-type: application/json";
+    let request = format!("{head}\r\ncontent-length: {}\r\n\r\n{body}", body.len());
+    waiting.write_all(request.as_bytes()).unwrap();
+    // Long enough for the fetch to start waiting, and far below its `max_wait_ms`.
+    std::thread::sleep(Duration::from_millis(500));
+    assert!(fixture.broker.stop().unwrap().success());
+    assert_eq!(idle.read(&mut buffer).unwrap(), 0);
+    assert_eq!(silent.read(&mut buffer).unwrap(), 0);
+    let mut last = String::new();
+    waiting.read_to_string(&mut last).unwrap();
+    assert!(last.starts_with("HTTP/1.1 "), "{last:?}");
+    assert!(
+        last.to_ascii_lowercase()
+            .contains("\r\nconnection: close\r\n"),
+        "{last}"
+    );
+}
+
+#[test]
+fn metrics_count_publishes_and_errors() {
+    let mut fixture = Fixture::start();
+    fixture.post("/v1/topics", json!({ "name": "t" }));
+    fixture.publish("t", json!([{ "payload": "a" }, { "payload": "b" }]));
+    fixture.send("GET", "/v1/nothing", &Value::Null);
+    assert_eq!(fixture.raw_status(b"GET\r\n\r\n"), 400);
+    let response = fixture.send("GET", "/metrics", &Value::Null);
+    let text = String::from_utf8(response.body).unwrap();
+    assert!(text.ends_with("# EOF\n"));
+    assert!(
+        text.contains("corelog_partition_high_watermark{topic=\"t\",partition=\"0\"} 2\n"),
+        "{text}"
+    );
+    let records: u64 = text
+        .lines()
+        .filter(|line| line.starts_with("corelog_published_records_total{"))
+        .filter_map(|line| line.rsplit(' ').next()?.parse::<u64>().ok())
+        .sum();
+    assert!(records >= 2, "{text}");
+    let has_sample = |labels: &str| text.lines().any(|line| line.contains(labels));
+    assert!(has_sample("route=\"publish\",status=\"2xx\"} 1"), "{text}");
+    assert!(has_sample("route=\"none\",status=\"4xx\"} 1"), "{text}");
+    assert!(
+        has_sample("protocol=\"http\",reason=\"malformed_header\"} 1"),
+        "{text}"
+    );
+}

@@ -1,0 +1,29 @@
+//! Tests that run the `corelog` binary.
+//!
+//! A test is `#[ignore]`d only if it needs root or third-party software. `./test` runs those too.
+#![allow(clippy::unwrap_used, clippy::panic)]
+
+#[path = "../../client/tests/runtimes/mod.rs"]
+mod runtimes;
+
+mod broker_harness;
+mod calibration;
+mod cli;
+mod container;
+mod crashes;
+mod directories;
+mod end_to_end;
+mod faults;
+mod health;
+mod http;
+mod kafka;
+mod kafka_tools;
+mod native_client;
+mod openapi;
+mod packaging;
+mod planning;
+mod power_cut;
+mod real_clients;
+mod scenarios;
+mod zone_faults;
+mod zones;

@@ -1,0 +1,34 @@
+//! Runs the client's examples and checks their output.
+
+use std::process::Command;
+
+use corelog_client::tokio::Tokio;
+use corelog_tests::broker::binary;
+
+use crate::runtimes::on_tokio;
+
+#[test]
+fn every_example_runs_against_a_fresh_broker() {
+    let broker = crate::native_client::start_broker();
+    on_tokio(crate::native_client::create_topic::<Tokio>(&broker));
+    let examples = binary().unwrap().with_file_name("examples");
+    for (name, expected) in [
+        ("topics", "partition 1: offsets 0 to 0"),
+        ("publish", "at offset Some(0), durability: one-disk"),
+        ("publish_many", "10000 records are stored"),
+        ("thread_per_core", "core 0: read "),
+        ("consume", " records"),
+        ("consume_in_group", " records for billing"),
+        ("consume_in_group", "0 records for billing"),
+        ("replay", " records of partition 0 were read again"),
+    ] {
+        let output = Command::new(examples.join(name))
+            .env("CORELOG_BOOTSTRAP", broker.kafka_address())
+            .output()
+            .unwrap();
+        let stdout = String::from_utf8_lossy(&output.stdout);
+        let stderr = String::from_utf8_lossy(&output.stderr);
+        assert!(output.status.success(), "{name}: {stderr}");
+        assert!(stdout.contains(expected), "{name}: {stdout}");
+    }
+}
