@@ -27,7 +27,7 @@ use corelog_engine::metadata::{
     DEFAULT_TENANT, Image, LeaderAssigned, Leadership, MetadataRecord, PartitionAssignment,
     Partitioner, ReplicaAssignment, TopicCreated, TopicSettings,
 };
-use corelog_engine::replication::ReplicaReport;
+use corelog_engine::partition::protocol::ReplicaReport;
 use corelog_engine::request::{Publish, Request, RequestId, Response};
 use corelog_engine::time::{Monotonic, Now, Wall};
 

@@ -6,7 +6,7 @@ use crate::disk::{DiskLevel, DiskRequest, DiskResult, OperationId};
 use crate::group::RebalanceEvent;
 use crate::ids::{BrokerId, CoreIndex, LogId, Offset, PartitionId};
 use crate::metadata::MetadataRecord;
-use crate::replication::{ControlRequest, PeerMessage, ReplicaReport};
+use crate::partition::protocol::{ControlRequest, PeerMessage, ReplicaReport};
 use crate::request::{Request, RequestId, RequestResult};
 use crate::time::Wall;
 

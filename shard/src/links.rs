@@ -19,7 +19,7 @@ use corelog_control::handshake::{self, Caller, ConnectionKind, HandshakeError, S
 use corelog_engine::effect::Event;
 use corelog_engine::ids::{BrokerId, ClusterId, CoreIndex, IncarnationId};
 use corelog_engine::limits::BATCH_BYTES_MAX;
-use corelog_engine::replication::{PeerBody, PeerMessage};
+use corelog_engine::partition::protocol::{PeerBody, PeerMessage};
 use corelog_net::peer::replication::{self, LENGTH_BYTES};
 use corelog_runtime::channel::{Receiver, Sender, bounded};
 use corelog_runtime::dns::resolve;

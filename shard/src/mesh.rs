@@ -12,7 +12,7 @@ use corelog_engine::health::{BrokerHealth, ClusterView};
 use corelog_engine::ids::{BrokerId, IncarnationId, LogId, PartitionId, Producer, TopicId};
 use corelog_engine::metadata::decisions::{TopicChange, TopicPlan, TopicRequest};
 use corelog_engine::metadata::{DetailedRejection, MetadataRecord, TopicTag};
-use corelog_engine::replication::{ControlRequest, PeerMessage, ReplicaReport};
+use corelog_engine::partition::protocol::{ControlRequest, PeerMessage, ReplicaReport};
 use corelog_engine::request::{PartitionDescription, Request, RequestId, RequestResult};
 use corelog_engine::time::Wall;
 use corelog_runtime::Accepted;

@@ -10,7 +10,7 @@ use crate::metadata::decisions::{BrokerLoads, RandomId};
 use crate::metadata::{
     ElectionStarted, LeaderAssigned, MetadataRecord, Partition, ReplicaAssignment,
 };
-use crate::replication::ControlRequest;
+use crate::partition::protocol::ControlRequest;
 
 /// Keeps an entry of the metadata log within a few hundred kilobytes.
 pub(super) const PARTITIONS_PER_RECORD_MAX: usize = 4_000;

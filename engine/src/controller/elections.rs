@@ -18,7 +18,7 @@ use super::view::View;
 use super::work_queue::Requeue;
 use crate::ids::{LeaderEpoch, LogId, Offset, PartitionId};
 use crate::metadata::{ElectionStarted, LeaderAssigned, Partition, Replica};
-use crate::replication::mutations::{Rule, holds};
+use crate::partition::protocol::mutations::{Rule, holds};
 
 /// Number of consecutive elections before the backoff applies.
 const ATTEMPTS_WITHOUT_BACKOFF: u32 = 3;

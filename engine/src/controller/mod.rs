@@ -55,7 +55,7 @@ use self::work_queue::{Requeue, WorkQueue};
 use crate::ids::{BrokerId, CoreIndex, IncarnationId, LogId, Offset, PartitionId, TopicId};
 use crate::metadata::decisions::RandomId;
 use crate::metadata::{Applied, DetailedRejection, Image, MetadataRecord};
-use crate::replication::{ControlRequest, ReplicaReport};
+use crate::partition::protocol::{ControlRequest, ReplicaReport};
 use crate::time::{Monotonic, Now};
 
 /// An input to [`Controller::step`].

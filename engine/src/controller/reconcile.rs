@@ -22,8 +22,8 @@ use super::view::View;
 use super::work_queue::Requeue;
 use crate::ids::{BrokerId, IncarnationId, LeaderEpoch, LogId, PartitionId};
 use crate::metadata::{Leadership, MetadataRecord, Partition, Replica, VoterSet, commit_quorum};
-use crate::replication::mutations::{Rule, holds};
-use crate::replication::{ControlRequest, Promised, ReplicaReport};
+use crate::partition::protocol::mutations::{Rule, holds};
+use crate::partition::protocol::{ControlRequest, Promised, ReplicaReport};
 use crate::time::Monotonic;
 
 /// How long elections avoid a stuck leader, meaning one that could not commit.

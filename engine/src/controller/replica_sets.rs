@@ -26,7 +26,7 @@ use crate::ids::{BrokerId, LeaderEpoch, LogId, PartitionId};
 use crate::metadata::{
     ElectionStarted, MetadataRecord, Partition, Replica, VoterSet, commit_quorum,
 };
-use crate::replication::mutations::{Rule, holds};
+use crate::partition::protocol::mutations::{Rule, holds};
 
 impl PartitionReconciler {
     /// The voters of the next epoch.

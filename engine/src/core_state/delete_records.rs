@@ -14,8 +14,8 @@ use crate::effect::Effects;
 use crate::ids::{LogId, Offset, PartitionId};
 use crate::limits::{DELETION_WAIT_MS, DELETIONS_WAITING_MAX};
 use crate::log::LogPhase;
+use crate::partition::queue;
 use crate::rejection::Rejection;
-use crate::replica::queue;
 use crate::request::{RequestId, Response};
 use crate::time::{Monotonic, Now};
 

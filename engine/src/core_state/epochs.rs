@@ -7,8 +7,8 @@
 use super::CoreState;
 use crate::effect::Effects;
 use crate::ids::{LeaderEpoch, Offset};
+use crate::partition::Replica;
 use crate::rejection::Rejection;
-use crate::replica::Replica;
 use crate::request::{EpochEnd, FindEpochEnd, RequestId, Response};
 
 impl CoreState {

@@ -11,8 +11,8 @@ use crate::effect::Effects;
 use crate::ids::{Offset, PartitionId};
 use crate::limits::{DISK_READ_BYTES_MAX, FETCH_BYTES_MAX};
 use crate::log::{BatchChunks, LogError, ReadId, ReadStatus};
+use crate::partition::{Replica, queue, rejection_of};
 use crate::rejection::Rejection;
-use crate::replica::{Replica, queue, rejection_of};
 use crate::request::{
     EpochEnd, Fetch, FetchPartition, FetchRejection, Fetched, FetchedPartition, RequestId, Response,
 };

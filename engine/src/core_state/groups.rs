@@ -14,8 +14,8 @@ use crate::group::{AppendToken, Coordinator, GroupEffect, GroupEffects, GroupLoa
 use crate::ids::{Offset, PartitionId, TopicId};
 use crate::limits::{BATCH_BYTES_MAX, BATCH_DECOMPRESSED_BYTES_MAX, SCAN_READ_BYTES};
 use crate::log::{BatchChunks, LogError, LogPhase, ReadStatus};
+use crate::partition::{Waiter, queue};
 use crate::rejection::Rejection;
-use crate::replica::{Waiter, queue};
 use crate::request::{GroupRequest, RequestId, Response};
 use crate::time::{Monotonic, Now};
 

@@ -6,8 +6,8 @@
 use super::CoreState;
 use crate::health::BrokerHealth;
 use crate::ids::PartitionId;
+use crate::partition::protocol::ControlRequest;
 use crate::rejection::Rejection;
-use crate::replication::ControlRequest;
 use crate::time::{Monotonic, Now};
 
 impl CoreState {

@@ -10,8 +10,8 @@ use crate::ids::{Offset, PartitionId, TopicId};
 use crate::limits::CONCURRENT_RECOVERIES_MAX;
 use crate::log::{LogError, LogPhase, LogProgress, Recovered};
 use crate::metadata::{Applied, MetadataRecord, OFFSETS_TOPIC, Topic};
+use crate::partition::{Replica, queue, rejection_of};
 use crate::rejection::Rejection;
-use crate::replica::{Replica, queue, rejection_of};
 use crate::time::Now;
 
 impl CoreState {

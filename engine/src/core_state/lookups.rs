@@ -5,8 +5,8 @@ use crate::effect::Effects;
 use crate::ids::{LeaderEpoch, PartitionId};
 use crate::limits::{CONCURRENT_LOOKUPS_MAX, LOOKUPS_WAITING_MAX};
 use crate::log::{FoundRecord, LogError, ReadStatus, TimeQuery};
+use crate::partition::{Replica, queue, rejection_of};
 use crate::rejection::Rejection;
-use crate::replica::{Replica, queue, rejection_of};
 use crate::request::{FindOffset, FoundOffset, OffsetQuery, RequestId, RequestResult, Response};
 
 impl CoreState {

@@ -10,9 +10,9 @@ use crate::effect::{Effect, Effects};
 use crate::ids::{IncarnationId, LogId, Offset, PartitionId};
 use crate::log::{LogError, LogPhase};
 use crate::metadata::MetadataRecord;
+use crate::partition::protocol::ReplicaReport;
+use crate::partition::{Replica, queue};
 use crate::rejection::Rejection;
-use crate::replica::{Replica, queue};
-use crate::replication::ReplicaReport;
 use crate::time::Now;
 
 impl CoreState {

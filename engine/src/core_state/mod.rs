@@ -56,10 +56,10 @@ use crate::ids::{BrokerId, CoreIndex, IncarnationId, LogId, Offset, PartitionId}
 use crate::limits::{FETCHES_WAITING_PER_CORE_MAX, REJECTED_BATCHES_PER_CORE_MAX};
 use crate::log::{LogSettings, OperationIds, PreallocationBudget, PreallocationSettings, ReadId};
 use crate::metadata::Image;
+use crate::partition::protocol::ReplicationSettings;
+use crate::partition::{Replica, queue};
 use crate::producer::{ProducerBudget, ProducerLimits, RejectedBatches};
 use crate::rejection::Rejection;
-use crate::replica::{Replica, queue};
-use crate::replication::ReplicationSettings;
 use crate::request::{FindOffset, Request, RequestId, RequestResult};
 use crate::time::{Monotonic, Now, Wall};
 

@@ -8,9 +8,9 @@ use crate::batch_validation::VerifiedBatches;
 use crate::effect::Effects;
 use crate::ids::PartitionId;
 use crate::limits::PRODUCERS_PER_PARTITION_MAX;
+use crate::partition::{AppendOutcome, PendingPublish, Replica, Waiter, queue};
 use crate::producer::BatchStart;
 use crate::rejection::Rejection;
-use crate::replica::{AppendOutcome, PendingPublish, Replica, Waiter, queue};
 use crate::request::{Publish, RequestId, Response};
 use crate::time::{Monotonic, Now};
 

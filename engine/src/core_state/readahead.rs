@@ -21,7 +21,7 @@ use crate::effect::Effects;
 use crate::ids::{Offset, PartitionId};
 use crate::limits::READAHEAD_RANGES_MAX;
 use crate::log::{BatchChunks, LogError, ReadId, ReadStatus};
-use crate::replica::queue;
+use crate::partition::queue;
 use crate::request::RequestId;
 use crate::time::{Monotonic, Now};
 

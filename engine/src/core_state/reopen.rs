@@ -15,8 +15,8 @@ use super::CoreState;
 use crate::effect::Effects;
 use crate::ids::{LogId, PartitionId};
 use crate::log::{LogError, LogPhase};
+use crate::partition::{LeadershipEpochs, Replica};
 use crate::rejection::Rejection;
-use crate::replica::{LeadershipEpochs, Replica};
 use crate::time::{Monotonic, Now};
 
 /// Initial delay before reopening a log, in milliseconds. It doubles with each consecutive failure.

@@ -15,8 +15,8 @@ use crate::effect::{Effect, Effects, Report};
 use crate::ids::{LogId, Offset, PartitionId};
 use crate::limits::CONCURRENT_CATCH_UP_READS_MAX;
 use crate::log::{BatchChunks, LogError, ReadStatus};
-use crate::replica::queue;
-use crate::replication::PeerBody;
+use crate::partition::protocol::PeerBody;
+use crate::partition::queue;
 use crate::time::Now;
 
 /// A disk read that serves another replica's repair request.

@@ -14,10 +14,10 @@ use crate::ids::{LeaderEpoch, LogId, Offset, PartitionId};
 use crate::limits::CONCURRENT_CATCH_UP_READS_MAX;
 use crate::log::{BatchChunks, LogError, LogPhase, ReadStatus};
 use crate::metadata::Leadership;
-use crate::replica::{Outgoing, Role, queue};
-use crate::replication::mutations::{Rule, holds};
-use crate::replication::validation::{LeaderMessage, MalformedMessage};
-use crate::replication::{PeerBody, PeerMessage, ReplicaReport};
+use crate::partition::protocol::mutations::{Rule, holds};
+use crate::partition::protocol::validation::{LeaderMessage, MalformedMessage};
+use crate::partition::protocol::{PeerBody, PeerMessage, ReplicaReport};
+use crate::partition::{Outgoing, Role, queue};
 use crate::time::Now;
 
 /// A disk read for a lagging follower.

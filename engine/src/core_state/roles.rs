@@ -8,9 +8,9 @@ use crate::effect::Effects;
 use crate::ids::{LeaderEpoch, LogId, PartitionId};
 use crate::log::LogPhase;
 use crate::metadata::Leadership;
+use crate::partition::protocol::mutations::{Rule, holds};
+use crate::partition::{MetadataEpochs, queue};
 use crate::rejection::Rejection;
-use crate::replica::{MetadataEpochs, queue};
-use crate::replication::mutations::{Rule, holds};
 use crate::time::Now;
 
 /// The role that the metadata assigns to a replica.

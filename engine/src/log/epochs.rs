@@ -10,8 +10,8 @@ use super::appender::SegmentAppender;
 use super::operations::DiskQueue;
 use super::progress::LogPhase;
 use crate::ids::{LeaderEpoch, Offset};
-use crate::replication::EpochStart;
-use crate::replication::mutations::{Rule, holds};
+use crate::partition::protocol::EpochStart;
+use crate::partition::protocol::mutations::{Rule, holds};
 
 impl Log {
     /// The in-memory epoch history, oldest first.

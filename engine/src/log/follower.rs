@@ -14,8 +14,8 @@ use super::Log;
 use super::operations::DiskQueue;
 use super::progress::LogPhase;
 use crate::ids::LeaderEpoch;
-use crate::replication::EpochStart;
-use crate::replication::mutations::{Rule, holds};
+use crate::partition::protocol::EpochStart;
+use crate::partition::protocol::mutations::{Rule, holds};
 use crate::time::Now;
 
 impl Log {

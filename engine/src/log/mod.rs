@@ -75,7 +75,7 @@ use alloc::vec::Vec;
 
 use crate::disk::{DiskRequest, FileId, LogFile, OperationId};
 use crate::ids::{IncarnationId, LeaderEpoch, LogId, Offset, PartitionId};
-use crate::replication::LogStart;
+use crate::partition::protocol::LogStart;
 use crate::time::Now;
 
 use appender::SegmentAppender;

@@ -26,7 +26,7 @@ use super::state_writer::StateWriter;
 use super::task::{PlannedRequest, Task};
 use crate::disk::{DiskRequest, LogFile};
 use crate::ids::{IncarnationId, LeaderEpoch, Offset, Position};
-use crate::replication::mutations::{Rule, holds};
+use crate::partition::protocol::mutations::{Rule, holds};
 use crate::time::Now;
 
 /// A recovery in progress.

@@ -25,7 +25,7 @@ use super::task::{PlannedRequest, Task};
 use crate::disk::{DiskRequest, LogFile};
 use crate::ids::Offset;
 use crate::limits::EXTEND_BYTES_MIN;
-use crate::replication::{EpochStart, LogStart};
+use crate::partition::protocol::{EpochStart, LogStart};
 
 /// A reset in progress.
 #[derive(Debug)]

@@ -18,7 +18,7 @@ use bytes::{Buf, BufMut};
 use super::frame::{self, FRAME_HEADER_BYTES, Format, FrameError};
 use crate::ids::{IncarnationId, LeaderEpoch, LogId, Offset, PartitionId, PartitionIndex, TopicId};
 use crate::limits::{BLOCK_BYTES, HISTORY_ENTRIES_MAX};
-use crate::replication::{EpochStart, LogStart};
+use crate::partition::protocol::{EpochStart, LogStart};
 
 /// Size of one slot.
 pub(super) const SLOT_BYTES: usize = 4 * BLOCK_BYTES;

@@ -10,7 +10,7 @@ use alloc::vec::Vec;
 
 use super::state::{DurableState, SLOT_BYTES};
 use crate::ids::{IncarnationId, LeaderEpoch, Offset};
-use crate::replication::{EpochStart, LogStart};
+use crate::partition::protocol::{EpochStart, LogStart};
 
 /// The state fields whose durable values the log tracks.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

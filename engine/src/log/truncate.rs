@@ -24,7 +24,7 @@ use super::state::Checkpoint;
 use super::task::{PlannedRequest, Task};
 use crate::disk::{DiskRequest, LogFile};
 use crate::ids::Offset;
-use crate::replication::mutations::{Rule, holds};
+use crate::partition::protocol::mutations::{Rule, holds};
 
 /// A truncation in progress.
 #[derive(Debug)]

@@ -24,7 +24,7 @@ use super::record::ReplicaAssignment;
 use super::votes::{Leadership, VoterSet, Votes};
 use super::{PRODUCER_EPOCHS_MAX, REPLICAS_MAX, REPLICAS_TOTAL_MAX};
 use crate::ids::{BrokerId, LeaderEpoch, LogId, PartitionId, Producer};
-use crate::replication::mutations::{Rule, holds};
+use crate::partition::protocol::mutations::{Rule, holds};
 
 impl Image {
     pub(super) fn start_elections(&mut self, elections: &[ElectionStarted]) -> Applied {

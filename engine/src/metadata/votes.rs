@@ -14,7 +14,7 @@
 use super::image::{Partition, Replica};
 use super::{Broker, Image};
 use crate::ids::{BrokerId, IncarnationId, LogId};
-use crate::replication::mutations::{Rule, holds};
+use crate::partition::protocol::mutations::{Rule, holds};
 
 /// A replica's membership in the voter sets. A replica in no set is a learner.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]

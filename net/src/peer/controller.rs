@@ -4,7 +4,7 @@ use corelog_engine::controller::AdminCommand;
 use corelog_engine::disk::DiskLevel;
 use corelog_engine::health::{BrokerHealth, DegradedPartition};
 use corelog_engine::ids::{BrokerId, CoreIndex, IncarnationId, LogId, PartitionId};
-use corelog_engine::replication::{ControlRequest, Promised, ReplicaReport};
+use corelog_engine::partition::protocol::{ControlRequest, Promised, ReplicaReport};
 use corelog_engine::time::Wall;
 use rkyv::rancor::Error;
 use rkyv::{Archive, Deserialize, Serialize};

@@ -6,7 +6,7 @@
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use corelog_engine::limits::{BATCH_BYTES_MAX, HISTORY_ENTRIES_MAX};
-use corelog_engine::replication::{
+use corelog_engine::partition::protocol::{
     Acknowledge, Append, Diverge, EpochStart, PeerBody, PeerMessage, Preceding, Reset,
 };
 use corelog_engine::time::Monotonic;

@@ -4,7 +4,7 @@ use corelog_engine::controller::Controller;
 use corelog_engine::core_state::CoreState;
 use corelog_engine::disk::OperationId;
 use corelog_engine::ids::{BrokerId, IncarnationId, LogId, PartitionId};
-use corelog_engine::replica::Replica;
+use corelog_engine::partition::Replica;
 use corelog_engine::time::{Monotonic, Now, Wall};
 
 use super::world::SimEvent;

@@ -6,7 +6,7 @@
 use corelog_engine::controller::{Controller, ControllerEffect, ControllerEvent};
 use corelog_engine::ids::{BrokerId, IncarnationId, LogId, PartitionId};
 use corelog_engine::metadata::MetadataRecord;
-use corelog_engine::replication::ReplicaReport;
+use corelog_engine::partition::protocol::ReplicaReport;
 use corelog_engine::time::Monotonic;
 
 use super::broker::{Component, ControllerDriver, Listener};

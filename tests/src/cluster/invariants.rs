@@ -16,8 +16,8 @@ use std::collections::BTreeMap;
 
 use corelog_engine::ids::{BrokerId, IncarnationId, LeaderEpoch, LogId, Offset, PartitionId};
 use corelog_engine::log::LogPhase;
-use corelog_engine::replica::Replica;
-use corelog_engine::replication::{EpochStart, PeerBody, PeerMessage, ReplicaReport};
+use corelog_engine::partition::Replica;
+use corelog_engine::partition::protocol::{EpochStart, PeerBody, PeerMessage, ReplicaReport};
 
 use super::log_inspection::{self, StoredBatch};
 use super::requests::PendingRequest;

@@ -5,7 +5,7 @@ use bytes::Bytes;
 use corelog_batch::BatchHeader;
 use corelog_engine::disk::LogFile;
 use corelog_engine::ids::{Offset, PartitionId};
-use corelog_engine::replica::Replica;
+use corelog_engine::partition::Replica;
 
 use crate::sim::disk::Disk;
 

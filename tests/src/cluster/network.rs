@@ -5,7 +5,7 @@
 use std::collections::BTreeSet;
 
 use corelog_engine::ids::{BrokerId, CoreIndex, IncarnationId, LogId, PartitionId};
-use corelog_engine::replication::{ControlRequest, PeerMessage, ReplicaReport};
+use corelog_engine::partition::protocol::{ControlRequest, PeerMessage, ReplicaReport};
 use corelog_engine::time::Wall;
 
 use crate::sim::rng::Rng;

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use corelog_engine::ids::BrokerId;
-use corelog_engine::replication::{PeerBody, Preceding};
+use corelog_engine::partition::protocol::{PeerBody, Preceding};
 
 use super::broker::Component;
 use super::network::Payload;

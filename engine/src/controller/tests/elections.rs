@@ -8,7 +8,7 @@ use super::world::{Faults, World};
 use crate::controller::ControllerSettings;
 use crate::ids::{BrokerId, IncarnationId, LeaderEpoch, LogId, Offset, PartitionId};
 use crate::metadata::{ElectionStarted, Leadership, MetadataRecord, VoterSet};
-use crate::replication::{Promised, ReplicaReport};
+use crate::partition::protocol::{Promised, ReplicaReport};
 
 fn is_election(record: &MetadataRecord) -> bool {
     matches!(record, MetadataRecord::ElectionsStarted(_))

@@ -7,7 +7,7 @@ use alloc::vec::Vec;
 use super::world::{Message, World};
 use crate::ids::{BrokerId, IncarnationId, LeaderEpoch, LogId, Offset, PartitionId};
 use crate::metadata::{Leadership, MetadataRecord, VoterSet, commit_quorum};
-use crate::replication::{ControlRequest, Promised, ReplicaReport};
+use crate::partition::protocol::{ControlRequest, Promised, ReplicaReport};
 
 /// A leader reports that it is stuck after this long without a commit.
 const COMMIT_TIMEOUT_MS: u64 = 2_000;

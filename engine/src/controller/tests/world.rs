@@ -19,7 +19,7 @@ use crate::metadata::{
     Applied, DEFAULT_TENANT, DetailedRejection, Image, Leadership, MetadataRecord, Partition,
     VoterSet,
 };
-use crate::replication::{ControlRequest, ReplicaReport};
+use crate::partition::protocol::{ControlRequest, ReplicaReport};
 use crate::time::{Monotonic, Now, Wall};
 
 /// Interval between broker heartbeats.

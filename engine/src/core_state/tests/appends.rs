@@ -9,7 +9,7 @@ use super::harness::ORDERS;
 use crate::effect::Event;
 use crate::ids::{LeaderEpoch, LogId, Offset};
 use crate::log::tests::rng::Rng;
-use crate::replication::{
+use crate::partition::protocol::{
     Acknowledge, Append, Diverge, EpochStart, PeerBody, PeerMessage, Preceding, Reset,
 };
 use crate::time::Monotonic;

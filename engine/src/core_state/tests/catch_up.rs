@@ -6,8 +6,8 @@ use crate::disk::{DiskError, DiskRequest};
 use crate::ids::{BrokerId, CoreIndex, LogId, Offset};
 use crate::log::LogPhase;
 use crate::metadata::{MetadataRecord, ReplicaAssignment, TopicSettings};
-use crate::replica::Role;
-use crate::replication::{PeerBody, ReplicaReport};
+use crate::partition::Role;
+use crate::partition::protocol::{PeerBody, ReplicaReport};
 use crate::request::Response;
 
 fn add_replica(cluster: &mut Cluster, broker: u32, log_id: LogId) {

@@ -22,8 +22,8 @@ use crate::metadata::{
     OFFSETS_TOPIC, PartitionAssignment, Partitioner, ReplicaAssignment, TopicCreated,
     TopicSettings, VoterSet, fence_quorum,
 };
-use crate::replica::Replica;
-use crate::replication::{PeerMessage, Promised, ReplicaReport};
+use crate::partition::Replica;
+use crate::partition::protocol::{PeerMessage, Promised, ReplicaReport};
 use crate::request::{RequestId, RequestResult};
 use crate::time::{Monotonic, Now, Wall};
 

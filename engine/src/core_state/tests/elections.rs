@@ -5,9 +5,9 @@ use super::harness::ORDERS;
 use crate::effect::Event;
 use crate::ids::{IncarnationId, LeaderEpoch, Offset};
 use crate::metadata::{LeaderAssigned, MetadataRecord};
+use crate::partition::Role;
+use crate::partition::protocol::{Promised, ReplicaReport};
 use crate::rejection::Rejection;
-use crate::replica::Role;
-use crate::replication::{Promised, ReplicaReport};
 
 fn promise_of(cluster: &Cluster, broker: u32) -> Option<Promised> {
     let promises = cluster.promises(orders());

@@ -8,9 +8,9 @@ use super::harness::{OFFSETS, ORDERS, partition};
 use crate::disk::DiskLevel;
 use crate::effect::Event;
 use crate::ids::{BrokerId, LeaderEpoch, Offset};
+use crate::partition::Role;
+use crate::partition::protocol::{ControlRequest, ReplicaReport};
 use crate::rejection::Rejection;
-use crate::replica::Role;
-use crate::replication::{ControlRequest, ReplicaReport};
 use crate::request::{
     Commit, FetchRejection, Fetched, GroupAction, GroupRequest, GroupResponse, OffsetFetch,
     OffsetToCommit, Request, Response,

@@ -11,8 +11,8 @@ use super::harness::ORDERS;
 use crate::batch_validation::VerifiedBatches;
 use crate::ids::{BrokerId, LogId, Offset};
 use crate::log::tests::rng::Rng;
+use crate::partition::Role;
 use crate::rejection::Rejection;
-use crate::replica::Role;
 use crate::request::{Publish, Request, RequestId, Response};
 use crate::time::Monotonic;
 
@@ -358,7 +358,7 @@ fn acknowledged_and_consumed_records_survive_random_faults() {
 #[test]
 #[ignore = "breaks the rules of all tests beside it"]
 fn each_broken_rule_is_detected() {
-    use crate::replication::mutations::{Rule, break_rule};
+    use crate::partition::protocol::mutations::{Rule, break_rule};
     let seeds = env_number("SEEDS").unwrap_or(300);
     let mut missed = Vec::new();
     let first = env_number("SEED").unwrap_or(0);

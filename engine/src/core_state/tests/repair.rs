@@ -6,8 +6,8 @@ use crate::disk::{DiskError, DiskRequest, LogFile};
 use crate::effect::Report;
 use crate::ids::Offset;
 use crate::log::LogPhase;
+use crate::partition::protocol::ReplicaReport;
 use crate::rejection::Rejection;
-use crate::replication::ReplicaReport;
 
 const SEGMENT: LogFile = LogFile::Segment(Offset::ZERO);
 

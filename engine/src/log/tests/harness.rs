@@ -16,7 +16,7 @@ use crate::log::{
     Appended, BatchChunks, DiskQueue, FoundRecord, Log, LogError, LogPhase, LogProgress,
     LogSettings, OperationIds, ReadId, ReadStatus, Recovered, TimeQuery,
 };
-use crate::replication::EpochStart;
+use crate::partition::protocol::EpochStart;
 use crate::time::{Monotonic, Now, Wall};
 
 pub const PARTITION: PartitionId = PartitionId {

@@ -10,7 +10,7 @@ use super::harness::Harness;
 use super::rng::Rng;
 use crate::ids::{LeaderEpoch, Offset};
 use crate::log::LogPhase;
-use crate::replication::{EpochStart, LogStart};
+use crate::partition::protocol::{EpochStart, LogStart};
 
 /// State that an acknowledgment or election response may depend on, minus later explicit removals.
 #[derive(Debug, Default)]

@@ -6,7 +6,7 @@ use super::harness::{Harness, batch, crash_at_every_step, settings};
 use crate::disk::{DiskError, DiskRequest, LogFile};
 use crate::ids::{LeaderEpoch, Offset};
 use crate::log::{LogError, LogPhase, LogProgress, LogSettings, ReadStatus};
-use crate::replication::{EpochStart, LogStart};
+use crate::partition::protocol::{EpochStart, LogStart};
 
 /// Twelve batches in two segments or more, a checkpoint at the end, and a promise of epoch 9.
 fn old_log() -> Harness {

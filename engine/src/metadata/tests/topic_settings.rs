@@ -10,7 +10,7 @@ use crate::metadata::decisions::{TopicChange, TopicDefaults, change_topic, delet
 use crate::metadata::{
     ApplyError, Image, ListEdit, MetadataRecord, Partitioner, Setting, TopicSettings,
 };
-use crate::replica::log_settings;
+use crate::partition::log_settings;
 
 fn image_with_topic() -> (Image, TopicId) {
     let mut image = image_with_broker(1);

@@ -7,7 +7,7 @@
 use corelog_engine::controller::AdminCommand;
 use corelog_engine::ids::BrokerId;
 use corelog_engine::metadata::{LeaderAssigned, MetadataRecord};
-use corelog_engine::replication::{PeerBody, ReplicaReport};
+use corelog_engine::partition::protocol::{PeerBody, ReplicaReport};
 
 use super::Scenario;
 use crate::cluster::network::{Envelope, Payload};

@@ -1,10 +1,10 @@
 //! Scenarios for rules in `docs/replication.md` that matter only after a specific sequence of rare
 //! events, which random runs miss. Each passes normally and fails when its rule is disabled
-//! ([`corelog_engine::replication::mutations`]).
+//! ([`corelog_engine::partition::protocol::mutations`]).
 
 use corelog_engine::ids::BrokerId;
 use corelog_engine::log::LogPhase;
-use corelog_engine::replication::{Append, PeerBody};
+use corelog_engine::partition::protocol::{Append, PeerBody};
 
 use super::Scenario;
 use super::script::{is_append, long_client_timeout};

@@ -3,7 +3,7 @@
 use corelog_engine::controller::AdminCommand;
 use corelog_engine::ids::{BrokerId, Offset};
 use corelog_engine::metadata::{Leadership, MetadataRecord};
-use corelog_engine::replication::PeerBody;
+use corelog_engine::partition::protocol::PeerBody;
 
 use super::Scenario;
 use super::script::{is_append, long_client_timeout};

@@ -2,8 +2,8 @@
 
 use corelog_engine::controller::AdminCommand;
 use corelog_engine::ids::{BrokerId, LeaderEpoch, Offset, PartitionId, PartitionIndex, TopicId};
+use corelog_engine::partition::protocol::PeerBody;
 use corelog_engine::rejection::Rejection;
-use corelog_engine::replication::PeerBody;
 use corelog_engine::request::{RequestId, Response};
 
 use crate::cluster::clients::{Route, SCENARIO_CLIENT};

@@ -4,7 +4,7 @@ use std::string::String;
 use std::vec::Vec;
 
 use super::{Cluster, orders};
-use crate::replication::ReplicaReport;
+use crate::partition::protocol::ReplicaReport;
 
 impl Cluster {
     /// Formats the cluster state for a failure message.

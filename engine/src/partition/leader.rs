@@ -5,13 +5,13 @@ use alloc::vec::Vec;
 use super::{Replica, Role};
 use crate::ids::{LeaderEpoch, LogId, Offset};
 use crate::log::{BatchChunks, DiskQueue};
-use crate::producer::SnapshotFormat;
-use crate::replication::leader::{Handover, LeaderState};
-use crate::replication::mutations::{Rule, holds};
-use crate::replication::progress::{LeaderOffsets, NextMessage};
-use crate::replication::{
+use crate::partition::protocol::leader::{Handover, LeaderState};
+use crate::partition::protocol::mutations::{Rule, holds};
+use crate::partition::protocol::progress::{LeaderOffsets, NextMessage};
+use crate::partition::protocol::{
     Acknowledge, Append, Diverge, EpochStart, PeerBody, ReplicationSettings, Reset,
 };
+use crate::producer::SnapshotFormat;
 use crate::time::{Monotonic, Now, Wall};
 
 /// The next action for a follower.
@@ -256,7 +256,7 @@ impl Replica {
     fn progress_mut(
         &mut self,
         log_id: LogId,
-    ) -> Option<&mut crate::replication::progress::FollowerProgress> {
+    ) -> Option<&mut crate::partition::protocol::progress::FollowerProgress> {
         self.leader_state_mut()?.follower_mut(log_id)
     }
 

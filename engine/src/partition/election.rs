@@ -6,10 +6,10 @@ use super::{Replica, Role};
 use crate::ids::{IncarnationId, LeaderEpoch, Offset};
 use crate::log::{DiskQueue, LogPhase};
 use crate::metadata::Partition;
-use crate::replication::Promised;
-use crate::replication::follower::FollowerState;
-use crate::replication::leader::LeaderState;
-use crate::replication::mutations::{Rule, holds};
+use crate::partition::protocol::Promised;
+use crate::partition::protocol::follower::FollowerState;
+use crate::partition::protocol::leader::LeaderState;
+use crate::partition::protocol::mutations::{Rule, holds};
 use crate::time::Monotonic;
 
 /// Leadership state that must survive reopening a log.

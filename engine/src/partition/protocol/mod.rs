@@ -5,7 +5,7 @@
 //! apply the leader's appends after [`validation`]. [`mutations`] lets test builds disable safety
 //! rules.
 //!
-//! This module never modifies a log. `crate::replica` executes its decisions.
+//! This module never modifies a log. `crate::partition` executes its decisions.
 
 pub mod progress;
 pub mod follower;

@@ -14,10 +14,10 @@ use crate::ids::{Offset, ProducerId};
 use crate::limits::{PUBLISHES_WAITING_PER_PARTITION_MAX, STAGED_BYTES_PER_PARTITION_MAX};
 use crate::log::{DiskQueue, LogPhase};
 use crate::metadata::{Image, TimestampType};
+use crate::partition::protocol::leader::LeaderState;
+use crate::partition::protocol::mutations::{Rule, holds};
 use crate::producer::{BatchMetadata, BatchStart, SequenceCheck};
 use crate::rejection::Rejection;
-use crate::replication::leader::LeaderState;
-use crate::replication::mutations::{Rule, holds};
 use crate::request::{Durability, Published, RequestId};
 use crate::time::{Monotonic, Now};
 

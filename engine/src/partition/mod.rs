@@ -1,7 +1,7 @@
 //! The local replica of a partition: its log, producer table, role, pending requests and tail
 //! cache.
 //!
-//! [`leader`] and [`follower`] apply the decisions of [`crate::replication`] to the log.
+//! [`leader`] and [`follower`] apply the decisions of [`crate::partition::protocol`] to the log.
 //! [`election`] handles promises and leadership changes, and [`produce`] handles publishes.
 //!
 //! Invariants:
@@ -14,6 +14,7 @@ mod election;
 mod follower;
 mod leader;
 mod produce;
+pub mod protocol;
 mod reports;
 mod tail_cache;
 
@@ -34,12 +35,12 @@ use crate::log::{
     BatchChunks, DiskQueue, Log, LogError, LogPhase, LogSettings, OperationIds, Recovered,
 };
 use crate::metadata::{Setting, TimestampType, TopicSettings};
+use crate::partition::protocol::follower::FollowerState;
+use crate::partition::protocol::leader::LeaderState;
+use crate::partition::protocol::mutations::{Rule, holds};
+use crate::partition::protocol::{Preceding, ReplicaReport};
 use crate::producer::{ProducerTable, SnapshotError, SnapshotFormat};
 use crate::rejection::Rejection;
-use crate::replication::follower::FollowerState;
-use crate::replication::leader::LeaderState;
-use crate::replication::mutations::{Rule, holds};
-use crate::replication::{Preceding, ReplicaReport};
 use crate::request::{ActiveProducer, Durability, PartitionDescription, RequestId};
 use crate::time::Monotonic;
 

@@ -8,11 +8,11 @@ use super::{Replica, Role, encode_producers};
 use crate::ids::{LeaderEpoch, LogId, Offset};
 use crate::limits::HISTORY_ENTRIES_MAX;
 use crate::log::{DiskQueue, LogPhase};
+use crate::partition::protocol::follower::{FollowerState, Step, next_step};
+use crate::partition::protocol::mutations::{Rule, holds};
+use crate::partition::protocol::validation::{LeaderMessage, StoredBatch};
+use crate::partition::protocol::{Acknowledge, Diverge, PeerBody};
 use crate::producer::SnapshotFormat;
-use crate::replication::follower::{FollowerState, Step, next_step};
-use crate::replication::mutations::{Rule, holds};
-use crate::replication::validation::{LeaderMessage, StoredBatch};
-use crate::replication::{Acknowledge, Diverge, PeerBody};
 use crate::time::Now;
 
 /// Maximum number of steps for one append. Each epoch entry is added or removed once, after at most

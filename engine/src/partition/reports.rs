@@ -8,8 +8,8 @@ use crate::ids::Offset;
 use crate::limits::REPLICA_LAG_MS_MAX;
 use crate::log::LogPhase;
 use crate::metadata::{Leadership, Partition};
-use crate::replication::progress::LeaderOffsets;
-use crate::replication::{ReplicaReport, ReplicationSettings};
+use crate::partition::protocol::progress::LeaderOffsets;
+use crate::partition::protocol::{ReplicaReport, ReplicationSettings};
 use crate::time::Monotonic;
 
 /// Maximum number of retries for one corrupt batch, so that it does not block other repairs.
