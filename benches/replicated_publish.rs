@@ -16,13 +16,13 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use corelog_batch::{BatchBuilder, BatchOptions};
 use corelog_engine::batch_validation::VerifiedBatches;
+use corelog_engine::controller::{BrokerStart, initialize_log, start_broker};
 use corelog_engine::core_state::{CoreSettings, CoreState};
 use corelog_engine::disk::{DiskReply, DiskRequest};
 use corelog_engine::effect::{Effect, Effects, Event};
 use corelog_engine::ids::{
     BrokerId, CoreIndex, IncarnationId, LogId, PartitionId, PartitionIndex, TopicId,
 };
-use corelog_engine::metadata::decisions::{BrokerStart, initialize_log, start_broker};
 use corelog_engine::metadata::{
     DEFAULT_TENANT, Image, LeaderAssigned, Leadership, MetadataRecord, PartitionAssignment,
     Partitioner, ReplicaAssignment, TopicCreated, TopicSettings,

@@ -6,11 +6,11 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU32, Ordering};
 
 use corelog_control::{AppliedIndex, Control, ControlError, ControlOptions, METADATA_FILE_NAME};
-use corelog_engine::disk::DiskLevel;
-use corelog_engine::ids::{BrokerId, IncarnationId, PartitionId, PartitionIndex};
-use corelog_engine::metadata::decisions::{
+use corelog_engine::controller::{
     BrokerStart, TopicDefaults, TopicRequest, create_topic, grant_producer_ids, start_broker,
 };
+use corelog_engine::disk::DiskLevel;
+use corelog_engine::ids::{BrokerId, IncarnationId, PartitionId, PartitionIndex};
 use corelog_engine::metadata::{DEFAULT_TENANT, Image, MetadataRecord};
 use corelog_engine::rejection::Rejection;
 

@@ -11,8 +11,8 @@ use corelog_control::handshake::Secret;
 use corelog_control::{
     Control, ControlError, ControlOptions, Inbound, PeerOptions, discover_cluster_id,
 };
+use corelog_engine::controller::{BrokerStart, start_broker};
 use corelog_engine::ids::{BrokerId, ClusterId, IncarnationId};
-use corelog_engine::metadata::decisions::{BrokerStart, start_broker};
 use corelog_engine::metadata::{Image, MetadataRecord};
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};

@@ -9,9 +9,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use corelog_control::handshake::Secret;
+use corelog_engine::controller::{BrokerStart, TopicDefaults};
 use corelog_engine::core_state::CoreSettings;
 use corelog_engine::ids::{BrokerId, CoreIndex, IncarnationId};
-use corelog_engine::metadata::decisions::{BrokerStart, TopicDefaults};
 use corelog_engine::metadata::{Address, Image};
 use corelog_engine::partition::protocol::ReplicationSettings;
 use corelog_engine::producer::ProducerLimits;

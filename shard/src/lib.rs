@@ -35,8 +35,8 @@ pub mod tune_core;
 
 pub use broker::{Broker, BrokerError, BrokerOptions, ClusterOptions, VirtualNodeOptions};
 pub use corelog_control::handshake::Secret;
+pub use corelog_engine::controller::TopicLimits;
 pub use corelog_engine::limits::TOPIC_PARTITIONS_MAX;
-pub use corelog_engine::metadata::decisions::TopicLimits;
 pub use corelog_engine::producer::ProducerLimits;
 pub use corelog_net::endpoint::{Endpoint, ListenerAddress};
 pub use corelog_runtime::{IoBackend, MachineShare, check_io_uring};

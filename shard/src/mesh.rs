@@ -6,11 +6,11 @@ use std::sync::Arc;
 
 use corelog_control::QuorumDescription;
 use corelog_engine::controller::AdminCommand;
+use corelog_engine::controller::{TopicChange, TopicPlan, TopicRequest};
 use corelog_engine::core_state::Counters;
 use corelog_engine::disk::DiskLevel;
 use corelog_engine::health::{BrokerHealth, ClusterView};
 use corelog_engine::ids::{BrokerId, IncarnationId, LogId, PartitionId, Producer, TopicId};
-use corelog_engine::metadata::decisions::{TopicChange, TopicPlan, TopicRequest};
 use corelog_engine::metadata::{DetailedRejection, MetadataRecord, TopicTag};
 use corelog_engine::partition::protocol::{ControlRequest, PeerMessage, ReplicaReport};
 use corelog_engine::request::{PartitionDescription, Request, RequestId, RequestResult};

@@ -3,10 +3,10 @@
 use std::io;
 use std::path::Path;
 
+use corelog_engine::controller::TopicLimits;
 use corelog_engine::core_state::CoreSettings;
 use corelog_engine::group;
 use corelog_engine::limits::FETCHES_WAITING_PER_CORE_MAX;
-use corelog_engine::metadata::decisions::TopicLimits;
 use corelog_runtime::process_limits::{memory_limit, raise_descriptor_limit};
 use corelog_runtime::{directory, nearest_existing_directory};
 

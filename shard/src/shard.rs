@@ -21,13 +21,13 @@ use corelog_engine::batch_validation::{
     BatchValidator, Progress, PublishRejection, PublishRules, VerifiedBatches,
 };
 use corelog_engine::controller::AdminCommand;
+use corelog_engine::controller::{TopicChange, TopicRequest};
 use corelog_engine::core_state::{CoreSettings, CoreState};
 use corelog_engine::disk::DiskLevel;
 use corelog_engine::effect::{Effect, Effects, Event};
 use corelog_engine::failover::FailoverTracker;
 use corelog_engine::health::ClusterView;
 use corelog_engine::ids::{BrokerId, CoreIndex, Producer, TopicId};
-use corelog_engine::metadata::decisions::{TopicChange, TopicRequest};
 use corelog_engine::metadata::{DetailedRejection, Image, MetadataRecord, TopicTag};
 use corelog_engine::partition::Replica;
 use corelog_engine::partition::protocol::PeerMessage;

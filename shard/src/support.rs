@@ -23,15 +23,15 @@ use corelog_control::{
     AppliedIndex, AppliedRecord, Control, ControlError, ControlOptions, FaultCounters, Inbound,
     PeerOptions, Subscription,
 };
+use corelog_engine::controller::{
+    self as decisions, BrokerStart, TopicChange, TopicDefaults, TopicPlan, TopicRequest,
+};
 use corelog_engine::disk::DiskLevel;
 use corelog_engine::ids::{
     BrokerId, ClusterId, IncarnationId, LogId, PartitionId, Producer, ProducerEpoch, ProducerId,
     TopicId,
 };
 use corelog_engine::limits::{PRODUCER_ID_BLOCK, PRODUCER_ID_SPREAD};
-use corelog_engine::metadata::decisions::{
-    self, BrokerStart, TopicChange, TopicDefaults, TopicPlan, TopicRequest,
-};
 use corelog_engine::metadata::{DetailedRejection, Image, MetadataRecord, TopicTag};
 use corelog_engine::rejection::Rejection;
 use corelog_net::peer::controller::{ControllerMessage, ControllerResponse};

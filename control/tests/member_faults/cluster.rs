@@ -13,9 +13,9 @@ use corelog_control::handshake::Secret;
 use corelog_control::{
     Control, ControlError, ControlOptions, FaultCounters, Inbound, METADATA_FILE_NAME, PeerOptions,
 };
+use corelog_engine::controller::{BrokerStart, start_broker};
 use corelog_engine::ids::{BrokerId, ClusterId, IncarnationId};
 use corelog_engine::metadata::Image;
-use corelog_engine::metadata::decisions::{BrokerStart, start_broker};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{sleep, timeout};

@@ -4,9 +4,10 @@ use alloc::vec;
 use alloc::vec::Vec;
 
 use super::ControllerEffect;
+use super::RandomId;
+use super::placement::BrokerLoads;
 use super::view::{LeaderCounts, View};
 use crate::ids::{BrokerId, LeaderEpoch, PartitionId};
-use crate::metadata::decisions::{BrokerLoads, RandomId};
 use crate::metadata::{
     ElectionStarted, LeaderAssigned, MetadataRecord, Partition, ReplicaAssignment,
 };

@@ -17,6 +17,9 @@
 //! `balance` periodically scans all partitions for work that no event triggers. `admin` handles
 //! admin commands.
 //!
+//! `brokers`, `topics` and `topic_changes` are pure functions that validate a request against the
+//! image and convert it into records. They need no controller state, so any broker can run them.
+//!
 //! Invariants:
 //! 1. Only the active controller makes decisions, and a decision takes effect only once it is in
 //!    the image.
@@ -26,6 +29,10 @@
 
 mod work_queue;
 mod balance;
+mod brokers;
+mod placement;
+mod topic_changes;
+mod topics;
 mod decisions;
 mod elections;
 mod reconcile;
@@ -42,9 +49,18 @@ mod admin;
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
+pub use brokers::{
+    BrokerSettings, BrokerStart, bump_producer_epoch, describe_broker, grant_producer_ids,
+    initialize_log, mark_replicas_lost, may_be_last_replica, missing_replicas, start_broker,
+};
 pub use reassignment::validate_reassignment;
 pub use settings::ControllerSettings;
 pub use status::{BrokerStatus, ControllerStatus};
+pub use topic_changes::{TopicChange, change_topic};
+pub use topics::{
+    TopicDefaults, TopicLimits, TopicPlan, TopicRequest, create_topic, delete_topic,
+    ensure_offsets_topic,
+};
 
 use self::admin::{PendingCommands, not_controller};
 use self::balance::PartitionScan;
@@ -53,10 +69,13 @@ use self::sessions::Sessions;
 use self::view::{LeaderCounts, View};
 use self::work_queue::{Requeue, WorkQueue};
 use crate::ids::{BrokerId, CoreIndex, IncarnationId, LogId, Offset, PartitionId, TopicId};
-use crate::metadata::decisions::RandomId;
 use crate::metadata::{Applied, DetailedRejection, Image, MetadataRecord};
 use crate::partition::protocol::{ControlRequest, ReplicaReport};
 use crate::time::{Monotonic, Now};
+
+/// A source of unique 16-byte ids: the operating system's RNG in a broker, or a seeded RNG in
+/// simulation.
+pub type RandomId<'a> = &'a mut dyn FnMut() -> [u8; 16];
 
 /// An input to [`Controller::step`].
 #[derive(Debug)]

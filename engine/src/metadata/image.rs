@@ -90,7 +90,7 @@ pub struct Topic {
 pub struct TopicTag(pub u32);
 
 impl TopicTag {
-    pub(super) fn compute(topic: TopicId, partitions: u32, settings: &TopicSettings) -> Self {
+    pub(crate) fn compute(topic: TopicId, partitions: u32, settings: &TopicSettings) -> Self {
         let mut out = Writer::default();
         out.bytes(&topic.0);
         out.u32(partitions);

@@ -1,7 +1,7 @@
 //! Cluster metadata: an image built by applying an ordered log of records.
 //!
 //! [`record`] defines the records and [`image`] the state. [`apply`] applies a record to the image,
-//! and [`decisions`] converts requests into records. The control plane orders and stores the
+//! and the controller converts requests into records. The control plane orders and stores the
 //! records. Every core applies them in that order to its own [`Image`].
 //!
 //! Invariants:
@@ -19,7 +19,6 @@
 pub mod apply;
 mod apply_elections;
 mod codec;
-pub mod decisions;
 pub mod election_records;
 pub mod identity_file;
 pub mod image;

@@ -14,11 +14,11 @@ use alloc::string::String;
 use alloc::vec::Vec;
 
 use super::codec::{DecodeError, Reader, Writer};
-use super::decisions::RandomId;
 use super::{
     DetailedRejection, Image, Leadership, Partition, Replica, ReplicaAssignment, STRING_BYTES_MAX,
     VoterSet, Votes, commit_quorum,
 };
+use crate::controller::RandomId;
 use crate::ids::{BrokerId, ClusterId, CoreIndex, LogId, PartitionId, ProducerId};
 use crate::limits::{PRODUCER_ID_BLOCK, PRODUCER_ID_SPREAD};
 use crate::rejection::Rejection;

@@ -16,7 +16,6 @@
 //! 6. A sequence that this partition has never seen is a gap, not a duplicate.
 
 mod budget;
-mod describe;
 mod eviction;
 mod rejections;
 mod snapshot;
@@ -27,6 +26,7 @@ use corelog_batch::BatchHeader;
 
 use crate::ids::{LeaderEpoch, Offset, Producer, ProducerEpoch, ProducerId, Sequence};
 use crate::limits::PRODUCER_BATCHES;
+use crate::request::ActiveProducer;
 
 /// Maximum length of the tracked contiguous sequence range: a quarter of the sequence space, which
 /// wraps.
@@ -323,6 +323,33 @@ impl ProducerTable {
         }
         self.reindex();
         self.trim();
+    }
+
+    /// All tracked producers, ordered by id.
+    pub fn active(&self) -> impl Iterator<Item = ActiveProducer> {
+        self.producers.iter().map(|(&id, state)| ActiveProducer {
+            producer: Producer {
+                id,
+                epoch: state.epoch,
+            },
+            last_sequence: state.batches.back().map(|batch| batch.last_sequence),
+            appended_ms: state.appended_ms,
+        })
+    }
+
+    /// Whether the table contains `producer`.
+    pub fn contains(&self, producer: ProducerId) -> bool {
+        self.producers.contains_key(&producer)
+    }
+
+    /// The number of tracked producers.
+    pub fn len(&self) -> usize {
+        self.producers.len()
+    }
+
+    /// Whether the table has no producers.
+    pub fn is_empty(&self) -> bool {
+        self.producers.is_empty()
     }
 }
 

@@ -1,9 +1,9 @@
 //! `/v1/cluster`: broker status, and admin operations on replica placement and leadership.
 
 use corelog_engine::controller::AdminCommand;
+use corelog_engine::controller::missing_replicas;
 use corelog_engine::health::ClusterView;
 use corelog_engine::ids::{BrokerId, Offset, PartitionId, PartitionIndex};
-use corelog_engine::metadata::decisions::missing_replicas;
 use corelog_engine::metadata::recovery::Recovery;
 use corelog_engine::metadata::{Address, Image, Topic};
 use corelog_engine::rejection::Rejection;

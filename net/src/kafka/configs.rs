@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use corelog_engine::metadata::decisions::TopicChange;
+use corelog_engine::controller::TopicChange;
 use corelog_engine::metadata::{
     DetailedRejection, ListEdit, SettingDescription, SettingKind, Topic,
 };

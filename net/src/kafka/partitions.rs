@@ -1,7 +1,7 @@
 //! CreatePartitions and DeleteRecords.
 
+use corelog_engine::controller::TopicChange;
 use corelog_engine::ids::Offset;
-use corelog_engine::metadata::decisions::TopicChange;
 use corelog_engine::metadata::{DetailedRejection, Topic};
 use corelog_engine::rejection::Rejection;
 use corelog_wire::{

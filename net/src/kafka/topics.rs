@@ -1,6 +1,6 @@
 //! Administration of topics: CreateTopics, DeleteTopics.
 
-use corelog_engine::metadata::decisions::{TopicPlan, TopicRequest};
+use corelog_engine::controller::{TopicPlan, TopicRequest};
 use corelog_engine::metadata::{DetailedRejection, SettingDescription};
 use corelog_wire::{
     CreatableTopic, CreatableTopicConfigs, CreatableTopicResult, DeletableTopicResult, ErrorCode,

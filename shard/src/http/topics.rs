@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 
 use corelog_engine::admission::{Action, RequestClass};
+use corelog_engine::controller::{TopicChange, TopicPlan, TopicRequest};
 use corelog_engine::health::ClusterView;
 use corelog_engine::ids::{LogId, Offset, PartitionId, PartitionIndex, TopicId};
-use corelog_engine::metadata::decisions::{TopicChange, TopicPlan, TopicRequest};
 use corelog_engine::metadata::settings::SettingDescription;
 use corelog_engine::metadata::{DetailedRejection, Image, Replica, Topic, TopicTag, Votes};
 use corelog_engine::rejection::Rejection;

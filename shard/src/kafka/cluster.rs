@@ -1,7 +1,7 @@
 //! Cluster discovery: Metadata, DescribeTopicPartitions, DescribeCluster, FindCoordinator.
 
 use corelog_engine::admission::{Action, RequestClass};
-use corelog_engine::metadata::decisions::TopicRequest;
+use corelog_engine::controller::TopicRequest;
 use corelog_engine::metadata::topic_name::check_topic_name;
 use corelog_engine::rejection::Rejection;
 use corelog_net::kafka::cluster::{self, CLUSTER_OPERATIONS, CoordinatorKind};

@@ -1,8 +1,8 @@
 //! Configuration: DescribeConfigs, AlterConfigs, IncrementalAlterConfigs, ListConfigResources.
 
 use corelog_engine::admission::{Action, INTERNAL_PREFIX};
+use corelog_engine::controller::{self, BrokerSettings, TopicChange};
 use corelog_engine::limits::INLINE_BYTES_MAX;
-use corelog_engine::metadata::decisions::{self, BrokerSettings, TopicChange};
 use corelog_engine::metadata::{DetailedRejection, SettingDescription, SettingKind, Topic};
 use corelog_engine::rejection::Rejection;
 use corelog_net::endpoint::Endpoint;
@@ -100,7 +100,7 @@ fn describe_broker(
 fn broker_settings(call: &Call) -> Vec<SettingDescription> {
     let settings = call.shard.settings();
     let string_kind = SettingKind::String;
-    let mut described = decisions::describe_broker(&BrokerSettings {
+    let mut described = controller::describe_broker(&BrokerSettings {
         broker: settings.broker,
         zone: settings.zone.clone(),
         defaults: settings.defaults.clone(),

@@ -4,8 +4,8 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
+use corelog_engine::controller::TopicDefaults;
 use corelog_engine::ids::BrokerId;
-use corelog_engine::metadata::decisions::TopicDefaults;
 
 use crate::links::PeerIdentity;
 use crate::resources::Resources;

@@ -13,10 +13,10 @@ use corelog_control::{Control, ControlError, Inbound, Subscription};
 use corelog_engine::controller::{
     AdminCommand, Controller, ControllerEffect, ControllerEvent, ControllerSettings,
 };
+use corelog_engine::controller::{TopicLimits, missing_replicas};
 use corelog_engine::health::Observation;
 use corelog_engine::ids::{BrokerId, IncarnationId};
 use corelog_engine::metadata::MetadataRecord;
-use corelog_engine::metadata::decisions::{TopicLimits, missing_replicas};
 use corelog_engine::time::Monotonic;
 use corelog_net::peer::controller::{self, ControllerMessage, ControllerResponse};
 use corelog_runtime::clock;

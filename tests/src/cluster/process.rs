@@ -1,10 +1,10 @@
 //! Broker process lifecycle: startup, registration, metadata delivery and termination.
 
+use corelog_engine::controller::{BrokerStart, initialize_log, start_broker};
 use corelog_engine::core_state::CoreState;
 use corelog_engine::effect::{Effects, Event};
 use corelog_engine::ids::{BrokerId, CoreIndex, IncarnationId};
 use corelog_engine::metadata::MetadataRecord;
-use corelog_engine::metadata::decisions::{BrokerStart, initialize_log, start_broker};
 
 use super::broker::{Clock, Component, Core, Incarnation, Listener};
 use super::network::Payload;

@@ -3,13 +3,13 @@
 
 use bytes::Bytes;
 use corelog_batch::{BatchHeader, Codec};
+use corelog_engine::controller::{
+    BrokerStart, TopicDefaults, TopicRequest, create_topic, start_broker,
+};
 use corelog_engine::disk::DiskLevel;
 use corelog_engine::ids::{
     BrokerId, ClusterId, CoreIndex, IncarnationId, LeaderEpoch, LogId, Offset, PartitionId,
     PartitionIndex, ProducerId, TopicId,
-};
-use corelog_engine::metadata::decisions::{
-    BrokerStart, TopicDefaults, TopicRequest, create_topic, start_broker,
 };
 use corelog_engine::metadata::identity_file::DataDirectoryIdentity;
 use corelog_engine::metadata::{DEFAULT_TENANT, Image, MetadataRecord, TopicSettings};

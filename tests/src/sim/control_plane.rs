@@ -1,8 +1,8 @@
 //! A stub control plane. Records are ordered and durable immediately, and reach the core after a
 //! delay.
 
+use corelog_engine::controller::{BrokerStart, initialize_log, start_broker};
 use corelog_engine::ids::{BrokerId, CoreIndex, IncarnationId, LogId, PartitionId, TopicId};
-use corelog_engine::metadata::decisions::{BrokerStart, initialize_log, start_broker};
 use corelog_engine::metadata::{
     DEFAULT_TENANT, Image, MetadataRecord, OFFSETS_TOPIC, PartitionAssignment, Partitioner,
     ReplicaAssignment, TopicCreated, TopicSettings,

@@ -10,11 +10,9 @@ use super::replicas::Log;
 use crate::controller::{
     AdminCommand, Controller, ControllerEffect, ControllerEvent, ControllerSettings,
 };
+use crate::controller::{BrokerStart, TopicDefaults, TopicRequest, create_topic, start_broker};
 use crate::disk::DiskLevel;
 use crate::ids::{BrokerId, IncarnationId, LeaderEpoch, LogId, PartitionId};
-use crate::metadata::decisions::{
-    BrokerStart, TopicDefaults, TopicRequest, create_topic, start_broker,
-};
 use crate::metadata::{
     Applied, DEFAULT_TENANT, DetailedRejection, Image, Leadership, MetadataRecord, Partition,
     VoterSet,

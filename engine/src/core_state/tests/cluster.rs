@@ -10,13 +10,13 @@ use std::string::{String, ToString};
 use std::vec::Vec;
 
 use super::harness::{OFFSETS, ORDERS, partition};
+use crate::controller::{BrokerStart, initialize_log, start_broker};
 use crate::core_state::{CoreSettings, CoreState};
 use crate::disk::OperationId;
 use crate::effect::{Effect, Effects, Event, Report};
 use crate::ids::{BrokerId, CoreIndex, IncarnationId, LeaderEpoch, LogId, PartitionId, TopicId};
 use crate::log::tests::disk::Disk;
 use crate::log::tests::rng::Rng;
-use crate::metadata::decisions::{BrokerStart, initialize_log, start_broker};
 use crate::metadata::{
     DEFAULT_TENANT, ElectionStarted, Image, LeaderAssigned, Leadership, MetadataRecord,
     OFFSETS_TOPIC, PartitionAssignment, Partitioner, ReplicaAssignment, TopicCreated,

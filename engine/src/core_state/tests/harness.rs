@@ -8,6 +8,7 @@ use bytes::Bytes;
 use corelog_batch::{BatchBuilder, BatchOptions};
 
 use crate::batch_validation::VerifiedBatches;
+use crate::controller::{BrokerStart, initialize_log, start_broker};
 use crate::core_state::{CoreSettings, CoreState};
 use crate::disk::{LogFile, OperationId};
 use crate::effect::{Effect, Effects, Event, Report};
@@ -15,7 +16,6 @@ use crate::ids::{
     BrokerId, CoreIndex, IncarnationId, LogId, Offset, PartitionId, PartitionIndex, TopicId,
 };
 use crate::log::tests::disk::Disk;
-use crate::metadata::decisions::{BrokerStart, initialize_log, start_broker};
 use crate::metadata::{
     DEFAULT_TENANT, Image, MetadataRecord, OFFSETS_TOPIC, PartitionAssignment, Partitioner,
     ReplicaAssignment, TopicCreated, TopicSettings,

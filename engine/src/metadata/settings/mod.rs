@@ -302,7 +302,7 @@ impl TopicSettings {
     }
 
     /// Restores `setting` to its value in `defaults` and marks it as not explicit.
-    pub(super) fn reset(
+    pub(crate) fn reset(
         &mut self,
         setting: Setting,
         defaults: &Self,
@@ -405,7 +405,7 @@ impl TopicSettings {
     }
 
     /// The value that a list setting has after `edit`.
-    pub(super) fn edited_list(&self, edit: &ListEdit) -> Result<String, DetailedRejection> {
+    pub(crate) fn edited_list(&self, edit: &ListEdit) -> Result<String, DetailedRejection> {
         let key = &edit.name;
         let setting = Setting::named(key).ok_or_else(|| unknown_setting(key))?;
         if setting.kind() != SettingKind::List {
@@ -484,7 +484,7 @@ impl Partitioner {
 }
 
 /// The error for an unknown key, with suggestions.
-pub(super) fn unknown_setting(key: &str) -> DetailedRejection {
+pub(crate) fn unknown_setting(key: &str) -> DetailedRejection {
     let names = Setting::ALL.iter().map(|setting| setting.name());
     let similar: Vec<&str> = names.filter(|name| name.get(..3) == key.get(..3)).collect();
     let reason = match similar.is_empty() {

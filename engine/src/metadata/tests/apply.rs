@@ -7,10 +7,10 @@ use proptest::prelude::*;
 
 use super::generators::history;
 use super::{BROKER, apply_all, create, image_with_broker, request, sequential_ids, start};
+use crate::controller::{delete_topic, start_broker};
 use crate::ids::{
     BrokerId, CoreIndex, IncarnationId, LogId, PartitionId, PartitionIndex, ProducerId, TopicId,
 };
-use crate::metadata::decisions::{delete_topic, start_broker};
 use crate::metadata::{
     Applied, ApplyError, DEFAULT_TENANT, Image, Leadership, MetadataRecord, Replica, VoterSet,
     group_partition,

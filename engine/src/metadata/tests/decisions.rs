@@ -6,13 +6,13 @@ use alloc::vec::Vec;
 use super::{
     BROKER, apply_all, config, create, image_with_broker, plan, request, sequential_ids, start,
 };
-use crate::disk::DiskLevel;
-use crate::ids::{BrokerId, IncarnationId, ProducerId, TopicId};
-use crate::limits::{OFFSETS_TOPIC_PARTITIONS, TOPIC_PARTITIONS_MAX};
-use crate::metadata::decisions::{
+use crate::controller::{
     BrokerSettings, RandomId, TopicChange, TopicDefaults, change_topic, create_topic, delete_topic,
     describe_broker, ensure_offsets_topic, grant_producer_ids, initialize_log, start_broker,
 };
+use crate::disk::DiskLevel;
+use crate::ids::{BrokerId, IncarnationId, ProducerId, TopicId};
+use crate::limits::{OFFSETS_TOPIC_PARTITIONS, TOPIC_PARTITIONS_MAX};
 use crate::metadata::settings::{RETENTION_MS_DEFAULT, Setting, TimestampType};
 use crate::metadata::{
     DEFAULT_TENANT, DetailedRejection, Image, MetadataRecord, OFFSETS_TOPIC, Partition, Partitioner,
@@ -20,10 +20,7 @@ use crate::metadata::{
 use crate::rejection::Rejection;
 use crate::request::Durability;
 
-fn expect_rejection(
-    image: &Image,
-    request: &crate::metadata::decisions::TopicRequest,
-) -> Rejection {
+fn expect_rejection(image: &Image, request: &crate::controller::TopicRequest) -> Rejection {
     plan(image, request, &mut sequential_ids())
         .unwrap_err()
         .rejection
@@ -594,8 +591,9 @@ fn topic_creation_without_brokers_is_rejected() {
 
 #[test]
 fn evicted_producer_epoch_is_not_granted_twice() {
+    use crate::controller::bump_producer_epoch;
     use crate::ids::{Producer, ProducerEpoch};
-    use crate::metadata::{PRODUCER_EPOCHS_MAX, decisions::bump_producer_epoch};
+    use crate::metadata::PRODUCER_EPOCHS_MAX;
 
     let mut image = image_with_broker(1);
     image.next_producer_id = ProducerId(u64::MAX);

@@ -4,11 +4,11 @@ use alloc::vec;
 use alloc::vec::Vec;
 
 use super::{apply_all, start};
+use crate::controller::start_broker;
 use crate::ids::{
     BrokerId, CoreIndex, IncarnationId, LeaderEpoch, LogId, Offset, PartitionId, PartitionIndex,
     TopicId,
 };
-use crate::metadata::decisions::start_broker;
 use crate::metadata::{
     Applied, ApplyError, DEFAULT_TENANT, ElectionStarted, Image, LeaderAssigned, Leadership,
     LossAccepted, MetadataRecord, Partition, PartitionAssignment, Partitioner, ReplicaAssignment,
@@ -487,7 +487,7 @@ fn cores_of_one_incarnation_never_share_a_directory() {
 fn rolled_back_replicas_are_marked_lost_except_the_last_voter() {
     let mut image = image(2);
     for broker in [1, 1, 2] {
-        let records = crate::metadata::decisions::mark_replicas_lost(&image, BrokerId(broker));
+        let records = crate::controller::mark_replicas_lost(&image, BrokerId(broker));
         apply_all(&mut image, &records);
     }
     let replicas = partition(&image).replicas.iter();

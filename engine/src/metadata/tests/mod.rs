@@ -11,10 +11,10 @@ mod recovery;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
-use super::decisions::{
+use super::{DEFAULT_TENANT, DetailedRejection, Image, MetadataRecord};
+use crate::controller::{
     BrokerStart, TopicDefaults, TopicPlan, TopicRequest, create_topic, start_broker,
 };
-use super::{DEFAULT_TENANT, DetailedRejection, Image, MetadataRecord};
 use crate::disk::DiskLevel;
 use crate::ids::{BrokerId, IncarnationId};
 

@@ -4,8 +4,8 @@ use alloc::vec::Vec;
 
 use super::elections::{PARTITION, assignment, image, log};
 use super::{BROKER, apply_all, sequential_ids};
+use crate::controller::{bump_producer_epoch, grant_producer_ids};
 use crate::ids::{BrokerId, ClusterId, Producer, ProducerEpoch};
-use crate::metadata::decisions::{bump_producer_epoch, grant_producer_ids};
 use crate::metadata::recovery::{LEADER_EPOCH_GAP, RecoveryRequest};
 use crate::metadata::{Image, MetadataRecord};
 use crate::time::Wall;

@@ -3,10 +3,10 @@
 use alloc::{format, vec};
 
 use super::{config, create, image_with_broker, request, sequential_ids};
+use crate::controller::{TopicChange, TopicDefaults, change_topic, delete_topic};
 use crate::disk::DiskLevel;
 use crate::ids::TopicId;
 use crate::log::LogSettings;
-use crate::metadata::decisions::{TopicChange, TopicDefaults, change_topic, delete_topic};
 use crate::metadata::{
     ApplyError, Image, ListEdit, MetadataRecord, Partitioner, Setting, TopicSettings,
 };

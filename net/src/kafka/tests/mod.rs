@@ -10,12 +10,10 @@ mod replicas;
 mod topics;
 
 use bytes::Bytes;
+use corelog_engine::controller::{self, BrokerStart, TopicDefaults, TopicPlan, TopicRequest};
 use corelog_engine::disk::DiskLevel;
 use corelog_engine::ids::{
     BrokerId, CoreIndex, IncarnationId, LogId, PartitionId, PartitionIndex, TopicId,
-};
-use corelog_engine::metadata::decisions::{
-    self, BrokerStart, TopicDefaults, TopicPlan, TopicRequest,
 };
 use corelog_engine::metadata::{Address, DEFAULT_TENANT, Image, MetadataRecord, ReplicaAssignment};
 use corelog_wire::WireString;
@@ -34,11 +32,12 @@ impl Cluster {
         };
         cluster.add_broker(3, "a");
         let mut id_counter = cluster.id_counter;
-        let records =
-            decisions::ensure_offsets_topic(&cluster.image, &TopicDefaults::default(), &mut || {
-                next_id(&mut id_counter)
-            })
-            .unwrap();
+        let records = controller::ensure_offsets_topic(
+            &cluster.image,
+            &TopicDefaults::default(),
+            &mut || next_id(&mut id_counter),
+        )
+        .unwrap();
         cluster.id_counter = id_counter;
         cluster.apply(records);
         cluster
@@ -67,7 +66,7 @@ impl Cluster {
             cores: 2,
             addresses: ports.into_iter().map(address).collect(),
         };
-        let records = decisions::start_broker(&self.image, &start).unwrap();
+        let records = controller::start_broker(&self.image, &start).unwrap();
         self.apply(records);
     }
 
@@ -116,7 +115,7 @@ impl Cluster {
 
     fn create_from_request(&mut self, request: TopicRequest) -> TopicPlan {
         let mut id_counter = self.id_counter;
-        let plan = decisions::create_topic(
+        let plan = controller::create_topic(
             &self.image,
             &request,
             &TopicDefaults::default(),
@@ -130,7 +129,7 @@ impl Cluster {
     }
 
     pub fn delete(&mut self, topic: TopicId) {
-        let records = decisions::delete_topic(&self.image, topic, None).unwrap();
+        let records = controller::delete_topic(&self.image, topic, None).unwrap();
         self.apply(records);
     }
 

@@ -13,7 +13,7 @@ use crate::rejection::Rejection;
 
 /// Replica counts per broker and core, updated with each placement.
 #[derive(Debug)]
-pub(crate) struct BrokerLoads<'a> {
+pub(super) struct BrokerLoads<'a> {
     brokers: BTreeMap<BrokerId, BrokerLoad<'a>>,
     /// Maximum replicas per broker.
     replicas_max: u32,
@@ -40,7 +40,7 @@ impl BrokerLoad<'_> {
 }
 
 impl<'a> BrokerLoads<'a> {
-    pub(crate) fn new(image: &'a Image, replicas_max: u32) -> Self {
+    pub(super) fn new(image: &'a Image, replicas_max: u32) -> Self {
         let load = |broker: &'a crate::metadata::Broker| BrokerLoad {
             zone: &broker.zone,
             cordoned: broker.cordoned,
@@ -113,7 +113,7 @@ impl<'a> BrokerLoads<'a> {
     }
 
     /// The least loaded eligible broker that has capacity.
-    pub(crate) fn least_loaded(&self, is_eligible: impl Fn(BrokerId) -> bool) -> Option<BrokerId> {
+    pub(super) fn least_loaded(&self, is_eligible: impl Fn(BrokerId) -> bool) -> Option<BrokerId> {
         let eligible = self
             .brokers
             .iter()
@@ -126,7 +126,7 @@ impl<'a> BrokerLoads<'a> {
     ///
     /// # Errors
     /// If the broker or core is unknown, or the broker has reached its partition limit.
-    pub(crate) fn assign(
+    pub(super) fn assign(
         &mut self,
         broker: BrokerId,
         core: Option<CoreIndex>,
