@@ -3,9 +3,8 @@
 use std::fmt;
 use std::io;
 
+use corelog_bench::CODE_INTERRUPTED;
 use corelog_client::transport::ClientError;
-
-use crate::signals::CODE_INTERRUPTED;
 
 /// Exit code of a command that failed.
 const CODE_FAILED: u8 = 1;
@@ -53,6 +52,15 @@ impl Failure {
 impl From<ClientError> for Failure {
     fn from(error: ClientError) -> Self {
         Self::new(error.to_string())
+    }
+}
+
+impl From<corelog_bench::Error> for Failure {
+    fn from(error: corelog_bench::Error) -> Self {
+        match error {
+            corelog_bench::Error::Usage(message) => Self::usage(message),
+            corelog_bench::Error::Failed(message) => Self::new(message),
+        }
     }
 }
 

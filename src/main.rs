@@ -1,12 +1,9 @@
 //! The `corelog` binary: parses the command line and calls the library crates.
 
-mod bench;
-mod local_cluster;
 mod calibration_file;
 mod command;
 mod failure;
 mod logging;
-mod machine;
 mod notify;
 mod output;
 mod settings;
@@ -16,14 +13,10 @@ mod table;
 use std::process::ExitCode;
 
 use clap::{CommandFactory, Parser, Subcommand};
-use corelog_runtime::IoAllocator;
-use tikv_jemallocator::Jemalloc;
+use corelog_allocator as _;
 
 use crate::failure::Failure;
 use crate::output::{FormatFlags, Output};
-
-#[global_allocator]
-static ALLOCATOR: IoAllocator<Jemalloc> = IoAllocator(Jemalloc);
 
 /// A Kafka-compatible, thread-per-core distributed log.
 #[derive(Debug, Parser)]
@@ -63,7 +56,7 @@ enum Command {
     Log(command::log::LogCommand),
     /// Generate load and measure broker performance.
     #[command(subcommand)]
-    Bench(bench::BenchCommand),
+    Bench(command::bench::BenchCommand),
     /// Measure the hardware, calibrate settings and plan capacity.
     #[command(subcommand)]
     Tune(command::tune::TuneCommand),
@@ -92,7 +85,7 @@ fn run(command: Command, output: &Output) -> Result<(), Failure> {
         Command::Group(command) => command::group::run(&command, output),
         Command::Cluster(command) => command::cluster::run(&command, output),
         Command::Log(command) => command::log::run(&command, output),
-        Command::Bench(command) => bench::run(&command, output),
+        Command::Bench(command) => command::bench::run(&command, output),
         Command::Tune(command) => command::tune::run(&command, output),
         Command::Completion(arguments) => {
             command::shell::completion(CommandLine::command(), &arguments)
@@ -185,6 +178,7 @@ mod tests {
             "corelog bench round-trip --topic t --batch-bytes 99999999999",
             "corelog bench publish --topic t --keys 99999999999",
             "corelog bench publish --topic t --seconds 18446744073709551615",
+            "corelog bench run steady --set busy_poll_us",
             "corelog topic create t --partitions 0",
             "corelog serve --config f --cores many",
             "corelog topic list --json --output table",

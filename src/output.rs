@@ -54,11 +54,6 @@ impl Output {
         }
     }
 
-    /// Output without progress bars, for a command that runs inside another command.
-    pub fn quiet() -> Self {
-        Self { json: true }
-    }
-
     /// Whether the format is JSON.
     pub fn is_json(self) -> bool {
         self.json

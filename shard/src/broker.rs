@@ -135,7 +135,8 @@ impl BrokerOptions {
         }
     }
 
-    pub(crate) fn resolve_resources(&self) -> io::Result<Resources> {
+    /// Derives the memory, disk and connection limits that are not set explicitly.
+    pub fn resolve_resources(&self) -> io::Result<Resources> {
         let limits = ProcessLimits::detect(self.machine_share.brokers);
         self.resources.resolve(limits, self.cores, &self.data_dir)
     }

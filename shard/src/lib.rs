@@ -27,12 +27,6 @@ pub mod kafka;
 pub mod http;
 pub mod broker;
 
-mod tune_steps;
-pub mod tune_disk;
-pub mod tune_probe;
-pub mod tune_net;
-pub mod tune_core;
-
 pub use broker::{Broker, BrokerError, BrokerOptions, ClusterOptions, VirtualNodeOptions};
 pub use corelog_control::handshake::Secret;
 pub use corelog_engine::controller::TopicLimits;
@@ -42,7 +36,3 @@ pub use corelog_net::endpoint::{Endpoint, ListenerAddress};
 pub use corelog_runtime::{IoBackend, MachineShare, check_io_uring};
 pub use io_limits::IoLimits;
 pub use resources::{Capacity, ProcessLimits, ResourceOptions};
-pub use tune_core::tune_core;
-pub use tune_disk::tune_disk;
-pub use tune_net::{serve_tune_net, tune_net};
-pub use tune_probe::tune_probe;

@@ -13,7 +13,7 @@ use corelog_runtime::{directory, nearest_existing_directory};
 use crate::disk_queue::IN_FLIGHT_MAX;
 
 /// Registered I/O memory of each core, in bytes, unless the memory budget is small.
-pub(crate) const IO_MEMORY_BYTES: usize = 32 << 20;
+pub const IO_MEMORY_BYTES: usize = 32 << 20;
 
 /// The smallest memory budget of a core, in bytes.
 const MEMORY_BYTES_MIN: usize = 16 << 20;

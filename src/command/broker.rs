@@ -5,6 +5,8 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use clap::Args;
+use corelog_bench::CODE_INTERRUPTED;
+use corelog_bench::local_cluster::PORTS_FILE;
 use corelog_shard::{
     Broker, BrokerOptions, IoBackend, ListenerAddress, MachineShare, ProcessLimits,
     VirtualNodeOptions,
@@ -14,12 +16,11 @@ use serde::Serialize;
 
 use super::zones;
 use crate::failure::Failure;
-use crate::local_cluster::PORTS_FILE;
 use crate::notify;
 use crate::output::Output;
 use crate::settings::reference::{ReferenceFormat, reference};
 use crate::settings::{SettingFlags, Settings};
-use crate::signals::{CODE_INTERRUPTED, StopRequest, runtime};
+use crate::signals::stop_on_signal;
 
 /// Interval between checks for failed broker threads and signals.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -48,7 +49,7 @@ pub struct DevArguments {
     #[arg(long, default_value_t = 8080)]
     pub http_port: u16,
     /// First inter-broker port on 127.0.0.1, with multiple zones; 0 picks free ports. Each zone
-    /// reserves 19 ports.
+    /// reserves 19 ports, plus one for each core above 16.
     #[arg(long, default_value_t = 0)]
     pub peer_port: u16,
     /// Virtual Kafka nodes per broker, each with its own port and one or more cores; 0 disables
@@ -235,9 +236,8 @@ pub fn cores(configured: usize) -> usize {
 /// Runs a broker until a signal requests shutdown.
 fn run(options: BrokerOptions, output: &Output) -> Result<(), Failure> {
     let _log_reporter = crate::logging::init()?;
-    let runtime = runtime()?;
     // Install the handlers first, so that a signal during startup is not lost.
-    let stop = runtime.block_on(async { StopRequest::listen() })?;
+    let stop = stop_on_signal()?;
     let (broker_id, cores) = (options.broker, options.cores);
     let durability = match options.cluster {
         Some(_) => CLUSTER_DURABILITY,
@@ -246,16 +246,14 @@ fn run(options: BrokerOptions, output: &Output) -> Result<(), Failure> {
     let data_dir = options.data_dir.display().to_string();
     let started_at = Instant::now();
     let startup_thread = std::thread::spawn(move || Broker::start(options));
-    runtime.block_on(async {
-        // Startup can block on other brokers. Exiting at any point is safe because no requests are
-        // served yet.
-        while !startup_thread.is_finished() {
-            if stop.is_requested() {
-                std::process::exit(CODE_INTERRUPTED.into());
-            }
-            tokio::time::sleep(STARTUP_POLL_INTERVAL).await;
+    // Startup can block on other brokers. Exiting at any point is safe because no requests are
+    // served yet.
+    while !startup_thread.is_finished() {
+        if stop.is_requested() {
+            std::process::exit(CODE_INTERRUPTED.into());
         }
-    });
+        std::thread::sleep(STARTUP_POLL_INTERVAL);
+    }
     let started = startup_thread.join();
     let started = started.map_err(|_| Failure::new("the broker panicked during startup"))?;
     let broker =
@@ -285,39 +283,27 @@ fn run(options: BrokerOptions, output: &Output) -> Result<(), Failure> {
         .notices()
         .iter()
         .for_each(|notice| output.note(notice));
-    let has_failed = runtime.block_on(async {
-        let mut is_ready = false;
-        while !stop.is_requested() {
-            if !is_ready && broker.is_ready() {
-                is_ready = true;
-                notify::report(notify::State::Ready);
-                output.note(&format!(
-                    "ready: all logs opened in {} ms",
-                    started_at.elapsed().as_millis()
-                ));
-            }
-            if broker.has_failed() {
-                return true;
-            }
-            tokio::time::sleep(POLL_INTERVAL).await;
+    let mut is_ready = false;
+    while !stop.is_requested() {
+        if !is_ready && broker.is_ready() {
+            is_ready = true;
+            notify::report(notify::State::Ready);
+            output.note(&format!(
+                "ready: all logs opened in {} ms",
+                started_at.elapsed().as_millis()
+            ));
         }
-        false
-    });
-    if has_failed {
-        return Err(Failure::new(
-            "a broker thread exited unexpectedly; see the log above. Acknowledged records are \
+        if broker.has_failed() {
+            return Err(Failure::new(
+                "a broker thread exited unexpectedly; see the log above. Acknowledged records are \
              safe; restart the broker",
-        ));
+            ));
+        }
+        std::thread::sleep(POLL_INTERVAL);
     }
     notify::report(notify::State::Stopping);
     output.note("stopping: closing all logs; send a second signal to exit immediately");
-    // Keep the runtime running to handle a second signal while `stop` blocks this thread.
-    let signal_thread = std::thread::spawn(move || {
-        runtime.block_on(std::future::pending::<()>());
-    });
-    let stopped = broker.stop();
-    drop(signal_thread);
-    stopped.map_err(|error| {
+    broker.stop().map_err(|error| {
         Failure::new(format!(
             "failed to shut down cleanly: {error}. Acknowledged records are safe and will be \
              recovered on the next start"

@@ -7,6 +7,7 @@ use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use clap::Args;
 use clap::builder::NonEmptyStringValueParser;
+use corelog_bench::StopRequest;
 use corelog_client::batch::Record;
 use corelog_client::core::{
     ConsumedRecords, ConsumerSettings, FetchError, GroupError, GroupSettings, StartAt,
@@ -21,7 +22,7 @@ use super::{Bootstrap, check_partition};
 use crate::command::time::parse_time_ms;
 use crate::failure::Failure;
 use crate::output::{Output, Unit};
-use crate::signals::{StopRequest, runtime};
+use crate::signals::{runtime, stop_on_signal};
 
 /// Timeout of one poll for records. Signals are checked between polls.
 const POLL_TIMEOUT_MS: u64 = 250;
@@ -87,7 +88,7 @@ pub fn run(arguments: &ConsumeArguments, output: &Output) -> Result<(), Failure>
 }
 
 async fn consume(arguments: &ConsumeArguments, output: &Output) -> Result<(), Failure> {
-    let stop = StopRequest::listen()?;
+    let stop = stop_on_signal()?;
     let mut client = arguments.bootstrap.connect().await?;
     let metadata = client.topic(&arguments.topic).await?;
     if let Some(partition) = arguments.partition {

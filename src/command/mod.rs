@@ -1,5 +1,6 @@
 //! Subcommand implementations, one module per command group.
 
+pub mod bench;
 pub mod broker;
 pub mod cluster;
 pub mod consume;
@@ -38,8 +39,12 @@ impl Bootstrap {
 
     /// Connects a client with the given settings.
     pub async fn connect_with(&self, settings: ClientSettings) -> Result<Client, Failure> {
-        let addresses = parse_addresses("--bootstrap", &self.bootstrap)?;
-        Ok(Client::connect(&addresses.join(","), settings).await?)
+        Ok(Client::connect(&self.addresses()?, settings).await?)
+    }
+
+    /// The validated addresses, separated by commas.
+    pub fn addresses(&self) -> Result<String, Failure> {
+        Ok(parse_addresses("--bootstrap", &self.bootstrap)?.join(","))
     }
 }
 

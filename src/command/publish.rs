@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use clap::Args;
+use corelog_bench::StopRequest;
 use corelog_client::core::{ProducerRecord, ProducerSettings, PublishError, Receipt};
 use corelog_client::tokio::{Delivery, Producer};
 use indicatif::ProgressBar;
@@ -16,7 +17,7 @@ use tokio::time::timeout;
 use super::Bootstrap;
 use crate::failure::Failure;
 use crate::output::{Output, Unit};
-use crate::signals::{StopRequest, runtime};
+use crate::signals::{runtime, stop_on_signal};
 
 const READ_BYTES: usize = 256 << 10;
 /// Interval between signal checks while waiting for acknowledgments.
@@ -87,7 +88,7 @@ pub fn run(arguments: &PublishArguments, output: &Output) -> Result<(), Failure>
 }
 
 async fn publish(arguments: &PublishArguments, output: &Output) -> Result<(), Failure> {
-    let stop = StopRequest::listen()?;
+    let stop = stop_on_signal()?;
     let (mut source, total) = open(arguments).await?;
     let mut client = arguments.bootstrap.connect().await?;
     client.topic(&arguments.topic).await?;

@@ -3,15 +3,15 @@
 use std::path::Path;
 use std::time::Duration;
 
+use corelog_bench::local_cluster::{BrokerInfo, LocalCluster, LocalClusterOptions};
 use corelog_shard::IoBackend;
 use corelog_shard::data_directory::DataDirectory;
 use serde::Serialize;
 
 use super::broker::DevArguments;
 use crate::failure::Failure;
-use crate::local_cluster::{BrokerInfo, LocalCluster, LocalClusterOptions, status};
 use crate::output::Output;
-use crate::signals::{StopRequest, runtime};
+use crate::signals::stop_on_signal;
 
 /// Interval between checks of the broker processes and signals.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -36,8 +36,7 @@ struct ClusterInfo {
 
 /// Runs the brokers until a signal requests shutdown.
 pub fn run(arguments: &DevArguments, output: &Output) -> Result<(), Failure> {
-    let runtime = runtime()?;
-    let stop = runtime.block_on(async { StopRequest::listen() })?;
+    let stop = stop_on_signal()?;
     let directory = &arguments.data_dir;
     if DataDirectory::exists(directory) {
         return Err(Failure::usage(format!(
@@ -60,7 +59,7 @@ pub fn run(arguments: &DevArguments, output: &Output) -> Result<(), Failure> {
         cpus: Vec::new(),
         is_benchmark: false,
     })?;
-    let result = runtime.block_on(async {
+    let mut supervise = || {
         let mut is_info_printed = false;
         while !stop.is_requested() {
             for (BrokerInfo { id, zone, .. }, restart_command) in cluster.take_exited()? {
@@ -84,17 +83,18 @@ pub fn run(arguments: &DevArguments, output: &Output) -> Result<(), Failure> {
             }
             if !is_info_printed && cluster.is_ready() {
                 is_info_printed = true;
-                print_cluster_info(cluster.broker_infos(), directory, output)?;
+                print_cluster_info(&cluster, directory, output)?;
             }
-            tokio::time::sleep(POLL_INTERVAL).await;
+            std::thread::sleep(POLL_INTERVAL);
         }
         Ok(())
-    });
+    };
+    let result = supervise();
     if result.is_ok() {
         output
             .note("stopping: the brokers are closing their logs; send a second signal to exit immediately");
     }
-    runtime.block_on(cluster.shutdown());
+    cluster.shutdown();
     result
 }
 
@@ -123,14 +123,13 @@ fn extra_arguments(arguments: &DevArguments, index: u16) -> Vec<String> {
 }
 
 fn print_cluster_info(
-    brokers: Vec<BrokerInfo>,
+    cluster: &LocalCluster,
     directory: &Path,
     output: &Output,
 ) -> Result<(), Failure> {
-    let controller = |broker: &BrokerInfo| status(&broker.http)?.controller_id;
     let cluster = ClusterInfo {
-        controller_id: brokers.iter().find_map(controller),
-        brokers,
+        controller_id: cluster.controller_id(),
+        brokers: cluster.broker_infos(),
     };
     output.result(&cluster, |cluster| {
         let line = |broker: &BrokerInfo| {

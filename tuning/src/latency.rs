@@ -31,8 +31,16 @@ impl Latencies {
     }
 
     /// Records one sample.
+    #[inline]
     pub fn record(&mut self, latency_us: u64) {
-        self.histogram.saturating_record(latency_us.max(1));
+        self.record_n(latency_us, 1);
+    }
+
+    /// Records `count` equal samples.
+    // Inlined because this crate is not optimized, and measurements call this for every record.
+    #[inline]
+    pub fn record_n(&mut self, latency_us: u64, count: u64) {
+        self.histogram.saturating_record_n(latency_us.max(1), count);
     }
 
     /// Merges the samples of `other` into this histogram.

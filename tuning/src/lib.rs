@@ -1,7 +1,7 @@
 //! Hardware probing, calibration and capacity planning.
 //!
 //! This crate selects the measurements and interprets their results. The measurements run in
-//! `corelog-shard`, so that they exercise the same code as a broker.
+//! `corelog-bench`, where they exercise the same code as a broker.
 
 pub mod calibration;
 pub mod validation;

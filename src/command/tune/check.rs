@@ -3,21 +3,15 @@
 use std::path::PathBuf;
 
 use clap::Args;
-use corelog_tuning::search::best_run;
-use corelog_tuning::validation::{
-    MeasuredRates, RELATIVE_ERROR_MAX, REPETITIONS, ValidationCase, ValidationResult, evaluate,
-};
+use corelog_bench::calibration::validate;
+use corelog_tuning::validation::{RELATIVE_ERROR_MAX, REPETITIONS, ValidationResult};
 
 use super::calibrate::PlacementArguments;
-use super::calibrate::measurement::Measurement;
 use crate::calibration_file;
 use crate::failure::Failure;
 use crate::output::{Output, Unit};
-use crate::signals::{StopRequest, runtime};
+use crate::signals::stop_on_signal;
 use crate::table::{Severity, Table, cell};
-
-/// Average number of runs per search.
-const RUNS_PER_SEARCH: u32 = 4;
 
 /// Arguments of `tune check`.
 #[derive(Args, Debug)]
@@ -34,56 +28,16 @@ pub fn run(arguments: &CheckArguments, output: &Output) -> Result<(), Failure> {
     let (calibration, _) = calibration_file::read(&arguments.file)?;
     let checks = calibration.validation_cases();
     let checks = checks.map_err(|error| Failure::new(error.to_string()))?;
-    let count = u16::try_from(calibration.brokers.count).unwrap_or(u16::MAX);
-    let brokers = arguments
-        .placement
-        .brokers(count, &calibration.serve.values());
+    let brokers = arguments.placement.brokers(calibration.brokers.count);
     if brokers.cores != calibration.brokers.cores as usize {
         return Err(Failure::usage(format!(
             "the calibration is valid only for brokers with {} cores; use --cores {}",
             calibration.brokers.cores, calibration.brokers.cores
         )));
     }
-    // Each check searches its own workload and the nearest calibrated workload.
-    let searches = REPETITIONS * checks.len() as u32 * 2;
-    let bar = output.progress(Some(u64::from(searches * RUNS_PER_SEARCH)), Unit::Steps);
-    let target_us = calibration.target_ack_p99_us;
-    let samples = runtime()?.block_on(async {
-        let stop = StopRequest::listen()?;
-        let mut measurement = Measurement::start(count, &brokers, &stop, &bar).await?;
-        let mut samples = vec![MeasuredRates::default(); checks.len()];
-        // Interleave the checks so that drift in machine performance affects them equally.
-        for repetition in 1..=REPETITIONS {
-            for (check, samples) in checks.iter().zip(&mut samples) {
-                let ValidationCase {
-                    workload,
-                    predicted,
-                } = check;
-                let expected = predicted.records_per_s.median;
-                let nearest_expected = predicted.nearest_records_per_s;
-                let targets = [
-                    (workload, expected, &mut samples.measured),
-                    (&predicted.nearest, nearest_expected, &mut samples.nearest),
-                ];
-                for (workload, expected, rates) in targets {
-                    bar.set_message(workload.to_string());
-                    let start = rates.last().copied().unwrap_or(expected);
-                    let search = measurement.search(workload, Some(start), repetition, target_us);
-                    let Some(runs) = search.await? else {
-                        return Err(Failure::new(
-                            "interrupted before all workloads were measured",
-                        ));
-                    };
-                    let best = best_run(&runs, target_us);
-                    rates.push(best.map_or(0.0, |run| run.scheduled_records_per_s));
-                }
-            }
-        }
-        Ok::<_, Failure>(samples)
-    });
-    bar.finish_and_clear();
-    let results = evaluate(checks.into_iter().zip(samples?).collect());
-    output.list(&results, table)?;
+    let bar = output.progress(Some(0), Unit::Steps);
+    let results = validate(&calibration, checks, &brokers, &bar, &stop_on_signal()?)?;
+    let printed = output.list(&results, table);
     let failed = results.iter().filter(|result| !result.passed()).count();
     if failed > 0 {
         return Err(Failure::new(format!(
@@ -95,7 +49,7 @@ pub fn run(arguments: &CheckArguments, output: &Output) -> Result<(), Failure> {
             RELATIVE_ERROR_MAX * 100.0
         )));
     }
-    Ok(())
+    printed
 }
 
 fn table(results: &[ValidationResult]) -> Table {

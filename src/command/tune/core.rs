@@ -3,9 +3,10 @@
 use std::path::PathBuf;
 
 use clap::Args;
+use corelog_bench::hardware;
 use corelog_tuning::core_cost::{CoreMeasurement, CorePlan, CoreReport, Stage, StageCost};
 
-use super::cancellation::{no_results_error, run_cancelable_in};
+use super::progress::{measure_in, no_results_error};
 use crate::failure::Failure;
 use crate::output::Output;
 use crate::table::{Cell, Table, cell, optional_cell};
@@ -24,10 +25,9 @@ pub struct CoreArguments {
 /// Runs the measurement and prints the results.
 pub fn run(arguments: &CoreArguments, output: &Output) -> Result<(), Failure> {
     let plan = CorePlan::standard(arguments.seconds);
-    let measurements =
-        run_cancelable_in(&arguments.data_dir, output, move |directory, progress| {
-            corelog_shard::tune_core(&directory, plan, progress)
-        })?;
+    let measurements = measure_in(&arguments.data_dir, output, |progress| {
+        hardware::tune_core(&arguments.data_dir, plan, progress)
+    })?;
     if measurements.is_empty() {
         return Err(no_results_error());
     }

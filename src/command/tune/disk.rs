@@ -3,9 +3,10 @@
 use std::path::PathBuf;
 
 use clap::Args;
+use corelog_bench::hardware;
 use corelog_tuning::{DiskMeasurement, DiskPlan};
 
-use super::cancellation::{no_results_error, run_cancelable_in};
+use super::progress::{measure_in, no_results_error};
 use crate::failure::Failure;
 use crate::output::Output;
 
@@ -23,8 +24,8 @@ pub struct DiskArguments {
 /// Runs the measurement and prints the results.
 pub fn run(arguments: &DiskArguments, output: &Output) -> Result<(), Failure> {
     let plan = DiskPlan::standard(arguments.seconds);
-    let report = run_cancelable_in(&arguments.data_dir, output, move |directory, progress| {
-        corelog_shard::tune_disk(&directory, plan, progress)
+    let report = measure_in(&arguments.data_dir, output, |progress| {
+        hardware::tune_disk(&arguments.data_dir, plan, progress)
     })?;
     if report.append.is_empty() {
         return Err(no_results_error());

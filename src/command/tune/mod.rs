@@ -8,7 +8,7 @@ mod net;
 mod plan;
 mod probe;
 mod report;
-mod cancellation;
+mod progress;
 
 use clap::Subcommand;
 use corelog_shard::{IoBackend, check_io_uring};

@@ -3,12 +3,14 @@
 use std::net::{SocketAddr, ToSocketAddrs};
 
 use clap::Args;
+use corelog_bench::hardware;
 use corelog_tuning::net::{CONNECTIONS_MAX, NetMeasurement, NetPlan, NetReport};
 use serde::Serialize;
 
-use super::cancellation::{no_results_error, run_cancelable};
+use super::progress::{no_results_error, with_progress};
 use crate::failure::Failure;
-use crate::output::{Output, Unit};
+use crate::output::Output;
+use crate::signals::stop_on_signal;
 use crate::table::{Table, cell};
 
 /// Arguments of `tune net`.
@@ -37,15 +39,7 @@ pub fn run(arguments: &NetArguments, output: &Output) -> Result<(), Failure> {
     }
     let peer = arguments.connect.as_deref().map(resolve).transpose()?;
     let plan = NetPlan::standard(arguments.connections.into(), arguments.seconds);
-    let bar = output.progress(Some(plan.cells.len() as u64), Unit::Steps);
-    let progress = bar.clone();
-    let measurements = run_cancelable(move |should_continue| {
-        corelog_shard::tune_net(peer, plan, move |done, _| {
-            progress.set_position(done as u64);
-            should_continue()
-        })
-    })?;
-    bar.finish_and_clear();
+    let measurements = with_progress(output, |progress| hardware::tune_net(peer, plan, progress))?;
     let peer = arguments.connect.as_deref().unwrap_or("loopback");
     let measurements = measurements.map_err(|error| {
         let remedy = match &arguments.connect {
@@ -93,10 +87,10 @@ fn listen(address: &str, output: Output) -> Result<(), Failure> {
         // Keep serving even if standard output is closed.
         let _ = output.result(&ListenerInfo { address }, ListenerInfo::text);
     };
-    run_cancelable(move |should_continue| {
-        corelog_shard::serve_tune_net(resolved, on_listen, should_continue)
-    })?
-    .map_err(|error| Failure::io(format!("measurement server on {address} failed"), &error))
+    let stop = stop_on_signal()?;
+    let should_continue = Box::new(move || !stop.is_requested());
+    hardware::serve_tune_net(resolved, Box::new(on_listen), should_continue)
+        .map_err(|error| Failure::io(format!("measurement server on {address} failed"), &error))
 }
 
 fn resolve(address: &str) -> Result<SocketAddr, Failure> {

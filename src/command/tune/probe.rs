@@ -6,6 +6,7 @@ use std::path::PathBuf;
 
 use anstyle::{AnsiColor, Style};
 use clap::Args;
+use corelog_bench::hardware;
 use corelog_shard::BrokerOptions;
 use corelog_tuning::probe::{Finding, Report, Severity};
 
@@ -42,7 +43,7 @@ pub fn run(arguments: &ProbeArguments, output: &Output) -> Result<(), Failure> {
             arguments.data_dir.display()
         ));
     }
-    let report = corelog_shard::tune_probe(&options)
+    let report = hardware::tune_probe(&options)
         .map_err(|error| Failure::io(arguments.data_dir.display(), &error))?;
     output.result(&report, format_report)
 }

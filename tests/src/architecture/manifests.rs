@@ -30,6 +30,18 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
             "corelog-runtime",
         ],
     ),
+    ("corelog-allocator", &["corelog-runtime"]),
+    (
+        "corelog-bench",
+        &[
+            "corelog-batch",
+            "corelog-engine",
+            "corelog-tuning",
+            "corelog-client",
+            "corelog-runtime",
+            "corelog-shard",
+        ],
+    ),
     ("corelog", ALL),
     ("corelog-tests", ALL),
     ("corelog-fuzz", &["corelog-tests"]),
@@ -46,6 +58,8 @@ const ALL: &[&str] = &[
     "corelog-client",
     "corelog-runtime",
     "corelog-shard",
+    "corelog-allocator",
+    "corelog-bench",
     "corelog-tests",
 ];
 

@@ -1,34 +1,27 @@
 //! End-to-end benchmark scenarios: load phases, consumer groups and broker faults, defined in a
 //! file.
 //!
-//! This module uses no clock or I/O. It schedules records ([`Schedule`]), generates their contents
-//! ([`RecordGenerator`]), verifies their delivery ([`DeliveryTracker`]) and defines the report
-//! ([`ScenarioResult`]).
+//! This module defines the file ([`Scenario`]) and the report ([`ScenarioResult`]). `corelog-bench`
+//! runs the scenarios.
 
-mod delivery;
-mod record;
 mod result;
-mod retention;
-mod schedule;
 
 use std::collections::BTreeMap;
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-pub use delivery::{DeliveryTracker, ReadOutcome, SequenceSet};
-pub use record::RecordGenerator;
 pub use result::{
     DeliveryResult, GroupPhaseResult, GroupResult, LatencySummary, PhaseResult, SCENARIO_FORMAT,
     ScenarioResult,
 };
-pub use retention::Retention;
-pub use schedule::{Schedule, SendTime};
 
 /// Maximum number of producers in a scenario. Each producer opens its own connections.
 pub const PRODUCERS_MAX: u32 = 10_000;
 /// Maximum number of consumers per group.
 const CONSUMERS_MAX: u32 = 1_000;
+/// Minimum value size, which fits the producer index and the sequence number.
+pub const RECORD_BYTES_MIN: u64 = 12;
 /// Maximum record and batch size, in bytes. Exceeds the limit that brokers accept.
 const BYTES_MAX: u64 = 64 << 20;
 /// Maximum phase duration (one year).
@@ -185,7 +178,7 @@ impl Scenario {
                 "load.producers must be between 1 and {PRODUCERS_MAX}"
             ));
         }
-        let bytes = RecordGenerator::RECORD_BYTES_MIN..=BYTES_MAX;
+        let bytes = RECORD_BYTES_MIN..=BYTES_MAX;
         if !bytes.contains(&load.record_bytes) || !bytes.contains(&load.batch_bytes) {
             return Err(format!(
                 "load.record_bytes and load.batch_bytes must be between {} and {BYTES_MAX}",

@@ -1,0 +1,36 @@
+//! `bench publish|consume|round-trip|run`: load generation and measurement for any Kafka-compatible
+//! broker.
+
+mod library;
+mod load;
+mod scenario;
+mod scenario_report;
+
+use clap::Subcommand;
+
+use crate::failure::Failure;
+use crate::output::Output;
+
+/// The benchmark to run.
+#[derive(Debug, Subcommand)]
+pub enum BenchCommand {
+    /// Publish records and measure throughput and acknowledgment latency.
+    Publish(load::PublishArguments),
+    /// Consume and measure throughput.
+    Consume(load::ConsumeArguments),
+    /// Publish and consume records, and measure end-to-end latency.
+    RoundTrip(load::PublishArguments),
+    /// Run a scenario: start brokers, apply load in phases, inject failures and verify every
+    /// record.
+    Run(Box<scenario::RunArguments>),
+}
+
+/// Runs the command.
+pub fn run(command: &BenchCommand, output: &Output) -> Result<(), Failure> {
+    match command {
+        BenchCommand::Publish(arguments) => load::publish(arguments, output),
+        BenchCommand::Consume(arguments) => load::consume(arguments, output),
+        BenchCommand::RoundTrip(arguments) => load::round_trip(arguments, output),
+        BenchCommand::Run(arguments) => scenario::run(arguments, output),
+    }
+}

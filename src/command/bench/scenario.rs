@@ -1,0 +1,128 @@
+//! `bench run`: runs a scenario against a whole cluster.
+
+use std::fs;
+use std::path::PathBuf;
+
+use clap::Args;
+use corelog_bench::ClusterOptions;
+use corelog_bench::scenario::{self, RunOptions};
+use corelog_tuning::plan::quantity::parse_count;
+
+use super::{library, scenario_report};
+use crate::command::Bootstrap;
+use crate::failure::Failure;
+use crate::output::{Output, Unit};
+use crate::signals::stop_on_signal;
+
+/// Arguments of `bench run`.
+#[derive(Args, Debug)]
+pub struct RunArguments {
+    /// A scenario file, or the name of a built-in scenario.
+    #[arg(required_unless_present = "list")]
+    scenario: Option<String>,
+    /// List the built-in scenarios.
+    #[arg(long, conflicts_with = "scenario")]
+    list: bool,
+    /// Print the scenario file instead of running it, for use as a template.
+    #[arg(long)]
+    print: bool,
+    /// Multiply all durations in the scenario, including retention, by this factor, such as 0.1.
+    #[arg(long, default_value_t = 1.0, value_name = "FACTOR", value_parser = parse_positive)]
+    time_scale: f64,
+    /// The steady rate in records per second. Overrides the configured or measured rate.
+    #[arg(long, value_name = "RECORDS_PER_S", value_parser = parse_positive)]
+    steady_rate: Option<f64>,
+    /// Also write the result to this file as JSON.
+    #[arg(long, value_name = "FILE")]
+    save: Option<PathBuf>,
+    /// Use running Kafka-compatible brokers, given as a comma-separated list of HOST:PORT. The
+    /// scenario must not inject broker failures.
+    #[arg(long, value_name = "BROKERS", conflicts_with_all = ["data_dir", "cores", "settings", "broker_cpus"])]
+    bootstrap: Option<String>,
+    /// Comma-separated process IDs of local brokers, for reporting their CPU and memory usage.
+    #[arg(long, value_delimiter = ',', requires = "bootstrap")]
+    broker_pid: Vec<u32>,
+    /// A directory on the disk to measure. The brokers use a subdirectory, which is removed
+    /// afterward. Defaults to a disk-backed temporary directory.
+    #[arg(long)]
+    data_dir: Option<PathBuf>,
+    /// Cores per broker. With 0, a single broker uses all available CPUs and multiple brokers use
+    /// one each.
+    #[arg(long, default_value_t = 0)]
+    cores: usize,
+    /// A broker setting, as in the configuration file. May be repeated.
+    #[arg(long = "set", value_name = "KEY=VALUE", value_parser = parse_setting)]
+    settings: Vec<(String, String)>,
+    /// CPUs that a broker may use, such as 0-3,8. Repeat to give each broker its own list.
+    #[arg(long, value_name = "CPUS")]
+    broker_cpus: Vec<String>,
+}
+
+fn parse_setting(text: &str) -> Result<(String, String), String> {
+    match text.split_once('=') {
+        Some((key, value)) if !key.trim().is_empty() => {
+            Ok((key.trim().to_owned(), value.trim().to_owned()))
+        }
+        _ => Err("expected KEY=VALUE, such as busy_poll_us=50".to_owned()),
+    }
+}
+
+fn parse_positive(text: &str) -> Result<f64, String> {
+    match parse_count(text) {
+        Ok(number) if number > 0.0 => Ok(number),
+        _ => Err("expected a number above 0, such as 0.5 or 20k".to_owned()),
+    }
+}
+
+/// Runs a scenario and prints the result.
+pub fn run(arguments: &RunArguments, output: &Output) -> Result<(), Failure> {
+    let Some(name_or_path) = arguments.scenario.as_ref().filter(|_| !arguments.list) else {
+        return library::list(output);
+    };
+    let (name, file) = library::find(name_or_path)?;
+    let scenario = library::parse(&file)
+        .map_err(|error| Failure::usage(format!("{name_or_path}: {error}")))?;
+    if arguments.print {
+        return output.result(&scenario, |_| file.trim_end().to_owned());
+    }
+    if arguments.bootstrap.is_some() && !scenario.events.is_empty() {
+        return Err(Failure::usage(format!(
+            "{name} kills or slows brokers, so it must start its own: run it without --bootstrap"
+        )));
+    }
+    let scaled = scenario.scaled(arguments.time_scale);
+    scaled
+        .validate()
+        .map_err(|error| Failure::usage(format!("--time-scale: {error}")))?;
+    if let Some(path) = &arguments.save {
+        // Fail early if the file is not writable, because a scenario may run for hours.
+        let opened = fs::File::options().create(true).append(true).open(path);
+        opened.map_err(|error| Failure::io(path.display(), &error))?;
+    }
+    let bootstrap = arguments.bootstrap.clone();
+    let options = RunOptions {
+        bootstrap: bootstrap
+            .map(|bootstrap| Bootstrap { bootstrap }.addresses())
+            .transpose()?,
+        broker_pid: arguments.broker_pid.clone(),
+        brokers: ClusterOptions {
+            data_dir: arguments.data_dir.clone(),
+            cores: arguments.cores,
+            settings: arguments.settings.clone(),
+            broker_cpus: arguments.broker_cpus.clone(),
+        },
+        steady_rate: arguments.steady_rate,
+    };
+    let bar = output.progress(Some(scaled.seconds().ceil() as u64), Unit::Steps);
+    let result = scenario::run(&name, &scaled, &options, &bar, &stop_on_signal()?)?;
+    let printed = output.result(&result, scenario_report::result_text);
+    if let Some(path) = &arguments.save {
+        let text = serde_json::to_string_pretty(&result)
+            .map_err(|error| Failure::new(format!("failed to serialize the result: {error}")))?;
+        fs::write(path, text + "\n").map_err(|error| Failure::io(path.display(), &error))?;
+    }
+    match result.faults.first() {
+        Some(violation) => Err(Failure::new(violation.clone())),
+        None => printed,
+    }
+}

@@ -1,0 +1,93 @@
+//! Reads the CPU and memory usage of broker processes from `/proc`.
+
+use std::fs;
+
+use crate::Error;
+
+const KIB: f64 = 1024.0;
+
+/// The IDs of processes whose usage is summed.
+#[derive(Clone, Debug)]
+pub struct BrokerProcesses(pub Vec<u32>);
+
+impl BrokerProcesses {
+    /// Monitors `pids`. Returns `None` if the list is empty.
+    ///
+    /// # Errors
+    /// If a process does not exist.
+    pub fn new(pids: &[u32]) -> Result<Option<Self>, Error> {
+        let processes = Self(pids.to_vec());
+        processes.cpu_s()?;
+        Ok((!pids.is_empty()).then_some(processes))
+    }
+
+    /// Total user and system CPU time, in seconds.
+    ///
+    /// # Errors
+    /// If a process no longer exists.
+    pub fn cpu_s(&self) -> Result<f64, Error> {
+        let ticks: u64 = self.sum("stat", cpu_ticks)?;
+        Ok(ticks as f64 / rustix::param::clock_ticks_per_second() as f64)
+    }
+
+    /// Total resident memory, in MB (10^6 bytes).
+    ///
+    /// # Errors
+    /// If a process has exited.
+    pub fn rss_mb(&self) -> Result<f64, Error> {
+        Ok(self.sum("status", rss_kib)? as f64 * KIB / 1e6)
+    }
+
+    fn sum(&self, file: &str, parse: impl Fn(&str) -> Option<u64>) -> Result<u64, Error> {
+        let values = self.0.iter().map(|pid| {
+            let path = format!("/proc/{pid}/{file}");
+            let text = fs::read_to_string(&path);
+            let text =
+                text.map_err(|error| Error::io(format!("process {pid} (--broker-pid)"), &error))?;
+            // A zombie process has a status file without memory fields.
+            parse(&text).ok_or_else(|| {
+                Error::new(format!(
+                    "failed to parse {path}: the broker may have been killed"
+                ))
+            })
+        });
+        values.sum()
+    }
+}
+
+fn cpu_ticks(stat: &str) -> Option<u64> {
+    user_and_system_ticks(stat).map(|(user, system)| user + system)
+}
+
+/// Parses user and system CPU ticks from `/proc/PID/stat` (fields 14 and 15). Fields are counted
+/// from the end of the process name, which may contain any character.
+pub fn user_and_system_ticks(stat: &str) -> Option<(u64, u64)> {
+    let (_, fields) = stat.rsplit_once(')')?;
+    let mut fields = fields.split_whitespace().skip(11);
+    Some((fields.next()?.parse().ok()?, fields.next()?.parse().ok()?))
+}
+
+fn rss_kib(status: &str) -> Option<u64> {
+    let line = status
+        .lines()
+        .find_map(|line| line.strip_prefix("VmRSS:"))?;
+    line.split_whitespace().next()?.parse().ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn cpu_ticks_are_parsed_when_the_name_has_spaces_and_parentheses() {
+        let stat = "7 (a (b) c) S 1 2 3 4 5 6 7 8 9 10 30 12 13 14";
+        assert_eq!(cpu_ticks(stat), Some(42));
+        assert_eq!(cpu_ticks("7 (x) S 1"), None);
+    }
+
+    #[test]
+    fn resident_memory_is_parsed() {
+        assert_eq!(rss_kib("Name:\tx\nVmRSS:\t  1234 kB\n"), Some(1234));
+        assert_eq!(rss_kib("Name:\tx\n"), None);
+    }
+}

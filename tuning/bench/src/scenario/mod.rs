@@ -1,0 +1,220 @@
+//! `bench run`: runs a scenario file against a whole cluster.
+//!
+//! A run starts the brokers, creates the topic, and connects the producers and consumers. The
+//! runner then executes the phases. Finally, the records that each group consumed are verified
+//! and all resources are removed.
+
+mod runner;
+mod load;
+mod process_usage;
+mod producer;
+mod consumer;
+mod slow_disk;
+mod delivery;
+mod record;
+mod retention;
+mod schedule;
+#[cfg(test)]
+mod tests;
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::rc::Rc;
+
+use corelog_client::transport::NewTopic;
+use corelog_tuning::scenario::{GroupResult, SCENARIO_FORMAT, Scenario, ScenarioResult};
+use indicatif::ProgressBar;
+use rustix::process::{Resource, getrlimit, setrlimit};
+use tokio::task::LocalSet;
+
+use self::load::{Load, SharedLoad};
+use self::retention::Retention;
+use self::runner::Runner;
+use super::cluster::{BenchCluster, ClusterOptions};
+use super::publish::durability;
+use crate::machine::{current_machine, utc_now};
+use crate::{Error, StopRequest, block_on, connect};
+
+/// The brokers and the rate of a run.
+#[derive(Debug)]
+pub struct RunOptions {
+    /// Comma-separated `HOST:PORT` addresses of running brokers. If `None`, the run starts its own.
+    pub bootstrap: Option<String>,
+    /// Process IDs of the brokers at `bootstrap`, for reporting their CPU and memory usage.
+    pub broker_pid: Vec<u32>,
+    /// Options for the brokers that the run starts.
+    pub brokers: ClusterOptions,
+    /// The steady rate in records per second. Overrides the configured or measured rate.
+    pub steady_rate: Option<f64>,
+}
+
+/// Runs a validated scenario until it ends or `stop` is requested. `bar` counts seconds.
+///
+/// # Errors
+/// Fails if a broker or a producer fails. Delivery violations are part of the result.
+pub fn run(
+    name: &str,
+    scenario: &Scenario,
+    options: &RunOptions,
+    bar: &ProgressBar,
+    stop: &StopRequest,
+) -> Result<ScenarioResult, Error> {
+    block_on(measure(name, scenario, options, bar, stop))
+}
+
+async fn measure(
+    name: &str,
+    scenario: &Scenario,
+    options: &RunOptions,
+    bar: &ProgressBar,
+    stop: &StopRequest,
+) -> Result<ScenarioResult, Error> {
+    let created_at = utc_now();
+    raise_descriptor_limit();
+    let brokers = match options.bootstrap {
+        Some(_) => None,
+        None => {
+            bar.set_message("starting brokers");
+            Some(BenchCluster::start(
+                scenario.brokers,
+                &options.brokers,
+                stop,
+            )?)
+        }
+    };
+    let bootstrap = match (&brokers, &options.bootstrap) {
+        (Some(brokers), _) => brokers.bootstrap(),
+        (None, addresses) => addresses.clone().unwrap_or_default(),
+    };
+    let mut client = connect(&bootstrap).await?;
+    let topic = format!("scenario-{}", created_at.replace(':', "-"));
+    client.create_topic(&new_topic(&topic, scenario)).await?;
+    client.topic(&topic).await?;
+    let durability = durability(&mut client, &topic).await;
+    let load = Rc::new(RefCell::new(Load::new(scenario)));
+    let local = LocalSet::new();
+    let mut producers = Vec::new();
+    let settings = producer::producer_settings(scenario);
+    for index in 0..scenario.load.producers as usize {
+        let client = connect(&bootstrap).await?;
+        let load = Rc::clone(&load);
+        let task = producer::publish(client, settings, index, topic.clone(), load);
+        producers.push(local.spawn_local(task));
+    }
+    let consumers = start_consumers(scenario, &bootstrap, &topic, &load, &local);
+    let mut runner = Runner {
+        scenario,
+        load: Rc::clone(&load),
+        client,
+        topic: &topic,
+        retention_overdue: 0,
+        brokers,
+        broker_pids: options.broker_pid.clone(),
+        producers,
+        stop: stop.clone(),
+        bar: bar.clone(),
+        broker_usage: Default::default(),
+        slow_disks: BTreeMap::new(),
+        events: Vec::new(),
+    };
+    let steady = options.steady_rate.or(scenario.load.records_per_s);
+    let outcome = local
+        .run_until(async {
+            let outcome = runner.run(steady).await?;
+            for consumer in consumers {
+                // A consumer's progress is already recorded, even if its task failed.
+                let _ = consumer.await;
+            }
+            Ok::<_, Error>(outcome)
+        })
+        .await;
+    let client = &mut runner.client;
+    if outcome.is_err() {
+        let _ = client.delete_topic(&topic).await;
+    }
+    let (steady_records_per_s, phases) = outcome?;
+    runner.bar.finish_and_clear();
+    let offsets = client.partition_offsets(&topic).await.unwrap_or_default();
+    // Leave no data behind on external brokers.
+    let _ = client.delete_topic(&topic).await;
+    let load = load.borrow();
+    let groups = scenario.groups.iter().enumerate();
+    let mut result = ScenarioResult {
+        format: SCENARIO_FORMAT,
+        name: name.to_owned(),
+        made_at: created_at,
+        corelog_version: env!("CARGO_PKG_VERSION").to_owned(),
+        machine: current_machine(),
+        bootstrap: options.bootstrap.clone(),
+        broker_settings: options.brokers.settings.iter().cloned().collect(),
+        durability,
+        scenario: scenario.clone(),
+        steady_records_per_s,
+        is_steady_measured: steady.is_none(),
+        phases,
+        groups: groups
+            .map(|(index, group)| GroupResult {
+                name: group.name.clone(),
+                reading: load.group_result(index),
+            })
+            .collect(),
+        acknowledged: load.delivery.acknowledged(),
+        removed_by_retention: offsets
+            .iter()
+            .map(|partition| partition.earliest.max(0) as u64)
+            .sum(),
+        retention_overdue: if stop.is_requested() {
+            0
+        } else {
+            runner.retention_overdue
+        },
+        deleted_early: load.retention.as_ref().map_or(0, Retention::deleted_early),
+        events: std::mem::take(&mut runner.events),
+        is_cut_short: stop.is_requested(),
+        faults: Vec::new(),
+    };
+    result.faults = result.find_violations();
+    Ok(result)
+}
+
+fn new_topic(name: &str, scenario: &Scenario) -> NewTopic {
+    let partitions = i32::try_from(scenario.topic.partitions).unwrap_or(i32::MAX);
+    NewTopic {
+        configs: scenario.topic.settings.clone().into_iter().collect(),
+        ..NewTopic::new(name, partitions)
+    }
+}
+
+fn start_consumers(
+    scenario: &Scenario,
+    bootstrap: &str,
+    topic: &str,
+    load: &SharedLoad,
+    local: &LocalSet,
+) -> Vec<tokio::task::JoinHandle<()>> {
+    let groups = scenario.groups.iter().enumerate();
+    let consumers = groups.flat_map(|(index, group)| {
+        let name = format!("{topic}-{}", group.name);
+        (0..group.readers).map(move |_| (index, name.clone()))
+    });
+    consumers
+        .map(|(index, name)| {
+            let load = Rc::clone(load);
+            local.spawn_local(consumer::consume(
+                bootstrap.to_owned(),
+                index,
+                name,
+                topic.to_owned(),
+                load,
+            ))
+        })
+        .collect()
+}
+
+/// Raises the open file limit to the hard limit, because each producer connects to every broker.
+fn raise_descriptor_limit() {
+    let mut limit = getrlimit(Resource::Nofile);
+    limit.current = limit.maximum;
+    // Most scenarios also run within the default limit.
+    let _ = setrlimit(Resource::Nofile, limit);
+}

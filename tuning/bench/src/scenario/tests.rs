@@ -1,0 +1,115 @@
+use corelog_tuning::scenario::DeliveryResult;
+
+use super::delivery::{DeliveryTracker, ReadOutcome};
+use super::record::RecordGenerator;
+use super::schedule::Schedule;
+
+#[test]
+fn rate_change_preserves_overdue_send_times() {
+    let mut schedule = Schedule::new(0, 1);
+    schedule.set_rate(0, 0.0, Some(10.0), 0);
+    assert_eq!((schedule.due_by(0.05), schedule.due_by(0.1)), (0, 1));
+    schedule.set_rate(1, 10.0, Some(1_000.0), 7);
+    assert_eq!(schedule.due_by(10.5), 100 + 500);
+    let late = schedule.send_time(99).unwrap();
+    assert_eq!((late.phase, late.at_s), (0, 10.0));
+    let first = schedule.send_time(100).unwrap();
+    assert_eq!((first.phase, first.at_s), (1, 10.001));
+}
+
+#[test]
+fn rate_after_unthrottled_period_starts_at_first_unsent_record() {
+    let mut schedule = Schedule::new(0, 1);
+    schedule.set_rate(0, 0.0, None, 0);
+    assert_eq!(schedule.due_by(0.0), u64::MAX);
+    schedule.set_rate(1, 5.0, Some(0.0), 1_234);
+    schedule.set_rate(1, 6.0, Some(2.0), 1_234);
+    assert_eq!(schedule.send_time(1_233), None);
+    assert_eq!(schedule.send_time(1_234).unwrap().at_s, 6.5);
+    assert_eq!(schedule.due_by(7.0), 1_236);
+}
+
+#[test]
+fn producers_with_equal_rates_are_staggered() {
+    let due = |index| {
+        let mut schedule = Schedule::new(index, 4);
+        schedule.set_rate(0, 0.0, Some(1.0), 0);
+        schedule.send_time(0).unwrap().at_s
+    };
+    assert_eq!([0, 1, 2, 3].map(due), [0.25, 0.5, 0.75, 1.0]);
+}
+
+#[test]
+fn tracker_classifies_lost_duplicate_reordered_and_corrupt_records() {
+    let mut delivery = DeliveryTracker::new(2, 2, 1);
+    for _ in 0..200 {
+        let sequence = delivery.next_sequence(1);
+        if sequence != 150 {
+            delivery.acknowledge(1, sequence);
+        }
+    }
+    // Record 150 is unacknowledged and may be missing, but 7 must not be. Record 9 arrives after
+    // later records of its partition.
+    for sequence in (0..200).filter(|sequence| ![7, 9, 150].contains(sequence)) {
+        let position = ((sequence % 2) as usize, sequence as i64);
+        let outcome = delivery.record_read(0, position, Some((1, sequence)));
+        assert_eq!(outcome, ReadOutcome::New, "{sequence}");
+    }
+    assert_eq!(delivery.backlog(0), 2);
+    for (position, record, outcome) in [
+        ((1, 200), Some((1, 9)), ReadOutcome::OutOfOrder),
+        ((1, 11), Some((1, 11)), ReadOutcome::Redelivered),
+        ((1, 201), Some((1, 11)), ReadOutcome::Duplicate),
+        ((1, 202), Some((1, 200)), ReadOutcome::Corrupt),
+        ((1, 203), Some((2, 0)), ReadOutcome::Corrupt),
+        ((2, 0), Some((1, 7)), ReadOutcome::Corrupt),
+        ((0, 200), None, ReadOutcome::Corrupt),
+    ] {
+        assert_eq!(
+            delivery.record_read(0, position, record),
+            outcome,
+            "{position:?}"
+        );
+    }
+    let result = delivery.summarize(0);
+    assert_eq!(
+        result,
+        DeliveryResult {
+            expired: 0,
+            records: 198,
+            read_again: 1,
+            unread: 1,
+            stored_twice: 1,
+            out_of_order: 1,
+            changed: 4,
+        }
+    );
+}
+
+#[test]
+fn value_identifies_record_and_exposes_corruption() {
+    let generator = RecordGenerator::new(100, 0, 0.0);
+    let mut value = Vec::new();
+    generator.write(7, 123_456, &mut value);
+    assert_eq!(value.len(), 100);
+    assert_eq!(generator.read(&value), Some((7, 123_456)));
+    for index in [0, 5, 50, 99] {
+        let mut changed = value.clone();
+        changed[index] ^= 1;
+        assert_ne!(generator.read(&changed), Some((7, 123_456)), "byte {index}");
+    }
+    assert_eq!(generator.read(&value[..99]), None);
+    assert_eq!(generator.key(0, 0), None);
+}
+
+#[test]
+fn hot_key_receives_configured_share() {
+    let generator = RecordGenerator::new(12, 100, 0.5);
+    let mut counts = [0; 100];
+    for sequence in 0..10_000 {
+        let key = u64::from_be_bytes(generator.key(3, sequence).unwrap());
+        counts[key as usize] += 1;
+    }
+    assert!((4_800..5_300).contains(&counts[0]), "{}", counts[0]);
+    assert!(counts[1..].iter().all(|count| (10..120).contains(count)));
+}
