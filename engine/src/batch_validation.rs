@@ -12,11 +12,12 @@
 //! sets `compression.type`.
 
 use alloc::vec::Vec;
+use core::fmt;
 
 use bytes::Bytes;
 use corelog_batch::{
     BatchError, BatchErrorKind, BatchHeader, BatchLimits, Codec, Compression, DecompressStatus,
-    Decompressor,
+    Decompressor, RecordError,
 };
 use serde::de::Error;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
@@ -256,6 +257,15 @@ pub struct PublishRejection {
     pub error: Option<BatchError>,
 }
 
+impl fmt::Display for PublishRejection {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match &self.error {
+            Some(error) => error.fmt(f),
+            None => self.rejection.fmt(f),
+        }
+    }
+}
+
 impl From<Rejection> for PublishRejection {
     fn from(rejection: Rejection) -> Self {
         Self {
@@ -318,7 +328,7 @@ impl BatchValidator {
     ///
     /// # Errors
     /// The first validation failure. No batch of the publish may then be appended.
-    pub fn step(&mut self, budget_bytes: usize) -> Result<Progress, PublishRejection> {
+    pub fn step(&mut self, mut budget_bytes: usize) -> Result<Progress, PublishRejection> {
         loop {
             if let Some(mut decompressor) = self.decompressor.take() {
                 match decompressor.advance(budget_bytes)? {
@@ -326,7 +336,13 @@ impl BatchValidator {
                         self.decompressor = Some(decompressor);
                         return Ok(Progress::More);
                     }
-                    DecompressStatus::Done(body) => self.validate_records(&body)?,
+                    DecompressStatus::Done(body) => {
+                        self.validate_records(&body)?;
+                        budget_bytes = budget_bytes.saturating_sub(body.len());
+                        if budget_bytes == 0 && self.checked_end < self.bytes.len() {
+                            return Ok(Progress::More);
+                        }
+                    }
                 }
                 continue;
             }
@@ -338,8 +354,9 @@ impl BatchValidator {
     }
 
     fn begin_batch(&mut self) -> Result<(), PublishRejection> {
-        if self.batches.len() == self.rules.batches_max.min(BATCHES_PER_PUBLISH_MAX) {
-            return Err(Rejection::InvalidRecord.into());
+        let batches_max = self.rules.batches_max.min(BATCHES_PER_PUBLISH_MAX);
+        if self.batches.len() == batches_max {
+            return Err(BatchError::BatchCount { batches_max }.into());
         }
         let start = self.checked_end;
         let rest = self.bytes.slice(start..);
@@ -381,13 +398,23 @@ impl BatchValidator {
         let limit = self.rules.decompressed_record_bytes_max;
         if body.len() > limit
             && batch.header.codec()? != Codec::None
-            && corelog_batch::record_lengths(body).any(|length| length > limit)
+            && let Some((index, bytes)) = (0..)
+                .zip(corelog_batch::record_lengths(body))
+                .find(|(_, bytes)| *bytes > limit)
         {
-            return Err(Rejection::InvalidRecord.into());
+            let (bytes, bytes_max) = (bytes as u32, limit as u32);
+            let cause = RecordError::TooLarge { bytes, bytes_max };
+            return Err(BatchError::Record { index, cause }.into());
         }
-        let (earliest_ms, latest_ms) = self.rules.timestamps_ms;
-        if scan.min_timestamp_ms < earliest_ms || scan.max_timestamp_ms > latest_ms {
-            return Err(Rejection::InvalidTimestamp.into());
+        let valid_ms = self.rules.timestamps_ms;
+        let too_early = Some(scan.min_timestamp_ms).filter(|ms| *ms < valid_ms.0);
+        let too_late = Some(scan.max_timestamp_ms).filter(|ms| *ms > valid_ms.1);
+        if let Some(timestamp_ms) = too_early.or(too_late) {
+            return Err(BatchError::TimestampRange {
+                timestamp_ms,
+                valid_ms,
+            }
+            .into());
         }
         self.checked_end = batch.end;
         if batch.header.max_timestamp_ms != scan.max_timestamp_ms {
@@ -399,7 +426,8 @@ impl BatchValidator {
 
     fn finish(&mut self) -> Result<Progress, PublishRejection> {
         if self.batches.is_empty() {
-            return Err(Rejection::InvalidRecord.into());
+            let batches_max = self.rules.batches_max;
+            return Err(BatchError::BatchCount { batches_max }.into());
         }
         let mut batches = core::mem::take(&mut self.batches);
         let mut bytes = core::mem::take(&mut self.bytes);
@@ -484,6 +512,14 @@ mod tests {
             let rejected = validate(batch(codec, &[1, 2], &[7; 1_000]));
             assert_eq!(rejected.unwrap_err(), Rejection::InvalidRecord, "{codec:?}");
         }
+    }
+
+    #[test]
+    fn decompression_budget_spans_batches() {
+        let bytes = batch(Codec::Lz4, &[1], &[7; 400]).repeat(4);
+        let mut validator = BatchValidator::new(bytes.into(), PublishRules::PERMISSIVE);
+        assert!(matches!(validator.step(1_000), Ok(Progress::More)));
+        assert!(matches!(validator.step(1_000), Ok(Progress::Done(_))));
     }
 
     #[test]

@@ -159,16 +159,13 @@ impl Offset {
     /// If the result exceeds `i64::MAX`.
     #[must_use]
     pub fn plus(self, count: u64) -> Self {
-        match self.0.checked_add(count) {
-            Some(sum) if sum <= i64::MAX as u64 => Self(sum),
-            _ => panic_offset_range(),
-        }
+        let sum = self.0.saturating_add(count);
+        assert!(
+            sum <= i64::MAX as u64,
+            "offset {self} + {count} exceeds i64::MAX"
+        );
+        Self(sum)
     }
-}
-
-#[allow(clippy::panic)]
-fn panic_offset_range() -> ! {
-    panic!("offset exceeds i64::MAX")
 }
 
 impl Position {
@@ -178,10 +175,9 @@ impl Position {
     /// On overflow.
     #[must_use]
     pub fn plus(self, bytes: u64) -> Self {
-        match self.0.checked_add(bytes) {
-            Some(sum) => Self(sum),
-            None => panic_offset_range(),
-        }
+        let (sum, overflowed) = self.0.overflowing_add(bytes);
+        assert!(!overflowed, "position {self} + {bytes} exceeds u64::MAX");
+        Self(sum)
     }
 }
 

@@ -1,9 +1,21 @@
 //! Expected request errors. Each has one Kafka error code, HTTP status, metric label and retry
 //! class.
+//!
+//! A variant that reports a failed comparison carries the compared values, or `None` if they are
+//! unknown. The values are plain numbers, so a rejection is `Copy` and never allocates. The API
+//! that reports the error formats them and adds the topic and partition.
 
+mod values;
+
+use alloc::string::{String, ToString};
 use core::fmt;
 
+use serde::de::{SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
+
+pub use values::{
+    CommitBound, OffsetRange, ReplicaCount, SequenceGap, StaleEpoch, StaleGeneration,
+};
 
 /// Whether, and when, the same request may succeed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -17,40 +29,72 @@ pub enum Retry {
 }
 
 macro_rules! rejections {
-    ($($(#[$doc:meta])* $name:ident, $code:literal, $status:literal, $label:literal, $retry:ident, $text:literal;)*) => {
+    ($($(#[$doc:meta])* $name:ident $(($values:ty))?, $code:literal, $status:literal, $label:literal, $retry:ident, $text:literal;)*) => {
         /// An expected error for a request or for part of one.
-        #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+        #[derive(Clone, Copy, Debug, PartialEq, Eq)]
         pub enum Rejection {
-            $($(#[$doc])* $name,)*
+            $($(#[$doc])* $name $((Option<$values>))?,)*
         }
 
         impl Rejection {
-            /// All variants, for metrics and reference documentation.
-            pub const ALL: &'static [Self] = &[$(Self::$name,)*];
+            /// All variants, without values, for metrics and reference documentation.
+            pub const ALL: &'static [Self] = &[$(Self::$name $((None::<$values>))?,)*];
+
+            /// The index in [`Rejection::ALL`], for arrays of counters. It does not depend on the values.
+            pub const fn index(self) -> usize {
+                enum Index { $($name,)* }
+                match self { $(Self::$name { .. } => Index::$name as usize,)* }
+            }
+
+            /// The error message with the values, if the rejection has any.
+            pub fn detail(self) -> Option<String> {
+                match self {
+                    $($(Self::$name(Some(values)) => Some(<$values>::to_string(&values)),)?)*
+                    _ => None,
+                }
+            }
+
+            fn deserialize_values<'de, A: SeqAccess<'de>>(self, mut input: A) -> Result<Self, A::Error> {
+                Ok(match self {
+                    $($(Self::$name(_) => Self::$name(input.next_element::<Option<$values>>()?.flatten()),)?)*
+                    _ => self,
+                })
+            }
 
             /// The Kafka error code.
             pub const fn kafka_code(self) -> i16 {
-                match self { $(Self::$name => $code,)* }
+                match self { $(Self::$name { .. } => $code,)* }
             }
 
             /// The HTTP status.
             pub const fn http_status(self) -> u16 {
-                match self { $(Self::$name => $status,)* }
+                match self { $(Self::$name { .. } => $status,)* }
             }
 
             /// The metric label, and the `type` of an HTTP error body.
             pub const fn label(self) -> &'static str {
-                match self { $(Self::$name => $label,)* }
+                match self { $(Self::$name { .. } => $label,)* }
             }
 
             /// The retry class.
             pub const fn retry(self) -> Retry {
-                match self { $(Self::$name => Retry::$retry,)* }
+                match self { $(Self::$name { .. } => Retry::$retry,)* }
             }
 
             /// A one-sentence description of the error and its remedy.
             pub const fn text(self) -> &'static str {
-                match self { $(Self::$name => $text,)* }
+                match self { $(Self::$name { .. } => $text,)* }
+            }
+        }
+
+        /// Serializes the label and the values. The label identifies the variant, because the peer
+        /// may run a version with different variants.
+        impl Serialize for Rejection {
+            fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+                match *self {
+                    $($(Self::$name(values) => <(&str, Option<$values>)>::serialize(&($label, values), serializer),)?)*
+                    _ => (self.label(),).serialize(serializer),
+                }
             }
         }
     };
@@ -58,7 +102,7 @@ macro_rules! rejections {
 
 rejections! {
     /// The offset is below the log start offset or past the end of the log.
-    OffsetOutOfRange, 1, 416, "offset_out_of_range", Never, "the offset is outside the partition's retained range; reset to a valid offset";
+    OffsetOutOfRange(OffsetRange), 1, 416, "offset_out_of_range", Never, "the offset is outside the partition's retained range; reset to a valid offset";
     /// A batch has an invalid checksum or structure.
     CorruptMessage, 2, 400, "corrupt_message", Never, "the batch has an invalid checksum or length";
     /// No such topic or partition.
@@ -84,7 +128,7 @@ rejections! {
     RecordListTooLarge, 18, 413, "record_list_too_large", Never, "the request exceeds the batch limit or the broker's memory_bytes_per_core; send smaller \
      requests";
     /// The partition has fewer in-sync replicas than the topic requires.
-    NotEnoughReplicas, 19, 503, "not_enough_replicas", Later, "the partition has too few in-sync replicas for the topic's min.insync.replicas or corelog.durability; retry when replicas have caught up";
+    NotEnoughReplicas(ReplicaCount), 19, 503, "not_enough_replicas", Later, "the partition has too few in-sync replicas for the topic's min.insync.replicas or corelog.durability; retry when replicas have caught up";
     /// The records were appended locally, but the leader changed or a replica fell out of sync
     /// before they were sufficiently replicated.
     NotEnoughReplicasAfterAppend, 20, 503, "not_enough_replicas_after_append", Later, "the partition's leader changed or a replica fell out of sync before enough replicas had \
@@ -92,7 +136,7 @@ rejections! {
     /// An acks value other than -1, 0 and 1.
     InvalidRequiredAcks, 21, 400, "invalid_required_acks", Never, "acks must be -1 (all), 0 or 1";
     /// The member's generation is not the current one.
-    IllegalGeneration, 22, 409, "illegal_generation", Never, "the generation is not the group's current generation; rejoin the group";
+    IllegalGeneration(StaleGeneration), 22, 409, "illegal_generation", Never, "the generation is not the group's current generation; rejoin the group";
     /// Members of a group share no protocol.
     InconsistentGroupProtocol, 23, 409, "inconsistent_group_protocol", Never, "the member has no protocol in common with the group";
     /// An empty or oversize group id.
@@ -132,11 +176,11 @@ rejections! {
     /// A disk space or quota policy forbids the request.
     PolicyViolation, 44, 507, "policy_violation", Later, "the broker is low on disk space; free space or lower the retention limits";
     /// A gap in a producer's sequence.
-    OutOfOrderSequence, 45, 409, "out_of_order_sequence_number", Never, "the producer's sequence number is out of order";
+    OutOfOrderSequence(SequenceGap), 45, 409, "out_of_order_sequence_number", Never, "the producer's sequence number is out of order";
     /// A duplicate that is older than the tracked batches. It is stored, but its offset is unknown.
     DuplicateSequence, 46, 409, "duplicate_sequence_number", Never, "the batch is a duplicate; its original offset is no longer tracked";
     /// An older producer epoch.
-    InvalidProducerEpoch, 47, 409, "invalid_producer_epoch", Never, "a newer epoch of this producer exists";
+    InvalidProducerEpoch(StaleEpoch), 47, 409, "invalid_producer_epoch", Never, "a newer epoch of this producer exists";
     /// Transactions are not supported.
     TransactionalIdAuthorizationFailed, 53, 403, "transactional_id_authorization_failed", Never, "transactions are not supported";
     /// The log has stopped after a disk error or corruption.
@@ -183,7 +227,7 @@ rejections! {
     /// The disk is full.
     StorageFull, 56, 507, "storage_full", Later, "the broker's disk is full; publishes are rejected until space is freed";
     /// An offset commit is past the end of the log. Returned over HTTP and to the native client.
-    CommitPastEnd, 1, 409, "commit_past_end", Never, "the offset to commit is past the end of the partition";
+    CommitPastEnd(CommitBound), 1, 409, "commit_past_end", Never, "the offset to commit is past the end of the partition";
     /// The topic was modified after the client read it.
     TopicChanged, 42, 412, "topic_changed", AfterRefresh, "the topic was modified after it was read; read it again and retry";
 }
@@ -194,32 +238,34 @@ impl Rejection {
     pub fn is_retriable(self) -> bool {
         self.retry() != Retry::Never || self == Self::CorruptMessage
     }
-
-    /// The index in [`Rejection::ALL`], for arrays of counters.
-    pub const fn index(self) -> usize {
-        self as usize
-    }
-}
-
-/// Serializes the label, because the peer may run a version with different variants.
-impl Serialize for Rejection {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        self.label().serialize(serializer)
-    }
 }
 
 impl<'de> Deserialize<'de> for Rejection {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        let label = <&str>::deserialize(deserializer)?;
-        let known = Self::ALL
-            .iter()
-            .find(|rejection| rejection.label() == label);
-        Ok(known.copied().unwrap_or(Self::NotLeader))
+        deserializer.deserialize_tuple(2, RejectionVisitor)
+    }
+}
+
+struct RejectionVisitor;
+
+impl<'de> Visitor<'de> for RejectionVisitor {
+    type Value = Rejection;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("an error label and its values")
+    }
+
+    fn visit_seq<A: SeqAccess<'de>>(self, mut input: A) -> Result<Rejection, A::Error> {
+        let label = input.next_element::<&str>()?;
+        let known = Rejection::ALL.iter().find(|it| Some(it.label()) == label);
+        known
+            .unwrap_or(&Rejection::NotLeader)
+            .deserialize_values(input)
     }
 }
 
 impl fmt::Display for Rejection {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.text())
+        f.write_str(self.detail().as_deref().unwrap_or(self.text()))
     }
 }

@@ -75,6 +75,8 @@ pub enum AdmissionRejection {
     Connection,
     /// The send queue to another broker's core is full, so a message was dropped.
     LinkFull,
+    /// Connecting to another broker's core failed, so a queued message was dropped.
+    LinkDown,
     /// The disk is low or full, and the request would fill it further.
     DiskLevel,
     /// A published batch is malformed or violates its topic's size or timestamp limits.
@@ -90,6 +92,7 @@ impl AdmissionRejection {
             Self::ExceedsBudget => "above_budget",
             Self::Connection => "connection",
             Self::LinkFull => "link_full",
+            Self::LinkDown => "link_down",
             Self::DiskLevel => "disk_level",
             Self::BatchValidation => "batch_validation",
         }

@@ -183,8 +183,11 @@ async fn run_link(
             Err(error) => {
                 // Discard the queued messages, which would be stale by the time the peer is
                 // reachable.
-                first = None;
-                while queue.try_next().is_some() {}
+                while first.take().or_else(|| queue.try_next()).is_some() {
+                    shard
+                        .counters
+                        .record_rejection(AdmissionRejection::LinkDown);
+                }
                 Err(error)
             }
         };

@@ -10,6 +10,7 @@
 
 use std::error::Error;
 use std::fmt;
+use std::io::ErrorKind;
 
 use bytes::{Bytes, BytesMut};
 
@@ -73,10 +74,14 @@ pub enum BuildError {
     },
     /// The batch has no records.
     Empty,
-    /// Compression failed, which indicates that memory is exhausted.
+    /// Compression failed: memory is exhausted, or the codec is not compiled in.
     Compress {
         /// The codec.
         codec: Codec,
+        /// Size of the uncompressed records.
+        body_bytes: usize,
+        /// The underlying error.
+        cause: ErrorKind,
     },
 }
 
@@ -94,7 +99,14 @@ impl fmt::Display for BuildError {
                 write!(f, "timestamp {timestamp_ms} is out of range")
             }
             Self::Empty => f.write_str("batch must contain at least one record"),
-            Self::Compress { codec } => write!(f, "failed to compress batch with {codec}"),
+            Self::Compress {
+                codec,
+                body_bytes,
+                cause,
+            } => write!(
+                f,
+                "failed to compress {body_bytes} bytes with {codec}: {cause}"
+            ),
         }
     }
 }
@@ -132,14 +144,23 @@ pub fn recompress(
     body: &[u8],
     Compression { codec, level }: Compression,
 ) -> Result<BytesMut, BuildError> {
+    let failed = compress_error(codec, body.len());
     let mut batch = vec![0; HEADER_BYTES];
-    compress(codec, level, body, &mut batch).map_err(|_| BuildError::Compress { codec })?;
+    compress(codec, level, body, &mut batch).map_err(|error| failed(error.kind()))?;
     batch.shrink_to_fit();
     header.length = i32::try_from(batch.len() - LENGTH_PREFIX_BYTES)
-        .map_err(|_| BuildError::Compress { codec })?;
+        .map_err(|_| failed(ErrorKind::FileTooLarge))?;
     header.attributes.0 &= !Attributes::CODEC_MASK;
     header.attributes.0 |= Attributes::with_codec(codec).0;
     Ok(with_header(batch, header))
+}
+
+fn compress_error(codec: Codec, body_bytes: usize) -> impl Fn(ErrorKind) -> BuildError {
+    move |cause| BuildError::Compress {
+        codec,
+        body_bytes,
+        cause,
+    }
 }
 
 /// Writes `header` and the CRC into the space left at the start of `batch`.
@@ -288,17 +309,18 @@ impl BatchBuilder {
         }
         let codec = self.options.codec;
         let mut batch = self.buffer;
+        let failed = compress_error(codec, batch.len() - HEADER_BYTES);
         if codec != Codec::None {
             let mut out = Vec::with_capacity(HEADER_BYTES + batch.len() / 2);
             out.resize(HEADER_BYTES, 0);
             compress(codec, None, &batch[HEADER_BYTES..], &mut out)
-                .map_err(|_| BuildError::Compress { codec })?;
+                .map_err(|error| failed(error.kind()))?;
             batch = out;
         }
         let header = BatchHeader {
             base_offset: 0,
             length: i32::try_from(batch.len() - LENGTH_PREFIX_BYTES)
-                .map_err(|_| BuildError::Compress { codec })?,
+                .map_err(|_| failed(ErrorKind::FileTooLarge))?,
             leader_epoch: NO_LEADER_EPOCH,
             crc: 0,
             attributes: Attributes::with_codec(codec)

@@ -122,6 +122,18 @@ pub enum BatchError {
         /// The timestamp in milliseconds.
         timestamp_ms: i64,
     },
+    /// A timestamp is outside the range that the topic accepts.
+    TimestampRange {
+        /// The timestamp, in milliseconds since the Unix epoch.
+        timestamp_ms: i64,
+        /// The earliest and the latest valid timestamp.
+        valid_ms: (i64, i64),
+    },
+    /// A publish to one partition has no batch, or too many.
+    BatchCount {
+        /// The limit.
+        batches_max: usize,
+    },
     /// The decompressed body would exceed the size limit.
     OutputLimit {
         /// The limit.
@@ -164,18 +176,30 @@ pub enum RecordError {
     Truncated,
     /// A variable-length integer is too long or out of range.
     Varint,
-    /// A length is negative (other than -1 for null) or extends past the end of the record.
-    Length,
-    /// The header count is negative or more than the rest of the record can hold.
-    HeaderCount,
+    /// This length is negative (other than -1 for null) or extends past the end of the record.
+    Length(i32),
+    /// This header count is negative or more than the rest of the record can hold.
+    HeaderCount(i32),
     /// A header without a key.
     HeaderKey,
-    /// The record's declared length exceeds the size of its fields.
-    BytesAfterFields,
-    /// Bytes follow the last record.
-    BytesAfterLastRecord,
+    /// The record's declared length exceeds the size of its fields by this many bytes.
+    BytesAfterFields(u32),
+    /// This many bytes follow the last record.
+    BytesAfterLastRecord(u32),
     /// An offset delta does not increase, or exceeds the batch's last offset delta.
-    OffsetDelta,
+    OffsetDelta {
+        /// The record's offset delta.
+        delta: i32,
+        /// The lowest and the highest valid offset delta.
+        valid: (i32, i32),
+    },
+    /// A record of a compressed batch is larger than the topic allows.
+    TooLarge {
+        /// Size of the decompressed record.
+        bytes: u32,
+        /// The limit.
+        bytes_max: u32,
+    },
 }
 
 impl BatchError {
@@ -193,10 +217,11 @@ impl BatchError {
                 cause: BodyError::CompressionDisabled,
                 ..
             } => BatchErrorKind::UnsupportedCompression,
-            Self::LogAppendTimeFromProducer | Self::Timestamp { .. } => {
-                BatchErrorKind::InvalidTimestamp
-            }
+            Self::LogAppendTimeFromProducer
+            | Self::Timestamp { .. }
+            | Self::TimestampRange { .. } => BatchErrorKind::InvalidTimestamp,
             Self::BytesAfterBatch { .. }
+            | Self::BatchCount { .. }
             | Self::Magic { .. }
             | Self::Count { .. }
             | Self::CountExceedsBody { .. }
@@ -313,6 +338,19 @@ impl fmt::Display for BatchError {
                     "invalid timestamp {timestamp_ms}: must be non-negative, or -1 for none"
                 )
             }
+            Self::TimestampRange {
+                timestamp_ms,
+                valid_ms: (earliest, latest),
+            } => write!(
+                f,
+                "timestamp {timestamp_ms} is outside the accepted range of {} to {latest}; check \
+                 the producer's clock and the topic's message.timestamp settings",
+                earliest.max(&0)
+            ),
+            Self::BatchCount { batches_max } => write!(
+                f,
+                "expected at least 1 and at most {batches_max} batches per partition"
+            ),
             Self::OutputLimit { output_bytes_max } => write!(
                 f,
                 "decompressed batch exceeds the limit of {output_bytes_max} bytes; send smaller batches"
@@ -340,15 +378,22 @@ impl fmt::Display for BodyError {
 
 impl fmt::Display for RecordError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::Truncated => "unexpected end of data",
-            Self::Varint => "varint out of range",
-            Self::Length => "length out of range",
-            Self::HeaderCount => "header count out of range",
-            Self::HeaderKey => "header key is null",
-            Self::BytesAfterFields => "declared length exceeds the size of the fields",
-            Self::BytesAfterLastRecord => "trailing bytes after the last record",
-            Self::OffsetDelta => "offset delta out of order or out of range",
-        })
+        match self {
+            Self::Truncated => f.write_str("unexpected end of data"),
+            Self::Varint => f.write_str("varint out of range"),
+            Self::Length(length) => write!(f, "length {length} is out of range"),
+            Self::HeaderCount(count) => write!(f, "header count {count} is out of range"),
+            Self::HeaderKey => f.write_str("header key is null"),
+            Self::BytesAfterFields(bytes) => write!(f, "{bytes} bytes after the last field"),
+            Self::BytesAfterLastRecord(bytes) => write!(f, "{bytes} bytes after the last record"),
+            Self::OffsetDelta {
+                delta,
+                valid: (min, max),
+            } => write!(f, "offset delta is {delta}, expected {min} to {max}"),
+            Self::TooLarge { bytes, bytes_max } => write!(
+                f,
+                "size of {bytes} bytes exceeds max.decompressed.message.bytes ({bytes_max})"
+            ),
+        }
     }
 }

@@ -206,8 +206,9 @@ impl Cursor {
         }
         if self.index == self.record_count {
             self.ended = true;
-            return (reader.remaining() > 0)
-                .then(|| Err(self.error(RecordError::BytesAfterLastRecord)));
+            return (reader.remaining() > 0).then(|| {
+                Err(self.error(RecordError::BytesAfterLastRecord(reader.remaining() as u32)))
+            });
         }
         match read_record(reader).and_then(|record| self.check_offset_delta(record)) {
             Ok(record) => {
@@ -227,7 +228,8 @@ impl Cursor {
     ) -> Result<RecordRef<'a>, RecordError> {
         let delta = record.offset_delta;
         if delta < self.offset_delta_min || delta > self.last_offset_delta {
-            return Err(RecordError::OffsetDelta);
+            let valid = (self.offset_delta_min, self.last_offset_delta);
+            return Err(RecordError::OffsetDelta { delta, valid });
         }
         self.offset_delta_min = delta.saturating_add(1);
         Ok(record)
@@ -289,7 +291,8 @@ impl Iterator for Records {
 impl FusedIterator for Records {}
 
 fn read_record<'a>(body: &mut Reader<'a>) -> Result<RecordRef<'a>, RecordError> {
-    let length = usize::try_from(body.varint()?).map_err(|_| RecordError::Length)?;
+    let length = body.varint()?;
+    let length = usize::try_from(length).map_err(|_| RecordError::Length(length))?;
     if length > body.remaining() {
         return Err(RecordError::Truncated);
     }
@@ -300,10 +303,11 @@ fn read_record<'a>(body: &mut Reader<'a>) -> Result<RecordRef<'a>, RecordError> 
     let offset_delta = reader.varint()?;
     let key = reader.nullable_bytes()?;
     let value = reader.nullable_bytes()?;
-    let count = usize::try_from(reader.varint()?).map_err(|_| RecordError::HeaderCount)?;
+    let declared = reader.varint()?;
+    let count = usize::try_from(declared).map_err(|_| RecordError::HeaderCount(declared))?;
     // A header needs at least two bytes for its key and value lengths.
     if count > reader.remaining() / 2 {
-        return Err(RecordError::HeaderCount);
+        return Err(RecordError::HeaderCount(declared));
     }
     let headers = HeaderRefs {
         reader,
@@ -313,7 +317,7 @@ fn read_record<'a>(body: &mut Reader<'a>) -> Result<RecordRef<'a>, RecordError> 
         read_header(&mut reader)?;
     }
     if reader.remaining() > 0 {
-        return Err(RecordError::BytesAfterFields);
+        return Err(RecordError::BytesAfterFields(reader.remaining() as u32));
     }
     Ok(RecordRef {
         offset_delta,

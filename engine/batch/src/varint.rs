@@ -35,7 +35,7 @@ impl<'a> Reader<'a> {
         let (consumed, rest) = self
             .rest
             .split_at_checked(bytes)
-            .ok_or(RecordError::Length)?;
+            .ok_or(RecordError::Length(bytes as i32))?;
         self.rest = rest;
         Ok(consumed)
     }
@@ -70,7 +70,7 @@ impl<'a> Reader<'a> {
         if length == -1 {
             return Ok(None);
         }
-        let length = usize::try_from(length).map_err(|_| RecordError::Length)?;
+        let length = usize::try_from(length).map_err(|_| RecordError::Length(length))?;
         self.take(length).map(Some)
     }
 }

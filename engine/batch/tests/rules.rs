@@ -303,17 +303,21 @@ fn tail_for_zero_crc(crc_of: impl Fn(u32) -> u32) -> u32 {
 fn malformed_record_is_reported_with_its_index() {
     // length, attributes, timestamp delta, offset delta, key, value, header count
     let good: [u8; 7] = [12, 0, 0, 0, 1, 1, 0];
+    let offset_delta = |delta| RecordError::OffsetDelta {
+        delta,
+        valid: (1, 1),
+    };
     let cases: [(&[u8], RecordError); 10] = [
         (&[14, 0, 0, 2, 1, 1, 0], RecordError::Truncated),
-        (&[1, 0, 0, 2, 1, 1, 0], RecordError::Length),
-        (&[12, 0, 0, 2, 3, 1, 0], RecordError::Length),
-        (&[12, 0, 0, 2, 1, 40, 0], RecordError::Length),
-        (&[12, 0, 0, 2, 1, 1, 1], RecordError::HeaderCount),
-        (&[12, 0, 0, 2, 1, 1, 2], RecordError::HeaderCount),
+        (&[1, 0, 0, 2, 1, 1, 0], RecordError::Length(-1)),
+        (&[12, 0, 0, 2, 3, 1, 0], RecordError::Length(-2)),
+        (&[12, 0, 0, 2, 1, 40, 0], RecordError::Length(20)),
+        (&[12, 0, 0, 2, 1, 1, 1], RecordError::HeaderCount(-1)),
+        (&[12, 0, 0, 2, 1, 1, 2], RecordError::HeaderCount(1)),
         (&[16, 0, 0, 2, 1, 1, 2, 1, 1], RecordError::HeaderKey),
-        (&[14, 0, 0, 2, 1, 1, 0, 0], RecordError::BytesAfterFields),
-        (&[12, 0, 0, 0, 1, 1, 0], RecordError::OffsetDelta),
-        (&[12, 0, 0, 4, 1, 1, 0], RecordError::OffsetDelta),
+        (&[14, 0, 0, 2, 1, 1, 0, 0], RecordError::BytesAfterFields(1)),
+        (&[12, 0, 0, 0, 1, 1, 0], offset_delta(0)),
+        (&[12, 0, 0, 4, 1, 1, 0], offset_delta(2)),
     ];
     let header = BatchHeader::parse(&batch_with_records(2)).unwrap();
     for (second, cause) in cases {
@@ -329,7 +333,7 @@ fn malformed_record_is_reported_with_its_index() {
         scan_records(&header, &third),
         Err(BatchError::Record {
             index: 2,
-            cause: RecordError::BytesAfterLastRecord
+            cause: RecordError::BytesAfterLastRecord(1)
         })
     );
     assert_eq!(

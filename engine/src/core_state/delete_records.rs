@@ -72,7 +72,11 @@ impl CoreState {
         let high_watermark = replica.high_watermark();
         let start = before.unwrap_or(high_watermark);
         if start > high_watermark {
-            return Err(Rejection::OffsetOutOfRange);
+            return Err(Rejection::out_of_range(
+                start,
+                replica.log.start(),
+                high_watermark,
+            ));
         }
         Ok(start)
     }

@@ -103,7 +103,7 @@ pub(super) fn divergence(
     last: LeaderEpoch,
     offset: Offset,
 ) -> Result<Option<EpochEnd>, Rejection> {
-    let end = end.ok_or(Rejection::OffsetOutOfRange)?;
+    let end = end.ok_or(Rejection::OffsetOutOfRange(None))?;
     Ok((end.epoch < last || end.end < offset).then_some(end))
 }
 
@@ -184,6 +184,6 @@ mod tests {
             check(Some(epoch_end(5, 15)), 6, 12),
             Ok(Some(epoch_end(5, 15)))
         );
-        assert_eq!(check(None, 6, 12), Err(Rejection::OffsetOutOfRange));
+        assert_eq!(check(None, 6, 12), Err(Rejection::OffsetOutOfRange(None)));
     }
 }

@@ -554,8 +554,15 @@ fn check_range(
 ) -> Result<Option<EpochEnd>, Rejection> {
     replica.check_epoch(requested.leader_epoch)?;
     replica.check_readable()?;
+    let out_of_range = || {
+        Rejection::out_of_range(
+            requested.offset,
+            replica.log.start(),
+            replica.high_watermark(),
+        )
+    };
     if requested.offset < replica.log.start() {
-        return Err(Rejection::OffsetOutOfRange);
+        return Err(out_of_range());
     }
     if let Some(last) = requested.last_fetched_epoch {
         let end = EpochHistory::new(replica, last).end_of(last);
@@ -565,7 +572,7 @@ fn check_range(
     }
     // An offset between the high watermark and the log end is not yet readable, but is in range.
     if requested.offset > replica.log.end() {
-        return Err(Rejection::OffsetOutOfRange);
+        return Err(out_of_range());
     }
     Ok(None)
 }

@@ -49,10 +49,9 @@ impl CoreState {
         self.check_control_lease(publish.partition)?;
         let waiter = if publish.ignores_min_insync {
             Waiter::Request(id)
-        } else if replica.has_min_insync(&self.image, now.monotonic) {
-            Waiter::InSyncRequest(id)
         } else {
-            return Err(Rejection::NotEnoughReplicas);
+            replica.check_min_insync(&self.image, now.monotonic)?;
+            Waiter::InSyncRequest(id)
         };
         self.check_producer_order(&publish, now)?;
         self.admit_producer(&publish, now)?;
@@ -86,7 +85,7 @@ impl CoreState {
         if !self.replicas.get(&partition).is_some_and(is_known)
             && (publish.follows_rejected || has_earlier())
         {
-            return Err(Rejection::OutOfOrderSequence);
+            return Err(start.out_of_order(None));
         }
         self.rejected_batches.remove(partition, start.producer.id);
         Ok(())
@@ -217,7 +216,9 @@ impl CoreState {
     ) {
         self.complete_committed(partition, now, effects);
         if let Some(replica) = self.replicas.get_mut(&partition)
-            && !replica.has_min_insync(&self.image, now.monotonic)
+            && replica
+                .check_min_insync(&self.image, now.monotonic)
+                .is_err()
         {
             let pending = replica.take_waiting_for_min_insync();
             let rejection = Rejection::NotEnoughReplicasAfterAppend;

@@ -176,7 +176,10 @@ impl Group {
     ) -> Result<(), Rejection> {
         self.check_member(&fence.member_id, fence.instance_id.as_deref())?;
         if fence.generation != self.generation {
-            return Err(Rejection::IllegalGeneration);
+            return Err(Rejection::stale_generation(
+                fence.generation,
+                self.generation,
+            ));
         }
         self.renew_session(&fence.member_id, ctx.now.monotonic);
         match self.phase {

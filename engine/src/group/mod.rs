@@ -372,7 +372,7 @@ impl Coordinator {
             GroupAction::Join(_) | GroupAction::Sync(_) | GroupAction::Heartbeat(_) => {
                 Err(Rejection::UnknownMember)
             }
-            GroupAction::Commit(_) => Err(Rejection::IllegalGeneration),
+            GroupAction::Commit(_) => Err(Rejection::IllegalGeneration(None)),
             GroupAction::Leave(leaving) => {
                 Ok(GroupResponse::Left(vec![
                     Err(Rejection::UnknownMember);

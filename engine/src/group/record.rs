@@ -349,7 +349,11 @@ impl<'a> Reader<'a> {
     }
 
     fn malformed(&self) -> ReplayError {
-        ReplayError::Malformed { kind: self.kind }
+        ReplayError::Malformed {
+            kind: self.kind,
+            position: self.position,
+            bytes: self.bytes.len(),
+        }
     }
 
     fn remaining(&self) -> usize {

@@ -26,6 +26,10 @@ pub enum ReplayError {
     Malformed {
         /// The kind of key or value.
         kind: &'static str,
+        /// The number of bytes decoded when the error was detected.
+        position: usize,
+        /// The size of the key or value.
+        bytes: usize,
     },
 }
 
@@ -37,7 +41,14 @@ impl fmt::Display for ReplayError {
                 "unsupported {kind} version {version}: the offsets topic was written by a newer \
                  corelog; upgrade this broker"
             ),
-            Self::Malformed { kind } => write!(f, "malformed {kind} in the offsets topic"),
+            Self::Malformed {
+                kind,
+                position,
+                bytes,
+            } => write!(
+                f,
+                "malformed {kind} in the offsets topic at byte {position} of {bytes}"
+            ),
         }
     }
 }

@@ -325,7 +325,10 @@ impl Group {
         if fence.generation == self.generation && member_generation == Some(self.generation) {
             Ok(())
         } else {
-            Err(Rejection::IllegalGeneration)
+            Err(Rejection::stale_generation(
+                fence.generation,
+                self.generation,
+            ))
         }
     }
 

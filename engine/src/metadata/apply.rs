@@ -17,6 +17,7 @@ use crate::ids::{
     ProducerId, TopicId,
 };
 use crate::limits::{SLOTS_PER_PARTITION, TOPIC_PARTITIONS_MAX};
+use crate::rejection::StaleEpoch;
 
 /// The change that a record made to the image.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -93,8 +94,10 @@ pub enum ApplyError {
     CoreMissing(BrokerId),
     /// The broker's new zone has another voter of this partition.
     ZoneConflict(BrokerId, PartitionId),
-    /// A producer id block does not start at the next free id, or an epoch bump is stale or for an
-    /// unknown id.
+    /// An epoch bump does not exceed the producer's current epoch.
+    StaleProducerEpoch(StaleEpoch),
+    /// A producer id block does not start at the next free id, or an epoch bump is for an unknown
+    /// id.
     ProducerIdConflict {
         /// The next free producer id.
         next: ProducerId,
@@ -144,10 +147,11 @@ impl fmt::Display for ApplyError {
                 "broker {broker} cannot change its zone: partition {partition} has another replica there; \
                  decommission the broker first"
             ),
+            Self::StaleProducerEpoch(stale) => write!(f, "{stale}"),
             Self::ProducerIdConflict { next } => {
                 write!(
                     f,
-                    "conflicting producer id or epoch; the next free producer id is {next}"
+                    "conflicting producer id; the next free producer id is {next}"
                 )
             }
             Self::FeatureLevelDowngrade => f.write_str("the feature level cannot be lowered"),

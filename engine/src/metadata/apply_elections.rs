@@ -25,6 +25,7 @@ use super::votes::{Leadership, VoterSet, Votes};
 use super::{PRODUCER_EPOCHS_MAX, REPLICAS_MAX, REPLICAS_TOTAL_MAX};
 use crate::ids::{BrokerId, LeaderEpoch, LogId, PartitionId, Producer};
 use crate::partition::protocol::mutations::{Rule, holds};
+use crate::rejection::StaleEpoch;
 
 impl Image {
     pub(super) fn start_elections(&mut self, elections: &[ElectionStarted]) -> Applied {
@@ -388,9 +389,15 @@ impl Image {
 
     /// Producer epochs are tracked in the image, so that two brokers never issue the same one.
     pub(super) fn bump_producer_epoch(&mut self, bumped: Producer) -> Result<Applied, ApplyError> {
-        let is_granted = bumped.id < self.next_producer_id;
-        let current = self.producer_epochs.get(&bumped.id);
-        if !is_granted || current.is_some_and(|current| *current >= bumped.epoch) {
+        if let Some(&current) = self.producer_epochs.get(&bumped.id)
+            && current >= bumped.epoch
+        {
+            return Err(ApplyError::StaleProducerEpoch(StaleEpoch {
+                producer: bumped,
+                current,
+            }));
+        }
+        if bumped.id >= self.next_producer_id {
             return Err(ApplyError::ProducerIdConflict {
                 next: self.next_producer_id,
             });

@@ -1,6 +1,6 @@
 //! A rejection with an error message.
 
-use alloc::string::String;
+use alloc::string::{String, ToString};
 use core::fmt;
 
 use crate::rejection::Rejection;
@@ -27,7 +27,7 @@ impl DetailedRejection {
 /// Uses the rejection's default message.
 impl From<Rejection> for DetailedRejection {
     fn from(rejection: Rejection) -> Self {
-        Self::new(rejection, rejection.text())
+        Self::new(rejection, rejection.to_string())
     }
 }
 

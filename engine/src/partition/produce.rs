@@ -17,7 +17,7 @@ use crate::metadata::{Image, TimestampType};
 use crate::partition::protocol::leader::LeaderState;
 use crate::partition::protocol::mutations::{Rule, holds};
 use crate::producer::{BatchMetadata, BatchStart, SequenceCheck};
-use crate::rejection::Rejection;
+use crate::rejection::{Rejection, ReplicaCount};
 use crate::request::{Durability, Published, RequestId};
 use crate::time::{Monotonic, Now};
 
@@ -88,7 +88,7 @@ impl Replica {
             .leader_state()
             .is_some_and(LeaderState::has_other_voters);
         match self.durability {
-            Durability::TwoZones if !has_other_voters => Err(Rejection::NotEnoughReplicas),
+            Durability::TwoZones if !has_other_voters => ReplicaCount::check(1, 2),
             _ => Ok(()),
         }
     }
@@ -106,16 +106,22 @@ impl Replica {
         Some((leader, leader.required_above_quorum(self.min_insync)?))
     }
 
-    /// Whether enough replicas are in sync for `min.insync.replicas`. Replicas on fenced brokers are not.
-    pub fn has_min_insync(&self, image: &Image, now: Monotonic) -> bool {
+    /// Checks `min.insync.replicas`. Replicas on fenced brokers are not in sync.
+    ///
+    /// # Errors
+    /// [`Rejection::NotEnoughReplicas`].
+    pub fn check_min_insync(&self, image: &Image, now: Monotonic) -> Result<(), Rejection> {
         let Some((leader, required)) = self.required_replicas() else {
-            return true;
+            return Ok(());
         };
         let partition = image.partition(self.partition);
         let brokers = leader
             .in_sync_followers(now)
             .filter_map(|follower| image.broker(partition?.replica_of(follower.log_id)?.broker));
-        1 + brokers.filter(|broker| !broker.fenced).count() >= required
+        ReplicaCount::check(
+            1 + brokers.filter(|broker| !broker.fenced).count(),
+            required,
+        )
     }
 
     /// A leader may only append while its epoch is its newest promised epoch.
@@ -199,8 +205,9 @@ impl Replica {
             }
             SequenceCheck::OldDuplicate { .. } => Err(Rejection::DuplicateSequence),
             SequenceCheck::SequenceLost => Err(Rejection::UnknownProducer),
-            SequenceCheck::Gap => Err(Rejection::OutOfOrderSequence),
-            SequenceCheck::Fenced => Err(Rejection::InvalidProducerEpoch),
+            SequenceCheck::Gap | SequenceCheck::Fenced => {
+                Err(self.producers.sequence_error(&only.header))
+            }
         }
     }
 

@@ -21,12 +21,14 @@ mod rejections;
 mod snapshot;
 
 use alloc::collections::{BTreeMap, VecDeque};
+use core::cmp::Ordering;
 
 use corelog_batch::BatchHeader;
 
 use crate::ids::{LeaderEpoch, Offset, Producer, ProducerEpoch, ProducerId, Sequence};
 use crate::limits::PRODUCER_BATCHES;
 use crate::request::ActiveProducer;
+use crate::rejection::{Rejection, StaleEpoch};
 
 /// Maximum length of the tracked contiguous sequence range: a quarter of the sequence space, which
 /// wraps.
@@ -176,6 +178,22 @@ impl ProducerTable {
                 SequenceCheck::OldDuplicate { below }
             }
             _ => SequenceCheck::Gap,
+        }
+    }
+
+    /// The error for a batch whose check returned [`SequenceCheck::Gap`] or [`SequenceCheck::Fenced`].
+    pub fn sequence_error(&self, header: &BatchHeader) -> Rejection {
+        let Some(start @ BatchStart { producer, .. }) = BatchStart::from_header(header) else {
+            unreachable!("a batch without a producer id has no sequence")
+        };
+        let state = &self.producers[&producer.id];
+        let current = state.epoch;
+        match producer.epoch.cmp(&current) {
+            Ordering::Less => {
+                Rejection::InvalidProducerEpoch(Some(StaleEpoch { producer, current }))
+            }
+            Ordering::Equal => start.out_of_order(state.next_sequence()),
+            Ordering::Greater => start.out_of_order(Some(Sequence::ZERO)),
         }
     }
 

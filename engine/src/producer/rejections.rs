@@ -21,6 +21,7 @@ use corelog_batch::BatchHeader;
 
 use super::{batch_producer, sequence_range};
 use crate::ids::{Producer, ProducerEpoch, ProducerId, Sequence};
+use crate::rejection::{Rejection, SequenceGap};
 use crate::time::Monotonic;
 
 /// How long a rejected batch is tracked, in milliseconds. Equals the default `delivery.timeout.ms`
@@ -46,6 +47,15 @@ impl BatchStart {
         let producer = batch_producer(header)?;
         let (sequence, _) = sequence_range(header);
         Some(Self { producer, sequence })
+    }
+
+    /// The error for this batch if it is out of order. See [`SequenceGap::expected`].
+    pub fn out_of_order(self, expected: Option<Sequence>) -> Rejection {
+        Rejection::OutOfOrderSequence(Some(SequenceGap {
+            producer: self.producer,
+            actual: self.sequence,
+            expected,
+        }))
     }
 }
 

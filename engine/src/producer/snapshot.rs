@@ -4,6 +4,8 @@
 //! summary of batches that are no longer tracked, which is needed only if the log can be truncated.
 
 use alloc::collections::VecDeque;
+use alloc::format;
+use alloc::string::String;
 use alloc::vec::Vec;
 use core::fmt;
 
@@ -36,8 +38,13 @@ pub enum SnapshotFormat {
 pub enum SnapshotError {
     /// The snapshot has a newer version than this build supports.
     NewerVersion(u16),
-    /// The snapshot is malformed, for the given reason.
-    Malformed(&'static str),
+    /// The snapshot is malformed.
+    Malformed {
+        /// The violated rule, with the offending value.
+        reason: String,
+        /// The number of bytes decoded when the error was detected.
+        position: usize,
+    },
 }
 
 impl fmt::Display for SnapshotError {
@@ -48,7 +55,10 @@ impl fmt::Display for SnapshotError {
                 "unsupported producer snapshot version {version}; this build supports up to \
                  version {VERSION_MAX}"
             ),
-            Self::Malformed(reason) => write!(f, "malformed producer snapshot: {reason}"),
+            Self::Malformed { reason, position } => write!(
+                f,
+                "malformed producer snapshot at byte {position}: {reason}"
+            ),
         }
     }
 }
@@ -95,9 +105,13 @@ impl ProducerTable {
     /// # Errors
     /// If the snapshot has a newer version or is malformed.
     pub fn restore(bytes: &[u8]) -> Result<Self, SnapshotError> {
-        let mut input = Input { rest: bytes };
-        if input.take::<4>()? != MAGIC {
-            return Err(SnapshotError::Malformed("invalid magic"));
+        let mut input = Input {
+            rest: bytes,
+            total_bytes: bytes.len(),
+        };
+        let magic = input.take::<4>()?;
+        if magic != MAGIC {
+            return Err(input.malformed(format!("invalid magic {magic:02x?}")));
         }
         let version = u16::from_be_bytes(input.take()?);
         if version > VERSION_MAX {
@@ -105,9 +119,7 @@ impl ProducerTable {
         }
         let count = u32::from_be_bytes(input.take()?) as usize;
         if count > PRODUCERS_PER_PARTITION_MAX || count > input.rest.len() / PRODUCER_HEADER_BYTES {
-            return Err(SnapshotError::Malformed(
-                "producer count exceeds the limit or the input size",
-            ));
+            return Err(input.malformed(format!("producer count {count} is too large")));
         }
         let mut table = Self::default();
         for _ in 0..count {
@@ -115,9 +127,7 @@ impl ProducerTable {
             table.producers.insert(id, state);
         }
         if !input.rest.is_empty() {
-            return Err(SnapshotError::Malformed(
-                "trailing bytes after the last producer",
-            ));
+            return Err(input.malformed(format!("{} trailing bytes", input.rest.len())));
         }
         table.reindex();
         Ok(table)
@@ -126,12 +136,18 @@ impl ProducerTable {
 
 struct Input<'a> {
     rest: &'a [u8],
+    total_bytes: usize,
 }
 
 impl Input<'_> {
+    fn malformed(&self, reason: String) -> SnapshotError {
+        let position = self.total_bytes - self.rest.len();
+        SnapshotError::Malformed { reason, position }
+    }
+
     fn take<const N: usize>(&mut self) -> Result<[u8; N], SnapshotError> {
         let Some((head, rest)) = self.rest.split_first_chunk::<N>() else {
-            return Err(SnapshotError::Malformed("unexpected end of input"));
+            return Err(self.malformed(format!("input ends in a field of {N} bytes")));
         };
         self.rest = rest;
         Ok(*head)
@@ -140,16 +156,16 @@ impl Input<'_> {
     fn offset(&mut self) -> Result<Offset, SnapshotError> {
         let value = u64::from_be_bytes(self.take()?);
         if value > i64::MAX as u64 {
-            return Err(SnapshotError::Malformed("offset out of range"));
+            return Err(self.malformed(format!("offset {value} is out of range")));
         }
         Ok(Offset(value))
     }
 
     fn sequence(&mut self) -> Result<Sequence, SnapshotError> {
-        let value = u32::try_from(i32::from_be_bytes(self.take()?));
-        value
+        let value = i32::from_be_bytes(self.take()?);
+        u32::try_from(value)
             .map(Sequence)
-            .map_err(|_| SnapshotError::Malformed("negative sequence"))
+            .map_err(|_| self.malformed(format!("sequence {value} is negative")))
     }
 
     fn producer(&mut self, version: u16) -> Result<(ProducerId, ProducerState), SnapshotError> {
@@ -163,9 +179,7 @@ impl Input<'_> {
         let [count] = self.take::<1>()?;
         let count = usize::from(count);
         if count > PRODUCER_BATCHES || count > self.rest.len() / BATCH_METADATA_BYTES {
-            return Err(SnapshotError::Malformed(
-                "batch count exceeds the limit or the input size",
-            ));
+            return Err(self.malformed(format!("batch count {count} is too large")));
         }
         let mut batches = VecDeque::with_capacity(PRODUCER_BATCHES);
         for _ in 0..count {
@@ -177,7 +191,7 @@ impl Input<'_> {
             };
             let span = batch.first_sequence.distance_to(batch.last_sequence);
             if batch.first_offset.get() + u64::from(span) >= i64::MAX as u64 {
-                return Err(SnapshotError::Malformed("end offset out of range"));
+                return Err(self.malformed(format!("end offset of {batch:?} is out of range")));
             }
             batches.push_back(batch);
         }
@@ -205,7 +219,7 @@ impl Input<'_> {
                 next_sequence: self.sequence()?,
                 end_offset: self.offset()?,
             })),
-            _ => Err(SnapshotError::Malformed("invalid presence flag")),
+            [flag] => Err(self.malformed(format!("invalid presence flag {flag}"))),
         }
     }
 }

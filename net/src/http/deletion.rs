@@ -118,7 +118,7 @@ mod tests {
 
     #[test]
     fn response_is_an_error_only_if_all_partitions_fail() {
-        let out_of_range = (PartitionIndex(1), Err(Rejection::OffsetOutOfRange));
+        let out_of_range = (PartitionIndex(1), Err(Rejection::OffsetOutOfRange(None)));
         let response =
             delete_messages_response(&[(PartitionIndex(0), Ok(Offset(7))), out_of_range]);
         assert_eq!(response.status, 200);

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use corelog_engine::ids::{Offset, PartitionIndex};
 use corelog_engine::limits::OFFSET_METADATA_BYTES_MAX;
-use corelog_engine::rejection::Rejection;
+use corelog_engine::rejection::{CommitBound, Rejection};
 use corelog_engine::request::MemberFence;
 use serde::{Deserialize, Serialize};
 
@@ -102,7 +102,10 @@ impl CommitBody {
 /// [`Rejection::CommitPastEnd`].
 pub fn check_within_log(offset: Offset, log_end_offset: Offset) -> Result<(), Rejection> {
     if offset > log_end_offset {
-        Err(Rejection::CommitPastEnd)
+        Err(Rejection::CommitPastEnd(Some(CommitBound {
+            offset,
+            log_end_offset,
+        })))
     } else {
         Ok(())
     }
@@ -221,8 +224,10 @@ mod tests {
     fn commit_past_log_end_is_rejected() {
         assert_eq!(check_within_log(Offset(7), Offset(7)), Ok(()));
         assert_eq!(
-            check_within_log(Offset(8), Offset(7)),
-            Err(Rejection::CommitPastEnd)
+            check_within_log(Offset(8), Offset(7))
+                .unwrap_err()
+                .to_string(),
+            "cannot commit offset 8: the log end offset is 7"
         );
     }
 
@@ -232,7 +237,7 @@ mod tests {
             r#"{"topic":"o","offsets":[{"partition":0,"offset":7},{"partition":1,"offset":9}]}"#,
         )
         .unwrap();
-        let past_end = Err(Rejection::CommitPastEnd);
+        let past_end = Err(Rejection::CommitPastEnd(None));
         let response = commit_response(&request, &[Ok(()), past_end]);
         let body: serde_json::Value = serde_json::from_slice(&response.body).unwrap();
         assert_eq!(response.status, 200);

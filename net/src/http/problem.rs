@@ -66,7 +66,7 @@ impl Problem {
             kind: rejection.label(),
             title: rejection.text(),
             status: rejection.http_status(),
-            detail: String::new(),
+            detail: rejection.detail().unwrap_or_default(),
             kafka_code: rejection.kafka_code(),
             retry: rejection.retry(),
             allow: None,
@@ -219,7 +219,7 @@ impl ItemProblem {
         Self {
             kind: rejection.label(),
             title: rejection.text(),
-            detail,
+            detail: detail.or_else(|| rejection.detail()),
             kafka_code: rejection.kafka_code(),
             retry: retry_name(rejection.retry()),
         }
@@ -234,7 +234,7 @@ pub(super) fn all_rejected(
     let mut is_mixed = false;
     for item in items {
         let rejection = item?;
-        is_mixed |= *first.get_or_insert(rejection) != rejection;
+        is_mixed |= first.get_or_insert(rejection).index() != rejection.index();
     }
     first.map(|first| AllRejected { first, is_mixed })
 }
@@ -300,7 +300,7 @@ mod tests {
     #[test]
     fn problem_includes_retained_ranges() {
         let problem =
-            Problem::rejected(Rejection::OffsetOutOfRange).with_retained(&[RetainedRange {
+            Problem::rejected(Rejection::OffsetOutOfRange(None)).with_retained(&[RetainedRange {
                 topic: "orders".into(),
                 partition: 3,
                 log_start_offset: 7,

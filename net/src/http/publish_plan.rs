@@ -301,7 +301,7 @@ impl PartitionWriter {
     ) -> Option<MessageRejection> {
         if self.has_gap {
             return Some(MessageRejection {
-                rejection: Rejection::OutOfOrderSequence,
+                rejection: Rejection::OutOfOrderSequence(None),
                 detail: "an earlier message for this partition was rejected".into(),
             });
         }

@@ -109,7 +109,7 @@ impl ResetTarget {
             Self::Offset(offset) => {
                 let offset = Offset(offset);
                 if offset < description.log_start_offset || offset > description.high_watermark {
-                    return Err(Rejection::OffsetOutOfRange);
+                    return Err(Rejection::OffsetOutOfRange(None));
                 }
                 Ok(offset)
             }
@@ -124,7 +124,7 @@ impl ResetTarget {
                     && has_deleted_records
                     && found_ms.is_none_or(|found_ms| found_ms > time_ms)
                 {
-                    return Err(Rejection::OffsetOutOfRange);
+                    return Err(Rejection::OffsetOutOfRange(None));
                 }
                 Ok(offset)
             }
@@ -142,7 +142,7 @@ pub fn reset_out_of_range(request: &ResetRequest, retained: &[RetainedRange]) ->
         _ => "no offsets were reset: the offset is out of range; see `retained` for the available offsets"
             .to_owned(),
     };
-    Problem::rejected(Rejection::OffsetOutOfRange)
+    Problem::rejected(Rejection::OffsetOutOfRange(None))
         .with_detail(detail)
         .with_retained(retained)
 }
@@ -254,8 +254,8 @@ mod tests {
         let resolve = |offset| ResetTarget::Offset(offset).resolve(&description(10, 20), None);
         assert_eq!(resolve(10), Ok(Offset(10)));
         assert_eq!(resolve(20), Ok(Offset(20)));
-        assert_eq!(resolve(9), Err(Rejection::OffsetOutOfRange));
-        assert_eq!(resolve(21), Err(Rejection::OffsetOutOfRange));
+        assert_eq!(resolve(9), Err(Rejection::OffsetOutOfRange(None)));
+        assert_eq!(resolve(21), Err(Rejection::OffsetOutOfRange(None)));
         assert_eq!(
             ResetTarget::Earliest.resolve(&description(10, 20), None),
             Ok(Offset(10))
@@ -273,7 +273,7 @@ mod tests {
         };
         assert_eq!(
             resolve_time(500, description(10, 20), found(10, 600)),
-            Err(Rejection::OffsetOutOfRange)
+            Err(Rejection::OffsetOutOfRange(None))
         );
         assert_eq!(
             resolve_time(600, description(10, 20), found(10, 600)),

@@ -100,11 +100,10 @@ fn not_found(offset: Offset, partitions: &[FetchedPartition]) -> Problem {
     let rejection = fetched.and_then(|fetched| fetched.rejection.clone());
     let high_watermark = fetched.and_then(|fetched| fetched.high_watermark);
     let problem = match rejection {
-        Some((rejection, detail)) => {
-            Problem::rejected(rejection).with_detail(detail.unwrap_or_default())
-        }
+        Some((rejection, detail)) => Problem::rejected(rejection)
+            .with_detail(detail.or(rejection.detail()).unwrap_or_default()),
         None if high_watermark.is_some_and(|high_watermark| offset >= high_watermark) => {
-            Rejection::OffsetOutOfRange.into()
+            Rejection::OffsetOutOfRange(None).into()
         }
         None => Problem::rejected(Rejection::InvalidRequest).with_kind(
             "no_such_message",
@@ -196,7 +195,7 @@ mod tests {
         };
         assert_eq!(status(6, None), 404);
         assert_eq!(status(9, None), 416);
-        assert_eq!(status(4, Some(Rejection::OffsetOutOfRange)), 416);
+        assert_eq!(status(4, Some(Rejection::OffsetOutOfRange(None))), 416);
         assert_eq!(status(6, Some(Rejection::NotLeader)), 503);
     }
 }

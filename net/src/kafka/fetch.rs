@@ -157,10 +157,16 @@ pub fn partition_error(index: i32, rejection: Rejection) -> FetchPartitionData {
         Rejection::Overloaded => Rejection::NotLeader,
         other => other,
     };
+    // Fetch has no error message, so the offset fields report the valid range (KIP-392).
+    let range = match rejection {
+        Rejection::OffsetOutOfRange(range) => range,
+        _ => None,
+    };
     FetchPartitionData {
         partition_index: index,
         error_code: error_code(rejection),
-        high_watermark: -1,
+        high_watermark: range.map_or(-1, |range| range.high_watermark.to_wire()),
+        log_start_offset: range.map_or(-1, |range| range.log_start_offset.to_wire()),
         ..FetchPartitionData::default()
     }
 }

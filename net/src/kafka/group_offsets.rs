@@ -152,7 +152,8 @@ fn offset_to_commit(
     let metadata = request.committed_metadata.as_ref();
     Ok(OffsetToCommit {
         partition,
-        offset: Offset::from_wire(request.committed_offset).ok_or(Rejection::OffsetOutOfRange)?,
+        offset: Offset::from_wire(request.committed_offset)
+            .ok_or(Rejection::OffsetOutOfRange(None))?,
         leader_epoch: LeaderEpoch::from_wire(request.committed_leader_epoch),
         metadata: metadata.map(|text| text.to_string()).unwrap_or_default(),
     })

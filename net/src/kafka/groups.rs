@@ -64,7 +64,7 @@ pub fn member_fence(
     member_id: &WireString,
     instance_id: &Option<WireString>,
 ) -> Result<MemberFence, Rejection> {
-    let generation = u32::try_from(generation).map_err(|_| Rejection::IllegalGeneration)?;
+    let generation = u32::try_from(generation).map_err(|_| Rejection::IllegalGeneration(None))?;
     Ok(MemberFence {
         generation: Generation(generation),
         member_id: owned_string(member_id),

@@ -55,7 +55,7 @@ pub fn delete_before_offset(offset: i64) -> Result<Option<Offset>, Rejection> {
     match (offset, u64::try_from(offset)) {
         (HIGH_WATERMARK, _) => Ok(None),
         (_, Ok(offset)) => Ok(Some(Offset(offset))),
-        _ => Err(Rejection::OffsetOutOfRange),
+        _ => Err(Rejection::OffsetOutOfRange(None)),
     }
 }
 

@@ -138,10 +138,7 @@ pub fn partition_success(index: i32, published: &Published) -> PartitionProduceR
 
 /// Builds the result for a partition that rejected the batch.
 pub fn partition_error(index: i32, rejection: &PublishRejection) -> PartitionProduceResponse {
-    let text = match &rejection.error {
-        Some(error) => WireString::from(error.to_string()),
-        None => WireString::from_static(rejection.rejection.text()),
-    };
+    let text = WireString::from(rejection.to_string());
     let record_errors = match &rejection.error {
         Some(corelog_batch::BatchError::Record { index, .. }) => vec![BatchIndexAndErrorMessage {
             batch_index: i32::try_from(*index).unwrap_or(i32::MAX),

@@ -173,15 +173,15 @@ mod tests {
 
     #[test]
     fn all_rejections_round_trip() {
-        for rejection in Rejection::ALL {
+        let with_values = Rejection::out_of_range(Offset(9), Offset(2), Offset(5));
+        for rejection in Rejection::ALL.iter().chain([&with_values]) {
             let response = ForwardedResponse {
                 id: RequestId(1),
                 result: Err(*rejection),
             };
             let frame = encode_response(&response).unwrap();
             let decoded = decode_response(&frame[LENGTH_BYTES..]).unwrap();
-            let label = decoded.result.unwrap_err().label();
-            assert_eq!(label, rejection.label());
+            assert_eq!(decoded.result.unwrap_err(), *rejection);
         }
     }
 }

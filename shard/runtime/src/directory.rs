@@ -1,6 +1,6 @@
 //! Crash-safe operations on directories and small files.
 //!
-//! The async functions run on the core's blocking pool.
+//! The async functions run on the core's blocking pool, and their errors name the path.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read, Write};
@@ -39,8 +39,7 @@ pub struct Space {
 /// # Errors
 /// Any I/O error.
 pub async fn sync(directory: &Path) -> io::Result<()> {
-    let directory = directory.to_path_buf();
-    blocking(move || sync_blocking(&directory)).await
+    run(directory, sync_blocking).await
 }
 
 /// Makes removals from a directory durable, even if the directory itself no longer exists.
@@ -48,8 +47,7 @@ pub async fn sync(directory: &Path) -> io::Result<()> {
 /// # Errors
 /// Any I/O error.
 pub async fn sync_removal(directory: &Path) -> io::Result<()> {
-    let directory = directory.to_path_buf();
-    blocking(move || sync_removal_blocking(&directory)).await
+    run(directory, sync_removal_blocking).await
 }
 
 /// Creates a directory unless it exists. It is not durable until [`sync`] is called on its parent.
@@ -57,8 +55,7 @@ pub async fn sync_removal(directory: &Path) -> io::Result<()> {
 /// # Errors
 /// `NotFound` if the parent does not exist, or any other I/O error.
 pub async fn create(directory: &Path) -> io::Result<()> {
-    let directory = directory.to_path_buf();
-    blocking(move || create_blocking(&directory)).await
+    run(directory, create_blocking).await
 }
 
 /// Durably creates a directory and its missing ancestors.
@@ -66,8 +63,7 @@ pub async fn create(directory: &Path) -> io::Result<()> {
 /// # Errors
 /// Any I/O error.
 pub async fn create_all(directory: &Path) -> io::Result<()> {
-    let directory = directory.to_path_buf();
-    blocking(move || create_all_blocking(&directory)).await
+    run(directory, create_all_blocking).await
 }
 
 /// Lists a directory, sorted by name.
@@ -75,8 +71,7 @@ pub async fn create_all(directory: &Path) -> io::Result<()> {
 /// # Errors
 /// `NotFound` if the directory does not exist, or any other I/O error.
 pub async fn list(directory: &Path) -> io::Result<Vec<Entry>> {
-    let directory = directory.to_path_buf();
-    blocking(move || list_blocking(&directory)).await
+    run(directory, list_blocking).await
 }
 
 /// Removes a file if it exists. The removal is not durable until [`sync`] is called on its
@@ -85,8 +80,7 @@ pub async fn list(directory: &Path) -> io::Result<Vec<Entry>> {
 /// # Errors
 /// Any I/O error except `NotFound`.
 pub async fn remove(path: &Path) -> io::Result<()> {
-    let path = path.to_path_buf();
-    blocking(move || ignore_not_found(fs::remove_file(path))).await
+    run(path, move |path| ignore_not_found(fs::remove_file(path))).await
 }
 
 /// Durably removes a directory and its contents, if it exists.
@@ -94,10 +88,9 @@ pub async fn remove(path: &Path) -> io::Result<()> {
 /// # Errors
 /// Any I/O error.
 pub async fn remove_all(directory: &Path) -> io::Result<()> {
-    let directory = directory.to_path_buf();
-    blocking(move || {
-        ignore_not_found(fs::remove_dir_all(&directory))?;
-        sync_removal_blocking(parent_of(&directory))
+    run(directory, move |directory| {
+        ignore_not_found(fs::remove_dir_all(directory))?;
+        sync_removal_blocking(parent_of(directory))
     })
     .await
 }
@@ -107,8 +100,8 @@ pub async fn remove_all(directory: &Path) -> io::Result<()> {
 /// # Errors
 /// Any I/O error.
 pub async fn rename(from: &Path, to: &Path) -> io::Result<()> {
-    let (from, to) = (from.to_path_buf(), to.to_path_buf());
-    blocking(move || rename_blocking(&from, &to)).await
+    let to = to.to_path_buf();
+    run(from, move |from| rename_blocking(from, &to)).await
 }
 
 /// Reads an entire small file.
@@ -117,13 +110,12 @@ pub async fn rename(from: &Path, to: &Path) -> io::Result<()> {
 /// `NotFound` if the file does not exist, `FileTooLarge` if it exceeds `bytes_max`, or any other
 /// I/O error.
 pub async fn read_small(path: &Path, bytes_max: usize) -> io::Result<Vec<u8>> {
-    let path = path.to_path_buf();
-    blocking(move || {
-        let file = File::open(&path)?;
+    run(path, move |path| {
+        let file = File::open(path)?;
         let too_large = || {
             io::Error::new(
                 io::ErrorKind::FileTooLarge,
-                format!("{} exceeds the limit of {bytes_max} bytes", path.display()),
+                format!("file exceeds the limit of {bytes_max} bytes"),
             )
         };
         let length = usize::try_from(file.metadata()?.len()).map_err(|_| too_large())?;
@@ -151,13 +143,12 @@ pub async fn replace_small(
     path: &Path,
     content: impl AsRef<[u8]> + Send + 'static,
 ) -> io::Result<()> {
-    let path = path.to_path_buf();
-    blocking(move || {
+    run(path, move |path| {
         let mut name = path.as_os_str().to_os_string();
         name.push(TEMP_SUFFIX);
         let temp_path = PathBuf::from(name);
         let replaced = write_and_sync(&temp_path, content.as_ref())
-            .and_then(|()| rename_blocking(&temp_path, &path));
+            .and_then(|()| rename_blocking(&temp_path, path));
         if replaced.is_err() {
             // The disk may be nearly full.
             let _ = fs::remove_file(&temp_path);
@@ -183,8 +174,17 @@ fn write_and_sync(path: &Path, content: &[u8]) -> io::Result<()> {
 /// # Errors
 /// Any error from `statvfs`.
 pub async fn space(path: &Path) -> io::Result<Space> {
-    let path = path.to_path_buf();
-    blocking(move || space_blocking(&path)).await
+    run(path, space_blocking).await
+}
+
+/// Runs `operation` on the blocking pool and adds `path` to its error. The error kind is preserved.
+async fn run<T: Send + 'static>(
+    path: &Path,
+    operation: impl FnOnce(&Path) -> io::Result<T> + Send + 'static,
+) -> io::Result<T> {
+    let owned = path.to_path_buf();
+    let result = blocking(move || operation(&owned)).await;
+    result.map_err(|error| io::Error::new(error.kind(), format!("{}: {error}", path.display())))
 }
 
 fn parent_of(path: &Path) -> &Path {

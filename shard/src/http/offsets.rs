@@ -48,7 +48,7 @@ pub(super) async fn commit(
     {
         *outcome = log_state
             .and_then(|log_state| check_within_log(entry.offset, log_state.log_end_offset));
-        if *outcome == Err(Rejection::CommitPastEnd) {
+        if matches!(outcome, Err(Rejection::CommitPastEnd(_))) {
             let counter = Counter::CommitPastEnd(PastEndOutcome::Rejected);
             context.shard.counters.increment(counter);
         }

@@ -144,7 +144,7 @@ fn resolve_partitions(call: &Call, requested: Vec<RequestedPartition>) -> Vec<Re
             }
             requested
                 .offset
-                .ok_or(Rejection::OffsetOutOfRange)
+                .ok_or(Rejection::OffsetOutOfRange(None))
                 .map(drop)
         };
         let entry = |requested: RequestedPartition| {

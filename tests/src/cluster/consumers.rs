@@ -190,7 +190,7 @@ impl World {
         offset: u64,
         rejection: Rejection,
     ) -> CheckResult {
-        if rejection != Rejection::OffsetOutOfRange {
+        if !matches!(rejection, Rejection::OffsetOutOfRange(_)) {
             return check_rejection(pending, rejection);
         }
         let start = self.ledger.history(pending.partition);
@@ -243,7 +243,9 @@ impl World {
                 for part in parts {
                     match part.result {
                         Ok(fetched) => consumer.advance(pending, &fetched),
-                        Err(rejection) if rejection.rejection == Rejection::OffsetOutOfRange => {
+                        Err(rejection)
+                            if matches!(rejection.rejection, Rejection::OffsetOutOfRange(_)) =>
+                        {
                             let start = rejection.log_start_offset.map_or(0, Offset::get);
                             consumer.position = consumer.position.max(start);
                         }

@@ -253,7 +253,7 @@ impl World {
                 let is_expected = matches!(
                     rejection,
                     Rejection::RebalanceInProgress
-                        | Rejection::IllegalGeneration
+                        | Rejection::IllegalGeneration(_)
                         | Rejection::UnknownMember
                         | Rejection::CoordinatorLoading
                         | Rejection::CoordinatorUnavailable
@@ -308,7 +308,7 @@ impl World {
                 member.fence.member_id = String::new();
                 member.state = MemberState::Unjoined;
             }
-            Err(Rejection::IllegalGeneration | Rejection::RebalanceInProgress) => {
+            Err(Rejection::IllegalGeneration(_) | Rejection::RebalanceInProgress) => {
                 member.state = MemberState::Unjoined;
             }
             _ => {}

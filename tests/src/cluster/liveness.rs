@@ -330,7 +330,7 @@ fn next_position(outcome: &Outcome, position: u64) -> Option<u64> {
         // Skip records that were deleted below the log start offset.
         Err(rejection) => {
             let start = rejection.log_start_offset?.get();
-            (rejection.rejection == Rejection::OffsetOutOfRange && start > position)
+            (matches!(rejection.rejection, Rejection::OffsetOutOfRange(_)) && start > position)
                 .then_some(start)
         }
     }

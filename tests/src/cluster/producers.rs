@@ -163,9 +163,9 @@ impl World {
         let window_index = producer.retry(id);
         let is_sequence_error = matches!(
             rejection,
-            Rejection::OutOfOrderSequence
+            Rejection::OutOfOrderSequence(_)
                 | Rejection::DuplicateSequence
-                | Rejection::InvalidProducerEpoch
+                | Rejection::InvalidProducerEpoch(_)
         );
         if !is_sequence_error {
             return check_rejection(pending, rejection);
@@ -173,7 +173,7 @@ impl World {
         // A sequence error is expected if earlier batches may not have arrived, or if a retry has
         // superseded this request.
         let is_expected = window_index != Some(0)
-            && (window_index.is_none() || rejection == Rejection::OutOfOrderSequence);
+            && (window_index.is_none() || matches!(rejection, Rejection::OutOfOrderSequence(_)));
         ensure(
             is_expected,
             "a correct producer gets no sequence or epoch error",

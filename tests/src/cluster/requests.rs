@@ -244,7 +244,7 @@ impl World {
                 | Rejection::UnknownLeaderEpoch
                 | Rejection::Overloaded
                 | Rejection::PolicyViolation
-                | Rejection::InvalidProducerEpoch
+                | Rejection::InvalidProducerEpoch(_)
         );
         let is_idempotent =
             |index: &BatchIndex| self.ledger.sent(*index).batch.producer_sequence.is_some();
@@ -269,7 +269,7 @@ pub(super) fn check_rejection(pending: &PendingRequest, rejection: Rejection) ->
             | Rejection::UnknownLeaderEpoch
             | Rejection::OffsetNotAvailable
             | Rejection::PolicyViolation
-            | Rejection::NotEnoughReplicas
+            | Rejection::NotEnoughReplicas(_)
     );
     ensure(
         is_expected,

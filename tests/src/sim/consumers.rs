@@ -203,7 +203,7 @@ impl World {
                 )?;
                 Ok(None)
             }
-            Rejection::OffsetOutOfRange => {
+            Rejection::OffsetOutOfRange(_) => {
                 let (start, high_watermark) =
                     match (rejection.log_start_offset, rejection.high_watermark) {
                         (Some(start), Some(high_watermark)) => (start.get(), high_watermark.get()),

@@ -424,7 +424,7 @@ impl World {
     fn check_group_rejection(&mut self, client: usize, rejection: Rejection) -> CheckResult {
         match rejection {
             Rejection::RebalanceInProgress
-            | Rejection::IllegalGeneration
+            | Rejection::IllegalGeneration(_)
             | Rejection::UnknownMember
             | Rejection::FencedInstanceId
             | Rejection::CoordinatorLoading
@@ -481,7 +481,7 @@ impl World {
             Err(rejection) => {
                 let is_definitive = matches!(
                     rejection,
-                    Rejection::IllegalGeneration
+                    Rejection::IllegalGeneration(_)
                         | Rejection::UnknownMember
                         | Rejection::FencedInstanceId
                         | Rejection::RebalanceInProgress

@@ -263,11 +263,11 @@ impl World {
             | Rejection::Overloaded
             | Rejection::FencedLeaderEpoch
             | Rejection::UnknownLeaderEpoch => Ok(()),
-            Rejection::InvalidProducerEpoch if is_fenced => Ok(()),
-            Rejection::OutOfOrderSequence if is_in_window && window_index > Some(0) => Ok(()),
-            Rejection::OutOfOrderSequence
+            Rejection::InvalidProducerEpoch(_) if is_fenced => Ok(()),
+            Rejection::OutOfOrderSequence(_) if is_in_window && window_index > Some(0) => Ok(()),
+            Rejection::OutOfOrderSequence(_)
             | Rejection::DuplicateSequence
-            | Rejection::InvalidProducerEpoch => {
+            | Rejection::InvalidProducerEpoch(_) => {
                 ensure(
                     !is_in_window || !is_intact,
                     "a correct producer gets no sequence or epoch error",

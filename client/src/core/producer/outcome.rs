@@ -62,6 +62,8 @@ pub enum PublishFailure {
     TimedOut {
         /// The last error returned by the broker, if any.
         last_error: Option<ErrorCode>,
+        /// The broker's message for that error.
+        message: Option<WireString>,
     },
     /// The broker lost this producer's state, so it could not deduplicate a retry.
     ProducerStateLost,
@@ -81,13 +83,11 @@ impl fmt::Display for PublishFailure {
                 code,
                 message: None,
             } => write!(f, "rejected by the broker: {code}"),
-            Self::TimedOut { last_error: Some(code) } => {
-                write!(
-                    f,
-                    "delivery timeout expired; last error: {code}"
-                )
+            Self::TimedOut { last_error: Some(code), message } => {
+                write!(f, "delivery timeout expired; last error: {code}")?;
+                message.iter().try_for_each(|message| write!(f, ": {message}"))
             }
-            Self::TimedOut { last_error: None } => {
+            Self::TimedOut { last_error: None, .. } => {
                 f.write_str("delivery timeout expired; check that the partition leader is reachable")
             }
             Self::ProducerStateLost => f.write_str(

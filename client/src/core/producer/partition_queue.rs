@@ -18,7 +18,7 @@ use corelog_batch::{
     BatchBuilder, BatchHeader, BatchOptions, BuildError, HEADER_BYTES, HeaderRef, decompress,
     record_refs,
 };
-use corelog_wire::ErrorCode;
+use corelog_wire::{ErrorCode, WireString};
 
 use super::SendId;
 use super::outcome::{PendingRecord, PublishId};
@@ -57,7 +57,7 @@ pub(super) struct ClosedBatch {
     pub may_be_stored: bool,
     /// The number of failed attempts.
     pub attempts: u32,
-    pub last_error: Option<ErrorCode>,
+    pub last_error: Option<(ErrorCode, Option<WireString>)>,
 }
 
 impl ClosedBatch {
@@ -393,7 +393,7 @@ impl PartitionQueue {
             state: BatchState::Waiting,
             may_be_stored: false,
             attempts: 0,
-            last_error: batch.last_error,
+            last_error: batch.last_error.clone(),
         };
         batch.bytes = first;
         batch.buffered_bytes -= second_half.buffered_bytes;

@@ -70,7 +70,7 @@ impl ProducerCore {
         };
         let mut may_be_stored = false;
         if let Some(batch) = queue.in_flight.get_mut(index) {
-            batch.last_error = Some(code).filter(|code| !code.is_none());
+            batch.last_error = (!code.is_none()).then(|| (code, response.error_message.clone()));
             batch.may_be_stored |= is_ambiguous(code);
             may_be_stored = batch.may_be_stored;
         }
@@ -87,6 +87,8 @@ impl ProducerCore {
             }
             ErrorCode::PRODUCER_FENCED | ErrorCode::INVALID_PRODUCER_EPOCH => {
                 queue.retry(index, now_ms);
+                let message = response.error_message.clone();
+                self.fail_all(&PublishFailure::Rejected { code, message });
                 self.close();
             }
             // The gap comes from a rejected earlier batch. Retry after that batch.
@@ -185,9 +187,12 @@ impl ProducerCore {
             let topic_queues = self.topics.get_mut(topic);
             let queue = topic_queues.and_then(|topic| topic.queues.get_mut(partition));
             for batch in queue.map(&mut take).unwrap_or_default() {
+                let (last_error, message) = batch.last_error.clone().unzip();
+                let message = message.flatten();
                 let failure = match failure {
                     PublishFailure::TimedOut { .. } => PublishFailure::TimedOut {
-                        last_error: batch.last_error,
+                        last_error,
+                        message,
                     },
                     failure => failure.clone(),
                 };
@@ -218,7 +223,10 @@ impl ProducerCore {
     /// Fails the batches that are past their delivery deadline.
     pub(super) fn expire(&mut self, now_ms: u64) {
         for topic in 0..self.topics.len() {
-            let failure = PublishFailure::TimedOut { last_error: None };
+            let failure = PublishFailure::TimedOut {
+                last_error: None,
+                message: None,
+            };
             self.fail_batches(topic, &failure, |queue| queue.take_expired(now_ms));
         }
     }

@@ -97,6 +97,7 @@ impl<R: Runtime> Producer<R> {
             .await
             .unwrap_or(Err(PublishError::Failed(PublishFailure::TimedOut {
                 last_error: None,
+                message: None,
             })))
     }
 

@@ -11,8 +11,8 @@
 //! 2. A frame without an end mark is always reported as truncated.
 
 use lz4_flex::block::{DecompressError, decompress_into_with_dict};
+use twox_hash::XxHash32;
 
-use super::xxhash32::xxhash32;
 use crate::decompression::{Output, StepError};
 use crate::error::BodyError;
 
@@ -143,8 +143,22 @@ impl Lz4Frame {
     }
 }
 
+/// The frame format uses XXH32 with seed 0 for all of its checksums.
+fn xxhash32(bytes: &[u8]) -> u32 {
+    XxHash32::oneshot(0, bytes)
+}
+
 fn take<const N: usize>(input: &mut &[u8]) -> Result<[u8; N], BodyError> {
     let (consumed, rest) = input.split_first_chunk().ok_or(BodyError::Truncated)?;
     *input = rest;
     Ok(*consumed)
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn checksum_matches_known_vectors() {
+        assert_eq!(super::xxhash32(b""), 0x02cc_5d05);
+        assert_eq!(super::xxhash32(b"abc"), 0x32d1_53ff);
+    }
 }

@@ -2,7 +2,6 @@
 
 mod lz4;
 mod snappy;
-mod xxhash32;
 
 use std::io::{self, ErrorKind, Read, Write};
 

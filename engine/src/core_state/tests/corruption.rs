@@ -69,7 +69,7 @@ fn lost_producer_snapshot_is_rebuilt_from_log() {
                 (true, Offset(last as u64))
             );
             let gap = broker.publish(orders, last + 2);
-            assert_eq!(gap.unwrap_err(), Rejection::OutOfOrderSequence);
+            assert!(matches!(gap, Err(Rejection::OutOfOrderSequence(Some(_)))));
             // A new snapshot is written even without an append, so the next start needs no rebuild.
             broker.advance_ms(3_000);
             broker.restart(|_| {});

@@ -18,7 +18,7 @@ fn acknowledged_deletion_survives_crash() {
     broker.run();
     assert_eq!(
         broker.take_response(beyond).unwrap().unwrap_err(),
-        Rejection::OffsetOutOfRange
+        Rejection::out_of_range(Offset(6), Offset(0), Offset(5))
     );
     for (before, start) in [(Some(Offset(3)), 3), (Some(Offset(2)), 3), (None, 5)] {
         let request_id = broker.send(Request::DeleteRecords(orders, before));

@@ -132,7 +132,10 @@ fn follower_fetch_requires_same_zone_and_leader_contact() {
         "consumers in other zones should use the leader"
     );
     let beyond = cluster.fetch_from_zone(3, 3, 5);
-    assert_eq!(rejected(beyond), Rejection::OffsetOutOfRange);
+    assert_eq!(
+        rejected(beyond),
+        Rejection::out_of_range(Offset(5), Offset(0), Offset(1))
+    );
     cluster.isolate(3, true);
     cluster.advance_ms(1_500);
     assert_eq!(cluster.fetch_from_zone(3, 3, 0).unwrap().batches.len(), 1);

@@ -3,7 +3,7 @@
 use super::cluster::{Cluster, orders, publish_as};
 use super::harness::ORDERS;
 use crate::limits::REPLICA_LAG_MS_MAX;
-use crate::rejection::Rejection;
+use crate::rejection::{Rejection, ReplicaCount};
 use crate::request::Request;
 
 fn cluster_requiring(replicas: &str) -> Cluster {
@@ -58,7 +58,10 @@ fn lagging_replica_fails_only_acks_all_until_it_catches_up() {
     );
     assert_eq!(
         cluster.publish(1, 2).unwrap_err(),
-        Rejection::NotEnoughReplicas
+        Rejection::NotEnoughReplicas(Some(ReplicaCount {
+            in_sync: 2,
+            required: 3
+        }))
     );
     assert_eq!(cluster.log(1).0, 3, "the rejected batch was appended");
     cluster.call(1, publish_with_acks_1(1)).unwrap();

@@ -58,7 +58,7 @@ fn overloaded_publish_does_not_advance_sequence() {
         assert_eq!(published.first_offset, Offset(offset));
     }
     let gap = broker.publish(orders, rejected + 1);
-    assert_eq!(gap.unwrap_err(), Rejection::OutOfOrderSequence);
+    assert!(matches!(gap, Err(Rejection::OutOfOrderSequence(Some(_)))));
     let retry = broker.publish(orders, rejected).unwrap();
     assert_eq!(
         (retry.is_duplicate, retry.first_offset),
@@ -84,7 +84,7 @@ fn failed_write_does_not_advance_sequence() {
     broker.restart(|_| {});
     // The lost batch can be neither skipped nor treated as a duplicate.
     let gap = broker.publish(orders, 2);
-    assert_eq!(gap.unwrap_err(), Rejection::OutOfOrderSequence);
+    assert!(matches!(gap, Err(Rejection::OutOfOrderSequence(Some(_)))));
     let retry = broker.publish(orders, 1).unwrap();
     assert_eq!((retry.is_duplicate, retry.first_offset), (false, Offset(1)));
     assert!(broker.publish(orders, 1).unwrap().is_duplicate);
@@ -101,7 +101,10 @@ fn batch_does_not_overtake_rejected_predecessor() {
     // Both batches were in flight. The producer is unknown, so the second could be mistaken for its
     // first.
     let second = broker.publish(orders, 1);
-    assert_eq!(second.unwrap_err(), Rejection::OutOfOrderSequence);
+    assert!(matches!(
+        second,
+        Err(Rejection::OutOfOrderSequence(Some(_)))
+    ));
     assert_eq!(broker.publish(orders, 0).unwrap().first_offset, Offset(0));
     assert_eq!(broker.publish(orders, 1).unwrap().first_offset, Offset(1));
 }
@@ -130,7 +133,7 @@ fn expired_producer_is_accepted_and_counted() {
     // The producer is tracked again.
     assert!(broker.publish(orders, 3).unwrap().is_duplicate);
     let gap = broker.publish(orders, 5);
-    assert_eq!(gap.unwrap_err(), Rejection::OutOfOrderSequence);
+    assert!(matches!(gap, Err(Rejection::OutOfOrderSequence(Some(_)))));
     assert_eq!(broker.core.counters().unknown_producers, 1);
 }
 

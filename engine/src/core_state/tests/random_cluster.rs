@@ -147,7 +147,7 @@ impl Simulation {
                     self.observe(published.first_offset, &value);
                 }
                 // The producer waits for each response, so its sequence cannot have gaps.
-                Some(Err(Rejection::OutOfOrderSequence | Rejection::DuplicateSequence)) => {
+                Some(Err(Rejection::OutOfOrderSequence(_) | Rejection::DuplicateSequence)) => {
                     panic!("unexpected sequence error for {producer:?}")
                 }
                 _ => producer.waiting = None,

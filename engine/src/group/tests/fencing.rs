@@ -59,13 +59,19 @@ fn older_generation_cannot_commit() {
     assert_eq!(harness.commit("g", Some(&new[0]), 100), Ok(()));
     assert_eq!(
         send_fenced_requests(&mut harness, &old[0]),
-        [Err(Rejection::IllegalGeneration); 4]
+        [Err(Rejection::stale_generation(
+            old[0].generation,
+            new[0].generation
+        )); 4]
     );
     let mut newer = new[0].clone();
     newer.generation = Generation(newer.generation.0 + 1);
     assert_eq!(
         send_fenced_requests(&mut harness, &newer),
-        [Err(Rejection::IllegalGeneration); 4]
+        [Err(Rejection::stale_generation(
+            newer.generation,
+            new[0].generation
+        )); 4]
     );
     assert_eq!(harness.offset("g"), Some(100));
 }
@@ -103,7 +109,7 @@ fn member_commit_to_unknown_group_is_rejected() {
     };
     assert_eq!(
         harness.commit("g", Some(&fence), 1),
-        Err(Rejection::IllegalGeneration)
+        Err(Rejection::IllegalGeneration(None))
     );
     assert_eq!(
         harness.heartbeat("g", &fence),
@@ -138,7 +144,10 @@ fn member_can_commit_while_preparing_rebalance() {
     };
     assert_eq!(
         harness.commit("g", Some(&guessed), 40),
-        Err(Rejection::IllegalGeneration)
+        Err(Rejection::stale_generation(
+            guessed.generation,
+            fences[0].generation
+        ))
     );
     assert!(harness.is_waiting(b));
     assert_eq!(harness.offset("g"), Some(9));
@@ -207,7 +216,10 @@ fn old_generation_stays_fenced_after_restart() {
     harness.restart();
     assert_eq!(
         harness.heartbeat("g", &lost),
-        Err(Rejection::IllegalGeneration)
+        Err(Rejection::stale_generation(
+            lost.generation,
+            old[0].generation
+        ))
     );
     let a = harness.send("g", GroupAction::Join(rejoin("a")));
     let b = harness.send("g", GroupAction::Join(rejoin("b")));
@@ -216,11 +228,17 @@ fn old_generation_stays_fenced_after_restart() {
     harness.sync_all("g", &joined);
     assert_eq!(
         harness.commit("g", Some(&lost), 40),
-        Err(Rejection::IllegalGeneration)
+        Err(Rejection::stale_generation(
+            lost.generation,
+            joined[0].1.generation
+        ))
     );
     assert_eq!(
         harness.commit("g", Some(&old[0]), 40),
-        Err(Rejection::IllegalGeneration)
+        Err(Rejection::stale_generation(
+            old[0].generation,
+            joined[0].1.generation
+        ))
     );
     assert_eq!(harness.offset("g"), None);
 }

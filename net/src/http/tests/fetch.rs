@@ -157,7 +157,7 @@ fn partition_error_does_not_fail_the_request() {
         &[],
         &[
             fetched(0, None),
-            fetched(1, Some(Rejection::OffsetOutOfRange)),
+            fetched(1, Some(Rejection::OffsetOutOfRange(None))),
         ],
     );
     let body = json(&response);
@@ -169,7 +169,7 @@ fn partition_error_does_not_fail_the_request() {
 
 #[test]
 fn all_partitions_failing_returns_problem_with_retained_ranges() {
-    let response = fetch_response(&[], &[fetched(1, Some(Rejection::OffsetOutOfRange))]);
+    let response = fetch_response(&[], &[fetched(1, Some(Rejection::OffsetOutOfRange(None)))]);
     let body = json(&response);
     assert_eq!(response.status, 416);
     assert_eq!(body["type"], "offset_out_of_range");

@@ -370,7 +370,7 @@ fn idempotent_rejection_fails_later_messages_for_same_partition() {
     assert_eq!(plan.batches.len(), 1);
     assert_eq!(plan.batches[0].messages, [2]);
     let rejection = plan.messages[1].rejection.as_ref().unwrap();
-    assert_eq!(rejection.rejection, Rejection::OutOfOrderSequence);
+    assert_eq!(rejection.rejection, Rejection::OutOfOrderSequence(None));
 }
 
 #[test]

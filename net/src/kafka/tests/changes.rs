@@ -132,5 +132,8 @@ fn negative_counts_and_offsets_are_normalized_or_rejected() {
     });
     assert_eq!(delete_before_offset(-1), Ok(None));
     assert_eq!(delete_before_offset(7), Ok(Some(Offset(7))));
-    assert_eq!(delete_before_offset(-2), Err(Rejection::OffsetOutOfRange));
+    assert_eq!(
+        delete_before_offset(-2),
+        Err(Rejection::OffsetOutOfRange(None))
+    );
 }

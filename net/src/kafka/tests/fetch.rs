@@ -163,7 +163,7 @@ fn negative_epochs_are_treated_as_absent() {
 
 #[test]
 fn partition_error_omits_offsets() {
-    let data = partition_error(2, Rejection::OffsetOutOfRange);
+    let data = partition_error(2, Rejection::OffsetOutOfRange(None));
     assert_eq!(data.error_code, ErrorCode::OFFSET_OUT_OF_RANGE);
     assert_eq!(
         (

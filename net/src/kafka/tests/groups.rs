@@ -144,7 +144,7 @@ fn leave_group_reports_per_member_errors_from_version_3() {
 fn negative_generation_is_rejected() {
     assert_eq!(
         member_fence(-1, &text("m"), &None).unwrap_err(),
-        Rejection::IllegalGeneration
+        Rejection::IllegalGeneration(None)
     );
 }
 
@@ -219,7 +219,7 @@ fn group_error_applies_to_every_committed_partition() {
     let mut plan =
         CommitPlan::from_request(&request, 7, &cluster.image, DEFAULT_TENANT, |_| Ok(())).unwrap();
     assert_eq!(plan.take_commit().fence.unwrap().member_id, "m");
-    let response = plan.response(&Err(Rejection::IllegalGeneration));
+    let response = plan.response(&Err(Rejection::IllegalGeneration(None)));
     assert_eq!(
         response.topics[0].partitions[0].error_code,
         ErrorCode::ILLEGAL_GENERATION
@@ -233,7 +233,7 @@ fn group_error_applies_to_every_committed_partition() {
     );
     assert_eq!(
         missing_generation.unwrap_err(),
-        Rejection::IllegalGeneration
+        Rejection::IllegalGeneration(None)
     );
 }
 

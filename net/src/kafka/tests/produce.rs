@@ -156,7 +156,7 @@ fn log_append_time_is_minus_one_for_create_time() {
 fn error_response_identifies_invalid_record() {
     let error = BatchError::Record {
         index: 5,
-        cause: RecordError::Length,
+        cause: RecordError::Length(-2),
     };
     let response = partition_error(0, &PublishRejection::from(error));
     assert_eq!(response.error_code, ErrorCode::INVALID_RECORD);

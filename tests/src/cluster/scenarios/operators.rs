@@ -57,7 +57,7 @@ fn unsafe_recovery_from_one_replica(world: &mut World, variant: u64) -> CheckRes
     let publish = world.send_to(survivor);
     world.run_for_ms(50)?;
     let rejection = world.rejection(publish);
-    let is_rejected = rejection == Some(Rejection::NotEnoughReplicas);
+    let is_rejected = matches!(rejection, Some(Rejection::NotEnoughReplicas(_)));
     world.expect(
         is_rejected,
         "a single voter rejects publishes that require two zones",

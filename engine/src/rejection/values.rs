@@ -1,0 +1,156 @@
+//! The values that rejections carry, and the error messages that include them.
+
+use core::fmt;
+
+use serde::{Deserialize, Serialize};
+
+use super::Rejection;
+use crate::ids::{Generation, Offset, Producer, ProducerEpoch, Sequence};
+
+impl Rejection {
+    /// The error for an `offset` outside `log_start_offset..=high_watermark`.
+    pub fn out_of_range(offset: Offset, log_start_offset: Offset, high_watermark: Offset) -> Self {
+        Self::OffsetOutOfRange(Some(OffsetRange {
+            offset,
+            log_start_offset,
+            high_watermark,
+        }))
+    }
+
+    pub(crate) fn stale_generation(actual: Generation, current: Generation) -> Self {
+        Self::IllegalGeneration(Some(StaleGeneration { actual, current }))
+    }
+}
+
+/// An offset outside the readable range of a partition.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct OffsetRange {
+    /// The requested offset.
+    pub offset: Offset,
+    /// The oldest retained offset.
+    pub log_start_offset: Offset,
+    /// The first offset that is not yet readable.
+    pub high_watermark: Offset,
+}
+
+impl fmt::Display for OffsetRange {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(
+            f,
+            "offset {} is out of range: the log start offset is {} and the high watermark is {}",
+            self.offset, self.log_start_offset, self.high_watermark
+        )
+    }
+}
+
+/// An offset commit past the end of a log.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CommitBound {
+    /// The offset to commit.
+    pub offset: Offset,
+    /// The highest offset that can be committed.
+    pub log_end_offset: Offset,
+}
+
+impl fmt::Display for CommitBound {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(
+            f,
+            "cannot commit offset {}: the log end offset is {}",
+            self.offset, self.log_end_offset
+        )
+    }
+}
+
+/// Too few in-sync replicas for a publish. Both counts include the leader.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReplicaCount {
+    /// The number of in-sync replicas.
+    pub in_sync: usize,
+    /// The number that the topic requires.
+    pub required: usize,
+}
+
+impl ReplicaCount {
+    pub(crate) fn check(in_sync: usize, required: usize) -> Result<(), Rejection> {
+        if in_sync < required {
+            return Err(Rejection::NotEnoughReplicas(Some(Self {
+                in_sync,
+                required,
+            })));
+        }
+        Ok(())
+    }
+}
+
+impl fmt::Display for ReplicaCount {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(
+            f,
+            "only {} of the {} replicas that min.insync.replicas or corelog.durability requires \
+             are in sync; retry when replicas have caught up",
+            self.in_sync, self.required
+        )
+    }
+}
+
+/// A batch that does not continue its producer's sequence.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SequenceGap {
+    /// The producer id and epoch of the batch.
+    pub producer: Producer,
+    /// The base sequence of the batch.
+    pub actual: Sequence,
+    /// The next sequence, or `None` if the producer's first batch was rejected.
+    pub expected: Option<Sequence>,
+}
+
+impl fmt::Display for SequenceGap {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (Producer { id, epoch }, actual) = (self.producer, self.actual);
+        write!(f, "producer {id} (epoch {epoch}) sent sequence {actual}")?;
+        match self.expected {
+            Some(expected) => write!(f, ", expected {expected}; resend the batches in order"),
+            None => f.write_str(" after an earlier batch was rejected; resend that batch first"),
+        }
+    }
+}
+
+/// A producer epoch that has been superseded.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StaleEpoch {
+    /// The producer id and the rejected epoch.
+    pub producer: Producer,
+    /// The producer's current epoch.
+    pub current: ProducerEpoch,
+}
+
+impl fmt::Display for StaleEpoch {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(
+            f,
+            "epoch {} of producer {} is fenced: another instance holds epoch {}",
+            self.producer.epoch, self.producer.id, self.current
+        )
+    }
+}
+
+/// A request from a member that is not in its group's current generation.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StaleGeneration {
+    /// The generation in the request.
+    pub actual: Generation,
+    /// The group's generation.
+    pub current: Generation,
+}
+
+impl fmt::Display for StaleGeneration {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(
+            f,
+            "the member sent generation {} and has not joined the current generation {}; \
+             rejoin the group",
+            self.actual, self.current
+        )
+    }
+}
