@@ -23,6 +23,7 @@ pub mod metadata;
 pub mod producer;
 pub mod log;
 pub mod controller;
+pub mod broker;
 pub mod failover;
 pub mod health;
 pub mod request;

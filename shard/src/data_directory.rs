@@ -2,20 +2,7 @@
 //!
 //! All functions block, so they run before the cores start or on a blocking thread.
 //!
-//! Deleting a topic writes a durable marker, commits the metadata record and responds. In the
-//! background, the cores then remove the partition directories, after which the topic directory and
-//! finally the marker are removed.
-//!
-//! The next start resolves a deletion that a crash interrupted. If the marked topic is absent from
-//! the metadata, its directory is removed. Otherwise the record was never committed, and only the
-//! marker is removed.
-//!
-//! Invariants:
-//! 1. Startup removes a directory only if its topic has a marker, or if the metadata contains the
-//!    partition without a replica on this broker. A topic that is merely unknown or unreadable is
-//!    never treated as deleted.
-//! 2. A marker is removed only after the topic directory is durably removed, or if the metadata
-//!    still contains the topic.
+//! [`corelog_engine::broker`] decides when markers and directories are removed.
 
 pub mod recovery;
 
@@ -23,6 +10,7 @@ use std::fs::{self, File, OpenOptions, TryLockError};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
+use corelog_engine::broker::DeletionRecovery;
 use corelog_engine::ids::{BrokerId, ClusterId, PartitionId, PartitionIndex, TopicId};
 use corelog_engine::metadata::identity_file::DataDirectoryIdentity;
 use corelog_engine::time::Wall;
@@ -225,17 +213,6 @@ pub fn mark_deletion(root: &Path, topic: TopicId) -> io::Result<()> {
     File::open(&directory)?.sync_all()
 }
 
-/// Calls [`mark_deletion`] for an already deleted topic if its directory exists.
-///
-/// # Errors
-/// See [`mark_deletion`].
-pub fn mark_deletion_if_exists(root: &Path, topic: TopicId) -> io::Result<()> {
-    match root.join(TOPICS_NAME).join(topic.to_string()).exists() {
-        true => mark_deletion(root, topic),
-        false => Ok(()),
-    }
-}
-
 /// Durably removes a topic's deletion marker after the deletion was aborted or completed.
 ///
 /// # Errors
@@ -268,40 +245,43 @@ pub struct DeletionScan {
 }
 
 /// Finds deletions that the previous process did not finish, and removes the markers of topics that
-/// still exist. `is_known` must reflect the complete metadata log.
+/// still exist. See [`DeletionRecovery::new`] for the arguments.
 ///
 /// # Errors
 /// File system errors.
-pub fn scan_deletions(root: &Path, is_known: impl Fn(TopicId) -> bool) -> io::Result<DeletionScan> {
-    let mut scan = DeletionScan::default();
-    for name in list_names(&root.join(DELETING_NAME))? {
-        match parse_topic_id(&name) {
-            Some(topic) if is_known(topic) => unmark_deletion(root, topic)?,
-            Some(topic) => scan.deleted.push(topic),
-            None => {}
-        }
+pub fn scan_deletions(
+    root: &Path,
+    deleted: &[TopicId],
+    exists: impl Fn(TopicId) -> bool,
+) -> io::Result<DeletionScan> {
+    let markers = list_names(&root.join(DELETING_NAME))?;
+    let mut directories = list_names(&root.join(TOPICS_NAME))?;
+    let has_directory = |topic: &TopicId| directories.binary_search(&topic.to_string()).is_ok();
+    let marked = markers.iter().filter_map(|name| parse_topic_id(name));
+    let deleted = deleted.iter().copied().filter(has_directory);
+    let recovery = DeletionRecovery::new(marked, deleted, &exists);
+    for topic in recovery.aborted {
+        unmark_deletion(root, topic)?;
     }
-    for name in list_names(&root.join(TOPICS_NAME))? {
-        let topic = parse_topic_id(&name);
-        let is_expected = |topic| is_known(topic) || scan.deleted.contains(&topic);
-        if !topic.is_some_and(is_expected) {
-            scan.unknown.push(name);
-        }
-    }
-    Ok(scan)
+    let is_expected = |topic| exists(topic) || recovery.interrupted.contains(&topic);
+    directories.retain(|name| !parse_topic_id(name).is_some_and(is_expected));
+    Ok(DeletionScan {
+        deleted: Vec::from_iter(recovery.interrupted),
+        unknown: directories,
+    })
 }
 
 /// Moves the logs of partitions that were reassigned while this broker was down to `removed/`, and
 /// returns their number.
 ///
 /// Each move is one durable rename, so a core can recreate the partition without waiting for
-/// [`delete_unassigned_logs`]. Partitions for which `is_assigned` returns `None` are not moved.
+/// [`delete_unassigned_logs`].
 ///
 /// # Errors
 /// File system errors.
 pub fn move_unassigned_logs(
     root: &Path,
-    is_assigned: impl Fn(PartitionId) -> Option<bool>,
+    is_reassigned: impl Fn(PartitionId) -> bool,
 ) -> io::Result<usize> {
     let (topics, removed) = (root.join(TOPICS_NAME), root.join(REMOVED_NAME));
     let mut count = 0;
@@ -312,10 +292,7 @@ pub fn move_unassigned_logs(
         let directory = topics.join(topic.to_string());
         let names = list_names(&directory)?;
         let partitions = names.iter().filter_map(|name| parse_partition_index(name));
-        let is_unassigned = |partition: &PartitionIndex| {
-            let partition = *partition;
-            is_assigned(PartitionId { topic, partition }) == Some(false)
-        };
+        let is_unassigned = |&partition: &_| is_reassigned(PartitionId { topic, partition });
         let mut has_moved = false;
         for partition in partitions.filter(is_unassigned) {
             create_all(&removed)?;
@@ -472,7 +449,7 @@ mod tests {
 
         /// Simulates a broker start with the `known` topics in the metadata.
         fn start(&self, known: &[TopicId]) -> DeletionScan {
-            let scan = scan_deletions(&self.0, |topic| known.contains(&topic)).unwrap();
+            let scan = scan_deletions(&self.0, &[], |topic| known.contains(&topic)).unwrap();
             for topic in &scan.deleted {
                 finish_deletion(&self.0, *topic).unwrap();
             }
@@ -531,7 +508,7 @@ mod tests {
         // The cleanup has removed only some files.
         fs::remove_file(scratch.0.join(format!("topics/{DELETED}/0/state"))).unwrap();
         assert_eq!(
-            scan_deletions(&scratch.0, |topic| topic == LIVE)
+            scan_deletions(&scratch.0, &[], |topic| topic == LIVE)
                 .unwrap()
                 .deleted,
             [DELETED]
@@ -545,16 +522,12 @@ mod tests {
     fn partition_reassigned_during_downtime_is_removed() {
         let scratch = Scratch::new("reassigned");
         fs::write(scratch.0.join(format!("topics/{LIVE}/notes")), b"").unwrap();
-        let is_assigned = |partition: PartitionId| match partition.topic {
-            LIVE => Some(partition.partition.0 == 0),
-            DELETED => Some(true),
-            _ => None,
-        };
-        assert_eq!(move_unassigned_logs(&scratch.0, is_assigned).unwrap(), 1);
+        let is_reassigned = |id: PartitionId| id.topic == LIVE && id.partition.0 != 0;
+        assert_eq!(move_unassigned_logs(&scratch.0, is_reassigned).unwrap(), 1);
         // The partition is recreated and reassigned again before its first log is deleted.
         fs::create_dir(scratch.0.join(format!("topics/{LIVE}/1"))).unwrap();
-        assert_eq!(move_unassigned_logs(&scratch.0, is_assigned).unwrap(), 1);
-        assert_eq!(move_unassigned_logs(&scratch.0, is_assigned).unwrap(), 0);
+        assert_eq!(move_unassigned_logs(&scratch.0, is_reassigned).unwrap(), 1);
+        assert_eq!(move_unassigned_logs(&scratch.0, is_reassigned).unwrap(), 0);
         assert_eq!(list_names(&scratch.0.join(REMOVED_NAME)).unwrap().len(), 2);
         let retained = delete_unassigned_logs(&scratch.0, |id| id.topic == LIVE).unwrap();
         assert_eq!(retained.iter().filter(|path| path.exists()).count(), 2);

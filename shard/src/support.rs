@@ -2,16 +2,16 @@
 //! tokio, delivers metadata records to the cores in order, allocates producer IDs and monitors free
 //! disk space.
 
+mod cleanup;
 mod controller;
 mod health_monitor;
 mod metadata_events;
 mod disk_monitor;
 pub(crate) mod startup;
 
-use std::collections::VecDeque;
 use std::io;
 use std::net::SocketAddr;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU32;
@@ -23,26 +23,24 @@ use corelog_control::{
     AppliedIndex, AppliedRecord, Control, ControlError, ControlOptions, FaultCounters, Inbound,
     PeerOptions, Subscription,
 };
-use corelog_engine::controller::{
-    self as decisions, BrokerStart, TopicChange, TopicDefaults, TopicPlan, TopicRequest,
-};
+use corelog_engine::broker::{ProducerIdAllocator, TopicDeletions};
 use corelog_engine::disk::DiskLevel;
-use corelog_engine::ids::{
-    BrokerId, ClusterId, IncarnationId, LogId, PartitionId, Producer, ProducerEpoch, ProducerId,
-    TopicId,
+use corelog_engine::ids::{BrokerId, ClusterId, IncarnationId, LogId, PartitionId, Producer};
+use corelog_engine::controller::{
+self as decisions, BrokerStart, TopicChange, TopicDefaults, TopicPlan, TopicRequest,
 };
-use corelog_engine::limits::{PRODUCER_ID_BLOCK, PRODUCER_ID_SPREAD};
-use corelog_engine::metadata::{DetailedRejection, Image, MetadataRecord, TopicTag};
+use corelog_engine::metadata::{DetailedRejection, Image, MetadataRecord};
 use corelog_engine::rejection::Rejection;
 use corelog_net::peer::controller::{ControllerMessage, ControllerResponse};
 use corelog_runtime::channel::{Receiver, reply};
 use corelog_runtime::clock;
 use tokio::sync::{Mutex, mpsc, watch};
 
+use self::cleanup::{DeleteRequest, scan_data_directory};
 use self::controller::{run_controller, run_heartbeats, send_to_controller};
 use self::disk_monitor::watch_space;
 use self::health_monitor::HealthMonitor;
-use crate::data_directory::{self, DeletionScan};
+use crate::data_directory::DeletionScan;
 use crate::links::PeerIdentity;
 use crate::mesh::{CoreSenders, ToCore, ToSupport};
 use crate::randomness::random_id;
@@ -60,10 +58,6 @@ const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Delay before a failed proposal is retried.
 const RETRY_DELAY: Duration = Duration::from_millis(20);
-
-/// Initial and maximum delay between checks of whether the cores have released a deleted topic.
-const DELETION_BACKOFF: (Duration, Duration) =
-    (Duration::from_millis(100), Duration::from_secs(10));
 
 /// The configuration of the support thread.
 #[derive(Clone, Debug)]
@@ -298,57 +292,6 @@ pub fn find_cluster(
     cluster_id.map_err(|error| io::Error::other(error.to_string()))
 }
 
-/// Moves unassigned logs away and finds the deletions that the previous process did not finish.
-/// `image` must include all changes committed before this start.
-fn scan_data_directory(
-    options: &SupportOptions,
-    image: &Image,
-    deleted: &[TopicId],
-) -> DeletionScan {
-    let broker = options.start.broker;
-    let is_assigned = |partition| {
-        // If a recovery declared every replica lost, a local log may be the last copy and is left alone.
-        image
-            .partition(partition)?
-            .replicas
-            .iter()
-            .find(|it| !it.marked_lost)?;
-        Some(image.replica(partition, broker).is_some())
-    };
-    match data_directory::move_unassigned_logs(&options.data_dir, is_assigned) {
-        Ok(0) => {}
-        Ok(count) => tracing::info!(
-            count,
-            "removing partitions that were reassigned to other brokers"
-        ),
-        Err(error) => {
-            tracing::warn!(%error, "failed to move the logs of reassigned partitions");
-        }
-    }
-    let is_known = |topic| image.topic(topic).is_some();
-    for topic in deleted.iter().copied() {
-        let marked = data_directory::mark_deletion_if_exists(&options.data_dir, topic);
-        if let Err(error) = marked {
-            tracing::warn!(%topic, %error, "failed to write the marker for a deleted topic; its directory may remain");
-        }
-    }
-    let scan = match data_directory::scan_deletions(&options.data_dir, is_known) {
-        Ok(scan) => scan,
-        Err(error) => {
-            tracing::warn!(%error, "failed to scan for interrupted topic deletions; retrying at the next start");
-            return DeletionScan::default();
-        }
-    };
-    if let Some(first) = scan.unknown.first() {
-        tracing::warn!(
-            directories = scan.unknown.len(),
-            first,
-            "ignoring directories in topics/ that are not in the metadata"
-        );
-    }
-    scan
-}
-
 /// State shared by the tasks of the support thread.
 struct Support {
     control: Control,
@@ -356,11 +299,9 @@ struct Support {
     cores: CoreSenders,
     distributed: watch::Receiver<AppliedIndex>,
     level: watch::Receiver<DiskLevel>,
-    /// Ranges of producer IDs that are allocated to this broker and still unused.
-    producer_ids: Mutex<VecDeque<(u64, u64)>>,
-    /// Held from writing a deletion marker until the record commits, so that a concurrent deletion
-    /// cannot remove the marker.
-    deletion_lock: Mutex<()>,
+    /// Held while a block is reserved, so that concurrent requests share the block.
+    producer_ids: Mutex<ProducerIdAllocator>,
+    deletions: Mutex<TopicDeletions<DeleteRequest>>,
 }
 
 async fn run(
@@ -373,7 +314,6 @@ async fn run(
 ) -> Result<(), ControlError> {
     let (progress, distributed) = watch::channel(AppliedIndex(0));
     let (level_sender, level) = watch::channel(DiskLevel::Normal);
-    tokio::spawn(distribute(records, cores.clone(), progress));
     tokio::spawn(watch_space(options.clone(), cores.clone(), level_sender));
     let support = Support {
         control: control.clone(),
@@ -382,16 +322,13 @@ async fn run(
         distributed,
         level,
         producer_ids: Mutex::default(),
-        deletion_lock: Mutex::default(),
+        deletions: Mutex::default(),
     };
     let support = Arc::new(support);
     tokio::spawn(Arc::clone(&support).delete_former_replicas());
-    if support.options.peers.is_some() {
-        tokio::spawn(Arc::clone(&support).watch_topic_deletions());
-    }
-    // No core has these topics open.
+    tokio::spawn(distribute(records, Arc::clone(&support), progress));
     for topic in scan.deleted {
-        tokio::spawn(Arc::clone(&support).finish_deletion(topic));
+        tokio::spawn(Arc::clone(&support).clean_up_topic(topic));
     }
     let data_dir = support.options.data_dir.clone();
     let mut failed = pin!(futures_lite::future::or(
@@ -420,14 +357,17 @@ async fn run(
 /// core delays the other cores and the control plane.
 async fn distribute(
     mut records: mpsc::Receiver<AppliedRecord>,
-    cores: CoreSenders,
+    support: Arc<Support>,
     progress: watch::Sender<AppliedIndex>,
 ) {
     while let Some(AppliedRecord { index, record }) = records.recv().await {
-        for core in &cores {
+        for core in &support.cores {
             if core.send(ToCore::Metadata(record.clone())).await.is_err() {
                 return;
             }
+        }
+        if let MetadataRecord::TopicDeleted { topic, .. } = record {
+            tokio::spawn(Arc::clone(&support).clean_up_topic(topic));
         }
         progress.send_replace(index);
     }
@@ -471,10 +411,10 @@ impl Support {
                 let _ = reply.send(self.alter_topic(change).await);
             }
             ToSupport::DeleteTopic(topic, expected, reply) => {
-                let _ = reply.send(self.delete_topic(topic, expected).await);
+                self.delete_topic(topic, (expected, reply)).await;
             }
             ToSupport::InitProducer(previous, reply) => {
-                let _ = reply.send(self.init_producer(previous).await);
+                let _ = reply.send(self.init_producer(previous).await.map_err(to_rejection));
             }
             ToSupport::Stop => {}
         }
@@ -541,119 +481,6 @@ impl Support {
         Ok(plan)
     }
 
-    /// See `data_directory` for the on-disk deletion protocol.
-    async fn delete_topic(
-        self: &Arc<Self>,
-        topic: TopicId,
-        expected: Option<TopicTag>,
-    ) -> Result<(), DetailedRejection> {
-        let guard = self.deletion_lock.lock().await;
-        let exists = |image: &Image| image.topic(topic).is_some();
-        if self.control.read(exists)
-            && let Err(error) = self
-                .run_blocking(topic, data_directory::mark_deletion)
-                .await
-        {
-            // Deletion must work on a full disk. Without the marker, the directories leak only if
-            // the broker crashes before it removes them.
-            tracing::warn!(%topic, %error, "failed to write the topic deletion marker");
-        }
-        let result = decide_with_retry(&self.control, Some(PROPOSAL_TIMEOUT), move |image| {
-            Ok((decisions::delete_topic(image, topic, expected)?, ()))
-        })
-        .await;
-        if let Err(ControlError::Rejected(_) | ControlError::Overloaded) = &result
-            && self.control.read(exists)
-            && let Err(error) = self
-                .run_blocking(topic, data_directory::unmark_deletion)
-                .await
-        {
-            tracing::warn!(%topic, %error, "failed to remove the marker of a rejected deletion; retrying at the next start");
-        }
-        drop(guard);
-        let (index, ()) = result.map_err(to_rejection)?;
-        self.wait_until_applied(index).await;
-        tokio::spawn(Arc::clone(self).finish_deletion(topic));
-        Ok(())
-    }
-
-    /// Deletes the logs of former replicas, each once it can no longer be the last copy of its partition.
-    async fn delete_former_replicas(self: Arc<Self>) {
-        loop {
-            let support = Arc::clone(&self);
-            let deleted = tokio::task::spawn_blocking(move || {
-                let broker = support.options.start.broker;
-                data_directory::delete_unassigned_logs(&support.options.data_dir, |id| {
-                    support
-                        .control
-                        .read(|image| decisions::may_be_last_replica(image, id, broker))
-                })
-            });
-            match deleted.await.map_err(io::Error::other).flatten().as_deref() {
-                Ok([]) => return,
-                Ok(retained @ [first, ..]) => {
-                    tracing::warn!(logs = retained.len(), first = %first.display(), "keeping outdated logs until their partitions have been replicated again")
-                }
-                Err(error) => {
-                    return tracing::warn!(%error, "failed to delete former replicas; retrying at the next start");
-                }
-            }
-            tokio::time::sleep(DELETION_BACKOFF.1).await;
-        }
-    }
-
-    /// Cleans up topics that were deleted through other brokers.
-    async fn watch_topic_deletions(self: Arc<Self>) {
-        let mut subscription = self.control.subscribe();
-        while let Some(applied) = subscription.records.recv().await {
-            if let MetadataRecord::TopicDeleted { topic, .. } = applied.record {
-                if let Err(error) = self
-                    .run_blocking(topic, data_directory::mark_deletion)
-                    .await
-                {
-                    tracing::warn!(%topic, %error, "failed to write the topic deletion marker");
-                }
-                tokio::spawn(Arc::clone(&self).finish_deletion(topic));
-            }
-        }
-    }
-
-    /// Waits until every core has released a deleted topic, then removes its directory.
-    async fn finish_deletion(self: Arc<Self>, topic: TopicId) {
-        let (mut delay, delay_max) = DELETION_BACKOFF;
-        while !self.is_topic_released(topic).await {
-            tokio::time::sleep(delay).await;
-            delay = (delay * 2).min(delay_max);
-        }
-        if let Err(error) = self
-            .run_blocking(topic, data_directory::finish_deletion)
-            .await
-        {
-            tracing::warn!(%topic, %error, "failed to clean up a deleted topic; retrying at the next start");
-        }
-    }
-
-    async fn is_topic_released(&self, topic: TopicId) -> bool {
-        for core in &self.cores {
-            let (reply_to, receiver) = reply();
-            let sent = core.send(ToCore::IsTopicReleased(topic, reply_to)).await;
-            if sent.is_err() || !receiver.await.unwrap_or(false) {
-                return false;
-            }
-        }
-        true
-    }
-
-    async fn run_blocking(
-        &self,
-        topic: TopicId,
-        operation: fn(&Path, TopicId) -> io::Result<()>,
-    ) -> io::Result<()> {
-        let root = self.options.data_dir.clone();
-        let result = tokio::task::spawn_blocking(move || operation(&root, topic)).await;
-        result.map_err(io::Error::other)?
-    }
-
     /// Waits until every core has applied the entry, so that a client sees its change on any core
     /// after the response.
     async fn wait_until_applied(&self, index: AppliedIndex) {
@@ -675,77 +502,25 @@ impl Support {
 
     /// Allocates a producer ID, or bumps the epoch of `previous`. A producer that has exhausted its
     /// epochs gets a new ID.
-    async fn init_producer(
-        &self,
-        previous: Option<Producer>,
-    ) -> Result<Producer, DetailedRejection> {
-        if let Some(producer) = previous {
-            match self.bump_producer_epoch(producer).await {
-                Ok(Some(bumped)) => return Ok(bumped),
-                Ok(None) => {}
-                // An earlier cluster at the same address issued this ID. The client continues with
-                // a new one.
-                Err(error) if error.rejection == Rejection::UnknownProducer => {}
-                Err(error) => return Err(error),
+    async fn init_producer(&self, previous: Option<Producer>) -> Result<Producer, ControlError> {
+        let (broker, timeout) = (self.options.start.broker, Some(PROPOSAL_TIMEOUT));
+        if let Some(previous) = previous {
+            let plan =
+                move |image: &Image| Ok(ProducerIdAllocator::plan_epoch_bump(image, previous));
+            if let (_, Some(bumped)) = decide_with_retry(&self.control, timeout, plan).await? {
+                return Ok(bumped);
             }
         }
-        let mut blocks = self.producer_ids.lock().await;
-        if blocks.is_empty() {
-            blocks.push_back(self.allocate_id_block().await?);
+        let mut allocator = self.producer_ids.lock().await;
+        loop {
+            if let Some(producer) = allocator.allocate(&mut random_id) {
+                return Ok(producer);
+            }
+            let plan = move |image: &Image| ProducerIdAllocator::plan_block(image, broker);
+            let (_, block) = decide_with_retry(&self.control, timeout, plan).await?;
+            allocator.refill(block);
         }
-        let Some(block) = blocks.front_mut() else {
-            return Err(no_producer_ids());
-        };
-        let id = ProducerId(block.0 + random_below(PRODUCER_ID_SPREAD));
-        block.0 += PRODUCER_ID_SPREAD;
-        if block.0 == block.1 {
-            blocks.pop_front();
-        }
-        Ok(Producer {
-            id,
-            epoch: ProducerEpoch::ZERO,
-        })
     }
-
-    async fn bump_producer_epoch(
-        &self,
-        producer: Producer,
-    ) -> Result<Option<Producer>, DetailedRejection> {
-        let result = decide_with_retry(&self.control, Some(PROPOSAL_TIMEOUT), move |image| {
-            let bumped = decisions::bump_producer_epoch(image, producer)?;
-            let records = bumped.map(MetadataRecord::ProducerEpochBumped);
-            Ok((records.into_iter().collect(), bumped))
-        });
-        let (_, bumped) = result.await.map_err(to_rejection)?;
-        Ok(bumped)
-    }
-
-    async fn allocate_id_block(&self) -> Result<(u64, u64), DetailedRejection> {
-        let broker = self.options.start.broker;
-        let block_size = PRODUCER_ID_BLOCK * PRODUCER_ID_SPREAD;
-        let result = decide_with_retry(&self.control, Some(PROPOSAL_TIMEOUT), move |image| {
-            let first = image.next_producer_id().get();
-            Ok((
-                decisions::grant_producer_ids(image, broker, block_size)?,
-                first,
-            ))
-        });
-        let (_, first) = result.await.map_err(to_rejection)?;
-        Ok((first, first + block_size))
-    }
-}
-
-/// Returns an unpredictable number in `0..end`.
-fn random_below(end: u64) -> u64 {
-    let [a, b, c, d, e, f, g, h, ..] = random_id();
-    u64::from_le_bytes([a, b, c, d, e, f, g, h]) % end
-}
-
-fn no_producer_ids() -> DetailedRejection {
-    DetailedRejection::new(
-        Rejection::CoordinatorUnavailable,
-        "producer IDs are exhausted",
-    )
 }
 
 fn to_rejection(error: ControlError) -> DetailedRejection {

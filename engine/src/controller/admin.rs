@@ -352,7 +352,7 @@ fn cancelable_learners<'a>(
 }
 
 /// Adds a learner, which becomes a voter once it has caught up.
-fn add_replica<'a>(
+pub(super) fn add_replica<'a>(
     id: PartitionId,
     to: BrokerId,
     view: &View<'a>,

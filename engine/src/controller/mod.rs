@@ -35,6 +35,7 @@ mod topic_changes;
 mod topics;
 mod decisions;
 mod elections;
+mod internal_topics;
 mod reconcile;
 mod reassignment;
 mod replica_sets;
@@ -65,6 +66,7 @@ pub use topics::{
 use self::admin::{PendingCommands, not_controller};
 use self::balance::PartitionScan;
 use self::decisions::Decisions;
+use self::internal_topics::InternalTopics;
 use self::sessions::Sessions;
 use self::view::{LeaderCounts, View};
 use self::work_queue::{Requeue, WorkQueue};
@@ -213,6 +215,9 @@ pub struct Controller {
     /// The last heartbeat of each broker. Also tracked on standby, so that a controller failover
     /// does not reset session timeouts.
     last_heartbeats: BTreeMap<BrokerId, (IncarnationId, Monotonic)>,
+    /// Incarnations that have exited. Also tracked on standby, so that a new controller does not
+    /// wait for their sessions to expire.
+    exited: BTreeMap<BrokerId, IncarnationId>,
     /// `Some` while this controller is active.
     term: Option<Term>,
 }
@@ -224,6 +229,7 @@ struct Term {
     queue: WorkQueue,
     scan: PartitionScan,
     commands: PendingCommands,
+    internal_topics: InternalTopics,
 }
 
 impl Controller {
@@ -235,6 +241,7 @@ impl Controller {
             fenced_since: fenced.map(|(id, _)| (id, now.monotonic)).collect(),
             image,
             last_heartbeats: BTreeMap::new(),
+            exited: BTreeMap::new(),
             term: None,
         }
     }
@@ -281,6 +288,7 @@ impl Controller {
             term.queue.next_wake(),
             term.sessions.next_expiry(),
             term.commands.next_wake(),
+            term.internal_topics.next_wake(),
         ];
         let wakes = wakes.into_iter().flatten();
         Some(wakes.fold(term.scan.next_step(), Monotonic::min))
@@ -289,6 +297,16 @@ impl Controller {
     /// The metadata image as of the last record that this controller applied.
     pub fn image(&self) -> &Image {
         &self.image
+    }
+
+    /// Whether this is the active controller.
+    pub fn is_active(&self) -> bool {
+        self.term.is_some()
+    }
+
+    /// The exited incarnation of each broker that has not sent a heartbeat since.
+    pub fn exited(&self) -> impl Iterator<Item = (BrokerId, IncarnationId)> {
+        self.exited.iter().map(|(broker, id)| (*broker, *id))
     }
 
     /// Extends all sessions after this process stalled, because it could not receive heartbeats
@@ -346,11 +364,15 @@ impl Controller {
                         (None, _) => {}
                     }
                 }
+                for (broker, incarnation) in self.exited() {
+                    sessions.end(broker, incarnation, now, self.settings.session_ms);
+                }
                 self.term = Some(Term {
                     sessions,
                     queue: WorkQueue::default(),
                     scan: PartitionScan::new(now),
                     commands: PendingCommands::default(),
+                    internal_topics: InternalTopics::default(),
                 });
                 self.enqueue_unsettled(now);
             }
@@ -387,6 +409,7 @@ impl Controller {
     fn on_heartbeat(&mut self, broker: BrokerId, incarnation: IncarnationId, now: Monotonic) {
         if self.image.broker(broker).is_some() {
             self.last_heartbeats.insert(broker, (incarnation, now));
+            self.exited.remove(&broker);
         }
         let session_ms = self.settings.session_ms;
         let Some(term) = &mut self.term else { return };
@@ -399,6 +422,9 @@ impl Controller {
     }
 
     fn on_process_exited(&mut self, broker: BrokerId, incarnation: IncarnationId, now: Monotonic) {
+        if self.image.broker(broker).is_some() {
+            self.exited.insert(broker, incarnation);
+        }
         let session_ms = self.settings.session_ms;
         let Some(term) = &mut self.term else { return };
         if term.sessions.end(broker, incarnation, now, session_ms) {
@@ -456,6 +482,7 @@ impl Controller {
                     let session_ms = self.settings.session_ms;
                     term.sessions.start(id, incarnation, now, session_ms);
                 }
+                term.internal_topics.schedule(now);
                 self.enqueue_unsettled(now);
             }
             Applied::TopicCreated(topic) => self.enqueue_topic(topic, now),
@@ -514,7 +541,9 @@ impl Controller {
         let mut out = Decisions::new(LeaderCounts::default(), learners_left, random_id);
         if scan_started {
             balance::update_fencing(&view, &mut out);
+            term.internal_topics.schedule(now);
         }
+        term.internal_topics.process_due(&view, &mut out);
         term.commands.process_due(&view, &mut term.queue, &mut out);
         for id in term.queue.take_due(now) {
             let next = match (self.image.partition(id), term.queue.get_mut(id)) {

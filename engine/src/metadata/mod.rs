@@ -32,7 +32,7 @@ mod topic_records;
 pub mod votes;
 
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;
 
 pub use apply::{Applied, ApplyError};
 pub use codec::{DecodeError, STRING_BYTES_MAX};

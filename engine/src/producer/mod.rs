@@ -35,7 +35,7 @@ use crate::rejection::{Rejection, StaleEpoch};
 const CONTIGUOUS_SEQUENCES_MAX: u32 = 0x2000_0000;
 
 pub use budget::{ENTRY_BYTES, ProducerBudget, ProducerLimits};
-pub use rejections::{BatchStart, REJECTION_TTL_MS, RejectedBatches};
+pub use rejections::{BatchStart, ConnectionOrder, REJECTION_TTL_MS, RejectedBatches, Submission};
 pub use snapshot::{SnapshotError, SnapshotFormat};
 
 /// The metadata of an appended batch, used to detect duplicates.
@@ -450,6 +450,15 @@ mod tests {
     use corelog_batch::BatchHeader;
 
     fn batch(id: i64, epoch: i16, first: i32, count: i32) -> BatchHeader {
+        BatchHeader::parse(&encoded_header(id, epoch, first, count)).unwrap()
+    }
+
+    pub(super) fn encoded_header(
+        id: i64,
+        epoch: i16,
+        first: i32,
+        count: i32,
+    ) -> [u8; corelog_batch::HEADER_BYTES] {
         let mut bytes = [0_u8; corelog_batch::HEADER_BYTES];
         bytes[8..12].copy_from_slice(&49_i32.to_be_bytes());
         bytes[16] = 2;
@@ -458,7 +467,7 @@ mod tests {
         bytes[51..53].copy_from_slice(&epoch.to_be_bytes());
         bytes[53..57].copy_from_slice(&first.to_be_bytes());
         bytes[57..61].copy_from_slice(&count.to_be_bytes());
-        BatchHeader::parse(&bytes).unwrap()
+        bytes
     }
 
     fn append(table: &mut ProducerTable, header: &BatchHeader, offset: u64) {

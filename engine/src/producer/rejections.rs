@@ -21,6 +21,7 @@ use corelog_batch::BatchHeader;
 
 use super::{batch_producer, sequence_range};
 use crate::ids::{Producer, ProducerEpoch, ProducerId, Sequence};
+use crate::limits::REJECTED_BATCHES_PER_CONNECTION_MAX;
 use crate::rejection::{Rejection, SequenceGap};
 use crate::time::Monotonic;
 
@@ -153,6 +154,65 @@ impl RejectedBatch {
     }
 }
 
+/// Preserves producer order when a connection rejects a batch before it reaches the owning core,
+/// which therefore cannot record it. `P` identifies a partition as the client named it, because
+/// the topic may be unknown. The key is built lazily, so the common case does not clone a name.
+#[derive(Debug)]
+pub struct ConnectionOrder<P>(RejectedBatches<P>);
+
+impl<P: Ord + Clone> Default for ConnectionOrder<P> {
+    fn default() -> Self {
+        Self(RejectedBatches::new(REJECTED_BATCHES_PER_CONNECTION_MAX))
+    }
+}
+
+/// A batch between [`ConnectionOrder::begin`] and [`ConnectionOrder::finish`].
+#[derive(Clone, Copy, Debug)]
+pub struct Submission {
+    start: Option<BatchStart>,
+    received_at: Monotonic,
+    /// The value for [`crate::request::Publish::follows_rejected`].
+    pub follows_rejected: bool,
+}
+
+impl<P: Ord + Clone> ConnectionOrder<P> {
+    /// Looks up the first batch in `records`. It need not be validated, because a forged header
+    /// affects only this connection.
+    pub fn begin(
+        &self,
+        partition: impl FnOnce() -> P,
+        records: &[u8],
+        now: Monotonic,
+    ) -> Submission {
+        let header = BatchHeader::parse(records).ok();
+        let start = header.as_ref().and_then(BatchStart::from_header);
+        let has_earlier = |start| self.0.has_earlier(partition(), start, now);
+        Submission {
+            start,
+            received_at: now,
+            follows_rejected: !self.0.is_empty() && start.is_some_and(has_earlier),
+        }
+    }
+
+    /// Records that the batch was rejected or, if `rejection` is `None`, sent to the owning core.
+    pub fn finish(
+        &mut self,
+        partition: impl FnOnce() -> P,
+        submission: Submission,
+        rejection: Option<Rejection>,
+    ) {
+        match (submission.start, rejection) {
+            (Some(start), Some(rejection)) if rejection.is_retriable() => {
+                self.0.record(partition(), start, submission.received_at);
+            }
+            (Some(start), None) if !self.0.is_empty() && !submission.follows_rejected => {
+                self.0.remove(partition(), start.producer.id);
+            }
+            _ => {}
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -181,6 +241,24 @@ mod tests {
         assert!(!rejected.has_earlier('p', start(8, 0, 4), NOW));
         rejected.remove('p', ProducerId(7));
         assert!(rejected.is_empty());
+    }
+
+    #[test]
+    fn connection_flags_batches_until_the_rejected_one_is_resent() {
+        let mut order = ConnectionOrder::default();
+        for (sequence, rejection, is_flagged) in [
+            (0, Some(Rejection::InvalidRecord), false),
+            (1, Some(Rejection::Overloaded), false),
+            (2, None, true),
+            (3, None, true),
+            (1, None, false),
+            (2, None, false),
+        ] {
+            let records = crate::producer::tests::encoded_header(7, 0, sequence, 1);
+            let submission = order.begin(|| 'p', &records, NOW);
+            assert_eq!(submission.follows_rejected, is_flagged, "{sequence}");
+            order.finish(|| 'p', submission, rejection);
+        }
     }
 
     #[test]

@@ -6,8 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use corelog_engine::admission::Principal;
-use corelog_engine::limits::REJECTED_BATCHES_PER_CONNECTION_MAX;
-use corelog_engine::producer::RejectedBatches;
+use corelog_engine::producer::ConnectionOrder;
 use corelog_net::kafka::TopicKey;
 use corelog_runtime::{Stream, spawn_local, timeout};
 use corelog_wire::frame::{HeaderError, decode_request_header, encode_unsupported_api_versions};
@@ -38,7 +37,7 @@ pub(super) struct Connection {
     /// Incremented on each fetch to rotate the partition that is read first.
     pub fetch_rotation: Cell<usize>,
     /// Batches rejected before they reached the core that owns their partition.
-    pub rejected_batches: RefCell<RejectedBatches<(TopicKey, i32)>>,
+    pub producer_order: RefCell<ConnectionOrder<(TopicKey, i32)>>,
     /// See [`Call::node`].
     node: Option<u16>,
     is_external: bool,
@@ -57,7 +56,7 @@ pub(super) async fn serve(
         principal: Rc::new(Principal::anonymous()),
         sessions: Rc::new(FetchSessions::new(Rc::clone(shard))),
         fetch_rotation: Cell::new(0),
-        rejected_batches: RefCell::new(RejectedBatches::new(REJECTED_BATCHES_PER_CONNECTION_MAX)),
+        producer_order: RefCell::default(),
         node,
         is_external: shard.settings().external_port.is_some_and(|port| {
             stream

@@ -4,12 +4,10 @@
 use std::rc::Rc;
 
 use bytes::Bytes;
-use corelog_batch::BatchHeader;
 use corelog_engine::admission::{Action, RequestClass};
 use corelog_engine::batch_validation::{PublishRejection, PublishRules};
 use corelog_engine::ids::PartitionId;
 use corelog_engine::metadata::Leadership;
-use corelog_engine::producer::BatchStart;
 use corelog_engine::rejection::Rejection;
 use corelog_engine::request::{Publish, Request, Response};
 use corelog_engine::time::Monotonic;
@@ -69,14 +67,26 @@ pub(super) async fn produce(
         let Some(key) = topics.get(topic) else {
             continue;
         };
-        let order = OrderTracker::new(connection, key, &planned, now);
+        let (order, order_key) = (&connection.producer_order, || (key.clone(), index));
+        let submission = order.borrow().begin(order_key, &planned.records, now);
         let (partition, outcome) = match allowed {
             Ok(()) => {
-                submit_batch(&call, key, planned, &mut context, order.follows_rejected()).await
+                submit_batch(
+                    &call,
+                    key,
+                    planned,
+                    &mut context,
+                    submission.follows_rejected,
+                )
+                .await
             }
             Err(rejection) => (None, Err(rejection.into())),
         };
-        order.record_outcome(&outcome);
+        let rejection = match &outcome {
+            Ok(pending) => pending.rejection(),
+            Err(error) => Some(error.rejection),
+        };
+        order.borrow_mut().finish(order_key, submission, rejection);
         submitted.push(PendingPartition {
             topic,
             index,
@@ -87,65 +97,6 @@ pub(super) async fn produce(
     Ok(Pending::deferred(build_response(
         call, context, topics, submitted,
     )))
-}
-
-/// Tracks whether a batch follows a batch of the same producer that this connection rejected before
-/// it reached the owning core.
-struct OrderTracker<'a> {
-    connection: &'a Connection,
-    topic: &'a TopicKey,
-    index: i32,
-    start: Option<BatchStart>,
-    now: Monotonic,
-}
-
-impl<'a> OrderTracker<'a> {
-    fn new(
-        connection: &'a Connection,
-        topic: &'a TopicKey,
-        planned: &PlannedPartition,
-        now: Monotonic,
-    ) -> Self {
-        // The batch is not validated yet, but a forged header can only affect this connection.
-        let header = BatchHeader::parse(&planned.records).ok();
-        Self {
-            connection,
-            topic,
-            index: planned.index,
-            start: header.as_ref().and_then(BatchStart::from_header),
-            now,
-        }
-    }
-
-    fn follows_rejected(&self) -> bool {
-        let rejected = self.connection.rejected_batches.borrow();
-        !rejected.is_empty()
-            && self
-                .start
-                .is_some_and(|start| rejected.has_earlier(self.partition(), start, self.now))
-    }
-
-    fn record_outcome(&self, outcome: &Result<PendingResponse, PublishRejection>) {
-        let Some(start) = self.start else {
-            return;
-        };
-        let mut rejected = self.connection.rejected_batches.borrow_mut();
-        let rejection = match outcome {
-            Ok(pending) => pending.rejection(),
-            Err(rejection) => Some(rejection.rejection),
-        };
-        if let Some(rejection) = rejection {
-            if rejection.is_retriable() {
-                rejected.record(self.partition(), start, self.now);
-            }
-        } else if !rejected.is_empty() && !rejected.has_earlier(self.partition(), start, self.now) {
-            rejected.remove(self.partition(), start.producer.id);
-        }
-    }
-
-    fn partition(&self) -> (TopicKey, i32) {
-        (self.topic.clone(), self.index)
-    }
 }
 
 /// Performs the checks that apply to the whole request.

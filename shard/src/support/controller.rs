@@ -11,9 +11,8 @@ use std::time::Duration;
 
 use corelog_control::{Control, ControlError, Inbound, Subscription};
 use corelog_engine::controller::{
-    AdminCommand, Controller, ControllerEffect, ControllerEvent, ControllerSettings,
+    Controller, ControllerEffect, ControllerEvent, ControllerSettings, TopicLimits,
 };
-use corelog_engine::controller::{TopicLimits, missing_replicas};
 use corelog_engine::health::Observation;
 use corelog_engine::ids::{BrokerId, IncarnationId};
 use corelog_engine::metadata::MetadataRecord;
@@ -30,9 +29,9 @@ use crate::randomness::random_id;
 /// Interval between broker heartbeats.
 const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(500);
 
-/// How often the placement of internal topics and voters is checked. A new cluster cannot survive
-/// the loss of its first broker until both span all zones.
-const REDUNDANCY_CHECK_INTERVAL: Duration = Duration::from_millis(500);
+/// How often the voters of the metadata quorum are checked. A new cluster cannot survive the loss
+/// of its first broker until they span all zones.
+const VOTER_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Timeout for controller messages other than admin commands.
 const MESSAGE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -45,10 +44,6 @@ struct ControllerDriver {
     control: Control,
     cores: CoreSenders,
     health: HealthMonitor,
-    is_controller: bool,
-    /// Broker incarnations whose connections have closed. They are reported to the controller again
-    /// when it becomes active.
-    disconnected: HashMap<BrokerId, IncarnationId>,
     pending_commands: HashMap<u64, oneshot::Sender<Vec<u8>>>,
     next_command_id: u64,
 }
@@ -75,15 +70,13 @@ pub(crate) async fn run_controller(
         control,
         cores,
         health,
-        is_controller: false,
-        disconnected: HashMap::new(),
         pending_commands: HashMap::new(),
         next_command_id: 0,
     };
     let is_controller = *leader.borrow_and_update() == Some(local_broker);
-    driver.set_leadership(is_controller);
-    let mut redundancy_checks = tokio::time::interval(REDUNDANCY_CHECK_INTERVAL);
-    redundancy_checks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    driver.step(ControllerEvent::LeadershipChanged(is_controller));
+    let mut voter_checks = tokio::time::interval(VOTER_CHECK_INTERVAL);
+    voter_checks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         let deadline = driver.controller.next_wake();
         tokio::select! {
@@ -97,14 +90,14 @@ pub(crate) async fn run_controller(
                     return;
                 }
                 let is_controller = *leader.borrow_and_update() == Some(local_broker);
-                driver.set_leadership(is_controller);
+                driver.step(ControllerEvent::LeadershipChanged(is_controller));
             }
             received = inbound.recv() => match received {
                 Some(received) => driver.on_inbound(received),
                 None => return,
             },
             () = sleep_until(deadline) => driver.step(ControllerEvent::Tick),
-            _ = redundancy_checks.tick() => driver.ensure_redundancy(),
+            _ = voter_checks.tick() => driver.rebalance_voters(),
         }
     }
 }
@@ -120,30 +113,11 @@ async fn sleep_until(deadline: Option<Monotonic>) {
 }
 
 impl ControllerDriver {
-    fn set_leadership(&mut self, is_controller: bool) {
-        self.is_controller = is_controller;
-        self.step(ControllerEvent::LeadershipChanged(is_controller));
-        for (broker, incarnation) in self.disconnected.clone() {
-            self.step(ControllerEvent::ProcessExited {
-                broker,
-                incarnation,
-            });
-        }
-    }
-
-    /// Adapts to membership changes: adds missing replicas to internal topics and selects the most
-    /// fault-tolerant set of voters.
-    fn ensure_redundancy(&mut self) {
-        if !self.is_controller {
-            return;
-        }
-        let (control, disconnected) = (self.control.clone(), self.disconnected.clone());
-        tokio::spawn(async move { control.rebalance_voters(&disconnected).await });
-        for (partition, to) in missing_replicas(self.controller.image()) {
-            let id = self.next_command_id;
-            self.next_command_id += 1;
-            let command = AdminCommand::AddReplica { partition, to };
-            self.step(ControllerEvent::Command { id, command });
+    /// Selects the most fault-tolerant set of voters for the metadata quorum.
+    fn rebalance_voters(&self) {
+        if self.controller.is_active() {
+            let (control, exited) = (self.control.clone(), self.controller.exited().collect());
+            tokio::spawn(async move { control.rebalance_voters(&exited).await });
         }
     }
 
@@ -188,7 +162,6 @@ impl ControllerDriver {
                     // A core with a full inbox merely responds to leader lookups without waiting.
                     let _ = core.try_send(ToCore::PeerDisconnected(broker, incarnation));
                 }
-                self.disconnected.insert(broker, incarnation);
                 self.step(ControllerEvent::ProcessExited {
                     broker,
                     incarnation,
@@ -200,7 +173,6 @@ impl ControllerDriver {
                 response: reply,
             } => {
                 let (broker, incarnation) = (from.broker, from.incarnation);
-                self.disconnected.remove(&broker);
                 let message = match controller::decode(&payload) {
                     Ok(message) => message,
                     Err(error) => {
@@ -231,7 +203,7 @@ impl ControllerDriver {
             }
             return respond(Some(reply), &ControllerResponse::Ack(clock::wall()));
         }
-        if !self.is_controller {
+        if !self.controller.is_active() {
             if matches!(message, ControllerMessage::Heartbeat) {
                 self.step(ControllerEvent::Heartbeat {
                     broker,

@@ -5,6 +5,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use corelog_control::ControlError;
+use corelog_engine::broker::DiskThresholds;
 use corelog_engine::disk::DiskLevel;
 use tokio::sync::watch;
 
@@ -33,23 +34,28 @@ pub(super) async fn watch_space(
 ) {
     let mut level = DiskLevel::Normal;
     let mut preallocation = 0;
+    let thresholds = DiskThresholds {
+        low_free_bytes: options.resources.disk_low_free_bytes,
+        full_free_bytes: options.resources.disk_full_free_bytes,
+    };
     loop {
-        let free = free_bytes(&options.data_dir);
-        let new_level = match free {
-            Ok(free) => disk_level(free, level, &options),
-            // A failed check does not mean that the disk is full, so keep the current level.
-            Err(_) => level,
-        };
-        if new_level != level {
-            level = new_level;
-            tracing::warn!(level = ?level, "free disk space level changed");
-            level_sender.send_replace(level);
-            for core in &cores {
-                let _ = core.send(ToCore::DiskLevel(level)).await;
-            }
-        }
         let mut interval = CHECK_INTERVAL;
-        if let Ok(free) = free {
+        // A failed check does not mean that the disk is full, so it keeps the current level.
+        if let Ok(free) = free_bytes(&options.data_dir) {
+            let new_level = thresholds.level(level, free);
+            if std::mem::replace(&mut level, new_level) != new_level {
+                tracing::warn!(
+                    ?level,
+                    free_bytes = free,
+                    disk_low_free_bytes = thresholds.low_free_bytes,
+                    disk_full_free_bytes = thresholds.full_free_bytes,
+                    "free disk space level changed"
+                );
+                level_sender.send_replace(level);
+                for core in &cores {
+                    let _ = core.send(ToCore::DiskLevel(level)).await;
+                }
+            }
             let limit = options.resources.preallocation_limit(free) / cores.len().max(1) as u64;
             if std::mem::replace(&mut preallocation, limit) != limit {
                 for core in &cores {
@@ -79,21 +85,6 @@ pub(super) async fn wait_for_directory_removal(data_dir: &Path) -> ControlError 
         "{} was removed while the broker was running",
         data_dir.display()
     ))
-}
-
-/// Applies hysteresis: leaving a level requires 10% more free space than its threshold.
-fn disk_level(free: u64, current: DiskLevel, options: &SupportOptions) -> DiskLevel {
-    let below = |threshold: u64, level: DiskLevel| {
-        let hysteresis = if current >= level { threshold / 10 } else { 0 };
-        free < threshold.saturating_add(hysteresis)
-    };
-    if below(options.resources.disk_full_free_bytes, DiskLevel::Full) {
-        DiskLevel::Full
-    } else if below(options.resources.disk_low_free_bytes, DiskLevel::Low) {
-        DiskLevel::Low
-    } else {
-        DiskLevel::Normal
-    }
 }
 
 fn free_bytes(path: &Path) -> io::Result<u64> {

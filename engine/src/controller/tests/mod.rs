@@ -3,6 +3,7 @@
 mod balance;
 mod elections;
 mod failover;
+mod membership;
 mod random;
 mod reassignment;
 mod replica_sets;

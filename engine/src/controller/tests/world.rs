@@ -148,7 +148,7 @@ impl World {
         }
     }
 
-    fn next_id(&mut self) -> [u8; 16] {
+    pub(super) fn next_id(&mut self) -> [u8; 16] {
         self.counter += 1;
         u128::from(self.counter).to_be_bytes()
     }

@@ -18,10 +18,10 @@ use crate::controller::{
 use crate::disk::DiskLevel;
 use crate::ids::{BrokerId, IncarnationId};
 
-const BROKER: BrokerId = BrokerId(1);
+pub(crate) const BROKER: BrokerId = BrokerId(1);
 
 /// Generates distinct, deterministic ids.
-fn sequential_ids() -> impl FnMut() -> [u8; 16] {
+pub(crate) fn sequential_ids() -> impl FnMut() -> [u8; 16] {
     let mut next = 0_u128;
     move || {
         next += 1;
@@ -39,20 +39,20 @@ fn start(broker: BrokerId, incarnation: u8, cores: u16) -> BrokerStart {
     }
 }
 
-fn apply_all(image: &mut Image, records: &[MetadataRecord]) {
+pub(crate) fn apply_all(image: &mut Image, records: &[MetadataRecord]) {
     for record in records {
         image.apply(record).unwrap();
     }
 }
 
-fn image_with_broker(cores: u16) -> Image {
+pub(crate) fn image_with_broker(cores: u16) -> Image {
     let mut image = Image::new();
     let records = start_broker(&image, &start(BROKER, 1, cores)).unwrap();
     apply_all(&mut image, &records);
     image
 }
 
-fn request(name: &str, partitions: i32) -> TopicRequest {
+pub(crate) fn request(name: &str, partitions: i32) -> TopicRequest {
     TopicRequest {
         tenant: DEFAULT_TENANT.to_string(),
         name: name.to_string(),
@@ -75,7 +75,7 @@ fn plan(
     create_topic(image, request, &defaults, DiskLevel::Normal, ids)
 }
 
-fn create(image: &mut Image, request: &TopicRequest, ids: &mut dyn FnMut() -> [u8; 16]) {
+pub(crate) fn create(image: &mut Image, request: &TopicRequest, ids: &mut dyn FnMut() -> [u8; 16]) {
     let planned = plan(image, request, ids).unwrap();
     apply_all(image, &planned.records);
     let created = image.topic(planned.topic).unwrap();

@@ -1,0 +1,44 @@
+//! Adds replicas to internal topics as zones join the cluster.
+//!
+//! The first broker creates the internal topics with one replica. The cluster cannot survive the
+//! loss of that broker until they span all zones.
+
+use super::admin::add_replica;
+use super::decisions::Decisions;
+use super::missing_replicas;
+use super::view::View;
+use crate::time::Monotonic;
+
+/// Interval between two checks while replicas are missing.
+const CHECK_INTERVAL_MS: u64 = 500;
+
+/// Schedules the checks for missing replicas.
+#[derive(Debug, Default)]
+pub(super) struct InternalTopics {
+    next_check: Option<Monotonic>,
+}
+
+impl InternalTopics {
+    pub(super) fn next_wake(&self) -> Option<Monotonic> {
+        self.next_check
+    }
+
+    /// Requests a check. A scheduled check keeps its time, so that its proposals can commit first.
+    pub(super) fn schedule(&mut self, now: Monotonic) {
+        self.next_check.get_or_insert(now);
+    }
+
+    /// Proposes one more replica for each partition that lacks some.
+    pub(super) fn process_due<'a>(&mut self, view: &View<'a>, out: &mut Decisions<'a>) {
+        if self.next_check.take_if(|due| *due <= view.now).is_none() {
+            return;
+        }
+        for (partition, broker) in missing_replicas(view.image) {
+            self.next_check = Some(view.now.plus_ms(CHECK_INTERVAL_MS));
+            // If the broker is unreachable or full, the next check tries again.
+            if let Ok(records) = add_replica(partition, broker, view, out) {
+                out.propose(records);
+            }
+        }
+    }
+}

@@ -1,0 +1,34 @@
+//! Brokers that join or exit.
+
+use super::three_brokers;
+use super::world::World;
+use crate::controller::{TopicDefaults, ensure_offsets_topic};
+use crate::ids::BrokerId;
+use crate::metadata::VoterSet;
+
+#[test]
+fn internal_topics_grow_to_three_zones() {
+    let mut world = World::new(&["a"]);
+    let orders = world.create_topic("orders", &[&[1]])[0];
+    let (image, defaults) = (world.image.clone(), TopicDefaults::default());
+    let records = ensure_offsets_topic(&image, &defaults, &mut || world.next_id());
+    world.append(records.unwrap());
+    for (broker, zone, replicas) in [(2, "a", 1), (3, "b", 2), (4, "c", 3), (5, "d", 3)] {
+        world.start_in_zone(BrokerId(broker), zone);
+        world.run(3_000);
+        for (id, _) in world.image.offsets_topic().unwrap().iter() {
+            assert_eq!(world.voters(id, VoterSet::Established).len(), replicas);
+        }
+    }
+    assert_eq!(world.partition(orders).replicas.len(), 1);
+}
+
+#[test]
+fn exit_seen_on_standby_starts_an_election_without_a_session_timeout() {
+    let (mut world, partition) = three_brokers();
+    world.set_active(0, false);
+    world.kill(1, true);
+    world.set_active(0, true);
+    world.run(500);
+    assert!(world.leader(partition).is_some());
+}

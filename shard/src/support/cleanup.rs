@@ -1,0 +1,167 @@
+//! Removes the directories of deleted topics and of replicas that moved to other brokers.
+
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use corelog_control::ControlError;
+use corelog_engine::broker::{DeletionStep, StepOutcome, is_reassigned};
+use corelog_engine::controller::{delete_topic, may_be_last_replica};
+use corelog_engine::ids::TopicId;
+use corelog_engine::metadata::{DetailedRejection, Image, TopicTag};
+use corelog_runtime::channel::{Reply, reply};
+
+use super::{PROPOSAL_TIMEOUT, Support, SupportOptions, decide_with_retry, to_rejection};
+use crate::data_directory::{self, DeletionScan};
+use crate::mesh::ToCore;
+
+/// Initial and maximum delay between checks of whether the cores have released a deleted topic.
+const DELETION_BACKOFF: (Duration, Duration) =
+    (Duration::from_millis(100), Duration::from_secs(10));
+
+/// A request to delete a topic: the tag that the topic must have, and the response channel.
+pub(super) type DeleteRequest = (Option<TopicTag>, Reply<Result<(), DetailedRejection>>);
+
+type Step = DeletionStep<DeleteRequest>;
+
+/// Moves unassigned logs away and finds the deletions that the previous process did not finish.
+/// `image` must include all changes committed before this start.
+pub(super) fn scan_data_directory(
+    options: &SupportOptions,
+    image: &Image,
+    deleted: &[TopicId],
+) -> DeletionScan {
+    let broker = options.start.broker;
+    let has_moved = |partition| is_reassigned(image, partition, broker);
+    match data_directory::move_unassigned_logs(&options.data_dir, has_moved) {
+        Ok(0) => {}
+        Ok(count) => tracing::info!(
+            count,
+            "removing partitions that were reassigned to other brokers"
+        ),
+        Err(error) => {
+            tracing::warn!(%error, "failed to move the logs of reassigned partitions");
+        }
+    }
+    let is_known = |topic| image.topic(topic).is_some();
+    let scan = match data_directory::scan_deletions(&options.data_dir, deleted, is_known) {
+        Ok(scan) => scan,
+        Err(error) => {
+            tracing::warn!(%error, "failed to scan for interrupted topic deletions; retrying at the next start");
+            return DeletionScan::default();
+        }
+    };
+    if let Some(first) = scan.unknown.first() {
+        tracing::warn!(
+            directories = scan.unknown.len(),
+            first,
+            "ignoring directories in topics/ that are not in the metadata"
+        );
+    }
+    scan
+}
+
+impl Support {
+    /// Handles a client's request to delete a topic.
+    pub(super) async fn delete_topic(&self, topic: TopicId, request: DeleteRequest) {
+        let mut deletions = self.deletions.lock().await;
+        let accepted = self
+            .control
+            .read(|image| deletions.request(image, topic, request));
+        drop(deletions);
+        match accepted {
+            Ok(step) => self.run_deletion(topic, step).await,
+            Err(((_, reply), error)) => drop(reply.send(Err(error))),
+        }
+    }
+
+    /// Removes the directory of a topic that is deleted in the metadata.
+    pub(super) async fn clean_up_topic(self: Arc<Self>, topic: TopicId) {
+        let step = self.deletions.lock().await.on_deleted(topic);
+        self.run_deletion(topic, step).await;
+    }
+
+    async fn run_deletion(&self, topic: TopicId, mut next: Option<Step>) {
+        while let Some(step) = next {
+            let outcome = self.perform_step(topic, step).await;
+            next = self.deletions.lock().await.complete(topic, outcome);
+        }
+    }
+
+    async fn perform_step(&self, topic: TopicId, step: Step) -> StepOutcome {
+        let (operation, action): (fn(&std::path::Path, _) -> _, _) = match step {
+            Step::Propose(request) => return self.propose_deletion(topic, request).await,
+            Step::AwaitRelease => {
+                let (mut delay, delay_max) = DELETION_BACKOFF;
+                while !self.is_topic_released(topic).await {
+                    tokio::time::sleep(delay).await;
+                    delay = (delay * 2).min(delay_max);
+                }
+                return StepOutcome::Finished;
+            }
+            Step::WriteMarker => (data_directory::mark_deletion, "write the marker"),
+            Step::RemoveMarker => (data_directory::unmark_deletion, "remove the marker"),
+            Step::RemoveDirectory => (data_directory::finish_deletion, "remove the directory"),
+        };
+        let root = self.options.data_dir.clone();
+        let result = tokio::task::spawn_blocking(move || operation(&root, topic)).await;
+        if let Err(error) = result.map_err(io::Error::other).flatten() {
+            tracing::warn!(%topic, %error, "failed to {action} while deleting a topic");
+        }
+        StepOutcome::Finished
+    }
+
+    async fn propose_deletion(
+        &self,
+        topic: TopicId,
+        (expected, reply): DeleteRequest,
+    ) -> StepOutcome {
+        let plan = move |image: &Image| Ok((delete_topic(image, topic, expected)?, ()));
+        let result = decide_with_retry(&self.control, Some(PROPOSAL_TIMEOUT), plan).await;
+        if let Ok((index, ())) = result {
+            self.wait_until_applied(index).await;
+        }
+        let outcome = match result {
+            Err(ControlError::Rejected(_) | ControlError::Overloaded) => StepOutcome::Rejected,
+            _ => StepOutcome::Finished,
+        };
+        let _ = reply.send(result.map(drop).map_err(to_rejection));
+        outcome
+    }
+
+    async fn is_topic_released(&self, topic: TopicId) -> bool {
+        for core in &self.cores {
+            let (reply_to, receiver) = reply();
+            let sent = core.send(ToCore::IsTopicReleased(topic, reply_to)).await;
+            if sent.is_err() || !receiver.await.unwrap_or(false) {
+                return false;
+            }
+        }
+        true
+    }
+
+    /// Deletes the logs of former replicas, each once it can no longer be the last copy of its partition.
+    pub(super) async fn delete_former_replicas(self: Arc<Self>) {
+        loop {
+            let support = Arc::clone(&self);
+            let deleted = tokio::task::spawn_blocking(move || {
+                let broker = support.options.start.broker;
+                data_directory::delete_unassigned_logs(&support.options.data_dir, |id| {
+                    support
+                        .control
+                        .read(|image| may_be_last_replica(image, id, broker))
+                })
+            });
+            match deleted.await.map_err(io::Error::other).flatten().as_deref() {
+                Ok([]) => return,
+                Ok(retained @ [first, ..]) => {
+                    tracing::warn!(logs = retained.len(), first = %first.display(), "keeping outdated logs until their partitions have been replicated again")
+                }
+                Err(error) => {
+                    return tracing::warn!(%error, "failed to delete former replicas; retrying at the next start");
+                }
+            }
+            tokio::time::sleep(DELETION_BACKOFF.1).await;
+        }
+    }
+}
