@@ -24,11 +24,11 @@ use corelog_control::{
     PeerOptions, Subscription,
 };
 use corelog_engine::broker::{ProducerIdAllocator, TopicDeletions};
+use corelog_engine::controller::{
+    self as decisions, BrokerStart, TopicChange, TopicDefaults, TopicPlan, TopicRequest,
+};
 use corelog_engine::disk::DiskLevel;
 use corelog_engine::ids::{BrokerId, ClusterId, IncarnationId, LogId, PartitionId, Producer};
-use corelog_engine::controller::{
-self as decisions, BrokerStart, TopicChange, TopicDefaults, TopicPlan, TopicRequest,
-};
 use corelog_engine::metadata::{DetailedRejection, Image, MetadataRecord};
 use corelog_engine::rejection::Rejection;
 use corelog_net::peer::controller::{ControllerMessage, ControllerResponse};

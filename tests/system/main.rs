@@ -13,6 +13,7 @@ mod container;
 mod crashes;
 mod directories;
 mod end_to_end;
+mod error_values;
 mod faults;
 mod health;
 mod http;

@@ -27,8 +27,8 @@ use corelog_batch::BatchHeader;
 
 use crate::ids::{LeaderEpoch, Offset, Producer, ProducerEpoch, ProducerId, Sequence};
 use crate::limits::PRODUCER_BATCHES;
-use crate::request::ActiveProducer;
 use crate::rejection::{Rejection, StaleEpoch};
+use crate::request::ActiveProducer;
 
 /// Maximum length of the tracked contiguous sequence range: a quarter of the sequence space, which
 /// wraps.

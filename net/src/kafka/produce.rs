@@ -177,7 +177,8 @@ pub struct PartitionResult {
     pub leader: Option<(Node, i32)>,
 }
 
-/// Builds the Produce response. `partitions` must be in plan order.
+/// Builds the Produce response, and prefixes each error message with its topic and partition.
+/// `partitions` must be in plan order.
 pub fn response(topics: &[TopicKey], partitions: Vec<PartitionResult>) -> ProduceResponse {
     let mut response = ProduceResponse::default();
     let topic_response = |key: &TopicKey| TopicProduceResponse {
@@ -193,6 +194,16 @@ pub fn response(topics: &[TopicKey], partitions: Vec<PartitionResult>) -> Produc
                 leader_epoch,
             };
             super::fetch::add_endpoint(&mut response.node_endpoints, node);
+        }
+        if let Some(message) = &mut partition.response.error_message
+            && let Some(topic) = topics.get(partition.topic)
+        {
+            let index = partition.response.index;
+            *message = WireString::from(match topic {
+                // The name is not validated, and is repeated for every partition.
+                TopicKey::Name(name) => format!("{:.249}/{index}: {message}", name.as_str()),
+                TopicKey::Id(id) => format!("{id}/{index}: {message}"),
+            });
         }
         if let Some(topic) = response.responses.get_mut(partition.topic) {
             topic.partition_responses.push(partition.response);

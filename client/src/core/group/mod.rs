@@ -377,6 +377,7 @@ impl GroupMember {
             self.attempts = 0;
             return Ok(());
         };
+        let generation = Some(self.generation).filter(|generation| *generation >= 0);
         match (code, &mut self.snapshot) {
             // The topic was deleted, or is not yet known to the coordinator. The group leader
             // refreshes its metadata.
@@ -389,7 +390,7 @@ impl GroupMember {
         Err(match code {
             ErrorCode::UNKNOWN_MEMBER_ID
             | ErrorCode::ILLEGAL_GENERATION
-            | ErrorCode::REBALANCE_IN_PROGRESS => GroupError::StaleGeneration { code },
+            | ErrorCode::REBALANCE_IN_PROGRESS => GroupError::StaleGeneration { code, generation },
             code => GroupError::Rejected {
                 request: "OffsetCommit",
                 code,
@@ -474,7 +475,10 @@ impl GroupMember {
         }
         if self.generation < 0 || matches!(self.state, State::Syncing { .. }) {
             let code = ErrorCode::REBALANCE_IN_PROGRESS;
-            return Err(GroupError::StaleGeneration { code });
+            return Err(GroupError::StaleGeneration {
+                code,
+                generation: None,
+            });
         }
         Ok(Some(OffsetCommitRequest {
             group_id: self.settings.group.as_str().into(),

@@ -68,6 +68,8 @@ pub enum GroupError {
     StaleGeneration {
         /// The coordinator's error code, or the equivalent code if the client detected the error.
         code: ErrorCode,
+        /// The member's generation, if the coordinator rejected it.
+        generation: Option<i32>,
     },
     /// A subscription or an assignment is malformed.
     Malformed,
@@ -79,11 +81,16 @@ impl fmt::Display for GroupError {
             Self::Rejected { request, code } => {
                 write!(f, "the group coordinator rejected {request}: {code}")
             }
-            Self::StaleGeneration { code } => write!(
-                f,
-                "this member is not in the group's current generation ({code}); poll again to \
-                 rejoin, and keep the time between polls below the session timeout"
-            ),
+            Self::StaleGeneration { code, generation } => {
+                if let Some(generation) = generation {
+                    write!(f, "commit in generation {generation} failed: ")?;
+                }
+                write!(
+                    f,
+                    "this member is not in the group's current generation ({code}); poll again to \
+                     rejoin, and keep the time between polls below the session timeout"
+                )
+            }
             Self::Malformed => f.write_str(
                 "malformed group subscription or assignment; check that all members use the range assignor",
             ),

@@ -230,7 +230,13 @@ fn commit_includes_generation_and_fails_when_stale() {
     let error = member
         .on_commit(&commit_response(ErrorCode::ILLEGAL_GENERATION), 0)
         .unwrap_err();
-    assert!(matches!(error, GroupError::StaleGeneration { .. }));
+    assert!(matches!(
+        error,
+        GroupError::StaleGeneration {
+            generation: Some(7),
+            ..
+        }
+    ));
     assert!(!member.is_stable());
 }
 
@@ -281,6 +287,7 @@ fn member_keeps_generation_when_coordinator_moves() {
 #[test]
 fn offsets_of_stale_generation_are_not_committed() {
     let stale = GroupError::StaleGeneration {
+        generation: None,
         code: ErrorCode::REBALANCE_IN_PROGRESS,
     };
     let commit = |member: &GroupMember| member.commit_request([("t", 2, 10)].into_iter());
