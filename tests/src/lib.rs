@@ -3,7 +3,6 @@
 
 pub mod broker;
 pub mod clients;
-pub mod cluster;
 pub mod container;
 pub mod crash;
 pub mod fuzz;

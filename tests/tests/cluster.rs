@@ -1,10 +1,10 @@
 //! Checks the replication invariants and the determinism of the cluster simulator.
 
-use corelog_tests::cluster;
-use corelog_tests::cluster::known_seeds::KNOWN_SEEDS;
-use corelog_tests::cluster::plan::Options;
-use corelog_tests::cluster::scenarios::{self, SCENARIOS};
 use corelog_tests::sim;
+use corelog_tests::sim::cluster;
+use corelog_tests::sim::cluster::known_seeds::KNOWN_SEEDS;
+use corelog_tests::sim::cluster::plan::Options;
+use corelog_tests::sim::cluster::scenarios::{self, SCENARIOS};
 
 #[test]
 fn same_seed_produces_same_trace() {

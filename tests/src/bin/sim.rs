@@ -7,8 +7,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use clap::{Parser, ValueEnum};
 #[cfg(feature = "broken-rules")]
 use corelog_engine::partition::protocol::mutations::{Rule, break_rule};
-use corelog_tests::cluster;
-use corelog_tests::cluster::scenarios::{self, SCENARIOS, Scenario};
+use corelog_tests::sim::cluster;
+use corelog_tests::sim::cluster::scenarios::{self, SCENARIOS, Scenario};
 use corelog_tests::sim::mutants::Mutant;
 use corelog_tests::sim::plan::{Mode, Options};
 #[cfg(feature = "broken-rules")]

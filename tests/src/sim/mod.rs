@@ -14,6 +14,7 @@
 
 mod pending;
 pub mod batches;
+pub mod cluster;
 pub mod rng;
 mod clients;
 pub mod control_plane;

@@ -8,9 +8,9 @@ use corelog_engine::partition::protocol::{Append, PeerBody};
 
 use super::Scenario;
 use super::script::{is_append, long_client_timeout};
-use crate::cluster::network::{Envelope, Payload};
-use crate::cluster::plan::Plan;
-use crate::cluster::world::World;
+use crate::sim::cluster::network::{Envelope, Payload};
+use crate::sim::cluster::plan::Plan;
+use crate::sim::cluster::world::World;
 use crate::sim::disk::Disk;
 use crate::sim::violation::{CheckResult, Violation};
 

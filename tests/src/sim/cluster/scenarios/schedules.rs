@@ -7,10 +7,10 @@ use corelog_engine::partition::protocol::PeerBody;
 
 use super::Scenario;
 use super::script::{is_append, long_client_timeout};
-use crate::cluster::network::{Envelope, Payload};
-use crate::cluster::plan::Plan;
-use crate::cluster::world::World;
 use crate::sim::batches::ProducerSequence;
+use crate::sim::cluster::network::{Envelope, Payload};
+use crate::sim::cluster::plan::Plan;
+use crate::sim::cluster::world::World;
 use crate::sim::violation::CheckResult;
 
 /// The scenarios of this module, in schedule order.

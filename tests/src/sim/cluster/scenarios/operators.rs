@@ -5,8 +5,8 @@ use corelog_engine::ids::{BrokerId, Offset};
 use corelog_engine::rejection::Rejection;
 
 use super::Scenario;
-use crate::cluster::plan::Plan;
-use crate::cluster::world::World;
+use crate::sim::cluster::plan::Plan;
+use crate::sim::cluster::world::World;
 use crate::sim::violation::{CheckResult, Violation};
 
 /// The scenarios of this module.

@@ -7,9 +7,9 @@ use corelog_engine::producer::{ENTRY_BYTES, ProducerLimits};
 use corelog_engine::rejection::Rejection;
 
 use super::Scenario;
-use crate::cluster::plan::Plan;
-use crate::cluster::world::World;
 use crate::sim::batches::ProducerSequence;
+use crate::sim::cluster::plan::Plan;
+use crate::sim::cluster::world::World;
 use crate::sim::ledger::BatchIndex;
 use crate::sim::violation::{CheckResult, Violation};
 

@@ -5,9 +5,9 @@ use corelog_engine::disk::LogFile;
 use corelog_engine::ids::{BrokerId, Offset};
 
 use super::Scenario;
-use crate::cluster::log_inspection::StoredBatch;
-use crate::cluster::plan::Plan;
-use crate::cluster::world::World;
+use crate::sim::cluster::log_inspection::StoredBatch;
+use crate::sim::cluster::plan::Plan;
+use crate::sim::cluster::world::World;
 use crate::sim::disk::Disk;
 use crate::sim::violation::CheckResult;
 

@@ -10,9 +10,9 @@ use corelog_engine::metadata::{LeaderAssigned, MetadataRecord};
 use corelog_engine::partition::protocol::{PeerBody, ReplicaReport};
 
 use super::Scenario;
-use crate::cluster::network::{Envelope, Payload};
-use crate::cluster::plan::Plan;
-use crate::cluster::world::World;
+use crate::sim::cluster::network::{Envelope, Payload};
+use crate::sim::cluster::plan::Plan;
+use crate::sim::cluster::world::World;
 use crate::sim::violation::{CheckResult, Violation};
 
 /// One scenario per rule, and one for a voter change that cannot complete.

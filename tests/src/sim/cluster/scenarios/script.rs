@@ -6,11 +6,11 @@ use corelog_engine::partition::protocol::PeerBody;
 use corelog_engine::rejection::Rejection;
 use corelog_engine::request::{RequestId, Response};
 
-use crate::cluster::clients::{Route, SCENARIO_CLIENT};
-use crate::cluster::network::{Envelope, Payload};
-use crate::cluster::plan::Plan;
-use crate::cluster::requests::Outcome;
-use crate::cluster::world::{SimEvent, World};
+use crate::sim::cluster::clients::{Route, SCENARIO_CLIENT};
+use crate::sim::cluster::network::{Envelope, Payload};
+use crate::sim::cluster::plan::Plan;
+use crate::sim::cluster::requests::Outcome;
+use crate::sim::cluster::world::{SimEvent, World};
 use crate::sim::ledger::BatchIndex;
 use crate::sim::violation::{CheckResult, Violation, ensure};
 

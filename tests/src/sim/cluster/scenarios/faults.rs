@@ -6,9 +6,9 @@ use corelog_engine::metadata::{DEFAULT_TENANT, MetadataRecord};
 
 use super::Scenario;
 use super::script::is_append;
-use crate::cluster::plan::Plan;
-use crate::cluster::world::World;
 use crate::sim::batches::ProducerSequence;
+use crate::sim::cluster::plan::Plan;
+use crate::sim::cluster::world::World;
 use crate::sim::violation::CheckResult;
 
 /// The scenarios of this module, in table order.
