@@ -297,7 +297,7 @@ impl Settings {
             return match self.seed_brokers.is_empty() {
                 true => Ok(None),
                 false => Err(Failure::usage(
-                    "join requires peer_listen, so that other brokers can connect to this one",
+                    "seed_brokers requires peer_listen, so that other brokers can connect to this one",
                 )),
             };
         }
@@ -541,7 +541,7 @@ mod tests {
             ("external_advertised_host", "queue.example"),
             ("external_kafka_listen", "10.0.0.1:9094"),
             ("http_listen", "::1:8080"),
-            ("join", "a:9192,b"),
+            ("seed_brokers", "a:9192,b"),
         ] {
             let rejected = merged(SettingFlags::default(), &format!("{key} = {value:?}"));
             assert!(rejected.unwrap_err().message.contains(key), "{value}");
@@ -565,7 +565,7 @@ mod tests {
     fn inconsistent_limits_are_rejected() {
         for text in [
             "memory_bytes_per_core = 1000",
-            "disk_full_free_bytes = 9000\ndisk_low_bytes = 1000",
+            "disk_full_free_bytes = 9000\ndisk_low_free_bytes = 1000",
             "memory_bytes_per_core = 20000000\ntail_cache_bytes_per_core = 30000000",
             "partitions_per_topic_max = 10001",
         ] {

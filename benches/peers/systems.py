@@ -139,10 +139,10 @@ class Corelog(KafkaProtocolSystem):
         for index, broker_ports in enumerate(ports):
             broker_cpus = cpus[index % len(cpus)]
             flags = {
-                "data-dir": directory / f"broker-{index + 1}", "broker": index + 1, "zone": "abc"[index], "cores": len(broker_cpus),
+                "data-dir": directory / f"broker-{index + 1}", "broker-id": index + 1, "zone": "abc"[index], "cores": len(broker_cpus),
                 "kafka-listen": f"127.0.0.1:{broker_ports[-1]}", "http-listen": f"127.0.0.1:{broker_ports[-2]}",
                 "peer-listen": f"127.0.0.1:{broker_ports[0]}", "cluster-secret-file": secret,
-                "join": f"127.0.0.1:{ports[0][0]}" if index else "",
+                "seed-brokers": f"127.0.0.1:{ports[0][0]}" if index else "",
             }
             words = [f"--{name}={value}" for name, value in flags.items()]
             env = {name: value for name, value in os.environ.items() if not name.startswith("CORELOG_")}

@@ -71,7 +71,7 @@ impl Settings {
     /// The addresses in `seed_brokers`. They are resolved on each connection attempt, since a name may not exist yet.
     pub(super) fn seeds(&self) -> Result<Vec<String>, Failure> {
         let seeds = Endpoint::parse_list(&self.seed_brokers)
-            .map_err(|error| Failure::usage(format!("join: {error}")))?;
+            .map_err(|error| Failure::usage(format!("seed_brokers: {error}")))?;
         Ok(seeds.iter().map(Endpoint::to_string).collect())
     }
 

@@ -39,7 +39,7 @@ fn main() -> Result<ExitCode, Box<dyn Error>> {
     }
     println!(
         "The public API has changed. If this is intended, run `CORELOG_WRITE_API=1 ./test \
-         --only client-api` and list removed items in CHANGELOG.md."
+         docs` and list removed items in CHANGELOG.md."
     );
     Ok(ExitCode::FAILURE)
 }

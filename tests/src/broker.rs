@@ -16,7 +16,7 @@ use crate::scratch::Scratch;
 use crate::zones::network::Host;
 
 /// Environment variable with the path of the binary under test. Defaults to
-/// `target/release/corelog`.
+/// the one built with the tests.
 pub const BINARY_VARIABLE: &str = "CORELOG_BIN";
 
 /// Timeout for broker startup and shutdown.
@@ -44,7 +44,8 @@ pub struct Options {
     pub is_cluster_member: bool,
     /// The test network host to run on. Defaults to the local host.
     pub host: Option<Host>,
-    /// Shell commands to run first, in a private mount namespace: `ulimit`, `mount`. `$0` is the data directory.
+    /// Shell commands to run first, such as `ulimit`. `$0` is the data directory. Commands that
+    /// include `mount` run in a private mount namespace, which requires root.
     pub setup: Option<String>,
 }
 
@@ -138,7 +139,8 @@ impl Broker {
             (Some(host), _) => host.command(&program),
             (None, Some(setup)) => {
                 let mut shell = Command::new("unshare");
-                shell.args(["--mount", "sh", "-ec", &format!("{setup}; exec \"$@\"")]);
+                shell.args(setup.contains("mount ").then_some("--mount"));
+                shell.args(["sh", "-ec", &format!("{setup}; exec \"$@\"")]);
                 shell.arg(self.data_directory()).arg(program);
                 shell
             }
@@ -375,14 +377,16 @@ fn signal(process_id: u32, signal_number: i32) -> io::Result<()> {
 /// # Errors
 /// Returns `NotFound`, with build instructions, if the binary is missing.
 pub fn binary() -> io::Result<PathBuf> {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
-    let path = std::env::var_os(BINARY_VARIABLE)
-        .map_or_else(|| root.join("target/release/corelog"), PathBuf::from);
+    // Test executables are in `deps`, one level below the binaries.
+    let mut directory = std::env::current_exe()?;
+    while directory.pop() && directory.ends_with("deps") {}
+    let path =
+        std::env::var_os(BINARY_VARIABLE).map_or_else(|| directory.join("corelog"), PathBuf::from);
     if fs::metadata(&path).is_ok() {
         return Ok(path);
     }
     let reason = format!(
-        "{} is missing: run `cargo build --release` or set {BINARY_VARIABLE}",
+        "{} is missing: run `cargo build` or set {BINARY_VARIABLE}",
         path.display()
     );
     Err(io::Error::new(io::ErrorKind::NotFound, reason))

@@ -5,8 +5,8 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU32, Ordering};
 
-/// Environment variable with the parent of all scratch directories. Defaults to the system's
-/// temporary directory.
+/// Environment variable with the parent of all scratch directories. Defaults to `target/tmp`,
+/// because the system's temporary directory may not support direct I/O.
 pub const SCRATCH_VARIABLE: &str = "CORELOG_SCRATCH";
 
 /// A new, empty directory, removed when dropped.
@@ -23,8 +23,10 @@ impl Scratch {
     pub fn new(purpose: &str) -> io::Result<Self> {
         static NEXT: AtomicU32 = AtomicU32::new(0);
         let number = NEXT.fetch_add(1, Ordering::Relaxed);
-        let parent =
-            std::env::var_os(SCRATCH_VARIABLE).map_or_else(std::env::temp_dir, PathBuf::from);
+        let parent = std::env::var_os(SCRATCH_VARIABLE).map_or_else(
+            || Path::new(env!("CARGO_MANIFEST_DIR")).with_file_name("target/tmp"),
+            PathBuf::from,
+        );
         let path = parent.join(format!("{purpose}-{}-{number}", std::process::id()));
         fs::create_dir_all(&path)?;
         Ok(Self { path })

@@ -1,5 +1,6 @@
 //! Polling for a condition, so that tests do not depend on the speed of the machine.
 
+use std::fmt::Debug;
 use std::time::{Duration, Instant};
 
 /// The time after which a test counts as hung. It is far above what any condition needs on a slow machine.
@@ -11,12 +12,38 @@ pub const TIMEOUT: Duration = Duration::from_secs(120);
 /// After [`TIMEOUT`], with `description` in the message.
 #[track_caller]
 pub fn until(description: &str, mut condition: impl FnMut() -> bool) {
+    for_value(description, || condition().then_some(()));
+}
+
+/// Polls `attempt` until it returns a value.
+///
+/// # Panics
+/// After [`TIMEOUT`], with `description` in the message.
+#[track_caller]
+pub fn for_value<T>(description: &str, mut attempt: impl FnMut() -> Option<T>) -> T {
+    poll(|| attempt().ok_or(description))
+}
+
+/// Polls `observe` until its result satisfies `condition`.
+///
+/// # Panics
+/// After [`TIMEOUT`], with the last observation in the message.
+#[track_caller]
+pub fn for_state<T: Debug>(observe: impl Fn() -> T, condition: impl Fn(&T) -> bool) {
+    poll(|| {
+        let state = observe();
+        condition(&state).then_some(()).ok_or(state)
+    });
+}
+
+#[track_caller]
+fn poll<T, E: Debug>(mut attempt: impl FnMut() -> Result<T, E>) -> T {
     let deadline = Instant::now() + TIMEOUT;
-    while !condition() {
-        assert!(
-            Instant::now() < deadline,
-            "timed out waiting for: {description}"
-        );
+    loop {
+        match attempt() {
+            Ok(value) => return value,
+            Err(last) => assert!(Instant::now() < deadline, "timed out: {last:?}"),
+        }
         std::thread::sleep(Duration::from_millis(50));
     }
 }

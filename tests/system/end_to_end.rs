@@ -27,7 +27,7 @@ fn package_index_yields_enough_tab_separable_lines() {
 }
 
 #[test]
-#[ignore = "needs the built program and kcat: ./test --only main-job"]
+#[ignore = "requires kcat"]
 fn file_round_trips_in_key_order_before_and_after_kill() {
     let lines = keyed_lines(LINES).unwrap();
     assert!(lines.len() >= 100_000);

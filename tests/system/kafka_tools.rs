@@ -72,7 +72,7 @@ fn events(output: &str, name: &str) -> Vec<Value> {
 }
 
 #[test]
-#[ignore = "needs the built program and the clients: ./test --only clients"]
+#[ignore = "requires Apache Kafka"]
 fn tools_work_with_three_zones() {
     let zones = TestCluster::start().unwrap();
     let Some(tools) = KafkaTools::find(&zones.addresses()) else {
@@ -176,7 +176,7 @@ fn lag(described: &str) -> u64 {
 }
 
 #[test]
-#[ignore = "needs the built program and the clients: ./test --only clients"]
+#[ignore = "requires Apache Kafka"]
 fn dump_log_segments_reads_a_closed_segment() {
     let broker = Broker::start(Options::default()).unwrap();
     let Some(tools) = KafkaTools::find(&[broker.kafka_address()]) else {

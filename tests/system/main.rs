@@ -1,6 +1,7 @@
 //! Tests that run the `corelog` binary.
 //!
-//! A test is `#[ignore]`d only if it needs root or third-party software. `./test` runs those too.
+//! A test is `#[ignore]`d only if it needs root or third-party software. `./test` reads the
+//! requirements from the `#[ignore]` reason and runs the test if the machine meets them.
 #![allow(clippy::unwrap_used, clippy::panic)]
 
 #[path = "../../client/tests/runtimes/mod.rs"]
@@ -24,6 +25,7 @@ mod openapi;
 mod packaging;
 mod planning;
 mod power_cut;
+mod readme;
 mod real_clients;
 mod scenarios;
 mod zone_faults;

@@ -28,7 +28,7 @@ fn forbid_additional_properties(schema: &mut Value) {
 }
 
 #[test]
-#[ignore = "needs the built program and schemathesis: ./test --only openapi"]
+#[ignore = "requires schemathesis"]
 fn every_operation_conforms_to_the_openapi_document() {
     let broker = Broker::start(Options::default()).unwrap();
     let mut http = Connection::open(&broker.http_address()).unwrap();

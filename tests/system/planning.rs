@@ -188,7 +188,7 @@ fn report_embeds_inputs_and_never_overwrites_them() {
         "this.toml",
         "other.toml",
         "<svg",
-        "less in 8",
+        "slower in 8",
     ] {
         assert!(page.contains(fragment), "{fragment}");
     }

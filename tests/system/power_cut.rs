@@ -71,6 +71,7 @@ fn open(path: &Path, flags: i32) -> File {
 }
 
 #[test]
+#[ignore = "requires root, FUSE"]
 fn unsynced_write_is_lost() {
     let fixture = Fixture::strict();
     fixture.create_durable_file("log", b"kept");
@@ -82,6 +83,7 @@ fn unsynced_write_is_lost() {
 }
 
 #[test]
+#[ignore = "requires root, FUSE"]
 fn synced_data_survives() {
     let fixture = Fixture::strict();
     fixture.create_durable_file("log", b"");
@@ -95,6 +97,7 @@ fn synced_data_survives() {
 }
 
 #[test]
+#[ignore = "requires root, FUSE"]
 fn new_file_is_lost_without_directory_sync() {
     let fixture = Fixture::strict();
     let file = File::create(fixture.path("new")).unwrap();
@@ -106,6 +109,7 @@ fn new_file_is_lost_without_directory_sync() {
 }
 
 #[test]
+#[ignore = "requires root, FUSE"]
 fn new_directory_and_contents_are_lost_without_parent_sync() {
     let fixture = Fixture::strict();
     fs::create_dir(fixture.path("topic")).unwrap();
@@ -121,6 +125,7 @@ fn new_directory_and_contents_are_lost_without_parent_sync() {
 }
 
 #[test]
+#[ignore = "requires root, FUSE"]
 fn rename_is_undone_without_directory_sync() {
     let fixture = Fixture::strict();
     fixture.create_durable_file("meta", b"old");
@@ -138,6 +143,7 @@ fn rename_is_undone_without_directory_sync() {
 }
 
 #[test]
+#[ignore = "requires root, FUSE"]
 fn unlink_is_undone_without_directory_sync() {
     let fixture = Fixture::strict();
     fixture.create_durable_file("segment", b"data");
@@ -152,6 +158,7 @@ fn unlink_is_undone_without_directory_sync() {
 }
 
 #[test]
+#[ignore = "requires root, FUSE"]
 fn truncation_is_undone_without_a_sync() {
     let fixture = Fixture::strict();
     fixture.create_durable_file("log", b"0123456789");
@@ -168,6 +175,7 @@ fn truncation_is_undone_without_a_sync() {
 }
 
 #[test]
+#[ignore = "requires root, FUSE"]
 fn durable_write_survives_without_a_sync() {
     for flag in [libc::O_DSYNC, libc::O_SYNC] {
         let fixture = Fixture::strict();
@@ -181,6 +189,7 @@ fn durable_write_survives_without_a_sync() {
 }
 
 #[test]
+#[ignore = "requires root, FUSE"]
 fn rwf_dsync_write_is_durable() {
     let fixture = Fixture::strict();
     fixture.create_durable_file("log", b"");
@@ -200,6 +209,7 @@ fn rwf_dsync_write_is_durable() {
 }
 
 #[test]
+#[ignore = "requires root, FUSE"]
 fn direct_write_is_not_durable_and_must_be_aligned() {
     let fixture = Fixture::strict();
     fixture.create_durable_file("log", &[1; 4096]);
@@ -213,6 +223,7 @@ fn direct_write_is_not_durable_and_must_be_aligned() {
 }
 
 #[test]
+#[ignore = "requires root, FUSE"]
 fn unsynced_write_can_be_torn_at_sectors() {
     let mut torn = 0;
     for seed in 0..12 {
@@ -238,6 +249,7 @@ fn unsynced_write_can_be_torn_at_sectors() {
 }
 
 #[test]
+#[ignore = "requires root, FUSE"]
 fn in_flight_durable_write_fails_and_may_tear_on_power_loss() {
     let mut torn = 0;
     for seed in 0..8 {
@@ -263,6 +275,7 @@ fn in_flight_durable_write_fails_and_may_tear_on_power_loss() {
 }
 
 #[test]
+#[ignore = "requires root, FUSE"]
 fn io_fails_without_power_and_old_handles_stay_invalid() {
     let fixture = Fixture::strict();
     fixture.create_durable_file("log", b"kept");
@@ -288,6 +301,7 @@ fn io_fails_without_power_and_old_handles_stay_invalid() {
 }
 
 #[test]
+#[ignore = "requires root, FUSE"]
 fn failed_sync_loses_data_although_next_sync_succeeds() {
     let fixture = Fixture::strict();
     fixture.create_durable_file("log", b"");
@@ -305,6 +319,7 @@ fn failed_sync_loses_data_although_next_sync_succeeds() {
 }
 
 #[test]
+#[ignore = "requires root, FUSE"]
 fn full_disk_rejects_growth_but_allows_overwrite_and_delete() {
     let fixture = Fixture::strict();
     fixture.create_durable_file("log", &[1; 8192]);
@@ -319,6 +334,7 @@ fn full_disk_rejects_growth_but_allows_overwrite_and_delete() {
 }
 
 #[test]
+#[ignore = "requires root, FUSE"]
 fn preallocation_locks_and_listing_work() {
     let fixture = Fixture::strict();
     fixture.create_durable_file("log", b"");
@@ -338,6 +354,7 @@ fn preallocation_locks_and_listing_work() {
 }
 
 #[test]
+#[ignore = "requires root, FUSE"]
 fn backing_directory_receives_only_durable_state() {
     let backing = Scratch::new("power-cut-backing").unwrap();
     let directory = backing.path();
@@ -355,6 +372,7 @@ fn backing_directory_receives_only_durable_state() {
 }
 
 #[test]
+#[ignore = "requires root, FUSE"]
 fn control_socket_toggles_power_and_reports_stats() {
     let fixture = Fixture::strict();
     let socket = fixture.scratch.path().join("control");

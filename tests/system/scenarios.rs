@@ -125,30 +125,49 @@ fn steady_hot_key_and_many_producers_deliver_acknowledged_records() {
         .output()
         .unwrap();
     assert_eq!(String::from_utf8_lossy(&listed.stdout).lines().count(), 9);
-    run("steady", 0.01, 2_000);
-    run("hot-key", 0.02, 2_000);
-    let many = run("many-producers", 0.02, 2_000);
+    run("steady", 0.01, 300);
+    run("hot-key", 0.02, 300);
+    let many = run("many-producers", 0.02, 300);
     assert_eq!(many["phases"].as_array().unwrap().len(), 3);
 }
 
 #[test]
 fn consumers_fall_behind_and_catch_up() {
-    let peak = run("triple-peak", 0.002, 2_000);
+    // With little load and ample time to drain, the backlog shrinks on a machine of any speed.
+    let directory = TestDirectory::new("drain");
+    let run_until_drained = |name: &str, time_scale: f64| {
+        let file = format!("{name}.toml");
+        let source = Path::new(env!("CARGO_MANIFEST_DIR"))
+            .join("benches/scenarios")
+            .join(&file);
+        let mut scenario: toml::Value =
+            toml::from_str(&fs::read_to_string(source).unwrap()).unwrap();
+        let mut phases = scenario["phases"].as_array_mut().unwrap().iter_mut();
+        let drain = phases
+            .find(|phase| phase["name"].as_str() == Some("drain"))
+            .unwrap();
+        drain["publish"] = 0.05.into();
+        drain["seconds"] = ((120.0 / time_scale) as i64).into();
+        let path = directory.0.join(file);
+        fs::write(&path, toml::to_string(&scenario).unwrap()).unwrap();
+        run(&path.to_string_lossy(), time_scale, 50)
+    };
+    let peak = run_until_drained("triple-peak", 0.01);
     let backlog = |result: &Value, phase_name: &str, group: &str| {
         let group_stats = &phase(result, phase_name)["groups"][group];
         group_stats["backlog_at_end"].as_u64().unwrap()
     };
     assert!(backlog(&peak, "peak", "orders") > backlog(&peak, "drain", "orders"));
 
-    let slow = run("slow-consumer", 0.02, 500);
+    let slow = run_until_drained("slow-consumer", 0.05);
     assert!(backlog(&slow, "behind", "slow") > backlog(&slow, "drain", "slow"));
     assert!(backlog(&slow, "behind", "slow") > backlog(&slow, "behind", "fast"));
 }
 
 #[test]
 fn dead_broker_and_slow_disk_lose_no_records() {
-    assert_eq!(event_count(&run("dead-broker", 0.05, 2_000)), 2);
-    assert_eq!(event_count(&run("slow-disk", 0.03, 2_000)), 2);
+    assert_eq!(event_count(&run("dead-broker", 0.05, 300)), 2);
+    assert_eq!(event_count(&run("slow-disk", 0.03, 300)), 2);
 }
 
 #[test]

@@ -1,7 +1,7 @@
 //! Network partitions and disk faults in a three-zone cluster of real broker processes. No
 //! acknowledged record may be lost or duplicated, and producers must resume.
 //!
-//! `./test --only zone-faults` runs these tests against the release binary and requires root.
+//! `./test system` runs these tests against the release binary and requires root.
 //! `CORELOG_ROUNDS` sets how often each fault is injected (default 1).
 
 use std::path::Path;
@@ -119,7 +119,7 @@ fn run_network_fault(label: &str, inject_fault: impl Fn(&Network, [usize; 3])) {
 }
 
 #[test]
-#[ignore = "needs the built program and root; ./test --only zone-faults"]
+#[ignore = "requires root"]
 fn isolated_leader_loses_no_records_and_rejoins() {
     run_network_fault("isolated broker", |network, [isolated, first, second]| {
         network.partition(isolated, first).unwrap();
@@ -129,7 +129,7 @@ fn isolated_leader_loses_no_records_and_rejoins() {
 
 /// A broker that can send but not receive must not remain a leader.
 #[test]
-#[ignore = "needs the built program and root; ./test --only zone-faults"]
+#[ignore = "requires root"]
 fn cluster_tolerates_broker_that_cannot_receive() {
     run_network_fault("send-only broker", |network, [send_only, first, second]| {
         network.block(first, send_only).unwrap();
@@ -138,7 +138,7 @@ fn cluster_tolerates_broker_that_cannot_receive() {
 }
 
 #[test]
-#[ignore = "needs the built program and root; ./test --only zone-faults"]
+#[ignore = "requires root"]
 fn cluster_tolerates_broker_that_cannot_send() {
     run_network_fault(
         "receive-only broker",
@@ -150,7 +150,7 @@ fn cluster_tolerates_broker_that_cannot_send() {
 }
 
 #[test]
-#[ignore = "needs the built program and root; ./test --only zone-faults"]
+#[ignore = "requires root"]
 fn cluster_tolerates_partial_network_partition() {
     run_network_fault(
         "partial network partition",
@@ -204,7 +204,7 @@ fn spawn_all(zones: &mut TestCluster) {
 
 /// Records synced in two zones must survive even if all three disks lose their unsynced data.
 #[test]
-#[ignore = "needs the built program, root and /dev/fuse; ./test --only zone-faults"]
+#[ignore = "requires root, FUSE"]
 fn power_loss_in_all_zones_loses_no_acknowledged_records() {
     for disk_round in 0..rounds().div_ceil(4) as u64 {
         // A disk without a seed loses all unsynced writes. With a seed, some survive or are torn.
@@ -235,7 +235,7 @@ fn power_loss_in_all_zones_loses_no_acknowledged_records() {
 /// The other brokers take over the partitions of the broker with the full disk. That broker catches
 /// up once space is available.
 #[test]
-#[ignore = "needs the built program, root and /dev/fuse; ./test --only zone-faults"]
+#[ignore = "requires root, FUSE"]
 fn cluster_tolerates_full_disk_and_broker_catches_up() {
     // A broker whose log failed is ineligible for leadership for a minute, so each disk is filled
     // only once.
@@ -320,7 +320,7 @@ fn bit_flips_are_detected_and_never_served() {
         // Corruption above the checkpoint looks like a torn write, so recovery truncates it and
         // logs a message.
         let log = std::fs::read_to_string(zones.brokers[victim].log_path()).unwrap();
-        let truncated = log.matches("tail was cut").count();
+        let truncated = log.matches("truncated an unacknowledged tail").count();
         println!(
             "{flipped} bits flipped: {repaired} batches repaired, {lost} replicas rebuilt, \
              {truncated} logs truncated"
@@ -384,7 +384,7 @@ fn epochs(zones: &TestCluster, broker: usize) -> Vec<Option<u64>> {
 
 /// No election is needed when all leaders are on the majority side of a network partition.
 #[test]
-#[ignore = "needs the built program and root; ./test --only zone-faults"]
+#[ignore = "requires root"]
 fn isolated_follower_causes_no_leader_change() {
     let fixture = Fixture::start(&[]);
     let zones = &fixture.zones;
@@ -419,7 +419,7 @@ fn isolated_follower_causes_no_leader_change() {
 /// Without a controller quorum, leaders accept publishes until their lease expires. They then
 /// reject publishes until the quorum returns.
 #[test]
-#[ignore = "needs the built program and root; ./test --only zone-faults"]
+#[ignore = "requires root"]
 fn publishes_stop_at_lease_expiry_until_quorum_returns() {
     let fixture = Fixture::start(&["--control-lease-ms", "5000"]);
     let load = Load::start(&fixture.zones.addresses(), TOPIC, PARTITIONS);
@@ -460,7 +460,7 @@ fn publishes_stop_at_lease_expiry_until_quorum_returns() {
 }
 
 #[test]
-#[ignore = "needs the built program and root; ./test --only zone-faults"]
+#[ignore = "requires root"]
 fn leadership_is_stable_with_20_ms_inter_zone_latency() {
     let mut fixture = Fixture::start(&[]);
     let ports = fixture.zones.control_ports.iter();

@@ -10,7 +10,7 @@ use super::source::{SourceFile, has_word};
 const DEPENDENCIES: &str = "docs/dependencies.md";
 
 fn is_document(path: &str) -> bool {
-    path == "README.md" || (path.starts_with("docs/") && path.ends_with(".md"))
+    path.ends_with(".md") && (path.starts_with("docs/") || !path.contains('/'))
 }
 
 /// Reports paths in backticks that start with a top-level directory but do not exist.

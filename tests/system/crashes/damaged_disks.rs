@@ -37,7 +37,7 @@ fn count_when_available(broker: &Broker, group: &str, topic: &str) -> usize {
 }
 
 #[test]
-#[ignore = "needs the built program, /dev/fuse and the right to mount: ./test --only crashes"]
+#[ignore = "requires root, FUSE"]
 fn full_disk_allows_restart_fetch_and_delete() {
     let disk = Disk::new(power_cut::Options::default());
     let mut broker = disk.start_broker();
@@ -225,7 +225,7 @@ fn mount(arguments: &[&str]) {
 }
 
 #[test]
-#[ignore = "needs the built program and the right to mount: ./test --only crashes"]
+#[ignore = "requires root"]
 fn read_only_directory_fails_startup_and_preserves_data() {
     let scratch = Scratch::new("read-only").unwrap();
     let data = scratch.path().join("data");

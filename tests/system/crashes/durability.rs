@@ -93,7 +93,7 @@ fn run_kills(seed: u64) {
 }
 
 #[test]
-#[ignore = "needs the built program, /dev/fuse and the right to mount: ./test --only crashes"]
+#[ignore = "requires root, FUSE"]
 fn acknowledged_writes_survive_power_cuts() {
     for seed in seeds(POWER_CUTS_PER_DISK) {
         run_power_cuts(seed, seed % 3 != 0);

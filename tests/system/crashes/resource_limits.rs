@@ -99,7 +99,7 @@ fn assert_admin_works(broker: &Broker, ready_status: u16) {
 }
 
 #[test]
-#[ignore = "needs the built program and the right to mount: ./test --only crashes"]
+#[ignore = "requires root"]
 fn many_partitions_fit_a_small_volume_and_release_preallocated_space() {
     let broker = start(SMALL_VOLUME, 50);
     let preallocated = || broker.counter("corelog_preallocated_bytes").unwrap();
@@ -116,7 +116,7 @@ fn many_partitions_fit_a_small_volume_and_release_preallocated_space() {
 }
 
 #[test]
-#[ignore = "needs the built program and the right to mount: ./test --only crashes"]
+#[ignore = "requires root"]
 fn full_volume_serves_admin_requests_and_recovers_after_a_deletion() {
     let broker = start(SMALL_VOLUME, 1);
     let mut client = kafka(&broker);
@@ -134,7 +134,6 @@ fn full_volume_serves_admin_requests_and_recovers_after_a_deletion() {
 }
 
 #[test]
-#[ignore = "needs the built program and the right to mount: ./test --only crashes"]
 fn connection_flood_leaves_descriptors_for_logs_and_admin_requests() {
     let broker = start("ulimit -n 400", 60);
     let mut client = kafka(&broker);
@@ -164,7 +163,6 @@ fn connection_flood_leaves_descriptors_for_logs_and_admin_requests() {
 }
 
 #[test]
-#[ignore = "needs the built program and the right to mount: ./test --only crashes"]
 fn stalled_producers_do_not_block_admin_requests() {
     let broker = start(SMALL_BUDGET, 1);
     let partial_produce = [&(2_u32 << 20).to_be_bytes()[..], &[0; 20_000]].concat();
@@ -179,7 +177,6 @@ fn stalled_producers_do_not_block_admin_requests() {
 }
 
 #[test]
-#[ignore = "needs the built program and the right to mount: ./test --only crashes"]
 fn stalled_consumers_do_not_block_publishes_or_admin_requests() {
     let broker = start(SMALL_BUDGET, 1);
     assert_eq!(produce(&mut kafka(&broker), 0, 9), ErrorCode::NONE);
@@ -209,7 +206,6 @@ fn stalled_consumers_do_not_block_publishes_or_admin_requests() {
 }
 
 #[test]
-#[ignore = "needs the built program and the right to mount: ./test --only crashes"]
 fn concurrent_load_far_above_the_memory_budget_completes() {
     let broker = start(SMALL_BUDGET, 1);
     thread::scope(|scope| {
@@ -226,7 +222,6 @@ fn concurrent_load_far_above_the_memory_budget_completes() {
 }
 
 #[test]
-#[ignore = "needs the built program and the right to mount: ./test --only crashes"]
 fn request_larger_than_the_memory_budget_gets_an_error() {
     let broker = start(SMALL_BUDGET, 2);
     let records = Bytes::from(vec![0; 9 << 20]);
@@ -256,7 +251,7 @@ fn request_larger_than_the_memory_budget_gets_an_error() {
 }
 
 #[test]
-#[ignore = "needs the built program and the right to mount: ./test --only crashes"]
+#[ignore = "requires root"]
 fn memory_budget_follows_the_cgroup_limit() {
     // Write the files of both cgroup versions, because the kernel determines which one the broker
     // reads.
@@ -271,7 +266,6 @@ fn memory_budget_follows_the_cgroup_limit() {
 }
 
 #[test]
-#[ignore = "needs the built program and the right to mount: ./test --only crashes"]
 fn configured_capacity_caps_are_enforced() {
     let setup = "export CORELOG_TOPICS_MAX=3 CORELOG_PARTITIONS_PER_TOPIC_MAX=4 CORELOG_PARTITIONS_PER_BROKER_MAX=24 \
                  CORELOG_GROUPS_PER_CORE_MAX=1 CORELOG_OFFSETS_PER_GROUP_MAX=1";
@@ -302,7 +296,6 @@ fn configured_capacity_caps_are_enforced() {
 }
 
 #[test]
-#[ignore = "needs the built program and the right to mount: ./test --only crashes"]
 fn batch_that_decompresses_beyond_the_memory_budget_is_rejected() {
     let broker = start(SMALL_BUDGET, 1);
     let mut builder = BatchBuilder::new(BatchOptions {

@@ -4,15 +4,14 @@
 
 mod alerts;
 
-use std::fmt::Debug;
 use std::process::Command;
-use std::time::{Duration, Instant};
 
 use corelog_tests::broker::{Broker, Options, binary};
 use corelog_tests::http::Connection;
 use corelog_tests::message_api;
 use corelog_tests::power_cut::{self, PowerCut};
 use corelog_tests::scratch::Scratch;
+use corelog_tests::wait;
 use corelog_tests::zones::network::Network;
 use corelog_tests::zones::{BrokerSpec, TestCluster, partition_states};
 use serde_json::{Value, json};
@@ -51,24 +50,8 @@ fn cli(brokers: &[&Broker], command: &str) -> (i32, Value) {
 }
 
 #[track_caller]
-fn wait_for<T: Debug>(observe: impl Fn() -> T, condition: impl Fn(&T) -> bool) {
-    let deadline = Instant::now() + Duration::from_secs(90);
-    loop {
-        let observed = observe();
-        if condition(&observed) {
-            return;
-        }
-        assert!(
-            Instant::now() < deadline,
-            "timed out; last observed {observed:?}"
-        );
-        std::thread::sleep(Duration::from_millis(100));
-    }
-}
-
-#[track_caller]
 fn wait_for_metric(broker: &Broker, name: &str, expected: u64) {
-    wait_for(
+    wait::for_state(
         || broker.counter(name).ok(),
         |value| *value == Some(expected),
     );
@@ -77,7 +60,7 @@ fn wait_for_metric(broker: &Broker, name: &str, expected: u64) {
 /// Waits until `cluster health` exits with `code` and its output contains `text`.
 #[track_caller]
 fn wait_for_health(broker: &Broker, code: i32, text: &str) {
-    wait_for(
+    wait::for_state(
         || cli(&[broker], "cluster health"),
         |(exit, health)| *exit == code && health.to_string().contains(text),
     );
@@ -89,7 +72,7 @@ fn read_log(broker: &Broker) -> String {
 
 #[track_caller]
 fn wait_for_log(broker: &Broker, text: &str) {
-    wait_for(
+    wait::for_state(
         || (text, read_log(broker).contains(text)),
         |(_, found)| *found,
     );
@@ -104,7 +87,7 @@ fn wait_for_in_sync(broker: &Broker, expected: &[usize]) {
     let list = |value: &Value| value.as_array().cloned().unwrap_or_default();
     let from_cli =
         || list(&cli(&[broker], "topic describe orders").1["partitions"][0]["in_sync_replicas"]);
-    wait_for(from_cli, matches);
+    wait::for_state(from_cli, matches);
     let from_http = || {
         let states = partition_states(broker, TOPIC).unwrap_or_default();
         let replicas = states.iter().flat_map(|state| list(&state["replicas"]));
@@ -113,7 +96,7 @@ fn wait_for_in_sync(broker: &Broker, expected: &[usize]) {
             .map(|replica| replica["broker"].clone())
             .collect()
     };
-    wait_for(from_http, matches);
+    wait::for_state(from_http, matches);
 }
 
 fn wait_until_healthy(zones: &TestCluster) {
@@ -171,7 +154,7 @@ const TWO_DOWN: &[&str] = &[
 ];
 
 #[test]
-#[ignore = "needs the built program and promtool; ./test --only health"]
+#[ignore = "requires promtool"]
 fn one_broker_down_degrades_the_cluster_until_it_returns() {
     let (mut zones, baseline) = start(|_, _| {});
     let [victim, first, second] = controller_first(&zones);
@@ -246,20 +229,20 @@ fn lose_quorum(position: usize) {
 }
 
 #[test]
-#[ignore = "needs the built program and promtool; ./test --only health"]
+#[ignore = "requires promtool"]
 fn surviving_controller_reports_quorum_loss() {
     lose_quorum(0);
 }
 
 #[test]
-#[ignore = "needs the built program and promtool; ./test --only health"]
+#[ignore = "requires promtool"]
 fn surviving_follower_reports_quorum_loss() {
     lose_quorum(1);
 }
 
 #[test]
-#[ignore = "needs the built program, promtool and root; ./test --only health"]
-fn privileged_isolated_broker_is_unready_while_the_cluster_stays_available() {
+#[ignore = "requires root, promtool"]
+fn isolated_broker_is_unready_while_the_cluster_stays_available() {
     let network = Network::new(3).unwrap();
     let (zones, baseline) = start(|index, spec| spec.host = Some(network.hosts()[index].clone()));
     let [isolated, others @ ..] = controller_first(&zones);
@@ -271,7 +254,7 @@ fn privileged_isolated_broker_is_unready_while_the_cluster_stays_available() {
         wait_for_health(&zones.brokers[other], 3, "is down");
     }
     let both = [&zones.brokers[isolated], &zones.brokers[others[0]]];
-    wait_for(|| cli(&both, "cluster health"), |(code, _)| *code == 3);
+    wait::for_state(|| cli(&both, "cluster health"), |(code, _)| *code == 3);
     baseline.assert_alerts(
         &zones.brokers,
         &["BrokerIsolated", "PartitionsUnderReplicated"],
@@ -283,8 +266,8 @@ fn privileged_isolated_broker_is_unready_while_the_cluster_stays_available() {
 }
 
 #[test]
-#[ignore = "needs the built program, promtool and root; ./test --only health"]
-fn privileged_running_follower_that_cannot_replicate_is_out_of_sync() {
+#[ignore = "requires root, promtool"]
+fn running_follower_that_cannot_replicate_is_out_of_sync() {
     let network = Network::new(3).unwrap();
     let (zones, baseline) = start(|index, spec| spec.host = Some(network.hosts()[index].clone()));
     let (_, topic) = cli(&[&zones.brokers[0]], "topic describe orders");
@@ -313,8 +296,8 @@ fn privileged_running_follower_that_cannot_replicate_is_out_of_sync() {
 }
 
 #[test]
-#[ignore = "needs the built program, promtool, root and /dev/fuse; ./test --only health"]
-fn privileged_low_and_full_disks_are_reported() {
+#[ignore = "requires root, FUSE, promtool"]
+fn low_and_full_disks_are_reported() {
     let scratch = Scratch::new("health").unwrap();
     let disk = PowerCut::mount(scratch.path(), power_cut::Options::default()).unwrap();
     let (zones, baseline) = start(|index, spec| {
@@ -342,7 +325,7 @@ fn privileged_low_and_full_disks_are_reported() {
 }
 
 #[test]
-#[ignore = "needs the built program and promtool; ./test --only health"]
+#[ignore = "requires promtool"]
 fn standalone_broker_is_healthy_and_logs_changes_with_a_rate_limit() {
     let mut brokers = [Broker::start(Options::default()).unwrap()];
     let baseline = Scrape::collect(&brokers);

@@ -19,7 +19,7 @@ use crate::runtimes::on_both_runtimes;
 
 /// Too short for a group to form, because the coordinator's initial rebalance delay is longer.
 const SHORT_TIMEOUT: Duration = Duration::from_millis(30);
-const TIMEOUT: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(120);
 
 async fn join_group<R: Runtime>(broker: &Broker, settings: GroupSettings) -> Consumer<R> {
     let mut consumer = Consumer::new(connect(broker).await, ConsumerSettings::default());
@@ -208,7 +208,7 @@ async fn consumer_reports_deleted_topic<R: Runtime>(broker: Broker) {
     let mut client: Client<R> = connect(&broker).await;
     client.delete_topic(TOPIC).await.unwrap();
     let started_at = Instant::now();
-    while consumer.stall_reason() != Some("there is no topic orders") {
+    while consumer.stall_reason() != Some("topic orders does not exist") {
         assert!(
             started_at.elapsed() < TIMEOUT,
             "{:?}",

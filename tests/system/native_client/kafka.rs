@@ -100,7 +100,7 @@ fn sasl_settings(mechanism: Mechanism, password: &str) -> ClientSettings {
 }
 
 #[test]
-#[ignore = "needs Apache Kafka: ./test --only client"]
+#[ignore = "requires Apache Kafka"]
 fn client_works_with_apache_kafka_on_both_runtimes() {
     let Some(kafka) = Kafka::start() else { return };
     crate::native_client::admin_requests::check(kafka.info("plaintext"));

@@ -251,7 +251,10 @@ async fn tls_and_sasl_failures_report_their_cause<R: Runtime>(proxy: ProxiedBrok
         "{error}"
     );
     let error = connect_error(with_credentials(Mechanism::ScramSha256, PASSWORD)).await;
-    assert!(error.to_string().contains("it takes PLAIN"), "{error}");
+    assert!(
+        error.to_string().contains("supported mechanisms: PLAIN"),
+        "{error}"
+    );
 
     let no_certificate = with_tls(&with_authority("authority.pem"));
     let not_trusted = with_tls(&with_authority("client.pem"));

@@ -5,7 +5,6 @@ use std::collections::BTreeMap;
 use std::os::unix::fs::FileExt;
 use std::process::Command;
 use std::sync::Barrier;
-use std::time::{Duration, Instant};
 use std::{fs, thread};
 
 use bytes::Bytes;
@@ -16,6 +15,7 @@ use corelog_engine::limits::{BATCH_BYTES_DEFAULT, BATCH_BYTES_MAX};
 use corelog_tests::broker::{Broker, binary};
 use corelog_tests::kafka::Connection;
 use corelog_tests::scratch::Scratch;
+use corelog_tests::wait;
 use corelog_tests::zones::{TestCluster, get_json, leader};
 use corelog_tests::{http, message_api};
 use corelog_wire::{DescribeConfigsRequest, DescribeConfigsResource, ErrorCode};
@@ -23,20 +23,6 @@ use serde_json::{Value, json};
 
 use super::kafka::Kafka;
 use super::{TOPIC, start_broker};
-
-fn eventually<T>(description: &str, mut attempt: impl FnMut() -> Option<T>) -> T {
-    let deadline = Instant::now() + Duration::from_secs(120);
-    loop {
-        if let Some(result) = attempt() {
-            return result;
-        }
-        assert!(
-            Instant::now() < deadline,
-            "timed out waiting for {description}"
-        );
-        thread::sleep(Duration::from_millis(50));
-    }
-}
 
 fn with_client<T>(address: &str, call: impl AsyncFnOnce(Client<Tokio>) -> T) -> T {
     let runtime = tokio::runtime::Builder::new_current_thread()
@@ -108,7 +94,7 @@ impl Target {
         with_client(&self.address, async |mut client| {
             client.create_topic(&topic).await
         })?;
-        eventually("a leader", || {
+        wait::for_value("a leader", || {
             (self.connection.fetch(&name, 0, 0).unwrap().error_code == ErrorCode::NONE)
                 .then_some(())
         });
@@ -323,7 +309,7 @@ fn zones_with(key: &str, value: &str) -> TestCluster {
 
 fn wait_for_setting(zones: &TestCluster, key: &str, value: &str) {
     for broker in &zones.brokers {
-        eventually(key, || {
+        wait::for_value(key, || {
             get_json(broker, "/v1/topics/orders").filter(|it| it["settings"][key] == value)
         });
     }
@@ -331,7 +317,7 @@ fn wait_for_setting(zones: &TestCluster, key: &str, value: &str) {
 
 fn leader_index(zones: &TestCluster) -> usize {
     let addresses = zones.addresses();
-    eventually("a leader", || {
+    wait::for_value("a leader", || {
         let leader = leader(&addresses, TOPIC, 0)?;
         addresses.iter().position(|address| *address == leader)
     })
@@ -342,7 +328,7 @@ fn connect_to_leader(zones: &TestCluster) -> Option<Connection> {
 }
 
 fn produce_until(zones: &TestCluster, batch: &Bytes, expected: ErrorCode) {
-    eventually(&format!("{expected:?}"), || {
+    wait::for_value(&format!("{expected:?}"), || {
         let response = connect_to_leader(zones)?
             .produce(TOPIC, 0, batch.clone())
             .ok()?;
@@ -431,7 +417,7 @@ fn largest_batches_survive_catch_up_recovery_and_repair() {
         .unwrap();
     segment.write_all_at(b"corrupt", 48 << 20).unwrap();
     segment.sync_all().unwrap();
-    let stored = eventually("the repaired batch", || {
+    let stored = wait::for_value("the repaired batch", || {
         let fetched = connect_to_leader(&zones)?.fetch(TOPIC, 0, 2).ok()?;
         Some(fetched.records.to_bytes()).filter(|batch| !batch.is_empty())
     });
@@ -445,7 +431,7 @@ fn largest_batches_survive_catch_up_recovery_and_repair() {
         &["consume", TOPIC, "--from", "earliest", "--exit-at-end"],
     );
     assert!(consumed.starts_with(lines.as_bytes()));
-    let message = eventually("an HTTP fetch", || {
+    let message = wait::for_value("an HTTP fetch", || {
         message_api::fetch(&mut connect_http(follower), "group", TOPIC, 1, 1_000)
             .ok()?
             .pop()

@@ -56,31 +56,31 @@ fn run_suite(cluster: &ClusterFixture) {
 }
 
 #[test]
-#[ignore = "needs the built program and the clients: ./test --only clients"]
+#[ignore = "requires the Python clients"]
 fn clients_work_with_one_broker() {
     run_suite(&ClusterFixture::standalone());
 }
 
 #[test]
-#[ignore = "needs the built program and the clients: ./test --only clients"]
+#[ignore = "requires the full client matrix"]
 fn clients_work_with_cores_as_nodes_on_one_broker() {
     run_suite(&ClusterFixture::standalone_with_virtual_nodes());
 }
 
 #[test]
-#[ignore = "needs the built program and the clients: ./test --only clients"]
+#[ignore = "requires the Python clients"]
 fn clients_work_with_three_zones() {
     run_suite(&ClusterFixture::three_zones());
 }
 
 #[test]
-#[ignore = "needs the built program and the clients: ./test --only clients"]
+#[ignore = "requires the full client matrix"]
 fn clients_work_with_cores_as_nodes_in_three_zones() {
     run_suite(&ClusterFixture::three_zones_with_virtual_nodes());
 }
 
 #[test]
-#[ignore = "needs the built program and the clients: ./test --only clients"]
+#[ignore = "requires the Python clients"]
 fn clients_tolerate_leader_changes() {
     leader_changes::check_clients_tolerate_leader_changes(
         &ClusterFixture::three_zones(),
@@ -89,7 +89,7 @@ fn clients_tolerate_leader_changes() {
 }
 
 #[test]
-#[ignore = "needs the built program and the clients: ./test --only clients"]
+#[ignore = "requires the full client matrix"]
 fn clients_tolerate_leader_changes_with_cores_as_nodes() {
     leader_changes::check_clients_tolerate_leader_changes(
         &ClusterFixture::three_zones_with_virtual_nodes(),

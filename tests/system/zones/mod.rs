@@ -1,7 +1,7 @@
 //! A three-zone cluster with real processes, disks and sockets. Broker failures must not lose or
 //! duplicate acknowledged records.
 //!
-//! `./test --only zones` runs these tests against the release binary.
+//! `./test system` runs these tests against the release binary.
 
 mod addresses;
 mod recovery;
@@ -172,7 +172,7 @@ fn topic_is_described_with_majority_down() {
     stderr.read_line(&mut line).unwrap();
     consumer.kill().unwrap();
     consumer.wait().unwrap();
-    assert!(line.contains("trying again"), "{line}");
+    assert!(line.contains("; retrying"), "{line}");
 }
 
 /// Clients publish right after creating a topic, so its newly assigned leaders must not reject
@@ -331,6 +331,7 @@ fn record_deletion_survives_leader_failover() {
 
 /// KIP-392: follower fetching avoids cross-zone traffic.
 #[test]
+#[ignore = "requires kcat"]
 fn consumer_fetches_from_replica_in_its_zone() {
     let zones = start_cluster();
     let load = Load::start(&zones.addresses(), TOPIC, PARTITIONS);

@@ -356,7 +356,7 @@ fn acknowledged_and_consumed_records_survive_random_faults() {
 /// Must run alone, because breaking a rule affects the whole process.
 #[cfg(feature = "broken-rules")]
 #[test]
-#[ignore = "breaks the rules of all tests beside it"]
+#[ignore = "disables rules for the whole process, so it must run alone"]
 fn each_broken_rule_is_detected() {
     use crate::partition::protocol::mutations::{Rule, break_rule};
     let seeds = env_number("SEEDS").unwrap_or(300);

@@ -162,7 +162,12 @@ fn error_response_identifies_invalid_record() {
     assert_eq!(response.error_code, ErrorCode::INVALID_RECORD);
     assert_eq!((response.base_offset, response.log_start_offset), (-1, -1));
     assert_eq!(response.record_errors[0].batch_index, 5);
-    assert!(response.error_message.unwrap().contains("record 5"));
+    assert!(
+        response
+            .error_message
+            .unwrap()
+            .contains("record at index 5")
+    );
 }
 
 #[test]

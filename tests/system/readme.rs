@@ -1,0 +1,61 @@
+//! Runs the shell examples of the README, with the test brokers' addresses substituted.
+
+use std::process::Command;
+
+use corelog_tests::broker::{Broker, Options, binary};
+use corelog_tests::zones::TestCluster;
+
+/// The `sh` blocks between `heading` and the next heading.
+fn examples(heading: &str) -> Vec<&'static str> {
+    let (_, rest) = include_str!("../../README.md").split_once(heading).unwrap();
+    let section = rest.split("\n##").next().unwrap();
+    section
+        .split("```")
+        .filter_map(|block| block.strip_prefix("sh\n"))
+        .collect()
+}
+
+/// Runs `script` and returns its standard output.
+fn run(script: &str, bootstrap: &str) -> String {
+    let script = format!("corelog() {{ timeout 300 \"$0\" \"$@\"; }}\n{script}");
+    let output = Command::new("bash")
+        .args(["-eo", "pipefail", "-c", &script])
+        .arg(binary().unwrap())
+        .env("CORELOG_BOOTSTRAP", bootstrap)
+        .output()
+        .unwrap();
+    assert!(
+        output.status.success(),
+        "{}",
+        String::from_utf8_lossy(&output.stderr)
+    );
+    String::from_utf8(output.stdout).unwrap()
+}
+
+#[test]
+#[ignore = "requires kcat, curl"]
+fn quick_start_works() {
+    let broker = Broker::start(Options::default()).unwrap();
+    let script = examples("## Quick start")
+        .concat()
+        .replace("localhost:9092", &broker.kafka_address())
+        .replace(
+            "localhost:8080",
+            &format!("--fail --noproxy '*' {}", broker.http_address()),
+        );
+    let output = run(&script, &broker.kafka_address());
+    for item in ["hat", "bike", "boat", "kite"] {
+        assert!(output.contains(&format!("bought a {item}\n")), "{output}");
+    }
+}
+
+#[test]
+fn failover_example_loses_no_records() {
+    let zones = TestCluster::start().unwrap();
+    let bootstrap = zones.addresses().join(",");
+    let script = examples("### Try a failover")[1]
+        .replace("127.0.0.1:9092,127.0.0.1:9093,127.0.0.1:9094", &bootstrap)
+        .replace("PID", &zones.brokers[0].process_id().unwrap().to_string());
+    let output = run(&script, &bootstrap);
+    assert!(output.lines().any(|line| line == "200000"), "{output}");
+}
