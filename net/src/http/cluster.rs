@@ -10,21 +10,27 @@ use corelog_engine::rejection::Rejection;
 use serde::{Deserialize, Serialize};
 
 use super::HttpResponse;
+#[cfg(test)]
+use super::openapi::schema;
 use crate::endpoint::Endpoint;
 use crate::kafka::EXTERNAL_LISTENER;
 
 #[derive(Serialize)]
-struct ClusterBody<'a> {
+#[cfg_attr(test, derive(utoipa::ToSchema), schema(as = Cluster))]
+pub(super) struct ClusterBody<'a> {
     cluster: &'a str,
+    #[cfg_attr(test, schema(required))]
     controller_id: Option<u32>,
     brokers: Vec<BrokerBody<'a>>,
     recoveries: Vec<RecoveryRecord>,
     #[serde(flatten)]
+    #[cfg_attr(test, schema(inline))]
     partitions: PartitionCounts,
 }
 
 /// Cluster-wide partition counts by state.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct PartitionCounts {
     /// Total number of partitions.
     pub partitions: u64,
@@ -54,16 +60,32 @@ impl PartitionCounts {
 }
 
 #[derive(Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema), schema(as = Broker))]
 struct BrokerBody<'a> {
     id: u32,
     zone: &'a str,
-    state: &'static str,
+    state: BrokerState,
+    #[cfg_attr(test, schema(required))]
     kafka: Option<String>,
+    #[cfg_attr(test, schema(required))]
     external_kafka: Option<String>,
+    #[cfg_attr(test, schema(required))]
     http: Option<String>,
     cores: u16,
     replicas: u32,
     leader_count: u32,
+}
+
+#[derive(PartialEq, Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[serde(rename_all = "snake_case")]
+enum BrokerState {
+    Up,
+    Down,
+    Unreachable,
+    Cordoned,
+    Draining,
+    Removed,
 }
 
 /// Builds the response to `GET /v1/cluster`.
@@ -73,12 +95,12 @@ pub fn cluster_response(image: &Image, cluster: &str, view: &ClusterView) -> Htt
         id: id.get(),
         zone: &broker.zone,
         state: match broker {
-            broker if broker.is_decommissioned() => "removed",
-            broker if broker.fenced => "down",
-            _ if !view.is_online(image, id) => "unreachable",
-            broker if broker.draining => "draining",
-            broker if broker.cordoned => "cordoned",
-            _ => "up",
+            broker if broker.is_decommissioned() => BrokerState::Removed,
+            broker if broker.fenced => BrokerState::Down,
+            _ if !view.is_online(image, id) => BrokerState::Unreachable,
+            broker if broker.draining => BrokerState::Draining,
+            broker if broker.cordoned => BrokerState::Cordoned,
+            _ => BrokerState::Up,
         },
         kafka: broker.address("kafka").map(format_address),
         external_kafka: broker.address(EXTERNAL_LISTENER).map(format_address),
@@ -97,8 +119,9 @@ pub fn cluster_response(image: &Image, cluster: &str, view: &ClusterView) -> Htt
     HttpResponse::json(200, &body)
 }
 
-/// The JSON form of a [`Recovery`] audit record.
+/// The audit record of a cluster recovery.
 #[derive(Clone, Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[allow(missing_docs, reason = "the fields are documented on `Recovery`")]
 pub struct RecoveryRecord {
     pub time_ms: u64,
@@ -133,11 +156,13 @@ impl From<&Recovery> for RecoveryRecord {
 
 /// The body of `POST /v1/cluster/changes`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(tag = "change", rename_all = "snake_case", deny_unknown_fields)]
 pub enum ClusterChange {
     /// Transfers the leadership of a partition to another broker.
     MoveLeader {
         /// The partition's topic.
+        #[cfg_attr(test, schema(value_type = schema::TopicName))]
         topic: String,
         /// The partition number.
         partition: u32,
@@ -147,6 +172,7 @@ pub enum ClusterChange {
     /// Moves a replica to another broker.
     MoveReplica {
         /// The partition's topic.
+        #[cfg_attr(test, schema(value_type = schema::TopicName))]
         topic: String,
         /// The partition number.
         partition: u32,
@@ -158,6 +184,7 @@ pub enum ClusterChange {
     /// Adds a replica to a partition.
     AddReplica {
         /// The partition's topic.
+        #[cfg_attr(test, schema(value_type = schema::TopicName))]
         topic: String,
         /// The partition number.
         partition: u32,
@@ -167,15 +194,18 @@ pub enum ClusterChange {
     /// Adds, moves, removes and reorders replicas until the partition has exactly these.
     Reassign {
         /// The partition's topic.
+        #[cfg_attr(test, schema(value_type = schema::TopicName))]
         topic: String,
         /// The partition number.
         partition: u32,
         /// The target brokers, the preferred leader first.
+        #[cfg_attr(test, schema(max_items = 100))]
         replicas: Vec<u32>,
     },
     /// Cancels pending moves whose new replicas are not voters yet.
     CancelMoves {
         /// The partition's topic.
+        #[cfg_attr(test, schema(value_type = schema::TopicName))]
         topic: String,
         /// The partition number.
         partition: u32,
@@ -198,11 +228,13 @@ pub enum ClusterChange {
     /// Recovers a partition from its surviving replicas. Records may be lost.
     UnsafeRecover {
         /// The partition's topic.
+        #[cfg_attr(test, schema(value_type = schema::TopicName))]
         topic: String,
         /// The partition number.
         partition: u32,
         /// The brokers with the surviving replicas. The brokers of all other replicas must be
         /// offline.
+        #[cfg_attr(test, schema(max_items = 100))]
         survivors: Vec<u32>,
         /// The first offset whose loss is accepted.
         accept_loss_from: u64,

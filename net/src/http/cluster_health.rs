@@ -12,6 +12,7 @@ use super::HttpResponse;
 use super::cluster::PartitionCounts;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema), schema(as = HealthStatus))]
 #[serde(rename_all = "snake_case")]
 enum Status {
     Healthy,
@@ -19,11 +20,13 @@ enum Status {
     Unavailable,
 }
 
-/// The response body.
+/// The health of the cluster, as observed by one broker.
 #[derive(Debug, Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct ClusterHealth {
     status: Status,
     broker_id: u32,
+    #[cfg_attr(test, schema(required))]
     controller_id: Option<u32>,
     problems: Vec<String>,
 }

@@ -10,18 +10,23 @@ use serde::{Deserialize, Serialize};
 use super::body::bounded;
 use super::fetch::validate_offset;
 use super::limits::PARTITIONS_MAX;
+#[cfg(test)]
+use super::openapi::schema;
 use super::problem::{ItemProblem, Problem, all_rejected};
 use super::response::HttpResponse;
 
 /// The request body.
 #[derive(Debug, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema), schema(as = DeleteMessagesRequest))]
 #[serde(deny_unknown_fields)]
 pub struct DeleteMessagesBody {
     #[serde(deserialize_with = "bounded::<_, _, PARTITIONS_MAX>")]
+    #[cfg_attr(test, schema(schema_with = schema::list::<DeleteBefore, 1, PARTITIONS_MAX>))]
     offsets: Vec<DeleteBefore>,
 }
 
 #[derive(Debug, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 struct DeleteBefore {
     partition: u32,
@@ -41,9 +46,9 @@ impl DeleteMessagesBody {
                 .insert(partition, validate_offset(entry.offset)?)
                 .is_some()
             {
-                return Err(Problem::invalid(
-                    "duplicate partition {partition} in offsets",
-                ));
+                return Err(Problem::invalid(format!(
+                    "duplicate partition {partition} in offsets"
+                )));
             }
         }
         if offsets.is_empty() {
@@ -53,44 +58,58 @@ impl DeleteMessagesBody {
     }
 }
 
+#[derive(Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+pub(super) struct DeleteMessagesResponse {
+    offsets: Vec<DeleteResult>,
+    failed: usize,
+}
+
+#[derive(Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+pub(super) struct DeleteResult {
+    partition: u32,
+    status: DeleteStatus,
+    #[cfg_attr(test, schema(required))]
+    log_start_offset: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(test, schema(nullable = false))]
+    error: Option<ItemProblem>,
+}
+
+#[derive(PartialEq, Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[serde(rename_all = "snake_case")]
+enum DeleteStatus {
+    Deleted,
+    Rejected,
+}
+
 /// Returns 200 with the new log start offset of each partition and the `failed` count. If all
 /// partitions failed, returns a problem for the first error, with the per-partition results in
 /// `offsets`.
 pub fn delete_messages_response(
     outcomes: &[(PartitionIndex, Result<Offset, Rejection>)],
 ) -> HttpResponse {
-    #[derive(Serialize)]
-    struct Deleted {
-        offsets: Vec<DeletedView>,
-        failed: usize,
-    }
-    #[derive(Serialize)]
-    struct DeletedView {
-        partition: u32,
-        status: &'static str,
-        log_start_offset: Option<u64>,
-        #[serde(skip_serializing_if = "Option::is_none")]
-        error: Option<ItemProblem>,
-    }
-    let view = |(partition, outcome): &(PartitionIndex, Result<Offset, Rejection>)| DeletedView {
+    let view = |(partition, outcome): &(PartitionIndex, Result<Offset, Rejection>)| DeleteResult {
         partition: partition.get(),
         status: if outcome.is_ok() {
-            "deleted"
+            DeleteStatus::Deleted
         } else {
-            "rejected"
+            DeleteStatus::Rejected
         },
         log_start_offset: outcome.ok().map(Offset::get),
         error: outcome
             .err()
             .map(|rejection| ItemProblem::new(rejection, None)),
     };
-    let offsets: Vec<DeletedView> = outcomes.iter().map(view).collect();
+    let offsets: Vec<DeleteResult> = outcomes.iter().map(view).collect();
     if let Some(rejected) = all_rejected(outcomes.iter().map(|(_, outcome)| outcome.err())) {
         return rejected.into_problem("offsets", &offsets).into_response();
     }
     let failed = outcomes.iter().filter(|(_, outcome)| outcome.is_err());
     let failed = failed.count();
-    HttpResponse::json(200, &Deleted { offsets, failed })
+    HttpResponse::json(200, &DeleteMessagesResponse { offsets, failed })
 }
 
 #[cfg(test)]

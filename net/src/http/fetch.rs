@@ -28,22 +28,32 @@ use super::limits::{
     PARTITIONS_MAX, TOPICS_MAX,
 };
 use super::messages::{Message, MessageReader};
+#[cfg(test)]
+use super::openapi::schema;
 use super::problem::{ItemProblem, Problem, RetainedRange, all_rejected};
 use super::response::HttpResponse;
 
 /// The body of a fetch.
 #[derive(Debug, Default, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema), schema(as = FetchRequest))]
 #[serde(deny_unknown_fields)]
 pub struct FetchBody {
+    #[cfg_attr(test, schema(value_type = Option<schema::TopicName>))]
     topic: Option<String>,
     #[serde(default, deserialize_with = "bounded_option::<_, _, TOPICS_MAX>")]
+    #[cfg_attr(test, schema(schema_with = schema::list_or_null::<schema::TopicName, 0, TOPICS_MAX>))]
     topics: Option<Vec<String>>,
+    #[cfg_attr(test, schema(schema_with = schema::integer_or_null::<1, { FETCH_MESSAGES_MAX as u64 }>))]
     max_messages: Option<u32>,
+    #[cfg_attr(test, schema(schema_with = schema::integer_or_null::<1, { FETCH_BYTES_MAX as u64 }>))]
     max_bytes: Option<usize>,
+    #[cfg_attr(test, schema(schema_with = schema::integer_or_null::<0, FETCH_WAIT_MS_MAX>))]
     max_wait_ms: Option<u64>,
     from: Option<FetchFrom>,
     #[serde(default, deserialize_with = "bounded::<_, _, PARTITIONS_MAX>")]
+    #[cfg_attr(test, schema(schema_with = schema::list::<Position, 0, PARTITIONS_MAX>))]
     positions: Vec<Position>,
+    #[cfg_attr(test, schema(min_length = 1))]
     member_id: Option<String>,
     generation: Option<u32>,
     instance_id: Option<String>,
@@ -51,6 +61,7 @@ pub struct FetchBody {
 
 /// The start position for a partition without a committed offset.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum FetchFrom {
     /// The log start offset.
@@ -61,11 +72,17 @@ pub enum FetchFrom {
 }
 
 #[derive(Debug, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 struct Position {
+    #[cfg_attr(test, schema(value_type = Option<schema::TopicName>))]
     topic: Option<String>,
     partition: u32,
     offset: u64,
+    /// Ignored. Accepted so that the `next_offsets` of a fetch can be passed back unchanged.
+    #[serde(rename = "high_watermark")]
+    #[cfg_attr(test, schema(value_type = Option<schema::Uint64>))]
+    _high_watermark: Option<u64>,
 }
 
 /// A validated fetch request.
@@ -133,15 +150,19 @@ impl FetchBody {
         for position in self.positions {
             let topic = resolve_topic(position.topic, &topics)?;
             if !topics.is_empty() && !topics.contains(&topic) {
-                return Err(Problem::invalid(
-                    "positions contains a topic that is not being fetched",
-                ));
+                return Err(Problem::invalid(format!(
+                    "positions contains topic {topic}, which is not being fetched"
+                )));
             }
             let offset = validate_offset(position.offset)?;
             let key = (topic, PartitionIndex(position.partition));
-            if positions.insert(key, offset).is_some() {
-                return Err(Problem::invalid("duplicate partition in positions"));
+            if positions.contains_key(&key) {
+                let (topic, partition) = key;
+                return Err(Problem::invalid(format!(
+                    "duplicate partition {partition} of topic {topic} in positions"
+                )));
             }
+            positions.insert(key, offset);
         }
         let messages_max = self.max_messages.unwrap_or(FETCH_MESSAGES_DEFAULT);
         let bytes_max = self.max_bytes.unwrap_or(FETCH_BYTES_DEFAULT);
@@ -211,7 +232,9 @@ pub(super) fn resolve_topic(
 pub(super) fn validate_offset(offset: u64) -> Result<Offset, Problem> {
     match i64::try_from(offset) {
         Ok(_) => Ok(Offset(offset)),
-        Err(_) => Err(Problem::invalid("offset must be at most 2^63 - 1")),
+        Err(_) => Err(Problem::invalid(format!(
+            "offset must be at most 2^63 - 1, got {offset}"
+        ))),
     }
 }
 
@@ -304,20 +327,35 @@ pub struct FetchedPartition {
 }
 
 #[derive(Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema), schema(as = NextOffset))]
 struct NextOffsetView<'a> {
+    #[cfg_attr(test, schema(value_type = schema::TopicName))]
     topic: &'a str,
     partition: u32,
     offset: u64,
+    #[cfg_attr(test, schema(required))]
     high_watermark: Option<u64>,
 }
 
 #[derive(Serialize)]
-struct PartitionErrorView<'a> {
+#[cfg_attr(test, derive(utoipa::ToSchema), schema(as = PartitionError))]
+pub(super) struct PartitionErrorView<'a> {
     topic: &'a str,
     partition: u32,
+    #[cfg_attr(test, schema(required))]
     log_start_offset: Option<u64>,
+    #[cfg_attr(test, schema(required))]
     high_watermark: Option<u64>,
     error: ItemProblem,
+}
+
+#[derive(Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+pub(super) struct FetchResponse<'a> {
+    #[cfg_attr(test, schema(value_type = Vec<super::messages::MessageView>))]
+    messages: &'a [Message],
+    next_offsets: Vec<NextOffsetView<'a>>,
+    errors: Vec<PartitionErrorView<'a>>,
 }
 
 /// Returns 200 with `messages`, `next_offsets` (the next fetch position of each partition) and
@@ -348,12 +386,6 @@ pub fn fetch_response(messages: &[Message], partitions: &[FetchedPartition]) -> 
             .with_retained(&retained_ranges(partitions))
             .into_response();
     }
-    #[derive(Serialize)]
-    struct Fetched<'a> {
-        messages: &'a [Message],
-        next_offsets: Vec<NextOffsetView<'a>>,
-        errors: Vec<PartitionErrorView<'a>>,
-    }
     let next_offsets = partitions
         .iter()
         .filter_map(|fetched| {
@@ -367,7 +399,7 @@ pub fn fetch_response(messages: &[Message], partitions: &[FetchedPartition]) -> 
         .collect();
     HttpResponse::json(
         200,
-        &Fetched {
+        &FetchResponse {
             messages,
             next_offsets,
             errors,

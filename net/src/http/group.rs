@@ -28,6 +28,8 @@ use super::consumer_protocol::{
 };
 use super::fetch::member_fence;
 use super::limits::{LEASE_MS_DEFAULT, TOPICS_MAX};
+#[cfg(test)]
+use super::openapi::schema;
 use super::problem::{ItemProblem, Problem};
 use super::response::HttpResponse;
 
@@ -36,13 +38,18 @@ pub const CONSUMER_PROTOCOL_TYPE: &str = "consumer";
 
 /// The body of `members:join`.
 #[derive(Debug, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema), schema(as = JoinRequest))]
 #[serde(deny_unknown_fields)]
 pub struct JoinBody {
     #[serde(deserialize_with = "bounded::<_, _, TOPICS_MAX>")]
+    #[cfg_attr(test, schema(schema_with = schema::list::<schema::TopicName, 1, TOPICS_MAX>))]
     topics: Vec<String>,
+    #[cfg_attr(test, schema(value_type = Option<schema::SessionTimeout>))]
     session_timeout_ms: Option<u32>,
+    #[cfg_attr(test, schema(value_type = Option<schema::SessionTimeout>))]
     rebalance_timeout_ms: Option<u32>,
     member_id: Option<String>,
+    #[cfg_attr(test, schema(min_length = 1))]
     instance_id: Option<String>,
 }
 
@@ -150,42 +157,47 @@ pub fn assign_as_leader(
 }
 
 #[derive(Serialize)]
-struct AssignmentView<'a> {
-    topic: &'a str,
-    partitions: &'a [u32],
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+struct TopicAssignment {
+    topic: String,
+    partitions: Vec<u32>,
 }
 
-fn assignment_views(assignment: &Assignment) -> Vec<AssignmentView<'_>> {
+fn topic_assignments(assignment: Assignment) -> Vec<TopicAssignment> {
     assignment
-        .iter()
-        .map(|(topic, partitions)| AssignmentView { topic, partitions })
+        .into_iter()
+        .map(|(topic, partitions)| TopicAssignment { topic, partitions })
         .collect()
+}
+
+#[derive(Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+pub(super) struct JoinResponse<'a> {
+    member_id: &'a str,
+    generation: u32,
+    lease_ms: u32,
+    assignment: Vec<TopicAssignment>,
 }
 
 /// Returns 200 with the member's id, generation, lease and assignment.
 pub fn join_response(joined: &Joined, assignment: &Assignment, lease_ms: u32) -> HttpResponse {
-    #[derive(Serialize)]
-    struct JoinedView<'a> {
-        member_id: &'a str,
-        generation: u32,
-        lease_ms: u32,
-        assignment: Vec<AssignmentView<'a>>,
-    }
     HttpResponse::json(
         200,
-        &JoinedView {
+        &JoinResponse {
             member_id: &joined.member_id,
             generation: joined.generation.get(),
             lease_ms,
-            assignment: assignment_views(assignment),
+            assignment: topic_assignments(assignment.clone()),
         },
     )
 }
 
-/// The body of `members:heartbeat`. The response is [`HttpResponse::no_content`].
+/// The body of `members:heartbeat`. The response has no content.
 #[derive(Debug, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema), schema(as = HeartbeatRequest))]
 #[serde(deny_unknown_fields)]
 pub struct HeartbeatBody {
+    #[cfg_attr(test, schema(min_length = 1))]
     member_id: String,
     generation: u32,
     instance_id: Option<String>,
@@ -207,8 +219,9 @@ impl HeartbeatBody {
     }
 }
 
-/// The body of `members:leave`. The response is [`HttpResponse::no_content`].
+/// The body of `members:leave`. The response has no content.
 #[derive(Debug, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema), schema(as = LeaveRequest))]
 #[serde(deny_unknown_fields)]
 pub struct LeaveBody {
     member_id: Option<String>,
@@ -296,22 +309,28 @@ impl PartitionLag {
 }
 
 #[derive(Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema), schema(as = PartitionLag))]
 struct LagView<'a> {
     topic: &'a str,
     partition: u32,
+    #[cfg_attr(test, schema(required))]
     committed_offset: Option<u64>,
     #[serde(flatten, skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(test, schema(inline))]
     lag: Option<LagMetrics>,
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(test, schema(nullable = false))]
     error: Option<ItemProblem>,
 }
 
 #[derive(Clone, Copy, Default, Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 struct LagMetrics {
     log_start_offset: u64,
     high_watermark: u64,
     lag_records: u64,
     lag_bytes: u64,
+    #[cfg_attr(test, schema(required))]
     lag_ms: Option<u64>,
     expired_records: u64,
 }
@@ -334,13 +353,33 @@ impl LagMetrics {
 }
 
 #[derive(Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema), schema(as = Member))]
 struct MemberView<'a> {
     member_id: &'a str,
+    #[cfg_attr(test, schema(required))]
     instance_id: Option<&'a str>,
     client_id: &'a str,
     client_host: &'a str,
     /// Null if the member does not use the consumer protocol.
-    assignment: Option<serde_json::Value>,
+    #[cfg_attr(test, schema(required))]
+    assignment: Option<Vec<TopicAssignment>>,
+}
+
+#[derive(Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema), schema(as = Group))]
+pub(super) struct GroupView<'a> {
+    group: &'a str,
+    #[cfg_attr(test, schema(value_type = schema::GroupState))]
+    state: &'static str,
+    generation: u32,
+    protocol_type: &'a str,
+    protocol: &'a str,
+    members: Vec<MemberView<'a>>,
+    lag_records: u64,
+    lag_bytes: u64,
+    #[cfg_attr(test, schema(required))]
+    lag_ms: Option<u64>,
+    partitions: Vec<LagView<'a>>,
 }
 
 /// Returns 200 with the group's state, members and per-partition lag.
@@ -350,19 +389,6 @@ pub fn describe_group_response(
     lags: &[PartitionLag],
     now_ms: u64,
 ) -> HttpResponse {
-    #[derive(Serialize)]
-    struct GroupView<'a> {
-        group: &'a str,
-        state: &'static str,
-        generation: u32,
-        protocol_type: &'a str,
-        protocol: &'a str,
-        members: Vec<MemberView<'a>>,
-        lag_records: u64,
-        lag_bytes: u64,
-        lag_ms: Option<u64>,
-        partitions: Vec<LagView<'a>>,
-    }
     let members = description.members.iter().map(|member| MemberView {
         member_id: &member.member_id,
         instance_id: member.instance_id.as_deref(),
@@ -370,7 +396,7 @@ pub fn describe_group_response(
         client_host: &member.client_host,
         assignment: decode_assignment(&member.assignment)
             .ok()
-            .and_then(|assignment| serde_json::to_value(assignment_views(&assignment)).ok()),
+            .map(topic_assignments),
     });
     let partitions: Vec<LagView<'_>> = lags
         .iter()
@@ -409,26 +435,32 @@ pub fn describe_group_response(
     HttpResponse::json(200, &view)
 }
 
+#[derive(Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+pub(super) struct GroupList<'a> {
+    groups: Vec<ListedGroupView<'a>>,
+    #[cfg_attr(test, schema(required))]
+    next_page_token: Option<&'a str>,
+}
+
+#[derive(Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema), schema(as = GroupSummary))]
+struct ListedGroupView<'a> {
+    group: &'a str,
+    #[cfg_attr(test, schema(value_type = schema::GroupState))]
+    state: &'static str,
+    protocol_type: &'a str,
+}
+
 /// Returns 200 with one page of groups in name order, and `next_page_token` if more follow.
 pub fn list_groups_response(groups: &[GroupListing], has_more: bool) -> HttpResponse {
-    #[derive(Serialize)]
-    struct Listing<'a> {
-        groups: Vec<ListedGroupView<'a>>,
-        next_page_token: Option<&'a str>,
-    }
-    #[derive(Serialize)]
-    struct ListedGroupView<'a> {
-        group: &'a str,
-        state: &'static str,
-        protocol_type: &'a str,
-    }
     let last = groups.last().filter(|_| has_more);
     let listed = groups.iter().map(|listing| ListedGroupView {
         group: &listing.group,
         state: listing.state.name(),
         protocol_type: &listing.protocol_type,
     });
-    let listing = Listing {
+    let listing = GroupList {
         groups: listed.collect(),
         next_page_token: last.map(|listing| listing.group.as_str()),
     };

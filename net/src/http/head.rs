@@ -7,15 +7,7 @@ use corelog_engine::rejection::Rejection;
 use super::problem::Problem;
 use super::route::Route;
 
-/// Media types of a JSON body.
-pub(super) const JSON_MEDIA_TYPES: &[&str] = &["application/json"];
-
-/// Media types of a PATCH body, in which null restores the default value (RFC 7396).
-pub(super) const PATCH_MEDIA_TYPES: &[&str] = &["application/json", "application/merge-patch+json"];
-
-/// Media types of a publish body: JSON messages, or the raw payload of one message.
-pub(super) const PUBLISH_MEDIA_TYPES: &[&str] = &["application/json", OCTET_STREAM, TEXT_PLAIN];
-
+pub(super) const JSON: &str = "application/json";
 pub(super) const OCTET_STREAM: &str = "application/octet-stream";
 pub(super) const TEXT_PLAIN: &str = "text/plain";
 
@@ -196,7 +188,7 @@ fn matches_media_type(content_type: &[u8], media_types: &[&str]) -> bool {
 mod tests {
     #![allow(clippy::unwrap_used, clippy::panic)]
 
-    use super::super::route::route;
+    use super::super::router::route;
     use super::*;
 
     fn status(head: RequestHead<'_>) -> Option<u16> {

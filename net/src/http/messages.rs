@@ -18,10 +18,12 @@ use corelog_batch::{
 use corelog_engine::ids::{Offset, PartitionIndex};
 use corelog_engine::limits::BATCH_DECOMPRESSED_BYTES_MAX;
 use corelog_engine::rejection::Rejection;
-use serde::ser::{Serialize, SerializeMap, SerializeSeq, Serializer};
+use serde::{Serialize, Serializer};
 
 use super::MESSAGE_ID_HEADER;
 use super::body::BASE64;
+#[cfg(test)]
+use super::openapi::schema;
 
 /// The HTTP representation of a record. Its byte fields are slices of the decompressed batch.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -307,58 +309,95 @@ fn record_to_message(
     }
 }
 
+/// A record. Bytes that are not valid UTF-8 are returned in the corresponding `_base64` field.
+#[derive(Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema), schema(as = Message))]
+pub(super) struct MessageView<'a> {
+    #[cfg_attr(test, schema(value_type = schema::TopicName))]
+    topic: &'a str,
+    partition: u32,
+    offset: u64,
+    #[cfg_attr(test, schema(required))]
+    timestamp_ms: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(test, schema(value_type = Option<String>))]
+    message_key: PlainField<'a>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(test, schema(value_type = schema::Base64))]
+    message_key_base64: Option<String>,
+    #[cfg_attr(test, schema(required))]
+    message_id: Option<&'a str>,
+    #[serde(serialize_with = "serialize_headers")]
+    #[cfg_attr(test, schema(value_type = Vec<HeaderView>))]
+    headers: &'a [(Bytes, Option<Bytes>)],
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(test, schema(value_type = Option<String>))]
+    payload: PlainField<'a>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(test, schema(value_type = schema::Base64))]
+    payload_base64: Option<String>,
+}
+
+#[derive(Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema), schema(as = Header))]
+struct HeaderView<'a> {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(test, schema(value_type = String))]
+    name: PlainField<'a>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(test, schema(value_type = schema::Base64))]
+    name_base64: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(test, schema(value_type = Option<String>))]
+    value: PlainField<'a>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(test, schema(value_type = schema::Base64))]
+    value_base64: Option<String>,
+}
+
+/// A field that is omitted, null or a string.
+type PlainField<'a> = Option<Option<&'a str>>;
+
+/// Returns the plain field for valid UTF-8 or null, and the base64 field for any other bytes.
+fn encode_bytes(bytes: Option<&Bytes>) -> (PlainField<'_>, Option<String>) {
+    match bytes.map(|bytes| str::from_utf8(bytes)).transpose() {
+        Ok(text) => (Some(text), None),
+        Err(_) => (None, bytes.map(|bytes| BASE64.encode(bytes))),
+    }
+}
+
 impl Serialize for Message {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let mut map = serializer.serialize_map(None)?;
-        map.serialize_entry("topic", &self.topic)?;
-        map.serialize_entry("partition", &self.partition.get())?;
-        map.serialize_entry("offset", &self.offset.get())?;
-        map.serialize_entry("timestamp_ms", &self.timestamp_ms)?;
-        let key = self.key.as_deref();
-        serialize_bytes(&mut map, "message_key", "message_key_base64", key)?;
-        map.serialize_entry("message_id", &self.message_id)?;
-        map.serialize_entry("headers", &HeaderViews(&self.headers))?;
-        let payload = self.payload.as_deref();
-        serialize_bytes(&mut map, "payload", "payload_base64", payload)?;
-        map.end()
+        let (message_key, message_key_base64) = encode_bytes(self.key.as_ref());
+        let (payload, payload_base64) = encode_bytes(self.payload.as_ref());
+        let view = MessageView {
+            topic: &self.topic,
+            partition: self.partition.get(),
+            offset: self.offset.get(),
+            timestamp_ms: self.timestamp_ms,
+            message_key,
+            message_key_base64,
+            message_id: self.message_id.as_deref(),
+            headers: &self.headers,
+            payload,
+            payload_base64,
+        };
+        view.serialize(serializer)
     }
 }
 
-/// Writes valid UTF-8 or null to the field `plain`, and any other bytes, encoded, to the field
-/// `base64`.
-fn serialize_bytes<M: SerializeMap>(
-    map: &mut M,
-    plain: &'static str,
-    base64: &'static str,
-    bytes: Option<&[u8]>,
-) -> Result<(), M::Error> {
-    match bytes.map(|bytes| str::from_utf8(bytes).map_err(|_| bytes)) {
-        None => map.serialize_entry(plain, &()),
-        Some(Ok(text)) => map.serialize_entry(plain, text),
-        Some(Err(bytes)) => map.serialize_entry(base64, &BASE64.encode(bytes)),
-    }
-}
-
-struct HeaderViews<'a>(&'a [(Bytes, Option<Bytes>)]);
-
-struct HeaderView<'a>(&'a Bytes, Option<&'a Bytes>);
-
-impl Serialize for HeaderViews<'_> {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let mut list = serializer.serialize_seq(Some(self.0.len()))?;
-        for (name, value) in self.0 {
-            list.serialize_element(&HeaderView(name, value.as_ref()))?;
+fn serialize_headers<S: Serializer>(
+    headers: &[(Bytes, Option<Bytes>)],
+    serializer: S,
+) -> Result<S::Ok, S::Error> {
+    serializer.collect_seq(headers.iter().map(|(name, value)| {
+        let (name, name_base64) = encode_bytes(Some(name));
+        let (value, value_base64) = encode_bytes(value.as_ref());
+        HeaderView {
+            name,
+            name_base64,
+            value,
+            value_base64,
         }
-        list.end()
-    }
-}
-
-impl Serialize for HeaderView<'_> {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let mut map = serializer.serialize_map(None)?;
-        serialize_bytes(&mut map, "name", "name_base64", Some(self.0))?;
-        let value = self.1.map(|value| value.as_ref());
-        serialize_bytes(&mut map, "value", "value_base64", value)?;
-        map.end()
-    }
+    }))
 }

@@ -46,6 +46,7 @@ mod publish_response;
 mod publish_plan;
 pub mod reset;
 mod route;
+mod router;
 pub mod topics;
 
 #[cfg(test)]
@@ -65,7 +66,8 @@ pub use publish_plan::{
 pub use publish_response::publish_response;
 pub use query::{MessageParameters, Page};
 pub use response::{HttpResponse, health_response, metrics_response, options_response};
-pub use route::{PATHS, Route, route};
+pub use route::{ROUTES, Route, RouteSpec};
+pub use router::route;
 
 /// Prefix of the record header names that are reserved for the broker.
 pub const RESERVED_HEADER_PREFIX: &str = "corelog.";

@@ -11,28 +11,41 @@ use serde::{Deserialize, Serialize};
 use super::body::bounded;
 use super::fetch::{member_fence, resolve_topic, validate_offset};
 use super::limits::PARTITIONS_MAX;
+#[cfg(test)]
+use super::openapi::schema;
 use super::problem::{ItemProblem, Problem, all_rejected};
 use super::response::HttpResponse;
 
 /// The body of a commit.
 #[derive(Debug, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema), schema(as = CommitRequest))]
 #[serde(deny_unknown_fields)]
 pub struct CommitBody {
+    #[cfg_attr(test, schema(value_type = Option<schema::TopicName>))]
     topic: Option<String>,
     #[serde(deserialize_with = "bounded::<_, _, PARTITIONS_MAX>")]
+    #[cfg_attr(test, schema(schema_with = schema::list::<OffsetEntry, 1, PARTITIONS_MAX>))]
     offsets: Vec<OffsetEntry>,
+    #[cfg_attr(test, schema(min_length = 1))]
     member_id: Option<String>,
     generation: Option<u32>,
     instance_id: Option<String>,
 }
 
 #[derive(Debug, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 struct OffsetEntry {
+    #[cfg_attr(test, schema(value_type = Option<schema::TopicName>))]
     topic: Option<String>,
     partition: u32,
     offset: u64,
+    #[cfg_attr(test, schema(schema_with = schema::string_or_null::<OFFSET_METADATA_BYTES_MAX>))]
     metadata: Option<String>,
+    /// Ignored. Accepted so that the `next_offsets` of a fetch can be passed back unchanged.
+    #[serde(rename = "high_watermark")]
+    #[cfg_attr(test, schema(value_type = Option<schema::Uint64>))]
+    _high_watermark: Option<u64>,
 }
 
 /// A validated commit request.
@@ -80,7 +93,10 @@ impl CommitBody {
                 return Err(Rejection::OffsetMetadataTooLarge.into());
             }
             if !seen.insert((topic.clone(), entry.partition)) {
-                return Err(Problem::invalid("duplicate partition in offsets"));
+                return Err(Problem::invalid(format!(
+                    "duplicate partition {} of topic {topic} in offsets",
+                    entry.partition
+                )));
             }
             offsets.push(TopicPartitionOffset {
                 topic,
@@ -111,6 +127,33 @@ pub fn check_within_log(offset: Offset, log_end_offset: Offset) -> Result<(), Re
     }
 }
 
+#[derive(Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+pub(super) struct CommitResponse<'a> {
+    offsets: Vec<CommitResult<'a>>,
+    failed: usize,
+}
+
+#[derive(Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+pub(super) struct CommitResult<'a> {
+    topic: &'a str,
+    partition: u32,
+    offset: u64,
+    status: CommitStatus,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(test, schema(nullable = false))]
+    error: Option<ItemProblem>,
+}
+
+#[derive(PartialEq, Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[serde(rename_all = "snake_case")]
+enum CommitStatus {
+    Stored,
+    Rejected,
+}
+
 /// Returns 200 with a `stored` or `rejected` entry per offset and the `failed` count. If all
 /// offsets failed, returns a problem for the first error, with the entries in `offsets`.
 ///
@@ -126,32 +169,18 @@ pub fn commit_response(
         outcomes.len(),
         "expected one outcome per offset"
     );
-    #[derive(Serialize)]
-    struct Committed<'a> {
-        offsets: Vec<OffsetView<'a>>,
-        failed: usize,
-    }
-    #[derive(Serialize)]
-    struct OffsetView<'a> {
-        topic: &'a str,
-        partition: u32,
-        offset: u64,
-        status: &'static str,
-        #[serde(skip_serializing_if = "Option::is_none")]
-        error: Option<ItemProblem>,
-    }
-    let offsets: Vec<OffsetView<'_>> = request
+    let offsets: Vec<CommitResult<'_>> = request
         .offsets
         .iter()
         .zip(outcomes)
-        .map(|(entry, outcome)| OffsetView {
+        .map(|(entry, outcome)| CommitResult {
             topic: &entry.topic,
             partition: entry.partition.get(),
             offset: entry.offset.get(),
             status: if outcome.is_ok() {
-                "stored"
+                CommitStatus::Stored
             } else {
-                "rejected"
+                CommitStatus::Rejected
             },
             error: outcome
                 .err()
@@ -162,7 +191,7 @@ pub fn commit_response(
         return rejected.into_problem("offsets", &offsets).into_response();
     }
     let failed = outcomes.iter().filter(|outcome| outcome.is_err()).count();
-    HttpResponse::json(200, &Committed { offsets, failed })
+    HttpResponse::json(200, &CommitResponse { offsets, failed })
 }
 
 #[cfg(test)]

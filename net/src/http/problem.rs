@@ -1,11 +1,14 @@
 //! The error response format: problem details (RFC 9457) with extension members.
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
 use corelog_engine::rejection::{Rejection, Retry};
-use serde::Serialize;
-use serde::ser::{SerializeMap, Serializer};
+use serde::{Serialize, Serializer};
 
 use super::limits::DETAIL_BYTES_MAX;
+#[cfg(test)]
+use super::openapi::schema;
 use super::response::HttpResponse;
 
 /// The media type of every error response.
@@ -34,22 +37,34 @@ const RETRY_AFTER_S: u32 = 1;
 ///
 /// Serialized as `type` (the rejection's label, a relative URI reference), `title`, `status`,
 /// `detail`, `kafka_code`, `retry` and any error-specific extension members.
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug, PartialEq, Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct Problem {
+    #[serde(rename = "type")]
+    #[cfg_attr(test, schema(value_type = schema::ProblemType))]
     kind: &'static str,
     title: &'static str,
+    #[cfg_attr(test, schema(minimum = 400, maximum = 599))]
     status: u16,
+    #[serde(skip_serializing_if = "String::is_empty")]
     detail: String,
     kafka_code: i16,
+    #[serde(serialize_with = "serialize_retry")]
+    #[cfg_attr(test, schema(value_type = schema::Retry))]
     retry: Retry,
+    #[serde(skip)]
     allow: Option<&'static str>,
-    extensions: Vec<(&'static str, serde_json::Value)>,
+    #[serde(flatten)]
+    #[cfg_attr(test, schema(schema_with = schema::problem_extensions))]
+    extensions: BTreeMap<&'static str, serde_json::Value>,
 }
 
 /// The readable offset range of a partition, reported with out-of-range errors.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct RetainedRange {
     /// The topic.
+    #[cfg_attr(test, schema(value_type = schema::TopicName))]
     pub topic: String,
     /// The partition.
     pub partition: u32,
@@ -70,7 +85,7 @@ impl Problem {
             kafka_code: rejection.kafka_code(),
             retry: rejection.retry(),
             allow: None,
-            extensions: Vec::new(),
+            extensions: BTreeMap::new(),
         }
     }
 
@@ -125,7 +140,7 @@ impl Problem {
         let Ok(value) = serde_json::to_value(value) else {
             unreachable!("extension member must be serializable as JSON")
         };
-        self.extensions.push((name, value));
+        self.extensions.insert(name, value);
         self
     }
 
@@ -168,50 +183,36 @@ impl Problem {
     }
 }
 
-impl Serialize for Problem {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let mut map = serializer.serialize_map(None)?;
-        map.serialize_entry("type", self.kind)?;
-        map.serialize_entry("title", self.title)?;
-        map.serialize_entry("status", &self.status)?;
-        if !self.detail.is_empty() {
-            map.serialize_entry("detail", &self.detail)?;
-        }
-        map.serialize_entry("kafka_code", &self.kafka_code)?;
-        map.serialize_entry("retry", retry_name(self.retry))?;
-        for (name, value) in &self.extensions {
-            map.serialize_entry(name, value)?;
-        }
-        map.end()
-    }
-}
-
 impl From<Rejection> for Problem {
     fn from(rejection: Rejection) -> Self {
         Self::rejected(rejection)
     }
 }
 
-/// Returns the JSON value for a retry class.
-const fn retry_name(retry: Retry) -> &'static str {
-    match retry {
+fn serialize_retry<S: Serializer>(retry: &Retry, serializer: S) -> Result<S::Ok, S::Error> {
+    serializer.serialize_str(match retry {
         Retry::Never => "never",
         Retry::AfterRefresh => "after_refresh",
         Retry::Later => "later",
-    }
+    })
 }
 
-/// The error for one item (message or partition) of a request. Like [`Problem`], but without a
+/// The error for one item (message or partition) of a request. Like `Problem`, but without a
 /// status.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(super) struct ItemProblem {
     #[serde(rename = "type")]
+    #[cfg_attr(test, schema(value_type = schema::ItemProblemType))]
     kind: &'static str,
     title: &'static str,
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(test, schema(nullable = false))]
     detail: Option<String>,
     kafka_code: i16,
-    retry: &'static str,
+    #[serde(serialize_with = "serialize_retry")]
+    #[cfg_attr(test, schema(value_type = schema::Retry))]
+    retry: Retry,
 }
 
 impl ItemProblem {
@@ -221,7 +222,7 @@ impl ItemProblem {
             title: rejection.text(),
             detail: detail.or_else(|| rejection.detail()),
             kafka_code: rejection.kafka_code(),
-            retry: retry_name(rejection.retry()),
+            retry: rejection.retry(),
         }
     }
 }

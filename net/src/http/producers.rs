@@ -10,9 +10,11 @@ use super::response::HttpResponse;
 /// The request body: an empty object for a new producer, or the current id and epoch to bump the
 /// epoch (KIP-360).
 #[derive(Debug, Default, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema), schema(as = ProducerRequest))]
 #[serde(deny_unknown_fields)]
 pub struct ProducerBody {
     producer_id: Option<u64>,
+    #[cfg_attr(test, schema(maximum = 32767))]
     producer_epoch: Option<u16>,
 }
 
@@ -49,16 +51,19 @@ pub(super) fn producer(id: Option<u64>, epoch: Option<u16>) -> Result<Option<Pro
     }
 }
 
+#[derive(Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+pub(super) struct ProducerResponse {
+    producer_id: u64,
+    #[cfg_attr(test, schema(maximum = 32767))]
+    producer_epoch: u16,
+}
+
 /// Returns 200 with `producer_id` and `producer_epoch`.
 pub fn producer_response(producer: Producer) -> HttpResponse {
-    #[derive(Serialize)]
-    struct Body {
-        producer_id: u64,
-        producer_epoch: u16,
-    }
     HttpResponse::json(
         200,
-        &Body {
+        &ProducerResponse {
             producer_id: producer.id.get(),
             producer_epoch: producer.epoch.get(),
         },

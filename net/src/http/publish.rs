@@ -34,16 +34,23 @@ use serde::de::{Deserializer, Error, MapAccess, SeqAccess, Visitor};
 
 use super::body::{Field, Text, bounded};
 use super::limits::{MESSAGE_HEADERS_MAX, PUBLISH_MESSAGES_MAX};
+#[cfg(test)]
+use super::openapi::schema;
 use super::problem::Problem;
 use super::query::MessageParameters;
 
-/// A parsed publish request. Strings are borrowed from the request body.
+/// A publish request.
+///
+/// Strings are borrowed from the request body.
 #[derive(Debug, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema), schema(as = PublishRequest))]
 #[serde(deny_unknown_fields)]
 pub struct PublishBody<'a> {
     #[serde(borrow, deserialize_with = "bounded::<_, _, PUBLISH_MESSAGES_MAX>")]
+    #[cfg_attr(test, schema(schema_with = schema::list::<PublishMessage, 1, PUBLISH_MESSAGES_MAX>))]
     pub(super) messages: Vec<PublishMessage<'a>>,
     producer_id: Option<u64>,
+    #[cfg_attr(test, schema(maximum = 32767))]
     producer_epoch: Option<u16>,
 }
 
@@ -90,24 +97,32 @@ impl<'a> PublishBody<'a> {
 
 /// One message of a publish.
 #[derive(Debug, Default, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub(super) struct PublishMessage<'a> {
     #[serde(borrow, default)]
+    #[cfg_attr(test, schema(value_type = Option<String>))]
     pub(super) message_key: Field<'a>,
     #[serde(borrow, default)]
+    #[cfg_attr(test, schema(value_type = Option<schema::Base64>))]
     pub(super) message_key_base64: Field<'a>,
     #[serde(borrow, default)]
+    #[cfg_attr(test, schema(value_type = Option<schema::MessageId>))]
     pub(super) message_id: Field<'a>,
     #[serde(borrow, default)]
+    #[cfg_attr(test, schema(value_type = Option<schema::PublishHeaders>))]
     pub(super) headers: Headers<'a>,
     #[serde(borrow, default)]
+    #[cfg_attr(test, schema(value_type = Option<String>))]
     pub(super) payload: Field<'a>,
     #[serde(borrow, default)]
+    #[cfg_attr(test, schema(value_type = Option<schema::Base64>))]
     pub(super) payload_base64: Field<'a>,
     /// The raw payload of a non-JSON request.
     #[serde(skip)]
     pub(super) payload_bytes: Option<&'a [u8]>,
     pub(super) partition: Option<u32>,
+    #[cfg_attr(test, schema(maximum = 2147483647))]
     pub(super) sequence: Option<u32>,
     pub(super) created_at_ms: Option<u64>,
 }
@@ -119,13 +134,17 @@ pub(super) struct Headers<'a>(pub(super) Vec<MessageHeader<'a>>);
 
 /// One record header in the list form.
 #[derive(Debug, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema), schema(as = PublishHeader))]
 #[serde(deny_unknown_fields)]
 pub(super) struct MessageHeader<'a> {
     #[serde(borrow)]
+    #[cfg_attr(test, schema(value_type = schema::HeaderName))]
     pub(super) name: Text<'a>,
     #[serde(borrow, default)]
+    #[cfg_attr(test, schema(value_type = Option<String>))]
     pub(super) value: Field<'a>,
     #[serde(borrow, default)]
+    #[cfg_attr(test, schema(value_type = Option<schema::Base64>))]
     pub(super) value_base64: Field<'a>,
 }
 

@@ -4,27 +4,45 @@ use corelog_engine::rejection::Rejection;
 use corelog_engine::request::{Durability, Published};
 use serde::Serialize;
 
+#[cfg(test)]
+use super::openapi::schema;
 use super::problem::{ItemProblem, all_rejected};
 use super::publish_plan::PublishPlan;
 use super::response::HttpResponse;
 
 #[derive(Serialize)]
-struct PublishedView<'a> {
-    messages: Vec<MessageView<'a>>,
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+pub(super) struct PublishResponse<'a> {
+    messages: Vec<PublishResult<'a>>,
     failed: usize,
+    #[cfg_attr(test, schema(value_type = schema::Durability))]
     durability: &'static str,
 }
 
 #[derive(Serialize)]
-struct MessageView<'a> {
-    status: &'static str,
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+pub(super) struct PublishResult<'a> {
+    status: PublishStatus,
     partition: u32,
+    #[cfg_attr(test, schema(required))]
     offset: Option<u64>,
+    #[cfg_attr(test, schema(required))]
     message_id: Option<&'a str>,
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(test, schema(nullable = false))]
     error: Option<ItemProblem>,
     #[serde(skip)]
     rejection: Option<Rejection>,
+}
+
+#[derive(PartialEq, Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[serde(rename_all = "snake_case")]
+enum PublishStatus {
+    Stored,
+    Duplicate,
+    Rejected,
+    Unknown,
 }
 
 /// Builds the response from the engine's result for each batch, given in plan order.
@@ -41,13 +59,13 @@ pub fn publish_response(
         outcomes.len(),
         "expected one outcome per planned batch"
     );
-    let mut views: Vec<MessageView<'_>> = plan
+    let mut views: Vec<PublishResult<'_>> = plan
         .messages
         .iter()
         .map(|message| {
             let rejection = message.rejection.as_ref();
-            MessageView {
-                status: "rejected",
+            PublishResult {
+                status: PublishStatus::Rejected,
                 partition: message.partition.get(),
                 offset: None,
                 message_id: Some(&message.message_id),
@@ -65,7 +83,7 @@ pub fn publish_response(
                 unreachable!("planned batch contains an out-of-range message index")
             };
             apply_outcome(view, outcome, offset_delta);
-            if view.status == "duplicate" && !message.has_explicit_id {
+            if view.status == PublishStatus::Duplicate && !message.has_explicit_id {
                 view.message_id = None;
             }
         }
@@ -83,7 +101,7 @@ pub fn publish_response(
             Durability::OneDisk => 1,
             Durability::TwoZones => 2,
         });
-    let body = PublishedView {
+    let body = PublishResponse {
         messages: views,
         failed,
         durability: durability.unwrap_or(Durability::OneDisk).name(),
@@ -92,26 +110,26 @@ pub fn publish_response(
 }
 
 fn apply_outcome(
-    view: &mut MessageView<'_>,
+    view: &mut PublishResult<'_>,
     outcome: &Result<Published, Rejection>,
     offset_delta: u64,
 ) {
     match outcome {
         Ok(published) => {
             view.status = if published.is_duplicate {
-                "duplicate"
+                PublishStatus::Duplicate
             } else {
-                "stored"
+                PublishStatus::Stored
             };
             view.offset = Some(published.first_offset.plus(offset_delta).get());
         }
         // The batch is already stored, but its offset is no longer tracked.
-        Err(Rejection::DuplicateSequence) => view.status = "duplicate",
+        Err(Rejection::DuplicateSequence) => view.status = PublishStatus::Duplicate,
         Err(rejection) => {
             view.status = if outcome_is_unknown(*rejection) {
-                "unknown"
+                PublishStatus::Unknown
             } else {
-                "rejected"
+                PublishStatus::Rejected
             };
             view.error = Some(ItemProblem::new(*rejection, None));
             view.rejection = Some(*rejection);

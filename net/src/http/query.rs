@@ -1,66 +1,70 @@
 //! Query string parsing.
 
 use std::borrow::Cow;
+use std::fmt::Display;
+use std::str::FromStr;
 
 use percent_encoding::percent_decode;
+use serde::Deserialize;
+use serde::de::value::MapDeserializer;
+use serde::de::{DeserializeOwned, Deserializer, Error};
 
 use super::limits::{MESSAGE_HEADERS_MAX, PAGE_SIZE_DEFAULT, PAGE_SIZE_MAX};
+#[cfg(test)]
+use super::openapi::schema::{MessageId, PageSize, QueryHeaders};
 use super::problem::Problem;
+use super::router::{FromTarget, Target};
 
 /// Pagination parameters: `?page_size=N&page_token=NAME`. Entries are sorted by name, and the token
 /// is the last name on the previous page.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
+#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
+#[serde(default, deny_unknown_fields)]
 pub struct Page {
-    /// The page starts after this name.
+    /// The page starts after this name: the `next_page_token` of the previous page.
+    #[serde(rename = "page_token")]
     pub after: Option<String>,
-    /// Maximum number of entries, from 1 to [`PAGE_SIZE_MAX`].
+    /// Maximum number of entries per page.
+    #[serde(rename = "page_size", deserialize_with = "page_size")]
+    #[cfg_attr(test, param(inline, value_type = PageSize))]
     pub size: usize,
 }
 
-/// Message fields supplied in the query string when the body is a raw payload.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct MessageParameters {
-    pub(super) message_key: Option<String>,
-    pub(super) message_id: Option<String>,
-    pub(super) partition: Option<u32>,
-    pub(super) created_at_ms: Option<u64>,
-    /// Names and values, each from `header=NAME:VALUE`.
-    pub(super) headers: Vec<(String, String)>,
+impl Default for Page {
+    fn default() -> Self {
+        Self {
+            after: None,
+            size: PAGE_SIZE_DEFAULT,
+        }
+    }
 }
 
-impl Page {
-    pub(super) fn parse(query: &str) -> Result<Self, Problem> {
-        let (mut after, mut size) = (None, None);
-        for parameter in parameters(query) {
-            let (name, value) = parameter?;
-            let is_allowed = match name {
-                "page_token" => after.replace(value).is_none(),
-                "page_size" => {
-                    let requested = value.parse().ok();
-                    let requested = requested
-                        .filter(|size| (1..=PAGE_SIZE_MAX).contains(size))
-                        .ok_or_else(|| {
-                            Problem::invalid(format!(
-                                "page_size must be between 1 and {PAGE_SIZE_MAX}"
-                            ))
-                        })?;
-                    size.replace(requested).is_none()
-                }
-                _ => {
-                    return Err(Problem::invalid(
-                        "unknown query parameter; expected page_size or page_token",
-                    ));
-                }
-            };
-            if !is_allowed {
-                return Err(repeated_parameter(name));
-            }
-        }
-        Ok(Self {
-            after,
-            size: size.unwrap_or(PAGE_SIZE_DEFAULT),
-        })
+impl FromTarget for Page {
+    fn from_target(target: &mut Target<'_>, _: &str) -> Result<Self, Problem> {
+        parse(target.take_query())
     }
+}
+
+/// Message fields supplied in the query string when the body is a raw payload.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
+#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
+#[serde(default, deny_unknown_fields)]
+pub struct MessageParameters {
+    /// The key of a raw payload.
+    pub(super) message_key: Option<String>,
+    /// The message id of a raw payload.
+    #[cfg_attr(test, param(inline, value_type = MessageId))]
+    pub(super) message_id: Option<String>,
+    /// The destination partition of a raw payload.
+    #[serde(deserialize_with = "partition")]
+    pub(super) partition: Option<u32>,
+    /// The timestamp of a raw payload, in milliseconds since the Unix epoch.
+    #[serde(deserialize_with = "created_at_ms")]
+    pub(super) created_at_ms: Option<u64>,
+    /// The record headers of a raw payload, each as `header=NAME:VALUE`.
+    #[serde(rename = "header")]
+    #[cfg_attr(test, param(inline, value_type = QueryHeaders))]
+    pub(super) headers: Vec<(String, String)>,
 }
 
 impl MessageParameters {
@@ -68,61 +72,66 @@ impl MessageParameters {
     pub fn is_empty(&self) -> bool {
         *self == Self::default()
     }
+}
 
-    pub(super) fn parse(query: &str) -> Result<Self, Problem> {
-        let mut parsed = Self::default();
-        let invalid_number =
-            |name: &str| Problem::invalid(format!("{name} is not an integer or is out of range"));
-        for parameter in parameters(query) {
-            let (name, value) = parameter?;
-            let is_allowed = match name {
-                "message_key" => parsed.message_key.replace(value).is_none(),
-                "message_id" => parsed.message_id.replace(value).is_none(),
-                "partition" => {
-                    let partition = value.parse().map_err(|_| invalid_number(name))?;
-                    parsed.partition.replace(partition).is_none()
-                }
-                "created_at_ms" => {
-                    let time = value.parse().map_err(|_| invalid_number(name))?;
-                    parsed.created_at_ms.replace(time).is_none()
-                }
-                "header" => {
-                    let Some((name, value)) = value.split_once(':') else {
-                        return Err(Problem::invalid("header must have the form NAME:VALUE"));
-                    };
-                    parsed.headers.push((name.to_owned(), value.to_owned()));
-                    parsed.headers.len() <= MESSAGE_HEADERS_MAX
-                }
-                _ => {
-                    return Err(Problem::invalid(
-                        "unknown query parameter; expected message_key, message_id, partition, created_at_ms or header",
-                    ));
-                }
-            };
-            if !is_allowed {
-                return Err(repeated_parameter(name));
+impl FromTarget for MessageParameters {
+    fn from_target(target: &mut Target<'_>, _: &str) -> Result<Self, Problem> {
+        // A derived deserializer rejects repeated fields, so the headers are extracted first.
+        let mut pairs: Vec<(String, String)> = parse(target.take_query())?;
+        let mut headers = Vec::new();
+        for (_, header) in pairs.extract_if(.., |(name, _)| name == "header") {
+            let (name, value) = header.split_once(':').ok_or_else(|| {
+                invalid(format!("header {header:?} must have the form NAME:VALUE"))
+            })?;
+            if headers.len() == MESSAGE_HEADERS_MAX {
+                return Err(invalid(format!("more than {MESSAGE_HEADERS_MAX} headers")));
             }
+            headers.push((name.to_owned(), value.to_owned()));
         }
-        Ok(parsed)
+        let pairs = pairs
+            .into_iter()
+            .map(|(name, value)| (name, serde_json::Value::String(value)));
+        let fields = Self::deserialize(MapDeserializer::new(pairs)).map_err(invalid)?;
+        Ok(Self { headers, ..fields })
     }
 }
 
-fn repeated_parameter(name: &str) -> Problem {
-    Problem::invalid(format!(
-        "query parameter {name} is specified too many times"
-    ))
+fn parse<T: DeserializeOwned>(query: &str) -> Result<T, Problem> {
+    // serde_urlencoded accepts malformed escapes and replaces invalid UTF-8, which would silently
+    // change a message key.
+    percent_decode_strict(query)?;
+    serde_urlencoded::from_str(query).map_err(invalid)
 }
 
-/// Iterates over the parameter names and their decoded values.
-fn parameters(query: &str) -> impl Iterator<Item = Result<(&str, String), Problem>> {
-    let pairs = query.split('&').filter(|pair| !pair.is_empty());
-    pairs.map(|pair| {
-        let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
-        Ok((
-            name,
-            percent_decode_strict(&value.replace('+', " "))?.into_owned(),
-        ))
-    })
+fn invalid(reason: impl Display) -> Problem {
+    Problem::invalid(format!("invalid query: {reason}"))
+}
+
+fn page_size<'de, D: Deserializer<'de>>(value: D) -> Result<usize, D::Error> {
+    integer(value, "page_size", 1, PAGE_SIZE_MAX)
+}
+
+fn partition<'de, D: Deserializer<'de>>(value: D) -> Result<Option<u32>, D::Error> {
+    integer(value, "partition", 0, u32::MAX).map(Some)
+}
+
+fn created_at_ms<'de, D: Deserializer<'de>>(value: D) -> Result<Option<u64>, D::Error> {
+    integer(value, "created_at_ms", 0, u64::MAX).map(Some)
+}
+
+/// Deserializes an integer. Unlike the default error, this one names the parameter and its range.
+fn integer<'de, D, T>(value: D, name: &str, min: T, max: T) -> Result<T, D::Error>
+where
+    D: Deserializer<'de>,
+    T: FromStr + PartialOrd + Display,
+{
+    let text = String::deserialize(value)?;
+    match text.parse() {
+        Ok(number) if min <= number && number <= max => Ok(number),
+        _ => Err(D::Error::custom(format_args!(
+            "{name} must be between {min} and {max}, got {text:?}"
+        ))),
+    }
 }
 
 /// Percent-decodes a string. Unlike `percent_decode`, rejects a `%` that is not followed by two hex

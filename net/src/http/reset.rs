@@ -10,16 +10,21 @@ use serde::{Deserialize, Serialize};
 use super::body::bounded_option;
 use super::fetch::validate_offset;
 use super::limits::PARTITIONS_MAX;
+#[cfg(test)]
+use super::openapi::schema;
 use super::problem::{Problem, RetainedRange};
 use super::response::HttpResponse;
 
 /// The body of a reset.
 #[derive(Debug, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema), schema(as = ResetRequest))]
 #[serde(deny_unknown_fields)]
 pub struct ResetBody {
+    #[cfg_attr(test, schema(value_type = schema::TopicName))]
     topic: String,
     to: ResetTarget,
     #[serde(default, deserialize_with = "bounded_option::<_, _, PARTITIONS_MAX>")]
+    #[cfg_attr(test, schema(schema_with = schema::list_or_null::<schema::PartitionIndex, 1, PARTITIONS_MAX>))]
     partitions: Option<Vec<u32>>,
     #[serde(default)]
     dry_run: bool,
@@ -27,6 +32,7 @@ pub struct ResetBody {
 
 /// The position to reset to: `"earliest"`, `"latest"`, `{"offset": N}` or `{"time_ms": N}`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum ResetTarget {
     /// The log start offset.
@@ -37,6 +43,7 @@ pub enum ResetTarget {
     Offset(u64),
     /// The first record at or after this timestamp, in milliseconds since the Unix epoch, or the
     /// high watermark if there is none.
+    #[cfg_attr(test, schema(value_type = schema::Uint64))]
     TimeMs(u64),
 }
 
@@ -149,26 +156,31 @@ pub fn reset_out_of_range(request: &ResetRequest, retained: &[RetainedRange]) ->
 
 /// The result of a reset or dry run for one partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct ResetOffset {
     /// The partition.
     pub partition: u32,
     /// The previously committed offset.
+    #[cfg_attr(test, schema(required))]
     pub previous_offset: Option<u64>,
     /// The new offset.
     pub offset: u64,
 }
 
+#[derive(Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+pub(super) struct ResetResponse<'a> {
+    #[cfg_attr(test, schema(value_type = schema::TopicName))]
+    topic: &'a str,
+    dry_run: bool,
+    offsets: &'a [ResetOffset],
+}
+
 /// Returns 200 with the old and new offset of each partition.
 pub fn reset_response(request: &ResetRequest, offsets: &[ResetOffset]) -> HttpResponse {
-    #[derive(Serialize)]
-    struct Reset<'a> {
-        topic: &'a str,
-        dry_run: bool,
-        offsets: &'a [ResetOffset],
-    }
     HttpResponse::json(
         200,
-        &Reset {
+        &ResetResponse {
             topic: &request.topic,
             dry_run: request.dry_run,
             offsets,

@@ -61,13 +61,16 @@ pub fn options_response(allow: &'static str) -> HttpResponse {
     }
 }
 
+#[derive(Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+pub(super) struct Health {
+    #[cfg_attr(test, schema(pattern = "^ok$"))]
+    status: &'static str,
+}
+
 /// Builds the response to `GET /health/live` or `GET /health/ready`: 200 with `{"status":"ok"}`, or
 /// 503 with the reason.
 pub fn health_response(state: Result<(), &str>) -> HttpResponse {
-    #[derive(Serialize)]
-    struct Health {
-        status: &'static str,
-    }
     match state {
         Ok(()) => HttpResponse::json(200, &Health { status: "ok" }),
         Err(reason) => Problem::rejected(Rejection::CoordinatorLoading)

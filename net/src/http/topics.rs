@@ -13,30 +13,39 @@ use serde::de::{Deserializer, Error, MapAccess, Visitor};
 use serde::{Deserialize, Serialize};
 
 use super::limits::TOPIC_SETTINGS_MAX;
+#[cfg(test)]
+use super::openapi::schema;
 use super::problem::{ItemProblem, Problem};
 use super::response::HttpResponse;
 
 /// The body of `POST /v1/topics`.
 #[derive(Debug, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema), schema(as = CreateTopicRequest))]
 #[serde(deny_unknown_fields)]
 pub struct CreateTopicBody {
     /// The topic name.
+    #[cfg_attr(test, schema(value_type = schema::TopicName))]
     pub name: String,
     /// The partition count. If absent, the broker's default applies.
+    #[cfg_attr(test, schema(value_type = Option<schema::PartitionCount>))]
     pub partitions: Option<u32>,
     /// Settings by name, as in Kafka's topic configuration.
     #[serde(default, deserialize_with = "settings")]
+    #[cfg_attr(test, schema(value_type = schema::TopicSettings))]
     pub settings: BTreeMap<String, String>,
 }
 
 /// The body of `PATCH /v1/topics/{topic}`.
 #[derive(Debug, Default, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema), schema(as = ChangeTopicRequest))]
 #[serde(deny_unknown_fields)]
 pub struct ChangeTopicBody {
     /// Settings to change, by name. Null restores the broker's default.
     #[serde(default, deserialize_with = "settings")]
+    #[cfg_attr(test, schema(value_type = schema::TopicSettingChanges))]
     pub settings: BTreeMap<String, Option<String>>,
     /// The new partition count.
+    #[cfg_attr(test, schema(value_type = Option<schema::PartitionCount>))]
     pub partitions: Option<u32>,
     /// Whether to validate the request without applying it.
     #[serde(default)]
@@ -58,15 +67,16 @@ fn settings<'de, D: Deserializer<'de>, V: Deserialize<'de>>(
         }
         fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Self::Value, A::Error> {
             let mut settings = BTreeMap::new();
-            while let Some((name, value)) = map.next_entry()? {
+            while let Some((name, value)) = map.next_entry::<String, V>()? {
                 if settings.len() == TOPIC_SETTINGS_MAX {
                     return Err(A::Error::custom(format_args!(
                         "more than {TOPIC_SETTINGS_MAX} settings"
                     )));
                 }
-                if settings.insert(name, value).is_some() {
-                    return Err(A::Error::custom("duplicate setting name"));
+                if settings.contains_key(&name) {
+                    return Err(A::Error::custom(format_args!("duplicate setting {name}")));
                 }
+                settings.insert(name, value);
             }
             Ok(settings)
         }
@@ -132,7 +142,7 @@ pub struct TopicInfo {
 }
 
 impl TopicInfo {
-    fn response(&self, status: u16, view: &TopicView<'_>) -> HttpResponse {
+    fn response(&self, status: u16, view: &impl Serialize) -> HttpResponse {
         HttpResponse {
             etag: Some(entity_tag(self.tag)),
             ..HttpResponse::json(status, view)
@@ -145,6 +155,7 @@ pub type PartitionState = (PartitionIndex, Result<PartitionDescription, Rejectio
 
 /// The state of one replica.
 #[derive(Clone, Debug, Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct ReplicaState {
     /// The broker that hosts the replica.
     pub broker: u32,
@@ -153,36 +164,53 @@ pub struct ReplicaState {
     /// The core that owns the replica.
     pub core: u16,
     /// `leader`, `voter`, `learner` (still catching up), or `lost`.
+    #[cfg_attr(test, schema(value_type = schema::ReplicaRole))]
     pub role: &'static str,
-    /// The offset up to which the replica durably matches the leader's log, or `None` if it has not
+    /// The offset up to which the replica durably matches the leader's log, if it has
     /// reported to the leader.
+    #[cfg_attr(test, schema(required))]
     pub match_offset: Option<u64>,
     /// Whether the replica is an online voter that keeps up with the leader.
     pub in_sync: bool,
 }
 
 #[derive(Serialize)]
-struct TopicView<'a> {
+#[cfg_attr(test, derive(utoipa::ToSchema), schema(as = Topic))]
+pub(super) struct TopicView<'a> {
+    #[cfg_attr(test, schema(value_type = schema::TopicName))]
     name: &'a str,
+    #[cfg_attr(test, schema(pattern = "^[0-9a-f]{32}$"))]
     id: String,
     partitions: u32,
+    #[cfg_attr(test, schema(value_type = schema::Durability))]
     durability: &'static str,
     settings: &'a BTreeMap<String, String>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    partition_states: Option<Vec<PartitionView<'a>>>,
 }
 
 #[derive(Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+pub(super) struct TopicDescription<'a> {
+    #[serde(flatten)]
+    #[cfg_attr(test, schema(inline))]
+    topic: TopicView<'a>,
+    partition_states: Vec<PartitionView<'a>>,
+}
+
+#[derive(Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema), schema(as = PartitionState))]
 struct PartitionView<'a> {
     partition: u32,
     #[serde(flatten, skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(test, schema(inline))]
     log: Option<LogView>,
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(test, schema(nullable = false))]
     error: Option<ItemProblem>,
     replicas: &'a [ReplicaState],
 }
 
 #[derive(Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 struct LogView {
     leader_epoch: u32,
     log_start_offset: u64,
@@ -199,7 +227,6 @@ impl<'a> TopicView<'a> {
             partitions: topic_info.partitions,
             durability: topic_info.durability.name(),
             settings: &topic_info.settings,
-            partition_states: None,
         }
     }
 }
@@ -239,22 +266,25 @@ pub fn describe_topic_response(
             .map(|rejection| ItemProblem::new(rejection, None)),
         replicas,
     });
-    let view = TopicView {
-        partition_states: Some(states.collect()),
-        ..TopicView::new(topic_info)
+    let view = TopicDescription {
+        topic: TopicView::new(topic_info),
+        partition_states: states.collect(),
     };
     topic_info.response(200, &view)
 }
 
+#[derive(Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+pub(super) struct TopicList<'a> {
+    topics: Vec<TopicView<'a>>,
+    #[cfg_attr(test, schema(required))]
+    next_page_token: Option<&'a str>,
+}
+
 /// Returns 200 with one page of topics in name order, and `next_page_token` if more follow.
 pub fn list_topics_response(topics: &[TopicInfo], has_more: bool) -> HttpResponse {
-    #[derive(Serialize)]
-    struct Listing<'a> {
-        topics: Vec<TopicView<'a>>,
-        next_page_token: Option<&'a str>,
-    }
     let last = topics.last().filter(|_| has_more);
-    let listing = Listing {
+    let listing = TopicList {
         topics: topics.iter().map(TopicView::new).collect(),
         next_page_token: last.map(|topic_info| topic_info.name.as_str()),
     };

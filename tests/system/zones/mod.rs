@@ -233,9 +233,6 @@ fn any_broker_serves_any_partition_over_http() {
         assert_eq!(response["messages"].as_array().unwrap().len(), 60);
         offsets = response["next_offsets"].clone();
     }
-    for entry in offsets.as_array_mut().unwrap() {
-        entry.as_object_mut().unwrap().remove("high_watermark");
-    }
     post(
         second,
         "/v1/groups/billing/offsets:commit",

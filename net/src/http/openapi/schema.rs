@@ -1,81 +1,308 @@
-//! Constructors for JSON schemas.
+//! Constraints that utoipa's attributes cannot express: limits given as constants, values listed by
+//! the engine, and rules that span several fields.
 
+use std::cell::RefCell;
+
+use corelog_engine::limits::{SESSION_TIMEOUT_MS, TOPIC_NAME_BYTES_MAX, TOPIC_PARTITIONS_MAX};
+use corelog_engine::metadata::settings::{Domain, Setting};
+use corelog_engine::rejection::Rejection;
+use corelog_engine::request;
 use serde_json::{Map, Value, json};
+use utoipa::openapi::schema::SchemaType;
+use utoipa::openapi::{ObjectBuilder, RefOr};
+use utoipa::{PartialSchema, ToSchema};
 
-/// A string of `min` to `max` characters.
-pub(super) fn bounded_string(min: usize, max: usize) -> Value {
-    json!({ "type": "string", "minLength": min, "maxLength": max })
+use crate::http::limits::{MESSAGE_HEADERS_MAX, MESSAGE_ID_BYTES_MAX, PAGE_SIZE_MAX};
+use crate::http::problem::{HTTP_ERROR_TYPES, RetainedRange};
+use crate::http::{deletion, fetch, offsets, publish, publish_response};
+
+type Schema = RefOr<utoipa::openapi::Schema>;
+
+thread_local! {
+    /// The named schemas referenced so far. utoipa passes no context to `schema_with` functions.
+    static COMPONENTS: RefCell<Vec<(String, Schema)>> = RefCell::default();
 }
 
-/// An integer from `min` to `max`, inclusive.
-pub(super) fn integer(min: u64, max: u64) -> Value {
-    json!({ "type": "integer", "minimum": min, "maximum": max })
-}
-
-/// A non-negative `i64`, such as an offset, a count or a time in milliseconds.
-pub(super) fn uint63() -> Value {
-    integer(0, i64::MAX as u64)
-}
-
-/// A `u32`, such as a partition number, a broker id or a generation.
-pub(super) fn uint32() -> Value {
-    integer(0, u32::MAX.into())
-}
-
-pub(super) fn boolean() -> Value {
-    json!({ "type": "boolean" })
-}
-
-pub(super) fn enumeration(values: &[&str]) -> Value {
-    json!({ "type": "string", "enum": values })
-}
-
-/// Extends `schema` to accept null.
-pub(super) fn nullable(mut schema: Value) -> Value {
-    let type_name = schema.get("type").cloned();
-    match type_name {
-        Some(type_name) if schema.get("enum").is_none() => {
-            schema["type"] = json!([type_name, "null"]);
-            schema
+/// Defines named schemas for use with `#[schema(value_type = ...)]`.
+macro_rules! named_schemas {
+    ($($name:ident = $schema:expr;)*) => {$(
+        pub struct $name;
+        impl ToSchema for $name {}
+        impl PartialSchema for $name {
+            fn schema() -> Schema {
+                from_json($schema)
+            }
         }
-        _ => json!({ "anyOf": [schema, { "type": "null" }] }),
+    )*};
+}
+
+named_schemas! {
+    TopicName = pattern(&format!(r"^(?!\.{{1,2}}$)[a-zA-Z0-9._-]{{1,{TOPIC_NAME_BYTES_MAX}}}$"));
+    HeaderName = pattern(r"^(?!corelog\.)");
+    MessageId = json!({ "type": "string", "minLength": 1, "maxLength": MESSAGE_ID_BYTES_MAX });
+    Base64 = json!({
+        "type": "string",
+        "contentEncoding": "base64",
+        "pattern": "^([A-Za-z0-9+/]{4})*([A-Za-z0-9+/]{2}==|[A-Za-z0-9+/]{3}=)?$",
+    });
+    PageSize = integer(1, PAGE_SIZE_MAX as u64);
+    PartitionCount = integer(1, TOPIC_PARTITIONS_MAX);
+    PartitionIndex = integer(0, u32::MAX);
+    SessionTimeout = integer(*SESSION_TIMEOUT_MS.start(), *SESSION_TIMEOUT_MS.end());
+    Uint64 = integer(0, u64::MAX);
+    Durability = {
+        use request::Durability::*;
+        choice(&[OneDisk, TwoZones].map(request::Durability::name))
+    };
+    GroupState = {
+        use request::GroupState::*;
+        choice(&[Empty, PreparingRebalance, CompletingRebalance, Stable].map(|state| state.name()))
+    };
+    ReplicaRole = choice(&["leader", "voter", "learner", "lost"]);
+    Retry = choice(&["never", "after_refresh", "later"]);
+    ProblemType = choice(&[&rejection_labels(), HTTP_ERROR_TYPES].concat());
+    ItemProblemType = choice(&rejection_labels());
+    TopicSettings = settings(|setting| Some(setting_value(setting)));
+    TopicSettingChanges =
+        settings(|setting| (!setting.read_only()).then(|| nullable(setting_value(setting))));
+    QueryHeaders = array(pattern(r"^(?!corelog\.)[^:]+:"), 0, MESSAGE_HEADERS_MAX);
+    PublishHeaders = json!({ "anyOf": [
+        {
+            "type": "object",
+            "propertyNames": HeaderName::schema(),
+            "additionalProperties": { "type": ["string", "null"] },
+            "maxProperties": MESSAGE_HEADERS_MAX,
+        },
+        array(reference::<publish::MessageHeader>(), 0, MESSAGE_HEADERS_MAX),
+    ] });
+}
+
+/// An array of `MIN` to `MAX` elements.
+pub fn list<T: ToSchema, const MIN: usize, const MAX: usize>() -> Schema {
+    from_json(array(reference::<T>(), MIN, MAX))
+}
+
+/// An array of `MIN` to `MAX` elements, or null.
+pub fn list_or_null<T: ToSchema, const MIN: usize, const MAX: usize>() -> Schema {
+    from_json(nullable(array(reference::<T>(), MIN, MAX)))
+}
+
+/// An integer from `MIN` to `MAX`, or null.
+pub fn integer_or_null<const MIN: u64, const MAX: u64>() -> Schema {
+    from_json(nullable(integer(MIN, MAX)))
+}
+
+/// A string of at most `MAX` characters, or null.
+pub fn string_or_null<const MAX: usize>() -> Schema {
+    from_json(json!({ "type": ["string", "null"], "maxLength": MAX }))
+}
+
+/// The extension members of an error response.
+pub fn problem_extensions() -> Schema {
+    let list = |items| json!({ "type": "array", "items": items });
+    let offset = [
+        reference::<offsets::CommitResult>(),
+        reference::<deletion::DeleteResult>(),
+    ];
+    from_json(json!({ "properties": {
+        "retained": list(reference::<RetainedRange>()),
+        "messages": list(reference::<publish_response::PublishResult>()),
+        "offsets": list(json!({ "anyOf": offset })),
+        "errors": list(reference::<fetch::PartitionErrorView>()),
+    } }))
+}
+
+/// Adds the rules that span several fields to the derived schemas.
+fn add_cross_field_rules(schemas: &mut Value) {
+    const PRODUCER: &[&str] = &["producer_id", "producer_epoch"];
+    const MEMBER: &[&str] = &["member_id", "generation"];
+    const NON_MEMBER: &[&str] = &["member_id", "generation", "instance_id"];
+    // Each alternative lists the fields that it requires and the fields that it forbids.
+    let mut either = |name: &str, alternatives: [(&[&str], &[&str]); 2]| {
+        let alternatives =
+            alternatives.map(|(required, forbidden)| restrict(&schemas[name], required, forbidden));
+        schemas[name] = json!({ "anyOf": alternatives });
+    };
+    either("FetchRequest", [(&[], NON_MEMBER), (MEMBER, &[])]);
+    either("CommitRequest", [(&[], NON_MEMBER), (MEMBER, &[])]);
+    either(
+        "LeaveRequest",
+        [(&["member_id"], &[]), (&["instance_id"], &[])],
+    );
+    either("ProducerRequest", [(&[], PRODUCER), (PRODUCER, &[])]);
+    either("PublishRequest", [(&[], PRODUCER), (PRODUCER, &[])]);
+    schemas["LeaveRequest"]["anyOf"][0]["properties"]["member_id"]["minLength"] = json!(1);
+
+    let exactly_one = |names: [&str; 2]| json!(names.map(|name| json!({ "required": [name] })));
+    schemas["PublishHeader"]["oneOf"] = exactly_one(["value", "value_base64"]);
+    let mut message = schemas["PublishMessage"].take();
+    message["oneOf"] = exactly_one(["payload", "payload_base64"]);
+    message["not"] = json!({ "required": ["message_key", "message_key_base64"] });
+    schemas["PublishMessage"] = restrict(&message, &[], &["sequence"]);
+    schemas["IdempotentMessage"] = restrict(&message, &["partition", "sequence"], &[]);
+    schemas["PublishRequest"]["anyOf"][1]["properties"]["messages"]["items"] =
+        reference_to("IdempotentMessage");
+
+    // utoipa does not apply `deny_unknown_fields` to the variants of an enum.
+    for name in ["ClusterChange", "ResetTarget"] {
+        let variants = schemas[name]["oneOf"].as_array_mut().expect(name);
+        for variant in variants
+            .iter_mut()
+            .filter(|variant| variant["type"] == "object")
+        {
+            variant["additionalProperties"] = json!(false);
+        }
     }
 }
 
-pub(super) fn list(items: Value) -> Value {
-    json!({ "type": "array", "items": items })
+/// Copies an object schema, with the `required` fields mandatory and not null, and the `forbidden`
+/// fields removed.
+fn restrict(object: &Value, required: &[&str], forbidden: &[&str]) -> Value {
+    let mut object = object.clone();
+    let properties = object["properties"]
+        .as_object_mut()
+        .expect("schema must be an object");
+    for name in forbidden {
+        properties.remove(*name).expect(name);
+    }
+    for name in required {
+        let types = &mut properties[*name]["type"];
+        *types = types[0].take();
+    }
+    require(&mut object, &json!(required));
+    object
 }
 
-/// An array of `min` to `max` elements.
-pub(super) fn bounded_list(items: Value, min: usize, max: usize) -> Value {
-    json!({ "type": "array", "items": items, "minItems": min, "maxItems": max })
+fn require(object: &mut Value, names: &Value) {
+    let lists = [&object["required"], names];
+    let names: Vec<_> = lists
+        .into_iter()
+        .filter_map(Value::as_array)
+        .flatten()
+        .collect();
+    if !names.is_empty() {
+        object["required"] = json!(names);
+    }
 }
 
-pub(super) fn reference(name: &str) -> Value {
+/// Returns a reference to the schema of `T`, and records it for [`take_components`].
+pub fn reference<T: ToSchema>() -> Value {
+    let mut schemas = vec![(T::name().into_owned(), T::schema())];
+    T::schemas(&mut schemas);
+    COMPONENTS.with_borrow_mut(|components| components.append(&mut schemas));
+    reference_to(&T::name())
+}
+
+/// Returns all referenced schemas by name.
+pub fn take_components() -> Value {
+    let mut schemas = json!({});
+    for (name, schema) in COMPONENTS.take() {
+        let (entry, schema) = (&mut schemas[&name], json!(schema));
+        assert!(
+            entry.is_null() || *entry == schema,
+            "two types have the schema name {name}"
+        );
+        *entry = schema;
+    }
+    normalize(&mut schemas);
+    add_cross_field_rules(&mut schemas);
+    schemas
+}
+
+/// Adapts derived schemas to the conventions of this API.
+pub fn normalize(schema: &mut Value) {
+    let object = match schema {
+        Value::Object(object) => object,
+        Value::Array(items) => return items.iter_mut().for_each(normalize),
+        _ => return,
+    };
+    object.values_mut().for_each(normalize);
+    if let Some(Value::String(text)) = object.get_mut("description") {
+        *text = text
+            .split("\n\n")
+            .next()
+            .unwrap_or_default()
+            .replace('\n', " ");
+    }
+    // OpenAPI's integer formats are signed. A `u64` is limited to Kafka's signed range.
+    for (format, maximum) in [("int32", u32::MAX.into()), ("int64", i64::MAX)] {
+        if object.contains_key("minimum") && object.get("format") == Some(&json!(format)) {
+            object.remove("format");
+            object.entry("maximum").or_insert(json!(maximum));
+        }
+    }
+    // Merge flattened structs into their parent, so that a validator can detect undocumented
+    // fields. The fields of a flattened `Option` are not required.
+    if let Some(Value::Array(parts)) = object.remove("allOf") {
+        schema["type"] = json!("object");
+        for part in parts {
+            let properties = &part.pointer("/oneOf/0").unwrap_or(&part)["properties"];
+            for (name, property) in properties
+                .as_object()
+                .expect("flattened field must be inline")
+            {
+                schema["properties"][name] = property.clone();
+            }
+            require(schema, &part["required"]);
+        }
+    }
+}
+
+/// Wraps arbitrary keywords, which utoipa serializes unchanged as extensions.
+fn from_json(schema: Value) -> Schema {
+    let keywords = schema.as_object().cloned().into_iter().flatten();
+    let object = ObjectBuilder::new().schema_type(SchemaType::AnyValue);
+    object.extensions(Some(keywords.collect())).into()
+}
+
+fn reference_to(name: &str) -> Value {
     json!({ "$ref": format!("#/components/schemas/{name}") })
 }
 
-/// An object with the given members. A trailing `?` marks a member as optional.
-pub(super) fn object(members: &[(&str, Value)]) -> Value {
-    let mut properties = Map::new();
-    let mut required = Vec::new();
-    for (name, schema) in members {
-        let optional = name.strip_suffix('?');
-        if optional.is_none() {
-            required.push(*name);
-        }
-        properties.insert(optional.unwrap_or(name).to_owned(), schema.clone());
-    }
-    let mut object = json!({ "type": "object", "properties": properties });
-    if !required.is_empty() {
-        object["required"] = json!(required);
-    }
-    object
+fn pattern(pattern: &str) -> Value {
+    json!({ "type": "string", "pattern": pattern })
 }
 
-/// Like [`object`], but rejects unknown members. Used for requests.
-pub(super) fn closed_object(members: &[(&str, Value)]) -> Value {
-    let mut object = object(members);
-    object["additionalProperties"] = json!(false);
-    object
+fn choice(values: &[&str]) -> Value {
+    json!({ "type": "string", "enum": values })
+}
+
+fn integer<T: Into<u64>>(min: T, max: T) -> Value {
+    json!({ "type": "integer", "minimum": min.into(), "maximum": max.into() })
+}
+
+fn array(items: Value, min: usize, max: usize) -> Value {
+    json!({ "type": "array", "items": items, "minItems": min, "maxItems": max })
+}
+
+fn nullable(schema: Value) -> Value {
+    json!({ "anyOf": [schema, { "type": "null" }] })
+}
+
+fn rejection_labels() -> Vec<&'static str> {
+    Rejection::ALL
+        .iter()
+        .map(|rejection| rejection.label())
+        .collect()
+}
+
+/// An object of the topic settings for which `schema` returns a value.
+fn settings(schema: fn(Setting) -> Option<Value>) -> Value {
+    let property = |&setting: &Setting| Some((setting.name().to_owned(), schema(setting)?));
+    let properties: Map<_, _> = Setting::ALL.iter().filter_map(property).collect();
+    json!({ "type": "object", "properties": properties, "additionalProperties": false })
+}
+
+fn setting_value(setting: Setting) -> Value {
+    let mut schema = match setting.domain() {
+        Domain::Flag => choice(&["false", "true"]),
+        Domain::Disabled(_) => choice(&["false"]),
+        Domain::Choice(names) => choice(names),
+        Domain::Policies => choice(&["delete", ""]),
+        Domain::Integer { .. } => pattern("^-?[0-9]{1,19}$"),
+        Domain::Ratio => pattern(r"^[01](\.[0-9]+)?$"),
+        Domain::Replicas => pattern(r"^(\*|[0-9]+:[0-9]+(,[0-9]+:[0-9]+)*)?$"),
+    };
+    schema["description"] = json!(setting.documentation());
+    schema
 }

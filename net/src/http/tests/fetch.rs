@@ -10,6 +10,7 @@ use super::super::fetch::{
     FetchBody, FetchFrom, FetchRequest, FetchStart, FetchedPartition, fetch_response, plan_fetch,
 };
 use super::super::limits::{FETCH_BYTES_MAX, TOPICS_MAX};
+use super::super::offsets::CommitBody;
 use super::super::{Problem, parse_body};
 use super::json;
 
@@ -182,4 +183,20 @@ fn all_partitions_failing_returns_problem_with_retained_ranges() {
 #[test]
 fn fetch_without_partitions_succeeds() {
     assert_eq!(fetch_response(&[], &[]).status, 200);
+}
+
+#[test]
+fn next_offsets_are_valid_positions_and_commits_unless_duplicated() {
+    let pass_back = |partitions: [u32; 2]| {
+        let response = fetch_response(&[], &partitions.map(|index| fetched(index, None)));
+        let offsets = &json(&response)["next_offsets"];
+        let fetch = json!({"topic": "orders", "positions": offsets}).to_string();
+        let commit = json!({"offsets": offsets}).to_string();
+        let commit = parse_body(commit.as_bytes()).and_then(CommitBody::validate);
+        [validate(&fetch).err(), commit.err()]
+    };
+    assert_eq!(pass_back([0, 1]), [None, None]);
+    for problem in pass_back([3, 3]).map(Option::unwrap) {
+        assert!(problem.detail().contains("partition 3 of topic orders"));
+    }
 }

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 
 use serde_json::Value;
 
-use super::super::openapi::document;
-use super::super::{PATHS, route};
+use super::super::openapi::document::{document, render};
+use super::super::{ROUTES, route};
 
 fn operations(document: &Value) -> impl Iterator<Item = (&str, &str, &Value)> {
     let paths = document["paths"].as_object().unwrap().iter();
@@ -16,16 +16,31 @@ fn operations(document: &Value) -> impl Iterator<Item = (&str, &str, &Value)> {
 }
 
 #[test]
+fn generated_document_is_up_to_date() {
+    let path = concat!(
+        env!("CARGO_MANIFEST_DIR"),
+        "/src/http/openapi/generated.json"
+    );
+    let generated = render(&document()) + "\n";
+    assert_eq!(generated.parse::<Value>().unwrap(), document());
+    if std::env::var("CORELOG_UPDATE").is_ok_and(|value| value == "1") {
+        std::fs::write(path, &generated).unwrap();
+    }
+    assert!(
+        std::fs::read_to_string(path).unwrap() == generated,
+        "{path} is stale; run `CORELOG_UPDATE=1 cargo test -p corelog-net openapi`"
+    );
+}
+
+#[test]
 fn documented_operations_match_routes() {
     let document = document();
     let documented = operations(&document);
     let documented =
         documented.map(|(path, method, _)| format!("{} {path}", method.to_uppercase()));
-    let served = PATHS.iter().flat_map(|(segments, allow)| {
-        let methods = allow.split(", ");
-        let explicit = methods.filter(|method| !["HEAD", "OPTIONS"].contains(method));
-        explicit.map(move |method| format!("{method} /{}", segments.join("/")))
-    });
+    let served = ROUTES
+        .iter()
+        .map(|route| format!("{} {}", route.method, route.path));
     assert_eq!(
         documented.collect::<BTreeSet<_>>(),
         served.collect::<BTreeSet<_>>()

@@ -9,7 +9,7 @@ use super::super::producers::ProducerBody;
 use super::super::publish::PublishBody;
 use super::super::reset::ResetBody;
 use super::super::topics::{ChangeTopicBody, CreateTopicBody};
-use super::super::{PATHS, Problem, Route, parse_body, plan_publish, route};
+use super::super::{Problem, ROUTES, Route, parse_body, plan_publish, route};
 use super::context;
 
 const REFERENCE: &str = include_str!("../../../../docs/http.md");
@@ -96,11 +96,9 @@ fn every_route_has_a_valid_example() {
         validate_body(&route, &body).unwrap_or_else(|problem| panic!("{body}: {problem:?}"));
         labels.insert(route.label());
     }
-    let served = PATHS.iter().flat_map(|(_, allow)| allow.split(", "));
-    let served = served.filter(|method| !["HEAD", "OPTIONS"].contains(method));
     assert_eq!(
         labels.len(),
-        served.count(),
+        ROUTES.len(),
         "an example is missing: {labels:?}"
     );
 }

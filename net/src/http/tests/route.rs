@@ -6,7 +6,7 @@ use proptest::prelude::*;
 use super::super::limits::{
     BODY_BYTES_MAX, PAGE_SIZE_DEFAULT, PATH_BYTES_MAX, PUBLISH_BODY_BYTES_MAX, QUERY_BYTES_MAX,
 };
-use super::super::{MessageParameters, PATHS, Page, Route, route};
+use super::super::{MessageParameters, Page, ROUTES, Route, route};
 
 fn first_page() -> Page {
     Page {
@@ -139,20 +139,22 @@ fn routes_match_only_their_path_and_method() {
 #[test]
 fn path_table_lists_supported_methods() {
     let mut served = Vec::new();
-    for (segments, allow) in PATHS {
-        let path = format!("/{}", segments.join("/"));
-        let path = path.replace("{partition}", "0").replace("{offset}", "0");
+    for spec in ROUTES {
+        let path = spec
+            .path
+            .replace("{partition}", "0")
+            .replace("{offset}", "0");
         let path = path.replace(['{', '}'], "");
-        assert_eq!(
-            route("OPTIONS", &path, None).unwrap(),
-            Route::Options { allow }
-        );
+        let Ok(Route::Options { allow }) = route("OPTIONS", &path, None) else {
+            panic!("OPTIONS {path}")
+        };
+        assert_eq!(allow.contains("GET"), allow.contains("HEAD"));
         for method in allow.split(", ") {
             let found = route(method, &path, None);
             served.push(found.unwrap_or_else(|_| panic!("{method} {path}")).label());
         }
         let rejected = route("PUT", &path, None).unwrap_err().into_response();
-        assert_eq!(rejected.allow, Some(*allow));
+        assert_eq!(rejected.allow, Some(allow));
     }
     let served: std::collections::BTreeSet<_> = served.into_iter().collect();
     assert_eq!(served.len(), all_routes().len() + 1, "{served:?}");
@@ -198,9 +200,9 @@ fn unknown_paths_return_404() {
 #[test]
 fn names_are_percent_decoded_after_the_split() {
     assert_eq!(
-        route("GET", "/v1/groups/a%2Fb%20%C3%A9", None).unwrap(),
+        route("GET", "/v1/groups/a%2Fb%20%C3%A9%252F", None).unwrap(),
         Route::DescribeGroup {
-            group: "a/b é".into()
+            group: "a/b é%2F".into()
         }
     );
     assert!(matches!(
@@ -298,6 +300,19 @@ fn publish_query_sets_message_fields() {
     ] {
         let status = parse(rejected).unwrap_err().status();
         assert!([400, 414].contains(&status), "{rejected}");
+    }
+}
+
+#[test]
+fn query_errors_name_the_parameter() {
+    for (query, detail) in [
+        ("partition=x", "partition must be between 0 and 4294967295"),
+        ("message_id=a&message_id=b", "duplicate field `message_id`"),
+        ("key=a", "`key`, expected one of `message_key`"),
+        ("message_key=%ff", "must be UTF-8"),
+    ] {
+        let problem = route("POST", "/v1/topics/t/messages:publish", Some(query)).unwrap_err();
+        assert!(problem.detail().contains(detail), "{problem:?}");
     }
 }
 

@@ -1,0 +1,166 @@
+//! Request routing by method, path and query.
+//!
+//! The path is split at literal `/` characters before percent-decoding, so a group name can contain
+//! `/` as `%2F`, and `messages%3Apublish` is equivalent to `messages:publish`. Topic and group
+//! names are validated by the engine.
+
+use std::borrow::Cow;
+use std::collections::{BTreeMap, BTreeSet};
+use std::str::FromStr;
+use std::sync::LazyLock;
+
+use corelog_engine::ids::{Offset, PartitionIndex};
+use corelog_engine::rejection::Rejection;
+
+use super::fetch::validate_offset;
+use super::head::uri_too_long;
+use super::limits::{PATH_BYTES_MAX, QUERY_BYTES_MAX};
+use super::problem::Problem;
+use super::query::percent_decode_strict;
+use super::route::{ROUTES, Route, RouteSpec};
+
+/// The routes that share a path.
+struct Resource {
+    routes: Vec<&'static RouteSpec>,
+    /// The value of the `allow` header.
+    allow: String,
+}
+
+static ROUTER: LazyLock<matchit::Router<Resource>> = LazyLock::new(|| {
+    let mut paths: BTreeMap<&str, Vec<&RouteSpec>> = BTreeMap::new();
+    for route in ROUTES {
+        paths.entry(route.path).or_default().push(route);
+    }
+    let mut router = matchit::Router::new();
+    for (path, routes) in paths {
+        let mut methods: BTreeSet<&str> = routes.iter().map(|route| route.method).collect();
+        methods.insert("OPTIONS");
+        if methods.contains("GET") {
+            methods.insert("HEAD");
+        }
+        let allow = Vec::from_iter(methods).join(", ");
+        let inserted = router.insert(path, Resource { routes, allow });
+        assert_eq!(inserted, Ok(()), "invalid route {path}");
+    }
+    router
+});
+
+/// Resolves a request to its route. `HEAD` is routed as `GET`, and the connection omits the
+/// response body.
+///
+/// # Errors
+///
+/// 404 for an unknown path; 405 with `allow` for an unsupported method; 414 if the path or query is
+/// too long; 400 for invalid percent-encoding, an invalid number in the path, or an unknown query
+/// parameter.
+pub fn route(method: &str, path: &str, query: Option<&str>) -> Result<Route, Problem> {
+    let query = query.unwrap_or_default();
+    if path.len() > PATH_BYTES_MAX || query.len() > QUERY_BYTES_MAX {
+        return Err(uri_too_long());
+    }
+    let path = canonical_path(path)?;
+    let matched = ROUTER.at(&path).map_err(|_| not_found())?;
+    let Resource { routes, allow } = matched.value;
+    let method = match method {
+        "OPTIONS" => return Ok(Route::Options { allow }),
+        "HEAD" => "GET",
+        method => method,
+    };
+    let spec = routes.iter().find(|route| route.method == method);
+    let spec = spec.ok_or_else(|| method_not_allowed(allow))?;
+    let parameters = matched.params;
+    let mut target = Target { parameters, query };
+    let route = (spec.parse)(&mut target)?;
+    // Probes and metrics ignore the query, because monitoring systems add their own parameters.
+    if !target.query.is_empty() && spec.path.starts_with("/v1/") {
+        return Err(Problem::invalid(
+            "this endpoint does not accept query parameters",
+        ));
+    }
+    Ok(route)
+}
+
+/// Decodes all escapes except those of `%` and `/`. An empty segment results in 404.
+fn canonical_path(path: &str) -> Result<Cow<'_, str>, Problem> {
+    if path.ends_with('/') || path.contains("//") {
+        return Err(not_found());
+    }
+    if !path.contains('%') {
+        return Ok(path.into());
+    }
+    let mut segments = Vec::new();
+    for segment in path.split('/') {
+        let decoded = percent_decode_strict(segment)?;
+        segments.push(decoded.replace('%', "%25").replace('/', "%2F"));
+    }
+    Ok(segments.join("/").into())
+}
+
+/// The path parameters and the query of a matched request, still percent-encoded.
+pub(super) struct Target<'a> {
+    parameters: matchit::Params<'a, 'a>,
+    query: &'a str,
+}
+
+impl<'a> Target<'a> {
+    /// Consumes the query. The router rejects a query that the route does not consume.
+    pub(super) fn take_query(&mut self) -> &'a str {
+        std::mem::take(&mut self.query)
+    }
+
+    fn segment(&self, name: &str) -> &'a str {
+        let segment = self.parameters.get(name);
+        segment.unwrap_or_else(|| unreachable!("the path template has no parameter {name}"))
+    }
+
+    fn number<T: FromStr>(&self, name: &str) -> Result<T, Problem> {
+        let segment = self.segment(name);
+        let number = segment.parse().ok().filter(|_| !segment.starts_with('+'));
+        number.ok_or_else(|| {
+            Problem::invalid(format!(
+                "{name} {segment:?} in the path is not an integer or is out of range"
+            ))
+        })
+    }
+}
+
+/// A field of a [`Route`], parsed from the query or from the path parameter `name`.
+pub(super) trait FromTarget: Sized {
+    fn from_target(target: &mut Target<'_>, name: &str) -> Result<Self, Problem>;
+}
+
+impl FromTarget for String {
+    fn from_target(target: &mut Target<'_>, name: &str) -> Result<Self, Problem> {
+        percent_decode_strict(target.segment(name)).map(Cow::into_owned)
+    }
+}
+
+impl FromTarget for PartitionIndex {
+    fn from_target(target: &mut Target<'_>, name: &str) -> Result<Self, Problem> {
+        target.number(name).map(Self)
+    }
+}
+
+impl FromTarget for Offset {
+    fn from_target(target: &mut Target<'_>, name: &str) -> Result<Self, Problem> {
+        validate_offset(target.number(name)?)
+    }
+}
+
+fn not_found() -> Problem {
+    Problem::rejected(Rejection::InvalidRequest).with_kind(
+        "no_such_route",
+        404,
+        "unknown path; see docs/http.md for the available endpoints",
+    )
+}
+
+fn method_not_allowed(allow: &'static str) -> Problem {
+    Problem::rejected(Rejection::InvalidRequest)
+        .with_kind(
+            "method_not_allowed",
+            405,
+            "method not allowed for this path; see the allow header",
+        )
+        .with_allow(allow)
+}
