@@ -6,10 +6,10 @@
 
 use corelog_client::batch::{BatchBuilder, BatchOptions, Codec};
 use corelog_client::core::{
-    Assignment, Connection, ConnectionSettings, ConsumerCore, ConsumerSettings, GroupAction,
-    GroupMember, GroupSettings, Metadata, ProducerCore, ProducerRecord, ProducerSettings, StartAt,
-    Subscription, TopicPartitions,
+    Connection, ConnectionSettings, ConsumerCore, ConsumerSettings, GroupAction, GroupMember,
+    GroupSettings, Metadata, ProducerCore, ProducerRecord, ProducerSettings, StartAt,
 };
+use corelog_client::wire::consumer_protocol::{Assignment, encode_assignment, encode_subscription};
 use corelog_client::wire::frame::encode_response;
 use corelog_client::wire::{
     ApiVersionsResponse, ErrorCode, FetchPartitionData, FetchResponse, FetchableTopicResponse,
@@ -192,12 +192,9 @@ fn produce_response(error_code: i16) -> ProduceResponse {
 }
 
 fn join_response() -> JoinGroupResponse {
-    let subscription = Subscription {
-        topics: vec![TOPIC.into()],
-    };
     let make_member = |id: &str| JoinGroupResponseMember {
         member_id: id.into(),
-        metadata: subscription.encode().unwrap(),
+        metadata: encode_subscription([TOPIC].into_iter()).unwrap(),
         ..JoinGroupResponseMember::default()
     };
     JoinGroupResponse {
@@ -211,14 +208,9 @@ fn join_response() -> JoinGroupResponse {
 }
 
 fn sync_response() -> SyncGroupResponse {
-    let assignment = Assignment {
-        topics: vec![TopicPartitions {
-            topic: TOPIC.into(),
-            partitions: (0..PARTITIONS).collect(),
-        }],
-    };
+    let assignment = Assignment::from([(TOPIC.into(), (0..PARTITIONS as u32).collect())]);
     SyncGroupResponse {
-        assignment: assignment.encode().unwrap(),
+        assignment: encode_assignment(&assignment, None).unwrap(),
         ..SyncGroupResponse::default()
     }
 }

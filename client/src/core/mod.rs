@@ -26,10 +26,7 @@ pub use consumer::{
 #[cfg(feature = "credentials")]
 pub use credentials::{Credentials, Mechanism, SaslError, SaslSession};
 pub(crate) use group::CONSUMER_PROTOCOL_TYPE;
-pub use group::{
-    Assignment, GroupAction, GroupError, GroupMember, GroupSettings, Subscription, TopicPartitions,
-    assign_ranges,
-};
+pub use group::{GroupAction, GroupError, GroupMember, GroupSettings};
 pub use metadata::{BrokerAddress, Metadata, PartitionMetadata, TopicMetadata};
 pub use prepared_batch::{BatchStamp, PreparedBatch};
 pub use producer::{

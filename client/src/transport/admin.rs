@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use corelog_wire::consumer_protocol::{assigned_partitions, decode_assignment};
 use corelog_wire::{
     CreatableTopic, CreatableTopicConfig, CreateTopicsRequest, DeleteRecordsPartition,
     DeleteRecordsRequest, DeleteRecordsTopic, DeleteTopicsRequest, DescribeConfigsRequest,
@@ -14,7 +15,7 @@ use corelog_wire::{
 use super::client::Client;
 use super::error::ClientError;
 use super::runtime::Runtime;
-use crate::core::{Assignment, CONSUMER_PROTOCOL_TYPE};
+use crate::core::CONSUMER_PROTOCOL_TYPE;
 
 /// The broker-side timeout of admin requests.
 const ADMIN_TIMEOUT_MS: i32 = 30_000;
@@ -383,8 +384,8 @@ impl<R: Runtime> Client<R> {
         // Assignments of other protocol types are opaque.
         let members = described.members.iter();
         for member in members.filter(|_| described.protocol_type == CONSUMER_PROTOCOL_TYPE) {
-            let assignment = Assignment::decode(member.member_assignment.clone());
-            for (topic, partition) in assignment.unwrap_or_default().partitions() {
+            let assignment = decode_assignment(&member.member_assignment).unwrap_or_default();
+            for (topic, partition) in assigned_partitions(&assignment) {
                 let (_, owner) = positions.entry((topic.to_owned(), partition)).or_default();
                 *owner = Some(member.member_id.to_string());
             }

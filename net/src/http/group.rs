@@ -19,13 +19,13 @@ use corelog_engine::rejection::Rejection;
 use corelog_engine::request::{
     GroupDescription, GroupListing, Join, Joined, LeavingMember, MemberFence,
 };
+use corelog_wire::consumer_protocol::{
+    Assignment, Assignor, Subscriber, decode_assignment, decode_subscription, decode_user_data,
+    encode_assignment, encode_subscription,
+};
 use serde::{Deserialize, Serialize};
 
 use super::body::bounded;
-use super::consumer_protocol::{
-    Assignment, Assignor, Subscriber, decode_assignment, decode_subscription, encode_assignment,
-    encode_leader_assignment, encode_subscription,
-};
 use super::fetch::member_fence;
 use super::limits::{LEASE_MS_DEFAULT, TOPICS_MAX};
 #[cfg(test)]
@@ -35,6 +35,10 @@ use super::response::HttpResponse;
 
 /// The protocol type of consumer groups.
 pub const CONSUMER_PROTOCOL_TYPE: &str = "consumer";
+
+/// Prefix that distinguishes the user data in an HTTP leader's assignment from the user data of
+/// other clients.
+const COUNTS_MAGIC: &[u8] = b"http";
 
 /// The body of `members:join`.
 #[derive(Debug, Deserialize)]
@@ -89,7 +93,8 @@ impl JoinBody {
                 return Err(Rejection::InvalidSessionTimeout.into());
             }
         }
-        let subscription = encode_subscription(topics.iter().map(String::as_str));
+        let subscription = encode_subscription(topics.iter().map(String::as_str))
+            .map_err(|_| Rejection::InvalidTopic)?;
         Ok(Join {
             member_id: self.member_id.unwrap_or_default(),
             new_member_id: client.new_member_id,
@@ -134,14 +139,16 @@ pub fn assign_as_leader(
         });
     }
     let topics = members.iter().flat_map(|member| &member.topics);
-    let count = |topic: &String| (topic.clone(), partition_count(topic).unwrap_or(0));
-    let counts: BTreeMap<String, u32> = topics.map(count).collect();
+    let count = |topic: &String| (topic.clone(), vec![partition_count(topic).unwrap_or(0)]);
+    let counts = encode_assignment(&topics.map(count).collect(), None).map_err(|_| inconsistent)?;
+    let counts = [COUNTS_MAGIC, &counts].concat();
     let assignments = assignor.assign(&members, partition_count);
     let mut encoded = Vec::with_capacity(members.len());
     for (member, assignment) in members.into_iter().zip(&assignments) {
-        let mut bytes = encode_assignment(assignment);
+        let encode = |user_data| encode_assignment(assignment, user_data).map_err(|_| inconsistent);
+        let mut bytes = encode(None)?;
         if member.member_id == joined.leader {
-            let with_counts = encode_leader_assignment(assignment, &counts);
+            let with_counts = encode(Some(&counts))?;
             // If the counts do not fit, new partitions are assigned only when a member joins or
             // leaves.
             if with_counts.len() <= MEMBER_BLOB_BYTES_MAX {
@@ -154,6 +161,19 @@ pub fn assign_as_leader(
         encoded.push((member.member_id, bytes));
     }
     Ok(encoded)
+}
+
+/// Returns the partition counts that [`assign_as_leader`] stored in the leader's own assignment, or
+/// an empty map for any other assignment. In Kafka's protocol, the leader must trigger a rebalance
+/// when a topic gains partitions.
+pub fn decode_partition_counts(assignment: &Bytes) -> BTreeMap<String, u32> {
+    decode_user_data(assignment)
+        .filter(|data| data.starts_with(COUNTS_MAGIC))
+        .and_then(|data| decode_assignment(&data.slice(COUNTS_MAGIC.len()..)).ok())
+        .into_iter()
+        .flatten()
+        .filter_map(|(topic, count)| Some((topic, *count.first()?)))
+        .collect()
 }
 
 #[derive(Serialize)]

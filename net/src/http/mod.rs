@@ -28,7 +28,6 @@ mod response;
 mod body;
 pub mod cluster;
 pub mod cluster_health;
-pub mod consumer_protocol;
 pub mod deletion;
 pub mod fetch;
 pub mod group;

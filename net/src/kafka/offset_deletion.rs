@@ -10,6 +10,7 @@ use corelog_engine::ids::{Generation, PartitionId, TopicId};
 use corelog_engine::metadata::Image;
 use corelog_engine::rejection::Rejection;
 use corelog_engine::request::{GroupAction, GroupDescription, GroupResponse, GroupState};
+use corelog_wire::consumer_protocol::decode_subscription;
 use corelog_wire::{
     OffsetDeleteRequest, OffsetDeleteResponse, OffsetDeleteResponsePartition,
     OffsetDeleteResponseTopic, WireString,
@@ -17,7 +18,6 @@ use corelog_wire::{
 
 use super::groups::GroupResult;
 use super::{TopicKey, error_code, outcome_code, resolve_partition};
-use crate::http::consumer_protocol::decode_subscription;
 
 /// The protocol type of consumer groups.
 const CONSUMER_PROTOCOL_TYPE: &str = "consumer";

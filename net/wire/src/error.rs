@@ -17,6 +17,8 @@ pub enum DecodeError {
     },
     /// A length is below -1, the null marker.
     NegativeLength(i64),
+    /// A version or a partition index is negative.
+    NegativeValue(i32),
     /// A field is null but is not nullable in this version.
     UnexpectedNull,
     /// An array exceeds the per-array element limit.
@@ -74,6 +76,7 @@ impl fmt::Display for DecodeError {
                 )
             }
             Self::NegativeLength(length) => write!(f, "invalid length {length}"),
+            Self::NegativeValue(value) => write!(f, "invalid version or partition index {value}"),
             Self::UnexpectedNull => write!(f, "null in a non-nullable field"),
             Self::ArrayTooLong {
                 elements,

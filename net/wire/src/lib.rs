@@ -15,6 +15,7 @@
 //! Source: the protocol guide and message schemas of Apache Kafka 4; KIP-482 for flexible versions.
 
 mod api;
+pub mod consumer_protocol;
 mod definition;
 mod error;
 pub mod error_code;

@@ -16,13 +16,14 @@ use corelog_engine::request::{
     GroupResponse, MemberFence, OffsetFetch, OffsetQuery, Request, Response, ResponseLimit, Sync,
 };
 use corelog_engine::time::Monotonic;
-use corelog_net::http::consumer_protocol::{decode_assignment, decode_partition_counts};
 use corelog_net::http::fetch::{
     FetchBody, FetchRequest, FetchStart, FetchedPartition, PlannedFetch, fetch_response, plan_fetch,
 };
+use corelog_net::http::group::decode_partition_counts;
 use corelog_net::http::limits::{FETCH_BYTES_MAX, PARTITIONS_MAX};
 use corelog_net::http::{HttpResponse, Message, Problem, parse_body};
 use corelog_runtime::sleep;
+use corelog_wire::consumer_protocol::decode_assignment;
 use futures_lite::future::or;
 
 use super::body::reserve;

@@ -9,12 +9,12 @@ use corelog_engine::request::{
     GroupAction, GroupListing, GroupRequest, GroupResponse, GroupState, Join, Joined,
     LeavingMember, MemberFence, Request, Response, Sync,
 };
-use corelog_net::http::consumer_protocol::{Assignment, decode_assignment};
 use corelog_net::http::group::{
     HeartbeatBody, JoinBody, JoiningClient, LeaveBody, assign_as_leader, describe_group_response,
     join_response, list_groups_response,
 };
 use corelog_net::http::{HttpResponse, Page, Problem, parse_body};
+use corelog_wire::consumer_protocol::{Assignment, decode_assignment};
 use hyper::header::USER_AGENT;
 
 use super::context::RequestContext;

@@ -9,9 +9,9 @@ use corelog_engine::request::{
     CommittedOffset, Fetch, FetchPartition, GroupAction, GroupDescription, GroupResponse,
     OffsetFetch, PartitionDescription, Request, RequestResult, Response,
 };
-use corelog_net::http::consumer_protocol::decode_assignment;
 use corelog_net::http::group::{LogStats, PartitionLag};
 use corelog_net::http::{MessageReader, Problem};
+use corelog_wire::consumer_protocol::decode_assignment;
 
 use super::body::reserve;
 use super::context::RequestContext;

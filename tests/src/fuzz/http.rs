@@ -6,9 +6,6 @@ use std::num::NonZeroU32;
 use corelog_engine::limits::INLINE_BYTES_MAX;
 use corelog_engine::metadata::TopicTag;
 use corelog_engine::time::Wall;
-use corelog_net::http::consumer_protocol::{
-    decode_assignment, decode_subscription, encode_assignment, encode_subscription,
-};
 use corelog_net::http::deletion::DeleteMessagesBody;
 use corelog_net::http::fetch::FetchBody;
 use corelog_net::http::group::{HeartbeatBody, JoinBody, JoiningClient, LeaveBody};
@@ -20,6 +17,9 @@ use corelog_net::http::single_message::MessageFormat;
 use corelog_net::http::topics::{ChangeTopicBody, CreateTopicBody, expected_tag};
 use corelog_net::http::{
     Problem, PublishContext, RequestHead, check_head, parse_body, plan_publish, route,
+};
+use corelog_wire::consumer_protocol::{
+    decode_assignment, decode_subscription, encode_assignment, encode_subscription,
 };
 
 use super::{MemoryLimits, Target, record_coverage};
@@ -259,17 +259,19 @@ fn publish(body: &[u8]) {
 
 /// A decoded subscription or assignment must survive a round trip.
 fn consumer_protocol(bytes: &[u8]) {
+    let bytes = &bytes::Bytes::copy_from_slice(bytes);
     let subscription = decode_subscription(bytes);
     record_coverage(subscription.is_ok());
     if let Ok(topics) = subscription {
-        let encoded = encode_subscription(topics.iter().map(String::as_str));
+        let encoded =
+            encode_subscription(topics.iter().map(String::as_str)).expect("valid topic names");
         assert_eq!(decode_subscription(&encoded), Ok(topics));
     }
     let assignment = decode_assignment(bytes);
     record_coverage(assignment.is_ok());
     if let Ok(assignment) = assignment {
         assert_eq!(
-            decode_assignment(&encode_assignment(&assignment)),
+            decode_assignment(&encode_assignment(&assignment, None).expect("valid topic names")),
             Ok(assignment)
         );
     }
@@ -284,8 +286,12 @@ fn protocol_samples() -> Vec<Vec<u8>> {
     let owned_partitions: &[u8] =
         b"\0\x01\0\0\0\x01\0\x01x\0\0\0\x02ab\0\0\0\x01\0\x01x\0\0\0\x01\0\0\0\0";
     vec![
-        encode_subscription(["orders", "x"].into_iter()).to_vec(),
-        encode_assignment(&assignment).to_vec(),
+        encode_subscription(["orders", "x"].into_iter())
+            .expect("valid topic names")
+            .to_vec(),
+        encode_assignment(&assignment, None)
+            .expect("valid topic names")
+            .to_vec(),
         owned_partitions.to_vec(),
     ]
 }

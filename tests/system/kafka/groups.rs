@@ -3,9 +3,9 @@
 use std::thread;
 
 use bytes::Bytes;
-use corelog_net::http::consumer_protocol::encode_subscription;
 use corelog_tests::broker::Broker;
 use corelog_tests::kafka::Connection;
+use corelog_wire::consumer_protocol::encode_subscription;
 use corelog_wire::{
     ErrorCode, HeartbeatRequest, JoinGroupRequest, JoinGroupRequestProtocol, JoinGroupResponse,
     LeaveGroupRequest, MemberIdentity, OffsetDeleteRequest, OffsetDeleteRequestPartition,
@@ -28,7 +28,7 @@ struct Member {
 
 impl Member {
     fn new(broker: &Broker, instance_id: Option<&'static str>, protocols: &[&'static str]) -> Self {
-        let metadata = encode_subscription([TOPIC].into_iter());
+        let metadata = encode_subscription([TOPIC].into_iter()).unwrap();
         let protocols = protocols.iter().map(|name| (*name, metadata.clone()));
         Self {
             kafka: Connection::open(&broker.kafka_address()).unwrap(),

@@ -12,13 +12,16 @@
 //! 3. When the coordinator moves, members rediscover it and keep their generation.
 //! 4. An unresponsive coordinator is rediscovered after a timeout, even while a request is pending.
 
-mod assignment;
 mod settings;
 #[cfg(test)]
 mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use corelog_wire::consumer_protocol::{
+    Assignment, Assignor, Subscriber, decode_assignment, decode_subscription, encode_assignment,
+    encode_subscription,
+};
 use corelog_wire::{
     ErrorCode, FindCoordinatorRequest, FindCoordinatorResponse, HeartbeatRequest, JoinGroupRequest,
     JoinGroupRequestProtocol, JoinGroupResponse, LeaveGroupRequest, LeaveGroupResponse,
@@ -27,14 +30,13 @@ use corelog_wire::{
     SyncGroupRequestAssignment, SyncGroupResponse, WireString,
 };
 
-pub use self::assignment::{Assignment, Subscription, TopicPartitions, assign_ranges};
 pub use self::settings::{GroupError, GroupSettings};
 use super::metadata::{BrokerAddress, Metadata};
 use super::{Rng, backoff_ms};
 
 /// The Kafka protocol type of consumer groups.
 pub(crate) const CONSUMER_PROTOCOL_TYPE: WireString = WireString::from_static("consumer");
-const RANGE: WireString = WireString::from_static("range");
+const RANGE: WireString = WireString::from_static(Assignor::Range.name());
 const GROUP_KEY_TYPE: i8 = 0;
 /// Heartbeat intervals without a response after which the coordinator is rediscovered.
 const COORDINATOR_TIMEOUT_INTERVALS: u64 = 2;
@@ -67,9 +69,7 @@ enum State {
     /// JoinGroup is due or in flight.
     Joining,
     /// Joined. Only the group leader has the members' subscriptions.
-    Syncing {
-        members: Option<BTreeMap<String, Subscription>>,
-    },
+    Syncing { members: Option<Vec<Subscriber>> },
     /// The member has an assignment in the current generation.
     Stable { heartbeat_at_ms: u64 },
 }
@@ -169,9 +169,7 @@ impl GroupMember {
         }
         match &self.state {
             State::Joining => self.join_request().map(GroupAction::Join),
-            State::Syncing { members: None } => {
-                self.sync_request(&BTreeMap::new()).map(GroupAction::Sync)
-            }
+            State::Syncing { members: None } => self.sync_request(&[], &[]).map(GroupAction::Sync),
             State::Syncing {
                 members: Some(members),
             } => {
@@ -179,11 +177,12 @@ impl GroupMember {
                     let topics = subscribed_topics(members).into_iter().cloned().collect();
                     return Ok(GroupAction::NeedMetadata(topics));
                 };
-                let assignments = assign_ranges(members, |topic| {
+                let assignments = Assignor::Range.assign(members, |topic| {
                     let count = snapshot.partition_counts.get(topic).copied();
                     count.filter(|count| *count > 0)
                 });
-                self.sync_request(&assignments).map(GroupAction::Sync)
+                self.sync_request(members, &assignments)
+                    .map(GroupAction::Sync)
             }
             State::Stable { heartbeat_at_ms } if *heartbeat_at_ms > now_ms => {
                 let Some(snapshot) = &self.snapshot else {
@@ -309,11 +308,13 @@ impl GroupMember {
         self.protocol = response.protocol_name.map_or(RANGE, |name| name.detached());
         let is_leader = response.leader == self.member_id;
         let members = if is_leader {
-            let mut members = BTreeMap::new();
+            let mut members = Vec::new();
             for member in response.members {
-                let subscription =
-                    Subscription::decode(member.metadata).map_err(|_| GroupError::Malformed)?;
-                members.insert(member.member_id.to_string(), subscription);
+                members.push(Subscriber {
+                    member_id: member.member_id.to_string(),
+                    instance_id: member.group_instance_id.map(|id| id.to_string()),
+                    topics: decode_subscription(&member.metadata).map_err(|_| self.malformed())?,
+                });
             }
             Some(members)
         } else {
@@ -334,8 +335,7 @@ impl GroupMember {
         if !response.error_code.is_none() {
             return self.on_error("SyncGroup", response.error_code, now_ms);
         }
-        let assignment =
-            Assignment::decode(response.assignment).map_err(|_| GroupError::Malformed)?;
+        let assignment = decode_assignment(&response.assignment).map_err(|_| self.malformed())?;
         self.assignment = Some(assignment);
         self.attempts = 0;
         self.state = State::Stable {
@@ -390,11 +390,12 @@ impl GroupMember {
         Err(match code {
             ErrorCode::UNKNOWN_MEMBER_ID
             | ErrorCode::ILLEGAL_GENERATION
-            | ErrorCode::REBALANCE_IN_PROGRESS => GroupError::StaleGeneration { code, generation },
-            code => GroupError::Rejected {
-                request: "OffsetCommit",
+            | ErrorCode::REBALANCE_IN_PROGRESS => GroupError::StaleGeneration {
+                group: self.settings.group.clone(),
+                generation,
                 code,
             },
+            code => self.rejected("OffsetCommit", code),
         })
     }
 
@@ -414,7 +415,7 @@ impl GroupMember {
         }
         let request = "LeaveGroup";
         self.on_error(request, code, now_ms)?;
-        Err(GroupError::Rejected { request, code })
+        Err(self.rejected(request, code))
     }
 
     /// Handles a disconnect or a coordinator change: backs off, then rediscovers the coordinator.
@@ -431,11 +432,10 @@ impl GroupMember {
     /// Builds the request for the committed offsets of the assigned partitions.
     pub fn offset_fetch_request(&self, assignment: &Assignment) -> OffsetFetchRequest {
         let topics = assignment
-            .topics
             .iter()
-            .map(|topic| OffsetFetchRequestTopic {
-                name: topic.topic.as_str().into(),
-                partition_indexes: topic.partitions.clone(),
+            .map(|(topic, partitions)| OffsetFetchRequestTopic {
+                name: topic.as_str().into(),
+                partition_indexes: partitions.iter().map(|index| index.cast_signed()).collect(),
             });
         OffsetFetchRequest {
             group_id: self.settings.group.as_str().into(),
@@ -476,6 +476,7 @@ impl GroupMember {
         if self.generation < 0 || matches!(self.state, State::Syncing { .. }) {
             let code = ErrorCode::REBALANCE_IN_PROGRESS;
             return Err(GroupError::StaleGeneration {
+                group: self.settings.group.clone(),
                 code,
                 generation: None,
             });
@@ -503,13 +504,8 @@ impl GroupMember {
     }
 
     fn join_request(&self) -> Result<JoinGroupRequest, GroupError> {
-        let subscription = Subscription {
-            topics: self.settings.topics.clone(),
-        };
-        let metadata = subscription.encode().map_err(|_| GroupError::Rejected {
-            request: "JoinGroup",
-            code: ErrorCode::INVALID_TOPIC_EXCEPTION,
-        })?;
+        let metadata = encode_subscription(self.settings.topics.iter().map(String::as_str))
+            .map_err(|_| self.rejected("JoinGroup", ErrorCode::INVALID_TOPIC_EXCEPTION))?;
         Ok(JoinGroupRequest {
             group_id: self.settings.group.as_str().into(),
             session_timeout_ms: self.settings.session_timeout_ms,
@@ -526,13 +522,14 @@ impl GroupMember {
 
     fn sync_request(
         &self,
-        assignments: &BTreeMap<String, Assignment>,
+        members: &[Subscriber],
+        assignments: &[Assignment],
     ) -> Result<SyncGroupRequest, GroupError> {
         let mut encoded = Vec::new();
-        for (member, assignment) in assignments {
-            let assignment = assignment.encode().map_err(|_| GroupError::Malformed)?;
+        for (member, assignment) in members.iter().zip(assignments) {
+            let assignment = encode_assignment(assignment, None).map_err(|_| self.malformed())?;
             encoded.push(SyncGroupRequestAssignment {
-                member_id: member.as_str().into(),
+                member_id: member.member_id.as_str().into(),
                 assignment,
             });
         }
@@ -565,9 +562,22 @@ impl GroupMember {
                 self.state = State::Joining;
             }
             code if code.is_retriable() => self.on_connection_lost(now_ms),
-            code => return Err(GroupError::Rejected { request, code }),
+            code => return Err(self.rejected(request, code)),
         }
         Ok(())
+    }
+
+    fn rejected(&self, request: &'static str, code: ErrorCode) -> GroupError {
+        GroupError::Rejected {
+            group: self.settings.group.clone(),
+            request,
+            code,
+        }
+    }
+
+    fn malformed(&self) -> GroupError {
+        let group = self.settings.group.clone();
+        GroupError::Malformed { group }
     }
 
     /// Any response, including an error, shows that the coordinator is alive.
@@ -585,11 +595,8 @@ impl GroupMember {
 }
 
 /// The union of the members' subscriptions.
-fn subscribed_topics(members: &BTreeMap<String, Subscription>) -> BTreeSet<&String> {
-    let subscriptions = members.values();
-    subscriptions
-        .flat_map(|subscription| &subscription.topics)
-        .collect()
+fn subscribed_topics(members: &[Subscriber]) -> BTreeSet<&String> {
+    members.iter().flat_map(|member| &member.topics).collect()
 }
 
 /// The partition count of each topic; zero if the topic does not exist.

@@ -58,6 +58,8 @@ pub enum GroupError {
     /// The coordinator returned a non-retriable error, or a retriable one that outlasted the
     /// timeout (see [`ErrorCode::is_retriable`]).
     Rejected {
+        /// The group.
+        group: String,
         /// The API name of the request.
         request: &'static str,
         /// The error code.
@@ -66,33 +68,51 @@ pub enum GroupError {
     /// The commit belongs to a generation that has ended. Records consumed since the last commit
     /// will be redelivered.
     StaleGeneration {
+        /// The group.
+        group: String,
         /// The coordinator's error code, or the equivalent code if the client detected the error.
         code: ErrorCode,
         /// The member's generation, if the coordinator rejected it.
         generation: Option<i32>,
     },
     /// A subscription or an assignment is malformed.
-    Malformed,
+    Malformed {
+        /// The group.
+        group: String,
+    },
 }
 
 impl fmt::Display for GroupError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Rejected { request, code } => {
-                write!(f, "the group coordinator rejected {request}: {code}")
+            Self::Rejected {
+                group,
+                request,
+                code,
+            } => {
+                write!(
+                    f,
+                    "the coordinator of group {group} rejected {request}: {code}"
+                )
             }
-            Self::StaleGeneration { code, generation } => {
+            Self::StaleGeneration {
+                group,
+                code,
+                generation,
+            } => {
                 if let Some(generation) = generation {
                     write!(f, "commit in generation {generation} failed: ")?;
                 }
                 write!(
                     f,
-                    "this member is not in the group's current generation ({code}); poll again to \
-                     rejoin, and keep the time between polls below the session timeout"
+                    "this member is not in the current generation of group {group} ({code}); \
+                     poll again to rejoin, and keep the time between polls below the session timeout"
                 )
             }
-            Self::Malformed => f.write_str(
-                "malformed group subscription or assignment; check that all members use the range assignor",
+            Self::Malformed { group } => write!(
+                f,
+                "malformed subscription or assignment in group {group}; check that all members \
+                 use the range assignor",
             ),
         }
     }

@@ -47,9 +47,6 @@ fn join_request(member: &mut GroupMember) -> JoinGroupRequest {
 }
 
 fn join_response(leader: &str, members: &[&str], generation_id: i32) -> JoinGroupResponse {
-    let metadata = Subscription {
-        topics: vec!["t".into()],
-    };
     JoinGroupResponse {
         generation_id,
         protocol_name: Some("range".into()),
@@ -59,7 +56,7 @@ fn join_response(leader: &str, members: &[&str], generation_id: i32) -> JoinGrou
             .iter()
             .map(|id| JoinGroupResponseMember {
                 member_id: (*id).into(),
-                metadata: metadata.encode().unwrap(),
+                metadata: encode_subscription(["t"].into_iter()).unwrap(),
                 ..JoinGroupResponseMember::default()
             })
             .collect(),
@@ -71,14 +68,9 @@ fn join_response(leader: &str, members: &[&str], generation_id: i32) -> JoinGrou
 fn stable_member() -> GroupMember {
     let mut member = member_with_coordinator();
     member.on_join(join_response("other", &[], 7), 0).unwrap();
-    let assignment = Assignment {
-        topics: vec![TopicPartitions {
-            topic: "t".into(),
-            partitions: vec![2, 3],
-        }],
-    };
+    let assignment = Assignment::from([("t".into(), vec![2, 3])]);
     let response = SyncGroupResponse {
-        assignment: assignment.encode().unwrap(),
+        assignment: encode_assignment(&assignment, None).unwrap(),
         ..SyncGroupResponse::default()
     };
     member.on_sync(response, 0).unwrap();
@@ -119,15 +111,12 @@ fn leader_submits_all_assignments() {
         panic!("{action:?}")
     };
     assert_eq!(request.generation_id, 7);
-    let assigned: Vec<(String, Vec<i32>)> = request
+    let assigned: Vec<(String, Vec<u32>)> = request
         .assignments
         .into_iter()
         .map(|entry| {
-            let assignment = Assignment::decode(entry.assignment).unwrap();
-            (
-                entry.member_id.to_string(),
-                assignment.topics[0].partitions.clone(),
-            )
+            let assignment = decode_assignment(&entry.assignment).unwrap();
+            (entry.member_id.to_string(), assignment["t"].clone())
         })
         .collect();
     assert_eq!(
@@ -160,7 +149,7 @@ fn leader_detects_added_partitions_between_heartbeats() {
     member.on_join(join_response("me", &["me"], 7), 0).unwrap();
     member.on_metadata(&metadata(4), 0);
     member.next_action(0).unwrap();
-    let assignment = Assignment { topics: Vec::new() }.encode().unwrap();
+    let assignment = encode_assignment(&Assignment::new(), None).unwrap();
     let response = SyncGroupResponse {
         assignment,
         ..SyncGroupResponse::default()
@@ -288,6 +277,7 @@ fn member_keeps_generation_when_coordinator_moves() {
 fn offsets_of_stale_generation_are_not_committed() {
     let stale = GroupError::StaleGeneration {
         generation: None,
+        group: "g".into(),
         code: ErrorCode::REBALANCE_IN_PROGRESS,
     };
     let commit = |member: &GroupMember| member.commit_request([("t", 2, 10)].into_iter());
@@ -359,6 +349,7 @@ fn non_retriable_error_is_returned() {
     assert_eq!(
         member.on_join(response, 0).unwrap_err(),
         GroupError::Rejected {
+            group: "g".into(),
             request: "JoinGroup",
             code: ErrorCode::INCONSISTENT_GROUP_PROTOCOL
         }

@@ -5,6 +5,7 @@
 use std::collections::BTreeMap;
 use std::io;
 
+use corelog_wire::consumer_protocol::{Assignment, assigned_partitions};
 use corelog_wire::{
     ErrorCode, FindCoordinatorRequest, JoinGroupRequest, OffsetCommitRequest, OffsetFetchResponse,
     Request, SyncGroupRequest,
@@ -13,7 +14,7 @@ use corelog_wire::{
 use super::coordinator::CoordinatorConnection;
 use super::{Consumer, added_partition_start};
 use crate::core::{
-    Assignment, FetchError, GroupAction, GroupError, GroupMember, GroupSettings, Metadata, StartAt,
+    FetchError, GroupAction, GroupError, GroupMember, GroupSettings, Metadata, StartAt,
 };
 use crate::transport::client::LOOKUP_TIMEOUT_MS;
 use crate::transport::error::ClientError;
@@ -497,7 +498,7 @@ fn start_positions<'a>(
         return Err(("all partitions".to_owned(), committed.error_code));
     }
     let mut start_positions = Vec::new();
-    for (topic, partition) in assignment.partitions() {
+    for (topic, partition) in assigned_partitions(assignment) {
         let found = committed
             .topics
             .iter()

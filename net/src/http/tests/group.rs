@@ -6,11 +6,11 @@ use corelog_engine::rejection::Rejection;
 use corelog_engine::request::{
     GroupDescription, GroupListing, GroupState, Join, Joined, JoinedMember, MemberDescription,
 };
-use serde_json::{Value, json};
-
-use super::super::consumer_protocol::{
+use corelog_wire::consumer_protocol::{
     Assignment, decode_assignment, decode_subscription, encode_assignment,
 };
+use serde_json::{Value, json};
+
 use super::super::group::{
     HeartbeatBody, JoinBody, JoiningClient, LeaveBody, LogStats, PartitionLag, assign_as_leader,
     describe_group_response, join_response, list_groups_response,
@@ -209,7 +209,7 @@ fn describe(lags: &[PartitionLag]) -> Value {
         protocol_type: "consumer".into(),
         protocol: "range".into(),
         members: vec![
-            member(encode_assignment(&assignment("t", &[0]))),
+            member(encode_assignment(&assignment("t", &[0]), None).unwrap()),
             member(Bytes::from_static(b"?")),
         ],
     };

@@ -9,6 +9,7 @@ use corelog_engine::request::{
     GroupAction, GroupDescription, GroupResponse, GroupState, MemberDescription,
     PartitionDescription,
 };
+use corelog_wire::consumer_protocol::encode_subscription;
 use corelog_wire::{
     DescribableLogDirTopic, DescribeTopicPartitionsRequest, DescribeTopicPartitionsRequestTopic,
     DescribeTopicPartitionsResponse, ErrorCode, OffsetDeleteRequest, OffsetDeleteRequestPartition,
@@ -16,7 +17,6 @@ use corelog_wire::{
 };
 
 use super::{Cluster, text};
-use crate::http::consumer_protocol::encode_subscription;
 use crate::kafka::logs::describe_log_dir;
 use crate::kafka::offset_deletion::OffsetDeletePlan;
 use crate::kafka::{Addressing, describe_partitions};
@@ -198,7 +198,7 @@ fn offset_delete_rejects_subscribed_topics() {
         plan.action(group, image, tenant)
             .map(|action| (plan, action))
     };
-    let subscribed = encode_subscription(["read"].into_iter());
+    let subscribed = encode_subscription(["read"].into_iter()).unwrap();
     let (planned, action) = plan(&group(GroupState::Stable, &[subscribed])).unwrap();
     let GroupAction::DeleteUnsubscribedOffsets(Generation(4), unread) = action else {
         panic!("{action:?}")

@@ -2,8 +2,8 @@
 //! which is opaque to the group coordinator, and the two assignors that every Kafka client
 //! supports.
 //!
-//! HTTP members use this protocol so that a group can mix HTTP and Kafka consumers: any member can
-//! be elected group leader, and every member can decode its assignment.
+//! HTTP members and the native client use this protocol so that they can share a group with Kafka
+//! consumers: any member can be elected group leader, and every member can decode its assignment.
 //!
 //! Invariants:
 //!
@@ -13,202 +13,127 @@
 //! 3. Assignments are deterministic and independent of the order of the members.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt;
 
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::Bytes;
 
-/// The version used for encoding. Every client can decode the oldest version.
+use crate::{DecodeError, DecodeLimits, EncodeError, Reader, Writer};
+
+/// The version used for encoding. Every client can decode the oldest version, and the assignors need
+/// none of the later fields (KIP-429).
 const VERSION: i16 = 0;
 
-/// The input is not a valid subscription or assignment.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct ProtocolError;
-
-impl fmt::Display for ProtocolError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("malformed consumer protocol subscription or assignment")
-    }
-}
-
-impl std::error::Error for ProtocolError {}
-
-/// Partitions by topic.
+/// Partitions by topic. A partition index is at most `i32::MAX`.
 pub type Assignment = BTreeMap<String, Vec<u32>>;
 
-/// Encodes a subscription to `topics` as member metadata.
+/// Encodes a subscription to `topics` as JoinGroup member metadata.
 ///
-/// # Panics
-///
-/// If a topic name is longer than `i16::MAX` bytes. Validated names are shorter.
-pub fn encode_subscription<'t>(topics: impl ExactSizeIterator<Item = &'t str>) -> Bytes {
-    let mut out = BytesMut::new();
-    out.put_i16(VERSION);
-    put_count(&mut out, topics.len());
+/// # Errors
+/// Fails if a topic name is longer than `i16::MAX` bytes.
+pub fn encode_subscription<'t>(
+    topics: impl ExactSizeIterator<Item = &'t str>,
+) -> Result<Bytes, EncodeError> {
+    let mut writer = Writer::body();
+    writer.write_i16(VERSION);
+    writer.write_length(Some(topics.len()), false);
     for topic in topics {
-        put_string(&mut out, topic);
+        writer.write_nullable_string(Some(topic.as_bytes()), false);
     }
-    out.put_i32(-1);
-    out.freeze()
+    writer.write_nullable_bytes(None, false);
+    Ok(writer.finish()?.into_bytes())
 }
 
 /// Decodes the topics of a subscription of any version. Ignores user data and the fields added
 /// after version 0.
 ///
 /// # Errors
-///
-/// [`ProtocolError`].
-pub fn decode_subscription(mut bytes: &[u8]) -> Result<BTreeSet<String>, ProtocolError> {
-    check_version(&mut bytes)?;
-    let count = read_count(&mut bytes, 2)?;
-    (0..count).map(|_| read_string(&mut bytes)).collect()
+/// Fails if the input is malformed.
+pub fn decode_subscription(bytes: &Bytes) -> Result<BTreeSet<String>, DecodeError> {
+    let mut reader = versioned_reader(bytes)?;
+    let count = read_count(&mut reader, 2)?;
+    (0..count).map(|_| read_topic(&mut reader)).collect()
 }
 
-/// Prefix that distinguishes the user data in an HTTP leader's assignment from the user data of
-/// other clients.
-const COUNTS_MAGIC: [u8; 4] = *b"http";
-
-/// Encodes the assignment of one member.
+/// Encodes the assignment of one member for SyncGroup.
 ///
-/// # Panics
-///
-/// If a topic name is longer than `i16::MAX` bytes or a partition number exceeds `i32::MAX`.
-/// Neither occurs for a valid topic.
-pub fn encode_assignment(assignment: &Assignment) -> Bytes {
-    let mut out = encode_without_user_data(assignment);
-    out.put_i32(-1);
-    out.freeze()
-}
-
-/// Encodes the group leader's own assignment, with the current partition count of each topic as
-/// user data. In Kafka's protocol, the leader must trigger a rebalance when a topic gains
-/// partitions.
-///
-/// # Panics
-///
-/// See [`encode_assignment`].
-pub fn encode_leader_assignment(assignment: &Assignment, counts: &BTreeMap<String, u32>) -> Bytes {
-    let counts = counts
-        .iter()
-        .map(|(topic, count)| (topic.clone(), vec![*count]));
-    let counts = encode_assignment(&counts.collect());
-    let mut out = encode_without_user_data(assignment);
-    put_count(&mut out, COUNTS_MAGIC.len() + counts.len());
-    out.put_slice(&COUNTS_MAGIC);
-    out.put_slice(&counts);
-    out.freeze()
-}
-
-/// Decodes the partition counts stored by [`encode_leader_assignment`]. Returns an empty map for
-/// any other assignment.
-pub fn decode_partition_counts(mut bytes: &[u8]) -> BTreeMap<String, u32> {
-    let mut decoded = || {
-        read_assignment(&mut bytes).ok()?;
-        read_i32(&mut bytes).ok()?;
-        decode_assignment(bytes.strip_prefix(&COUNTS_MAGIC)?).ok()
-    };
-    let decoded = decoded().unwrap_or_default().into_iter();
-    let counts = decoded.filter_map(|(topic, count)| Some((topic, *count.first()?)));
-    counts.collect()
-}
-
-fn encode_without_user_data(assignment: &Assignment) -> BytesMut {
-    let mut out = BytesMut::new();
-    out.put_i16(VERSION);
-    put_count(&mut out, assignment.len());
+/// # Errors
+/// Fails if a topic name is longer than `i16::MAX` bytes.
+pub fn encode_assignment(
+    assignment: &Assignment,
+    user_data: Option<&[u8]>,
+) -> Result<Bytes, EncodeError> {
+    let mut writer = Writer::body();
+    writer.write_i16(VERSION);
+    writer.write_length(Some(assignment.len()), false);
     for (topic, partitions) in assignment {
-        put_string(&mut out, topic);
-        put_count(&mut out, partitions.len());
-        for &partition in partitions {
-            assert!(
-                partition <= i32::MAX as u32,
-                "partition number must fit in an i32"
-            );
-            out.put_u32(partition);
+        writer.write_nullable_string(Some(topic.as_bytes()), false);
+        writer.write_length(Some(partitions.len()), false);
+        for partition in partitions {
+            writer.write_i32(partition.cast_signed());
         }
     }
-    out
+    writer.write_nullable_bytes(user_data, false);
+    Ok(writer.finish()?.into_bytes())
 }
 
 /// Decodes an assignment of any version. Empty input, which a member receives if the leader omits
-/// it, decodes as an empty assignment.
+/// it, decodes as an empty assignment. The entries of a repeated topic are merged.
 ///
 /// # Errors
-///
-/// [`ProtocolError`] if the input is malformed or contains a duplicate topic.
-pub fn decode_assignment(mut bytes: &[u8]) -> Result<Assignment, ProtocolError> {
+/// Fails if the input is malformed.
+pub fn decode_assignment(bytes: &Bytes) -> Result<Assignment, DecodeError> {
     if bytes.is_empty() {
         return Ok(Assignment::new());
     }
-    read_assignment(&mut bytes)
+    read_assignment(&mut versioned_reader(bytes)?)
 }
 
-fn read_assignment(bytes: &mut &[u8]) -> Result<Assignment, ProtocolError> {
-    check_version(bytes)?;
-    let topics = read_count(bytes, 6)?;
+/// Returns the user data of an assignment, or `None` if it has none or is malformed.
+pub fn decode_user_data(assignment: &Bytes) -> Option<Bytes> {
+    let mut reader = versioned_reader(assignment).ok()?;
+    read_assignment(&mut reader).ok()?;
+    reader.read_nullable_bytes(false).ok()?
+}
+
+/// Iterates over the topic and partition pairs of an assignment.
+pub fn assigned_partitions(assignment: &Assignment) -> impl Iterator<Item = (&str, i32)> {
+    assignment.iter().flat_map(|(topic, partitions)| {
+        let partitions = partitions.iter();
+        partitions.map(|partition| (topic.as_str(), partition.cast_signed()))
+    })
+}
+
+fn read_assignment(reader: &mut Reader) -> Result<Assignment, DecodeError> {
     let mut assignment = Assignment::new();
-    for _ in 0..topics {
-        let topic = read_string(bytes)?;
-        let count = read_count(bytes, 4)?;
-        let partitions = (0..count)
-            .map(|_| u32::try_from(read_i32(bytes)?).map_err(|_| ProtocolError))
-            .collect::<Result<Vec<u32>, ProtocolError>>()?;
-        if assignment.insert(topic, partitions).is_some() {
-            return Err(ProtocolError);
+    for _ in 0..read_count(reader, 6)? {
+        let partitions = assignment.entry(read_topic(reader)?).or_default();
+        for _ in 0..read_count(reader, 4)? {
+            partitions.push(non_negative(reader.read_i32()?)?);
         }
     }
     Ok(assignment)
 }
 
-fn put_count(out: &mut BytesMut, count: usize) {
-    let count = i32::try_from(count);
-    assert!(count.is_ok(), "element count must fit in an i32");
-    out.put_i32(count.unwrap_or_default());
+/// Returns a reader that is positioned after the version.
+fn versioned_reader(bytes: &Bytes) -> Result<Reader, DecodeError> {
+    let mut reader = Reader::new(bytes.clone(), DecodeLimits::RESPONSE);
+    non_negative(reader.read_i16()?.into())?;
+    Ok(reader)
 }
 
-fn put_string(out: &mut BytesMut, text: &str) {
-    let length = i16::try_from(text.len());
-    assert!(length.is_ok(), "topic name length must fit in an i16");
-    out.put_i16(length.unwrap_or_default());
-    out.put_slice(text.as_bytes());
-}
-
-fn check_version(bytes: &mut &[u8]) -> Result<(), ProtocolError> {
-    let version = i16::from_be_bytes(read_array(bytes)?);
-    if version < 0 {
-        Err(ProtocolError)
-    } else {
-        Ok(())
-    }
-}
-
-fn read_i32(bytes: &mut &[u8]) -> Result<i32, ProtocolError> {
-    read_array(bytes).map(i32::from_be_bytes)
+fn non_negative(value: i32) -> Result<u32, DecodeError> {
+    u32::try_from(value).map_err(|_| DecodeError::NegativeValue(value))
 }
 
 /// Reads the length of an array whose elements occupy at least `element_bytes_min` bytes each
 /// (invariant 1).
-fn read_count(bytes: &mut &[u8], element_bytes_min: usize) -> Result<usize, ProtocolError> {
-    let count = usize::try_from(read_i32(bytes)?).map_err(|_| ProtocolError)?;
-    if count > bytes.len() / element_bytes_min {
-        return Err(ProtocolError);
-    }
-    Ok(count)
+fn read_count(reader: &mut Reader, element_bytes_min: usize) -> Result<usize, DecodeError> {
+    let count = reader.read_array_length(false, element_bytes_min)?;
+    count.ok_or(DecodeError::UnexpectedNull)
 }
 
-fn read_string(bytes: &mut &[u8]) -> Result<String, ProtocolError> {
-    let length =
-        usize::try_from(i16::from_be_bytes(read_array(bytes)?)).map_err(|_| ProtocolError)?;
-    let (text, rest) = bytes.split_at_checked(length).ok_or(ProtocolError)?;
-    *bytes = rest;
-    str::from_utf8(text)
-        .map(str::to_owned)
-        .map_err(|_| ProtocolError)
-}
-
-fn read_array<const N: usize>(bytes: &mut &[u8]) -> Result<[u8; N], ProtocolError> {
-    let (array, rest) = bytes.split_first_chunk::<N>().ok_or(ProtocolError)?;
-    *bytes = rest;
-    Ok(*array)
+fn read_topic(reader: &mut Reader) -> Result<String, DecodeError> {
+    let topic = reader.read_nullable_string(false)?;
+    Ok(topic.ok_or(DecodeError::UnexpectedNull)?.to_string())
 }
 
 /// A partition assignment strategy.
@@ -221,7 +146,7 @@ pub enum Assignor {
 }
 
 impl Assignor {
-    /// The assignors that an HTTP member supports, in order of preference.
+    /// All assignors, in order of preference.
     pub const ALL: [Self; 2] = [Self::Range, Self::RoundRobin];
 
     /// Returns the group protocol name, which is the same in all Kafka clients.
@@ -343,7 +268,7 @@ mod tests {
 
     #[test]
     fn subscription_is_encoded_as_version_0() {
-        let bytes = encode_subscription(["ab", "c"].into_iter());
+        let bytes = encode_subscription(["ab", "c"].into_iter()).unwrap();
         let expected = b"\0\0\0\0\0\x02\0\x02ab\0\x01c\xff\xff\xff\xff";
         assert_eq!(&bytes[..], expected);
         let topics = decode_subscription(&bytes).unwrap();
@@ -355,7 +280,7 @@ mod tests {
         // Version 1 as a Java client sends it: user data null, one owned partition list.
         let bytes = b"\0\x01\0\0\0\x01\0\x01t\xff\xff\xff\xff\0\0\0\x01\0\x01t\0\0\0\x01\0\0\0\0";
         assert_eq!(
-            decode_subscription(bytes).unwrap(),
+            decode_subscription(&Bytes::from_static(bytes)).unwrap(),
             BTreeSet::from(["t".to_owned()])
         );
     }
@@ -363,11 +288,23 @@ mod tests {
     #[test]
     fn assignment_is_encoded_as_version_0() {
         let assignment = assignment_from(&[("t", &[0, 2])]);
-        let bytes = encode_assignment(&assignment);
+        let bytes = encode_assignment(&assignment, None).unwrap();
         let expected = b"\0\0\0\0\0\x01\0\x01t\0\0\0\x02\0\0\0\0\0\0\0\x02\xff\xff\xff\xff";
         assert_eq!(&bytes[..], expected);
         assert_eq!(decode_assignment(&bytes), Ok(assignment));
-        assert_eq!(decode_assignment(&[]), Ok(Assignment::new()));
+        assert_eq!(decode_assignment(&Bytes::new()), Ok(Assignment::new()));
+    }
+
+    #[test]
+    fn repeated_topics_are_merged_and_user_data_is_returned() {
+        let bytes = Bytes::from_static(
+            b"\0\0\0\0\0\x02\0\x01t\0\0\0\x01\0\0\0\0\0\x01t\0\0\0\x01\0\0\0\x02\0\0\0\x01u",
+        );
+        assert_eq!(
+            decode_assignment(&bytes),
+            Ok(assignment_from(&[("t", &[0, 2])]))
+        );
+        assert_eq!(decode_user_data(&bytes).unwrap(), "u");
     }
 
     #[test]
@@ -382,11 +319,17 @@ mod tests {
             b"\0\0\0\0\0\x01\xff\xffab",
             b"\0\0\0\0\0\x01\0\x02\xff\xfe",
         ] {
-            assert_eq!(decode_subscription(bytes), Err(ProtocolError), "{bytes:?}");
-            assert_eq!(decode_assignment(bytes), Err(ProtocolError), "{bytes:?}");
+            assert!(
+                decode_subscription(&Bytes::from_static(bytes)).is_err(),
+                "{bytes:?}"
+            );
+            assert!(
+                decode_assignment(&Bytes::from_static(bytes)).is_err(),
+                "{bytes:?}"
+            );
         }
         let oversized_count = b"\0\0\0\0\0\x01\0\x01t\x7f\xff\xff\xff";
-        assert_eq!(decode_assignment(oversized_count), Err(ProtocolError));
+        assert!(decode_assignment(&Bytes::from_static(oversized_count)).is_err());
     }
 
     #[test]
@@ -451,8 +394,8 @@ mod tests {
     proptest! {
         #[test]
         fn every_partition_has_exactly_one_subscriber(
-            subscriptions in proptest::collection::vec(proptest::collection::btree_set("[abc]", 0..3), 0..6),
-            count in 0_u32..20,
+            subscriptions in proptest::collection::vec(proptest::collection::btree_set("[abc]", 0..3), 0..20),
+            count in 0_u32..200,
         ) {
             let members: Vec<Subscriber> = subscriptions
                 .iter()
@@ -482,14 +425,15 @@ mod tests {
 
         #[test]
         fn encoding_round_trips(topics in proptest::collection::btree_map("[a-z]{1,5}", proptest::collection::vec(0..i32::MAX as u32, 0..5), 0..5)) {
-            prop_assert_eq!(decode_assignment(&encode_assignment(&topics)), Ok(topics.clone()));
+            prop_assert_eq!(decode_assignment(&encode_assignment(&topics, None).unwrap()), Ok(topics.clone()));
             let names: BTreeSet<String> = topics.keys().cloned().collect();
-            let bytes = encode_subscription(topics.keys().map(String::as_str));
+            let bytes = encode_subscription(topics.keys().map(String::as_str)).unwrap();
             prop_assert_eq!(decode_subscription(&bytes), Ok(names));
         }
 
         #[test]
-        fn decoding_arbitrary_bytes_does_not_panic(bytes in proptest::collection::vec(any::<u8>(), 0..60)) {
+        fn decoding_arbitrary_bytes_does_not_panic(bytes in proptest::collection::vec(any::<u8>(), 0..200)) {
+            let bytes = Bytes::from(bytes);
             let _ = decode_subscription(&bytes);
             let _ = decode_assignment(&bytes);
         }
