@@ -5,7 +5,7 @@
 //!     cargo run -p corelog-client --features tokio,tls,credentials --example secured
 //! ```
 //!
-//! Set `AUTHORITIES=ca.pem` to use a CA file instead of the system trust store.
+//! Set `CA_FILE=ca.pem` to use a CA file instead of the system trust store.
 
 use corelog_client::core::{Credentials, Mechanism};
 use corelog_client::tokio::Client;
@@ -14,7 +14,7 @@ use corelog_client::transport::{ClientSettings, Tls, TlsSettings};
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let tls = Tls::new(&TlsSettings {
-        ca_file: std::env::var_os("AUTHORITIES").map(Into::into),
+        ca_file: std::env::var_os("CA_FILE").map(Into::into),
         ..TlsSettings::default()
     })?;
     let user = std::env::var("CORELOG_USER")?;

@@ -10,7 +10,7 @@ use std::io::{self, Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::pin::pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::task::Poll;
 use std::thread;
 use std::time::{Duration, Instant};
@@ -59,6 +59,9 @@ enum Fault {
     /// Keeps the connection open without responding.
     NoResponse,
     NotCoordinator,
+    RebalanceInProgress,
+    /// Omits all partitions from a ListOffsets response.
+    MissingPartitions,
 }
 
 const TRANSPORT_FAULTS: [Fault; 8] = [
@@ -75,20 +78,23 @@ const TRANSPORT_FAULTS: [Fault; 8] = [
 /// Starts a broker that runs until the process exits and injects `fault` into the first
 /// `fault_count` requests of `target_api`. Returns its address.
 fn serve(target_api: ApiKey, fault: Fault, fault_count: usize) -> String {
+    let request_count = AtomicUsize::new(0);
+    serve_with(move |api| {
+        (api == target_api && request_count.fetch_add(1, Ordering::Relaxed) < fault_count)
+            .then_some(fault)
+    })
+}
+
+/// Like [`serve`], but calls `next_fault` before each response.
+fn serve_with(next_fault: impl Fn(ApiKey) -> Option<Fault> + Send + Sync + 'static) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap();
-    let request_count = Arc::new(AtomicUsize::new(0));
+    let next_fault = Arc::new(next_fault);
     thread::spawn(move || {
         for stream in listener.incoming() {
-            let (stream, request_count) = (stream.unwrap(), request_count.clone());
-            thread::spawn(move || {
-                // Disconnects are expected in these tests.
-                let _ = serve_connection(stream, address.port(), |api| {
-                    (api == target_api
-                        && request_count.fetch_add(1, Ordering::Relaxed) < fault_count)
-                        .then_some(fault)
-                });
-            });
+            let (stream, next_fault) = (stream.unwrap(), next_fault.clone());
+            // Disconnects are expected in these tests, so the result is ignored.
+            thread::spawn(move || serve_connection(stream, address.port(), &*next_fault));
         }
     });
     address.to_string()
@@ -108,13 +114,21 @@ fn serve_connection(
             let fault = next_fault(header.api);
             let response = match fault {
                 Some(Fault::NotCoordinator) => not_coordinator_response(&request.unwrap()),
+                Some(Fault::RebalanceInProgress) => AnyResponse::Heartbeat(HeartbeatResponse {
+                    error_code: ErrorCode::REBALANCE_IN_PROGRESS,
+                    ..HeartbeatResponse::default()
+                }),
+                Some(Fault::MissingPartitions) => AnyResponse::ListOffsets(Default::default()),
                 _ => valid_response(&request.unwrap(), port),
             };
             let encoded = encode_any_response(header.correlation_id, header.version, &response);
             let mut encoded = encoded.unwrap().into_bytes().to_vec();
             let half = encoded.len() / 2;
             match fault {
-                None | Some(Fault::NotCoordinator) => stream.write_all(&encoded)?,
+                None
+                | Some(
+                    Fault::NotCoordinator | Fault::RebalanceInProgress | Fault::MissingPartitions,
+                ) => stream.write_all(&encoded)?,
                 Some(Fault::Disconnect) => return Ok(()),
                 Some(Fault::Truncated) => return stream.write_all(&encoded[..half]),
                 Some(Fault::GarbageBody) => {
@@ -388,6 +402,65 @@ async fn commit_and_leave_follow_coordinator_change<R: Runtime>() {
             consumer.leave().await.unwrap();
         }
     }
+}
+
+on_both_runtimes!(heartbeat_response_during_commit_starts_rebalance());
+async fn heartbeat_response_during_commit_starts_rebalance<R: Runtime>() {
+    #[derive(Default)]
+    struct Script {
+        is_rebalancing: AtomicBool,
+        withholds_heartbeats: AtomicBool,
+        rejected_heartbeats: AtomicUsize,
+    }
+    let script = Arc::new(Script::default());
+    let broker = script.clone();
+    let address = serve_with(move |api| {
+        if api == ApiKey::JoinGroup {
+            broker.is_rebalancing.store(false, Ordering::SeqCst);
+        }
+        if api != ApiKey::Heartbeat || !broker.is_rebalancing.load(Ordering::SeqCst) {
+            return None;
+        }
+        while broker.withholds_heartbeats.load(Ordering::SeqCst) {
+            thread::sleep(Duration::from_millis(1));
+        }
+        broker.rejected_heartbeats.fetch_add(1, Ordering::SeqCst);
+        Some(Fault::RebalanceInProgress)
+    });
+    let mut consumer = member::<R>(&address, ClientSettings::default()).await;
+    while consumer.next(10).await.unwrap().is_none() {}
+    script.withholds_heartbeats.store(true, Ordering::SeqCst);
+    script.is_rebalancing.store(true, Ordering::SeqCst);
+    // Heartbeat responses arrive only while the member commits.
+    while script.is_rebalancing.load(Ordering::SeqCst) {
+        script.withholds_heartbeats.store(false, Ordering::SeqCst);
+        consumer.commit().await.unwrap();
+        script.withholds_heartbeats.store(true, Ordering::SeqCst);
+        consumer.next(0).await.unwrap();
+        // A heartbeat may time out on an overloaded machine, so more than one is allowed.
+        let rejected = script.rejected_heartbeats.load(Ordering::SeqCst);
+        assert!(rejected < 20, "the member ignores heartbeat responses");
+    }
+}
+
+on_both_runtimes!(partition_missing_from_offsets_is_an_error());
+async fn partition_missing_from_offsets_is_an_error<R: Runtime>() {
+    let address = serve(ApiKey::ListOffsets, Fault::MissingPartitions, usize::MAX);
+    let client = Client::<R>::connect(&address, ClientSettings::default()).await;
+    let error = client.unwrap().partition_offsets(TOPIC).await.unwrap_err();
+    assert!(error.to_string().contains("offsets of t/0"), "{error}");
+}
+
+on_both_runtimes!(producer_id_failure_reports_its_cause());
+async fn producer_id_failure_reports_its_cause<R: Runtime>() {
+    let address = serve(ApiKey::InitProducerId, Fault::GarbageBody, usize::MAX);
+    let client = Client::<R>::connect(&address, ClientSettings::default()).await;
+    let producer = Producer::start(client.unwrap(), ProducerSettings::default());
+    let error = producer
+        .publish(&ProducerRecord::to(TOPIC))
+        .await
+        .unwrap_err();
+    assert!(error.to_string().contains("InitProducerId"), "{error}");
 }
 
 on_both_runtimes!(consumer_joins_despite_infrequent_polls());

@@ -415,7 +415,7 @@ impl<R: Runtime> Client<R> {
         partitions: &[i32],
         timestamp: i64,
     ) -> Result<Vec<i64>, ClientError> {
-        let mut offsets = vec![0; partitions.len()];
+        let mut offsets = BTreeMap::new();
         let mut leaders: Vec<i32> = partitions
             .iter()
             .filter_map(|partition| self.metadata().leader(name, *partition))
@@ -446,15 +446,23 @@ impl<R: Runtime> Client<R> {
                     || format!("listing offsets of {name}/{partition}"),
                     result.error_code,
                 )?;
-                let index = partitions
-                    .iter()
-                    .position(|requested| *requested == partition);
-                if let Some(offset) = index.and_then(|index| offsets.get_mut(index)) {
-                    *offset = result.offset;
-                }
+                offsets.insert(partition, result.offset);
             }
         }
-        Ok(offsets)
+        let offset = |partition: &i32| {
+            offsets
+                .get(partition)
+                .copied()
+                .ok_or_else(|| ClientError::Rejected {
+                    operation: format!("listing offsets of {name}/{partition}"),
+                    code: match self.metadata().leader(name, *partition) {
+                        Some(_) => ErrorCode::UNKNOWN_SERVER_ERROR,
+                        None => ErrorCode::LEADER_NOT_AVAILABLE,
+                    },
+                    message: Some("no broker returned an offset".to_owned()),
+                })
+        };
+        partitions.iter().map(offset).collect()
     }
 }
 

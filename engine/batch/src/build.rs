@@ -303,24 +303,46 @@ impl BatchBuilder {
     ///
     /// [`BuildError::Empty`] if there are no records, or [`BuildError::Compress`] if compression
     /// fails.
-    pub fn build(self) -> Result<BytesMut, BuildError> {
+    pub fn build(mut self) -> Result<BytesMut, BuildError> {
+        self.compress_records()?;
+        self.finish()
+    }
+
+    /// Like [`Self::build`], but leaves the records uncompressed if compression fails.
+    ///
+    /// # Errors
+    ///
+    /// [`BuildError::Empty`] if there are no records.
+    pub fn build_or_uncompressed(mut self) -> Result<BytesMut, BuildError> {
+        if self.compress_records().is_err() {
+            self.options.codec = Codec::None;
+        }
+        self.finish()
+    }
+
+    fn compress_records(&mut self) -> Result<(), BuildError> {
+        let codec = self.options.codec;
+        if codec != Codec::None && self.record_count > 0 {
+            let mut out = Vec::with_capacity(HEADER_BYTES + self.buffer.len() / 2);
+            out.resize(HEADER_BYTES, 0);
+            let records = &self.buffer[HEADER_BYTES..];
+            let failed = compress_error(codec, records.len());
+            compress(codec, None, records, &mut out).map_err(|error| failed(error.kind()))?;
+            i32::try_from(out.len()).map_err(|_| failed(ErrorKind::FileTooLarge))?;
+            self.buffer = out;
+        }
+        Ok(())
+    }
+
+    fn finish(self) -> Result<BytesMut, BuildError> {
         if self.record_count == 0 {
             return Err(BuildError::Empty);
         }
-        let codec = self.options.codec;
-        let mut batch = self.buffer;
-        let failed = compress_error(codec, batch.len() - HEADER_BYTES);
-        if codec != Codec::None {
-            let mut out = Vec::with_capacity(HEADER_BYTES + batch.len() / 2);
-            out.resize(HEADER_BYTES, 0);
-            compress(codec, None, &batch[HEADER_BYTES..], &mut out)
-                .map_err(|error| failed(error.kind()))?;
-            batch = out;
-        }
+        let (codec, batch) = (self.options.codec, self.buffer);
         let header = BatchHeader {
             base_offset: 0,
-            length: i32::try_from(batch.len() - LENGTH_PREFIX_BYTES)
-                .map_err(|_| failed(ErrorKind::FileTooLarge))?,
+            // Appending and compressing both limit the size to `i32::MAX`.
+            length: (batch.len() - LENGTH_PREFIX_BYTES) as i32,
             leader_epoch: NO_LEADER_EPOCH,
             crc: 0,
             attributes: Attributes::with_codec(codec)

@@ -116,10 +116,19 @@ impl fmt::Display for SaslError {
 
 impl std::error::Error for SaslError {}
 
-#[derive(Debug)]
 enum MechanismState {
     Plain(Option<Bytes>),
     Scram(Box<Scram>),
+}
+
+/// Omits the PLAIN message, which contains the password.
+impl fmt::Debug for MechanismState {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Plain(_) => f.write_str("Plain"),
+            Self::Scram(scram) => scram.fmt(f),
+        }
+    }
 }
 
 /// The state of the SASL exchange on one connection.
@@ -213,14 +222,10 @@ mod tests {
     fn debug_output_omits_password() {
         let credentials = Credentials::new(Mechanism::Plain, "alice", "a secret");
         assert_eq!(format!("{credentials:?}"), "alice via PLAIN");
-        let session = SaslSession::new(
-            &Credentials {
-                mechanism: Mechanism::ScramSha256,
-                ..credentials
-            },
-            1,
-        );
-        assert!(!format!("{session:?}").contains("a secret"));
+        for mechanism in [Mechanism::Plain, Mechanism::ScramSha256] {
+            let session = SaslSession::new(&Credentials::new(mechanism, "alice", "a secret"), 1);
+            assert!(!format!("{session:?}").contains("a secret"));
+        }
     }
 
     #[test]

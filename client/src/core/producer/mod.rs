@@ -400,6 +400,15 @@ impl ProducerCore {
         }
     }
 
+    /// Handles an InitProducerId request that failed with a TLS, authentication or protocol error.
+    /// Pending records fail with `reason`.
+    pub fn on_producer_id_failed(&mut self, reason: &str) {
+        if self.identity != ProducerIdState::Closed {
+            self.identity = ProducerIdState::Needed;
+            self.fail_all(&PublishFailure::NoProducerId(reason.into()));
+        }
+    }
+
     /// Requests a metadata refresh, for example because a leader is unresponsive.
     pub fn request_metadata_refresh(&mut self) {
         self.metadata_refresh.needed = true;

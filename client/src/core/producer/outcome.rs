@@ -1,6 +1,7 @@
 //! Delivery outcomes of records and batches.
 
 use std::fmt;
+use std::sync::Arc;
 
 use corelog_wire::{ErrorCode, WireString};
 
@@ -60,11 +61,19 @@ pub enum PublishFailure {
     },
     /// The delivery timeout expired.
     TimedOut {
+        /// The topic.
+        topic: Arc<str>,
+        /// The partition, if one had been selected.
+        partition: Option<i32>,
+        /// The delivery timeout in milliseconds.
+        timeout_ms: u64,
         /// The last error returned by the broker, if any.
         last_error: Option<ErrorCode>,
         /// The broker's message for that error.
         message: Option<WireString>,
     },
+    /// The request for a producer id failed with this TLS, authentication or protocol error.
+    NoProducerId(Arc<str>),
     /// The broker lost this producer's state, so it could not deduplicate a retry.
     ProducerStateLost,
     /// The producer was fenced or closed.
@@ -83,15 +92,30 @@ impl fmt::Display for PublishFailure {
                 code,
                 message: None,
             } => write!(f, "rejected by the broker: {code}"),
-            Self::TimedOut { last_error: Some(code), message } => {
-                write!(f, "delivery timeout expired; last error: {code}")?;
-                message.iter().try_for_each(|message| write!(f, ": {message}"))
+            Self::TimedOut {
+                topic,
+                partition,
+                timeout_ms,
+                last_error,
+                message,
+            } => {
+                write!(
+                    f,
+                    "delivery timeout expired after {timeout_ms} ms for {topic}"
+                )?;
+                if let Some(partition) = partition {
+                    write!(f, "/{partition}")?;
+                }
+                let Some(code) = last_error else {
+                    return f.write_str("; check that the partition leader is reachable");
+                };
+                write!(f, "; last error: {code}")?;
+                message.iter().try_for_each(|text| write!(f, ": {text}"))
             }
-            Self::TimedOut { last_error: None, .. } => {
-                f.write_str("delivery timeout expired; check that the partition leader is reachable")
-            }
+            Self::NoProducerId(reason) => write!(f, "failed to obtain a producer id: {reason}"),
             Self::ProducerStateLost => f.write_str(
-                "the broker lost this producer's state; check whether the record was stored before retrying",
+                "the broker lost this producer's state; check whether the record was stored \
+                 before retrying",
             ),
             Self::Closed => f.write_str("the producer was fenced or closed"),
         }

@@ -15,8 +15,7 @@ use std::collections::VecDeque;
 
 use bytes::{Bytes, BytesMut};
 use corelog_batch::{
-    BatchBuilder, BatchHeader, BatchOptions, BuildError, HEADER_BYTES, HeaderRef, decompress,
-    record_refs,
+    BatchBuilder, BatchHeader, BatchOptions, BuildError, HeaderRef, decompress, record_refs,
 };
 use corelog_wire::{ErrorCode, WireString};
 
@@ -50,6 +49,8 @@ pub(super) struct ClosedBatch {
     bytes: Bytes,
     pub entries: Vec<PendingRecord>,
     deadline_ms: u64,
+    /// The delivery timeout of the first record.
+    pub timeout_ms: u64,
     /// The bytes charged against the producer's buffer limit.
     pub buffered_bytes: usize,
     pub state: BatchState,
@@ -268,17 +269,14 @@ impl PartitionQueue {
         let buffered_bytes = open.builder.bytes();
         self.last_batch_bytes = buffered_bytes;
         self.last_batch_records = open.entries.len();
-        // Building can fail only if the codec runs out of memory. The batch is then sent empty, and
-        // the broker's rejection reports the failure to the caller.
-        let bytes = open
-            .builder
-            .build()
-            .map(BytesMut::freeze)
-            .unwrap_or_default();
+        let Ok(bytes) = open.builder.build_or_uncompressed().map(BytesMut::freeze) else {
+            unreachable!("an open batch has at least one record and is within the size limit")
+        };
         self.ready.push_back(ClosedBatch {
             bytes,
             entries: open.entries,
             deadline_ms: open.deadline_ms,
+            timeout_ms: open.deadline_ms - open.opened_at_ms,
             buffered_bytes,
             state: BatchState::Waiting,
             may_be_stored: false,
@@ -389,6 +387,7 @@ impl PartitionQueue {
             bytes: second,
             entries: batch.entries.split_off(batch.entries.len() / 2),
             deadline_ms: batch.deadline_ms,
+            timeout_ms: batch.timeout_ms,
             buffered_bytes: batch.buffered_bytes / 2,
             state: BatchState::Waiting,
             may_be_stored: false,
@@ -517,7 +516,7 @@ fn split_records(batch: &Bytes, options: BatchOptions) -> Option<[Bytes; 2]> {
             let appended = builder.append_with(timestamp_ms, key, value, record.headers);
             appended.ok()?;
         }
-        builder.build().ok().map(BytesMut::freeze)
+        builder.build_or_uncompressed().ok().map(BytesMut::freeze)
     };
     let half = usize::try_from(header.record_count / 2).ok()?;
     Some([build(half)?, build(usize::MAX)?])
@@ -527,13 +526,10 @@ fn split_records(batch: &Bytes, options: BatchOptions) -> Option<[Bytes; 2]> {
 /// it.
 fn stamped(batch: Bytes, identity: ProducerIdentity, sequence: i32) -> Bytes {
     let mut bytes = BytesMut::from(batch);
-    if bytes.len() >= HEADER_BYTES {
-        // The header was built by this module, so parsing cannot fail.
-        let stamped = stamp_producer(&mut bytes, identity.id, identity.epoch, sequence);
-        assert!(
-            stamped.is_ok(),
-            "locally built batch must have a valid header"
-        );
-    }
+    let stamped = stamp_producer(&mut bytes, identity.id, identity.epoch, sequence);
+    assert!(
+        stamped.is_ok(),
+        "locally built batch must have a valid header"
+    );
     bytes.freeze()
 }

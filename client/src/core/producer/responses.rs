@@ -187,16 +187,7 @@ impl ProducerCore {
             let topic_queues = self.topics.get_mut(topic);
             let queue = topic_queues.and_then(|topic| topic.queues.get_mut(partition));
             for batch in queue.map(&mut take).unwrap_or_default() {
-                let (last_error, message) = batch.last_error.clone().unzip();
-                let message = message.flatten();
-                let failure = match failure {
-                    PublishFailure::TimedOut { .. } => PublishFailure::TimedOut {
-                        last_error,
-                        message,
-                    },
-                    failure => failure.clone(),
-                };
-                let outcome = failure_outcome(batch.may_be_stored, failure);
+                let outcome = failure_outcome(batch.may_be_stored, failure.clone());
                 self.complete(PartitionKey { topic, partition }, batch, outcome);
             }
         }
@@ -223,11 +214,20 @@ impl ProducerCore {
     /// Fails the batches that are past their delivery deadline.
     pub(super) fn expire(&mut self, now_ms: u64) {
         for topic in 0..self.topics.len() {
-            let failure = PublishFailure::TimedOut {
-                last_error: None,
-                message: None,
-            };
-            self.fail_batches(topic, &failure, |queue| queue.take_expired(now_ms));
+            for partition in 0..self.topics[topic].queues.len() {
+                for batch in self.topics[topic].queues[partition].take_expired(now_ms) {
+                    let (last_error, message) = batch.last_error.clone().unzip();
+                    let failure = PublishFailure::TimedOut {
+                        topic: self.topics[topic].name.as_str().into(),
+                        partition: i32::try_from(partition).ok(),
+                        timeout_ms: batch.timeout_ms,
+                        last_error,
+                        message: message.flatten(),
+                    };
+                    let outcome = failure_outcome(batch.may_be_stored, failure);
+                    self.complete(PartitionKey { topic, partition }, batch, outcome);
+                }
+            }
         }
     }
 }

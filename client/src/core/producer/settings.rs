@@ -36,7 +36,8 @@ pub struct ProducerSettings {
     /// stable across retries, is visible in all corelog APIs, and adds 52 bytes per record. Ids
     /// supplied by the caller are always stored.
     pub message_ids: bool,
-    /// The compression codec.
+    /// The compression codec. A batch is sent uncompressed if compression fails or the `compression`
+    /// feature is disabled.
     pub codec: Codec,
 }
 

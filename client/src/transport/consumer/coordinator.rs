@@ -3,15 +3,20 @@
 //! The coordinator delays a JoinGroup response until all members have joined. This can outlast the
 //! caller's poll timeout, so one request may span several calls.
 //!
-//! Invariant: calls are cancel safe. The connection stays open, and repeating a membership request
-//! resumes waiting for the pending response.
+//! Invariants:
+//! 1. Calls are cancel safe. The connection stays open, and repeating a membership request resumes
+//!    waiting for the pending response.
+//! 2. Every membership response that is read is returned, even to the caller of a different request.
 
 use std::fmt;
 use std::future::poll_fn;
 use std::io;
 use std::pin::Pin;
 
-use corelog_wire::{ApiKey, Request};
+use corelog_wire::{
+    ApiKey, HeartbeatRequest, HeartbeatResponse, JoinGroupRequest, JoinGroupResponse, Request,
+    SyncGroupRequest, SyncGroupResponse,
+};
 
 use crate::core::ResponseFrame;
 use crate::transport::client::Client;
@@ -38,7 +43,7 @@ impl<R: Runtime> fmt::Debug for ConnectionState<R> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Closed => f.write_str("Closed"),
-            Self::Connecting(_) => f.write_str("Opening"),
+            Self::Connecting(_) => f.write_str("Connecting"),
             Self::Open(connection) => connection.fmt(f),
         }
     }
@@ -49,6 +54,23 @@ struct PendingRequest {
     api: ApiKey,
     timeout_ms: u64,
     deadline_ms: u64,
+}
+
+/// A response that changes the state of the group member.
+pub(super) enum MembershipResponse {
+    Join(JoinGroupResponse),
+    Sync(SyncGroupResponse),
+    Heartbeat(HeartbeatResponse),
+}
+
+/// The result of [`CoordinatorConnection::call`].
+pub(super) enum CallResult<T> {
+    /// The response to this request.
+    Response(T),
+    /// The response to an earlier request. Apply it, then call again to send this request.
+    Earlier(MembershipResponse),
+    /// No response has arrived yet.
+    Pending,
 }
 
 /// Whether the API maintains group membership. A repeat of such a request is identical, so it can
@@ -76,8 +98,7 @@ impl<R: Runtime> CoordinatorConnection<R> {
             .is_some_and(|pending| pending.api == ApiKey::JoinGroup)
     }
 
-    /// Sends a request to the coordinator at `address`. Returns `None` if the response is still
-    /// pending at `until_ms`.
+    /// Sends a request to the coordinator at `address`, and waits for a response until `until_ms`.
     ///
     /// # Errors
     /// A connection or protocol error. The next call reconnects.
@@ -87,7 +108,7 @@ impl<R: Runtime> CoordinatorConnection<R> {
         address: &str,
         request: &Q,
         (timeout_ms, until_ms): (u64, u64),
-    ) -> Result<Option<Q::Response>, ClientError> {
+    ) -> Result<CallResult<Q::Response>, ClientError> {
         if self.address != address {
             *self = Self::new();
             address.clone_into(&mut self.address);
@@ -101,16 +122,17 @@ impl<R: Runtime> CoordinatorConnection<R> {
                 let mut secondary = client.connect_address(address).await?;
                 secondary.call(request, timeout_ms).await
             };
-            return timeout_at::<R, _>(until, secondary).await.transpose();
+            let response = timeout_at::<R, _>(until, secondary).await.transpose()?;
+            return Ok(response.map_or(CallResult::Pending, CallResult::Response));
         }
         let response = self.round_trip(client, address, request, timeout_ms);
         let Some(response) = timeout_at::<R, _>(until, response).await else {
-            return Ok(None);
+            return Ok(CallResult::Pending);
         };
         if response.is_err() {
             *self = Self::new();
         }
-        response.map(Some)
+        response
     }
 
     async fn round_trip<Q: Request>(
@@ -119,13 +141,26 @@ impl<R: Runtime> CoordinatorConnection<R> {
         address: &str,
         request: &Q,
         timeout_ms: u64,
-    ) -> Result<Q::Response, ClientError> {
+    ) -> Result<CallResult<Q::Response>, ClientError> {
         self.ensure_connected(client, address).await?;
         while let Some(pending) = self.pending
             && !(pending.api == Q::API && is_membership_api(Q::API))
         {
-            // Discard the response to an abandoned request.
-            self.receive(client, address).await?;
+            let frame = self.receive(client, address).await?;
+            let connection = self.connection(address)?;
+            return Ok(CallResult::Earlier(match pending.api {
+                ApiKey::JoinGroup => {
+                    MembershipResponse::Join(connection.decode::<JoinGroupRequest>(frame)?)
+                }
+                ApiKey::SyncGroup => {
+                    MembershipResponse::Sync(connection.decode::<SyncGroupRequest>(frame)?)
+                }
+                ApiKey::Heartbeat => {
+                    MembershipResponse::Heartbeat(connection.decode::<HeartbeatRequest>(frame)?)
+                }
+                // Any other request was canceled or will be repeated.
+                _ => continue,
+            }));
         }
         if self.pending.is_none() {
             self.connection(address)?.send(request)?;
@@ -136,7 +171,8 @@ impl<R: Runtime> CoordinatorConnection<R> {
             });
         }
         let response = self.receive(client, address).await?;
-        self.connection(address)?.decode::<Q>(response)
+        let response = self.connection(address)?.decode::<Q>(response)?;
+        Ok(CallResult::Response(response))
     }
 
     async fn ensure_connected(

@@ -8,13 +8,14 @@ use std::io;
 use corelog_wire::consumer_protocol::{Assignment, assigned_partitions};
 use corelog_wire::{
     ErrorCode, FindCoordinatorRequest, JoinGroupRequest, OffsetCommitRequest, OffsetFetchResponse,
-    Request, SyncGroupRequest,
+    Request,
 };
 
-use super::coordinator::CoordinatorConnection;
+use super::coordinator::{CallResult, CoordinatorConnection, MembershipResponse};
 use super::{Consumer, added_partition_start};
 use crate::core::{
-    FetchError, GroupAction, GroupError, GroupMember, GroupSettings, Metadata, StartAt,
+    ConsumerCore, FetchError, GroupAction, GroupError, GroupMember, GroupSettings, Metadata,
+    StartAt,
 };
 use crate::transport::client::LOOKUP_TIMEOUT_MS;
 use crate::transport::error::ClientError;
@@ -41,6 +42,27 @@ pub(super) struct Membership<R: Runtime> {
 }
 
 impl<R: Runtime> Membership<R> {
+    /// Passes a response to the member. A SyncGroup response revokes the previous assignment.
+    fn apply(
+        &mut self,
+        response: MembershipResponse,
+        consumer: &mut ConsumerCore,
+        now_ms: u64,
+    ) -> Result<(), GroupError> {
+        match response {
+            MembershipResponse::Join(response) => self.member.on_join(response, now_ms),
+            MembershipResponse::Heartbeat(response) => {
+                self.member.on_heartbeat(response.error_code, now_ms)
+            }
+            MembershipResponse::Sync(response) => {
+                self.member.on_sync(response, now_ms)?;
+                self.pending_assignment = self.member.take_assignment();
+                consumer.unassign_all();
+                Ok(())
+            }
+        }
+    }
+
     fn record_initial_partitions(&mut self, metadata: &Metadata) {
         for topic in &self.settings.topics {
             // A topic that is listed without partitions has a transient error, and its size is unknown.
@@ -283,15 +305,15 @@ impl<R: Runtime> Consumer<R> {
                 }
                 GroupAction::FindCoordinator(request) => self.find_coordinator(&request).await?,
                 GroupAction::Join(request) => self.join_group(&request, deadline_ms).await?,
-                GroupAction::Sync(request) => self.sync_group(&request, deadline_ms).await?,
+                GroupAction::Sync(request) => {
+                    let timeouts = (self.client.settings.request_timeout_ms, deadline_ms);
+                    self.call_and_apply(&request, MembershipResponse::Sync, timeouts)
+                        .await?;
+                }
                 GroupAction::Heartbeat(request) => {
                     let timeouts = (membership.member.coordinator_timeout_ms(), deadline_ms);
-                    let response = self.try_call_coordinator(&request, timeouts).await?;
-                    if let (Some(response), Some(membership)) = (response, &mut self.membership) {
-                        let now_ms = self.client.clock.now_ms();
-                        let code = response.error_code;
-                        membership.member.on_heartbeat(code, now_ms)?;
-                    }
+                    self.call_and_apply(&request, MembershipResponse::Heartbeat, timeouts)
+                        .await?;
                 }
             }
         }
@@ -355,28 +377,21 @@ impl<R: Runtime> Consumer<R> {
             .settings
             .request_timeout_ms
             .saturating_add(rebalance_ms);
-        let timeouts = (timeout_ms, deadline_ms);
-        let response = self.try_call_coordinator(request, timeouts).await?;
-        let now_ms = self.client.clock.now_ms();
-        if let (Some(response), Some(membership)) = (response, &mut self.membership) {
-            membership.member.on_join(response, now_ms)?;
-        }
-        Ok(())
+        self.call_and_apply(request, MembershipResponse::Join, (timeout_ms, deadline_ms))
+            .await
     }
 
-    /// Fetches the new assignment and revokes the previous one.
-    async fn sync_group(
+    /// Sends or resumes a membership request, and applies its response if it arrives in time.
+    async fn call_and_apply<Q: Request>(
         &mut self,
-        request: &SyncGroupRequest,
-        deadline_ms: u64,
+        request: &Q,
+        variant: fn(Q::Response) -> MembershipResponse,
+        timeouts: (u64, u64),
     ) -> Result<(), ClientError> {
-        let timeouts = (self.client.settings.request_timeout_ms, deadline_ms);
         let response = self.try_call_coordinator(request, timeouts).await?;
         let now_ms = self.client.clock.now_ms();
         if let (Some(response), Some(membership)) = (response, &mut self.membership) {
-            membership.member.on_sync(response, now_ms)?;
-            membership.pending_assignment = membership.member.take_assignment();
-            self.core.unassign_all();
+            membership.apply(variant(response), &mut self.core, now_ms)?;
         }
         Ok(())
     }
@@ -452,7 +467,6 @@ impl<R: Runtime> Consumer<R> {
         request: &Q,
         (timeout_ms, until_ms): (u64, u64),
     ) -> Result<Option<Q::Response>, ClientError> {
-        let now_ms = self.client.clock.now_ms();
         let target = self.membership.as_mut().and_then(|membership| {
             let address = membership.member.coordinator()?.host_port();
             Some((membership, address))
@@ -463,20 +477,27 @@ impl<R: Runtime> Consumer<R> {
                 error: io::ErrorKind::NotConnected.into(),
             });
         };
-        let coordinator_deadline_ms =
-            now_ms.saturating_add(membership.member.coordinator_timeout_ms());
-        let timeouts = (timeout_ms, until_ms.min(coordinator_deadline_ms));
-        let coordinator = &mut membership.coordinator;
-        let result = coordinator
-            .call(&self.client, &address, request, timeouts)
-            .await;
-        if let Err(error) = &result
-            && error.is_connection_error()
-        {
+        loop {
+            // Every response restarts the coordinator timeout, as it does in the member.
             let now_ms = self.client.clock.now_ms();
-            membership.member.on_connection_lost(now_ms);
+            let deadline_ms = now_ms.saturating_add(membership.member.coordinator_timeout_ms());
+            let timeouts = (timeout_ms, until_ms.min(deadline_ms));
+            let coordinator = &mut membership.coordinator;
+            let result = coordinator
+                .call(&self.client, &address, request, timeouts)
+                .await;
+            let now_ms = self.client.clock.now_ms();
+            if result.as_ref().is_err_and(ClientError::is_connection_error) {
+                membership.member.on_connection_lost(now_ms);
+            }
+            match result? {
+                CallResult::Response(response) => return Ok(Some(response)),
+                CallResult::Pending => return Ok(None),
+                CallResult::Earlier(response) => {
+                    membership.apply(response, &mut self.core, now_ms)?
+                }
+            }
         }
-        result
     }
 }
 

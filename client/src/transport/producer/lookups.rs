@@ -127,7 +127,13 @@ async fn init_producer_id<R: Runtime>(
         }
         Ok(response) => Err(response.error_code),
         Err(error) if error.is_connection_error() => Err(ErrorCode::NETWORK_EXCEPTION),
-        Err(_) => Err(ErrorCode::UNSUPPORTED_VERSION),
+        Err(error) => {
+            let reason = error.to_string();
+            shared.with_and_notify(&mut Vec::new(), |state| {
+                state.core.on_producer_id_failed(&reason)
+            });
+            return false;
+        }
     };
     shared.with_and_notify(&mut Vec::new(), |state| state.core.on_producer_id(result));
     result.is_ok()

@@ -95,10 +95,15 @@ impl<R: Runtime> Producer<R> {
         let result = self.enqueue_with_retry(record, deadline_ms);
         timeout_at::<R, _>(clock.instant(deadline_ms), result)
             .await
-            .unwrap_or(Err(PublishError::Failed(PublishFailure::TimedOut {
-                last_error: None,
-                message: None,
-            })))
+            .unwrap_or_else(|| {
+                Err(PublishError::Failed(PublishFailure::TimedOut {
+                    topic: record.topic.into(),
+                    partition: record.partition,
+                    timeout_ms,
+                    last_error: None,
+                    message: None,
+                }))
+            })
     }
 
     /// Enqueues a record without waiting.
