@@ -1,5 +1,5 @@
-//! Authorization and admission control. Every request passes through [`authorize`] and [`admit`]
-//! once.
+//! The rules for authorization and admission control. The shard's service layer applies them to
+//! every client operation.
 
 use alloc::string::String;
 
@@ -28,19 +28,32 @@ impl Principal {
     }
 }
 
+/// The kind of access that an operation needs to a topic.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum TopicAccess {
+    /// See the topic's partitions, settings and offsets.
+    Describe,
+    /// Read records and commit offsets.
+    Read,
+    /// Publish records.
+    Write,
+    /// Create, alter or delete the topic, or delete its records.
+    Alter,
+}
+
 /// An operation that requires authorization.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Action<'a> {
-    /// Read records or describe the topic.
-    ReadTopic(&'a str),
-    /// Publish to the topic.
-    WriteTopic(&'a str),
-    /// Create, alter or delete the topic.
-    AlterTopic(&'a str),
+    /// Access the named topic.
+    Topic(TopicAccess, &'a str),
     /// Join the group, or read or commit its offsets.
     UseGroup(&'a str),
-    /// Describe the cluster or allocate producer ids.
-    UseCluster,
+    /// Allocate a producer id or bump its epoch.
+    InitProducer,
+    /// See broker settings, replica placement, health and metrics.
+    DescribeCluster,
+    /// Move replicas or leadership, or change the state of a broker.
+    AlterCluster,
 }
 
 /// Name prefix of internal topics.
@@ -60,7 +73,7 @@ pub fn authorize(principal: &Principal, action: Action<'_>) -> Result<(), Reject
         });
     }
     match action {
-        Action::WriteTopic(name) | Action::AlterTopic(name)
+        Action::Topic(TopicAccess::Write | TopicAccess::Alter, name)
             if name.starts_with(INTERNAL_PREFIX) =>
         {
             Err(Rejection::InvalidTopic)
@@ -198,10 +211,19 @@ mod tests {
     fn internal_topic_writes_and_other_tenants_are_rejected() {
         let anonymous = Principal::anonymous();
         assert_eq!(
-            authorize(&anonymous, Action::WriteTopic("__consumer_offsets")),
+            authorize(
+                &anonymous,
+                Action::Topic(TopicAccess::Write, "__consumer_offsets")
+            ),
             Err(Rejection::InvalidTopic)
         );
-        assert!(authorize(&anonymous, Action::ReadTopic("__consumer_offsets")).is_ok());
+        assert!(
+            authorize(
+                &anonymous,
+                Action::Topic(TopicAccess::Read, "__consumer_offsets")
+            )
+            .is_ok()
+        );
         let other_tenant = Principal {
             tenant: String::from("other"),
             name: String::new(),

@@ -1,5 +1,5 @@
 //! Requests to a core, and their responses. A request covers only state that one core owns: the
-//! protocol handler splits a client request by owner and merges the responses.
+//! service layer splits a client request by owner and merges the responses.
 //!
 //! Brokers also forward these requests to peers that may run the previous version, so new enum
 //! variants must be added last.

@@ -23,6 +23,7 @@ pub mod forwarding;
 mod acceptor;
 mod links;
 pub mod shard;
+mod service;
 pub mod kafka;
 pub mod http;
 pub mod broker;

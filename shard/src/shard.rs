@@ -14,28 +14,20 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
-use corelog_control::QuorumDescription;
-use corelog_engine::admission::{RequestClass, admit};
-use corelog_engine::batch_validation::{
-    BatchValidator, Progress, PublishRejection, PublishRules, VerifiedBatches,
-};
-use corelog_engine::controller::AdminCommand;
-use corelog_engine::controller::{TopicChange, TopicRequest};
 use corelog_engine::core_state::{CoreSettings, CoreState};
 use corelog_engine::disk::DiskLevel;
 use corelog_engine::effect::{Effect, Effects, Event};
 use corelog_engine::failover::FailoverTracker;
 use corelog_engine::health::ClusterView;
-use corelog_engine::ids::{BrokerId, CoreIndex, Producer, TopicId};
-use corelog_engine::metadata::{DetailedRejection, Image, MetadataRecord, TopicTag};
+use corelog_engine::ids::{BrokerId, CoreIndex};
+use corelog_engine::metadata::{DetailedRejection, Image, MetadataRecord};
 use corelog_engine::partition::Replica;
 use corelog_engine::partition::protocol::PeerMessage;
 use corelog_engine::rejection::Rejection;
 use corelog_engine::request::{RequestId, RequestResult};
 use corelog_engine::time::{Monotonic, Now};
 use corelog_runtime::channel::{LocalReply, Reply, SendError, Sender, reply};
-use corelog_runtime::{blocking, clock, sleep, spawn_background, spawn_local, yield_now};
+use corelog_runtime::{clock, sleep, spawn_background, spawn_local};
 
 use crate::connection_limit::ConnectionLimit;
 use crate::counters::{AdmissionRejection, ShardCounters};
@@ -43,26 +35,22 @@ use crate::disk::Disk;
 use crate::disk_queue::{DiskOperation, DiskQueue, IoClass};
 use crate::forwarding::Forwarder;
 use crate::links::Links;
-use crate::mesh::{CoreReport, CoreSenders, Protocol, ToCore, ToSupport, TopicResult};
+use crate::mesh::{CoreReport, CoreSenders, Protocol, ToCore, ToSupport};
 use crate::reservation::{Pool, Pools, Reservation};
 use crate::semaphore::Semaphore;
 use crate::stop_signal::{StopSignal, StopWait};
+use reports::log_report;
 
 mod pending;
 mod routing;
 mod api_settings;
 mod reports;
-pub mod retry;
 
 pub use api_settings::ApiSettings;
 pub use pending::PendingResponse;
-use reports::log_report;
 
 /// Bit position of the sending core's index in a request ID.
 const CORE_SHIFT: u32 = 48;
-
-/// Bytes that batch validation decompresses before it yields.
-const VALIDATION_SLICE_BYTES: usize = 256 << 10;
 
 /// How long a stopped core waits for clients to read their final responses, in milliseconds.
 const DRAIN_TIMEOUT_MS: u64 = 500;
@@ -104,7 +92,7 @@ pub struct Shard {
     /// Kafka requests whose response has not been sent.
     kafka_requests_in_flight: Cell<usize>,
     /// Limits concurrent validation and recompression of large batches.
-    validation_permits: Rc<Semaphore>,
+    pub(crate) validation_permits: Rc<Semaphore>,
     pub(crate) pools: Pools,
     pub(crate) connection_limit: Rc<ConnectionLimit>,
     stopping: Rc<StopSignal>,
@@ -202,16 +190,9 @@ impl Shard {
         }
     }
 
-    /// Checks whether the current disk level admits `load`, and counts rejections.
-    ///
-    /// # Errors
-    /// If free disk space is too low for the operation.
-    pub fn admit(&self, load: RequestClass) -> Result<(), Rejection> {
-        let admitted = admit(self.disk_level.get(), load);
-        admitted.inspect_err(|_| {
-            self.counters
-                .record_rejection(AdmissionRejection::DiskLevel)
-        })
+    /// The level of free space on the broker's disk.
+    pub(crate) fn disk_level(&self) -> DiskLevel {
+        self.disk_level.get()
     }
 
     /// Whether the core has stopped accepting work.
@@ -446,172 +427,27 @@ impl Shard {
         }
     }
 
-    /// Returns the status of every core in index order, omitting cores that have exited.
-    pub async fn report_all(&self) -> Vec<CoreReport> {
-        let mut reports = Vec::with_capacity(self.cores.len());
-        for (index, inbox) in self.cores.iter().enumerate() {
-            if index == usize::from(self.core.get()) {
-                reports.push(self.report());
-                continue;
-            }
-            let (reply_to, receiver) = reply();
-            if inbox.send(ToCore::Report(reply_to)).await.is_ok()
-                && let Ok(report) = receiver.await
-            {
-                reports.push(report);
-            }
-        }
-        reports
-    }
-
-    /// Creates a topic. Returns after every core has applied the change and after a bounded wait
-    /// for partition leaders.
-    ///
-    /// # Errors
-    /// If the request is rejected or the control plane is unavailable.
-    pub async fn create_topic(self: &Rc<Self>, request: TopicRequest) -> TopicResult {
-        let validate_only = request.validate_only;
-        let plan = self.call_support(|reply_to| ToSupport::CreateTopic(request, reply_to));
-        let plan = plan.await??;
-        if !validate_only {
-            retry::wait_for_leaders(self, plan.topic, plan.partitions).await;
-        }
-        Ok(plan)
-    }
-
-    /// Alters the settings or the partition count of a topic. Waits like [`Shard::create_topic`].
-    ///
-    /// # Errors
-    /// If the change is rejected or the control plane is unavailable.
-    pub async fn alter_topic(self: &Rc<Self>, change: TopicChange) -> TopicResult {
-        let adds_partitions = change.partitions.is_some() && !change.validate_only;
-        let plan = self.call_support(|reply_to| ToSupport::AlterTopic(change, reply_to));
-        let plan = plan.await??;
-        if adds_partitions {
-            retry::wait_for_leaders(self, plan.topic, plan.partitions).await;
-        }
-        Ok(plan)
-    }
-
-    /// Deletes a topic. Returns after every core has applied the change.
-    ///
-    /// # Errors
-    /// If the deletion is rejected, for example because the topic does not match `expected`, or the
-    /// control plane is unavailable.
-    pub async fn delete_topic(
+    /// Sends a request to the support thread. The request is enqueued before this returns.
+    pub(crate) fn call_support<T>(
         &self,
-        topic: TopicId,
-        expected: Option<TopicTag>,
-    ) -> Result<(), DetailedRejection> {
-        self.call_support(|reply_to| ToSupport::DeleteTopic(topic, expected, reply_to))
-            .await?
-    }
-
-    /// Sends a command that changes replica assignments or leadership to the controller. Returns
-    /// once the change is committed.
-    ///
-    /// # Errors
-    /// If the controller rejects the command or does not respond.
-    pub async fn run_admin_command(&self, command: AdminCommand) -> Result<(), DetailedRejection> {
-        self.call_support(|reply_to| ToSupport::AdminCommand(command, reply_to))
-            .await?
-    }
-
-    /// The replication progress of the metadata log.
-    ///
-    /// # Errors
-    /// [`Rejection::RequestTimedOut`] if no controller has a quorum.
-    pub async fn describe_quorum(&self) -> Result<QuorumDescription, DetailedRejection> {
-        self.call_support(ToSupport::DescribeQuorum).await?
-    }
-
-    /// Allocates a producer ID, or bumps the epoch of `previous`.
-    ///
-    /// # Errors
-    /// If the request is rejected or the control plane is unavailable.
-    pub async fn init_producer(
-        &self,
-        previous: Option<Producer>,
-    ) -> Result<Producer, DetailedRejection> {
-        self.call_support(|reply_to| ToSupport::InitProducer(previous, reply_to))
-            .await?
-    }
-
-    async fn call_support<T>(
-        &self,
-        build_message: impl FnOnce(Reply<T>) -> ToSupport,
-    ) -> Result<T, DetailedRejection> {
+        build_message: impl FnOnce(Reply<Result<T, DetailedRejection>>) -> ToSupport,
+    ) -> impl Future<Output = Result<T, DetailedRejection>> {
+        let stopping = |rejection| DetailedRejection::new(rejection, "the broker is stopping");
         let (reply_to, receiver) = reply();
-        match self.support.try_send(build_message(reply_to)) {
-            Ok(()) => receiver.await.map_err(|_| {
-                DetailedRejection::new(Rejection::RequestTimedOut, "the broker is stopping")
-            }),
+        let sent = match self.support.try_send(build_message(reply_to)) {
+            Ok(()) => Ok(receiver),
             Err(SendError::Full(_)) => {
                 let message = "too many pending metadata changes; try again";
                 self.counters
                     .record_rejection(AdmissionRejection::MetadataQueueFull);
                 Err(DetailedRejection::new(Rejection::Overloaded, message))
             }
-            Err(SendError::Closed(_)) => Err(DetailedRejection::new(
-                Rejection::CoordinatorUnavailable,
-                "the broker is stopping",
-            )),
-        }
-    }
-
-    /// Validates a publish and applies the topic's compression. If that enlarges the batches, the additional memory is
-    /// added to `reservations`, which the caller holds until the publish completes.
-    ///
-    /// # Errors
-    /// The first rule that the publish violates, or [`Rejection::Overloaded`] if the memory is not available.
-    pub async fn prepare_batches(
-        self: &Rc<Self>,
-        bytes: Bytes,
-        mut rules: PublishRules,
-        reservations: &mut Vec<Reservation>,
-    ) -> Result<VerifiedBatches, PublishRejection> {
-        // Recompression holds the decompressed batch and its output at the same time.
-        rules.decompressed_bytes_max = rules
-            .decompressed_bytes_max
-            .min(self.settings.resources.memory_bytes / 2);
-        let count = |_: &PublishRejection| {
-            self.counters
-                .record_rejection(AdmissionRejection::BatchValidation)
+            Err(SendError::Closed(_)) => Err(stopping(Rejection::CoordinatorUnavailable)),
         };
-        let received_bytes = bytes.len();
-        let batches = self.validate(bytes, rules).await.inspect_err(count)?;
-        let Some(compression) = rules.compression.filter(|it| !batches.uses_codec(it.codec)) else {
-            return Ok(batches);
-        };
-        let _permit = self.validation_permits.acquire().await;
-        let batches = blocking(move || batches.recompress(compression, rules.batch_bytes_max));
-        let batches = batches.await.inspect_err(count)?;
-        if batches.bytes().len() > received_bytes {
-            let mut reservation = Reservation::new(self, Pool::Unqueued);
-            if !reservation.try_grow(batches.bytes().len() - received_bytes) {
-                return Err(Rejection::Overloaded.into());
-            }
-            reservations.push(reservation);
-        }
-        Ok(batches)
-    }
-
-    async fn validate(
-        &self,
-        bytes: Bytes,
-        rules: PublishRules,
-    ) -> Result<VerifiedBatches, PublishRejection> {
-        let mut validator = BatchValidator::new(bytes, rules);
-        let mut permit = None;
-        loop {
-            match validator.step(VALIDATION_SLICE_BYTES)? {
-                Progress::Done(batches) => return Ok(batches),
-                Progress::More => yield_now().await,
-            }
-            // Small batches finish in the first slice and need no permit.
-            if permit.is_none() {
-                permit = Some(self.validation_permits.acquire().await);
-            }
+        async move {
+            sent?
+                .await
+                .map_err(|_| stopping(Rejection::RequestTimedOut))?
         }
     }
 

@@ -28,5 +28,6 @@ mod power_cut;
 mod readme;
 mod real_clients;
 mod scenarios;
+mod service;
 mod zone_faults;
 mod zones;

@@ -1,7 +1,6 @@
 //! `/v1/cluster`: broker status, and admin operations on replica placement and leadership.
 
-use corelog_engine::controller::AdminCommand;
-use corelog_engine::controller::missing_replicas;
+use corelog_engine::controller::{AdminCommand, missing_replicas};
 use corelog_engine::health::ClusterView;
 use corelog_engine::ids::{BrokerId, Offset, PartitionId, PartitionIndex};
 use corelog_engine::metadata::recovery::Recovery;
@@ -242,20 +241,32 @@ pub enum ClusterChange {
 }
 
 impl ClusterChange {
-    /// Returns the name of the affected topic, if any.
-    pub fn topic(&self) -> Option<&str> {
+    /// Returns the topic and number of the affected partition, if any.
+    pub fn partition(&self) -> Option<(&str, u32)> {
         match self {
-            Self::MoveLeader { topic, .. }
-            | Self::MoveReplica { topic, .. }
-            | Self::AddReplica { topic, .. }
-            | Self::Reassign { topic, .. }
-            | Self::CancelMoves { topic, .. }
-            | Self::UnsafeRecover { topic, .. } => Some(topic),
+            Self::MoveLeader {
+                topic, partition, ..
+            }
+            | Self::MoveReplica {
+                topic, partition, ..
+            }
+            | Self::AddReplica {
+                topic, partition, ..
+            }
+            | Self::Reassign {
+                topic, partition, ..
+            }
+            | Self::CancelMoves {
+                topic, partition, ..
+            }
+            | Self::UnsafeRecover {
+                topic, partition, ..
+            } => Some((topic, *partition)),
             Self::Cordon { .. } | Self::Uncordon { .. } | Self::Decommission { .. } => None,
         }
     }
 
-    /// Converts the change to a controller command. `topic` is the metadata for [`Self::topic`].
+    /// Converts the change to a controller command. `topic` is the metadata for [`Self::partition`].
     ///
     /// # Errors
     /// [`Rejection::UnknownTopicOrPartition`].

@@ -11,6 +11,7 @@
 //! `rebalance_in_progress`, the client must rejoin with the same `member_id`.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 
 use bytes::Bytes;
 use corelog_engine::ids::Offset;
@@ -292,19 +293,20 @@ pub struct LogStats {
     pub oldest_unread_ms: Option<u64>,
 }
 
-impl PartitionLag {
-    /// Returns the greater of the committed offset and the log start offset.
-    fn next_offset(&self, stats: &LogStats) -> Offset {
-        self.committed.map_or(stats.log_start_offset, |committed| {
-            committed.max(stats.log_start_offset)
-        })
-    }
+/// The retained offsets that a group has not processed. Without a commit, that is all of them.
+pub fn unread_offsets(
+    committed: Option<Offset>,
+    log_start_offset: Offset,
+    high_watermark: Offset,
+) -> Range<u64> {
+    let next = committed.map_or(log_start_offset, |offset| offset.max(log_start_offset));
+    next.min(high_watermark).get()..high_watermark.get()
+}
 
+impl PartitionLag {
     fn records(&self, stats: &LogStats) -> u64 {
-        stats
-            .high_watermark
-            .get()
-            .saturating_sub(self.next_offset(stats).get())
+        let unread = unread_offsets(self.committed, stats.log_start_offset, stats.high_watermark);
+        unread.end - unread.start
     }
 
     /// Estimates the unread bytes from the average record size. Exact only if all records or none

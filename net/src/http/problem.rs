@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use corelog_engine::metadata::DetailedRejection;
 use corelog_engine::rejection::{Rejection, Retry};
 use serde::{Serialize, Serializer};
 
@@ -180,6 +181,12 @@ impl Problem {
     /// Returns the serialized body.
     pub fn to_bytes(&self) -> Bytes {
         HttpResponse::json(self.status, self).body
+    }
+}
+
+impl From<DetailedRejection> for Problem {
+    fn from(error: DetailedRejection) -> Self {
+        Self::rejected(error.rejection).with_detail(error.detail)
     }
 }
 

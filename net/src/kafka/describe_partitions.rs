@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use corelog_engine::catalog::Catalog;
 use corelog_engine::health::ClusterView;
 use corelog_engine::metadata::topic_name::check_topic_name;
 use corelog_engine::metadata::{Image, Topic};
@@ -18,25 +19,21 @@ use super::{Addressing, error_code};
 /// Maximum number of partitions per response, regardless of the requested limit.
 const PARTITIONS_MAX: usize = 2_000;
 
-/// Returns the next page of the requested topics, in name order. `authorize` checks that the caller
-/// may read the named topic.
+/// Returns the next page of the requested topics, in name order.
 pub fn describe(
-    image: &Image,
+    catalog: Catalog<'_>,
     view: &ClusterView,
     addressing: Addressing,
-    tenant: &str,
     request: &DescribeTopicPartitionsRequest,
-    authorize: impl Fn(&str) -> Result<(), Rejection>,
 ) -> DescribeTopicPartitionsResponse {
     let find = |name: &str| -> Result<&Topic, Rejection> {
         check_topic_name(name).map_err(|rejection| rejection.rejection)?;
-        authorize(name)?;
-        let topic = image.topic_named(tenant, name);
-        topic.ok_or(Rejection::UnknownTopicOrPartition)
+        catalog.topic(name)
     };
+    let image = catalog.placement();
     let all_topics = request.topics.is_empty();
     let names: BTreeSet<&str> = match all_topics {
-        true => image.topics_of(tenant).map(|it| it.name.as_str()).collect(),
+        true => catalog.topics().map(|it| it.name.as_str()).collect(),
         false => request.topics.iter().map(|it| it.name.as_str()).collect(),
     };
     let (start, start_index) = match &request.cursor {

@@ -1,11 +1,13 @@
 //! Committed offsets of consumer groups: OffsetCommit and OffsetFetch.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
+use corelog_engine::admission::TopicAccess;
+use corelog_engine::catalog::{Catalog, resolve_partition};
 use corelog_engine::ids::{LeaderEpoch, Offset, PartitionId};
-use corelog_engine::metadata::Image;
+use corelog_engine::operation::PartitionResults;
 use corelog_engine::rejection::Rejection;
-use corelog_engine::request::{Commit, CommittedOffset, GroupResponse, OffsetToCommit};
+use corelog_engine::request::{Commit, CommittedOffset, OffsetToCommit};
 use corelog_wire::{
     ErrorCode, OffsetCommitRequest, OffsetCommitResponse, OffsetCommitResponsePartition,
     OffsetCommitResponseTopic, OffsetFetchRequest, OffsetFetchResponse, OffsetFetchResponseGroup,
@@ -13,8 +15,8 @@ use corelog_wire::{
     OffsetFetchResponseTopics, Uuid, WireString,
 };
 
-use super::groups::{GroupResult, member_fence};
-use super::{TopicKey, error_code, resolve_partition};
+use super::TopicKey;
+use super::groups::{group_error_code, member_fence, result_code};
 
 /// First version of both requests that identifies topics by id.
 const TOPIC_IDS_MIN_VERSION: i16 = 10;
@@ -33,16 +35,14 @@ pub struct CommitPlan {
 }
 
 impl CommitPlan {
-    /// Resolves a request. `authorize` checks that the caller may read the named topic.
+    /// Resolves a request.
     ///
     /// # Errors
     /// [`Rejection::IllegalGeneration`] if a member specifies a negative generation.
     pub fn from_request(
         request: &OffsetCommitRequest,
         version: i16,
-        image: &Image,
-        tenant: &str,
-        authorize: impl Fn(&str) -> Result<(), Rejection>,
+        catalog: Catalog<'_>,
     ) -> Result<Self, Rejection> {
         let is_member = request.generation_id_or_member_epoch >= 0 || !request.member_id.is_empty();
         let fence = is_member.then(|| {
@@ -65,8 +65,7 @@ impl CommitPlan {
                 topic.topic_id,
                 version >= TOPIC_IDS_MIN_VERSION,
             );
-            let found = key.find(image, tenant);
-            let found = found.and_then(|topic| authorize(&topic.name).map(|()| topic));
+            let found = catalog.topic_for(TopicAccess::Read, &key);
             let mut partitions = Vec::with_capacity(topic.partitions.len());
             for partition in &topic.partitions {
                 let resolved = found
@@ -93,11 +92,8 @@ impl CommitPlan {
     }
 
     /// Builds the response from the coordinator's result.
-    pub fn response(self, result: &GroupResult) -> OffsetCommitResponse {
-        let outcomes: BTreeMap<PartitionId, Result<(), Rejection>> = match result {
-            Ok(GroupResponse::Committed(outcomes)) => outcomes.iter().copied().collect(),
-            _ => BTreeMap::new(),
-        };
+    pub fn response(self, result: &Result<PartitionResults, Rejection>) -> OffsetCommitResponse {
+        let outcomes: BTreeMap<_, _> = result.iter().flatten().copied().collect();
         let rejection = result
             .as_ref()
             .err()
@@ -108,7 +104,7 @@ impl CommitPlan {
             let outcome = resolved.and_then(|id| outcome(&id));
             OffsetCommitResponsePartition {
                 partition_index,
-                error_code: super::outcome_code(&outcome),
+                error_code: result_code(outcome),
             }
         };
         let topic =
@@ -132,7 +128,7 @@ pub fn commit_error_response(
     let partition =
         |partition: &corelog_wire::OffsetCommitRequestPartition| OffsetCommitResponsePartition {
             partition_index: partition.partition_index,
-            error_code: error_code(rejection),
+            error_code: group_error_code(rejection),
         };
     let topic = |topic: &corelog_wire::OffsetCommitRequestTopic| OffsetCommitResponseTopic {
         name: topic.name.detached(),
@@ -204,10 +200,10 @@ pub fn offset_fetch_plans(request: &OffsetFetchRequest, version: i16) -> Vec<Off
 impl OffsetFetchPlan {
     /// Returns the partitions to query, or `None` for all. Unknown topics have no committed offsets
     /// and are omitted without an error.
-    pub fn partitions(&self, image: &Image, tenant: &str) -> Option<Vec<PartitionId>> {
+    pub fn partitions(&self, catalog: Catalog<'_>) -> Option<Vec<PartitionId>> {
         let topics = self.topics.as_ref()?;
         let known = topics.iter().filter_map(|(key, indexes)| {
-            let topic = key.find(image, tenant).ok()?;
+            let topic = catalog.topic(key).ok()?;
             Some(
                 indexes
                     .iter()
@@ -220,28 +216,23 @@ impl OffsetFetchPlan {
     /// Builds the result for this group in the format of version 8 and later.
     pub fn response(
         self,
-        image: &Image,
-        tenant: &str,
-        result: GroupResult,
+        catalog: Catalog<'_>,
+        result: Result<Vec<CommittedOffset>, Rejection>,
     ) -> OffsetFetchResponseGroup {
         let mut response = OffsetFetchResponseGroup {
             group_id: self.group,
             ..OffsetFetchResponseGroup::default()
         };
         let stored = match result {
-            Ok(GroupResponse::Offsets(stored)) => stored,
-            Ok(_) => {
-                response.error_code = error_code(Rejection::CoordinatorUnavailable);
-                return response;
-            }
+            Ok(stored) => stored,
             Err(rejection) => {
-                response.error_code = error_code(rejection);
+                response.error_code = group_error_code(rejection);
                 return response;
             }
         };
         response.topics = match self.topics {
-            Some(topics) => requested_offsets(topics, image, tenant, stored),
-            None => all_offsets(image, tenant, stored, self.uses_topic_ids),
+            Some(topics) => requested_offsets(topics, catalog, stored),
+            None => all_offsets(catalog, stored, self.uses_topic_ids),
         };
         response
     }
@@ -249,21 +240,23 @@ impl OffsetFetchPlan {
 
 fn requested_offsets(
     topics: Vec<(TopicKey, Vec<i32>)>,
-    image: &Image,
-    tenant: &str,
+    catalog: Catalog<'_>,
     stored: Vec<CommittedOffset>,
 ) -> Vec<OffsetFetchResponseTopics> {
     let mut by_partition: BTreeMap<PartitionId, CommittedOffset> = stored
         .into_iter()
         .map(|offset| (offset.partition, offset))
         .collect();
-    let topic = |(key, indexes): (TopicKey, Vec<i32>)| {
-        let found = key.find(image, tenant);
+    // A repeated partition is reported once, so repetition cannot multiply its metadata string.
+    let mut seen = BTreeSet::new();
+    let topic = |(key, mut indexes): (TopicKey, Vec<i32>)| {
+        indexes.retain(|index| seen.insert((key.clone(), *index)));
+        let found = catalog.topic(&key);
         let partition = |index: i32| {
             let id = found.and_then(|topic| resolve_partition(topic, index)).ok();
             let mut partition = offset_partition(index, id.and_then(|id| by_partition.remove(&id)));
             if let (TopicKey::Id(_), Err(rejection)) = (&key, &found) {
-                partition.error_code = error_code(*rejection);
+                partition.error_code = group_error_code(*rejection);
             }
             partition
         };
@@ -277,8 +270,7 @@ fn requested_offsets(
 }
 
 fn all_offsets(
-    image: &Image,
-    tenant: &str,
+    catalog: Catalog<'_>,
     stored: Vec<CommittedOffset>,
     uses_topic_ids: bool,
 ) -> Vec<OffsetFetchResponseTopics> {
@@ -291,7 +283,7 @@ fn all_offsets(
     }
     let results = topics.into_iter().filter_map(|(id, stored)| {
         // Skip deleted topics: their names are unknown, and their offsets will be removed shortly.
-        let topic = image.topic(id).filter(|topic| topic.tenant == tenant)?;
+        let topic = catalog.topic(id).ok()?;
         let partition = |offset: CommittedOffset| {
             let index = i32::try_from(offset.partition.partition.0).unwrap_or(i32::MAX);
             offset_partition(index, Some(offset))

@@ -2,10 +2,10 @@
 
 use bytes::Bytes;
 use corelog_engine::ids::Generation;
+use corelog_engine::operation::{JoinOutcome, Synced};
 use corelog_engine::rejection::Rejection;
 use corelog_engine::request::{
-    GroupDescription, GroupListing, GroupResponse, GroupState, Join, LeavingMember, MemberFence,
-    Sync,
+    GroupDescription, GroupListing, GroupState, Join, LeavingMember, MemberFence, Sync,
 };
 use corelog_wire::{
     DescribedGroup, DescribedGroupMember, ErrorCode, JoinGroupRequest, JoinGroupResponse,
@@ -14,7 +14,6 @@ use corelog_wire::{
 };
 
 use super::cluster::GROUP_OPERATIONS;
-use super::error_code;
 
 /// First JoinGroup version in which a new member must rejoin with its assigned id (KIP-394).
 const MEMBER_ID_REQUIRED_MIN_VERSION: i16 = 4;
@@ -25,12 +24,6 @@ const BATCHED_LEAVE_MIN_VERSION: i16 = 3;
 const SKIP_ASSIGNMENT_MIN_VERSION: i16 = 9;
 /// Kafka's name for the only supported group type.
 const CLASSIC: &str = "classic";
-
-/// The result of a request to the group coordinator.
-pub type GroupResult = Result<GroupResponse, Rejection>;
-
-/// The error reported if the coordinator's response type does not match the request.
-const UNEXPECTED_RESPONSE: Rejection = Rejection::CoordinatorUnavailable;
 
 /// Connection details of a joining client.
 #[derive(Clone, Debug)]
@@ -107,13 +100,16 @@ pub fn join_request(
 /// Builds the JoinGroup response for `member_id`. If the leader must skip assignment but `version`
 /// cannot express that, the response does not identify it as the leader, as in Kafka. Its
 /// assignment would be ignored.
-pub fn join_response(member_id: String, version: i16, result: GroupResult) -> JoinGroupResponse {
+pub fn join_response(
+    member_id: String,
+    version: i16,
+    result: Result<JoinOutcome, Rejection>,
+) -> JoinGroupResponse {
     let mut joined = match result {
-        Ok(GroupResponse::Joined(joined)) => joined,
-        Ok(GroupResponse::MemberIdRequired(assigned_id)) => {
+        Ok(JoinOutcome::Joined(joined)) => joined,
+        Ok(JoinOutcome::MemberIdRequired(assigned_id)) => {
             return join_error(assigned_id, Rejection::MemberIdRequired);
         }
-        Ok(_) => return join_error(member_id, UNEXPECTED_RESPONSE),
         Err(rejection) => return join_error(member_id, rejection),
     };
     if joined.skip_assignment && version < SKIP_ASSIGNMENT_MIN_VERSION {
@@ -139,7 +135,7 @@ pub fn join_response(member_id: String, version: i16, result: GroupResult) -> Jo
 
 fn join_error(member_id: String, rejection: Rejection) -> JoinGroupResponse {
     JoinGroupResponse {
-        error_code: error_code(rejection),
+        error_code: group_error_code(rejection),
         member_id: wire_string(member_id),
         ..JoinGroupResponse::default()
     }
@@ -173,9 +169,9 @@ pub fn sync_request(request: &SyncGroupRequest) -> Result<Sync, Rejection> {
 }
 
 /// Builds the SyncGroup response.
-pub fn sync_response(result: GroupResult) -> SyncGroupResponse {
+pub fn sync_response(result: Result<Synced, Rejection>) -> SyncGroupResponse {
     match result {
-        Ok(GroupResponse::Synced {
+        Ok(Synced {
             assignment,
             protocol_type,
             protocol,
@@ -185,14 +181,13 @@ pub fn sync_response(result: GroupResult) -> SyncGroupResponse {
             assignment,
             ..SyncGroupResponse::default()
         },
-        Ok(_) => sync_error(UNEXPECTED_RESPONSE),
         Err(rejection) => sync_error(rejection),
     }
 }
 
 fn sync_error(rejection: Rejection) -> SyncGroupResponse {
     SyncGroupResponse {
-        error_code: error_code(rejection),
+        error_code: group_error_code(rejection),
         ..SyncGroupResponse::default()
     }
 }
@@ -216,11 +211,10 @@ pub fn leaving_members(request: &LeaveGroupRequest, version: i16) -> Vec<Leaving
 pub fn leave_response(
     members: Vec<LeavingMember>,
     version: i16,
-    result: GroupResult,
+    result: Result<Vec<Result<(), Rejection>>, Rejection>,
 ) -> LeaveGroupResponse {
     let outcomes = match result {
-        Ok(GroupResponse::Left(outcomes)) if outcomes.len() == members.len() => outcomes,
-        Ok(_) => return leave_error(UNEXPECTED_RESPONSE),
+        Ok(outcomes) => outcomes,
         Err(rejection) => return leave_error(rejection),
     };
     if version < BATCHED_LEAVE_MIN_VERSION {
@@ -230,7 +224,7 @@ pub fn leave_response(
     let member = |(member, outcome): (LeavingMember, Result<(), Rejection>)| MemberResponse {
         member_id: wire_string(member.member_id),
         group_instance_id: member.instance_id.map(wire_string),
-        error_code: super::outcome_code(&outcome),
+        error_code: result_code(outcome),
     };
     LeaveGroupResponse {
         members: members.into_iter().zip(outcomes).map(member).collect(),
@@ -240,14 +234,23 @@ pub fn leave_response(
 
 fn leave_error(rejection: Rejection) -> LeaveGroupResponse {
     LeaveGroupResponse {
-        error_code: error_code(rejection),
+        error_code: group_error_code(rejection),
         ..LeaveGroupResponse::default()
     }
 }
 
-/// Returns the error code for a response that has no other fields.
-pub fn result_code(result: &GroupResult) -> ErrorCode {
-    super::outcome_code(result)
+/// Returns the error code for a group API. Consumers treat THROTTLING_QUOTA_EXCEEDED as fatal, so
+/// overload is reported as COORDINATOR_NOT_AVAILABLE, which they retry.
+pub fn group_error_code(rejection: Rejection) -> ErrorCode {
+    match rejection {
+        Rejection::Overloaded => ErrorCode::COORDINATOR_NOT_AVAILABLE,
+        other => super::error_code(other),
+    }
+}
+
+/// Like [`group_error_code`], but `NONE` on success.
+pub fn result_code(result: Result<(), Rejection>) -> ErrorCode {
+    result.err().map_or(ErrorCode::NONE, group_error_code)
 }
 
 /// First version of DescribeGroups that has an error for a group that does not exist (KIP-1043).
@@ -257,12 +260,11 @@ const GROUP_NOT_FOUND_MIN_VERSION: i16 = 6;
 pub fn describe_result(
     group: WireString,
     version: i16,
-    result: GroupResult,
+    result: Result<GroupDescription, Rejection>,
     include_authorized_operations: bool,
 ) -> DescribedGroup {
     let description = match result {
-        Ok(GroupResponse::Described(description)) => description,
-        Ok(_) => return describe_error(group, UNEXPECTED_RESPONSE),
+        Ok(description) => description,
         Err(rejection) => return describe_error(group, rejection),
     };
     if version >= GROUP_NOT_FOUND_MIN_VERSION && description.state == GroupState::Dead {
@@ -301,7 +303,7 @@ fn described_group(group_id: WireString, description: GroupDescription) -> Descr
 
 fn describe_error(group_id: WireString, rejection: Rejection) -> DescribedGroup {
     DescribedGroup {
-        error_code: error_code(rejection),
+        error_code: group_error_code(rejection),
         group_id,
         ..DescribedGroup::default()
     }

@@ -37,7 +37,7 @@ use corelog_engine::rejection::Rejection;
 use corelog_wire::{ErrorCode, WireString};
 
 pub use addressing::{Addressing, NODE_LISTENERS, NODE_STRIDE};
-pub use topic_key::{TopicKey, resolve_partition};
+pub use topic_key::TopicKey;
 
 /// The name of the listener advertised to Kafka clients.
 pub const LISTENER: &str = "kafka";
@@ -48,14 +48,6 @@ pub const EXTERNAL_LISTENER: &str = "kafka-external";
 /// Returns the Kafka error code for a rejection.
 pub fn error_code(rejection: Rejection) -> ErrorCode {
     ErrorCode(rejection.kafka_code())
-}
-
-/// Returns the Kafka error code for a result, which is `NONE` on success.
-pub fn outcome_code<T>(outcome: &Result<T, Rejection>) -> ErrorCode {
-    match outcome {
-        Ok(_) => ErrorCode::NONE,
-        Err(rejection) => error_code(*rejection),
-    }
 }
 
 /// Returns the Kafka error code and error message for a result.

@@ -6,18 +6,20 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use corelog_engine::ids::{Generation, PartitionId, TopicId};
-use corelog_engine::metadata::Image;
+use corelog_engine::admission::TopicAccess;
+use corelog_engine::catalog::{Catalog, resolve_partition};
+use corelog_engine::ids::{PartitionId, TopicId};
+use corelog_engine::operation::{DeleteOffsets, PartitionResults};
 use corelog_engine::rejection::Rejection;
-use corelog_engine::request::{GroupAction, GroupDescription, GroupResponse, GroupState};
+use corelog_engine::request::{GroupDescription, GroupState};
 use corelog_wire::consumer_protocol::decode_subscription;
 use corelog_wire::{
     OffsetDeleteRequest, OffsetDeleteResponse, OffsetDeleteResponsePartition,
     OffsetDeleteResponseTopic, WireString,
 };
 
-use super::groups::GroupResult;
-use super::{TopicKey, error_code, outcome_code, resolve_partition};
+use super::TopicKey;
+use super::groups::{group_error_code, result_code};
 
 /// The protocol type of consumer groups.
 const CONSUMER_PROTOCOL_TYPE: &str = "consumer";
@@ -32,16 +34,11 @@ pub struct OffsetDeletePlan {
 }
 
 impl OffsetDeletePlan {
-    /// Resolves a request. `authorize` checks that the caller may read the named topic.
-    pub fn from_request(
-        request: &OffsetDeleteRequest,
-        image: &Image,
-        tenant: &str,
-        authorize: impl Fn(&str) -> Result<(), Rejection>,
-    ) -> Self {
+    /// Resolves a request.
+    pub fn from_request(request: &OffsetDeleteRequest, catalog: Catalog<'_>) -> Self {
         let topic = |topic: &corelog_wire::OffsetDeleteRequestTopic| {
             let key = TopicKey::Name(topic.name.detached());
-            let found = authorize(&topic.name).and_then(|()| key.find(image, tenant));
+            let found = catalog.topic_for(TopicAccess::Read, &key);
             let resolve = |partition: &corelog_wire::OffsetDeleteRequestPartition| {
                 let index = partition.partition_index;
                 (
@@ -65,15 +62,14 @@ impl OffsetDeletePlan {
     pub fn action(
         &mut self,
         group: &GroupDescription,
-        image: &Image,
-        tenant: &str,
-    ) -> Result<GroupAction, Rejection> {
+        catalog: Catalog<'_>,
+    ) -> Result<DeleteOffsets, Rejection> {
         let generation = match group.state {
             GroupState::Dead => return Err(Rejection::GroupIdNotFound),
             GroupState::PreparingRebalance => return Err(Rejection::RebalanceInProgress),
             GroupState::Empty => None,
             GroupState::CompletingRebalance | GroupState::Stable => {
-                let subscribed = subscribed_topics(group, image, tenant)?;
+                let subscribed = subscribed_topics(group, catalog)?;
                 let entries = self.topics.iter_mut().flat_map(|(_, entries)| entries);
                 for (_, resolved) in entries {
                     if resolved.is_ok_and(|id| subscribed.contains(&id.topic)) {
@@ -83,31 +79,22 @@ impl OffsetDeletePlan {
                 Some(group.generation)
             }
         };
-        Ok(self.delete_action(generation))
-    }
-
-    fn delete_action(&self, generation: Option<Generation>) -> GroupAction {
         let entries = self.topics.iter().flat_map(|(_, entries)| entries);
-        let partitions = entries.filter_map(|(_, resolved)| resolved.ok()).collect();
-        match generation {
-            None => GroupAction::DeleteOffsets(partitions),
-            Some(generation) => GroupAction::DeleteUnsubscribedOffsets(generation, partitions),
-        }
+        Ok(DeleteOffsets {
+            generation,
+            partitions: entries.filter_map(|(_, resolved)| resolved.ok()).collect(),
+        })
     }
 
     /// Builds the response from the coordinator's result.
-    pub fn response(self, result: &GroupResult) -> OffsetDeleteResponse {
-        let outcomes: BTreeMap<PartitionId, Result<(), Rejection>> = match result {
-            Ok(GroupResponse::OffsetsDeleted(outcomes)) => outcomes.iter().copied().collect(),
-            Ok(_) => return error_response(Rejection::CoordinatorUnavailable),
-            Err(rejection) => return error_response(*rejection),
-        };
+    pub fn response(self, results: PartitionResults) -> OffsetDeleteResponse {
+        let outcomes = BTreeMap::from_iter(results);
         let partition = |(partition_index, resolved): ResolvedPartition| {
             let unknown = Err(Rejection::CoordinatorUnavailable);
             let outcome = resolved.and_then(|id| outcomes.get(&id).copied().unwrap_or(unknown));
             OffsetDeleteResponsePartition {
                 partition_index,
-                error_code: outcome_code(&outcome),
+                error_code: result_code(outcome),
             }
         };
         let topic =
@@ -125,7 +112,7 @@ impl OffsetDeletePlan {
 /// Builds a response with a request-level error.
 pub fn error_response(rejection: Rejection) -> OffsetDeleteResponse {
     OffsetDeleteResponse {
-        error_code: error_code(rejection),
+        error_code: group_error_code(rejection),
         ..OffsetDeleteResponse::default()
     }
 }
@@ -133,8 +120,7 @@ pub fn error_response(rejection: Rejection) -> OffsetDeleteResponse {
 /// The topics that a group's members have subscribed to.
 fn subscribed_topics(
     group: &GroupDescription,
-    image: &Image,
-    tenant: &str,
+    catalog: Catalog<'_>,
 ) -> Result<BTreeSet<TopicId>, Rejection> {
     if group.protocol_type != CONSUMER_PROTOCOL_TYPE {
         return Err(Rejection::NonEmptyGroup);
@@ -142,9 +128,7 @@ fn subscribed_topics(
     let mut subscribed = BTreeSet::new();
     for member in &group.members {
         let names = decode_subscription(&member.metadata).map_err(|_| Rejection::NonEmptyGroup)?;
-        let topics = names
-            .iter()
-            .filter_map(|name| image.topic_named(tenant, name));
+        let topics = names.iter().filter_map(|name| catalog.topic(name).ok());
         subscribed.extend(topics.map(|topic| topic.id));
     }
     Ok(subscribed)

@@ -1,8 +1,7 @@
-//! Topic lookup by name or id.
+//! Topic references in Kafka requests.
 
-use corelog_engine::ids::{PartitionId, PartitionIndex, TopicId};
-use corelog_engine::metadata::{Image, Topic};
-use corelog_engine::rejection::Rejection;
+use corelog_engine::catalog::TopicRef;
+use corelog_engine::ids::TopicId;
 use corelog_wire::{Uuid, WireString};
 
 /// A topic reference in a request. Older versions use the name, and newer versions use the id
@@ -26,22 +25,6 @@ impl TopicKey {
         }
     }
 
-    /// Looks up the topic within `tenant`.
-    ///
-    /// # Errors
-    /// [`Rejection::UnknownTopicOrPartition`] or [`Rejection::UnknownTopicId`].
-    pub fn find<'a>(&self, image: &'a Image, tenant: &str) -> Result<&'a Topic, Rejection> {
-        match self {
-            Self::Name(name) => image
-                .topic_named(tenant, name)
-                .ok_or(Rejection::UnknownTopicOrPartition),
-            Self::Id(id) => image
-                .topic(*id)
-                .filter(|topic| topic.tenant == tenant)
-                .ok_or(Rejection::UnknownTopicId),
-        }
-    }
-
     /// Returns the name, or an empty string for an id key. Versions with topic ids have no name
     /// field.
     pub fn name(&self) -> WireString {
@@ -60,18 +43,11 @@ impl TopicKey {
     }
 }
 
-/// Resolves a partition number to its id.
-///
-/// # Errors
-/// [`Rejection::UnknownTopicOrPartition`] if the partition does not exist.
-pub fn resolve_partition(topic: &Topic, index: i32) -> Result<PartitionId, Rejection> {
-    let index = u32::try_from(index).map_err(|_| Rejection::UnknownTopicOrPartition)?;
-    let partition = PartitionIndex(index);
-    match topic.partition(partition) {
-        Some(_) => Ok(PartitionId {
-            topic: topic.id,
-            partition,
-        }),
-        None => Err(Rejection::UnknownTopicOrPartition),
+impl<'a> From<&'a TopicKey> for TopicRef<'a> {
+    fn from(key: &'a TopicKey) -> Self {
+        match key {
+            TopicKey::Name(name) => Self::Name(name),
+            TopicKey::Id(id) => Self::Id(*id),
+        }
     }
 }

@@ -8,19 +8,25 @@ use corelog_wire::{
 };
 
 use super::configs::{SOURCE_DEFAULT, SOURCE_TOPIC};
-use super::error_code;
+use super::{Addressing, error_code};
 
-/// Converts one topic of a CreateTopics request to an engine request.
-pub fn topic_request(topic: &CreatableTopic, tenant: &str, validate_only: bool) -> TopicRequest {
+/// Converts one topic of a CreateTopics request to an engine request. The service layer sets the
+/// tenant.
+pub fn topic_request(
+    topic: &CreatableTopic,
+    addressing: Addressing,
+    validate_only: bool,
+) -> TopicRequest {
     let assignment = |assigned: &corelog_wire::CreatableReplicaAssignment| {
-        (assigned.partition_index, assigned.broker_ids.clone())
+        let brokers = assigned.broker_ids.iter().map(|id| addressing.broker(*id));
+        (assigned.partition_index, brokers.collect())
     };
     let config = |config: &corelog_wire::CreatableTopicConfig| {
         let value = config.value.as_ref().map(|value| value.to_string());
         (config.name.to_string(), value)
     };
     TopicRequest {
-        tenant: tenant.to_owned(),
+        tenant: String::new(),
         name: topic.name.to_string(),
         partitions: topic.num_partitions,
         replication_factor: topic.replication_factor,

@@ -49,13 +49,6 @@ pub(super) struct ReservedBody {
     pub(super) reservation: Reservation,
 }
 
-/// Waits a limited time for `bytes` of response memory.
-pub(super) async fn reserve(shard: &Rc<Shard>, bytes: usize) -> Result<Reservation, Rejection> {
-    timeout(RESERVE_TIMEOUT, shard.reserve(Pool::Responses, bytes))
-        .await
-        .ok_or(Rejection::Overloaded)
-}
-
 /// Rejects a body that can never fit the core's budget.
 fn check_budget(shard: &Shard, bytes: usize, limits: &BodyLimits) -> Result<(), Problem> {
     if shard.exceeds_budget(bytes.saturating_mul(limits.memory_factor)) {

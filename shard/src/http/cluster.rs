@@ -1,61 +1,54 @@
 //! `/v1/cluster`: cluster status and admin operations.
 
-use corelog_engine::admission::{Action, RequestClass};
 use corelog_engine::metadata::DetailedRejection;
-use corelog_engine::rejection::Rejection;
 use corelog_net::http::cluster::{ClusterChange, cluster_response};
 use corelog_net::http::cluster_health::ClusterHealth;
 use corelog_net::http::{HttpResponse, Problem, parse_body};
 
 use super::context::RequestContext;
-use super::topics::rejection_problem;
 
 /// `GET /v1/cluster`.
 pub(super) fn describe(context: &RequestContext) -> Result<HttpResponse, Problem> {
-    context.authorize(Action::UseCluster)?;
-    context.admit(RequestClass::Other)?;
     let settings = context.shard.settings();
     let view = context.shard.cluster_view();
-    Ok(context.image(|image, _| cluster_response(image, &settings.cluster, &view)))
+    Ok(context.service.describe_cluster(|catalog| {
+        cluster_response(catalog.placement(), &settings.cluster, &view)
+    })?)
 }
 
 /// `GET /v1/cluster/health`.
 pub(super) fn health(context: &RequestContext) -> Result<HttpResponse, Problem> {
-    context.authorize(Action::UseCluster)?;
-    context.admit(RequestClass::Other)?;
     let (broker, view) = (
         context.shard.settings().broker,
         context.shard.cluster_view(),
     );
-    Ok(context.image(|image, _| ClusterHealth::evaluate(broker, image, &view).response()))
+    Ok(context.service.describe_cluster(|catalog| {
+        ClusterHealth::evaluate(broker, catalog.placement(), &view).response()
+    })?)
 }
 
 /// `POST /v1/cluster/changes`. Responds once the change is committed to the metadata. The resulting
 /// work continues in the background.
 pub(super) async fn change(context: &mut RequestContext) -> Result<HttpResponse, Problem> {
-    context.authorize(Action::UseCluster)?;
-    context.admit(RequestClass::Other)?;
     let body = context.read_body(1).await?;
     let change: ClusterChange = parse_body(&body)?;
-    if context.shard.settings().peers.is_none() {
-        return Err(Problem::rejected(Rejection::InvalidRequest)
-            .with_detail("cluster changes are not supported on a standalone broker"));
-    }
-    let command = context.image(|image, tenant| {
-        let topic = change
-            .topic()
-            .and_then(|name| image.topic_named(tenant, name));
-        change.to_admin_command(topic)
-    })?;
-    let result = context.shard.run_admin_command(command).await;
-    result.map_err(|rejection| rejection_problem(with_topic_name(context, rejection)))?;
+    let service = &context.service;
+    let command = match change.partition() {
+        Some((name, index)) => {
+            service.require_partition(name, index)?;
+            service.topic(name, |topic| change.to_admin_command(Some(topic)))?
+        }
+        None => change.to_admin_command(None),
+    };
+    let result = service.run_command(command?).await;
+    result.map_err(|rejection| with_topic_name(context, rejection))?;
     Ok(HttpResponse::no_content())
 }
 
 /// Replaces the topic id in a controller error with the topic name, which users recognize.
 fn with_topic_name(context: &RequestContext, rejection: DetailedRejection) -> DetailedRejection {
-    let rewritten = context.image(|image, _| {
-        let topics = image.topics();
+    let rewritten = context.service.catalog(|catalog| {
+        let topics = catalog.topics();
         let found = topics
             .map(|topic| (topic.id.to_string(), &topic.name))
             .find(|(id, _)| rejection.detail.contains(id));

@@ -20,6 +20,7 @@ use super::dispatch::{expand_parse_error, serve_request};
 use super::write_buffer::BufferedStream;
 use crate::connection_limit::ConnectionSlot;
 use crate::counters::{CloseReason, Counter};
+use crate::service::{Routing, Service};
 use crate::shard::Shard;
 
 /// A connection without a request for this long is closed.
@@ -63,11 +64,12 @@ pub async fn serve(shard: &Rc<Shard>, stream: Stream, slot: &ConnectionSlot) {
         phase: Rc::clone(&phase),
         timer: None,
     };
-    let service = service_fn(|request| {
+    let service = &Service::anonymous(shard, Routing::Cluster);
+    let handler = service_fn(|request| {
         phase.set(Phase::Handler);
         let (shard, phase) = (Rc::clone(shard), Rc::clone(&phase));
         async move {
-            let response = serve_request(shard, client, slot, request).await;
+            let response = serve_request(shard, service, client, slot, request).await;
             phase.set(Phase::Idle);
             Ok::<_, Infallible>(response)
         }
@@ -78,7 +80,7 @@ pub async fn serve(shard: &Rc<Shard>, stream: Stream, slot: &ConnectionSlot) {
             .max_buf_size(READ_BYTES_MAX)
             // A client may shut down its write side and still wait for the response.
             .half_close(true)
-            .serve_connection(io, service)
+            .serve_connection(io, handler)
     );
     let mut stopping = pin!(shard.until_stopping());
     let mut shutdown_started = false;

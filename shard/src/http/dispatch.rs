@@ -4,7 +4,6 @@ use std::cell::Cell;
 use std::net::IpAddr;
 use std::rc::Rc;
 
-use corelog_engine::admission::Principal;
 use corelog_engine::rejection::Rejection;
 use corelog_net::http::{
     HttpResponse, Problem, RequestHead, Route, check_head, check_headers, malformed_request,
@@ -27,6 +26,7 @@ use crate::connection_limit::ConnectionSlot;
 use crate::counters::Counter;
 use crate::randomness::random_id;
 use crate::reservation::Reservation;
+use crate::service::Service;
 use crate::shard::Shard;
 
 /// Correlates client and broker logs. An id supplied by the client is reused.
@@ -41,6 +41,7 @@ const REQUEST_ID_BYTES_MAX: usize = 128;
 /// Handles one request and returns its response.
 pub(super) async fn serve_request(
     shard: Rc<Shard>,
+    service: &Service,
     client: IpAddr,
     slot: &ConnectionSlot,
     request: Request<Incoming>,
@@ -49,7 +50,7 @@ pub(super) async fn serve_request(
     let id = request_id(&parts.headers);
     let has_body = has_body(&parts);
     let (label, api_response, reservation, has_unread_body) =
-        match parse_head(&shard, client, parts, body) {
+        match parse_head(&shard, service, client, parts, body) {
             Ok((route, _)) if !slot.admit(is_admin(&route)) => {
                 shard.reject_connection();
                 let detail = "the broker has reached connections_per_core_max; retry later";
@@ -94,10 +95,11 @@ pub(super) async fn serve_request(
     )
 }
 
-/// Determines the route and the principal without reading the body. An error includes the route's
+/// Determines the route without reading the body. An error includes the route's
 /// metric label.
 fn parse_head(
     shard: &Rc<Shard>,
+    service: &Service,
     client: IpAddr,
     parts: Parts,
     body: Incoming,
@@ -130,7 +132,7 @@ fn parse_head(
     };
     let context = RequestContext {
         shard: Rc::clone(shard),
-        principal: Principal::anonymous(),
+        service: service.clone(),
         client,
         has_unread_body: has_body(&parts),
         headers: parts.headers,
@@ -171,8 +173,8 @@ async fn handle(route: &Route, context: &mut RequestContext) -> Result<HttpRespo
         Route::OpenApi => Ok(openapi_response()),
         Route::Options { allow } => Ok(options_response(allow)),
         Route::Live => Ok(health::live()),
-        Route::Ready => Ok(health::ready(&context.shard).await),
-        Route::Metrics => metrics::metrics(&context.shard).await,
+        Route::Ready => Ok(health::ready(&context.shard, &context.service).await),
+        Route::Metrics => metrics::metrics(&context.shard, &context.service).await,
     }
 }
 

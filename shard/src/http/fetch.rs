@@ -1,38 +1,32 @@
 //! `POST /v1/groups/{group}/messages:fetch`.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::future::poll_fn;
-use std::pin::Pin;
-use std::task::Poll;
 use std::time::Duration;
 
-use bytes::Bytes;
-use corelog_engine::admission::{Action, RequestClass};
 use corelog_engine::ids::{Offset, PartitionId, PartitionIndex};
 use corelog_engine::limits::SESSION_TIMEOUT_MS;
+use corelog_engine::metadata::Topic;
+use corelog_engine::operation::Heartbeat;
 use corelog_engine::rejection::Rejection;
 use corelog_engine::request::{
-    self as engine, FetchPartition, FetchRejection, Fetched, FindOffset, GroupAction,
-    GroupResponse, MemberFence, OffsetFetch, OffsetQuery, Request, Response, ResponseLimit, Sync,
+    FetchPartition, FetchRejection, Fetched, FindOffset, MemberFence, OffsetFetch, OffsetQuery,
+    Sync,
 };
 use corelog_engine::time::Monotonic;
 use corelog_net::http::fetch::{
     FetchBody, FetchRequest, FetchStart, FetchedPartition, PlannedFetch, fetch_response, plan_fetch,
 };
 use corelog_net::http::group::decode_partition_counts;
-use corelog_net::http::limits::{FETCH_BYTES_MAX, PARTITIONS_MAX};
+use corelog_net::http::limits::PARTITIONS_MAX;
 use corelog_net::http::{HttpResponse, Message, Problem, parse_body};
 use corelog_runtime::sleep;
 use corelog_wire::consumer_protocol::decode_assignment;
 use futures_lite::future::or;
 
-use super::body::reserve;
 use super::context::{RequestContext, next_request_number, offload_if_large};
 use super::decoder::BatchDecoder;
-use crate::forwarding::Owner;
 use crate::reservation::Reservation;
-use crate::shard::PendingResponse;
-use crate::shard::retry::{RETRY_DELAY, RETRY_TIMEOUT_MS, is_retriable};
+use crate::service::{Delivery, FetchParameters};
 
 /// Maximum wait for a member without partitions, because it may receive an assignment meanwhile.
 const UNASSIGNED_WAIT: Duration = Duration::from_secs(1);
@@ -40,10 +34,6 @@ const UNASSIGNED_WAIT: Duration = Duration::from_secs(1);
 /// How often a waiting fetch renews its lease and checks for new partitions: a third of the minimum
 /// session timeout.
 const WATCH_INTERVAL: Duration = Duration::from_millis(*SESSION_TIMEOUT_MS.start() as u64 / 3);
-
-/// Fetched data is in memory twice, as batches and as JSON. Decompressed data is reserved
-/// separately.
-const MEMORY_FACTOR: usize = 2;
 
 type TopicPartition = (String, PartitionIndex);
 
@@ -55,8 +45,6 @@ pub(super) async fn fetch(
     context: &mut RequestContext,
     group: &str,
 ) -> Result<HttpResponse, Problem> {
-    context.authorize(Action::UseGroup(group))?;
-    context.admit(RequestClass::Other)?;
     let body = context.read_body(1).await?;
     let request = parse_body::<FetchBody>(&body)?.validate()?;
     let wait_until = context.shard.now().monotonic.plus_ms(request.wait_ms);
@@ -64,10 +52,6 @@ pub(super) async fn fetch(
         Some(fence) => assigned_partitions(context, group, fence).await?,
         None => all_partitions(context, &request.topics)?,
     };
-    let topics: BTreeSet<&String> = readable.iter().map(|(topic, _)| topic).collect();
-    for topic in topics {
-        context.authorize(Action::ReadTopic(topic))?;
-    }
     let committed = committed_offsets(context, group, &request, &readable).await?;
     let rotation = next_request_number() as usize;
     let mut planned = plan_fetch(&request, &readable, &committed, rotation)?;
@@ -78,9 +62,8 @@ pub(super) async fn fetch(
             if planned.is_empty() {
                 sleep(Duration::from_millis(request.wait_ms).min(UNASSIGNED_WAIT)).await;
             }
-            read_from(context, &request, &planned, &starts, wait_until)
-                .await
-                .map(Some)
+            let read = read_from(context, &request, &planned, &starts, wait_until).await;
+            Ok::<_, Rejection>(Some(read))
         };
         let watch_future = async {
             while !has_new_partitions(context, &counts) {
@@ -122,16 +105,16 @@ async fn renew_lease(
     request: &FetchRequest,
 ) -> Result<(), Rejection> {
     if let Some(fence) = &request.fence {
-        let heartbeat = GroupAction::Heartbeat(fence.clone());
-        context.request_group(group, heartbeat).await?;
+        let heartbeat = Heartbeat(fence.clone());
+        context.service.call_group(group, heartbeat).await?;
     }
     Ok(())
 }
 
 fn has_new_partitions(context: &RequestContext, counts: &PartitionCounts) -> bool {
     counts.iter().any(|(topic, count)| {
-        let topic_info = context.topic(topic);
-        topic_info.is_ok_and(|topic_info| topic_info.partitions > *count)
+        let current = context.service.topic(topic, Topic::partition_count);
+        current.is_ok_and(|current| current > *count)
     })
 }
 
@@ -145,62 +128,58 @@ pub(super) struct ReadResult {
     pub(super) reservation: Reservation,
 }
 
-/// Reads the planned partitions from their leaders. If there are no records, waits until
-/// `wait_until`.
-pub(super) async fn read_planned(
-    context: &RequestContext,
-    request: &FetchRequest,
-    planned: &[PlannedFetch],
-    wait_until: Monotonic,
-) -> Result<ReadResult, Problem> {
-    let starts = resolve_starts(context, planned).await;
-    read_from(context, request, planned, &starts, wait_until).await
-}
-
-/// As [`read_planned`], with the start offsets already resolved.
+/// Reads the planned partitions from `starts`. If there are no records, waits until `wait_until`.
 async fn read_from(
     context: &RequestContext,
     request: &FetchRequest,
     planned: &[PlannedFetch],
     starts: &[Result<(PartitionId, Offset), Rejection>],
     wait_until: Monotonic,
-) -> Result<ReadResult, Problem> {
-    let retry_deadline = context.shard.now().monotonic.plus_ms(RETRY_TIMEOUT_MS);
-    let mut parts = loop {
-        let parts = fetch_from_leaders(context, request, planned, starts, wait_until).await;
-        let should_retry = |part: &Result<Fetched, FetchRejection>| {
-            part.as_ref()
-                .is_err_and(|error| is_retriable(error.rejection))
-        };
-        let is_standalone = context.shard.settings().peers.is_none();
-        let timed_out = context.shard.now().monotonic >= retry_deadline;
-        if is_standalone || timed_out || parts.is_empty() || !parts.iter().all(should_retry) {
-            break parts;
-        }
-        sleep(RETRY_DELAY).await;
+) -> ReadResult {
+    let entry = |(partition, offset)| FetchPartition {
+        partition,
+        offset,
+        bytes_max: request.bytes_max,
+        leader_epoch: None,
+        last_fetched_epoch: None,
     };
-    // Every core may return an oversized batch, and together they could exceed the memory budget.
-    let mut limit = ResponseLimit::new(FETCH_BYTES_MAX);
-    parts
-        .iter_mut()
-        .flatten()
-        .for_each(|part| limit.apply(part));
-    let fetched_bytes = parts
-        .iter()
-        .flatten()
-        .flat_map(|fetched| &fetched.batches)
-        .map(Bytes::len)
-        .sum::<usize>();
-    let reservation = reserve(&context.shard, fetched_bytes.saturating_mul(MEMORY_FACTOR)).await?;
-    let mut decoder = BatchDecoder::new(request.reader(), reservation);
-    let partitions = decode_partitions(&mut decoder, planned, starts, parts).await;
+    let requested: Vec<_> = starts.iter().map(|start| start.map(entry)).collect();
+    let parameters = FetchParameters {
+        bytes_min: 1,
+        bytes_max: request.bytes_max,
+        wait_until,
+        client_zone: None,
+        // The plan is already rotated.
+        rotation: 0,
+        delivery: Delivery::Decoded,
+    };
+    let fetched = context.service.fetch(&requested, &parameters).await;
+    let mut decoder = BatchDecoder::new(request.reader(), fetched.reservation);
+    let partitions = decode_partitions(&mut decoder, planned, starts, fetched.partitions).await;
     let (messages, reservation) = decoder.finish();
-    Ok(ReadResult {
+    ReadResult {
         messages,
         partitions,
-        fetched_bytes,
+        fetched_bytes: fetched.bytes,
         reservation,
-    })
+    }
+}
+
+/// Reads the first message at or after `offset` without waiting. `topic` only labels the result.
+pub(super) async fn read_one(
+    context: &RequestContext,
+    topic: &str,
+    id: PartitionId,
+    offset: Offset,
+) -> ReadResult {
+    let planned = [PlannedFetch {
+        topic: topic.to_owned(),
+        partition: id.partition,
+        start: FetchStart::At(offset),
+    }];
+    let request = FetchRequest::single_message();
+    let now = context.shard.now().monotonic;
+    read_from(context, &request, &planned, &[Ok((id, offset))], now).await
 }
 
 /// Returns the member's assignment. The empty sync request also validates its generation and renews
@@ -216,12 +195,7 @@ async fn assigned_partitions(
         protocol: None,
         assignments: Vec::new(),
     };
-    let synced = context
-        .request_group(group, GroupAction::Sync(sync))
-        .await?;
-    let GroupResponse::Synced { assignment, .. } = synced else {
-        return Err(Rejection::CoordinatorUnavailable.into());
-    };
+    let assignment = context.service.call_group(group, sync).await?.assignment;
     // Partitions added since the assignment require a rebalance, which starts when the group leader
     // rejoins.
     let counts = decode_partition_counts(&assignment);
@@ -245,10 +219,8 @@ fn all_partitions(
     let mut topic_partitions = BTreeSet::new();
     let mut counts = PartitionCounts::new();
     for name in topics {
-        let partitions = context.topic(name).map_err(|rejection| {
-            Problem::rejected(rejection).with_detail(format!("topic {name} does not exist"))
-        })?;
-        if topic_partitions.len() + partitions.partitions as usize > PARTITIONS_MAX {
+        let count = context.service.topic(name, Topic::partition_count)?;
+        if topic_partitions.len() + count as usize > PARTITIONS_MAX {
             return Err(
                 Problem::rejected(Rejection::RecordListTooLarge).with_detail(format!(
                     "a fetch can read at most {PARTITIONS_MAX} partitions; request fewer topics"
@@ -256,8 +228,8 @@ fn all_partitions(
             );
         }
         let topic_partition = |partition| (name.clone(), PartitionIndex(partition));
-        topic_partitions.extend((0..partitions.partitions).map(topic_partition));
-        counts.insert(name.clone(), partitions.partitions);
+        topic_partitions.extend((0..count).map(topic_partition));
+        counts.insert(name.clone(), count);
     }
     Ok((topic_partitions, counts))
 }
@@ -274,24 +246,19 @@ async fn committed_offsets(
         .iter()
         .filter(|topic_partition| !request.positions.contains_key(*topic_partition))
         .filter_map(|topic_partition| {
-            Some((
-                context
-                    .partition(&topic_partition.0, topic_partition.1)
-                    .ok()?,
-                topic_partition,
-            ))
+            let (topic, index) = topic_partition;
+            let id = context.service.partition(topic, index.get()).ok()?;
+            Some((id, topic_partition))
         })
         .collect();
     if requested.is_empty() {
         return Ok(BTreeMap::new());
     }
-    let offsets = GroupAction::FetchOffsets(OffsetFetch {
+    let offsets = OffsetFetch {
         fence: request.fence.clone(),
         partitions: Some(requested.keys().copied().collect()),
-    });
-    let GroupResponse::Offsets(offsets) = context.request_group(group, offsets).await? else {
-        return Err(Rejection::CoordinatorUnavailable.into());
     };
+    let offsets = context.service.call_group(group, offsets).await?;
     let by_name = offsets.into_iter().filter_map(|stored| {
         let topic_partition = requested.get(&stored.partition)?;
         Some(((*topic_partition).clone(), stored.offset))
@@ -304,164 +271,32 @@ async fn resolve_starts(
     context: &RequestContext,
     planned: &[PlannedFetch],
 ) -> Vec<Result<(PartitionId, Offset), Rejection>> {
-    let partitions: Vec<Result<PartitionId, Rejection>> = planned
-        .iter()
-        .map(|part| context.partition(&part.topic, part.partition))
-        .collect();
-    let mut queries = BTreeMap::new();
-    for (part, partition) in planned.iter().zip(&partitions) {
-        let query = match part.start {
-            FetchStart::At(_) => continue,
-            FetchStart::Earliest => OffsetQuery::Earliest,
-            FetchStart::Latest => OffsetQuery::Latest,
+    let mut starts = Vec::with_capacity(planned.len());
+    let mut lookups = Vec::new();
+    for (index, part) in planned.iter().enumerate() {
+        let (offset, query) = match part.start {
+            FetchStart::At(offset) => (offset, None),
+            FetchStart::Earliest => (Offset::ZERO, Some(OffsetQuery::Earliest)),
+            FetchStart::Latest => (Offset::ZERO, Some(OffsetQuery::Latest)),
         };
-        if let Ok(partition) = partition {
-            queries.insert(*partition, query);
-        }
-    }
-    let queried: Vec<PartitionId> = queries.keys().copied().collect();
-    let responses = context.request_each(&queried, |partition| {
-        Request::FindOffset(FindOffset {
-            partition,
-            query: queries
-                .get(&partition)
-                .copied()
-                .unwrap_or(OffsetQuery::Earliest),
-            leader_epoch: None,
-        })
-    });
-    let found: BTreeMap<PartitionId, Result<Offset, Rejection>> = queried
-        .iter()
-        .copied()
-        .zip(responses.await.into_iter().map(found_offset))
-        .collect();
-    let start = |(part, partition): (&PlannedFetch, Result<PartitionId, Rejection>)| {
-        let partition = partition?;
-        let offset = match part.start {
-            FetchStart::At(offset) => offset,
-            FetchStart::Earliest | FetchStart::Latest => found
-                .get(&partition)
-                .copied()
-                .unwrap_or(Err(Rejection::NotLeader))?,
-        };
-        Ok((partition, offset))
-    };
-    planned.iter().zip(partitions).map(start).collect()
-}
-
-/// Extracts the offset from the response to an earliest or latest offset query.
-fn found_offset(response: engine::RequestResult) -> Result<Offset, Rejection> {
-    match response? {
-        Response::OffsetFound(found) => found.offset.ok_or(Rejection::OffsetNotAvailable),
-        _ => Err(Rejection::NotLeader),
-    }
-}
-
-/// Fetches from all leader cores concurrently. Returns one result per planned partition.
-async fn fetch_from_leaders(
-    context: &RequestContext,
-    request: &FetchRequest,
-    planned: &[PlannedFetch],
-    starts: &[Result<(PartitionId, Offset), Rejection>],
-    wait_until: Monotonic,
-) -> Vec<Result<Fetched, FetchRejection>> {
-    let shard = &context.shard;
-    let mut parts: Vec<Result<Fetched, FetchRejection>> = Vec::with_capacity(planned.len());
-    let mut owners: BTreeMap<Owner, Vec<(usize, FetchPartition)>> = BTreeMap::new();
-    for (index, start) in starts.iter().enumerate() {
-        let routed = start.and_then(|(partition, offset)| {
-            let owner = shard.leader_of(partition).ok_or(Rejection::NotLeader)?;
-            Ok((owner, partition, offset))
-        });
-        if let Ok((owner, partition, offset)) = routed {
-            let part = FetchPartition {
+        let partition = context.service.partition(&part.topic, part.partition.get());
+        starts.push(partition.map(|partition| (partition, offset)));
+        if let (Ok(partition), Some(query)) = (partition, query) {
+            let lookup = FindOffset {
                 partition,
-                offset,
-                bytes_max: request.bytes_max,
+                query,
                 leader_epoch: None,
-                last_fetched_epoch: None,
             };
-            owners.entry(owner).or_default().push((index, part));
-        }
-        parts.push(Err(fetch_error(
-            routed.err().unwrap_or(Rejection::NotLeader),
-        )));
-    }
-    // If a partition has already failed, report the error without waiting for records in the
-    // others.
-    let wait_until = if owners.values().map(Vec::len).sum::<usize>() < planned.len() {
-        shard.now().monotonic
-    } else {
-        wait_until
-    };
-    let send = |(&owner, parts): (&Owner, &Vec<(usize, FetchPartition)>)| {
-        let fetch = engine::Fetch {
-            partitions: parts.iter().map(|(_, part)| *part).collect(),
-            bytes_min: 1,
-            bytes_max: request.bytes_max,
-            wait_until,
-            client_zone: None,
-        };
-        shard.send_to_owner(owner, Request::Fetch(fetch))
-    };
-    let pending: Vec<PendingResponse> = owners.iter().map(send).collect();
-    for (response, pending) in collect_responses(pending)
-        .await
-        .into_iter()
-        .zip(owners.values())
-    {
-        match response {
-            Ok(Response::Fetched(fetched)) => {
-                for ((index, _), part) in pending.iter().zip(fetched) {
-                    parts[*index] = part.result;
-                }
-            }
-            Ok(_) => {}
-            Err(rejection) => {
-                for (index, _) in pending {
-                    parts[*index] = Err(fetch_error(rejection));
-                }
-            }
+            lookups.push((index, lookup));
         }
     }
-    parts
-}
-
-const fn fetch_error(rejection: Rejection) -> FetchRejection {
-    FetchRejection {
-        rejection,
-        log_start_offset: None,
-        high_watermark: None,
+    let operations = lookups.iter().map(|(_, lookup)| Ok(*lookup));
+    let results = context.service.call_each(operations).await;
+    for ((index, lookup), found) in lookups.into_iter().zip(results) {
+        let offset = found.and_then(|found| found.offset.ok_or(Rejection::OffsetNotAvailable));
+        starts[index] = offset.map(|offset| (lookup.partition, offset));
     }
-}
-
-/// Waits for all responses. The first response makes the remaining fetches complete early.
-async fn collect_responses(mut pending: Vec<PendingResponse>) -> Vec<engine::RequestResult> {
-    let mut responses: Vec<Option<engine::RequestResult>> = pending.iter().map(|_| None).collect();
-    let mut waits_canceled = false;
-    poll_fn(|context| {
-        for (pending, response) in pending.iter_mut().zip(&mut responses) {
-            if response.is_none()
-                && let Poll::Ready(result) = Pin::new(pending).poll(context)
-            {
-                *response = Some(result);
-            }
-        }
-        if !waits_canceled && responses.iter().any(Option::is_some) {
-            waits_canceled = true;
-            let waiting = pending.iter().zip(&responses);
-            for (pending, _) in waiting.filter(|(_, response)| response.is_none()) {
-                pending.complete_early();
-            }
-        }
-        if responses.iter().all(Option::is_some) {
-            Poll::Ready(())
-        } else {
-            Poll::Pending
-        }
-    })
-    .await;
-    responses.into_iter().flatten().collect()
+    starts
 }
 
 /// Decodes the fetched batches and builds each partition's entry in the response.

@@ -2,12 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use corelog_engine::admission::{Action, RequestClass};
-use corelog_engine::ids::PartitionId;
+use corelog_engine::metadata::Topic;
+use corelog_engine::operation::{DeleteGroup, DescribeGroup, Heartbeat, JoinOutcome, Leave};
 use corelog_engine::rejection::Rejection;
 use corelog_engine::request::{
-    GroupAction, GroupListing, GroupRequest, GroupResponse, GroupState, Join, Joined,
-    LeavingMember, MemberFence, Request, Response, Sync,
+    GroupListing, GroupState, Join, Joined, LeavingMember, MemberFence, Sync,
 };
 use corelog_net::http::group::{
     HeartbeatBody, JoinBody, JoiningClient, LeaveBody, assign_as_leader, describe_group_response,
@@ -29,8 +28,6 @@ pub(super) async fn join(
     context: &mut RequestContext,
     group: &str,
 ) -> Result<HttpResponse, Problem> {
-    context.authorize(Action::UseGroup(group))?;
-    context.admit(RequestClass::Other)?;
     let body = context.read_body(1).await?;
     let client = JoiningClient {
         new_member_id: format!("http-{:032x}", u128::from_be_bytes(random_id())),
@@ -41,21 +38,31 @@ pub(super) async fn join(
     let lease_ms = join.session_timeout_ms;
     let rebalance_ms = u64::from(join.rebalance_timeout_ms);
     let deadline = context.shard.now().monotonic.plus_ms(rebalance_ms);
-    loop {
-        let joined = join_once(context, group, &join).await?;
+    let is_new_member = join.member_id.is_empty() && join.instance_id.is_none();
+    let rejection = loop {
+        let joined = match join_once(context, group, &join).await {
+            Ok(joined) => joined,
+            Err(rejection) => break rejection,
+        };
+        join.member_id.clone_from(&joined.member_id);
         match sync(context, group, &joined).await {
             Ok(assignment) => return Ok(join_response(&joined, &assignment, lease_ms)),
             // Another rebalance started between join and sync. The client does not know its member
             // id yet, so rejoin on its behalf until the rebalance timeout.
-            Err(Rejection::RebalanceInProgress) if context.shard.now().monotonic < deadline => {
-                join.member_id = joined.member_id;
-            }
-            Err(rejection) => {
-                abort_join(context, group, &join, joined).await;
-                return Err(rejection.into());
-            }
+            Err(Rejection::RebalanceInProgress) if context.shard.now().monotonic < deadline => {}
+            Err(rejection) => break rejection,
         }
+    };
+    // The client never learns the id of a new member whose join failed, so the member would hold its
+    // partitions until the lease expires.
+    if is_new_member && !join.member_id.is_empty() {
+        let member = LeavingMember {
+            member_id: join.member_id,
+            instance_id: None,
+        };
+        let _ = context.service.call_group(group, Leave(vec![member])).await;
     }
+    Err(rejection.into())
 }
 
 /// Derives the client id from the `User-Agent` header.
@@ -69,11 +76,9 @@ async fn join_once(
     group: &str,
     join: &Join,
 ) -> Result<Joined, Rejection> {
-    let joined = context.request_group(group, GroupAction::Join(join.clone()));
-    match joined.await? {
-        GroupResponse::Joined(joined) => Ok(joined),
-        GroupResponse::MemberIdRequired(_) => Err(Rejection::MemberIdRequired),
-        _ => Err(Rejection::CoordinatorUnavailable),
+    match context.service.call_group(group, join.clone()).await? {
+        JoinOutcome::Joined(joined) => Ok(joined),
+        JoinOutcome::MemberIdRequired(_) => Err(Rejection::MemberIdRequired),
     }
 }
 
@@ -84,12 +89,7 @@ async fn sync(
     group: &str,
     joined: &Joined,
 ) -> Result<Assignment, Rejection> {
-    let partitions = |topic: &str| {
-        context
-            .topic(topic)
-            .ok()
-            .map(|topic_info| topic_info.partitions)
-    };
+    let partitions = |topic: &str| context.service.topic(topic, Topic::partition_count).ok();
     let sync = Sync {
         fence: MemberFence {
             generation: joined.generation,
@@ -100,27 +100,8 @@ async fn sync(
         protocol: Some(joined.protocol.clone()),
         assignments: assign_as_leader(joined, partitions)?,
     };
-    let synced = context
-        .request_group(group, GroupAction::Sync(sync))
-        .await?;
-    let GroupResponse::Synced { assignment, .. } = synced else {
-        return Err(Rejection::CoordinatorUnavailable);
-    };
+    let assignment = context.service.call_group(group, sync).await?.assignment;
     decode_assignment(&assignment).map_err(|_| Rejection::InconsistentGroupProtocol)
-}
-
-/// Removes a new member whose sync failed. The client does not know the member id, so the member
-/// would otherwise hold its partitions until the lease expires.
-async fn abort_join(context: &RequestContext, group: &str, join: &Join, joined: Joined) {
-    if join.member_id.is_empty() && join.instance_id.is_none() {
-        let member = LeavingMember {
-            member_id: joined.member_id,
-            instance_id: None,
-        };
-        let _ = context
-            .request_group(group, GroupAction::Leave(vec![member]))
-            .await;
-    }
 }
 
 /// Renews the member's lease.
@@ -128,13 +109,9 @@ pub(super) async fn heartbeat(
     context: &mut RequestContext,
     group: &str,
 ) -> Result<HttpResponse, Problem> {
-    context.authorize(Action::UseGroup(group))?;
-    context.admit(RequestClass::Other)?;
     let body = context.read_body(1).await?;
     let fence = parse_body::<HeartbeatBody>(&body)?.fence()?;
-    context
-        .request_group(group, GroupAction::Heartbeat(fence))
-        .await?;
+    context.service.call_group(group, Heartbeat(fence)).await?;
     Ok(HttpResponse::no_content())
 }
 
@@ -143,45 +120,22 @@ pub(super) async fn leave(
     context: &mut RequestContext,
     group: &str,
 ) -> Result<HttpResponse, Problem> {
-    context.authorize(Action::UseGroup(group))?;
-    context.admit(RequestClass::Other)?;
     let body = context.read_body(1).await?;
     let member = parse_body::<LeaveBody>(&body)?.member()?;
-    let left = context.request_group(group, GroupAction::Leave(vec![member]));
-    if let GroupResponse::Left(left) = left.await? {
-        for outcome in left {
-            outcome?;
-        }
+    let left = context.service.call_group(group, Leave(vec![member]));
+    for outcome in left.await? {
+        outcome?;
     }
     Ok(HttpResponse::no_content())
 }
 
 /// Lists one page of groups in name order.
 pub(super) async fn list(context: &RequestContext, page: &Page) -> Result<HttpResponse, Problem> {
-    context.authorize(Action::UseCluster)?;
-    context.admit(RequestClass::Other)?;
-    let coordinators: Vec<PartitionId> = context.shard.image(|image| {
-        let partitions = image
-            .offsets_topic()
-            .into_iter()
-            .flat_map(|topic| topic.iter());
-        partitions.map(|(partition, _)| partition).collect()
-    });
-    let responses = context.request_each(&coordinators, |coordinator| {
-        Request::Group(GroupRequest {
-            coordinator,
-            group: String::new(),
-            action: GroupAction::List,
-        })
-    });
     let mut groups: BTreeMap<String, GroupListing> = BTreeMap::new();
-    for response in responses.await {
-        let Response::Group(GroupResponse::Listed(listed)) = response? else {
-            return Err(Rejection::CoordinatorUnavailable.into());
-        };
+    for listed in context.service.list_groups().await {
         let is_after =
             |group: &GroupListing| page.after.as_ref().is_none_or(|name| group.group > *name);
-        for group in listed.into_iter().filter(is_after) {
+        for group in listed?.into_iter().filter(is_after) {
             groups.insert(group.group.clone(), group);
             // Keep one extra entry to detect whether another page follows.
             if groups.len() > page.size + 1 {
@@ -199,12 +153,7 @@ pub(super) async fn describe(
     context: &RequestContext,
     group: &str,
 ) -> Result<HttpResponse, Problem> {
-    context.authorize(Action::UseGroup(group))?;
-    context.admit(RequestClass::Other)?;
-    let described = context.request_group(group, GroupAction::Describe).await?;
-    let GroupResponse::Described(description) = described else {
-        return Err(Rejection::CoordinatorUnavailable.into());
-    };
+    let description = context.service.call_group(group, DescribeGroup).await?;
     if description.state == GroupState::Dead {
         return Err(Rejection::GroupIdNotFound.into());
     }
@@ -215,8 +164,6 @@ pub(super) async fn describe(
 
 /// Removes an empty group and its offsets.
 pub(super) async fn delete(context: &RequestContext, group: &str) -> Result<HttpResponse, Problem> {
-    context.authorize(Action::UseGroup(group))?;
-    context.admit(RequestClass::Other)?;
-    context.request_group(group, GroupAction::Delete).await?;
+    context.service.call_group(group, DeleteGroup).await?;
     Ok(HttpResponse::no_content())
 }

@@ -1,20 +1,12 @@
 //! `/health/live` and `/health/ready`.
 
-use std::rc::Rc;
-use std::time::Duration;
-
 use corelog_engine::disk::DiskLevel;
-use corelog_engine::ids::CoreIndex;
 use corelog_net::http::cluster_health::quorum_problem;
 use corelog_net::http::{HttpResponse, health_response};
-use corelog_runtime::channel::reply;
-use corelog_runtime::timeout;
 
-use crate::mesh::{CoreReport, ToCore};
+use crate::mesh::CoreReport;
+use crate::service::Service;
 use crate::shard::Shard;
-
-/// A core that does not report its status within this time counts as not ready.
-const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Always 200: responding at all shows that the process is live.
 pub(super) fn live() -> HttpResponse {
@@ -22,8 +14,8 @@ pub(super) fn live() -> HttpResponse {
 }
 
 /// 200 while the broker has a controller, all logs are open and the disk is not full.
-pub(super) async fn ready(shard: &Rc<Shard>) -> HttpResponse {
-    let reports = collect_reports(shard).await;
+pub(super) async fn ready(shard: &Shard, service: &Service) -> HttpResponse {
+    let reports = service.core_reports().await;
     let reports: Vec<CoreReport> = reports.into_iter().map(|(_, report)| report).collect();
     let cores = usize::from(shard.settings().cores);
     let problem = quorum_problem(&shard.cluster_view());
@@ -31,29 +23,6 @@ pub(super) async fn ready(shard: &Rc<Shard>) -> HttpResponse {
         None => health_response(Ok(())),
         Some(reason) => health_response(Err(&reason)),
     }
-}
-
-/// Collects the status of every core that responds within [`REPORT_TIMEOUT`].
-pub(super) async fn collect_reports(shard: &Rc<Shard>) -> Vec<(CoreIndex, CoreReport)> {
-    let mut pending = Vec::new();
-    for (index, inbox) in (0_u16..).zip(shard.core_senders()) {
-        let (sender, receiver) = reply();
-        if index != shard.core().get() && inbox.try_send(ToCore::Report(sender)).is_ok() {
-            pending.push((CoreIndex(index), receiver));
-        }
-    }
-    let mut reports = vec![(shard.core(), shard.report())];
-    let receive_all = async {
-        for (index, receiver) in pending {
-            if let Ok(report) = receiver.await {
-                reports.push((index, report));
-            }
-        }
-    };
-    // On timeout, return the reports received so far.
-    let _ = timeout(REPORT_TIMEOUT, receive_all).await;
-    reports.sort_by_key(|(index, _)| *index);
-    reports
 }
 
 fn not_ready_reason(reports: &[CoreReport], cores: usize, is_stopping: bool) -> Option<String> {

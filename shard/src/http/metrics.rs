@@ -13,7 +13,6 @@ mod logs;
 mod requests;
 
 use std::fmt;
-use std::rc::Rc;
 
 use bytes::Bytes;
 use corelog_engine::disk::DiskLevel;
@@ -32,6 +31,7 @@ use self::health::HealthMetrics;
 use self::logs::{LogMetrics, collect_log_metrics};
 use super::context::offload_if_large;
 use crate::mesh::CoreReport;
+use crate::service::Service;
 use crate::shard::Shard;
 
 /// The values of one scrape.
@@ -52,24 +52,31 @@ struct Snapshot {
 }
 
 /// Collects and encodes the metrics of all cores.
-pub(super) async fn metrics(shard: &Rc<Shard>) -> Result<HttpResponse, Problem> {
-    let cores = super::health::collect_reports(shard).await;
-    let logs = shard.image(|image| collect_log_metrics(image, &cores));
-    let group_lags = group_lags(shard, &cores).await;
-    let health = HealthMetrics::collect(shard).await;
+pub(super) async fn metrics(shard: &Shard, service: &Service) -> Result<HttpResponse, Problem> {
+    let cores = service.core_reports().await;
+    let health = HealthMetrics::collect(shard, service).await?;
+    let (logs, partition_sums, recoveries) = service.describe_cluster(|catalog| {
+        let image = catalog.placement();
+        (
+            collect_log_metrics(image, &cores),
+            PartitionCounts::compute(image, &health.view),
+            image.recoveries().len() as u64,
+        )
+    })?;
+    let group_lags = group_lags(service, &cores).await;
     let settings = shard.settings();
     let snapshot = Snapshot {
         cores_expected: settings.cores,
         logs,
         group_lags,
-        partition_sums: shard.image(|image| PartitionCounts::compute(image, &health.view)),
+        partition_sums,
         health,
         resident_bytes: blocking(resident_bytes).await,
         control_faults: settings.control_faults.clone(),
         broker: settings.broker.to_string(),
         zone: settings.zone.clone(),
         cluster: settings.cluster.clone(),
-        recoveries: shard.image(|image| image.recoveries().len() as u64),
+        recoveries,
         cores,
     };
     // Each entry produces a few hundred bytes of output.

@@ -1,19 +1,17 @@
-//! The HTTP API server. Parses requests with `corelog_net::http`, routes them to the owning cores
-//! and sends the responses. See `docs/http.md` for the API and `docs/metrics.md` for `/metrics`.
+//! The HTTP adapter of a core. `corelog_net::http` defines the requests and responses. See
+//! `docs/http.md` for the API and `docs/metrics.md` for `/metrics`.
 //!
 //! Request flow:
 //! 1. hyper reads the request head, under a timeout set in `connection`.
 //! 2. `dispatch` selects the route and validates the headers.
-//! 3. The handler authorizes and admits the request, reads the body, calls the owning cores and
-//!    builds the response.
+//! 3. The handler reads the body, calls [`crate::service`] and builds the response.
 //!
 //! Invariants:
 //! 1. Body bytes are buffered only after memory for them is reserved in the core's budget. A
 //!    reservation is released when its request completes or its response is sent.
 //! 2. A client that sends a request or reads a response too slowly is disconnected within a time
 //!    limit that it cannot extend.
-//! 3. Every request passes one `authorize` for each topic or group that it names, and one `admit`.
-//! 4. No client input can cause a panic.
+//! 3. No client input can cause a panic.
 
 mod dispatch;
 mod body;

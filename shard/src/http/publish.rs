@@ -2,12 +2,8 @@
 
 use std::num::NonZeroU32;
 
-use corelog_engine::admission::{Action, RequestClass};
-use corelog_engine::batch_validation::PublishRules;
-use corelog_engine::ids::PartitionId;
-use corelog_engine::limits::{BATCH_BYTES_MAX, INLINE_BYTES_MAX};
+use corelog_engine::limits::INLINE_BYTES_MAX;
 use corelog_engine::rejection::Rejection;
-use corelog_engine::request::{self as engine, Publish, Published, Request, Response};
 use corelog_net::http::publish::PublishBody;
 use corelog_net::http::{
     HttpResponse, MessageParameters, Problem, PublishContext, is_raw_payload, parse_body,
@@ -17,7 +13,6 @@ use hyper::header::CONTENT_TYPE;
 
 use super::context::{RequestContext, next_request_number, offload_if_large};
 use crate::randomness::random_id;
-use crate::shard::PendingResponse;
 
 /// Publish timeout. Messages that are not acknowledged in time get the status `unknown`.
 const PUBLISH_TIMEOUT_MS: u64 = 30_000;
@@ -41,19 +36,14 @@ pub(super) async fn publish(
              application/octet-stream or text/plain)",
         ));
     }
-    context.authorize(Action::WriteTopic(topic))?;
-    context.admit(RequestClass::Publish)?;
-    let topic_info = context.topic(topic)?;
-    let partitions =
-        NonZeroU32::new(topic_info.partitions).ok_or(Rejection::UnknownTopicOrPartition)?;
+    // Reject the request before its body is read, if possible.
+    context
+        .service
+        .publish_rules(topic, context.shard.now().wall)?;
     let body = context.read_body(MEMORY_FACTOR).await?;
-    let shard = &context.shard;
-    let now = shard.now();
-    let rules = shard.image(|image| {
-        let topic = image.topic(topic_info.id)?;
-        Some(PublishRules::for_topic(&topic.settings, now.wall))
-    });
-    let rules = rules.ok_or(Rejection::UnknownTopicOrPartition)?;
+    let (service, now) = (&context.service, context.shard.now());
+    let (topic, partitions, rules) = service.publish_rules(topic, now.wall)?;
+    let partitions = NonZeroU32::new(partitions).ok_or(Rejection::UnknownTopicOrPartition)?;
     let publish_context = PublishContext {
         partitions,
         batch_bytes_max: rules.batch_bytes_max.min(PLANNED_BATCH_BYTES_MAX),
@@ -73,64 +63,28 @@ pub(super) async fn publish(
         plan_publish(&body, &publish_context)
     });
     let mut plan = planned.await?;
-    // The plan filled batches up to the topic's limit. The overhead of a codec must not get them rejected.
-    let rules = PublishRules {
-        batch_bytes_max: BATCH_BYTES_MAX,
-        ..rules
-    };
-    let mut reservations = Vec::new();
-    let deadline = now.monotonic.plus_ms(PUBLISH_TIMEOUT_MS);
-    // A publish cannot be retried after a leader change, because its outcome is unknown. Wait for
-    // the leaders with a retriable request first, then publish once.
-    if shard.settings().peers.is_some() {
-        let partitions = plan.batches.iter().map(|batch| PartitionId {
-            topic: topic_info.id,
-            partition: batch.partition,
-        });
-        context
-            .describe_partitions(&partitions.collect::<Vec<_>>())
-            .await;
-    }
+    let mut produce = service.produce(now, PUBLISH_TIMEOUT_MS, false)?;
+    let partitions = plan.batches.iter().map(|batch| batch.partition);
+    service.wait_for_leaders(topic, partitions).await;
     // Submit all batches, which fixes their order in each partition, before awaiting any response.
-    let mut pending: Vec<Result<PendingResponse, Rejection>> =
-        Vec::with_capacity(plan.batches.len());
+    let mut pending = Vec::with_capacity(plan.batches.len());
     for batch in &mut plan.batches {
         // Move the buffer instead of cloning it: with a single owner, the base offset and epoch are
         // written in place.
         let bytes = std::mem::take(&mut batch.bytes);
-        let partition = PartitionId {
-            topic: topic_info.id,
-            partition: batch.partition,
-        };
-        let validated = shard.prepare_batches(bytes, rules, &mut reservations).await;
-        pending.push(match validated {
-            Ok(batches) => Ok(shard.send_to_leader(
-                partition,
-                Request::Publish(Publish {
-                    partition,
-                    batches,
-                    leader_epoch: None,
-                    deadline,
-                    follows_rejected: false,
-                    ignores_min_insync: false,
-                }),
-            )),
-            Err(rejection) => Err(rejection.rejection),
+        pending.push(match produce.target(topic, batch.partition.get()) {
+            Ok(target) => {
+                produce
+                    .submit(target.allow_codec_overhead(), bytes, false)
+                    .await
+            }
+            Err(rejection) => Err(rejection.into()),
         });
     }
-    let mut outcomes: Vec<Result<Published, Rejection>> = Vec::with_capacity(pending.len());
+    let mut outcomes = Vec::with_capacity(pending.len());
     for pending in pending {
-        outcomes.push(match pending {
-            Ok(pending) => publish_result(pending.await),
-            Err(rejection) => Err(rejection),
-        });
+        let outcome = async { pending?.response().await }.await;
+        outcomes.push(outcome.map_err(|error| error.rejection));
     }
     Ok(publish_response(&plan, &outcomes))
-}
-
-fn publish_result(response: engine::RequestResult) -> Result<Published, Rejection> {
-    match response? {
-        Response::Published(published) => Ok(published),
-        _ => Err(Rejection::RequestTimedOut),
-    }
 }

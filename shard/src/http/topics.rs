@@ -2,14 +2,13 @@
 
 use std::collections::BTreeMap;
 
-use corelog_engine::admission::{Action, RequestClass};
 use corelog_engine::controller::{TopicChange, TopicPlan, TopicRequest};
 use corelog_engine::health::ClusterView;
-use corelog_engine::ids::{LogId, Offset, PartitionId, PartitionIndex, TopicId};
+use corelog_engine::ids::{LogId, Offset, PartitionId, PartitionIndex};
 use corelog_engine::metadata::settings::SettingDescription;
-use corelog_engine::metadata::{DetailedRejection, Image, Replica, Topic, TopicTag, Votes};
+use corelog_engine::metadata::{Image, Replica, Topic, Votes};
+use corelog_engine::operation::DescribeReplicas;
 use corelog_engine::rejection::Rejection;
-use corelog_engine::request::{Request, Response};
 use corelog_net::http::topics::{
     ChangeTopicBody, CreateTopicBody, PartitionState, ReplicaState, TopicInfo,
     alter_topic_response, create_topic_response, describe_topic_response, expected_tag,
@@ -21,17 +20,10 @@ use hyper::header::IF_MATCH;
 
 use super::context::RequestContext;
 
-/// Converts a controller error to a problem response that includes its details.
-pub(super) fn rejection_problem(rejection: DetailedRejection) -> Problem {
-    Problem::rejected(rejection.rejection).with_detail(rejection.detail)
-}
-
 /// `POST /v1/topics`.
 pub(super) async fn create(context: &mut RequestContext) -> Result<HttpResponse, Problem> {
-    context.admit(RequestClass::Creation)?;
     let body = context.read_body(1).await?;
     let requested: CreateTopicBody = parse_body(&body)?;
-    context.authorize(Action::AlterTopic(&requested.name))?;
     let partitions = match requested.partitions.map(i32::try_from) {
         None => -1,
         Some(Ok(partitions)) => partitions,
@@ -39,17 +31,14 @@ pub(super) async fn create(context: &mut RequestContext) -> Result<HttpResponse,
     };
     let configs = requested.settings.into_iter();
     let request = TopicRequest {
-        tenant: context.principal.tenant.clone(),
         name: requested.name.clone(),
         partitions,
         replication_factor: -1,
-        assignments: Vec::new(),
         configs: configs.map(|(key, value)| (key, Some(value))).collect(),
-        validate_only: false,
+        ..TopicRequest::default()
     };
-    let plan = context.shard.create_topic(request).await;
-    let plan = plan.map_err(rejection_problem)?;
-    Ok(create_topic_response(&contract_from_plan(
+    let plan = context.service.create_topic(request).await?;
+    Ok(create_topic_response(&info_from_plan(
         &requested.name,
         &plan,
     )))
@@ -60,11 +49,9 @@ pub(super) async fn change(
     context: &mut RequestContext,
     topic: &str,
 ) -> Result<HttpResponse, Problem> {
-    context.authorize(Action::AlterTopic(topic))?;
-    context.admit(RequestClass::Other)?;
     let body = context.read_body(1).await?;
     let requested: ChangeTopicBody = parse_body(&body)?;
-    let (id, tag) = topic_id_and_tag(context, topic)?;
+    let (id, tag) = context.service.topic(topic, |it| (it.id, it.tag()))?;
     let change = TopicChange {
         topic: id,
         settings: requested.settings.into_iter().collect(),
@@ -73,24 +60,22 @@ pub(super) async fn change(
         validate_only: requested.validate_only,
         ..TopicChange::default()
     };
-    let plan = context.shard.alter_topic(change).await;
-    let contract = contract_from_plan(topic, &plan.map_err(rejection_problem)?);
-    Ok(alter_topic_response(&contract, requested.validate_only))
+    let plan = context.service.alter_topic(change).await;
+    let info = info_from_plan(topic, &plan?);
+    Ok(alter_topic_response(&info, requested.validate_only))
 }
 
 /// `GET /v1/topics`. Internal topics are not listed.
 pub(super) fn list(context: &RequestContext, page: &Page) -> Result<HttpResponse, Problem> {
-    context.authorize(Action::UseCluster)?;
-    context.admit(RequestClass::Other)?;
-    let mut contracts: Vec<TopicInfo> = context.image(|image, tenant| {
+    let mut topics: Vec<TopicInfo> = context.service.catalog(|catalog| {
         let is_after = |topic: &&Topic| page.after.as_ref().is_none_or(|name| topic.name > *name);
-        let listed = image.topics_of(tenant).filter(|topic| !topic.internal);
+        let listed = catalog.topics().filter(|topic| !topic.internal);
         let on_page = listed.filter(is_after).take(page.size + 1);
-        on_page.map(contract).collect()
+        on_page.map(topic_info).collect()
     });
-    let has_more = contracts.len() > page.size;
-    contracts.truncate(page.size);
-    Ok(list_topics_response(&contracts, has_more))
+    let has_more = topics.len() > page.size;
+    topics.truncate(page.size);
+    Ok(list_topics_response(&topics, has_more))
 }
 
 /// `GET /v1/topics/{topic}`.
@@ -98,20 +83,18 @@ pub(super) async fn describe(
     context: &RequestContext,
     topic: &str,
 ) -> Result<HttpResponse, Problem> {
-    context.authorize(Action::ReadTopic(topic))?;
-    context.admit(RequestClass::Other)?;
-    let contract = context
-        .image(|image, tenant| image.topic_named(tenant, topic).map(contract))
-        .ok_or(Rejection::UnknownTopicOrPartition)?;
-    let partitions: Vec<PartitionId> = (0..contract.partitions)
+    let info = context.service.topic(topic, topic_info)?;
+    let partitions: Vec<PartitionId> = (0..info.partitions)
         .map(|partition| PartitionId {
-            topic: contract.id,
+            topic: info.id,
             partition: PartitionIndex(partition),
         })
         .collect();
     // Run both concurrently, because each waits for unavailable leaders.
-    let described = context.describe_partitions(&partitions);
-    let match_offsets = context.request_each(&partitions, Request::DescribeReplicas);
+    let described = context.service.describe_partitions(&partitions);
+    let match_offsets = context
+        .service
+        .call_each(partitions.iter().map(|id| Ok(DescribeReplicas(*id))));
     let (described, responses) = zip(described, match_offsets).await;
     let states: Vec<PartitionState> = partitions
         .iter()
@@ -123,14 +106,13 @@ pub(super) async fn describe(
         .iter()
         .zip(responses)
         .map(|(id, response)| {
-            let match_offsets = match response {
-                Ok(Response::Replicas(match_offsets)) => match_offsets,
-                _ => Vec::new(),
-            };
-            context.image(|image, _| replica_states(image, &view, *id, &match_offsets))
+            let match_offsets = response.unwrap_or_default();
+            context
+                .service
+                .catalog(|catalog| replica_states(catalog.placement(), &view, *id, &match_offsets))
         })
         .collect();
-    Ok(describe_topic_response(&contract, &states, &replicas))
+    Ok(describe_topic_response(&info, &states, &replicas))
 }
 
 /// Returns the placement, role and progress of a partition's replicas, using the match offsets
@@ -171,28 +153,13 @@ fn replica_states(
 
 /// `DELETE /v1/topics/{topic}`.
 pub(super) async fn delete(context: &RequestContext, topic: &str) -> Result<HttpResponse, Problem> {
-    context.authorize(Action::AlterTopic(topic))?;
-    context.admit(RequestClass::Other)?;
-    let (id, tag) = topic_id_and_tag(context, topic)?;
+    let (id, tag) = context.service.topic(topic, |it| (it.id, it.tag()))?;
     let expected = expected_tag(context.header(IF_MATCH), tag)?;
-    let deleted = context.shard.delete_topic(id, expected).await;
-    deleted.map_err(rejection_problem)?;
+    context.service.delete_topic(id, expected).await?;
     Ok(HttpResponse::no_content())
 }
 
-/// Returns the topic's id and its current entity tag.
-fn topic_id_and_tag(
-    context: &RequestContext,
-    topic: &str,
-) -> Result<(TopicId, TopicTag), Rejection> {
-    let found = context.image(|image, tenant| {
-        let found = image.topic_named(tenant, topic);
-        found.map(|found| (found.id, found.tag()))
-    });
-    found.ok_or(Rejection::UnknownTopicOrPartition)
-}
-
-fn contract_from_plan(name: &str, plan: &TopicPlan) -> TopicInfo {
+fn info_from_plan(name: &str, plan: &TopicPlan) -> TopicInfo {
     TopicInfo {
         name: name.to_owned(),
         id: plan.topic,
@@ -203,7 +170,7 @@ fn contract_from_plan(name: &str, plan: &TopicPlan) -> TopicInfo {
     }
 }
 
-fn contract(topic: &Topic) -> TopicInfo {
+fn topic_info(topic: &Topic) -> TopicInfo {
     TopicInfo {
         name: topic.name.clone(),
         id: topic.id,

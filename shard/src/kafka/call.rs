@@ -6,32 +6,27 @@ use std::net::SocketAddr;
 use std::pin::Pin;
 use std::rc::Rc;
 
-use corelog_engine::admission::{Action, Principal, RequestClass, authorize};
-use corelog_engine::ids::{CoreIndex, PartitionId};
 use corelog_engine::rejection::Rejection;
-use corelog_engine::request::{Request, RequestResult, Response};
 use corelog_net::kafka::Addressing;
 use corelog_wire::frame::{FrameError, HeaderError, encode_response};
 use corelog_wire::{ApiKey, DecodeError, EncodedBytes};
 
 use crate::counters::CloseReason;
 use crate::reservation::Reservation;
-use crate::shard::{PendingResponse, Shard};
+use crate::service::Service;
+use crate::shard::Shard;
 
 /// The context of one Kafka request.
 #[derive(Clone)]
 pub(super) struct Call {
     /// The core that serves the connection.
     pub shard: Rc<Shard>,
-    /// The identity of the caller.
-    pub principal: Rc<Principal>,
+    /// Performs operations on behalf of the client.
+    pub service: Service,
     /// The client's address.
     pub peer: SocketAddr,
-    /// The virtual node that the client connected to, if the listener advertises several per
-    /// broker. A virtual node serves only the partitions owned by its cores.
-    pub node: Option<u16>,
-    /// Whether the client connected to the external listener.
-    pub is_external: bool,
+    /// How brokers and cores map to Kafka nodes on this connection.
+    pub addressing: Addressing,
     /// The API version of the request.
     pub version: i16,
     /// Echoed in the response header.
@@ -195,57 +190,11 @@ impl Call {
         Pending::Ready(self.respond(response))
     }
 
-    /// How brokers and cores map to Kafka nodes on this connection.
-    pub fn addressing(&self) -> Addressing {
-        match self.node {
-            None if self.is_external => Addressing::External,
-            None => Addressing::Brokers,
-            Some(_) => Addressing::Cores,
-        }
+    /// Encodes the output of `response` as a deferred result.
+    pub fn deferred<R: corelog_wire::Response>(
+        self,
+        response: impl Future<Output = R> + 'static,
+    ) -> Pending {
+        Pending::deferred(async move { self.respond(&response.await) })
     }
-
-    /// Whether `core` belongs to the node that the client connected to.
-    pub fn serves(&self, core: CoreIndex) -> bool {
-        let nodes = self.shard.settings().virtual_nodes.max(1);
-        self.node.is_none_or(|node| core.get() % nodes == node)
-    }
-
-    /// Submits `request` to the local core that owns `partition`. The result is `NotLeader` if that
-    /// core belongs to another virtual node.
-    pub fn submit(&self, partition: PartitionId, request: Request) -> PendingResponse {
-        match self.shard.owner_of(partition) {
-            Some(core) if !self.serves(core) => PendingResponse::rejected(Rejection::NotLeader),
-            _ => self.shard.send_request(partition, request),
-        }
-    }
-
-    /// The caller's tenant.
-    pub fn tenant(&self) -> &str {
-        &self.principal.tenant
-    }
-
-    /// Checks that the principal may perform `action`.
-    ///
-    /// # Errors
-    /// If the action is not permitted.
-    pub fn authorize(&self, action: Action<'_>) -> Result<(), Rejection> {
-        authorize(&self.principal, action)
-    }
-
-    /// Applies admission control to `load`.
-    ///
-    /// # Errors
-    /// If the broker cannot accept this kind of load now.
-    pub fn admit(&self, load: RequestClass) -> Result<(), Rejection> {
-        self.shard.admit(load)
-    }
-}
-
-/// Extracts the expected response variant. Any other variant is an engine bug and maps to
-/// `NotLeader`, so that the client refreshes its metadata and retries.
-pub(super) fn expect_response<T>(
-    result: RequestResult,
-    extract: impl FnOnce(Response) -> Option<T>,
-) -> Result<T, Rejection> {
-    result.and_then(|response| extract(response).ok_or(Rejection::NotLeader))
 }

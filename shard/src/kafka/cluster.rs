@@ -1,15 +1,17 @@
 //! Cluster discovery: Metadata, DescribeTopicPartitions, DescribeCluster, FindCoordinator.
 
-use corelog_engine::admission::{Action, RequestClass};
+use corelog_engine::catalog::Catalog;
 use corelog_engine::controller::TopicRequest;
+use corelog_engine::metadata::Topic;
 use corelog_engine::metadata::topic_name::check_topic_name;
 use corelog_engine::rejection::Rejection;
 use corelog_net::kafka::cluster::{self, CLUSTER_OPERATIONS, CoordinatorKind};
 use corelog_net::kafka::{TopicKey, describe_partitions, node_id, unique_by};
 use corelog_wire::{
-    DescribeClusterRequest, DescribeTopicPartitionsRequest, ErrorCode, FindCoordinatorRequest,
-    FindCoordinatorResponse, MetadataRequest, MetadataRequestTopic, MetadataResponse,
-    MetadataResponseTopic, Uuid, WireString,
+    DescribeClusterRequest, DescribeClusterResponse, DescribeTopicPartitionsRequest,
+    DescribeTopicPartitionsResponse, ErrorCode, FindCoordinatorRequest, FindCoordinatorResponse,
+    MetadataRequest, MetadataRequestTopic, MetadataResponse, MetadataResponseTopic, Uuid,
+    WireString,
 };
 
 use super::call::{Call, Pending};
@@ -22,21 +24,9 @@ pub(super) const KEY_LIST_FROM: i16 = 4;
 pub(super) fn metadata(call: Call, request: MetadataRequest) -> Pending {
     let with_operations = request.include_topic_authorized_operations;
     if request.requests_all_topics(call.version) {
-        let topics = call.shard.image(|image| {
-            let readable = image
-                .topics_of(call.tenant())
-                .filter(|topic| call.authorize(Action::ReadTopic(&topic.name)).is_ok());
-            readable
-                .map(|topic| {
-                    cluster::metadata_topic(
-                        image,
-                        &call.shard.cluster_view(),
-                        call.addressing(),
-                        topic,
-                        with_operations,
-                    )
-                })
-                .collect()
+        let topics = call.service.catalog(|catalog| {
+            let entry = |topic| topic_entry(&call, catalog, topic, with_operations);
+            catalog.topics().map(entry).collect()
         });
         return call.ready(&metadata_response(&call, &request, topics));
     }
@@ -90,8 +80,8 @@ fn metadata_response(
     let settings = call.shard.settings();
     let mut response = MetadataResponse {
         brokers: call
-            .shard
-            .image(|image| cluster::metadata_brokers(image, call.addressing())),
+            .service
+            .catalog(|catalog| cluster::metadata_brokers(catalog.placement(), call.addressing)),
         cluster_id: Some(WireString::from(settings.cluster.as_str())),
         controller_id: node_id(settings.controller_id()),
         topics,
@@ -115,60 +105,64 @@ fn describe(
     requested: &MetadataRequestTopic,
     with_operations: bool,
 ) -> MetadataResponseTopic {
-    let described = call.shard.image(|image| {
+    let described = call.service.catalog(|catalog| {
         if let Some(name) = &requested.name {
             check_topic_name(name).map_err(|rejection| rejection.rejection)?;
         }
-        let topic = topic_key(requested).find(image, call.tenant())?;
-        call.authorize(Action::ReadTopic(&topic.name))?;
-        Ok(cluster::metadata_topic(
-            image,
-            &call.shard.cluster_view(),
-            call.addressing(),
-            topic,
-            with_operations,
-        ))
+        let topic = catalog.topic(&topic_key(requested))?;
+        Ok(topic_entry(call, catalog, topic, with_operations))
     });
     described.unwrap_or_else(|rejection| {
         cluster::metadata_topic_error(requested.name.clone(), requested.topic_id, rejection)
     })
 }
 
+fn topic_entry(
+    call: &Call,
+    catalog: Catalog<'_>,
+    topic: &Topic,
+    with_operations: bool,
+) -> MetadataResponseTopic {
+    let (image, view) = (catalog.placement(), call.shard.cluster_view());
+    cluster::metadata_topic(image, &view, call.addressing, topic, with_operations)
+}
+
 fn missing_topics(call: &Call, requested: &[MetadataRequestTopic]) -> Vec<WireString> {
-    call.shard.image(|image| {
+    call.service.catalog(|catalog| {
         let names = requested.iter().filter_map(|topic| topic.name.clone());
         let missing = names.filter(|name| {
-            image.topic_named(call.tenant(), name).is_none() && check_topic_name(name).is_ok()
+            matches!(catalog.topic(name), Err(Rejection::UnknownTopicOrPartition))
+                && check_topic_name(name).is_ok()
         });
         missing.collect()
     })
 }
 
 async fn create(call: &Call, name: &str) -> Result<(), Rejection> {
-    call.authorize(Action::AlterTopic(name))?;
-    call.admit(RequestClass::Creation)?;
     let request = TopicRequest {
-        tenant: call.tenant().to_owned(),
         name: name.to_owned(),
         partitions: -1,
         replication_factor: -1,
         ..TopicRequest::default()
     };
-    let created = call.shard.create_topic(request).await;
+    let created = call.service.create_topic(request).await;
     created.map(drop).map_err(|rejection| rejection.rejection)
 }
 
 /// DescribeCluster: returns the brokers without topic metadata.
-pub(super) fn describe_cluster(call: Call, request: DescribeClusterRequest) -> Pending {
+pub(super) fn describe_cluster(
+    call: &Call,
+    request: DescribeClusterRequest,
+) -> DescribeClusterResponse {
     /// The endpoint type of brokers, as opposed to controllers (KIP-919).
     const ENDPOINT_TYPE_BROKER: i8 = 1;
     let settings = call.shard.settings();
     let with_operations = request.include_cluster_authorized_operations;
-    let mut response = call.shard.image(|image| {
+    let mut response = call.service.catalog(|catalog| {
         let controller = settings.controller_id();
         cluster::describe_cluster(
-            image,
-            call.addressing(),
+            catalog.placement(),
+            call.addressing,
             &settings.cluster,
             controller,
             with_operations,
@@ -180,38 +174,27 @@ pub(super) fn describe_cluster(call: Call, request: DescribeClusterRequest) -> P
             "this listener supports only the broker endpoint type",
         ));
     }
-    call.ready(&response)
+    response
 }
 
 /// DescribeTopicPartitions (KIP-966): describes topics by name, paginated by partition.
 pub(super) fn describe_topic_partitions(
-    call: Call,
+    call: &Call,
     request: DescribeTopicPartitionsRequest,
-) -> Pending {
-    let readable = |name: &str| call.authorize(Action::ReadTopic(name));
-    let described = call.shard.image(|image| {
-        describe_partitions::describe(
-            image,
-            &call.shard.cluster_view(),
-            call.addressing(),
-            call.tenant(),
-            &request,
-            readable,
-        )
-    });
-    call.ready(&described)
+) -> DescribeTopicPartitionsResponse {
+    let view = call.shard.cluster_view();
+    call.service
+        .catalog(|catalog| describe_partitions::describe(catalog, &view, call.addressing, &request))
 }
 
 /// FindCoordinator: returns the broker that coordinates each group.
 pub(super) fn find_coordinator(call: Call, request: FindCoordinatorRequest) -> Pending {
     let kind = CoordinatorKind::from_code(request.key_type);
     let find = |key: &WireString| {
-        let found = match call.authorize(Action::UseGroup(key)) {
-            Ok(()) => call
-                .shard
-                .image(|image| cluster::find_coordinator(image, call.addressing(), kind, key)),
-            Err(rejection) => Err(rejection),
-        };
+        let found = call.service.catalog(|catalog| {
+            call.service.coordinator(key)?;
+            cluster::find_coordinator(catalog.placement(), call.addressing, kind, key)
+        });
         cluster::coordinator_entry(key.clone(), found)
     };
     let response = if call.version >= KEY_LIST_FROM {

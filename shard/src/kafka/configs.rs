@@ -1,9 +1,9 @@
 //! Configuration: DescribeConfigs, AlterConfigs, IncrementalAlterConfigs, ListConfigResources.
 
-use corelog_engine::admission::{Action, INTERNAL_PREFIX};
+use corelog_engine::admission::INTERNAL_PREFIX;
 use corelog_engine::controller::{self, BrokerSettings, TopicChange};
 use corelog_engine::limits::INLINE_BYTES_MAX;
-use corelog_engine::metadata::{DetailedRejection, SettingDescription, SettingKind, Topic};
+use corelog_engine::metadata::{DetailedRejection, Image, SettingDescription, SettingKind, Topic};
 use corelog_engine::rejection::Rejection;
 use corelog_net::endpoint::Endpoint;
 use corelog_net::kafka::configs::{
@@ -11,9 +11,7 @@ use corelog_net::kafka::configs::{
     broker_configs, broker_setting, check_alterable, describe_error,
     incremental_alter_configs_change, topic_configs,
 };
-use corelog_net::kafka::{
-    EXTERNAL_LISTENER, LISTENER, TopicKey, error_code, reject_duplicates, unique_by,
-};
+use corelog_net::kafka::{EXTERNAL_LISTENER, LISTENER, error_code, reject_duplicates, unique_by};
 use corelog_wire::{
     AlterConfigsRequest, AlterConfigsResource, AlterConfigsResourceResponse, AlterConfigsResponse,
     DescribeConfigsRequest, DescribeConfigsResource, DescribeConfigsResponse,
@@ -22,10 +20,10 @@ use corelog_wire::{
     ListedConfigResource, WireString,
 };
 
-use super::call::{Call, Pending};
+use super::call::Call;
 
 /// DescribeConfigs: returns the settings of topics and of this broker.
-pub(super) fn describe(call: Call, request: DescribeConfigsRequest) -> Pending {
+pub(super) fn describe(call: &Call, request: DescribeConfigsRequest) -> DescribeConfigsResponse {
     let detail = DescribeConfigsOptions {
         synonyms: request.include_synonyms,
         documentation: request.include_documentation,
@@ -33,12 +31,11 @@ pub(super) fn describe(call: Call, request: DescribeConfigsRequest) -> Pending {
     let resources = unique_by(&request.resources, |resource| {
         (resource.resource_type, resource.resource_name.clone())
     });
-    let results = resources.map(|resource| describe_resource(&call, resource, detail));
-    let response = DescribeConfigsResponse {
+    let results = resources.map(|resource| describe_resource(call, resource, detail));
+    DescribeConfigsResponse {
         results: results.collect(),
         ..DescribeConfigsResponse::default()
-    };
-    call.ready(&response)
+    }
 }
 
 fn describe_resource(
@@ -47,7 +44,9 @@ fn describe_resource(
     detail: DescribeConfigsOptions,
 ) -> DescribeConfigsResult {
     let described = match resource.resource_type {
-        RESOURCE_TOPIC => describe_topic(call, resource, detail),
+        RESOURCE_TOPIC => call.service.topic(&resource.resource_name, |topic| {
+            topic_configs(resource, topic, detail)
+        }),
         RESOURCE_BROKER => describe_broker(call, resource, detail),
         other => Err(DetailedRejection::new(
             Rejection::InvalidRequest,
@@ -59,29 +58,19 @@ fn describe_resource(
     described.unwrap_or_else(|rejection| describe_error(resource, &rejection))
 }
 
-fn describe_topic(
-    call: &Call,
-    resource: &DescribeConfigsResource,
-    detail: DescribeConfigsOptions,
-) -> Result<DescribeConfigsResult, DetailedRejection> {
-    call.authorize(Action::ReadTopic(&resource.resource_name))?;
-    call.shard.image(|image| {
-        let topic = TopicKey::Name(resource.resource_name.clone()).find(image, call.tenant())?;
-        Ok(topic_configs(resource, topic, detail))
-    })
-}
-
 fn describe_broker(
     call: &Call,
     resource: &DescribeConfigsResource,
     detail: DescribeConfigsOptions,
 ) -> Result<DescribeConfigsResult, DetailedRejection> {
-    call.authorize(Action::UseCluster)?;
+    let settings = call
+        .service
+        .describe_cluster(|catalog| broker_settings(call, catalog.placement()))?;
     let local_id = call.shard.settings().broker.get().to_string();
     let requested_id = resource.resource_name.parse();
-    let requested_id = requested_id.map(|node| call.addressing().broker(node).to_string());
+    let requested_id = requested_id.map(|node| call.addressing.broker(node).to_string());
     if requested_id.is_ok_and(|requested_id| requested_id == local_id) {
-        return Ok(broker_configs(resource, broker_settings(call), detail));
+        return Ok(broker_configs(resource, settings, detail));
     }
     if resource.resource_name.is_empty() {
         // An empty name selects the cluster-wide broker defaults, which cannot be set.
@@ -97,7 +86,7 @@ fn describe_broker(
 
 /// Returns the broker's settings sorted by name. Settings that also exist in Kafka use Kafka's
 /// names.
-fn broker_settings(call: &Call) -> Vec<SettingDescription> {
+fn broker_settings(call: &Call, image: &Image) -> Vec<SettingDescription> {
     let settings = call.shard.settings();
     let string_kind = SettingKind::String;
     let mut described = controller::describe_broker(&BrokerSettings {
@@ -107,10 +96,8 @@ fn broker_settings(call: &Call) -> Vec<SettingDescription> {
         auto_create_topics: settings.auto_create_topics,
     });
     let advertised = |listener| {
-        call.shard.image(|image| {
-            let address = image.broker(settings.broker)?.address(listener)?;
-            Some(Endpoint::from(address).to_string())
-        })
+        let address = image.broker(settings.broker)?.address(listener)?;
+        Some(Endpoint::from(address).to_string())
     };
     let kafka = [("PLAINTEXT", LISTENER), ("EXTERNAL", EXTERNAL_LISTENER)]
         .into_iter()
@@ -161,54 +148,52 @@ fn broker_settings(call: &Call) -> Vec<SettingDescription> {
 }
 
 /// AlterConfigs: see [`alter_each`].
-pub(super) fn alter_configs(call: Call, request: AlterConfigsRequest) -> Pending {
-    Pending::deferred(async move {
-        let resource_key = |resource: &AlterConfigsResource| {
-            (resource.resource_type, resource.resource_name.clone())
-        };
-        let change = |topic: &Topic, resource: &AlterConfigsResource| {
-            alter_configs_change(topic, &resource.configs)
-        };
-        let validate_only = request.validate_only;
-        let responses = alter_each(
-            &call,
-            &request.resources,
-            resource_key,
-            change,
-            validate_only,
-        );
-        call.respond(&AlterConfigsResponse {
-            responses: responses.await,
-            ..AlterConfigsResponse::default()
-        })
-    })
+pub(super) async fn alter_configs(
+    call: &Call,
+    request: AlterConfigsRequest,
+) -> AlterConfigsResponse {
+    let resource_key =
+        |resource: &AlterConfigsResource| (resource.resource_type, resource.resource_name.clone());
+    let change = |topic: &Topic, resource: &AlterConfigsResource| {
+        alter_configs_change(topic, &resource.configs)
+    };
+    let validate_only = request.validate_only;
+    let responses = alter_each(
+        call,
+        &request.resources,
+        resource_key,
+        change,
+        validate_only,
+    );
+    AlterConfigsResponse {
+        responses: responses.await,
+        ..AlterConfigsResponse::default()
+    }
 }
 
 /// IncrementalAlterConfigs: see [`alter_each`].
-pub(super) fn incremental_alter_configs(
-    call: Call,
+pub(super) async fn incremental_alter_configs(
+    call: &Call,
     request: IncrementalAlterConfigsRequest,
-) -> Pending {
+) -> IncrementalAlterConfigsResponse {
     type Resource = IncrementalAlterConfigsResource;
-    Pending::deferred(async move {
-        let resource_key =
-            |resource: &Resource| (resource.resource_type, resource.resource_name.clone());
-        let change = |topic: &Topic, resource: &Resource| {
-            incremental_alter_configs_change(topic, &resource.configs)
-        };
-        let validate_only = request.validate_only;
-        let responses = alter_each(
-            &call,
-            &request.resources,
-            resource_key,
-            change,
-            validate_only,
-        );
-        call.respond(&IncrementalAlterConfigsResponse {
-            responses: responses.await,
-            ..IncrementalAlterConfigsResponse::default()
-        })
-    })
+    let resource_key =
+        |resource: &Resource| (resource.resource_type, resource.resource_name.clone());
+    let change = |topic: &Topic, resource: &Resource| {
+        incremental_alter_configs_change(topic, &resource.configs)
+    };
+    let validate_only = request.validate_only;
+    let responses = alter_each(
+        call,
+        &request.resources,
+        resource_key,
+        change,
+        validate_only,
+    );
+    IncrementalAlterConfigsResponse {
+        responses: responses.await,
+        ..IncrementalAlterConfigsResponse::default()
+    }
 }
 
 /// Alters the topics sequentially, each atomically. `resource_key` returns a resource's type and
@@ -223,53 +208,36 @@ async fn alter_each<R>(
     let mut responses = Vec::new();
     for (resource, uniqueness) in reject_duplicates(resources, &resource_key) {
         let (kind, name) = resource_key(resource);
-        let requested = uniqueness
-            .and_then(|()| plan_change(call, kind, &name, |topic| change(topic, resource)));
-        let outcome = alter(call, requested, validate_only).await;
-        responses.push(alter_result(kind, &name, &outcome));
+        let outcome = async {
+            uniqueness?;
+            check_alterable(kind)?;
+            let mut change = call
+                .service
+                .topic(&name, |topic| change(topic, resource))??;
+            change.validate_only = validate_only;
+            call.service.alter_topic(change).await
+        };
+        responses.push(alter_result(kind, &name, &outcome.await));
     }
     responses
 }
 
-/// Authorizes the caller and builds the change to the named topic.
-fn plan_change(
-    call: &Call,
-    resource_type: i8,
-    name: &WireString,
-    change: impl FnOnce(&Topic) -> Result<TopicChange, DetailedRejection>,
-) -> Result<TopicChange, DetailedRejection> {
-    check_alterable(resource_type)?;
-    call.authorize(Action::AlterTopic(name))?;
-    call.shard
-        .image(|image| change(TopicKey::Name(name.clone()).find(image, call.tenant())?))
-}
-
-async fn alter(
-    call: &Call,
-    change: Result<TopicChange, DetailedRejection>,
-    validate_only: bool,
-) -> Result<(), DetailedRejection> {
-    let change = TopicChange {
-        validate_only,
-        ..change?
-    };
-    call.shard.alter_topic(change).await.map(drop)
-}
-
 /// ListConfigResources (KIP-1142): the tenant's topics and the live brokers.
-pub(super) fn list_resources(call: Call, request: ListConfigResourcesRequest) -> Pending {
+pub(super) fn list_resources(
+    call: &Call,
+    request: ListConfigResourcesRequest,
+) -> ListConfigResourcesResponse {
     let mut response = ListConfigResourcesResponse::default();
-    match resources(&call, &request.resource_types) {
+    match resources(call, &request.resource_types) {
         Ok(resources) => response.config_resources = resources,
         Err(rejection) => response.error_code = error_code(rejection),
     }
-    call.ready(&response)
+    response
 }
 
 fn resources(call: &Call, types: &[i8]) -> Result<Vec<ListedConfigResource>, Rejection> {
     /// Broker loggers (8), client metrics (16) and groups (32) are valid types that have no settings here.
     const VALID_TYPES: [i8; 5] = [RESOURCE_TOPIC, RESOURCE_BROKER, 8, 16, 32];
-    call.authorize(Action::UseCluster)?;
     if !types.iter().all(|kind| VALID_TYPES.contains(kind)) {
         return Err(Rejection::UnsupportedVersion);
     }
@@ -279,15 +247,15 @@ fn resources(call: &Call, types: &[i8]) -> Result<Vec<ListedConfigResource>, Rej
         resource_type,
     };
     let mut listed = Vec::new();
-    call.shard.image(|image| {
+    call.service.describe_cluster(|catalog| {
         if lists_all || types.contains(&RESOURCE_TOPIC) {
-            let topics = image.topics_of(call.tenant());
+            let topics = catalog.topics();
             listed.extend(topics.map(|topic| resource(RESOURCE_TOPIC, &topic.name)));
         }
         if lists_all || types.contains(&RESOURCE_BROKER) {
-            let nodes = call.addressing().nodes(image).into_iter();
+            let nodes = call.addressing.nodes(catalog.placement()).into_iter();
             listed.extend(nodes.map(|node| resource(RESOURCE_BROKER, &node.id.to_string())));
         }
-    });
+    })?;
     Ok(listed)
 }

@@ -5,9 +5,8 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use corelog_engine::admission::Principal;
 use corelog_engine::producer::ConnectionOrder;
-use corelog_net::kafka::TopicKey;
+use corelog_net::kafka::{Addressing, TopicKey};
 use corelog_runtime::{Stream, spawn_local, timeout};
 use corelog_wire::frame::{HeaderError, decode_request_header, encode_unsupported_api_versions};
 use corelog_wire::{ApiKey, DecodeLimits};
@@ -21,6 +20,7 @@ use super::response_queue::{InFlightRequest, ResponseQueue};
 use crate::connection_limit::ConnectionSlot;
 use crate::counters::Counter;
 use crate::reservation::{ADMIN_REQUEST_BYTES, Pool, Reservation};
+use crate::service::{Routing, Service};
 use crate::shard::{InFlightGuard, Shard};
 
 /// How long pending responses are still sent after a half-close or the start of shutdown.
@@ -30,17 +30,14 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 pub(super) struct Connection {
     /// The core that serves the connection.
     pub shard: Rc<Shard>,
-    /// The identity of the client.
-    pub principal: Rc<Principal>,
     /// The connection's fetch sessions. A client that reconnects must open a new session.
     pub sessions: Rc<FetchSessions>,
     /// Incremented on each fetch to rotate the partition that is read first.
     pub fetch_rotation: Cell<usize>,
     /// Batches rejected before they reached the core that owns their partition.
     pub producer_order: RefCell<ConnectionOrder<(TopicKey, i32)>>,
-    /// See [`Call::node`].
-    node: Option<u16>,
-    is_external: bool,
+    service: Service,
+    addressing: Addressing,
     stream: Stream,
 }
 
@@ -51,18 +48,20 @@ pub(super) async fn serve(
     node: Option<u16>,
     slot: &ConnectionSlot,
 ) -> Disconnect {
+    let is_local_port = |port| stream.local_address().is_ok_and(|it| it.port() == port);
+    let is_external = shard.settings().external_port.is_some_and(is_local_port);
+    let (routing, addressing) = match node {
+        Some(node) => (Routing::VirtualNode(node), Addressing::Cores),
+        None if is_external => (Routing::Broker, Addressing::External),
+        None => (Routing::Broker, Addressing::Brokers),
+    };
     let connection = Connection {
         shard: Rc::clone(shard),
-        principal: Rc::new(Principal::anonymous()),
+        service: Service::anonymous(shard, routing),
         sessions: Rc::new(FetchSessions::new(Rc::clone(shard))),
         fetch_rotation: Cell::new(0),
         producer_order: RefCell::default(),
-        node,
-        is_external: shard.settings().external_port.is_some_and(|port| {
-            stream
-                .local_address()
-                .is_ok_and(|address| address.port() == port)
-        }),
+        addressing,
         stream: stream.clone(),
     };
     let queue = ResponseQueue::new(shard.settings().request_bytes_per_connection);
@@ -136,24 +135,23 @@ async fn read_request(
         (true, Some(ApiKey::Produce)) => read_without_records(reader, bytes).await?,
         (true, _) => return Err(Disconnect::TooLarge(bytes)),
     };
-    let (pending, is_fetch) = start_request(connection, frame, is_oversized).await?;
+    let pending = start_request(connection, frame, is_oversized).await?;
     queue.push(InFlightRequest {
         pending,
         reservation,
         bytes,
-        is_fetch,
+        is_barrier: api.is_some_and(dispatch::is_barrier),
         in_flight_guard: InFlightGuard::new(shard),
     });
     Ok(())
 }
 
-/// Decodes and starts a request. On return, its parts are queued in order on the owning cores. Also
-/// returns whether the request is a Fetch.
+/// Decodes and starts a request. On return, its batches are queued in order on the owning cores.
 async fn start_request(
     connection: &Connection,
     frame: Bytes,
     is_oversized: bool,
-) -> Result<(Pending, bool), Disconnect> {
+) -> Result<Pending, Disconnect> {
     let (header, body) = match decode_request_header(frame, DecodeLimits::REQUEST) {
         Ok(decoded) => decoded,
         Err(HeaderError::UnsupportedVersion {
@@ -163,28 +161,25 @@ async fn start_request(
         }) => {
             let response =
                 encode_unsupported_api_versions(correlation_id).map_err(Disconnect::Encode)?;
-            return Ok((Pending::Ready(ResponseAction::Send(response, None)), false));
+            return Ok(Pending::Ready(ResponseAction::Send(response, None)));
         }
         Err(error) => return Err(Disconnect::Header(error)),
     };
     let call = Call {
         shard: Rc::clone(&connection.shard),
-        principal: Rc::clone(&connection.principal),
+        service: connection.service.clone(),
         peer: connection.stream.peer_address(),
-        node: connection.node,
-        is_external: connection.is_external,
+        addressing: connection.addressing,
         version: header.version,
         correlation_id: header.correlation_id,
         is_oversized,
     };
-    let is_fetch = header.api == ApiKey::Fetch;
     let name = header.api.name();
     connection
         .shard
         .counters
         .increment(Counter::KafkaRequest(name));
-    let dispatched = dispatch::handle_request(connection, call, header.api, header.client_id, body);
-    Ok((dispatched.await?, is_fetch))
+    dispatch::handle_request(connection, call, header.api, header.client_id, body).await
 }
 
 /// Sends the responses in request order. On failure, aborts the stream, which also stops the reader

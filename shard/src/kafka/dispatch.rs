@@ -1,23 +1,38 @@
 //! Maps each API key to its handler.
+//!
+//! Most handlers are functions from a request to its response, wrapped in [`immediate`] or
+//! [`deferred`]. Handlers whose requests may be pipelined enqueue their work at once and return a
+//! [`Pending`] response themselves.
 
 use bytes::Bytes;
 use corelog_net::kafka::access;
 use corelog_wire::{
-    ApiKey, DecodeLimits, DescribeAclsRequest, DescribeClientQuotasRequest, FindCoordinatorRequest,
-    Message, MetadataRequest, Reader, WireString,
+    ApiKey, ApiVersionsRequest, ApiVersionsResponse, DecodeLimits, DescribeAclsRequest,
+    DescribeClientQuotasRequest, FindCoordinatorRequest, Message, MetadataRequest, Reader, Request,
+    WireString,
 };
 
 use super::call::{Call, Disconnect, Pending};
 use super::connection::Connection;
 use super::failover::after_failover;
 use super::{
-    api_versions, cluster, configs, fetch, group_offsets, groups, logs, offsets, partitions,
-    produce, quorum, replicas, topics,
+    cluster, configs, fetch, group_offsets, groups, logs, offsets, partitions, produce, quorum,
+    replicas, topics,
 };
 
 /// Whether the API is supported and therefore advertised in ApiVersions.
-pub(super) const fn is_supported(api: ApiKey) -> bool {
+const fn is_supported(api: ApiKey) -> bool {
     !matches!(api, ApiKey::SaslHandshake | ApiKey::SaslAuthenticate)
+}
+
+/// Whether later requests of the connection wait until this one completes. Fetch responses can be
+/// large, and a client that does not read them could otherwise accumulate many. Deletions are
+/// deferred, and must not affect the records or offsets of a later request.
+pub(super) const fn is_barrier(api: ApiKey) -> bool {
+    matches!(
+        api,
+        ApiKey::Fetch | ApiKey::DeleteRecords | ApiKey::DeleteGroups
+    )
 }
 
 /// Decodes the request body and calls the API's handler.
@@ -38,11 +53,11 @@ pub(super) async fn handle_request(
             drop(client_id);
             return produce::produce(connection, call, body).await;
         }
-        ApiKey::Fetch => fetch::fetch(connection, call, decode(body, version)?).await,
-        ApiKey::ListOffsets => offsets::list_offsets(call, decode(body, version)?),
+        ApiKey::Fetch => fetch::fetch(connection, call, decode(body, version)?),
+        ApiKey::ListOffsets => deferred(call, body, offsets::list_offsets)?,
         ApiKey::Metadata => after_failover(call, decode::<MetadataRequest>(body, version)?),
         ApiKey::OffsetCommit => group_offsets::commit(call, decode(body, version)?),
-        ApiKey::OffsetFetch => group_offsets::fetch(call, decode(body, version)?),
+        ApiKey::OffsetFetch => deferred(call, body, group_offsets::fetch)?,
         ApiKey::FindCoordinator => {
             after_failover(call, decode::<FindCoordinatorRequest>(body, version)?)
         }
@@ -50,36 +65,37 @@ pub(super) async fn handle_request(
         ApiKey::Heartbeat => groups::heartbeat(call, decode(body, version)?),
         ApiKey::LeaveGroup => groups::leave(call, decode(body, version)?),
         ApiKey::SyncGroup => groups::sync(call, decode(body, version)?),
-        ApiKey::DescribeGroups => groups::describe(call, decode(body, version)?),
-        ApiKey::ListGroups => groups::list(call, decode(body, version)?),
-        ApiKey::DeleteGroups => groups::delete(call, decode(body, version)?),
-        ApiKey::ApiVersions => api_versions::api_versions(call, decode(body, version)?),
-        ApiKey::CreateTopics => topics::create(call, decode(body, version)?),
-        ApiKey::DeleteTopics => topics::delete(call, decode(body, version)?),
-        ApiKey::InitProducerId => offsets::init_producer_id(call, decode(body, version)?),
-        ApiKey::OffsetForLeaderEpoch => {
-            offsets::offset_for_leader_epoch(call, decode(body, version)?)
+        ApiKey::DescribeGroups => deferred(call, body, groups::describe)?,
+        ApiKey::ListGroups => deferred(call, body, groups::list)?,
+        ApiKey::DeleteGroups => deferred(call, body, groups::delete)?,
+        ApiKey::ApiVersions => {
+            let _: ApiVersionsRequest = decode(body, version)?;
+            call.ready(&ApiVersionsResponse::advertising(is_supported))
         }
-        ApiKey::DescribeConfigs => configs::describe(call, decode(body, version)?),
-        ApiKey::AlterConfigs => configs::alter_configs(call, decode(body, version)?),
+        ApiKey::CreateTopics => deferred(call, body, topics::create)?,
+        ApiKey::DeleteTopics => deferred(call, body, topics::delete)?,
+        ApiKey::InitProducerId => deferred(call, body, offsets::init_producer_id)?,
+        ApiKey::OffsetForLeaderEpoch => deferred(call, body, offsets::offset_for_leader_epoch)?,
+        ApiKey::DescribeConfigs => immediate(call, body, configs::describe)?,
+        ApiKey::AlterConfigs => deferred(call, body, configs::alter_configs)?,
         ApiKey::IncrementalAlterConfigs => {
-            configs::incremental_alter_configs(call, decode(body, version)?)
+            deferred(call, body, configs::incremental_alter_configs)?
         }
-        ApiKey::CreatePartitions => partitions::create(call, decode(body, version)?),
-        ApiKey::DeleteRecords => partitions::delete_records(call, decode(body, version)?),
-        ApiKey::ElectLeaders => replicas::elect_leaders(call, decode(body, version)?),
-        ApiKey::AlterPartitionReassignments => replicas::reassign(call, decode(body, version)?),
-        ApiKey::ListPartitionReassignments => replicas::list(call, decode(body, version)?),
-        ApiKey::DescribeCluster => cluster::describe_cluster(call, decode(body, version)?),
+        ApiKey::CreatePartitions => deferred(call, body, partitions::create)?,
+        ApiKey::DeleteRecords => deferred(call, body, partitions::delete_records)?,
+        ApiKey::ElectLeaders => deferred(call, body, replicas::elect_leaders)?,
+        ApiKey::AlterPartitionReassignments => deferred(call, body, replicas::reassign)?,
+        ApiKey::ListPartitionReassignments => immediate(call, body, replicas::list)?,
+        ApiKey::DescribeCluster => immediate(call, body, cluster::describe_cluster)?,
         ApiKey::DescribeTopicPartitions => {
-            cluster::describe_topic_partitions(call, decode(body, version)?)
+            immediate(call, body, cluster::describe_topic_partitions)?
         }
-        ApiKey::DescribeQuorum => quorum::describe(call, decode(body, version)?),
-        ApiKey::ListConfigResources => configs::list_resources(call, decode(body, version)?),
-        ApiKey::AlterReplicaLogDirs => logs::alter_directories(call, decode(body, version)?),
-        ApiKey::DescribeLogDirs => logs::describe(call, decode(body, version)?),
-        ApiKey::DescribeProducers => logs::describe_producers(call, decode(body, version)?),
-        ApiKey::OffsetDelete => group_offsets::delete(call, decode(body, version)?),
+        ApiKey::DescribeQuorum => deferred(call, body, quorum::describe)?,
+        ApiKey::ListConfigResources => immediate(call, body, configs::list_resources)?,
+        ApiKey::AlterReplicaLogDirs => immediate(call, body, logs::alter_directories)?,
+        ApiKey::DescribeLogDirs => deferred(call, body, logs::describe)?,
+        ApiKey::DescribeProducers => deferred(call, body, logs::describe_producers)?,
+        ApiKey::OffsetDelete => deferred(call, body, group_offsets::delete)?,
         ApiKey::DescribeAcls => {
             let _: DescribeAclsRequest = decode(body, version)?;
             call.ready(&access::describe_acls_response())
@@ -94,6 +110,28 @@ pub(super) async fn handle_request(
             return Err(Disconnect::UnsupportedApi(api));
         }
     })
+}
+
+/// Runs a handler that never waits.
+fn immediate<R: Request>(
+    call: Call,
+    body: Bytes,
+    handler: fn(&Call, R) -> R::Response,
+) -> Result<Pending, Disconnect> {
+    Ok(call.ready(&handler(&call, decode(body, call.version)?)))
+}
+
+/// Runs a handler after all earlier requests of the connection have completed. The handler sees their
+/// effects, and a connection has only one fan-out in progress.
+fn deferred<R: Request + 'static>(
+    call: Call,
+    body: Bytes,
+    handler: impl AsyncFnOnce(&Call, R) -> R::Response + 'static,
+) -> Result<Pending, Disconnect> {
+    let request = decode(body, call.version)?;
+    Ok(Pending::deferred(async move {
+        call.respond(&handler(&call, request).await)
+    }))
 }
 
 /// Decodes a request body. Trailing bytes are ignored, as in Kafka: librdkafka's Metadata request

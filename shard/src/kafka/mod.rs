@@ -1,9 +1,8 @@
-//! The Kafka protocol server of a core.
+//! The Kafka protocol adapter of a core.
 //!
 //! Request flow:
 //! 1. [`connection`] reserves memory from the core's budget and reads the frame.
-//! 2. [`dispatch`] decodes the request and calls its handler, which authorizes it and submits its
-//!    parts to the owning cores.
+//! 2. [`dispatch`] decodes the request and calls its handler, which calls [`crate::service`].
 //! 3. The pending response joins the connection's [`response_queue`].
 //! 4. A writer task awaits the responses in request order and sends them.
 //!
@@ -13,7 +12,6 @@
 //! engine requests.
 
 mod response_queue;
-mod api_versions;
 mod call;
 mod cluster;
 mod configs;

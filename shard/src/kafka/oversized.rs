@@ -4,6 +4,7 @@
 //! is therefore streamed through, keeping its topics and partitions and discarding its records.
 
 use bytes::Bytes;
+use corelog_wire::DecodeError;
 
 use super::call::Disconnect;
 use super::frame_reader::FrameReader;
@@ -67,7 +68,13 @@ struct Filter<'a> {
 impl Filter<'_> {
     async fn consume(&mut self, count: usize, keep: bool) -> Result<(), Disconnect> {
         let end = self.consumed.saturating_add(count);
-        if end > self.length || (keep && self.output.len() + count > ADMIN_REQUEST_BYTES) {
+        if end > self.length {
+            return Err(Disconnect::Body(DecodeError::Truncated {
+                needed: count,
+                remaining: self.length - self.consumed,
+            }));
+        }
+        if keep && self.output.len() + count > ADMIN_REQUEST_BYTES {
             return Err(Disconnect::TooLarge(self.length));
         }
         while self.consumed < end {
@@ -103,7 +110,7 @@ impl Filter<'_> {
                 return Ok(value);
             }
         }
-        Err(Disconnect::TooLarge(self.length))
+        Err(Disconnect::Body(DecodeError::VarintOverflow))
     }
 
     /// A length prefix, `width` bytes wide unless compact. Null counts as zero.

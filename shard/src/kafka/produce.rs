@@ -1,43 +1,26 @@
-//! Produce: validates each partition's batch on the receiving core, then submits it to the owning
-//! core.
-
-use std::rc::Rc;
+//! Produce.
 
 use bytes::Bytes;
-use corelog_engine::admission::{Action, RequestClass};
-use corelog_engine::batch_validation::{PublishRejection, PublishRules};
-use corelog_engine::ids::PartitionId;
+use corelog_engine::batch_validation::PublishRejection;
 use corelog_engine::metadata::Leadership;
 use corelog_engine::rejection::Rejection;
-use corelog_engine::request::{Publish, Request, Response};
-use corelog_engine::time::Monotonic;
+use corelog_engine::time::Now;
 use corelog_net::kafka::produce::{
-    PartitionResult, PlannedPartition, ProducePlan, check_records, partition_error,
-    partition_success, response,
+    PartitionResult, ProducePlan, check_records, partition_error, partition_success, response,
 };
-use corelog_net::kafka::{Node, TopicKey, resolve_partition};
+use corelog_net::kafka::{Node, TopicKey};
 
-use super::call::{Call, Disconnect, Pending, ResponseAction, expect_response};
+use super::call::{Call, Disconnect, Pending, ResponseAction};
 use super::connection::Connection;
-use crate::reservation::Reservation;
-use crate::shard::PendingResponse;
+use crate::service::{PendingPublish, Produce};
 
 /// First version whose error responses include the current leader (KIP-951).
 const LEADER_TAGS_FROM: i16 = 10;
 
-/// State shared by the partitions of one request.
-struct RequestContext {
-    deadline: Monotonic,
-    acks: i16,
-    /// Memory for batches that grew when they were recompressed.
-    reservations: Vec<Reservation>,
-}
-
 struct PendingPartition {
     topic: usize,
     index: i32,
-    partition: Option<PartitionId>,
-    outcome: Result<PendingResponse, PublishRejection>,
+    outcome: Result<PendingPublish, PublishRejection>,
 }
 
 /// Publishes to each partition independently. A successful response means that the topic's
@@ -51,15 +34,13 @@ pub(super) async fn produce(
     body: Bytes,
 ) -> Result<Pending, Disconnect> {
     let plan = ProducePlan::decode(body, call.version)?;
-    let allowed = admit(&call, &plan);
-    let now = call.shard.now().monotonic;
-    let mut context = RequestContext {
-        deadline: now.plus_ms(plan.timeout_ms),
-        acks: plan.acks,
-        reservations: Vec::new(),
-    };
+    let now = call.shard.now();
+    let mut admitted = admit(&call, &plan, now);
     let ProducePlan {
-        topics, partitions, ..
+        acks,
+        topics,
+        partitions,
+        ..
     } = plan;
     let mut submitted = Vec::with_capacity(partitions.len());
     for planned in partitions {
@@ -68,39 +49,36 @@ pub(super) async fn produce(
             continue;
         };
         let (order, order_key) = (&connection.producer_order, || (key.clone(), index));
-        let submission = order.borrow().begin(order_key, &planned.records, now);
-        let (partition, outcome) = match allowed {
-            Ok(()) => {
-                submit_batch(
-                    &call,
-                    key,
-                    planned,
-                    &mut context,
-                    submission.follows_rejected,
-                )
+        let submission = order
+            .borrow()
+            .begin(order_key, &planned.records, now.monotonic);
+        let outcome = async {
+            let produce = admitted.as_mut().map_err(|rejection| *rejection)?;
+            let target = produce.target(key, index)?;
+            check_records(&planned.records, call.version)?;
+            produce
+                .submit(target, planned.records, submission.follows_rejected)
                 .await
-            }
-            Err(rejection) => (None, Err(rejection.into())),
         };
-        let rejection = match &outcome {
-            Ok(pending) => pending.rejection(),
-            Err(error) => Some(error.rejection),
-        };
+        let outcome = outcome.await;
+        let rejection = outcome.as_ref().err().map(|error| error.rejection);
         order.borrow_mut().finish(order_key, submission, rejection);
         submitted.push(PendingPartition {
             topic,
             index,
-            partition,
             outcome,
         });
     }
-    Ok(Pending::deferred(build_response(
-        call, context, topics, submitted,
-    )))
+    Ok(Pending::deferred(async move {
+        let action = build_response(&call, acks, topics, submitted).await;
+        // Releases the memory of recompressed batches.
+        drop(admitted);
+        action
+    }))
 }
 
 /// Performs the checks that apply to the whole request.
-fn admit(call: &Call, plan: &ProducePlan) -> Result<(), Rejection> {
+fn admit(call: &Call, plan: &ProducePlan, now: Now) -> Result<Produce, Rejection> {
     if !(-1..=1).contains(&plan.acks) {
         return Err(Rejection::InvalidRequiredAcks);
     }
@@ -110,66 +88,12 @@ fn admit(call: &Call, plan: &ProducePlan) -> Result<(), Rejection> {
     if call.is_oversized {
         return Err(Rejection::RecordListTooLarge);
     }
-    call.admit(RequestClass::Publish)
-}
-
-async fn submit_batch(
-    call: &Call,
-    key: &TopicKey,
-    planned: PlannedPartition,
-    context: &mut RequestContext,
-    follows_rejected: bool,
-) -> (
-    Option<PartitionId>,
-    Result<PendingResponse, PublishRejection>,
-) {
-    let (partition, rules) = match resolve_target(call, key, planned.index) {
-        Ok(found) => found,
-        Err(rejection) => return (None, Err(rejection.into())),
-    };
-    let records = planned.records;
-    if let Err(rejection) = check_records(&records, call.version) {
-        return (Some(partition), Err(rejection.into()));
-    }
-    let pending = match call
-        .shard
-        .prepare_batches(records, rules, &mut context.reservations)
-        .await
-    {
-        Ok(batches) => {
-            let publish = Publish {
-                partition,
-                batches,
-                leader_epoch: None,
-                deadline: context.deadline,
-                ignores_min_insync: context.acks != -1,
-                follows_rejected,
-            };
-            Ok(call.submit(partition, Request::Publish(publish)))
-        }
-        Err(rejection) => Err(rejection),
-    };
-    (Some(partition), pending)
-}
-
-fn resolve_target(
-    call: &Call,
-    key: &TopicKey,
-    index: i32,
-) -> Result<(PartitionId, PublishRules), Rejection> {
-    let wall = call.shard.now().wall;
-    call.shard.image(|image| {
-        let topic = key.find(image, call.tenant())?;
-        call.authorize(Action::WriteTopic(&topic.name))?;
-        let partition = resolve_partition(topic, index)?;
-        let rules = PublishRules::for_topic(&topic.settings, wall);
-        Ok((partition, rules))
-    })
+    call.service.produce(now, plan.timeout_ms, plan.acks != -1)
 }
 
 async fn build_response(
-    call: Call,
-    context: RequestContext,
+    call: &Call,
+    acks: i16,
     topics: Vec<TopicKey>,
     submitted: Vec<PendingPartition>,
 ) -> ResponseAction {
@@ -178,25 +102,21 @@ async fn build_response(
     for PendingPartition {
         topic,
         index,
-        partition,
         outcome,
     } in submitted
     {
         let outcome = match outcome {
-            Ok(pending) => expect_response(pending.await, |response| match response {
-                Response::Published(published) => Some(published),
-                _ => None,
-            })
-            .map_err(PublishRejection::from),
+            Ok(pending) => pending.response().await,
             Err(error) => Err(error),
         };
         let rejection = outcome.as_ref().err().map(|failure| failure.rejection);
         error = error.or(rejection);
         let needs_leader_hint =
             rejection == Some(Rejection::NotLeader) && call.version >= LEADER_TAGS_FROM;
-        let leader = partition
+        let leader = topics
+            .get(topic)
             .filter(|_| needs_leader_hint)
-            .and_then(|partition| current_leader(&call, partition));
+            .and_then(|topic| current_leader(call, topic, index));
         let response = match &outcome {
             Ok(stored) => partition_success(index, stored),
             Err(error) => partition_error(index, error),
@@ -207,7 +127,7 @@ async fn build_response(
             leader,
         });
     }
-    match (context.acks, error) {
+    match (acks, error) {
         (0, None) => ResponseAction::NoResponse,
         (0, Some(rejection)) => ResponseAction::Close(Disconnect::Acks0Rejected(rejection)),
         _ => call.respond(&response(&topics, partition_responses)),
@@ -215,14 +135,13 @@ async fn build_response(
 }
 
 /// Returns the partition's leader node and leader epoch.
-pub(super) fn current_leader(call: &Call, partition: PartitionId) -> Option<(Node, i32)> {
-    let shard = Rc::clone(&call.shard);
-    shard.image(|image| {
+pub(super) fn current_leader(call: &Call, topic: &TopicKey, index: i32) -> Option<(Node, i32)> {
+    let partition = call.service.partition(topic, index).ok()?;
+    call.service.catalog(|catalog| {
+        let image = catalog.placement();
         let metadata = image.partition(partition)?;
         let replica = image.replica(partition, metadata.leader)?;
-        let node = call
-            .addressing()
-            .node(image, replica.broker, replica.core)?;
+        let node = call.addressing.node(image, replica.broker, replica.core)?;
         // During an election, the latest epoch belongs to the next leader. If it were reported with
         // the old leader, clients would ignore the new leader's update.
         let epoch = match metadata.leadership {

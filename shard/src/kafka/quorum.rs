@@ -1,7 +1,6 @@
 //! DescribeQuorum (KIP-595): the control plane, presented as Kafka's metadata partition.
 
 use corelog_control::{QuorumDescription, QuorumMember};
-use corelog_engine::admission::Action;
 use corelog_engine::ids::BrokerId;
 use corelog_engine::metadata::{DetailedRejection, Image};
 use corelog_engine::rejection::Rejection;
@@ -11,19 +10,20 @@ use corelog_wire::{
     QuorumReplica, QuorumTopic,
 };
 
-use super::call::{Call, Pending};
+use super::call::Call;
 
 const METADATA_TOPIC: &str = "__cluster_metadata";
 
 /// Describes the quorum. As in Kafka, any request for something other than the one metadata partition fails.
-pub(super) fn describe(call: Call, request: DescribeQuorumRequest) -> Pending {
-    Pending::deferred(async move {
-        let response = respond(&call, request).await;
-        call.respond(&response.unwrap_or_else(|error| DescribeQuorumResponse {
-            error_code: error_code(error.rejection),
-            error_message: Some(error.detail.as_str().into()),
-            ..DescribeQuorumResponse::default()
-        }))
+pub(super) async fn describe(
+    call: &Call,
+    request: DescribeQuorumRequest,
+) -> DescribeQuorumResponse {
+    let response = respond(call, request).await;
+    response.unwrap_or_else(|error| DescribeQuorumResponse {
+        error_code: error_code(error.rejection),
+        error_message: Some(error.detail.as_str().into()),
+        ..DescribeQuorumResponse::default()
     })
 }
 
@@ -31,7 +31,6 @@ async fn respond(
     call: &Call,
     request: DescribeQuorumRequest,
 ) -> Result<DescribeQuorumResponse, DetailedRejection> {
-    call.authorize(Action::UseCluster)?;
     let mut response = DescribeQuorumResponse::default();
     for topic in request.topics {
         let partitions = topic.partitions.iter().map(|entry| QuorumPartition {
@@ -49,12 +48,14 @@ async fn respond(
         && let [partition] = topic.partitions.as_mut_slice()
         && partition.partition_index == 0
     {
-        let quorum = call.shard.describe_quorum().await?;
+        let quorum = call.service.describe_quorum().await?;
         *partition = metadata_partition(&quorum);
         let voters = partition.current_voters.iter();
-        response.nodes = call
-            .shard
-            .image(|image| voters.map(|voter| node(image, voter.replica_id)).collect());
+        response.nodes = call.service.catalog(|catalog| {
+            voters
+                .map(|voter| node(catalog.placement(), voter.replica_id))
+                .collect()
+        });
     }
     Ok(response)
 }

@@ -4,8 +4,7 @@
 //! 1. At most [`REQUESTS_MAX`] requests are in flight, and their total size is within the
 //!    configured limit unless there is only one. The reader waits for capacity before it reserves
 //!    memory for the next frame, which applies backpressure to the client.
-//! 2. No request starts while a fetch is in flight. Fetch responses can be large, and a client that
-//!    does not read them could otherwise accumulate many.
+//! 2. No request starts while a barrier is in flight ([`super::dispatch::is_barrier`]).
 
 use std::cell::RefCell;
 use std::collections::VecDeque;
@@ -28,8 +27,8 @@ pub(super) struct InFlightRequest {
     pub reservation: Reservation,
     /// Size of the request frame.
     pub bytes: usize,
-    /// Whether the request is a Fetch.
-    pub is_fetch: bool,
+    /// Whether later requests must wait for this one.
+    pub is_barrier: bool,
     /// Counts the request as in flight on the shard until its response is sent.
     pub in_flight_guard: InFlightGuard,
 }
@@ -43,8 +42,8 @@ struct QueueState {
     reader: Option<Waker>,
     writer: Option<Waker>,
     is_closed: bool,
-    /// The newest request is a fetch.
-    ends_with_fetch: bool,
+    /// The newest request is a barrier.
+    ends_with_barrier: bool,
 }
 
 /// The queue shared by a connection's reader and writer tasks.
@@ -75,7 +74,7 @@ impl ResponseQueue {
             if state.is_closed {
                 return Poll::Ready(false);
             }
-            let fits = !state.ends_with_fetch
+            let fits = !state.ends_with_barrier
                 && state.requests < REQUESTS_MAX
                 && state.bytes + bytes <= self.bytes_max;
             if fits || state.requests == 0 {
@@ -91,7 +90,7 @@ impl ResponseQueue {
     pub fn push(&self, request: InFlightRequest) {
         let mut state = self.state.borrow_mut();
         state.requests += 1;
-        state.ends_with_fetch = request.is_fetch;
+        state.ends_with_barrier = request.is_barrier;
         state.bytes += request.bytes;
         state.queue.push_back(request);
         if let Some(writer) = state.writer.take() {

@@ -1,9 +1,9 @@
-//! Routes requests to the core that owns a partition, on this broker or another.
+//! Delivers requests to a core of this broker or another. The service layer chooses the core.
 
 use std::rc::Rc;
 
 use corelog_engine::effect::Event;
-use corelog_engine::ids::{CoreIndex, PartitionId};
+use corelog_engine::ids::CoreIndex;
 use corelog_engine::rejection::Rejection;
 use corelog_engine::request::{Request, RequestId};
 use corelog_runtime::channel::{SendError, local_reply, reply};
@@ -19,29 +19,6 @@ impl Shard {
         let counter = self.next_id.get();
         self.next_id.set(counter + 1);
         RequestId(u64::from(self.core.get()) << CORE_SHIFT | counter)
-    }
-
-    /// The core that owns a partition's replica on this broker.
-    pub fn owner_of(&self, partition: PartitionId) -> Option<CoreIndex> {
-        let broker = self.settings.broker;
-        self.image(|image| image.replica(partition, broker).map(|replica| replica.core))
-    }
-
-    /// Sends a request to the local core that owns `partition`. The request is enqueued before this
-    /// returns, so calls are processed in order.
-    pub fn send_request(
-        self: &Rc<Self>,
-        partition: PartitionId,
-        request: Request,
-    ) -> PendingResponse {
-        match self.owner_of(partition) {
-            Some(core) => self.send_to_core(core, request),
-            // The partition has replicas only on other brokers.
-            None if self.image(|image| image.partition(partition).is_some()) => {
-                PendingResponse::rejected(Rejection::NotLeader)
-            }
-            None => PendingResponse::rejected(Rejection::UnknownTopicOrPartition),
-        }
     }
 
     /// Sends a request to a core of this broker.
@@ -87,18 +64,6 @@ impl Shard {
         }
     }
 
-    /// Sends a request to the leader of `partition`, on any broker.
-    pub fn send_to_leader(
-        self: &Rc<Self>,
-        partition: PartitionId,
-        request: Request,
-    ) -> PendingResponse {
-        match self.leader_of(partition) {
-            Some(owner) => self.send_to_owner(owner, request),
-            None => self.send_request(partition, request),
-        }
-    }
-
     /// Sends a request to a core of any broker.
     pub fn send_to_owner(self: &Rc<Self>, owner: Owner, request: Request) -> PendingResponse {
         match &self.settings.peers {
@@ -116,17 +81,6 @@ impl Shard {
             }
             _ => self.send_to_core(owner.1, request),
         }
-    }
-
-    /// The broker and core of a partition's leader, according to the local metadata image.
-    pub fn leader_of(&self, partition: PartitionId) -> Option<Owner> {
-        self.image(|image| {
-            let active_leader = image.active_leader(image.partition(partition)?);
-            // Without a leader, use the local replica, which returns the appropriate error.
-            let leader =
-                active_leader.or_else(|| image.replica(partition, self.settings.broker))?;
-            Some((leader.broker, leader.core))
-        })
     }
 
     /// The forwarder for requests to other brokers.

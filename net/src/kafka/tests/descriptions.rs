@@ -6,8 +6,7 @@ use corelog_engine::ids::{Generation, LeaderEpoch, Offset, PartitionId, Partitio
 use corelog_engine::metadata::DEFAULT_TENANT;
 use corelog_engine::rejection::Rejection;
 use corelog_engine::request::{
-    GroupAction, GroupDescription, GroupResponse, GroupState, MemberDescription,
-    PartitionDescription,
+    GroupDescription, GroupState, MemberDescription, PartitionDescription,
 };
 use corelog_wire::consumer_protocol::encode_subscription;
 use corelog_wire::{
@@ -55,16 +54,12 @@ fn pagination_covers_all_partitions() {
             topic_name: text(&name),
             partition_index,
         });
-        let image = &cluster.image;
-        let authorize = |_: &str| Ok(());
         let addressing = Addressing::Brokers;
         to_page(describe_partitions::describe(
-            image,
+            cluster.catalog(),
             &ClusterView::default(),
             addressing,
-            DEFAULT_TENANT,
             &request,
-            authorize,
         ))
     };
     let next = |name: &str, partition| Some((name.to_owned(), partition));
@@ -92,12 +87,10 @@ fn unknown_or_invalid_topic_returns_per_topic_error() {
         };
         let addressing = Addressing::Brokers;
         let results = describe_partitions::describe(
-            &cluster.image,
+            cluster.catalog(),
             &ClusterView::default(),
             addressing,
-            DEFAULT_TENANT,
             &request,
-            |_| Ok(()),
         );
         let topics = results.topics.into_iter();
         let results: Vec<_> = topics
@@ -140,13 +133,7 @@ fn describe_log_dirs_returns_only_requested_logs() {
         (id, log)
     });
     let describe = |requested: Option<&[DescribableLogDirTopic]>| {
-        let directory = describe_log_dir(
-            "/data",
-            &cluster.image,
-            DEFAULT_TENANT,
-            requested,
-            logs.clone(),
-        );
+        let directory = describe_log_dir("/data", cluster.catalog(), requested, logs.clone());
         let partitions = directory.topics.into_iter().flat_map(|it| it.partitions);
         let results: Vec<_> = partitions
             .map(|it| (it.partition_index, it.partition_size, it.offset_lag))
@@ -193,20 +180,18 @@ fn offset_delete_rejects_subscribed_topics() {
         members: members.iter().cloned().map(member).collect(),
     };
     let plan = |group: &GroupDescription| {
-        let (image, tenant) = (&cluster.image, DEFAULT_TENANT);
-        let mut plan = OffsetDeletePlan::from_request(&request, image, tenant, |_| Ok(()));
-        plan.action(group, image, tenant)
+        let mut plan = OffsetDeletePlan::from_request(&request, cluster.catalog());
+        plan.action(group, cluster.catalog())
             .map(|action| (plan, action))
     };
     let subscribed = encode_subscription(["read"].into_iter()).unwrap();
     let (planned, action) = plan(&group(GroupState::Stable, &[subscribed])).unwrap();
-    let GroupAction::DeleteUnsubscribedOffsets(Generation(4), unread) = action else {
-        panic!("{action:?}")
-    };
+    assert_eq!(action.generation, Some(Generation(4)));
+    let unread = action.partitions;
     let unsubscribed = cluster.image.topic_named(DEFAULT_TENANT, "left").unwrap();
     assert_eq!((unread.len(), unread[0].topic), (1, unsubscribed.id));
-    let removed = Ok(GroupResponse::OffsetsDeleted(vec![(unread[0], Ok(()))]));
-    let results = planned.response(&removed).topics.into_iter();
+    let removed = vec![(unread[0], Ok(()))];
+    let results = planned.response(removed).topics.into_iter();
     let codes: Vec<ErrorCode> = results.map(|it| it.partitions[0].error_code).collect();
     let unknown = ErrorCode::UNKNOWN_TOPIC_OR_PARTITION;
     assert_eq!(
@@ -231,5 +216,5 @@ fn offset_delete_rejects_subscribed_topics() {
     let rebalancing = rejection_for(GroupState::PreparingRebalance, &[]);
     assert_eq!(rebalancing, Rejection::RebalanceInProgress);
     let (_, action) = plan(&group(GroupState::Empty, &[])).unwrap();
-    assert!(matches!(action, GroupAction::DeleteOffsets(all) if all.len() == 2));
+    assert_eq!((action.generation, action.partitions.len()), (None, 2));
 }

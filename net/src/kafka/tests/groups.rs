@@ -1,10 +1,10 @@
 use bytes::Bytes;
+use corelog_engine::catalog::Catalog;
 use corelog_engine::ids::{Generation, LeaderEpoch, Offset, PartitionId, PartitionIndex, TopicId};
 use corelog_engine::metadata::DEFAULT_TENANT;
+use corelog_engine::operation::JoinOutcome;
 use corelog_engine::rejection::Rejection;
-use corelog_engine::request::{
-    CommittedOffset, GroupResponse, Joined, JoinedMember, LeavingMember,
-};
+use corelog_engine::request::{CommittedOffset, Joined, JoinedMember, LeavingMember};
 use corelog_wire::{
     ErrorCode, JoinGroupRequest, LeaveGroupRequest, MemberIdentity, OffsetCommitRequest,
     OffsetCommitRequestPartition, OffsetCommitRequestTopic, OffsetFetchRequest,
@@ -46,7 +46,7 @@ fn member_id_is_required_from_version_4() {
     let response = join_response(
         "".into(),
         4,
-        Ok(GroupResponse::MemberIdRequired("new".into())),
+        Ok(JoinOutcome::MemberIdRequired("new".into())),
     );
     assert_eq!(
         (response.error_code, response.member_id.as_str()),
@@ -57,7 +57,7 @@ fn member_id_is_required_from_version_4() {
 #[test]
 fn rejoining_static_leader_skips_assignment_in_all_versions() {
     let rejoined = || {
-        Ok(GroupResponse::Joined(Joined {
+        Ok(JoinOutcome::Joined(Joined {
             generation: Generation(3),
             protocol_type: "consumer".into(),
             protocol: "range".into(),
@@ -119,7 +119,7 @@ fn leave_group_reports_per_member_errors_from_version_3() {
             instance_id: None
         }]
     );
-    let unknown = || Ok(GroupResponse::Left(vec![Err(Rejection::UnknownMember)]));
+    let unknown = || Ok(vec![Err(Rejection::UnknownMember)]);
     assert_eq!(
         leave_response(members, 2, unknown()).error_code,
         ErrorCode::UNKNOWN_MEMBER_ID
@@ -177,8 +177,7 @@ fn commit_reports_result_per_partition() {
         "",
         &[("t", 0, 5), ("t", 9, 5), ("nowhere", 0, 5), ("t", 1, -3)],
     );
-    let mut plan =
-        CommitPlan::from_request(&request, 7, &cluster.image, DEFAULT_TENANT, |_| Ok(())).unwrap();
+    let mut plan = CommitPlan::from_request(&request, 7, cluster.catalog()).unwrap();
     let requested = plan.take_commit();
     assert_eq!(requested.fence, None);
     let [only] = <[_; 1]>::try_from(requested.offsets).unwrap();
@@ -192,7 +191,7 @@ fn commit_reports_result_per_partition() {
             Offset(5)
         )
     );
-    let result = Ok(GroupResponse::Committed(vec![(only.partition, Ok(()))]));
+    let result = Ok(vec![(only.partition, Ok(()))]);
     let response = plan.response(&result);
     let codes: Vec<_> = response
         .topics
@@ -216,21 +215,15 @@ fn group_error_applies_to_every_committed_partition() {
     let mut cluster = Cluster::new();
     cluster.create("t", 1);
     let request = commit(4, "m", &[("t", 0, 5)]);
-    let mut plan =
-        CommitPlan::from_request(&request, 7, &cluster.image, DEFAULT_TENANT, |_| Ok(())).unwrap();
+    let mut plan = CommitPlan::from_request(&request, 7, cluster.catalog()).unwrap();
     assert_eq!(plan.take_commit().fence.unwrap().member_id, "m");
     let response = plan.response(&Err(Rejection::IllegalGeneration(None)));
     assert_eq!(
         response.topics[0].partitions[0].error_code,
         ErrorCode::ILLEGAL_GENERATION
     );
-    let missing_generation = CommitPlan::from_request(
-        &commit(-1, "m", &[("t", 0, 5)]),
-        7,
-        &cluster.image,
-        DEFAULT_TENANT,
-        |_| Ok(()),
-    );
+    let missing_generation =
+        CommitPlan::from_request(&commit(-1, "m", &[("t", 0, 5)]), 7, cluster.catalog());
     assert_eq!(
         missing_generation.unwrap_err(),
         Rejection::IllegalGeneration(None)
@@ -242,16 +235,16 @@ fn commit_rejects_only_unauthorized_topics() {
     let mut cluster = Cluster::new();
     cluster.create("t", 1);
     cluster.create("u", 1);
-    let authorize = |name: &str| {
+    let authorize = |_, name: &str| {
         if name == "u" {
             Ok(())
         } else {
             Err(Rejection::TopicAuthorizationFailed)
         }
     };
+    let catalog = Catalog::new(&cluster.image, DEFAULT_TENANT, &authorize);
     let request = commit(-1, "", &[("t", 0, 5), ("u", 0, 5)]);
-    let plan =
-        CommitPlan::from_request(&request, 7, &cluster.image, DEFAULT_TENANT, authorize).unwrap();
+    let plan = CommitPlan::from_request(&request, 7, catalog).unwrap();
     assert_eq!(plan.commit.offsets.len(), 1);
 }
 
@@ -283,17 +276,8 @@ fn unknown_group_returns_offset_minus_one_without_error() {
             ..OffsetFetchRequest::default()
         };
         let [plan] = <[_; 1]>::try_from(offset_fetch_plans(&request, version)).unwrap();
-        assert_eq!(
-            plan.partitions(&cluster.image, DEFAULT_TENANT)
-                .unwrap()
-                .len(),
-            1
-        );
-        let group = plan.response(
-            &cluster.image,
-            DEFAULT_TENANT,
-            Ok(GroupResponse::Offsets(Vec::new())),
-        );
+        assert_eq!(plan.partitions(cluster.catalog()).unwrap().len(), 1);
+        let group = plan.response(cluster.catalog(), Ok(Vec::new()));
         let response = offset_fetch_response(vec![group], &[], version);
         for partition in &response.topics[0].partitions {
             assert_eq!(
@@ -318,11 +302,7 @@ fn offset_fetch_v1_reports_group_error_per_partition() {
     let cluster = Cluster::new();
     let [plan] = <[_; 1]>::try_from(offset_fetch_plans(&request, 1)).unwrap();
     let requested = [plan.requested_topics()];
-    let group = plan.response(
-        &cluster.image,
-        DEFAULT_TENANT,
-        Err(Rejection::CoordinatorLoading),
-    );
+    let group = plan.response(cluster.catalog(), Err(Rejection::CoordinatorLoading));
     let response = offset_fetch_response(vec![group], &requested, 1);
     let codes: Vec<_> = response.topics[0]
         .partitions
@@ -349,12 +329,12 @@ fn fetching_all_offsets_omits_deleted_topics() {
         ..OffsetFetchRequest::default()
     };
     let [plan] = <[_; 1]>::try_from(offset_fetch_plans(&request, 9)).unwrap();
-    assert_eq!(plan.partitions(&cluster.image, DEFAULT_TENANT), None);
-    let result = Ok(GroupResponse::Offsets(vec![
+    assert_eq!(plan.partitions(cluster.catalog()), None);
+    let result = Ok(vec![
         committed_offset(kept, 1, 8),
         committed_offset(deleted, 0, 3),
-    ]));
-    let response = plan.response(&cluster.image, DEFAULT_TENANT, result);
+    ]);
+    let response = plan.response(cluster.catalog(), result);
     let [topic] = <[_; 1]>::try_from(response.topics).unwrap();
     assert_eq!(topic.name, text("kept"));
     let partition = &topic.partitions[0];
@@ -387,11 +367,7 @@ fn offset_fetch_rejects_unknown_topic_id_but_not_unknown_name() {
     };
     let code = |version| {
         let [plan] = <[_; 1]>::try_from(offset_fetch_plans(&request, version)).unwrap();
-        let response = plan.response(
-            &cluster.image,
-            DEFAULT_TENANT,
-            Ok(GroupResponse::Offsets(Vec::new())),
-        );
+        let response = plan.response(cluster.catalog(), Ok(Vec::new()));
         response.topics[0].partitions[0].error_code
     };
     assert_eq!(code(10), ErrorCode::UNKNOWN_TOPIC_ID);

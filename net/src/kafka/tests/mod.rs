@@ -10,6 +10,7 @@ mod replicas;
 mod topics;
 
 use bytes::Bytes;
+use corelog_engine::catalog::Catalog;
 use corelog_engine::controller::{self, BrokerStart, TopicDefaults, TopicPlan, TopicRequest};
 use corelog_engine::disk::DiskLevel;
 use corelog_engine::ids::{
@@ -41,6 +42,10 @@ impl Cluster {
         cluster.id_counter = id_counter;
         cluster.apply(records);
         cluster
+    }
+
+    pub fn catalog(&self) -> Catalog<'_> {
+        Catalog::new(&self.image, DEFAULT_TENANT, &|_, _| Ok(()))
     }
 
     pub fn add_broker(&mut self, broker: u32, zone: &str) {

@@ -1,3 +1,4 @@
+use corelog_engine::catalog::{Catalog, TopicRef, resolve_partition};
 use corelog_engine::health::ClusterView;
 use corelog_engine::ids::{LeaderEpoch, Offset, Producer, ProducerEpoch, ProducerId};
 use corelog_engine::metadata::DEFAULT_TENANT;
@@ -15,7 +16,7 @@ use crate::kafka::offsets::{
     OffsetSpec, epoch_end_request, epoch_end_result, list_offsets_result, previous_producer,
 };
 use crate::kafka::topics::{create_result, topic_request};
-use crate::kafka::{Addressing, TopicKey, reject_duplicates, resolve_partition};
+use crate::kafka::{Addressing, TopicKey, reject_duplicates};
 
 #[test]
 fn metadata_leaders_appear_in_broker_list() {
@@ -58,7 +59,7 @@ fn topic_key_resolves_until_topic_is_deleted() {
     let id = cluster.create("t", 1).topic;
     let by_id = TopicKey::new(&text(""), Uuid(*id.bytes()), true);
     let by_name = TopicKey::new(&text("t"), Uuid::ZERO, false);
-    let topic = by_id.find(&cluster.image, DEFAULT_TENANT).unwrap();
+    let topic = cluster.catalog().topic(&by_id).unwrap();
     assert_eq!(
         resolve_partition(topic, 1),
         Err(Rejection::UnknownTopicOrPartition)
@@ -67,15 +68,23 @@ fn topic_key_resolves_until_topic_is_deleted() {
         resolve_partition(topic, -1),
         Err(Rejection::UnknownTopicOrPartition)
     );
-    assert!(by_name.find(&cluster.image, DEFAULT_TENANT).is_ok());
-    assert!(by_id.find(&cluster.image, "another tenant").is_err());
+    assert!(cluster.catalog().topic(&by_name).is_ok());
+    let other = Catalog::new(&cluster.image, "another tenant", &|_, _| Ok(()));
+    assert_eq!(other.topic(&by_id).unwrap_err(), Rejection::UnknownTopicId);
+    let denied = Rejection::TopicAuthorizationFailed;
+    let deny = |_, _: &str| Err(denied);
+    let forbidden = Catalog::new(&cluster.image, DEFAULT_TENANT, &deny);
+    assert_eq!(forbidden.topics().count(), 0);
+    for topic in [TopicRef::Id(id), "t".into(), "missing".into()] {
+        assert_eq!(forbidden.topic(topic).unwrap_err(), denied);
+    }
     cluster.delete(id);
     assert_eq!(
-        by_id.find(&cluster.image, DEFAULT_TENANT).unwrap_err(),
+        cluster.catalog().topic(&by_id).unwrap_err(),
         Rejection::UnknownTopicId
     );
     assert_eq!(
-        by_name.find(&cluster.image, DEFAULT_TENANT).unwrap_err(),
+        cluster.catalog().topic(&by_name).unwrap_err(),
         Rejection::UnknownTopicOrPartition
     );
 }
@@ -120,7 +129,7 @@ fn duplicate_topic_name_yields_one_error() {
         .map(|(it, result)| (&*it.name, result.is_ok()))
         .collect();
     assert_eq!(entries, [("a", false), ("b", true)]);
-    let request = topic_request(&topic("a"), DEFAULT_TENANT, true);
+    let request = topic_request(&topic("a"), Addressing::Brokers, true);
     assert!(request.validate_only && request.partitions == -1);
 }
 

@@ -7,19 +7,15 @@
 //! 2. The number of groups queried, the number of series and the collection time are bounded.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::rc::Rc;
 use std::time::Duration;
 
 use corelog_engine::ids::{CoreIndex, Offset, PartitionId, TopicId};
-use corelog_engine::request::{
-    CommittedOffset, GroupAction, GroupRequest, GroupResponse, OffsetFetch, Request, Response,
-};
+use corelog_net::http::group::unread_offsets;
 use corelog_runtime::timeout;
 
 use super::exposition::Labels;
-use crate::http::lag::positions;
 use crate::mesh::CoreReport;
-use crate::shard::Shard;
+use crate::service::{Positions, Routing, Service};
 
 /// Maximum number of groups queried, in name order.
 const GROUPS_MAX: usize = 1_000;
@@ -33,13 +29,10 @@ const COLLECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// Log start offset and high watermark per partition; `None` if unavailable.
 type Ranges = BTreeMap<PartitionId, Option<(Offset, Offset)>>;
 
-/// A group's committed offset per partition, if any.
-type Positions = BTreeMap<PartitionId, Option<Offset>>;
-
 /// Returns the number of records between the committed offsets and the high watermarks, per group
 /// and topic.
 pub(super) async fn group_lags(
-    shard: &Rc<Shard>,
+    service: &Service,
     cores: &[(CoreIndex, CoreReport)],
 ) -> Vec<(Labels, u64)> {
     let description = cores.iter().flat_map(|(_, core)| &core.partitions);
@@ -51,17 +44,20 @@ pub(super) async fn group_lags(
             )
         })
         .collect();
+    // Retries for one offline partition would use up the time of all other groups.
+    let service = &service.with_routing(Routing::ClusterWithoutRetries);
     let mut samples = Vec::new();
     let collect_all = async {
-        for (group, coordinator) in coordinated_groups(shard).await {
-            let positions = positions(shard, committed_offsets(shard, coordinator, &group).await);
-            fetch_remote_ranges(shard, &positions, &mut ranges).await;
+        for group in coordinated_groups(service).await {
+            let positions = service.positions(&group).await.unwrap_or_default();
+            fetch_remote_ranges(service, &positions, &mut ranges).await;
             for (topic, lag) in topic_lags(&positions, &ranges) {
-                let name = shard.image(|image| image.topic(topic).map(|topic| topic.name.clone()));
+                let name =
+                    service.catalog(|catalog| catalog.topic(topic).map(|topic| topic.name.clone()));
                 if samples.len() == LAGS_MAX {
                     return;
                 }
-                if let Some(name) = name {
+                if let Ok(name) = name {
                     samples.push((vec![("group", group.clone()), ("topic", name)], lag));
                 }
             }
@@ -72,87 +68,29 @@ pub(super) async fn group_lags(
     samples
 }
 
-/// Returns the groups that this broker coordinates, each with its offsets topic partition.
-async fn coordinated_groups(shard: &Rc<Shard>) -> BTreeSet<(String, PartitionId)> {
-    let mut coordinators: Vec<PartitionId> = shard.image(|image| {
-        let topic = image.offsets_topic().into_iter();
-        topic
-            .flat_map(|topic| topic.iter())
-            .map(|(partition, _)| partition)
-            .collect()
-    });
-    let local_broker = shard.settings().broker;
-    coordinators.retain(|partition| {
-        shard
-            .leader_of(*partition)
-            .is_some_and(|(broker, _)| broker == local_broker)
-    });
+/// Returns the groups that this broker coordinates.
+async fn coordinated_groups(service: &Service) -> BTreeSet<String> {
+    let listed = service.with_routing(Routing::Broker).list_groups().await;
     let mut groups = BTreeSet::new();
-    for coordinator in coordinators {
-        let Some(GroupResponse::Listed(listed)) =
-            request_group(shard, coordinator, "", GroupAction::List).await
-        else {
-            continue;
-        };
-        for group in listed {
-            groups.insert((group.group, coordinator));
-            if groups.len() > GROUPS_MAX {
-                groups.pop_last();
-            }
+    for group in listed.into_iter().flatten().flatten() {
+        groups.insert(group.group);
+        if groups.len() > GROUPS_MAX {
+            groups.pop_last();
         }
     }
     groups
 }
 
-async fn committed_offsets(
-    shard: &Rc<Shard>,
-    coordinator: PartitionId,
-    group: &str,
-) -> Vec<CommittedOffset> {
-    let action = GroupAction::FetchOffsets(OffsetFetch {
-        fence: None,
-        partitions: None,
-    });
-    match request_group(shard, coordinator, group, action).await {
-        Some(GroupResponse::Offsets(offsets)) => offsets,
-        _ => Vec::new(),
-    }
-}
-
-async fn request_group(
-    shard: &Rc<Shard>,
-    coordinator: PartitionId,
-    group: &str,
-    action: GroupAction,
-) -> Option<GroupResponse> {
-    let request = GroupRequest {
-        coordinator,
-        group: group.to_owned(),
-        action,
-    };
-    match shard
-        .send_request(coordinator, Request::Group(request))
-        .await
-    {
-        Ok(Response::Group(response)) => Some(response),
-        _ => None,
-    }
-}
-
 /// Queries the leaders of partitions without a local replica, once per partition and scrape.
-async fn fetch_remote_ranges(shard: &Rc<Shard>, positions: &Positions, ranges: &mut Ranges) {
-    for partition in positions.keys().copied() {
-        if ranges.contains_key(&partition) {
-            continue;
-        }
-        let pending = shard.send_to_leader(partition, Request::DescribePartition(partition));
-        let range = match pending.await {
-            Ok(Response::Partition(description)) => {
-                Some((description.log_start_offset, description.high_watermark))
-            }
-            _ => None,
-        };
-        ranges.insert(partition, range);
+async fn fetch_remote_ranges(service: &Service, positions: &Positions, ranges: &mut Ranges) {
+    let missing = positions.keys().filter(|id| !ranges.contains_key(id));
+    let missing: Vec<PartitionId> = missing.copied().collect();
+    for (id, log) in missing
+        .iter()
+        .zip(service.describe_partitions(&missing).await)
+    {
+        let range = log.map(|log| (log.log_start_offset, log.high_watermark));
+        ranges.insert(*id, range.ok());
     }
 }
 
@@ -162,8 +100,8 @@ fn topic_lags(positions: &Positions, ranges: &Ranges) -> BTreeMap<TopicId, u64> 
     for (partition, offset) in positions {
         let range = ranges.get(partition).copied().flatten();
         let partition_lag = range.map(|(start, end)| {
-            let next = offset.map_or(start, |offset| offset.max(start));
-            end.get().saturating_sub(next.get())
+            let unread = unread_offsets(*offset, start, end);
+            unread.end - unread.start
         });
         let lag = lags.entry(partition.topic).or_insert(Some(0));
         *lag = lag

@@ -5,12 +5,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use corelog_engine::health::ClusterView;
+use corelog_engine::rejection::Rejection;
 use corelog_runtime::core::blocking;
 use corelog_runtime::directory::{Space, space_blocking};
 use corelog_runtime::timeout;
 
 use super::exposition::Exposition;
 use crate::log_limiter::suppressed_total;
+use crate::service::Service;
 use crate::shard::Shard;
 
 /// A file system that hangs must not block the scrape.
@@ -26,11 +28,12 @@ pub(super) struct HealthMetrics {
 }
 
 impl HealthMetrics {
-    pub(super) async fn collect(shard: &Shard) -> Self {
+    pub(super) async fn collect(shard: &Shard, service: &Service) -> Result<Self, Rejection> {
         let directory = shard.settings().data_dir.clone();
         let space = timeout(SPACE_TIMEOUT, blocking(move || space_blocking(&directory))).await;
         let view = shard.cluster_view();
-        shard.image(|image| {
+        service.describe_cluster(|catalog| {
+            let image = catalog.placement();
             let brokers = || {
                 image
                     .brokers()

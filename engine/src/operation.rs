@@ -1,0 +1,191 @@
+//! Typed operations: each request type is paired with its own response type.
+//!
+//! [`Request`] and [`Response`] are the envelopes that travel between cores and brokers. Callers use
+//! the traits here instead of matching on them. Unwrapping is fallible because the response may come
+//! from another broker.
+
+use alloc::string::String;
+use alloc::vec::Vec;
+
+use bytes::Bytes;
+
+use crate::admission::TopicAccess;
+use crate::ids::{Generation, LogId, Offset, PartitionId};
+use crate::rejection::Rejection;
+use crate::request::{
+    ActiveProducer, Commit, CommittedOffset, EpochEnd, FindEpochEnd, FindOffset, FoundOffset,
+    GroupAction, GroupDescription, GroupResponse, Join, Joined, LeavingMember, MemberFence,
+    OffsetFetch, PartitionDescription, Request, Response, Sync,
+};
+
+/// An idempotent request to the leader of one partition.
+pub trait PartitionOperation {
+    /// The result of a successful request.
+    type Response;
+    /// The access to the topic that the caller must have.
+    const ACCESS: TopicAccess;
+
+    /// The target partition and the request envelope.
+    fn into_request(self) -> (PartitionId, Request);
+
+    /// Unwraps the response, or returns `None` if it belongs to another kind of request.
+    fn response(response: Response) -> Option<Self::Response>;
+}
+
+/// A request to a group coordinator.
+pub trait GroupOperation {
+    /// The result of a successful request.
+    type Response;
+
+    /// The request envelope.
+    fn into_action(self) -> GroupAction;
+
+    /// Unwraps the response, or returns `None` if it belongs to another kind of request.
+    fn response(response: GroupResponse) -> Option<Self::Response>;
+}
+
+/// Returns the offsets and size of a partition.
+#[derive(Debug)]
+pub struct DescribePartition(pub PartitionId);
+
+/// Returns the match offset of each replica. See [`Response::Replicas`].
+#[derive(Debug)]
+pub struct DescribeReplicas(pub PartitionId);
+
+/// Returns the active producers of a partition.
+#[derive(Debug)]
+pub struct DescribeProducers(pub PartitionId);
+
+/// Deletes the records before an offset (`None`: the high watermark). Returns the log start offset.
+#[derive(Debug)]
+pub struct DeleteRecords(pub PartitionId, pub Option<Offset>);
+
+macro_rules! partition_operations {
+    ($($name:ty => $variant:ident($response:ty), $access:ident, |$it:ident| $request:expr;)*) => {$(
+        impl PartitionOperation for $name {
+            type Response = $response;
+            const ACCESS: TopicAccess = TopicAccess::$access;
+
+            fn into_request(self) -> (PartitionId, Request) {
+                let $it = self;
+                $request
+            }
+
+            fn response(response: Response) -> Option<$response> {
+                match response {
+                    Response::$variant(response) => Some(response),
+                    _ => None,
+                }
+            }
+        }
+    )*};
+}
+
+partition_operations! {
+    FindOffset => OffsetFound(FoundOffset), Describe,
+        |it| (it.partition, Request::FindOffset(it));
+    FindEpochEnd => EpochEnd(Option<EpochEnd>), Describe,
+        |it| (it.partition, Request::FindEpochEnd(it));
+    DescribePartition => Partition(PartitionDescription), Describe,
+        |it| (it.0, Request::DescribePartition(it.0));
+    DescribeReplicas => Replicas(Vec<(LogId, Option<Offset>)>), Describe,
+        |it| (it.0, Request::DescribeReplicas(it.0));
+    DescribeProducers => Producers(Vec<ActiveProducer>), Read,
+        |it| (it.0, Request::DescribeProducers(it.0));
+    DeleteRecords => RecordsDeleted(Offset), Alter,
+        |it| (it.0, Request::DeleteRecords(it.0, it.1));
+}
+
+/// Renews a member's session.
+#[derive(Debug)]
+pub struct Heartbeat(pub MemberFence);
+
+/// Removes members from a group. Returns one result per member.
+#[derive(Debug)]
+pub struct Leave(pub Vec<LeavingMember>);
+
+/// Returns a group's state and members. An unknown group is `Dead`.
+#[derive(Clone, Debug)]
+pub struct DescribeGroup;
+
+/// Removes an empty group and its offsets.
+#[derive(Clone, Debug)]
+pub struct DeleteGroup;
+
+/// Deletes committed offsets.
+#[derive(Debug)]
+pub struct DeleteOffsets {
+    /// The generation in which no member subscribes to these topics, or `None` for an empty group.
+    pub generation: Option<Generation>,
+    /// The partitions whose offsets are deleted.
+    pub partitions: Vec<PartitionId>,
+}
+
+/// The response to [`Join`].
+#[derive(Debug)]
+pub enum JoinOutcome {
+    /// The member has joined.
+    Joined(Joined),
+    /// The client must join again with this member id (KIP-394).
+    MemberIdRequired(String),
+}
+
+/// The response to [`Sync`].
+#[derive(Debug)]
+pub struct Synced {
+    /// The member's assignment.
+    pub assignment: Bytes,
+    /// The group's protocol type.
+    pub protocol_type: String,
+    /// The chosen protocol.
+    pub protocol: String,
+}
+
+/// The result for each partition of a commit or an offset deletion.
+pub type PartitionResults = Vec<(PartitionId, Result<(), Rejection>)>;
+
+macro_rules! group_operations {
+    ($($name:ty => $response:ty, |$it:pat_param| $action:expr, $($arm:pat => $value:expr),+;)*) => {$(
+        impl GroupOperation for $name {
+            type Response = $response;
+
+            fn into_action(self) -> GroupAction {
+                let $it = self;
+                $action
+            }
+
+            fn response(response: GroupResponse) -> Option<$response> {
+                match response {
+                    $($arm => Some($value),)+
+                    _ => None,
+                }
+            }
+        }
+    )*};
+}
+
+group_operations! {
+    Join => JoinOutcome, |it| GroupAction::Join(it),
+        GroupResponse::Joined(joined) => JoinOutcome::Joined(joined),
+        GroupResponse::MemberIdRequired(id) => JoinOutcome::MemberIdRequired(id);
+    Sync => Synced, |it| GroupAction::Sync(it),
+        GroupResponse::Synced { assignment, protocol_type, protocol } =>
+            Synced { assignment, protocol_type, protocol };
+    Heartbeat => (), |it| GroupAction::Heartbeat(it.0),
+        GroupResponse::Heartbeat => ();
+    Leave => Vec<Result<(), Rejection>>, |it| GroupAction::Leave(it.0),
+        GroupResponse::Left(results) => results;
+    Commit => PartitionResults, |it| GroupAction::Commit(it),
+        GroupResponse::Committed(results) => results;
+    OffsetFetch => Vec<CommittedOffset>, |it| GroupAction::FetchOffsets(it),
+        GroupResponse::Offsets(offsets) => offsets;
+    DescribeGroup => GroupDescription, |_| GroupAction::Describe,
+        GroupResponse::Described(description) => description;
+    DeleteGroup => (), |_| GroupAction::Delete,
+        GroupResponse::Deleted => ();
+    DeleteOffsets => PartitionResults, |it| match it.generation {
+            None => GroupAction::DeleteOffsets(it.partitions),
+            Some(generation) => GroupAction::DeleteUnsubscribedOffsets(generation, it.partitions),
+        },
+        GroupResponse::OffsetsDeleted(results) => results;
+}

@@ -1,0 +1,150 @@
+//! Cluster status and administration.
+
+use std::time::Duration;
+
+use corelog_control::QuorumDescription;
+use corelog_engine::admission::Action;
+use corelog_engine::catalog::Catalog;
+use corelog_engine::controller::AdminCommand;
+use corelog_engine::ids::{CoreIndex, PartitionId};
+use corelog_engine::metadata::DetailedRejection;
+use corelog_engine::rejection::Rejection;
+use corelog_engine::request::PartitionDescription;
+use corelog_engine::time::Monotonic;
+use corelog_runtime::channel::reply;
+use corelog_runtime::{sleep, timeout};
+
+use super::Service;
+use super::routing::fan_out;
+use crate::counters::Counter;
+use crate::mesh::{CoreReport, ToCore, ToSupport};
+
+/// Maximum in-flight admin commands per operation.
+const IN_FLIGHT_COMMANDS_MAX: usize = 64;
+
+/// How often a request that waits for a failover checks the metadata image.
+const FAILOVER_POLL_INTERVAL: Duration = Duration::from_millis(5);
+
+/// A core that does not report its status within this time counts as not ready.
+const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
+
+impl Service {
+    /// Whether the broker runs without a cluster, and therefore without a controller.
+    pub fn is_standalone(&self) -> bool {
+        self.shard.settings().peers.is_none()
+    }
+
+    /// Like [`Self::catalog`], for a response that only operators may see.
+    pub fn describe_cluster<T>(&self, read: impl FnOnce(Catalog<'_>) -> T) -> Result<T, Rejection> {
+        self.authorize(Action::DescribeCluster)?;
+        Ok(self.catalog(read))
+    }
+
+    /// The replication progress of the metadata log. Times out if no controller has a quorum.
+    pub async fn describe_quorum(&self) -> Result<QuorumDescription, DetailedRejection> {
+        self.authorize(Action::DescribeCluster)?;
+        self.shard.call_support(ToSupport::DescribeQuorum).await
+    }
+
+    /// The offsets and sizes of the local replicas that the routing policy reaches.
+    pub async fn describe_logs(
+        &self,
+    ) -> Result<Vec<(PartitionId, PartitionDescription)>, Rejection> {
+        self.authorize(Action::DescribeCluster)?;
+        let mut logs = Vec::new();
+        for inbox in self.shard.core_senders() {
+            let (sender, receiver) = reply();
+            // A core that has exited has no logs to report.
+            if inbox.send(ToCore::Report(sender)).await.is_ok()
+                && let Ok(report) = receiver.await
+            {
+                logs.extend(report.partitions);
+            }
+        }
+        logs.retain(|(id, _)| self.serves(*id));
+        Ok(logs)
+    }
+
+    /// Collects the status of every core that responds within [`REPORT_TIMEOUT`].
+    /// Readiness probes are not authenticated, so this needs no permission. Callers must not expose a
+    /// partition without looking it up in the catalog.
+    pub async fn core_reports(&self) -> Vec<(CoreIndex, CoreReport)> {
+        let shard = &self.shard;
+        let mut pending = Vec::new();
+        for (index, inbox) in (0_u16..).zip(shard.core_senders()) {
+            let (sender, receiver) = reply();
+            if index != shard.core().get() && inbox.try_send(ToCore::Report(sender)).is_ok() {
+                pending.push((CoreIndex(index), receiver));
+            }
+        }
+        let mut reports = vec![(shard.core(), shard.report())];
+        let receive_all = async {
+            for (index, receiver) in pending {
+                if let Ok(report) = receiver.await {
+                    reports.push((index, report));
+                }
+            }
+        };
+        // On timeout, return the reports received so far.
+        let _ = timeout(REPORT_TIMEOUT, receive_all).await;
+        reports.sort_by_key(|(index, _)| *index);
+        reports
+    }
+
+    /// Sends a command to the controller. Completes once the change is committed to the metadata.
+    pub fn run_command(
+        &self,
+        command: AdminCommand,
+    ) -> impl Future<Output = Result<(), DetailedRejection>> {
+        let message = |reply| ToSupport::AdminCommand(command, reply);
+        let sent = match self.authorize(Action::AlterCluster) {
+            Err(rejection) => Err(rejection.into()),
+            Ok(()) if self.is_standalone() => Err(DetailedRejection::new(
+                Rejection::InvalidRequest,
+                "cluster changes are not supported on a standalone broker",
+            )),
+            Ok(()) => Ok(self.shard.call_support(message)),
+        };
+        async move { sent?.await }
+    }
+
+    /// Runs commands concurrently and returns their results in order. An item that is already an error
+    /// keeps its position, and `to_error` converts the other errors to its type.
+    pub async fn run_commands<E>(
+        &self,
+        commands: Vec<Result<AdminCommand, E>>,
+        to_error: fn(DetailedRejection) -> E,
+    ) -> Vec<Result<(), E>> {
+        fan_out(IN_FLIGHT_COMMANDS_MAX, commands, |command| {
+            let sent = command.map(|command| self.run_command(command));
+            async move { sent?.await.map_err(to_error) }
+        })
+        .await
+    }
+
+    /// The end of the current failover window, if a broker has just disconnected
+    /// ([`corelog_engine::failover`]).
+    pub fn failover_deadline(&self) -> Option<Monotonic> {
+        let now = self.shard.now().monotonic;
+        self.shard.failovers.borrow().deadline(now)
+    }
+
+    /// Waits until none of the partitions is failing over, or until `deadline`.
+    pub async fn wait_for_failover(&self, mut partitions: Vec<PartitionId>, deadline: Monotonic) {
+        let shard = &self.shard;
+        let is_pending = |id: &PartitionId| {
+            let now = shard.now().monotonic;
+            now < deadline
+                && shard.image(|image| shard.failovers.borrow().is_pending(image, *id, now))
+        };
+        partitions.retain(is_pending);
+        if !partitions.is_empty() {
+            shard.counters.increment(Counter::FailoverWait);
+        }
+        for id in &partitions {
+            while is_pending(id) && !shard.is_stopping() {
+                sleep(FAILOVER_POLL_INTERVAL).await;
+            }
+        }
+    }
+}

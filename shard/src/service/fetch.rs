@@ -1,0 +1,237 @@
+//! Fetch: sends one request to each core that serves a requested partition and merges the responses.
+//!
+//! Each core waits for data independently. The first response makes the other cores complete early,
+//! so the client receives data as soon as any is available.
+//!
+//! Invariants:
+//! 1. The batches of a result total at most `bytes_max` and at most a sixteenth of the core's memory
+//!    budget. Only the first non-empty partition may exceed this (KIP-74).
+//! 2. No read starts while the response pool is full, and the result is charged to that pool.
+
+use std::future::poll_fn;
+use std::pin::Pin;
+use std::task::Poll;
+use std::time::Duration;
+
+use bytes::Bytes;
+use corelog_engine::admission::TopicAccess;
+use corelog_engine::rejection::Rejection;
+use corelog_engine::request::{
+    Fetch, FetchPartition, FetchRejection, Fetched, Request, RequestResult, Response, ResponseLimit,
+};
+use corelog_engine::time::Monotonic;
+use corelog_runtime::{sleep, timeout};
+
+use super::Service;
+use super::routing::{RETRY_DELAY, RETRY_TIMEOUT_MS, is_retriable};
+use crate::forwarding::Owner;
+use crate::reservation::{Pool, Reservation};
+use crate::shard::PendingResponse;
+
+/// How long a [`Delivery::Decoded`] fetch waits for memory.
+const RESERVE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// How the adapter sends the records, which determines the memory that they need.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Delivery {
+    /// The response references the fetched batches.
+    ZeroCopy,
+    /// The records are copied into another format, so they are in memory twice. If that memory does
+    /// not become available in time, every partition fails with `Overloaded`.
+    Decoded,
+}
+
+/// The request-level parameters of a fetch.
+#[derive(Debug)]
+pub struct FetchParameters<'a> {
+    /// The fetch completes once this many bytes are available.
+    pub bytes_min: usize,
+    /// Maximum total size of the batches.
+    pub bytes_max: usize,
+    /// When the fetch completes regardless of the available data.
+    pub wait_until: Monotonic,
+    /// The consumer's zone, if it can be redirected to a replica in that zone (KIP-392).
+    pub client_zone: Option<&'a str>,
+    /// The position of the partition that is served first, modulo their number. Callers vary it so
+    /// that a large partition cannot starve the others.
+    pub rotation: usize,
+    /// How the records are sent.
+    pub delivery: Delivery,
+}
+
+/// The merged responses of all cores.
+pub struct FetchResult {
+    /// One result per requested partition, in order.
+    pub partitions: Vec<Result<Fetched, FetchRejection>>,
+    /// Total size of the batches.
+    pub bytes: usize,
+    /// Must be held until the response is sent, however slowly the client reads.
+    pub reservation: Reservation,
+}
+
+impl Service {
+    /// Reads from partitions, waiting for data if there is none. An entry that is already an error
+    /// keeps its position, and any error ends the wait.
+    pub async fn fetch(
+        &self,
+        requested: &[Result<FetchPartition, Rejection>],
+        parameters: &FetchParameters<'_>,
+    ) -> FetchResult {
+        self.fetch_within_budget(requested, parameters)
+            .await
+            .unwrap_or_else(|| FetchResult {
+                partitions: vec![Err(fetch_error(Rejection::Overloaded)); requested.len()],
+                bytes: 0,
+                reservation: Reservation::new(&self.shard, Pool::Responses),
+            })
+    }
+
+    /// Returns `None` if a wait for memory times out.
+    async fn fetch_within_budget(
+        &self,
+        requested: &[Result<FetchPartition, Rejection>],
+        parameters: &FetchParameters<'_>,
+    ) -> Option<FetchResult> {
+        let shard = &self.shard;
+        let reserve = |bytes| shard.reserve(Pool::Responses, bytes);
+        // Wait for memory before reading, because afterwards the memory is already in use.
+        drop(match parameters.delivery {
+            Delivery::ZeroCopy => reserve(1).await,
+            Delivery::Decoded => timeout(RESERVE_TIMEOUT, reserve(1)).await?,
+        });
+        let retry_until = self
+            .retries()
+            .then(|| shard.now().monotonic.plus_ms(RETRY_TIMEOUT_MS));
+        let has_no_leader = |result: &Result<Fetched, FetchRejection>| {
+            result.as_ref().is_err_and(|it| is_retriable(it.rejection))
+        };
+        let partitions = loop {
+            let results = self.fetch_once(requested, parameters).await;
+            let may_retry = retry_until.is_some_and(|until| shard.now().monotonic < until);
+            if !may_retry || results.is_empty() || !results.iter().all(has_no_leader) {
+                break results;
+            }
+            sleep(RETRY_DELAY).await;
+        };
+        let batches = partitions.iter().flatten().flat_map(|it| &it.batches);
+        let bytes: usize = batches.map(Bytes::len).sum();
+        let reservation = match parameters.delivery {
+            Delivery::ZeroCopy => Reservation::charged(shard, Pool::Responses, bytes),
+            Delivery::Decoded => timeout(RESERVE_TIMEOUT, reserve(2 * bytes)).await?,
+        };
+        Some(FetchResult {
+            partitions,
+            bytes,
+            reservation,
+        })
+    }
+
+    async fn fetch_once(
+        &self,
+        requested: &[Result<FetchPartition, Rejection>],
+        parameters: &FetchParameters<'_>,
+    ) -> Vec<Result<Fetched, FetchRejection>> {
+        let mut results = vec![Err(fetch_error(Rejection::NotLeader)); requested.len()];
+        let mut wait_until = parameters.wait_until;
+        // Ordered by first partition, so the rotation also decides which core may exceed the limit.
+        let mut cores: Vec<(Owner, Vec<FetchPartition>, Vec<usize>)> = Vec::new();
+        let first = parameters.rotation % requested.len().max(1);
+        for index in (first..requested.len()).chain(0..first) {
+            let routed = requested[index].and_then(|entry| {
+                self.authorize_topic(TopicAccess::Read, entry.partition.topic)?;
+                Ok((self.route(entry.partition)?, entry))
+            });
+            match routed {
+                Ok((owner, entry)) => {
+                    let known = cores.iter().position(|core| core.0 == owner);
+                    let position = known.unwrap_or_else(|| {
+                        cores.push((owner, Vec::new(), Vec::new()));
+                        cores.len() - 1
+                    });
+                    let (_, partitions, indexes) = &mut cores[position];
+                    partitions.push(entry);
+                    indexes.push(index);
+                }
+                Err(rejection) => {
+                    results[index] = Err(fetch_error(rejection));
+                    wait_until = self.shard.now().monotonic;
+                }
+            }
+        }
+        // One slow consumer must not fill the response pool.
+        let budget_share = self.shard.settings().resources.memory_bytes / 16;
+        let bytes_max = parameters.bytes_max.min(budget_share);
+        let bytes_min = parameters.bytes_min.min(budget_share / 2);
+        let core_count = cores.len();
+        let pending = cores.iter_mut().map(|(owner, partitions, _)| {
+            // Cores apply byte limits independently, so each gets an equal share.
+            let fetch = Fetch {
+                partitions: std::mem::take(partitions),
+                bytes_min: bytes_min.div_ceil(core_count),
+                bytes_max: bytes_max.div_ceil(core_count),
+                wait_until,
+                client_zone: parameters.client_zone.map(str::to_owned),
+            };
+            self.shard.send_to_owner(*owner, Request::Fetch(fetch))
+        });
+        let responses = collect_responses(pending.collect()).await;
+        // Every core may return one oversized batch, so the limit is applied again to the total.
+        let mut limit = ResponseLimit::new(bytes_max);
+        for (response, (_, _, indexes)) in responses.into_iter().zip(cores) {
+            match response {
+                Ok(Response::Fetched(fetched)) if fetched.len() == indexes.len() => {
+                    for (mut part, index) in fetched.into_iter().zip(indexes) {
+                        if let Ok(fetched) = &mut part.result {
+                            limit.apply(fetched);
+                        }
+                        results[index] = part.result;
+                    }
+                }
+                other => {
+                    let error = fetch_error(other.err().unwrap_or(Rejection::NotLeader));
+                    for index in indexes {
+                        results[index] = Err(error);
+                    }
+                }
+            }
+        }
+        results
+    }
+}
+
+const fn fetch_error(rejection: Rejection) -> FetchRejection {
+    FetchRejection {
+        rejection,
+        log_start_offset: None,
+        high_watermark: None,
+    }
+}
+
+/// Waits for all responses. The first response makes the remaining fetches complete early.
+async fn collect_responses(mut pending: Vec<PendingResponse>) -> Vec<RequestResult> {
+    let mut responses: Vec<Option<RequestResult>> = pending.iter().map(|_| None).collect();
+    let mut waits_canceled = false;
+    poll_fn(|context| {
+        for (pending, response) in pending.iter_mut().zip(&mut responses) {
+            if response.is_none()
+                && let Poll::Ready(result) = Pin::new(pending).poll(context)
+            {
+                *response = Some(result);
+            }
+        }
+        if !waits_canceled && responses.iter().any(Option::is_some) {
+            waits_canceled = true;
+            let waiting = pending.iter().zip(&responses);
+            for (pending, _) in waiting.filter(|(_, response)| response.is_none()) {
+                pending.complete_early();
+            }
+        }
+        if responses.iter().all(Option::is_some) {
+            Poll::Ready(())
+        } else {
+            Poll::Pending
+        }
+    })
+    .await;
+    responses.into_iter().flatten().collect()
+}

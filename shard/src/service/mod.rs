@@ -1,0 +1,173 @@
+//! The service layer: the operations that clients can perform, independent of their protocol.
+//!
+//! The Kafka and HTTP adapters decode a request, call a [`Service`] and encode the result. The
+//! service authorizes the operation, admits it, routes its parts to the cores that own the data and
+//! merges their responses.
+//!
+//! Invariants:
+//! 1. Adapters reach cores, the control plane and the metadata image only through this module.
+//!    `tests/src/architecture/rules.rs` enforces this.
+//! 2. Every operation is authorized on the core that received it, before any part of it is sent.
+//!    Holding a [`PartitionId`] grants no access.
+//! 3. Fan-out is bounded. A fetch sends one request per core, the batches of a produce request count
+//!    against the memory budget, and other operations use [`routing::fan_out`].
+//! 4. A method that returns `impl Future` enqueues its request before it returns, so a core receives
+//!    such requests in the order of the calls. An `async fn` sends nothing until it is polled.
+
+mod routing;
+mod produce;
+mod fetch;
+mod groups;
+mod topics;
+mod cluster;
+
+use std::rc::Rc;
+
+use corelog_engine::admission::{Action, Principal, RequestClass, TopicAccess, admit, authorize};
+use corelog_engine::catalog::{Catalog, TopicRef, resolve_partition};
+use corelog_engine::ids::{PartitionId, TopicId};
+use corelog_engine::metadata::{DetailedRejection, Topic};
+use corelog_engine::operation::{DescribePartition, PartitionOperation};
+use corelog_engine::rejection::Rejection;
+use corelog_engine::request::PartitionDescription;
+
+use self::routing::{IN_FLIGHT_REQUESTS_MAX, fan_out};
+use crate::counters::AdmissionRejection;
+use crate::shard::Shard;
+
+pub use self::fetch::{Delivery, FetchParameters};
+pub use self::groups::Positions;
+pub use self::produce::{PendingPublish, Produce};
+pub use self::routing::Routing;
+
+/// Performs operations on behalf of one principal. Cloning does not allocate.
+#[derive(Clone)]
+pub struct Service {
+    shard: Rc<Shard>,
+    principal: Rc<Principal>,
+    routing: Routing,
+}
+
+impl Service {
+    /// The service for a client that connects without credentials.
+    pub fn anonymous(shard: &Rc<Shard>, routing: Routing) -> Self {
+        Self {
+            shard: Rc::clone(shard),
+            principal: Rc::new(Principal::anonymous()),
+            routing,
+        }
+    }
+
+    /// The service for the same principal with another routing policy.
+    pub fn with_routing(&self, routing: Routing) -> Self {
+        Self {
+            routing,
+            ..self.clone()
+        }
+    }
+
+    /// Reads the metadata that the principal can see. `read` must not send requests, because the
+    /// core's state is borrowed while it runs.
+    pub fn catalog<T>(&self, read: impl FnOnce(Catalog<'_>) -> T) -> T {
+        let authorize = |access, name: &str| self.authorize(Action::Topic(access, name));
+        self.shard
+            .image(|image| read(Catalog::new(image, &self.principal.tenant, &authorize)))
+    }
+
+    /// Reads a topic's metadata. The error names the topic.
+    pub fn topic<T>(
+        &self,
+        name: &str,
+        read: impl FnOnce(&Topic) -> T,
+    ) -> Result<T, DetailedRejection> {
+        let found = self.catalog(|catalog| catalog.topic(name).map(read));
+        found.map_err(|rejection| topic_error(name, rejection))
+    }
+
+    /// Looks up a partition by topic and number.
+    pub fn partition<'t>(
+        &self,
+        topic: impl Into<TopicRef<'t>>,
+        index: impl TryInto<u32>,
+    ) -> Result<PartitionId, Rejection> {
+        self.catalog(|catalog| resolve_partition(catalog.topic(topic)?, index))
+    }
+
+    /// Like [`Self::partition`], with an error that names the topic and the partition.
+    pub fn require_partition(
+        &self,
+        name: &str,
+        index: u32,
+    ) -> Result<PartitionId, DetailedRejection> {
+        self.topic(name, |topic| {
+            resolve_partition(topic, index).map_err(|rejection| {
+                let count = topic.partition_count();
+                let detail = format!(
+                    "topic {name} has no partition {index}; its partition count is {count}"
+                );
+                DetailedRejection::new(rejection, detail)
+            })
+        })?
+    }
+
+    /// Performs an operation on the leader of its partition.
+    pub fn call<O: PartitionOperation>(
+        &self,
+        operation: O,
+    ) -> impl Future<Output = Result<O::Response, Rejection>> + use<O> {
+        let (partition, request) = operation.into_request();
+        let allowed = self.authorize_topic(O::ACCESS, partition.topic);
+        let sent = allowed.map(|()| self.send_with_retries(partition, request));
+        async move { O::response(sent?.await?).ok_or(Rejection::NotLeader) }
+    }
+
+    /// Performs operations concurrently and returns their results in order. An item that is already an
+    /// error keeps its position.
+    pub async fn call_each<O: PartitionOperation>(
+        &self,
+        operations: impl IntoIterator<Item = Result<O, Rejection>>,
+    ) -> Vec<Result<O::Response, Rejection>> {
+        fan_out(IN_FLIGHT_REQUESTS_MAX, operations, |operation| {
+            let sent = operation.map(|operation| self.call(operation));
+            async move { sent?.await }
+        })
+        .await
+    }
+
+    /// Returns the offsets and size of each partition, in order.
+    pub async fn describe_partitions(
+        &self,
+        partitions: impl IntoIterator<Item = &PartitionId>,
+    ) -> Vec<Result<PartitionDescription, Rejection>> {
+        let operations = partitions.into_iter().map(|id| Ok(DescribePartition(*id)));
+        self.call_each(operations).await
+    }
+
+    fn authorize(&self, action: Action<'_>) -> Result<(), Rejection> {
+        authorize(&self.principal, action)
+    }
+
+    fn authorize_topic(&self, access: TopicAccess, topic: TopicId) -> Result<(), Rejection> {
+        match self.catalog(|catalog| catalog.topic_for(access, topic).map(drop)) {
+            // The topic was deleted after the lookup, and the client may not support topic ids.
+            Err(Rejection::UnknownTopicId) => Err(Rejection::UnknownTopicOrPartition),
+            result => result,
+        }
+    }
+
+    fn admit(&self, class: RequestClass) -> Result<(), Rejection> {
+        let counters = &self.shard.counters;
+        admit(self.shard.disk_level(), class)
+            .inspect_err(|_| counters.record_rejection(AdmissionRejection::DiskLevel))
+    }
+}
+
+/// Adds the topic's name to the error of a lookup.
+fn topic_error(name: &str, rejection: Rejection) -> DetailedRejection {
+    // The precision bounds an invalid name, which could exceed the length limit of a Kafka string.
+    let detail = match rejection {
+        Rejection::UnknownTopicOrPartition => format!("topic {name:.249} does not exist"),
+        _ => format!("topic {name:.249}: {rejection}"),
+    };
+    DetailedRejection::new(rejection, detail)
+}

@@ -1,0 +1,229 @@
+//! Produce: validates each batch on the receiving core, then sends it to the partition's leader.
+
+use bytes::Bytes;
+use corelog_engine::admission::{Action, RequestClass, TopicAccess};
+use corelog_engine::batch_validation::{
+    BatchValidator, Progress, PublishRejection, PublishRules, VerifiedBatches,
+};
+use corelog_engine::catalog::{TopicRef, resolve_partition};
+use corelog_engine::ids::{PartitionId, PartitionIndex, Producer, TopicId};
+use corelog_engine::limits::BATCH_BYTES_MAX;
+use corelog_engine::metadata::DetailedRejection;
+use corelog_engine::operation::DescribePartition;
+use corelog_engine::rejection::Rejection;
+use corelog_engine::request::{Publish, Published, Request, Response};
+use corelog_engine::time::{Monotonic, Now, Wall};
+use corelog_runtime::{blocking, yield_now};
+
+use super::{Service, topic_error};
+use crate::counters::AdmissionRejection;
+use crate::mesh::ToSupport;
+use crate::reservation::{Pool, Reservation};
+use crate::shard::PendingResponse;
+
+/// Bytes that batch validation decompresses before it yields.
+const VALIDATION_SLICE_BYTES: usize = 256 << 10;
+
+/// An admitted produce request. It must be kept until all of its batches have completed.
+pub struct Produce {
+    service: Service,
+    /// The time against which all record timestamps of the request are checked.
+    received: Wall,
+    deadline: Monotonic,
+    ignores_min_insync: bool,
+    /// Memory for batches that grew when they were recompressed.
+    reservations: Vec<Reservation>,
+}
+
+/// A partition that the principal may write to, with its topic's validation rules.
+pub struct ProduceTarget {
+    partition: PartitionId,
+    rules: PublishRules,
+}
+
+impl ProduceTarget {
+    /// Lifts `max.message.bytes` for a batch that the broker itself filled up to that limit. The overhead
+    /// of the topic's codec must not get it rejected.
+    pub fn allow_codec_overhead(mut self) -> Self {
+        self.rules.batch_bytes_max = BATCH_BYTES_MAX;
+        self
+    }
+}
+
+/// A batch that is enqueued for its partition's leader.
+pub struct PendingPublish(PendingResponse);
+
+impl PendingPublish {
+    /// Waits until the batch meets the topic's durability requirement or fails.
+    pub async fn response(self) -> Result<Published, PublishRejection> {
+        match self.0.await? {
+            Response::Published(published) => Ok(published),
+            // A faulty peer sent another kind of response, so the outcome is unknown.
+            _ => Err(Rejection::RequestTimedOut.into()),
+        }
+    }
+}
+
+impl Produce {
+    /// Looks up a partition and authorizes writing to it.
+    pub fn target<'t>(
+        &self,
+        topic: impl Into<TopicRef<'t>>,
+        index: impl TryInto<u32>,
+    ) -> Result<ProduceTarget, Rejection> {
+        self.service.catalog(|catalog| {
+            let topic = catalog.topic_for(TopicAccess::Write, topic)?;
+            Ok(ProduceTarget {
+                partition: resolve_partition(topic, index)?,
+                rules: PublishRules::for_topic(&topic.settings, self.received),
+            })
+        })
+    }
+
+    /// Validates a batch and enqueues it. Each partition receives batches in the order of the calls.
+    /// See [`Publish::follows_rejected`].
+    ///
+    /// # Errors
+    /// If the batch was not sent, and is therefore certainly not stored.
+    pub async fn submit(
+        &mut self,
+        target: ProduceTarget,
+        records: Bytes,
+        follows_rejected: bool,
+    ) -> Result<PendingPublish, PublishRejection> {
+        let ProduceTarget { partition, rules } = target;
+        let service = &self.service;
+        let batches = service.prepare_batches(records, rules, &mut self.reservations);
+        let publish = Publish {
+            partition,
+            batches: batches.await?,
+            leader_epoch: None,
+            deadline: self.deadline,
+            follows_rejected,
+            ignores_min_insync: self.ignores_min_insync,
+        };
+        let pending = service.send(partition, Request::Publish(publish));
+        match pending.rejection() {
+            Some(rejection) => Err(rejection.into()),
+            None => Ok(PendingPublish(pending)),
+        }
+    }
+}
+
+impl Service {
+    /// Admits a produce request that was received at `now`. See [`Publish::ignores_min_insync`].
+    pub fn produce(
+        &self,
+        now: Now,
+        timeout_ms: u64,
+        ignores_min_insync: bool,
+    ) -> Result<Produce, Rejection> {
+        self.admit(RequestClass::Publish)?;
+        Ok(Produce {
+            service: self.clone(),
+            received: now.wall,
+            deadline: now.monotonic.plus_ms(timeout_ms),
+            ignores_min_insync,
+            reservations: Vec::new(),
+        })
+    }
+
+    /// The id, partition count and rules at time `now` of a topic, for an adapter that builds batches.
+    ///
+    /// # Errors
+    /// If a produce request for the topic would not be authorized or admitted.
+    pub fn publish_rules(
+        &self,
+        name: &str,
+        now: Wall,
+    ) -> Result<(TopicId, u32, PublishRules), DetailedRejection> {
+        self.catalog(|catalog| {
+            let topic = catalog.topic_for(TopicAccess::Write, name);
+            let topic = topic.map_err(|rejection| topic_error(name, rejection))?;
+            self.admit(RequestClass::Publish)?;
+            let rules = PublishRules::for_topic(&topic.settings, now);
+            Ok((topic.id, topic.partition_count(), rules))
+        })
+    }
+
+    /// Waits a limited time for the partitions to have leaders. A batch cannot be retried after a
+    /// leader change, because its outcome is unknown, so this precedes [`Produce::submit`].
+    pub async fn wait_for_leaders(
+        &self,
+        topic: TopicId,
+        partitions: impl Iterator<Item = PartitionIndex>,
+    ) {
+        if self.retries() {
+            let describe = |partition| Ok(DescribePartition(PartitionId { topic, partition }));
+            // A non-retriable error also comes from a leader.
+            self.call_each(partitions.map(describe)).await;
+        }
+    }
+
+    /// Allocates a producer id, or bumps the epoch of `previous`.
+    pub async fn init_producer(
+        &self,
+        previous: Option<Producer>,
+    ) -> Result<Producer, DetailedRejection> {
+        self.authorize(Action::InitProducer)?;
+        let message = |reply| ToSupport::InitProducer(previous, reply);
+        self.shard.call_support(message).await
+    }
+
+    /// Validates a publish and applies the topic's compression. If that enlarges the batches, the additional memory is
+    /// added to `reservations`, which the caller holds until the publish completes.
+    ///
+    /// # Errors
+    /// The first rule that the publish violates, or [`Rejection::Overloaded`] if the memory is not available.
+    async fn prepare_batches(
+        &self,
+        bytes: Bytes,
+        mut rules: PublishRules,
+        reservations: &mut Vec<Reservation>,
+    ) -> Result<VerifiedBatches, PublishRejection> {
+        // Recompression holds the decompressed batch and its output at the same time.
+        rules.decompressed_bytes_max = rules
+            .decompressed_bytes_max
+            .min(self.shard.settings().resources.memory_bytes / 2);
+        let count = |_: &PublishRejection| {
+            self.shard
+                .counters
+                .record_rejection(AdmissionRejection::BatchValidation)
+        };
+        let received_bytes = bytes.len();
+        let batches = self.validate(bytes, rules).await.inspect_err(count)?;
+        let Some(compression) = rules.compression.filter(|it| !batches.uses_codec(it.codec)) else {
+            return Ok(batches);
+        };
+        let _permit = self.shard.validation_permits.acquire().await;
+        let batches = blocking(move || batches.recompress(compression, rules.batch_bytes_max));
+        let batches = batches.await.inspect_err(count)?;
+        if batches.bytes().len() > received_bytes {
+            let mut reservation = Reservation::new(&self.shard, Pool::Unqueued);
+            if !reservation.try_grow(batches.bytes().len() - received_bytes) {
+                return Err(Rejection::Overloaded.into());
+            }
+            reservations.push(reservation);
+        }
+        Ok(batches)
+    }
+
+    async fn validate(
+        &self,
+        bytes: Bytes,
+        rules: PublishRules,
+    ) -> Result<VerifiedBatches, PublishRejection> {
+        let mut validator = BatchValidator::new(bytes, rules);
+        let mut permit = None;
+        loop {
+            match validator.step(VALIDATION_SLICE_BYTES)? {
+                Progress::Done(batches) => return Ok(batches),
+                Progress::More => yield_now().await,
+            }
+            // Small batches finish in the first slice and need no permit.
+            if permit.is_none() {
+                permit = Some(self.shard.validation_permits.acquire().await);
+            }
+        }
+    }
+}

@@ -1,0 +1,237 @@
+//! Chooses the core that serves a request, retries across leader changes and bounds fan-out.
+
+use std::time::Duration;
+
+use corelog_engine::ids::PartitionId;
+use corelog_engine::rejection::Rejection;
+use corelog_engine::request::{GroupAction, Request, RequestResult};
+use corelog_engine::time::Monotonic;
+use corelog_runtime::sleep;
+use futures_lite::future::or;
+
+use super::Service;
+use crate::forwarding::Owner;
+use crate::shard::PendingResponse;
+
+/// Maximum in-flight requests to cores per operation. All senders share a core's inbox, which holds
+/// [`crate::mesh::INBOX_MESSAGES_MAX`] messages.
+pub(super) const IN_FLIGHT_REQUESTS_MAX: usize = 1_000;
+
+/// How long a request is retried, in milliseconds. A failover usually takes less than a second.
+pub(super) const RETRY_TIMEOUT_MS: u64 = 5_000;
+
+/// Delay before each retry.
+pub(super) const RETRY_DELAY: Duration = Duration::from_millis(20);
+
+/// How often a pending request checks for a leader change.
+const LEADER_POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Where a service sends requests.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Routing {
+    /// To the replicas of this broker. Other partitions fail with `NotLeader`, and the client finds
+    /// their leader itself.
+    Broker,
+    /// Like `Broker`, but only to the cores of this virtual node.
+    VirtualNode(u16),
+    /// To the leader on any broker. Idempotent requests are retried while a partition is new or fails
+    /// over, so the client sees a short delay instead of an error.
+    Cluster,
+    /// Like `Cluster`, but fails immediately if a partition has no leader.
+    ClusterWithoutRetries,
+}
+
+impl Service {
+    /// Whether this service's routing reaches a replica of `partition`.
+    pub fn serves(&self, partition: PartitionId) -> bool {
+        self.route(partition).is_ok()
+    }
+
+    /// The broker and core that serve a partition, according to the local metadata image.
+    pub(super) fn route(&self, id: PartitionId) -> Result<Owner, Rejection> {
+        let settings = self.shard.settings();
+        self.shard.image(|image| {
+            let partition = image
+                .partition(id)
+                .ok_or(Rejection::UnknownTopicOrPartition)?;
+            let local = partition.replica_on(settings.broker);
+            let replica = match self.routing {
+                Routing::Broker => local,
+                Routing::VirtualNode(node) => {
+                    local.filter(|it| it.core.get() % settings.virtual_nodes.max(1) == node)
+                }
+                // Without a leader, the local replica returns the appropriate error.
+                Routing::Cluster | Routing::ClusterWithoutRetries => {
+                    image.active_leader(partition).or(local)
+                }
+            };
+            let replica = replica.ok_or(Rejection::NotLeader)?;
+            Ok((replica.broker, replica.core))
+        })
+    }
+
+    /// Whether requests are retried. The leader never changes on a standalone broker.
+    pub(super) fn retries(&self) -> bool {
+        self.routing == Routing::Cluster && !self.is_standalone()
+    }
+
+    /// Enqueues an authorized request once.
+    pub(super) fn send(&self, partition: PartitionId, request: Request) -> PendingResponse {
+        match self.route(partition) {
+            Ok(owner) => self.shard.send_to_owner(owner, request),
+            Err(rejection) => PendingResponse::rejected(rejection),
+        }
+    }
+
+    /// Enqueues an authorized, idempotent request, and retries it if the routing policy allows.
+    pub(super) fn send_with_retries(
+        &self,
+        partition: PartitionId,
+        request: Request,
+    ) -> impl Future<Output = RequestResult> + use<> {
+        let retry = self.retries().then(|| Retry {
+            service: self.clone(),
+            partition,
+            request: request.clone(),
+            deadline: self.shard.now().monotonic.plus_ms(RETRY_TIMEOUT_MS),
+        });
+        let pending = self.send(partition, request);
+        async move {
+            match retry {
+                // Boxed to keep the futures that wait in a fan-out small.
+                Some(retry) => Box::pin(retry.response(pending)).await,
+                None => pending.await,
+            }
+        }
+    }
+}
+
+/// The state needed to resend a request after a leader change.
+struct Retry {
+    service: Service,
+    partition: PartitionId,
+    request: Request,
+    /// Fixed when the request is first sent, so requests sent together also time out together.
+    deadline: Monotonic,
+}
+
+impl Retry {
+    /// Waits for the final response. A read-only request times out even if the leader does not
+    /// respond. Other requests keep waiting, because the caller needs their outcome.
+    async fn response(self, mut pending: PendingResponse) -> RequestResult {
+        let shard = &self.service.shard;
+        let response = async {
+            loop {
+                match self.response_while_leader(pending).await {
+                    Err(rejection) if self.should_retry(rejection) => sleep(RETRY_DELAY).await,
+                    response => return response,
+                }
+                pending = self.service.send(self.partition, self.request.clone());
+            }
+        };
+        if !is_read_only(&self.request) {
+            return response.await;
+        }
+        let timed_out = async {
+            // Expire slightly after the last retry, whose error is more informative than a timeout.
+            let deadline = self.deadline.plus_ms(2 * RETRY_DELAY.as_millis() as u64);
+            let remaining_ms = deadline.ms_since(shard.now().monotonic);
+            sleep(Duration::from_millis(remaining_ms)).await;
+            Err(Rejection::NotLeader)
+        };
+        or(response, timed_out).await
+    }
+
+    fn should_retry(&self, rejection: Rejection) -> bool {
+        let shard = &self.service.shard;
+        is_retriable(rejection)
+            && shard.now().monotonic < self.deadline
+            && shard.image(|image| image.partition(self.partition).is_some())
+    }
+
+    /// Waits for a response, but fails if another leader is elected: a stalled broker never reports
+    /// that it lost leadership.
+    async fn response_while_leader(&self, pending: PendingResponse) -> RequestResult {
+        let owner = pending.owner();
+        if owner.0 == self.service.shard.settings().broker {
+            return pending.await;
+        }
+        let leader_changed = async {
+            while self.service.route(self.partition).unwrap_or(owner) == owner {
+                sleep(LEADER_POLL_INTERVAL).await;
+            }
+            Err(Rejection::NotLeader)
+        };
+        or(pending, leader_changed).await
+    }
+}
+
+/// Whether the error resolves once the partition has a leader. A publish may have been stored
+/// despite the error.
+pub(super) fn is_retriable(rejection: Rejection) -> bool {
+    matches!(
+        rejection,
+        Rejection::NotLeader
+            | Rejection::UnknownTopicOrPartition
+            | Rejection::OffsetNotAvailable
+            | Rejection::NotCoordinator
+            | Rejection::CoordinatorLoading
+            | Rejection::CoordinatorUnavailable
+    )
+}
+
+/// Whether a request has no side effects.
+fn is_read_only(request: &Request) -> bool {
+    match request {
+        Request::Fetch(_)
+        | Request::FindOffset(_)
+        | Request::FindEpochEnd(_)
+        | Request::DescribePartition(_)
+        | Request::DescribeReplicas(_)
+        | Request::DescribeProducers(_) => true,
+        Request::Group(group) => matches!(
+            group.action,
+            GroupAction::Describe | GroupAction::List | GroupAction::FetchOffsets(_)
+        ),
+        Request::Publish(_) | Request::DeleteRecords(..) => false,
+    }
+}
+
+/// Calls `send` for each item, with at most `limit` responses outstanding, and returns the responses
+/// in order. `send` must enqueue its request before it returns, or the requests run sequentially.
+pub(super) async fn fan_out<T, F: Future>(
+    limit: usize,
+    items: impl IntoIterator<Item = T>,
+    send: impl FnMut(T) -> F,
+) -> Vec<F::Output> {
+    let mut requests = items.into_iter().map(send);
+    let mut responses = Vec::new();
+    loop {
+        let in_flight: Vec<F> = requests.by_ref().take(limit).collect();
+        if in_flight.is_empty() {
+            return responses;
+        }
+        for pending in in_flight {
+            responses.push(pending.await);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::Cell;
+
+    #[test]
+    fn fan_out_bounds_requests_in_flight_and_keeps_order() {
+        let (in_flight, peak) = (&Cell::new(0), Cell::new(0));
+        let responses = futures_lite::future::block_on(super::fan_out(4, 0..10, |item| {
+            in_flight.set(in_flight.get() + 1);
+            peak.set(peak.get().max(in_flight.get()));
+            async move {
+                in_flight.set(in_flight.get() - 1);
+                item
+            }
+        }));
+        assert_eq!((responses, peak.get()), (Vec::from_iter(0..10), 4));
+    }
+}
