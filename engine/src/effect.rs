@@ -96,6 +96,9 @@ pub enum Report {
     /// A partition's producer snapshot was unusable for the given reason, and the producer table
     /// was rebuilt from the log.
     ProducersRebuilt(PartitionId, alloc::string::String),
+    /// A follower rejected a message from the log with this ID, for the given reason. Consecutive
+    /// rejections for the same reason are reported once.
+    PeerMessageRejected(PartitionId, LogId, &'static str),
     /// A consumer group started or completed a rebalance.
     Rebalance(RebalanceEvent),
     /// Recovery of a partition completed.

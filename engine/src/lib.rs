@@ -3,8 +3,6 @@
 //! The crate is `no_std` and has no access to clocks, files, sockets, threads, randomness or a
 //! runtime. Time, random ids and byte buffers are passed in as arguments, and I/O is requested
 //! through [`effect::Effect`]s. The simulator drives the same structs that run in production.
-//!
-//! Modules are declared in dependency order.
 #![no_std]
 
 extern crate alloc;
@@ -31,5 +29,6 @@ pub mod request;
 pub mod operation;
 pub mod group;
 pub mod effect;
+mod context;
 pub mod partition;
 pub mod core_state;

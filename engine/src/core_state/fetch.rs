@@ -1,26 +1,48 @@
 //! Serves fetches from memory or disk, and parks them until data is available.
+//!
+//! A fetch visits its partitions in request order. It returns whole batches by reference, from the
+//! tail cache, from readahead, or through the sparse index and a direct read.
+//!
+//! Invariants:
+//! 1. A pending fetch either has disk reads in flight or is parked, never both.
+//! 2. A parked fetch has a deadline and is registered with each of its open partitions.
+//! 3. Every in-flight read belongs to an empty slot of a pending fetch and holds a reservation in
+//!    the memory budget.
 
+use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 
 use bytes::Bytes;
 
-use super::epochs::{EpochHistory, divergence};
-use super::readahead::ReadaheadHit;
-use super::{CoreState, ReadPurpose};
-use crate::effect::Effects;
-use crate::ids::{Offset, PartitionId};
+use super::cache::Cache;
+use crate::context::Context;
+use crate::ids::PartitionId;
 use crate::limits::{DISK_READ_BYTES_MAX, FETCH_BYTES_MAX};
 use crate::log::{BatchChunks, LogError, ReadId, ReadStatus};
-use crate::partition::{Replica, queue, rejection_of};
+use crate::partition::{Partitions, Replica, rejection_of};
 use crate::rejection::Rejection;
-use crate::request::{
-    EpochEnd, Fetch, FetchPartition, FetchRejection, Fetched, FetchedPartition, RequestId, Response,
-};
-use crate::time::{Monotonic, Now};
+use crate::request::{Fetch, FetchRejection, Fetched, FetchedPartition, RequestId, Response};
+use crate::time::Monotonic;
+
+/// The subsystems that a fetch reads from.
+pub(super) struct Sources<'a> {
+    pub partitions: &'a mut Partitions,
+    pub cache: &'a mut Cache,
+}
+
+/// The pending fetches of one core.
+#[derive(Debug, Default)]
+pub(super) struct Fetches {
+    pending: BTreeMap<RequestId, PendingFetch>,
+    deadlines: BTreeSet<(Monotonic, RequestId)>,
+    parked: BTreeMap<PartitionId, BTreeSet<RequestId>>,
+    reads: BTreeMap<(PartitionId, ReadId), SlotRead>,
+}
 
 /// A fetch that is parked or waiting for disk reads.
 #[derive(Debug)]
-pub(super) struct PendingFetch {
+struct PendingFetch {
+    id: RequestId,
     fetch: Fetch,
     slots: Vec<Slot>,
     pending_reads: usize,
@@ -33,568 +55,369 @@ pub(super) struct PendingFetch {
     available_bytes: usize,
 }
 
+/// The result for one partition, or `None` while its disk read is in flight.
+type Slot = Option<Result<Fetched, FetchRejection>>;
+
+/// A disk read that fills the slot at `index` of a fetch.
 #[derive(Debug)]
-pub(super) enum Slot {
-    Pending,
-    Done(Result<Fetched, FetchRejection>),
+struct SlotRead {
+    fetch: RequestId,
+    index: usize,
+    reserved_bytes: usize,
 }
 
-/// Tracks the response size limit during one pass over a fetch's partitions.
-struct ResponseBudget {
-    remaining_bytes: usize,
-    response_bytes: usize,
-}
-
-impl CoreState {
-    pub(super) fn on_fetch(
+impl Fetches {
+    pub fn start(
         &mut self,
         id: RequestId,
         fetch: Fetch,
-        now: Now,
-        effects: &mut Effects,
-    ) {
-        if self.fetches.len() >= self.settings.fetches_waiting_max {
-            return self.reply(id, Err(Rejection::Overloaded), effects);
+        sources: &mut Sources,
+        cx: &mut Context,
+    ) -> Result<(), Rejection> {
+        if self.pending.len() >= cx.env.settings.fetches_waiting_max {
+            return Err(Rejection::Overloaded);
         }
         let state = PendingFetch {
+            id,
+            fetch,
             slots: Vec::new(),
             pending_reads: 0,
             spare_bytes: 0,
-            complete_early: self.stopping,
-            started_at: now.monotonic,
+            complete_early: cx.env.is_stopping,
+            started_at: cx.now,
             available_bytes: 0,
-            fetch,
         };
-        self.serve_fetch(id, state, now, effects);
+        self.serve(state, sources, cx);
+        Ok(())
     }
 
-    /// Reads each partition once, then responds, waits for disk reads, or parks the fetch.
-    fn serve_fetch(
-        &mut self,
-        id: RequestId,
-        mut state: PendingFetch,
-        now: Now,
-        effects: &mut Effects,
-    ) {
-        let mut budget = ResponseBudget {
-            remaining_bytes: state.fetch.bytes_max.min(FETCH_BYTES_MAX),
-            response_bytes: 0,
-        };
-        state.slots.clear();
-        state.pending_reads = 0;
-        state.started_at = now.monotonic;
+    /// Reads each partition once.
+    fn serve(&mut self, mut state: PendingFetch, sources: &mut Sources, cx: &mut Context) {
+        state.spare_bytes = state.fetch.bytes_max.min(FETCH_BYTES_MAX);
+        state.started_at = cx.now;
         for index in 0..state.fetch.partitions.len() {
-            let requested = state.fetch.partitions[index];
-            let zone = state.fetch.client_zone.as_deref();
-            let slot =
-                self.serve_partition((id, index), &requested, zone, &mut budget, now, effects);
-            state.pending_reads += usize::from(matches!(slot, Slot::Pending));
+            let slot = self.serve_partition(&mut state, index, sources, cx);
             state.slots.push(slot);
         }
-        state.spare_bytes = budget.remaining_bytes;
-        if state.pending_reads > 0 {
-            self.fetches.insert(id, state);
-        } else {
-            self.complete_or_park(id, state, now, effects);
-        }
+        self.complete_or_wait(state, sources.partitions, cx);
     }
 
     fn serve_partition(
         &mut self,
-        slot: (RequestId, usize),
-        requested: &FetchPartition,
-        client_zone: Option<&str>,
-        budget: &mut ResponseBudget,
-        now: Now,
-        effects: &mut Effects,
+        state: &mut PendingFetch,
+        index: usize,
+        sources: &mut Sources,
+        cx: &mut Context,
     ) -> Slot {
-        let missing_error = self.missing_replica_error(requested.partition);
-        let can_serve = self.check_can_serve_fetch(requested.partition, client_zone);
-        let preferred_replica = self.preferred_read_replica(requested, client_zone);
-        let Some(replica) = self.replicas.get_mut(&requested.partition) else {
-            return Slot::Done(Err(missing_partition_error(missing_error)));
+        let requested = state.fetch.partitions[index];
+        let (partition, offset) = (requested.partition, requested.offset);
+        let replica = match sources.partitions.resolve(partition, cx.env) {
+            Ok(replica) => replica,
+            Err(rejection) => return Some(Err(missing_partition_error(rejection))),
         };
-        match can_serve.and_then(|()| check_range(replica, requested)) {
-            Ok(None) if preferred_replica.is_some() => {
-                return Slot::Done(Ok(Fetched {
-                    preferred_replica,
-                    ..fetched(replica, BatchChunks::new())
-                }));
-            }
+        match replica.admit_fetch(&requested, state.fetch.client_zone.as_deref(), cx.env) {
             Ok(None) => {}
-            Ok(Some(diverging)) => {
-                return Slot::Done(Ok(Fetched {
-                    diverging: Some(diverging),
-                    ..fetched(replica, BatchChunks::new())
-                }));
-            }
-            Err(rejection) => return Slot::Done(Err(partition_error(replica, rejection))),
+            Ok(Some(response)) => return Some(Ok(response)),
+            Err(rejection) => return Some(Err(replica.fetch_error(rejection))),
         }
-        let bytes_max = requested.bytes_max.min(budget.remaining_bytes);
-        replica.last_read_at = Some(now.monotonic);
+        let bytes_max = requested.bytes_max.min(state.spare_bytes);
         let high_watermark = replica.high_watermark();
-        if requested.offset >= high_watermark || bytes_max == 0 {
-            return Slot::Done(Ok(fetched(replica, BatchChunks::new())));
+        if offset >= high_watermark || bytes_max == 0 {
+            return Some(Ok(replica.fetched(BatchChunks::new())));
         }
-        if let Some(chunks) = replica.read_tail(requested.offset, bytes_max, high_watermark) {
-            self.counters.cache_hits += 1;
-            budget.consume(chunks.iter().map(Bytes::len).sum());
-            return Slot::Done(Ok(fetched(replica, chunks)));
+        if let Some(chunks) = replica.read_tail(offset, bytes_max, high_watermark) {
+            cx.counters.cache_hits += 1;
+            state.claim(total_bytes(&chunks));
+            return Some(Ok(replica.fetched(chunks)));
         }
         let bytes_max = bytes_max.min(DISK_READ_BYTES_MAX);
-        match self.take_readahead(slot, requested.partition, requested.offset, bytes_max) {
-            Some(ReadaheadHit::Ready(chunks)) => {
-                self.counters.disk_reads += 1;
-                budget.consume(chunks.iter().map(Bytes::len).sum());
-                self.read_ahead(requested.partition, &chunks, bytes_max, now, effects);
-                match self.replicas.get(&requested.partition) {
-                    Some(replica) => Slot::Done(Ok(fetched(replica, chunks))),
-                    None => Slot::Done(Err(missing_partition_error(missing_error))),
-                }
-            }
-            Some(ReadaheadHit::Pending(slot)) => {
-                self.counters.disk_reads += 1;
-                budget.consume(bytes_max);
-                slot
-            }
-            None => self.serve_from_disk(slot, requested, bytes_max, budget, effects),
-        }
+        let readahead = &mut sources.cache.readahead;
+        let Some(read) = readahead.take((partition, offset), bytes_max) else {
+            return self.serve_from_disk(state, index, bytes_max, sources, cx);
+        };
+        let chunks = self.attach_read(state, index, bytes_max, read, cx)?;
+        readahead.start(replica, &chunks, bytes_max, cx);
+        Some(Ok(replica.fetched(chunks)))
     }
 
     fn serve_from_disk(
         &mut self,
-        (id, index): (RequestId, usize),
-        requested: &FetchPartition,
+        state: &mut PendingFetch,
+        index: usize,
         bytes_max: usize,
-        budget: &mut ResponseBudget,
-        effects: &mut Effects,
+        sources: &mut Sources,
+        cx: &mut Context,
     ) -> Slot {
+        let Sources { partitions, cache } = sources;
+        let requested = state.fetch.partitions[index];
         // A batch must stay readable even if it is larger than the whole budget.
-        let reserved_bytes = bytes_max.min(DISK_READ_BYTES_MAX.max(self.budget.limit_bytes() / 2));
-        let has_capacity = self.reserve(reserved_bytes).is_ok();
-        let missing_error = self.missing_replica_error(requested.partition);
-        let Some(replica) = self.replicas.get_mut(&requested.partition) else {
-            return Slot::Done(Err(missing_partition_error(missing_error)));
-        };
-        if !has_capacity {
-            // No memory for the read. Return the other partitions' data; a later pass retries this
-            // one.
-            return Slot::Done(Ok(fetched(replica, BatchChunks::new())));
+        let reservation_max = DISK_READ_BYTES_MAX.max(cx.memory.budget.limit_bytes() / 2);
+        let reserved_bytes = bytes_max.min(reservation_max);
+        cache.evict_for(reserved_bytes, partitions, cx.memory);
+        let replica = partitions.expect_open(requested.partition);
+        if cx.memory.budget.reserve(reserved_bytes).is_err() {
+            // Return the other partitions' data. A later pass retries this one.
+            return Some(Ok(replica.fetched(BatchChunks::new())));
         }
-        let high_watermark = replica.high_watermark();
-        self.counters.disk_reads += 1;
-        self.logs_to_poll.insert(requested.partition);
-        let mut disk = queue(&mut self.operations, effects);
-        match replica
-            .log
-            .read_bounded(requested.offset, bytes_max, high_watermark, &mut disk)
-        {
+        let status = replica.read_committed(requested.offset, bytes_max, cx);
+        let chunks = self.attach_read(state, index, bytes_max, (status, reserved_bytes), cx)?;
+        Some(Ok(replica.fetched(chunks)))
+    }
+
+    /// Assigns a read and its reservation to a slot. Returns the batches if the read is complete.
+    fn attach_read(
+        &mut self,
+        state: &mut PendingFetch,
+        index: usize,
+        bytes_max: usize,
+        (status, reserved_bytes): (ReadStatus<BatchChunks>, usize),
+        cx: &mut Context,
+    ) -> Option<BatchChunks> {
+        cx.counters.disk_reads += 1;
+        match status {
             ReadStatus::Ready(chunks) => {
-                self.budget.release(reserved_bytes);
-                budget.consume(chunks.iter().map(Bytes::len).sum());
-                Slot::Done(Ok(fetched(replica, chunks)))
+                cx.memory.budget.release(reserved_bytes);
+                state.claim(total_bytes(&chunks));
+                Some(chunks)
             }
             ReadStatus::Pending(read) => {
-                budget.consume(bytes_max);
-                self.reads.insert(
-                    (requested.partition, read),
-                    ReadPurpose::Fetch(id, index, reserved_bytes),
-                );
-                Slot::Pending
+                state.claim(bytes_max);
+                state.pending_reads += 1;
+                let key = (state.fetch.partitions[index].partition, read);
+                let slot = SlotRead {
+                    fetch: state.id,
+                    index,
+                    reserved_bytes,
+                };
+                self.reads.insert(key, slot);
+                None
             }
         }
     }
 
-    /// Handles a completed disk read.
-    pub(super) fn on_read(
+    pub fn owns_read(&self, partition: PartitionId, read: ReadId) -> bool {
+        self.reads.contains_key(&(partition, read))
+    }
+
+    pub fn on_read(
         &mut self,
         partition: PartitionId,
         read: ReadId,
         result: Result<BatchChunks, LogError>,
-        now: Now,
-        effects: &mut Effects,
+        sources: &mut Sources,
+        cx: &mut Context,
     ) {
-        match self.reads.remove(&(partition, read)) {
-            Some(ReadPurpose::Fetch(id, index, reserved_bytes)) => {
-                self.budget.release(reserved_bytes);
-                let slot = match result {
-                    Err(LogError::Oversized(bytes)) => {
-                        self.serve_oversized((id, index), reserved_bytes, bytes, effects)
-                    }
-                    Ok(chunks) => {
-                        // The next fetch could not use a readahead that exceeds its limit.
-                        let requested = self.fetches.get(&id).map(|it| it.fetch.partitions[index]);
-                        if requested.is_some_and(|it| {
-                            reserved_bytes <= it.bytes_max.min(DISK_READ_BYTES_MAX)
-                        }) {
-                            self.read_ahead(partition, &chunks, reserved_bytes, now, effects);
-                        }
-                        self.completed_slot(partition, Ok(chunks))
-                    }
-                    Err(error) => self.completed_slot(partition, Err(rejection_of(&error))),
-                };
-                if let Slot::Done(slot) = slot {
-                    self.finish_slot(id, index, slot, now, effects);
+        let read = self.reads.remove(&(partition, read)).expect("unknown read");
+        let mut state = self.pending.remove(&read.fetch).expect("unknown fetch");
+        let (index, reserved_bytes) = (read.index, read.reserved_bytes);
+        assert!(state.slots[index].is_none(), "fetch slot completed twice");
+        cx.memory.budget.release(reserved_bytes);
+        state.pending_reads -= 1;
+        let requested = state.fetch.partitions[index];
+        state.slots[index] = match (sources.partitions.resolve(partition, cx.env), result) {
+            (Err(rejection), _) => Some(Err(missing_partition_error(rejection))),
+            (Ok(replica), Ok(chunks)) => {
+                // The next fetch could not use a readahead that exceeds its limit.
+                if reserved_bytes <= requested.bytes_max.min(DISK_READ_BYTES_MAX) {
+                    let readahead = &mut sources.cache.readahead;
+                    readahead.start(replica, &chunks, reserved_bytes, cx);
+                }
+                Some(Ok(replica.fetched(chunks)))
+            }
+            // Repeat the read if the response has space for the batch or contains no earlier one
+            // (KIP-74).
+            (Ok(replica), Err(LogError::Oversized(bytes))) => {
+                let fits =
+                    state.is_empty_before(index) || bytes <= state.spare_bytes + reserved_bytes;
+                // Retention or truncation may have removed the offset during the first read.
+                if fits && replica.check_range(&requested) == Ok(None) {
+                    state.spare_bytes += reserved_bytes;
+                    self.serve_from_disk(&mut state, index, bytes, sources, cx)
+                } else {
+                    Some(Ok(replica.fetched(BatchChunks::new())))
                 }
             }
-            Some(ReadPurpose::Readahead(offset)) => self.on_readahead(partition, offset, result),
-            Some(ReadPurpose::CoordinatorLoad) => {
-                self.on_coordinator_read(partition, result, now, effects)
-            }
-            Some(ReadPurpose::CatchUp(read)) => {
-                self.on_catch_up_read(partition, read, result, now, effects)
-            }
-            Some(ReadPurpose::Repair(read)) => {
-                self.on_repair_read(partition, read, result, effects)
-            }
-            Some(ReadPurpose::Lookup { .. }) | None => self.counters.stray_completions += 1,
-        }
-    }
-
-    /// Repeats a read of `claimed_bytes` that found a batch of `batch_bytes`, if the response has space for that batch
-    /// or contains no earlier one (KIP-74).
-    fn serve_oversized(
-        &mut self,
-        (id, index): (RequestId, usize),
-        claimed_bytes: usize,
-        batch_bytes: usize,
-        effects: &mut Effects,
-    ) -> Slot {
-        let Some(state) = self.fetches.get_mut(&id) else {
-            return Slot::Pending;
+            (Ok(replica), Err(error)) => Some(Err(replica.fetch_error(rejection_of(&error)))),
         };
-        let requested = state.fetch.partitions[index];
-        let is_first = state.slots[..index].iter().all(|slot| match slot {
-            Slot::Done(Ok(fetched)) => fetched.batches.is_empty(),
-            Slot::Done(Err(_)) => true,
-            Slot::Pending => false,
-        });
-        let mut budget = ResponseBudget {
-            remaining_bytes: state.spare_bytes + claimed_bytes,
-            response_bytes: 0,
-        };
-        // Retention or truncation may have removed the offset during the first read.
-        let replica = self.replicas.get(&requested.partition);
-        let is_readable = replica.is_some_and(|it| matches!(check_range(it, &requested), Ok(None)));
-        if !is_readable || !(is_first || batch_bytes <= budget.remaining_bytes) {
-            return self.completed_slot(requested.partition, Ok(BatchChunks::new()));
-        }
-        state.spare_bytes = budget.remaining_bytes.saturating_sub(batch_bytes);
-        self.serve_from_disk((id, index), &requested, batch_bytes, &mut budget, effects)
+        self.complete_or_wait(state, sources.partitions, cx);
     }
 
-    fn completed_slot(
-        &self,
-        partition: PartitionId,
-        result: Result<BatchChunks, Rejection>,
-    ) -> Slot {
-        Slot::Done(match (result, self.replicas.get(&partition)) {
-            (Ok(chunks), Some(replica)) => Ok(fetched(replica, chunks)),
-            (Err(rejection), Some(replica)) => Err(partition_error(replica, rejection)),
-            (_, None) => Err(missing_partition_error(
-                self.missing_replica_error(partition),
-            )),
-        })
-    }
-
-    fn finish_slot(
+    /// Responds, waits for the remaining disk reads, or parks the fetch.
+    fn complete_or_wait(
         &mut self,
-        id: RequestId,
-        index: usize,
-        slot: Result<Fetched, FetchRejection>,
-        now: Now,
-        effects: &mut Effects,
-    ) {
-        let Some(state) = self.fetches.get_mut(&id) else {
-            return;
-        };
-        assert!(
-            matches!(state.slots[index], Slot::Pending),
-            "fetch slot completed twice"
-        );
-        state.slots[index] = Slot::Done(slot);
-        state.pending_reads -= 1;
-        if state.pending_reads == 0
-            && let Some(state) = self.fetches.remove(&id)
-        {
-            self.complete_or_park(id, state, now, effects);
-        }
-    }
-
-    fn complete_or_park(
-        &mut self,
-        id: RequestId,
         mut state: PendingFetch,
-        now: Now,
-        effects: &mut Effects,
+        partitions: &Partitions,
+        cx: &mut Context,
     ) {
-        let bytes_min = state.fetch.bytes_min.max(1);
-        let is_expired = state.complete_early || now.monotonic >= state.fetch.wait_until;
-        if is_expired || state.response_bytes() >= bytes_min || state.must_respond_now() {
-            return self.complete_fetch(id, state, effects);
-        }
-        self.fetch_deadlines.insert((state.fetch.wait_until, id));
-        for requested in &state.fetch.partitions {
-            if let Some(replica) = self.replicas.get_mut(&requested.partition) {
-                replica.fetches.insert(id);
+        if state.pending_reads == 0 {
+            if state.is_complete(cx.now) {
+                return state.respond(cx);
             }
-        }
-        state.available_bytes = state.response_bytes();
-        state.slots.clear();
-        self.fetches.insert(id, state);
-    }
-
-    fn complete_fetch(&mut self, id: RequestId, state: PendingFetch, effects: &mut Effects) {
-        self.counters.fetches += 1;
-        let latencies = &mut self.counters.fetch_latencies;
-        latencies.record(state.started_at, self.step_started_at);
-        self.counters.bytes_out += state.response_bytes() as u64;
-        let requested = state
-            .fetch
-            .partitions
-            .iter()
-            .map(|requested| requested.partition);
-        let parts = requested
-            .zip(state.slots)
-            .filter_map(|(partition, slot)| match slot {
-                Slot::Done(result) => Some(FetchedPartition { partition, result }),
-                Slot::Pending => None,
-            });
-        let parts: Vec<FetchedPartition> = parts.collect();
-        self.reply(id, Ok(Response::Fetched(parts)), effects);
-    }
-
-    fn unpark(&mut self, id: RequestId) -> Option<PendingFetch> {
-        if self
-            .fetches
-            .get(&id)
-            .is_none_or(|state| state.pending_reads > 0)
-        {
-            return None;
-        }
-        let state = self.fetches.remove(&id)?;
-        self.fetch_deadlines.remove(&(state.fetch.wait_until, id));
-        for requested in &state.fetch.partitions {
-            if let Some(replica) = self.replicas.get_mut(&requested.partition) {
-                replica.fetches.remove(&id);
-            }
-        }
-        Some(state)
-    }
-
-    /// Wakes parked fetches after the partition's high watermark advanced or its log failed.
-    pub(super) fn wake_fetches(&mut self, partition: PartitionId, now: Now, effects: &mut Effects) {
-        let Some(replica) = self.replicas.get(&partition) else {
-            return;
-        };
-        if replica.fetches.is_empty() {
-            return;
-        }
-        let waiting: Vec<RequestId> = replica.fetches.iter().copied().collect();
-        for id in waiting {
-            if self.has_min_bytes(id, partition)
-                && let Some(state) = self.unpark(id)
+            self.deadlines.insert((state.fetch.wait_until, state.id));
+            // A replica may have been closed while the fetch was reading from another.
+            for id in state
+                .partitions()
+                .filter(|id| partitions.get(*id).is_some())
             {
-                self.serve_fetch(id, state, now, effects);
+                self.parked.entry(id).or_default().insert(state.id);
+            }
+            state.available_bytes = state.response_bytes();
+            state.slots.clear();
+        }
+        self.pending.insert(state.id, state);
+    }
+
+    /// Serves a parked fetch again.
+    fn retry(&mut self, id: RequestId, sources: &mut Sources, cx: &mut Context) {
+        let state = self.pending.remove(&id).expect("unknown fetch");
+        let was_parked = self.deadlines.remove(&(state.fetch.wait_until, id));
+        assert!(was_parked, "retried a fetch that is not parked");
+        for partition in state.partitions() {
+            if let Some(parked) = self.parked.get_mut(&partition) {
+                parked.remove(&id);
+            }
+        }
+        self.serve(state, sources, cx);
+    }
+
+    fn parked_on(&self, partition: PartitionId) -> Vec<RequestId> {
+        let parked = self.parked.get(&partition);
+        parked.map_or(Vec::new(), |ids| ids.iter().copied().collect())
+    }
+
+    /// Retries the parked fetches whose minimum size the partition's new records may satisfy.
+    pub fn wake(&mut self, partition: PartitionId, sources: &mut Sources, cx: &mut Context) {
+        for id in self.parked_on(partition) {
+            let state = self.pending.get_mut(&id).expect("unknown fetch");
+            let replica = sources.partitions.get(partition);
+            if replica.is_none_or(|replica| state.has_min_bytes(replica)) {
+                self.retry(id, sources, cx);
             }
         }
     }
 
-    /// Retries all parked fetches of the partition after a loss of leadership.
-    pub(super) fn release_fetches(
+    /// Retries all parked fetches of the partition.
+    pub fn retry_parked(
         &mut self,
         partition: PartitionId,
-        now: Now,
-        effects: &mut Effects,
+        sources: &mut Sources,
+        cx: &mut Context,
     ) {
-        let waiting = self.replicas.get(&partition).map(|it| it.fetches.clone());
-        for id in waiting.into_iter().flatten() {
-            if let Some(state) = self.unpark(id) {
-                self.serve_fetch(id, state, now, effects);
-            }
+        for id in self.parked_on(partition) {
+            self.retry(id, sources, cx);
         }
     }
 
-    /// Whether new data in the partition may satisfy the minimum size of a parked fetch. The size
-    /// is estimated from the tail cache; uncached data counts as sufficient.
-    fn has_min_bytes(&mut self, id: RequestId, partition: PartitionId) -> bool {
-        let (Some(state), Some(replica)) =
-            (self.fetches.get_mut(&id), self.replicas.get(&partition))
-        else {
-            return false;
-        };
-        if state.fetch.bytes_min <= 1 {
-            return true;
-        }
-        let Some(requested) = state
-            .fetch
-            .partitions
-            .iter()
-            .find(|requested| requested.partition == partition)
-        else {
-            return false;
-        };
-        let new_batches = replica.read_tail(
-            requested.offset,
-            state.fetch.bytes_min,
-            replica.high_watermark(),
-        );
-        match new_batches {
-            Some(chunks) => {
-                state.available_bytes = state
-                    .available_bytes
-                    .saturating_add(chunks.iter().map(Bytes::len).sum());
-                state.available_bytes >= state.fetch.bytes_min
-            }
-            None => true,
+    /// Fails the parked fetches and in-flight reads of a closed replica.
+    pub fn on_closed(&mut self, partition: PartitionId, sources: &mut Sources, cx: &mut Context) {
+        self.retry_parked(partition, sources, cx);
+        self.parked.remove(&partition);
+        let keys = (partition, ReadId(0))..=(partition, ReadId(u64::MAX));
+        while let Some((&(_, read), _)) = self.reads.range(keys.clone()).next() {
+            self.on_read(partition, read, Ok(BatchChunks::new()), sources, cx);
         }
     }
 
-    pub(super) fn on_complete_early(&mut self, id: RequestId, now: Now, effects: &mut Effects) {
-        self.cancel_group_request(id, now, effects);
-        if let Some(state) = self.fetches.get_mut(&id) {
+    /// Stops waiting for more data. Ignores requests that are not pending fetches.
+    pub fn complete_early(&mut self, id: RequestId, sources: &mut Sources, cx: &mut Context) {
+        if let Some(state) = self.pending.get_mut(&id) {
             state.complete_early = true;
-        }
-        if let Some(state) = self.unpark(id) {
-            self.serve_fetch(id, state, now, effects);
-        }
-    }
-
-    pub(super) fn expire_fetches(&mut self, now: Now, effects: &mut Effects) {
-        while let Some(&(deadline, id)) = self.fetch_deadlines.first() {
-            if deadline > now.monotonic {
-                return;
-            }
-            self.fetch_deadlines.remove(&(deadline, id));
-            if let Some(state) = self.unpark(id) {
-                self.serve_fetch(id, state, now, effects);
+            if state.pending_reads == 0 {
+                self.retry(id, sources, cx);
             }
         }
     }
 
     /// Completes all fetches early at shutdown.
-    pub(super) fn complete_all_fetches(&mut self, now: Now, effects: &mut Effects) {
-        let all: Vec<RequestId> = self.fetches.keys().copied().collect();
-        for id in all {
-            self.on_complete_early(id, now, effects);
+    pub fn stop(&mut self, sources: &mut Sources, cx: &mut Context) {
+        for id in Vec::from_iter(self.pending.keys().copied()) {
+            self.complete_early(id, sources, cx);
         }
     }
 
-    /// Completes the in-flight reads of a removed partition without data, and retries its parked
-    /// fetches.
-    pub(super) fn abort_reads(
-        &mut self,
-        partition: PartitionId,
-        waiting: Vec<RequestId>,
-        now: Now,
-        effects: &mut Effects,
-    ) {
-        for id in waiting {
-            if let Some(state) = self.unpark(id) {
-                self.serve_fetch(id, state, now, effects);
-            }
-        }
-        let from = (partition, ReadId(0));
-        let until = (partition, ReadId(u64::MAX));
-        let reads: Vec<ReadId> = self
-            .reads
-            .range(from..=until)
-            .map(|((_, read), _)| *read)
-            .collect();
-        for read in reads {
-            match self.reads.get(&(partition, read)) {
-                Some(ReadPurpose::Lookup { id, .. }) => {
-                    let id = *id;
-                    self.reads.remove(&(partition, read));
-                    let error = Err(Rejection::UnknownTopicOrPartition);
-                    self.complete_lookup(id, error, effects);
-                }
-                Some(ReadPurpose::CoordinatorLoad) => {
-                    self.reads.remove(&(partition, read));
-                }
-                _ => self.on_read(partition, read, Ok(BatchChunks::new()), now, effects),
-            }
+    pub fn expire(&mut self, sources: &mut Sources, cx: &mut Context) {
+        while let Some(&(deadline, id)) = self.deadlines.first()
+            && deadline <= cx.now
+        {
+            self.retry(id, sources, cx);
         }
     }
-}
 
-impl ResponseBudget {
-    fn consume(&mut self, bytes: usize) {
-        self.response_bytes += bytes;
-        self.remaining_bytes = self.remaining_bytes.saturating_sub(bytes);
+    pub fn next_deadline(&self) -> Option<Monotonic> {
+        self.deadlines.first().map(|(deadline, _)| *deadline)
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.pending.is_empty()
     }
 }
 
 impl PendingFetch {
+    fn partitions(&self) -> impl Iterator<Item = PartitionId> {
+        self.fetch.partitions.iter().map(|it| it.partition)
+    }
+
+    fn claim(&mut self, bytes: usize) {
+        self.spare_bytes = self.spare_bytes.saturating_sub(bytes);
+    }
+
     fn response_bytes(&self) -> usize {
-        let done = self.slots.iter().map(|slot| match slot {
-            Slot::Done(Ok(fetched)) => fetched.batches.iter().map(Bytes::len).sum(),
-            _ => 0,
-        });
-        done.sum()
+        let fetched = self.slots.iter().flatten().flatten();
+        fetched.map(|it| total_bytes(&it.batches)).sum()
     }
 
-    /// Whether a partition has a result that waiting cannot change.
-    fn must_respond_now(&self) -> bool {
-        let is_final = |slot: &Slot| match slot {
-            Slot::Done(Ok(fetched)) => {
-                fetched.diverging.is_some() || fetched.preferred_replica.is_some()
-            }
-            Slot::Done(Err(_)) => true,
-            Slot::Pending => false,
-        };
-        self.slots.is_empty() || self.slots.iter().any(is_final)
+    /// Whether the slots before `index` are known to contain no batches.
+    fn is_empty_before(&self, index: usize) -> bool {
+        self.slots[..index].iter().all(|slot| match slot {
+            Some(Ok(fetched)) => fetched.batches.is_empty(),
+            Some(Err(_)) => true,
+            None => false,
+        })
     }
-}
 
-/// Validates the fetch epoch and offset. Returns the diverging epoch if the caller's log diverges.
-fn check_range(
-    replica: &Replica,
-    requested: &FetchPartition,
-) -> Result<Option<EpochEnd>, Rejection> {
-    replica.check_epoch(requested.leader_epoch)?;
-    replica.check_readable()?;
-    let out_of_range = || {
-        Rejection::out_of_range(
-            requested.offset,
-            replica.log.start(),
-            replica.high_watermark(),
-        )
-    };
-    if requested.offset < replica.log.start() {
-        return Err(out_of_range());
+    /// Whether the fetch has expired, has enough data, or has a result that waiting cannot change.
+    fn is_complete(&self, now: Monotonic) -> bool {
+        self.complete_early
+            || now >= self.fetch.wait_until
+            || self.response_bytes() >= self.fetch.bytes_min.max(1)
+            || self.slots.is_empty()
+            || self.slots.iter().flatten().any(|result| match result {
+                Ok(fetched) => fetched.diverging.is_some() || fetched.preferred_replica.is_some(),
+                Err(_) => true,
+            })
     }
-    if let Some(last) = requested.last_fetched_epoch {
-        let end = EpochHistory::new(replica, last).end_of(last);
-        if let Some(diverging) = divergence(end, last, requested.offset)? {
-            return Ok(Some(diverging));
+
+    /// Whether new data in the replica may satisfy the minimum size. The size is estimated from the
+    /// tail cache; uncached data counts as sufficient.
+    fn has_min_bytes(&mut self, replica: &Replica) -> bool {
+        let bytes_min = self.fetch.bytes_min;
+        if bytes_min <= 1 {
+            return true;
         }
+        let index = self.partitions().position(|id| id == replica.partition());
+        let offset = self.fetch.partitions[index.expect("parked on the wrong partition")].offset;
+        let Some(chunks) = replica.read_tail(offset, bytes_min, replica.high_watermark()) else {
+            return true;
+        };
+        self.available_bytes = self.available_bytes.saturating_add(total_bytes(&chunks));
+        self.available_bytes >= bytes_min
     }
-    // An offset between the high watermark and the log end is not yet readable, but is in range.
-    if requested.offset > replica.log.end() {
-        return Err(out_of_range());
+
+    fn respond(self, cx: &mut Context) {
+        cx.counters.fetches += 1;
+        cx.counters.fetch_latencies.record(self.started_at, cx.now);
+        cx.counters.bytes_out += self.response_bytes() as u64;
+        let slots = self.fetch.partitions.iter().zip(self.slots);
+        let parts = slots.map(|(requested, slot)| FetchedPartition {
+            partition: requested.partition,
+            result: slot.expect("a fetch completed with a read in flight"),
+        });
+        cx.reply(self.id, Ok(Response::Fetched(parts.collect())));
     }
-    Ok(None)
 }
 
-fn partition_error(replica: &Replica, rejection: Rejection) -> FetchRejection {
-    let known = replica.check_readable().is_ok();
-    let known = |offset: Offset| known.then_some(offset);
-    FetchRejection {
-        rejection,
-        log_start_offset: known(replica.log.start()),
-        high_watermark: known(replica.high_watermark()),
-    }
-}
-
-fn fetched(replica: &Replica, batches: BatchChunks) -> Fetched {
-    Fetched {
-        high_watermark: replica.high_watermark(),
-        log_start_offset: replica.log.start(),
-        batches,
-        diverging: None,
-        preferred_replica: None,
-    }
+fn total_bytes(chunks: &[Bytes]) -> usize {
+    chunks.iter().map(Bytes::len).sum()
 }
 
 /// The error for a partition without a replica on this core.

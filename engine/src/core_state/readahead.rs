@@ -6,7 +6,7 @@
 //!
 //! Invariants:
 //! 1. An entry's bytes are reserved in the core's budget from the start of the read until it is
-//!    served or evicted.
+//!    served or evicted. An in-flight read cannot be evicted, because its buffer is still in use.
 //! 2. There are at most [`READAHEAD_RANGES_MAX`] entries. The oldest is evicted for a new entry or
 //!    for a request that needs the memory. Unused entries expire after [`READAHEAD_TTL_MS`].
 
@@ -15,15 +15,12 @@ use alloc::collections::BTreeMap;
 use bytes::Bytes;
 use corelog_batch::BatchHeader;
 
-use super::fetch::Slot;
-use super::{CoreState, ReadPurpose};
-use crate::effect::Effects;
+use crate::context::{Context, Memory};
 use crate::ids::{Offset, PartitionId};
 use crate::limits::READAHEAD_RANGES_MAX;
 use crate::log::{BatchChunks, LogError, ReadId, ReadStatus};
-use crate::partition::queue;
-use crate::request::RequestId;
-use crate::time::{Monotonic, Now};
+use crate::partition::Replica;
+use crate::time::Monotonic;
 
 /// Lifetime of an unused entry, in milliseconds.
 const READAHEAD_TTL_MS: u64 = 1_000;
@@ -31,166 +28,122 @@ const READAHEAD_TTL_MS: u64 = 1_000;
 /// An in-flight or completed readahead.
 #[derive(Debug)]
 struct Entry {
-    state: EntryState,
+    status: ReadStatus<BatchChunks>,
     bytes_max: usize,
     created_at: Monotonic,
 }
 
-#[derive(Debug)]
-enum EntryState {
-    Pending(ReadId),
-    Ready(BatchChunks),
+impl Entry {
+    fn is_ready(&self) -> bool {
+        matches!(self.status, ReadStatus::Ready(_))
+    }
 }
 
-/// The readahead entries of one core, by partition and start offset.
+/// A partition and the start offset of a read.
+type Key = (PartitionId, Offset);
+
+/// The readahead entries of one core.
 #[derive(Debug, Default)]
-pub(super) struct ReadaheadCache {
-    entries: BTreeMap<(PartitionId, Offset), Entry>,
+pub(super) struct Readahead {
+    entries: BTreeMap<Key, Entry>,
 }
 
-/// A readahead entry claimed by a fetch.
-pub(super) enum ReadaheadHit {
-    /// The read has completed with these batches.
-    Ready(BatchChunks),
-    /// The read is in flight and will fill the fetch's slot.
-    Pending(Slot),
-}
-
-impl CoreState {
-    /// Claims the entry for `offset` if it fits in `bytes_max`. An in-flight read is transferred to
-    /// the fetch.
-    pub(super) fn take_readahead(
-        &mut self,
-        (id, index): (RequestId, usize),
-        partition: PartitionId,
-        offset: Offset,
-        bytes_max: usize,
-    ) -> Option<ReadaheadHit> {
-        let key = (partition, offset);
-        if self.readahead.entries.get(&key)?.bytes_max > bytes_max {
+impl Readahead {
+    /// Claims an entry that fits in `bytes_max`. Returns the read and its reserved bytes, both of
+    /// which the caller now owns.
+    pub fn take(&mut self, key: Key, bytes_max: usize) -> Option<(ReadStatus<BatchChunks>, usize)> {
+        if self.entries.get(&key)?.bytes_max > bytes_max {
             return None;
         }
-        let entry = self.readahead.entries.remove(&key)?;
-        match entry.state {
-            EntryState::Ready(chunks) => {
-                self.budget.release(entry.bytes_max);
-                Some(ReadaheadHit::Ready(chunks))
-            }
-            EntryState::Pending(read) => {
-                let purpose = ReadPurpose::Fetch(id, index, entry.bytes_max);
-                self.reads.insert((partition, read), purpose);
-                Some(ReadaheadHit::Pending(Slot::Pending))
-            }
-        }
+        self.entries
+            .remove(&key)
+            .map(|it| (it.status, it.bytes_max))
     }
 
     /// Reads the range that follows `served`, if it is not cached and the budget allows.
-    pub(super) fn read_ahead(
+    pub fn start(
         &mut self,
-        partition: PartitionId,
+        replica: &mut Replica,
         served: &[Bytes],
         bytes_max: usize,
-        now: Now,
-        effects: &mut Effects,
+        cx: &mut Context,
     ) {
-        let Some(next) = end_offset(served) else {
+        let Some(next) = end_offset(served).filter(|_| !cx.env.is_stopping) else {
             return;
         };
-        let Some(replica) = self.replicas.get(&partition) else {
-            return;
-        };
-        let high_watermark = replica.high_watermark();
-        let is_useful = next < high_watermark
-            && next >= replica.log.start()
-            && replica.check_readable().is_ok()
+        let (key, high_watermark) = ((replica.partition(), next), replica.high_watermark());
+        let is_useful = replica.can_read_committed(next)
             && replica.read_tail(next, 1, high_watermark).is_none()
-            && !self.readahead.entries.contains_key(&(partition, next));
-        if !is_useful || self.stopping {
-            return;
-        }
-        if self.readahead.entries.len() >= READAHEAD_RANGES_MAX {
-            self.evict_oldest_readahead();
-        }
-        if self.budget.reserve(bytes_max).is_err() {
-            return;
-        }
-        let Some(replica) = self.replicas.get_mut(&partition) else {
-            return self.budget.release(bytes_max);
-        };
-        let mut disk = queue(&mut self.operations, effects);
-        let state = match replica
-            .log
-            .read_bounded(next, bytes_max, high_watermark, &mut disk)
+            && !self.entries.contains_key(&key);
+        if is_useful
+            && (self.entries.len() < READAHEAD_RANGES_MAX || self.evict_oldest(cx.memory))
+            && cx.memory.budget.reserve(bytes_max).is_ok()
         {
-            ReadStatus::Ready(chunks) => EntryState::Ready(chunks),
-            ReadStatus::Pending(read) => {
-                let purpose = ReadPurpose::Readahead(next);
-                self.reads.insert((partition, read), purpose);
-                EntryState::Pending(read)
-            }
-        };
-        self.logs_to_poll.insert(partition);
-        let entry = Entry {
-            state,
-            bytes_max,
-            created_at: now.monotonic,
-        };
-        self.readahead.entries.insert((partition, next), entry);
+            let entry = Entry {
+                status: replica.read_committed(next, bytes_max, cx),
+                bytes_max,
+                created_at: cx.now,
+            };
+            self.entries.insert(key, entry);
+        }
     }
 
-    /// Bytes of the memory budget reserved for readahead.
-    pub fn readahead_bytes(&self) -> usize {
-        let entries = self.readahead.entries.values();
-        entries.map(|entry| entry.bytes_max).sum()
+    pub fn reserved_bytes(&self) -> usize {
+        self.entries.values().map(|entry| entry.bytes_max).sum()
+    }
+
+    pub fn is_reading(&self) -> bool {
+        !self.entries.values().all(Entry::is_ready)
+    }
+
+    pub fn owns_read(&self, partition: PartitionId, read: ReadId) -> bool {
+        let mut entries = self.entries.iter();
+        entries.any(|(key, it)| key.0 == partition && it.status == ReadStatus::Pending(read))
     }
 
     /// Handles a completed readahead. Errors are dropped, since a fetch of the range will hit and
     /// report them.
-    pub(super) fn on_readahead(
+    pub fn on_read(
         &mut self,
         partition: PartitionId,
-        offset: Offset,
+        read: ReadId,
         result: Result<BatchChunks, LogError>,
+        memory: &mut Memory,
     ) {
-        let key = (partition, offset);
-        match (result, self.readahead.entries.get_mut(&key)) {
-            (Ok(chunks), Some(entry)) if !chunks.is_empty() => {
-                entry.state = EntryState::Ready(chunks);
-            }
-            _ => self.evict_readahead(key),
+        let mut entries = self.entries.iter_mut();
+        let (&key, entry) = entries
+            .find(|(key, it)| key.0 == partition && it.status == ReadStatus::Pending(read))
+            .expect("unknown readahead");
+        match result {
+            Ok(chunks) if !chunks.is_empty() => entry.status = ReadStatus::Ready(chunks),
+            _ => self.evict_if(memory, |other, _| other == key),
         }
     }
 
-    /// Evicts expired entries and those of removed partitions.
-    pub(super) fn expire_readahead(&mut self, now: Now) {
-        let is_expired =
-            |entry: &Entry| now.monotonic >= entry.created_at.plus_ms(READAHEAD_TTL_MS);
-        let expired: alloc::vec::Vec<_> = self
-            .readahead
-            .entries
-            .iter()
-            .filter(|((partition, _), entry)| {
-                is_expired(entry) || !self.replicas.contains_key(partition)
-            })
-            .map(|(key, _)| *key)
-            .collect();
-        expired
-            .into_iter()
-            .for_each(|key| self.evict_readahead(key));
+    pub fn expire(&mut self, cx: &mut Context) {
+        self.evict_if(cx.memory, |_, entry| {
+            entry.is_ready() && cx.now >= entry.created_at.plus_ms(READAHEAD_TTL_MS)
+        });
     }
 
-    /// Evicts the oldest entry. Returns `false` if there is none.
-    pub(super) fn evict_oldest_readahead(&mut self) -> bool {
-        let entries = self.readahead.entries.iter();
-        let oldest = entries.min_by_key(|(_, entry)| entry.created_at);
-        let oldest = oldest.map(|(key, _)| *key);
-        oldest.into_iter().for_each(|key| self.evict_readahead(key));
-        oldest.is_some()
+    /// Drops all entries of a closed replica, which no longer reports completed reads.
+    pub fn on_closed(&mut self, partition: PartitionId, memory: &mut Memory) {
+        self.evict_if(memory, |key, _| key.0 == partition);
     }
 
-    fn evict_readahead(&mut self, key: (PartitionId, Offset)) {
-        if let Some(entry) = self.readahead.entries.remove(&key) {
-            self.budget.release(entry.bytes_max);
+    /// Evicts the oldest completed entry. Returns `false` if there is none.
+    pub fn evict_oldest(&mut self, memory: &mut Memory) -> bool {
+        let ready = self.entries.iter().filter(|(_, entry)| entry.is_ready());
+        let Some((&oldest, _)) = ready.min_by_key(|(_, entry)| entry.created_at) else {
+            return false;
+        };
+        self.evict_if(memory, |key, _| key == oldest);
+        true
+    }
+
+    fn evict_if(&mut self, memory: &mut Memory, matches: impl Fn(Key, &Entry) -> bool) {
+        for (_, entry) in self.entries.extract_if(.., |key, it| matches(*key, it)) {
+            memory.budget.release(entry.bytes_max);
         }
     }
 }

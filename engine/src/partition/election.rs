@@ -1,44 +1,133 @@
 //! The replica's side of an election: promising an epoch, becoming the leader and stepping down.
+//!
+//! Role changes are level-triggered. The replica reads the metadata again whenever the metadata or
+//! its log may have changed, so it does not depend on the timing of any record.
 
 use alloc::boxed::Box;
 
-use super::{Replica, Role};
-use crate::ids::{IncarnationId, LeaderEpoch, Offset};
+use super::protocol::Promised;
+use super::protocol::follower::FollowerState;
+use super::protocol::leader::LeaderState;
+use super::protocol::mutations::{Rule, holds};
+use super::{PartitionEvent, Replica, Role};
+use crate::context::{Context, Environment};
+use crate::ids::{IncarnationId, LeaderEpoch, LogId, Offset};
 use crate::log::{DiskQueue, LogPhase};
-use crate::metadata::Partition;
-use crate::partition::protocol::Promised;
-use crate::partition::protocol::follower::FollowerState;
-use crate::partition::protocol::leader::LeaderState;
-use crate::partition::protocol::mutations::{Rule, holds};
-use crate::time::Monotonic;
+use crate::metadata::{Leadership, Partition};
+use crate::rejection::Rejection;
 
 /// Leadership state that must survive reopening a log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct LeadershipEpochs {
+pub(super) struct LeadershipEpochs {
     /// The newest epoch that this broker incarnation has led.
     pub last_led: Option<LeaderEpoch>,
-    /// The newest epoch assigned by an election.
+    /// The newest epoch assigned by an election. Only for such an epoch does the controller wait
+    /// for the epoch entry to commit. A new partition, or one whose sole voter restarted, gets its
+    /// leader without an election.
     pub elected: Option<LeaderEpoch>,
 }
 
+/// The role that the metadata assigns to a replica in the current leader epoch.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum TargetRole {
+    /// Promise the epoch of an ongoing election.
+    Promise,
+    /// Lead the epoch.
+    Lead,
+    /// Lead the epoch. No other replica exists, and the controller expects no report.
+    LeadUnreplicated,
+    /// Follow the current or future leader.
+    Follow,
+}
+
+impl TargetRole {
+    /// Returns `None` if the metadata does not list the log.
+    pub fn new(
+        partition: &Partition,
+        log_id: LogId,
+        epochs: LeadershipEpochs,
+        env: &Environment,
+    ) -> Option<Self> {
+        let assigned = partition.replica_of(log_id)?;
+        let is_only_voter = partition.has_sole_voter_on(env.settings.broker);
+        let is_own_incarnation =
+            |incarnation| incarnation == env.settings.incarnation || !holds(Rule::LeadershipOnce);
+        Some(match partition.leadership {
+            Leadership::Vacant if assigned.votes.any() || !holds(Rule::ResponseOfLogId) => {
+                Self::Promise
+            }
+            Leadership::Held {
+                log_id: leader,
+                incarnation,
+            } if leader == log_id && (is_only_voter || is_own_incarnation(incarnation)) => {
+                let mut others = partition.replicas.iter().filter(|other| !other.marked_lost);
+                let has_others = others.any(|other| other.log_id != log_id);
+                let was_elected = epochs.elected == Some(partition.leader_epoch);
+                match is_only_voter && !has_others && !was_elected {
+                    true => Self::LeadUnreplicated,
+                    false => Self::Lead,
+                }
+            }
+            _ => Self::Follow,
+        })
+    }
+}
+
 impl Replica {
-    /// The replica's leadership state in this broker incarnation.
-    pub fn leadership_epochs(&self) -> LeadershipEpochs {
-        LeadershipEpochs {
-            last_led: self.last_led_epoch,
-            elected: self.elected_epoch,
-        }
+    /// Schedules [`Replica::reconcile_role`] after the partition's metadata changed.
+    pub(super) fn invalidate_role(&mut self, cx: &mut Context) {
+        self.is_role_stale = true;
+        cx.scheduler.mark_dirty(self.partition);
     }
 
-    /// Restores leadership state after the log was reopened, so that no epoch is led twice.
-    pub fn restore_leadership_epochs(&mut self, leadership_epochs: LeadershipEpochs) {
-        self.last_led_epoch = leadership_epochs.last_led;
-        self.elected_epoch = leadership_epochs.elected;
+    /// Handles the metadata record that marks the current epoch entry as committed.
+    pub(super) fn on_established(&mut self, cx: &mut Context) {
+        if let Some(leader) = self.leader_of(self.metadata(cx.env).leader_epoch) {
+            leader.is_established = true;
+        }
+        self.invalidate_role(cx);
+    }
+
+    /// Moves the replica to its target role, as far as the state of its log allows.
+    pub(super) fn reconcile_role(&mut self, cx: &mut Context) {
+        if !self.is_role_stale || self.log.phase() == LogPhase::Recovering {
+            return;
+        }
+        self.is_role_stale = false;
+        let partition = self.metadata(cx.env);
+        let (epoch, log_id, end) = (partition.leader_epoch, self.log.log_id(), self.log.end());
+        let target = TargetRole::new(partition, log_id, self.leadership_epochs, cx.env);
+        match (target, self.leader_of(epoch)) {
+            (None, _) => {}
+            (Some(TargetRole::Promise), _) => {
+                if holds(Rule::FencedLeader) {
+                    self.step_down(cx);
+                }
+                self.begin_promise(epoch);
+            }
+            (Some(TargetRole::Follow), _) => {
+                self.end_election(epoch);
+                self.drop_stale_appends(epoch);
+                if self.epoch < epoch || self.is_unreplicated() {
+                    self.step_down(cx);
+                }
+            }
+            (Some(TargetRole::Lead | TargetRole::LeadUnreplicated), Some(leader)) => {
+                leader.sync_followers(log_id, partition, end);
+            }
+            (Some(TargetRole::Lead), None) => self.is_role_stale = !self.try_become_leader(cx),
+            (Some(TargetRole::LeadUnreplicated), None) => {
+                self.election_epoch = None;
+                self.epoch = epoch;
+                self.role = Role::Unreplicated;
+                self.notify(PartitionEvent::LeaderReady, cx);
+            }
+        }
     }
 
     /// Joins the election for `epoch`. The replica stops accepting older appends, acknowledging and
     /// committing.
-    pub fn begin_promise(&mut self, epoch: LeaderEpoch) {
+    fn begin_promise(&mut self, epoch: LeaderEpoch) {
         if self
             .election_epoch
             .is_none_or(|election_epoch| election_epoch < epoch)
@@ -56,13 +145,13 @@ impl Replica {
         self.election_epoch
     }
 
-    /// Ends the election because it has a leader or a newer epoch has started.
-    pub fn end_promise(&mut self) {
-        self.election_epoch = None;
+    /// Ends an election for `epoch` or an older one, because `epoch` has started.
+    pub(super) fn end_election(&mut self, epoch: LeaderEpoch) {
+        self.election_epoch.take_if(|election| *election <= epoch);
     }
 
     /// Drops queued appends from epochs below `metadata_epoch`, just as new ones are rejected.
-    pub fn drop_stale_appends(&mut self, metadata_epoch: LeaderEpoch) {
+    fn drop_stale_appends(&mut self, metadata_epoch: LeaderEpoch) {
         if let Role::Follower(follower) = &mut self.role
             && follower.epoch < metadata_epoch
             && holds(Rule::RecordedPromise)
@@ -76,7 +165,7 @@ impl Replica {
     /// `must_initialize` means that other replicas are initialized, so this log must create its
     /// files before it can promise. The report stays accurate because the log does not change until
     /// the epoch has a leader.
-    pub fn poll_promise(
+    pub(super) fn poll_promise(
         &mut self,
         incarnation: IncarnationId,
         must_initialize: bool,
@@ -122,13 +211,13 @@ impl Replica {
 
     /// Returns whether the replica can lead `epoch`, which the metadata assigns to this log and
     /// incarnation. An uninitialized log has not reported any promise, so it promises here.
-    pub fn prepare_leadership(
+    fn prepare_leadership(
         &mut self,
         epoch: LeaderEpoch,
         is_only_voter: bool,
         queue: &mut DiskQueue<'_>,
     ) -> bool {
-        let has_led = self.last_led_epoch >= Some(epoch) && holds(Rule::LeadershipOnce);
+        let has_led = self.leadership_epochs.last_led >= Some(epoch) && holds(Rule::LeadershipOnce);
         if self.log.phase() != LogPhase::Ready || has_led {
             return false;
         }
@@ -142,38 +231,42 @@ impl Replica {
         self.log.promised() == epoch && self.log.durable_promise() == epoch && self.log.is_settled()
     }
 
-    /// Becomes the leader of `epoch` in a replicated partition. Writes the epoch entry immediately
-    /// and starts probing the followers.
-    pub fn become_leader(
-        &mut self,
-        epoch: LeaderEpoch,
-        partition: &Partition,
-        now: Monotonic,
-        queue: &mut DiskQueue<'_>,
-    ) {
+    /// Becomes the leader of a replicated partition, writes the epoch entry and starts probing the
+    /// followers. Returns `false` if the replica cannot lead yet.
+    fn try_become_leader(&mut self, cx: &mut Context) -> bool {
+        let partition = self.metadata(cx.env);
+        let (epoch, now) = (partition.leader_epoch, cx.now);
+        let is_only_voter = partition.has_sole_voter_on(cx.env.settings.broker);
+        let queue = cx.disk(self.partition);
+        if !self.prepare_leadership(epoch, is_only_voter, queue) {
+            return false;
+        }
         self.preserve_high_watermark();
         self.election_epoch = None;
-        self.last_led_epoch = Some(epoch);
+        self.leadership_epochs.last_led = Some(epoch);
         self.epoch = epoch;
         self.log.begin_epoch(epoch, queue);
         self.log.initialize(queue);
-        let leader = LeaderState::new(self.log.log_id(), partition, epoch, self.log.end(), now);
+        let mut leader = LeaderState::new(self.log.log_id(), partition, epoch, self.log.end(), now);
+        let was_elected = self.leadership_epochs.elected == Some(epoch);
+        leader.is_established = epoch == LeaderEpoch::ZERO || (is_only_voter && !was_elected);
         self.role = Role::Leader(Box::new(leader));
+        cx.counters.leaderships_acquired += 1;
+        true
     }
 
-    /// Becomes the leader of `epoch` as the only replica.
-    pub fn become_unreplicated_leader(&mut self, epoch: LeaderEpoch) {
-        self.election_epoch = None;
-        self.epoch = epoch;
-        self.role = Role::Unreplicated;
-    }
-
-    /// Gives up leadership and becomes a follower.
-    pub fn step_down(&mut self) {
-        if !matches!(self.role, Role::Follower(_)) {
-            self.preserve_high_watermark();
-            self.role = Role::Follower(Box::new(FollowerState::new(self.log.promised())));
+    /// Gives up leadership and fails pending requests, so that clients retry on the new leader.
+    pub(super) fn step_down(&mut self, cx: &mut Context) {
+        if matches!(self.role, Role::Follower(_)) {
+            return;
         }
+        self.preserve_high_watermark();
+        self.role = Role::Follower(Box::new(FollowerState::new(self.log.promised())));
+        cx.counters.leaderships_lost += 1;
+        if holds(Rule::OwnBatch) {
+            self.reject_pending(Rejection::NotLeader, cx);
+        }
+        self.notify(PartitionEvent::SteppedDown, cx);
     }
 
     /// Carries the high watermark over a role change.

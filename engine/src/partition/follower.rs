@@ -4,42 +4,23 @@ use alloc::boxed::Box;
 use alloc::format;
 use alloc::vec::Vec;
 
-use super::{Replica, Role, encode_producers};
+use super::protocol::follower::{FollowerState, Step, next_step};
+use super::protocol::mutations::{Rule, holds};
+use super::protocol::validation::{LeaderMessage, MalformedMessage, StoredBatch};
+use super::protocol::{Acknowledge, Diverge, PeerBody};
+use super::{PartitionEvent, Replica, Role, encode_producers};
+use crate::context::{Context, Memory};
+use crate::effect::Report;
 use crate::ids::{LeaderEpoch, LogId, Offset};
 use crate::limits::HISTORY_ENTRIES_MAX;
 use crate::log::{DiskQueue, LogPhase};
-use crate::partition::protocol::follower::{FollowerState, Step, next_step};
-use crate::partition::protocol::mutations::{Rule, holds};
-use crate::partition::protocol::validation::{LeaderMessage, StoredBatch};
-use crate::partition::protocol::{Acknowledge, Diverge, PeerBody};
+use crate::metadata::{Leadership, Partition};
 use crate::producer::SnapshotFormat;
-use crate::time::Now;
+use crate::time::Monotonic;
 
 /// Maximum number of steps for one append. Each epoch entry is added or removed once, after at most
 /// one truncation. An append that needs more steps is looping and must not block the core.
 const STEPS_MAX: usize = 4 * HISTORY_ENTRIES_MAX;
-
-/// A partition's epochs according to the metadata.
-#[derive(Clone, Copy, Debug)]
-pub struct MetadataEpochs {
-    /// The current leader epoch.
-    pub epoch: LeaderEpoch,
-    /// The newest epoch started by an unsafe recovery, which may lose records.
-    pub loss_epoch: Option<LeaderEpoch>,
-}
-
-/// The result of processing queued appends.
-#[derive(Debug, Default)]
-pub struct FollowerOutcome {
-    /// Divergence responses to send to the leader.
-    pub responses: Vec<(LogId, PeerBody)>,
-    /// Bytes added to the tail cache.
-    pub tail_bytes: usize,
-    /// Bytes removed from the tail cache by truncation.
-    pub truncated_bytes: usize,
-    /// Number of messages that contradicted earlier ones from the same leader.
-    pub rejected: u64,
-}
 
 /// The highest offset below which this log was known to be committed, and the epoch in which that
 /// was learned.
@@ -51,7 +32,7 @@ pub(super) struct TruncationFloor {
 
 impl TruncationFloor {
     /// Records that all offsets below `end` are committed as of `epoch`.
-    pub fn advance(&mut self, end: Offset, epoch: LeaderEpoch) {
+    pub(super) fn advance(&mut self, end: Offset, epoch: LeaderEpoch) {
         if end > self.end {
             *self = Self { end, epoch };
         }
@@ -86,14 +67,59 @@ impl Replica {
         }
     }
 
-    /// Promises and follows `epoch`. The match offset is zero in a new epoch.
-    pub fn follow_epoch(&mut self, epoch: LeaderEpoch, queue: &mut DiskQueue<'_>) {
-        if self
-            .election_epoch
-            .is_some_and(|election_epoch| election_epoch <= epoch)
-        {
-            self.election_epoch = None;
+    fn expect_follower(&mut self) -> &mut FollowerState {
+        self.follower_state_mut().expect("not a follower")
+    }
+
+    /// Validates and queues an append or a reset from the leader of `epoch`.
+    pub(super) fn on_leader_message(
+        &mut self,
+        from: LogId,
+        epoch: LeaderEpoch,
+        validate: impl FnOnce() -> Result<LeaderMessage, MalformedMessage>,
+        cx: &mut Context,
+    ) {
+        if !matches!(self.log.phase(), LogPhase::Ready | LogPhase::Truncating) {
+            return;
         }
+        let partition = self.metadata(cx.env);
+        let promised = match holds(Rule::RecordedPromise) {
+            true => self.log.promised().max(partition.leader_epoch),
+            false => self.log.promised(),
+        };
+        if epoch < promised && holds(Rule::KeptPromise) {
+            return self.send(from, PeerBody::StaleEpoch { promised }, cx);
+        }
+        let is_wrong_leader = matches!(partition.leadership, Leadership::Held { log_id, .. }
+            if partition.leader_epoch == epoch && log_id != from);
+        if is_wrong_leader || self.leader_of(epoch).is_some() {
+            return self.reject_message(from, "the sender does not lead the epoch", cx);
+        }
+        let message = match validate() {
+            Ok(message) => message,
+            Err(MalformedMessage(reason)) => return self.reject_message(from, reason, cx),
+        };
+        let is_new = self.follower_state().is_none_or(|it| it.epoch < epoch);
+        if is_new || self.election_epoch.is_some() || !self.log.is_initialized() {
+            self.step_down(cx);
+            self.follow_epoch(epoch, cx.disk(self.partition));
+        }
+        if !self.expect_follower().receive(message) {
+            cx.counters.appends_dropped += 1;
+        }
+    }
+
+    fn reject_message(&mut self, from: LogId, reason: &'static str, cx: &mut Context) {
+        cx.counters.peer_messages_rejected += 1;
+        // The sender retries, and a report for each retry would flood the broker's log.
+        if self.last_rejection.replace(reason) != Some(reason) {
+            cx.report(Report::PeerMessageRejected(self.partition, from, reason));
+        }
+    }
+
+    /// Promises and follows `epoch`. The match offset is zero in a new epoch.
+    fn follow_epoch(&mut self, epoch: LeaderEpoch, queue: &mut DiskQueue<'_>) {
+        self.end_election(epoch);
         if self
             .follower_state()
             .is_none_or(|state| state.epoch < epoch)
@@ -114,40 +140,54 @@ impl Replica {
         }
     }
 
-    /// Queues a message from the current leader. Returns `false` if the message or its batches were
-    /// dropped.
-    pub fn receive(&mut self, message: LeaderMessage) -> bool {
-        self.follower_state_mut()
-            .is_none_or(|follower| follower.receive(message))
+    /// Applies the queued appends and acknowledges the durable ones.
+    pub(super) fn advance_follower(&mut self, cx: &mut Context) {
+        let metadata = self.metadata(cx.env);
+        let high_watermark = self.high_watermark();
+        self.process_appends(metadata, cx);
+        if let Some((to, ack)) = self.next_acknowledgment(metadata) {
+            self.send(to, PeerBody::Acknowledge(ack), cx);
+        }
+        if !holds(Rule::OwnBatch) {
+            self.on_high_watermark(cx);
+        } else if self.high_watermark() > high_watermark {
+            // Consumers in this zone may have fetches parked on this follower.
+            self.notify(PartitionEvent::HighWatermark, cx);
+        }
+        let unreserved_bytes = self.queued_bytes().saturating_sub(self.reserved_bytes);
+        if unreserved_bytes > 0 {
+            self.notify(PartitionEvent::MemoryNeeded(unreserved_bytes), cx);
+        }
     }
 
     /// The size of the queued appends, in bytes.
-    pub fn queued_bytes(&self) -> usize {
+    fn queued_bytes(&self) -> usize {
         self.follower_state().map_or(0, FollowerState::queued_bytes)
     }
 
-    /// Drops the batches of all queued appends. The leader resends them.
-    pub fn drop_queued_batches(&mut self) {
-        if let Some(follower) = self.follower_state_mut() {
-            follower
-                .queue
-                .iter_mut()
-                .for_each(LeaderMessage::drop_batches);
+    /// Adjusts the memory reservation to the queued appends. If it cannot grow, their batches are
+    /// dropped and the leader resends them.
+    pub(super) fn reserve_queued_appends(&mut self, cx: &mut Context) {
+        let (needed, budget) = (self.queued_bytes(), &mut cx.memory.budget);
+        let reserved = core::mem::replace(&mut self.reserved_bytes, needed);
+        if needed <= reserved {
+            budget.release(reserved - needed);
+        } else if budget.reserve(needed - reserved).is_err() {
+            budget.release(reserved);
+            self.reserved_bytes = 0;
+            let queue = &mut self.expect_follower().queue;
+            queue.iter_mut().for_each(LeaderMessage::drop_batches);
+            cx.counters.appends_dropped += 1;
         }
     }
 
     /// Processes queued appends until the queue is empty or one has to wait.
-    pub fn process_appends(
-        &mut self,
-        metadata: &MetadataEpochs,
-        now: Now,
-        queue: &mut DiskQueue<'_>,
-    ) -> FollowerOutcome {
-        let mut outcome = FollowerOutcome::default();
+    fn process_appends(&mut self, metadata: &Partition, cx: &mut Context) {
+        let (id, mut cached_bytes) = (self.partition, 0);
         while let Some((mut message, step)) = self.next_step() {
             message.steps += usize::from(step != Step::Wait);
             if message.steps > STEPS_MAX {
-                outcome.rejected += 1;
+                self.reject_message(message.from, "the append exceeds the step limit", cx);
                 continue;
             }
             match step {
@@ -155,24 +195,28 @@ impl Replica {
                     self.requeue(message);
                     break;
                 }
-                Step::Diverge => outcome.responses.push(self.divergence_response(&message)),
-                Step::Reject => outcome.rejected += 1,
+                Step::Diverge => {
+                    let preceding = message.preceding.epoch;
+                    let (epoch, end) = preceding.and_then(|it| self.log.end_of_epoch(it)).unzip();
+                    self.send_divergence(&message, epoch, end.unwrap_or(self.log.start()), cx);
+                }
+                Step::Reject => {
+                    self.reject_message(message.from, "the append contradicts an earlier one", cx)
+                }
                 Step::Reset => {
-                    self.reset_log(&message, queue);
+                    self.reset_log(&message, cx.disk(id));
                     self.requeue(message);
                 }
                 Step::Truncate(to) => match self.check_truncation(to, metadata) {
                     TruncationDecision::Truncate => {
-                        outcome.truncated_bytes += self.truncate(to, queue);
+                        self.log.truncate(to, cx.disk(id));
+                        self.truncate_memory_state(to, cx.memory);
                         self.requeue(message);
                     }
                     TruncationDecision::Reset => {
-                        if let Some(follower) = self.follower_state_mut() {
-                            follower.must_reset = true;
-                        }
-                        outcome
-                            .responses
-                            .push(self.full_divergence_response(&message));
+                        // The logs diverge below the local log start offset.
+                        self.expect_follower().must_reset = true;
+                        self.send_divergence(&message, None, Offset::ZERO, cx);
                     }
                     TruncationDecision::Defer => {
                         self.requeue(message);
@@ -189,7 +233,7 @@ impl Replica {
                     }
                 },
                 Step::RemoveEpochs(epochs) => {
-                    self.log.remove_epochs(&epochs, queue);
+                    self.log.remove_epochs(&epochs, cx.disk(id));
                     // The log retains the entry for the record before the log start.
                     message.stale_epochs_removed = self
                         .log
@@ -198,76 +242,62 @@ impl Replica {
                     self.requeue(message);
                 }
                 Step::AddEpoch(entry) => {
-                    self.log.append_epoch_entry(entry, queue);
+                    self.log.append_epoch_entry(entry, cx.disk(id));
                     self.requeue(message);
                 }
                 Step::Append(count) => {
                     let batches = message.take_batches(count);
-                    outcome.tail_bytes +=
-                        self.append_as_follower(batches, message.append_time_ms, now, queue);
+                    cached_bytes += self.append_as_follower(batches, message.append_time_ms, cx);
                     self.requeue(message);
                 }
-                Step::Done => self.finish_append(&message, now, queue),
+                Step::Done => self.finish_append(&message, cx.now, cx.disk(id)),
             }
         }
         self.update_follower_high_watermark();
-        outcome
+        self.notify_cached(cached_bytes, cx);
     }
 
     fn next_step(&mut self) -> Option<(LeaderMessage, Step)> {
         let Role::Follower(follower) = &mut self.role else {
-            return None;
+            unreachable!("not a follower");
         };
         let mut message = follower.queue.pop_front()?;
-        let must_restart = follower.must_reset;
+        let must_reset = follower.must_reset;
         let step = next_step(
             &mut message,
             &mut follower.match_offset,
-            must_restart,
+            must_reset,
             &self.log,
         );
         Some((message, step))
     }
 
     fn requeue(&mut self, message: LeaderMessage) {
-        if let Some(follower) = self.follower_state_mut() {
-            follower.queue.push_front(message);
-        }
+        self.expect_follower().queue.push_front(message);
     }
 
-    fn divergence_response(&self, message: &LeaderMessage) -> (LogId, PeerBody) {
-        let newest = message
-            .preceding
-            .epoch
-            .and_then(|preceding| self.log.end_of_epoch(preceding));
+    fn send_divergence(
+        &self,
+        message: &LeaderMessage,
+        last_epoch: Option<LeaderEpoch>,
+        end: Offset,
+        cx: &mut Context,
+    ) {
         let response = Diverge {
             epoch: message.epoch,
-            last_epoch: newest.map(|(epoch, _)| epoch),
-            end: newest.map_or(self.log.start(), |(_, end)| end),
+            last_epoch,
+            end,
             rejected_offset: message.preceding.offset,
             sent_at: message.sent_at,
         };
-        (message.from, PeerBody::Diverge(response))
-    }
-
-    /// The response for logs that diverge below the local log start offset.
-    fn full_divergence_response(&self, message: &LeaderMessage) -> (LogId, PeerBody) {
-        let response = Diverge {
-            epoch: message.epoch,
-            last_epoch: None,
-            end: Offset::ZERO,
-            rejected_offset: message.preceding.offset,
-            sent_at: message.sent_at,
-        };
-        (message.from, PeerBody::Diverge(response))
+        self.send(message.from, PeerBody::Diverge(response), cx);
     }
 
     fn append_as_follower(
         &mut self,
         batches: Vec<StoredBatch>,
         append_time_ms: u64,
-        now: Now,
-        queue: &mut DiskQueue<'_>,
+        cx: &mut Context,
     ) -> usize {
         let mut tail_bytes = 0;
         let mut replicated = Vec::with_capacity(batches.len());
@@ -275,22 +305,23 @@ impl Replica {
             self.producers
                 .replay(&batch.header, batch.first, batch.epoch, append_time_ms);
             tail_bytes += batch.bytes.len();
-            if let Some(follower) = self.follower_state_mut() {
-                follower.match_offset = batch.end;
-            }
-            self.tail.push(batch.first, batch.end, batch.bytes.clone());
+            self.expect_follower().match_offset = batch.end;
+            self.tail
+                .push(batch.first, batch.end, batch.bytes.clone(), cx.memory);
             replicated.push((batch.header, batch.bytes));
         }
-        self.log
-            .append_replicated(replicated, append_time_ms, now, queue);
+        self.log.append_replicated(
+            replicated,
+            append_time_ms,
+            cx.env.now,
+            cx.disk(self.partition),
+        );
         tail_bytes
     }
 
     /// Decides whether the records at and above `to` may be removed.
-    fn check_truncation(&self, to: Offset, metadata: &MetadataEpochs) -> TruncationDecision {
-        let Some(follower) = self.follower_state() else {
-            return TruncationDecision::Defer;
-        };
+    fn check_truncation(&self, to: Offset, metadata: &Partition) -> TruncationDecision {
+        let follower = self.follower_state().expect("not a follower");
         let is_above_start = to >= self.log.start().max(self.requested_start);
         if is_above_start && !holds(Rule::LateAppendNeverTruncates) {
             return TruncationDecision::Truncate;
@@ -302,7 +333,7 @@ impl Replica {
         {
             return TruncationDecision::Truncate;
         }
-        if metadata.epoch < follower.epoch {
+        if metadata.leader_epoch < follower.epoch {
             return TruncationDecision::Defer;
         }
         let is_loss_accepted = metadata.loss_epoch > Some(self.truncation_floor.epoch);
@@ -313,15 +344,9 @@ impl Replica {
         }
     }
 
-    /// Truncates the log and its derived state. Returns the bytes removed from the tail cache.
-    fn truncate(&mut self, to: Offset, queue: &mut DiskQueue<'_>) -> usize {
-        self.log.truncate(to, queue);
-        self.truncate_memory_state(to)
-    }
-
     /// Truncates in-memory state to the new log `end`, which may be rounded down to a batch
-    /// boundary. Returns the bytes removed from the tail cache.
-    pub fn truncate_memory_state(&mut self, end: Offset) -> usize {
+    /// boundary.
+    pub(super) fn truncate_memory_state(&mut self, end: Offset, memory: &mut Memory) {
         if holds(Rule::ProducersTruncated) {
             self.producers.truncate(end);
         }
@@ -330,7 +355,7 @@ impl Replica {
         }
         self.committed = self.committed.min(end);
         self.truncation_floor.end = self.truncation_floor.end.min(end);
-        self.tail.truncate(end)
+        self.tail.truncate(end, memory);
     }
 
     fn reset_log(&mut self, message: &LeaderMessage, queue: &mut DiskQueue<'_>) {
@@ -346,9 +371,8 @@ impl Replica {
         );
     }
 
-    /// Handles a completed reset to an empty log at `start`. Returns the bytes removed from the
-    /// tail cache.
-    pub fn on_reset(&mut self, start: Offset) -> usize {
+    /// Handles a completed reset to an empty log at `start`.
+    pub(super) fn on_reset(&mut self, start: Offset, memory: &mut Memory) {
         self.producers = self.reset_producers.take().unwrap_or_default();
         self.committed = start;
         self.requested_start = start;
@@ -360,11 +384,11 @@ impl Replica {
             follower.must_reset = false;
             follower.match_offset = start;
         }
-        self.tail.truncate(Offset::ZERO)
+        self.tail.truncate(Offset::ZERO, memory);
     }
 
     /// Abandons a reset that ran out of disk space. The old log remains, and the leader retries.
-    pub fn on_disk_full(&mut self) {
+    pub(super) fn on_disk_full(&mut self) {
         // A different operation ran out of space, and the reset is still in progress.
         if self.log.phase() != LogPhase::Ready {
             return;
@@ -377,25 +401,28 @@ impl Replica {
     }
 
     /// Finishes a message that is fully applied to the log.
-    fn finish_append(&mut self, message: &LeaderMessage, now: Now, queue: &mut DiskQueue<'_>) {
-        if let Some(follower) = self.follower_state_mut() {
-            follower.leader_high_watermark =
-                follower.leader_high_watermark.max(message.high_watermark);
-            let newest = follower
-                .last_message
-                .map_or(message.sent_at, |(_, sent_at)| sent_at);
-            follower.last_message = Some((message.from, message.sent_at.max(newest)));
-            follower.last_message_at = now.monotonic;
-            // Appends with batches are acknowledged once they are durable.
-            follower.is_ack_due |= message.is_probe;
-        }
+    fn finish_append(
+        &mut self,
+        message: &LeaderMessage,
+        now: Monotonic,
+        queue: &mut DiskQueue<'_>,
+    ) {
+        let follower = self.expect_follower();
+        follower.leader_high_watermark = follower.leader_high_watermark.max(message.high_watermark);
+        let newest = follower
+            .last_message
+            .map_or(message.sent_at, |(_, sent_at)| sent_at);
+        follower.last_message = Some((message.from, message.sent_at.max(newest)));
+        follower.last_message_at = now;
+        // Appends with batches are acknowledged once they are durable.
+        follower.is_ack_due |= message.is_probe;
         self.update_follower_high_watermark();
         self.advance_log_start(message.log_start_offset.offset.min(self.committed), queue);
     }
 
     /// Advances the log start offset to `start`, unless that was already requested. Does nothing if
     /// `start` is above the durable end offset, so the caller must retry.
-    pub fn advance_log_start(&mut self, start: Offset, queue: &mut DiskQueue<'_>) {
+    pub(super) fn advance_log_start(&mut self, start: Offset, queue: &mut DiskQueue<'_>) {
         let current = self.log.start().max(self.requested_start);
         let may_move = self.log.phase() == LogPhase::Ready && start <= self.log.durable_end();
         if start > current && may_move {
@@ -406,11 +433,9 @@ impl Replica {
 
     /// Advances the high watermark to the minimum of the leader's high watermark, the durable end
     /// offset and the match offset.
-    pub fn update_follower_high_watermark(&mut self) {
+    fn update_follower_high_watermark(&mut self) {
         let durable_end = self.log.durable_end();
-        let Some(follower) = self.follower_state() else {
-            return;
-        };
+        let follower = self.expect_follower();
         let matched = follower.leader_high_watermark.min(follower.match_offset);
         let epoch = follower.epoch;
         let limit = match holds(Rule::MatchedHighWatermark) {
@@ -422,10 +447,7 @@ impl Replica {
     }
 
     /// Returns the acknowledgment that is due, if any, and its recipient.
-    pub fn next_acknowledgment(
-        &mut self,
-        metadata: &MetadataEpochs,
-    ) -> Option<(LogId, Acknowledge)> {
+    fn next_acknowledgment(&mut self, metadata: &Partition) -> Option<(LogId, Acknowledge)> {
         let is_fenced = self.election_epoch.is_some() || !self.is_initialized;
         let (promised, durable_end) = self.durable_state();
         let history_epoch = self.log.durable_epoch();
@@ -436,9 +458,9 @@ impl Replica {
         if self.log.start() < self.requested_start {
             return None;
         }
-        let follower = self.follower_state_mut()?;
+        let follower = self.expect_follower();
         let (leader, sent_at) = follower.last_message?;
-        let is_stale = metadata.epoch > follower.epoch && holds(Rule::RecordedPromise);
+        let is_stale = metadata.leader_epoch > follower.epoch && holds(Rule::RecordedPromise);
         if promised != follower.epoch || is_stale {
             return None;
         }

@@ -1,29 +1,23 @@
-//! The leader role: advances the high watermark and builds messages for followers.
+//! The leader role: advances the high watermark and sends messages to followers.
+//!
+//! Leases bound how long an isolated leader serves stale reads. Safety does not depend on them,
+//! because a record is only reported as committed once a quorum stores it.
 
 use alloc::vec::Vec;
 
-use super::{Replica, Role};
-use crate::ids::{LeaderEpoch, LogId, Offset};
-use crate::log::{BatchChunks, DiskQueue};
-use crate::partition::protocol::leader::{Handover, LeaderState};
-use crate::partition::protocol::mutations::{Rule, holds};
-use crate::partition::protocol::progress::{LeaderOffsets, NextMessage};
-use crate::partition::protocol::{
+use super::protocol::leader::{Handover, LeaderState};
+use super::protocol::mutations::{Rule, holds};
+use super::protocol::progress::{FollowerProgress, LeaderOffsets, NextMessage};
+use super::protocol::{
     Acknowledge, Append, Diverge, EpochStart, PeerBody, ReplicationSettings, Reset,
 };
+use super::{PartitionEvent, Replica, Role};
+use crate::context::{Context, Environment};
+use crate::ids::{LeaderEpoch, LogId, Offset};
+use crate::log::{BatchChunks, DiskQueue};
 use crate::producer::SnapshotFormat;
+use crate::rejection::Rejection;
 use crate::time::{Monotonic, Now, Wall};
-
-/// The next action for a follower.
-#[derive(Debug)]
-pub enum Outgoing {
-    /// There is nothing to send.
-    Nothing,
-    /// Send this message.
-    Send(PeerBody),
-    /// Read uncached batches from disk, starting at this offset.
-    Read(Offset),
-}
 
 impl Replica {
     /// The leader state, if the replica leads a replicated partition.
@@ -38,7 +32,7 @@ impl Replica {
     /// replica is not the leader.
     pub fn follower_lag(&self) -> u64 {
         let (start, end) = (self.log.start(), self.high_watermark());
-        let followers = self.leader_state().into_iter().flat_map(|it| &it.followers);
+        let followers = self.followers().iter();
         let matched = followers.map(|it| it.match_offset().unwrap_or(start).max(start));
         matched
             .min()
@@ -46,15 +40,67 @@ impl Replica {
     }
 
     /// Mutable version of [`Replica::leader_state`].
-    pub fn leader_state_mut(&mut self) -> Option<&mut LeaderState> {
+    fn leader_state_mut(&mut self) -> Option<&mut LeaderState> {
         match &mut self.role {
             Role::Leader(leader) => Some(leader),
             _ => None,
         }
     }
 
+    /// The leader state, if the replica leads `epoch`.
+    pub(super) fn leader_of(&mut self, epoch: LeaderEpoch) -> Option<&mut LeaderState> {
+        self.leader_state_mut().filter(|it| it.epoch == epoch)
+    }
+
+    /// The progress of the other replicas. Empty unless this replica is the leader.
+    pub(super) fn followers(&self) -> &[FollowerProgress] {
+        self.leader_state().map_or(&[], |leader| &leader.followers)
+    }
+
+    /// Checks that a quorum has responded to the leader within the lease. A sole voter always
+    /// passes.
+    pub(crate) fn check_lease(&self, env: &Environment) -> Result<(), Rejection> {
+        let earliest = env.lease_window_start();
+        match self.leader_state() {
+            Some(leader) if !leader.has_quorum_contact_since(earliest) => Err(Rejection::NotLeader),
+            _ => Ok(()),
+        }
+    }
+
+    /// Like [`Replica::check_lease`], but also requires a recent controller response. Used for
+    /// publishes.
+    pub(super) fn check_control_lease(&self, env: &Environment) -> Result<(), Rejection> {
+        self.check_lease(env)?;
+        let elapsed_ms = env.now.monotonic.ms_since(env.controller_responded_at);
+        match self.leads_other_voters() && elapsed_ms > env.settings.replication.control_lease_ms {
+            true => Err(Rejection::NotLeader),
+            false => Ok(()),
+        }
+    }
+
+    pub(super) fn leads_other_voters(&self) -> bool {
+        self.leader_state().is_some_and(|it| it.has_other_voters())
+    }
+
+    /// Commits the records that a quorum has acknowledged, and completes their publishes.
+    pub(super) fn advance_leader(&mut self, cx: &mut Context) {
+        let leader = self.leader_state_mut().expect("not the leader");
+        leader.handover.take_if(|it| it.deadline <= cx.now);
+        let was_current = leader.is_entry_committed;
+        let awaits_min_insync = self.has_committed_waiting();
+        if self.advance_high_watermark(cx.now) {
+            self.on_high_watermark(cx);
+            if !was_current {
+                self.notify(PartitionEvent::LeaderReady, cx);
+            }
+        }
+        if awaits_min_insync {
+            self.resolve_min_insync_waiters(cx);
+        }
+    }
+
     /// Handles an acknowledgment from the follower with log ID `from`.
-    pub fn on_acknowledge(&mut self, from: LogId, ack: &Acknowledge, now: Monotonic) {
+    pub(super) fn on_acknowledge(&mut self, from: LogId, ack: &Acknowledge, now: Monotonic) {
         let end = self.log.end();
         let high_watermark = self.high_watermark();
         let Some(leader) = self.leader_state_mut() else {
@@ -74,19 +120,18 @@ impl Replica {
 
     /// Schedules an immediate message to every follower. A follower that responds to a message sent
     /// at or after the returned time has seen the current state of the log.
-    pub fn heartbeat_followers(&mut self, now: Monotonic) -> Monotonic {
+    pub(super) fn heartbeat_followers(&mut self, now: Monotonic) -> Monotonic {
         self.leader_state_mut()
             .map_or(now, |state| state.heartbeat_all(now))
     }
 
     /// Handles a follower's report that it lacks the record preceding an append.
-    pub fn on_diverge(&mut self, from: LogId, divergence: &Diverge, now: Monotonic) {
+    pub(super) fn on_diverge(&mut self, from: LogId, divergence: &Diverge, now: Monotonic) {
         let local_epoch_end = divergence
             .last_epoch
             .and_then(|last| self.log.end_of_epoch(last));
         let start = self.log.start();
-        if let Some(leader) = self.leader_state_mut()
-            && leader.epoch == divergence.epoch
+        if let Some(leader) = self.leader_of(divergence.epoch)
             && let Some(follower) = leader.follower_mut(from)
         {
             follower.on_diverge(divergence, local_epoch_end, start, now);
@@ -95,7 +140,7 @@ impl Replica {
 
     /// Advances the high watermark to the offset that is durable on a quorum. Returns whether it
     /// advanced or the epoch entry became committed.
-    pub fn advance_high_watermark(&mut self, now: Monotonic) -> bool {
+    fn advance_high_watermark(&mut self, now: Monotonic) -> bool {
         let local_end = self.local_match_offset();
         let is_fenced = self.log.promised() > self.epoch && holds(Rule::FencedLeader);
         let (committed, end) = (self.committed, self.log.end());
@@ -117,7 +162,7 @@ impl Replica {
 
     /// Starts a leadership handover to `to`, rejecting publishes for at most `handover_ms`. Does
     /// nothing unless that replica is within one append of the log end.
-    pub fn start_handover(
+    pub(super) fn start_handover(
         &mut self,
         epoch: LeaderEpoch,
         to: LogId,
@@ -125,7 +170,7 @@ impl Replica {
         settings: &ReplicationSettings,
     ) {
         let log = self.leader_offsets();
-        let Some(leader) = self.leader_state_mut().filter(|state| state.epoch == epoch) else {
+        let Some(leader) = self.leader_of(epoch) else {
             return;
         };
         let is_nearly_caught_up = leader
@@ -137,16 +182,9 @@ impl Replica {
         }
     }
 
-    /// Cancels a handover whose deadline has passed.
-    pub fn expire_handover(&mut self, now: Monotonic) {
-        if let Some(leader) = self.leader_state_mut() {
-            leader.handover = leader.handover.filter(|handover| now < handover.deadline);
-        }
-    }
-
     /// Applies retention on the leader, never past the high watermark. Time-based retention uses
     /// the earlier of the local clock and the controller's.
-    pub fn apply_retention(
+    pub(super) fn apply_retention(
         &mut self,
         now: Now,
         controller_time: Option<Wall>,
@@ -176,17 +214,19 @@ impl Replica {
         (self.is_initialized && has_entry).then(|| self.log.durable_end())
     }
 
-    /// Returns the next action for a follower. Call it until it returns [`Outgoing::Nothing`].
-    pub fn next_outgoing(
-        &mut self,
-        to: LogId,
-        now: Monotonic,
-        settings: &ReplicationSettings,
-    ) -> Outgoing {
+    /// Sends each follower the messages that are due and fit in its window.
+    pub(super) fn send_to_followers(&mut self, cx: &mut Context) {
+        for index in 0..self.followers().len() {
+            let to = self.followers()[index].log_id;
+            while self.send_next(to, cx) {}
+        }
+    }
+
+    /// Sends the next message to a follower. Returns whether there may be more to send.
+    fn send_next(&mut self, to: LogId, cx: &mut Context) -> bool {
+        let (now, settings) = (cx.now, &cx.env.settings.replication);
         let log = self.leader_offsets();
-        let Some(follower) = self.progress_mut(to) else {
-            return Outgoing::Nothing;
-        };
+        let follower = self.expect_progress(to);
         follower.reset_if_below(log.start);
         if follower.needs_reset_base(log.start) && log.start == log.end {
             follower.set_reset_base(log.start, log.start);
@@ -194,74 +234,78 @@ impl Replica {
         let next = follower.next_offset();
         // The log start is about to pass this offset. The follower is reset once that is durable.
         if next > log.start && self.preceding(next).epoch.is_none() {
-            return Outgoing::Nothing;
+            return false;
         }
         let window_bytes = match self.tail.covers(next) {
             true => settings.window_bytes,
-            false => settings.catch_up_window_bytes,
+            false => cx.peer_reads.catch_up_window_bytes(now, settings),
         };
-        let Some(follower) = self.progress_mut(to) else {
-            return Outgoing::Nothing;
-        };
-        match follower.next_message(&log, now, window_bytes, settings) {
-            NextMessage::Nothing => Outgoing::Nothing,
-            NextMessage::Heartbeat => Outgoing::Send(PeerBody::Append(self.build_append(
-                to,
-                next,
-                BatchChunks::new(),
-                now,
-            ))),
-            NextMessage::Reset => Outgoing::Send(self.build_reset(to, next, now)),
+        let follower = self.expect_progress(to);
+        let body = match follower.next_message(&log, now, window_bytes, settings) {
+            NextMessage::Nothing => return false,
+            NextMessage::Heartbeat => {
+                PeerBody::Append(self.build_append(to, next, BatchChunks::new(), now))
+            }
+            NextMessage::Reset => self.build_reset(to, next, now),
             NextMessage::Batches => {
                 let from = next.max(log.start);
-                match self.tail.read(from, settings.append_bytes, log.end) {
-                    Some(chunks) => self.send_batches(to, chunks, now),
-                    None => Outgoing::Read(from),
-                }
+                return match self.tail.read(from, settings.append_bytes, log.end) {
+                    Some(chunks) => self.send_batches(to, chunks, cx),
+                    None => self.read_for_follower(to, from, cx),
+                };
             }
-        }
+        };
+        self.send(to, body, cx);
+        true
     }
 
-    /// Builds the message for batches that were read for a follower.
-    pub fn send_batches(&mut self, to: LogId, chunks: BatchChunks, now: Monotonic) -> Outgoing {
+    /// Sends batches that were read for a follower. Returns `false` if it no longer needs them.
+    pub(super) fn send_batches(
+        &mut self,
+        to: LogId,
+        chunks: BatchChunks,
+        cx: &mut Context,
+    ) -> bool {
         let start = self.log.start();
         let Some((first, end, bytes)) = span_of(&chunks) else {
-            return Outgoing::Nothing;
+            return false;
         };
-        let Some(follower) = self.progress_mut(to) else {
-            return Outgoing::Nothing;
-        };
+        let follower = self.expect_progress(to);
         if follower.needs_reset_base(start) {
             // The log start may have advanced past these batches.
             if !first_batch_contains(&chunks, start) {
-                return Outgoing::Nothing;
+                return false;
             }
             follower.set_reset_base(start, first);
             let next = follower.next_offset();
-            return Outgoing::Send(self.build_reset(to, next, now));
+            let reset = self.build_reset(to, next, cx.now);
+            self.send(to, reset, cx);
+            return true;
         }
         let is_needed = first <= follower.next_offset() && follower.next_offset() < end;
         if !is_needed {
-            return Outgoing::Nothing;
+            return false;
         }
         follower.record_sent(end, bytes);
-        let mut append = self.build_append(to, first, chunks, now);
+        let mut append = self.build_append(to, first, chunks, cx.now);
         // With the time of the log's last append, a follower that catches up would treat all past producers as active.
         if let Some(bound_ms) = self.producers.append_time_bound_ms(end) {
             append.append_time_ms = append.append_time_ms.min(bound_ms);
         }
-        Outgoing::Send(PeerBody::Append(append))
+        self.send(to, PeerBody::Append(append), cx);
+        true
     }
 
-    fn progress_mut(
-        &mut self,
-        log_id: LogId,
-    ) -> Option<&mut crate::partition::protocol::progress::FollowerProgress> {
+    pub(super) fn progress_mut(&mut self, log_id: LogId) -> Option<&mut FollowerProgress> {
         self.leader_state_mut()?.follower_mut(log_id)
     }
 
+    pub(super) fn expect_progress(&mut self, log_id: LogId) -> &mut FollowerProgress {
+        self.progress_mut(log_id).expect("unknown follower")
+    }
+
     /// The offsets that follower progress is compared against.
-    pub fn leader_offsets(&self) -> LeaderOffsets {
+    pub(super) fn leader_offsets(&self) -> LeaderOffsets {
         LeaderOffsets {
             start: self.log.start(),
             end: self.log.end(),
@@ -279,13 +323,10 @@ impl Replica {
         let preceding = self.preceding(from);
         let high_watermark = self.high_watermark();
         let epoch = self.epoch;
-        let mut sent_at = now;
+        let follower = self.expect_progress(to);
+        let sent_at = follower.next_timestamp(high_watermark, now);
         // A follower that has the current epoch entry also has all earlier entries.
-        let mut history_start = None;
-        if let Some(follower) = self.progress_mut(to) {
-            sent_at = follower.next_timestamp(high_watermark, now);
-            history_start = follower.match_offset().and(preceding.epoch);
-        }
+        let history_start = follower.match_offset().and(preceding.epoch);
         Append {
             epoch,
             preceding,
@@ -305,9 +346,7 @@ impl Replica {
 
     fn build_reset(&mut self, to: LogId, offset: Offset, now: Monotonic) -> PeerBody {
         let high_watermark = self.high_watermark();
-        let sent_at = self
-            .progress_mut(to)
-            .map_or(now, |follower| follower.next_timestamp(high_watermark, now));
+        let sent_at = self.expect_progress(to).next_timestamp(high_watermark, now);
         let below = self
             .log
             .history()

@@ -1,51 +1,67 @@
-//! The local replica of a partition: its log, producer table, role, pending requests and tail
-//! cache.
+//! The partitions of one core, and their replication (`docs/replication.md`).
 //!
-//! [`leader`] and [`follower`] apply the decisions of [`crate::partition::protocol`] to the log.
-//! [`election`] handles promises and leadership changes, and [`produce`] handles publishes.
+//! A [`Replica`] is the local copy of one partition: its log, producer table, role, pending writes
+//! and tail cache. It applies the decisions of [`protocol`] to its log. It cannot access other
+//! replicas or subsystems, and announces the changes that concern them as a `PartitionEvent`.
+//! `Partitions` owns the replicas, and opens, replaces and removes them.
 //!
 //! Invariants:
 //! 1. The high watermark never decreases. On a follower it is at most the durable end offset. It
 //!    stays at the log start offset until the metadata marks the log as initialized.
 //! 2. The tail cache is a contiguous suffix of the log.
 //! 3. A replica only sends messages in its newest promised epoch.
+//! 4. The partition of an open replica is in the metadata image.
 
+mod delete_records;
 mod election;
+mod epochs;
 mod follower;
 mod leader;
+mod lifecycle;
+mod peer_reads;
 mod produce;
 pub mod protocol;
+mod reads;
+mod reopen;
+mod repair;
+mod replication;
 mod reports;
+mod scheduler;
+mod table;
 mod tail_cache;
 
-pub use election::LeadershipEpochs;
-pub use follower::{FollowerOutcome, MetadataEpochs};
-pub use leader::Outgoing;
-pub use produce::{AppendOutcome, PendingPublish, Waiter};
-
 use alloc::boxed::Box;
-use alloc::collections::{BTreeSet, VecDeque};
+use alloc::collections::{BTreeMap, VecDeque};
 use alloc::vec::Vec;
 
 use bytes::Bytes;
 
-use crate::effect::Effects;
-use crate::ids::{IncarnationId, LeaderEpoch, Offset, PartitionId};
-use crate::log::{
-    BatchChunks, DiskQueue, Log, LogError, LogPhase, LogSettings, OperationIds, Recovered,
-};
-use crate::metadata::{Setting, TimestampType, TopicSettings};
-use crate::partition::protocol::follower::FollowerState;
-use crate::partition::protocol::leader::LeaderState;
-use crate::partition::protocol::mutations::{Rule, holds};
-use crate::partition::protocol::{Preceding, ReplicaReport};
-use crate::producer::{ProducerTable, SnapshotError, SnapshotFormat};
+use crate::context::{Context, Environment, Memory};
+use crate::ids::{BrokerId, IncarnationId, LeaderEpoch, LogId, Offset, PartitionId};
+use crate::log::{BatchChunks, Log, LogError, LogPhase, LogSettings, ReadId};
+use crate::metadata::{Partition, Setting, TimestampType, Topic, TopicSettings};
+use crate::producer::{ProducerTable, SnapshotFormat};
 use crate::rejection::Rejection;
-use crate::request::{ActiveProducer, Durability, PartitionDescription, RequestId};
+use crate::request::{ActiveProducer, Durability, PartitionDescription};
 use crate::time::Monotonic;
-
+use delete_records::PendingDeletion;
+use election::{LeadershipEpochs, TargetRole};
 use follower::TruncationFloor;
+use peer_reads::PeerRead;
+use produce::PendingPublish;
+use protocol::follower::FollowerState;
+use protocol::leader::LeaderState;
+use protocol::mutations::{Rule, holds};
+use protocol::{Preceding, ReplicaReport};
 use tail_cache::TailCache;
+
+pub(crate) use peer_reads::PeerReadThrottle;
+pub(crate) use produce::Waiter;
+pub(crate) use scheduler::{PartitionEvent, Scheduler};
+pub(crate) use table::Partitions;
+
+/// The panic message for a violation of invariant 4.
+const NOT_IN_METADATA: &str = "the partition of an open replica is not in the metadata";
 
 /// The role of a replica in its partition.
 #[derive(Debug)]
@@ -65,6 +81,7 @@ pub struct Replica {
     /// The log.
     pub log: Log,
     producers: ProducerTable,
+    /// Batches that recovery scans above the producer snapshot, before that snapshot is available.
     scanned_producers: ProducerTable,
     /// The producer table to install when the pending log reset completes.
     reset_producers: Option<ProducerTable>,
@@ -73,8 +90,7 @@ pub struct Replica {
     epoch: LeaderEpoch,
     /// The epoch of the ongoing election, which the replica has promised or is about to promise.
     election_epoch: Option<LeaderEpoch>,
-    /// The newest epoch that this broker incarnation has led.
-    last_led_epoch: Option<LeaderEpoch>,
+    leadership_epochs: LeadershipEpochs,
     is_initialized: bool,
     /// All records below this offset are known to be committed. Unused when unreplicated.
     committed: Offset,
@@ -82,7 +98,7 @@ pub struct Replica {
     /// yet.
     requested_start: Offset,
     /// The replica stopped permanently because a leader required truncation of committed records.
-    pub is_marked_corrupt: bool,
+    is_marked_corrupt: bool,
     /// Records below this point must never be truncated.
     truncation_floor: TruncationFloor,
     timestamp_type: TimestampType,
@@ -91,25 +107,24 @@ pub struct Replica {
     tail: TailCache,
     publishes: VecDeque<PendingPublish>,
     /// The time of the last fetch.
-    pub last_read_at: Option<Monotonic>,
-    /// Fetches parked until the high watermark advances.
-    pub fetches: BTreeSet<RequestId>,
-    /// Publishes from unknown producers that are not yet added to the core's counters.
-    pub unknown_producers: u64,
-    /// The newest epoch assigned by an election.
-    pub elected_epoch: Option<LeaderEpoch>,
+    last_read_at: Option<Monotonic>,
+    deletions: Vec<PendingDeletion>,
+    /// In-flight disk reads for other replicas.
+    peer_reads: BTreeMap<ReadId, PeerRead>,
+    /// The reason for the last rejection of a leader's message.
+    last_rejection: Option<&'static str>,
     /// Whether the current role may differ from the one in the metadata.
-    pub is_role_stale: bool,
+    is_role_stale: bool,
     /// Reports sent to the controller, each with its last send time.
-    pub sent_reports: Vec<(ReplicaReport, Monotonic)>,
+    sent_reports: Vec<(ReplicaReport, Monotonic)>,
     /// When the replica last proposed marking its log as initialized.
-    pub init_proposed_at: Option<Monotonic>,
+    init_proposed_at: Option<Monotonic>,
     /// The offset, send time and retry count of the last repair request.
     repair_request: Option<(Offset, Monotonic, u32)>,
     /// The deadline of the replica's timer, if armed.
-    pub wake_at: Option<Monotonic>,
+    wake_at: Option<Monotonic>,
     /// Bytes of the core's memory budget reserved for queued appends.
-    pub reserved_bytes: usize,
+    reserved_bytes: usize,
 }
 
 /// Derives log settings from a topic's settings and the defaults in `base`.
@@ -126,17 +141,18 @@ pub fn log_settings(settings: &TopicSettings, internal: bool, base: &LogSettings
 }
 
 impl Replica {
-    /// Opens a replica and starts recovering or creating its log. `is_unreplicated` means that it
-    /// is the only replica in the metadata and leads `epoch`.
-    pub fn open(
+    /// Opens a replica and starts recovering or creating its log.
+    fn open(
         partition: PartitionId,
         replica: &crate::metadata::Replica,
-        incarnation: IncarnationId,
-        (epoch, is_unreplicated): (LeaderEpoch, bool),
-        topic: &crate::metadata::Topic,
-        base: &LogSettings,
-        queue: &mut DiskQueue<'_>,
+        leadership_epochs: LeadershipEpochs,
+        cx: &mut Context,
     ) -> Self {
+        let (env, base) = (cx.env, &cx.env.settings.log);
+        let topic = env.image.topic(partition.topic).expect(NOT_IN_METADATA);
+        let metadata = topic.partition(partition.partition).expect(NOT_IN_METADATA);
+        let target = TargetRole::new(metadata, replica.log_id, leadership_epochs, env);
+        let is_unreplicated = matches!(target, Some(TargetRole::LeadUnreplicated));
         let settings = log_settings(&topic.settings, topic.internal, base);
         let role = match is_unreplicated {
             true => Role::Unreplicated,
@@ -150,18 +166,18 @@ impl Replica {
             replica.log_id,
             replica.initialized,
             settings,
-            queue,
+            cx.disk(partition),
         );
         Self {
             partition,
-            log: log.with_creators(incarnation, creator),
+            log: log.with_creators(env.settings.incarnation, creator),
             producers: ProducerTable::default(),
             scanned_producers: ProducerTable::default(),
             reset_producers: None,
             role,
-            epoch,
+            epoch: metadata.leader_epoch,
             election_epoch: None,
-            last_led_epoch: None,
+            leadership_epochs,
             is_initialized: replica.initialized,
             committed: Offset::ZERO,
             requested_start: Offset::ZERO,
@@ -173,9 +189,9 @@ impl Replica {
             tail: TailCache::default(),
             publishes: VecDeque::new(),
             last_read_at: None,
-            fetches: BTreeSet::new(),
-            unknown_producers: 0,
-            elected_epoch: None,
+            deletions: Vec::new(),
+            peer_reads: BTreeMap::new(),
+            last_rejection: None,
             is_role_stale: !is_unreplicated,
             sent_reports: Vec::new(),
             init_proposed_at: None,
@@ -205,18 +221,26 @@ impl Replica {
         matches!(self.role, Role::Unreplicated)
     }
 
-    /// Whether the metadata marks the log as initialized.
-    pub fn is_initialized(&self) -> bool {
-        self.is_initialized
+    fn metadata<'a>(&self, env: &'a Environment) -> &'a Partition {
+        env.image.partition(self.partition).expect(NOT_IN_METADATA)
     }
 
-    /// Records that the metadata now marks the log as initialized.
-    pub fn mark_initialized(&mut self) {
-        self.is_initialized = true;
+    /// The broker of another replica of the partition, unless that broker is fenced.
+    fn live_broker_of(&self, log_id: LogId, env: &Environment) -> Option<BrokerId> {
+        let broker = self.metadata(env).replica_of(log_id)?.broker;
+        (!env.image.broker(broker)?.fenced).then_some(broker)
+    }
+
+    fn notify(&self, event: PartitionEvent, cx: &mut Context) {
+        cx.scheduler.notify(self.partition, event);
+    }
+
+    pub(crate) fn has_failed(&self) -> bool {
+        matches!(self.log.phase(), LogPhase::Failed | LogPhase::Corrupt)
     }
 
     /// Applies changed topic settings.
-    pub fn set_topic(&mut self, topic: &crate::metadata::Topic, base: &LogSettings) {
+    fn set_topic(&mut self, topic: &Topic, base: &LogSettings) {
         self.log
             .set_settings(log_settings(&topic.settings, topic.internal, base));
         self.timestamp_type = topic.settings.timestamp_type;
@@ -231,44 +255,6 @@ impl Replica {
             Role::Unreplicated => self.log.start(),
             _ => self.committed.max(self.log.start()),
         }
-    }
-
-    /// Returns the log and the table for batches that recovery scans above the producer snapshot.
-    ///
-    /// The scan runs before the snapshot is available, so its results need a separate table.
-    pub fn log_and_scanned_producers(&mut self) -> (&mut Log, &mut ProducerTable) {
-        (&mut self.log, &mut self.scanned_producers)
-    }
-
-    /// Builds the producer table from the recovered snapshot and the batches scanned above it.
-    ///
-    /// Returns whether the log still has to be marked as initialized in the metadata.
-    ///
-    /// # Errors
-    /// If the snapshot has a valid checksum but this build cannot decode it. The log then stops,
-    /// reports the cause and rejects requests.
-    pub fn finish_recovery(&mut self, recovered: &Recovered) -> Result<bool, SnapshotError> {
-        let snapshot = recovered.producers_snapshot.clone().unwrap_or_default();
-        let restored = if snapshot.is_empty() {
-            Ok(ProducerTable::default())
-        } else {
-            ProducerTable::restore(&snapshot)
-        };
-        let mut table = match restored {
-            Ok(table) => table,
-            Err(error) => {
-                self.log.reject_snapshot(recovered.snapshot_offset, &error);
-                return Err(error);
-            }
-        };
-        table.merge(core::mem::take(&mut self.scanned_producers));
-        table.truncate(recovered.end);
-        self.producers = table;
-        if let Role::Follower(follower) = &mut self.role {
-            follower.epoch = recovered.promised;
-        }
-        let needs_proposal = !self.is_initialized && self.log.is_initialized();
-        Ok(needs_proposal)
     }
 
     /// Checks the client's leader epoch against the replica's (KIP-320).
@@ -326,9 +312,14 @@ impl Replica {
         }
     }
 
-    /// Evicts cached batches that end at or before `end`. Returns the bytes freed.
-    pub fn evict_tail(&mut self, end: Offset) -> usize {
-        self.tail.evict(end)
+    /// Whether the replica is the leader and its high watermark is current.
+    pub(crate) fn is_ready_leader(&self) -> bool {
+        self.check_leader().is_ok() && self.check_high_watermark().is_ok()
+    }
+
+    /// Evicts cached batches that end at or before `end`.
+    pub(crate) fn evict_tail(&mut self, end: Offset, memory: &mut Memory) {
+        self.tail.evict(end, memory);
     }
 
     /// Reads whole cached batches below `up_to`, starting with the one that contains `offset`. The
@@ -353,7 +344,7 @@ impl Replica {
     }
 
     /// Encodes the producer table for a checkpoint at the log end. An empty table yields no bytes.
-    pub fn producers_snapshot(&mut self) -> Bytes {
+    fn producers_snapshot(&mut self) -> Bytes {
         self.producers.mark_checkpointed();
         let form = match self.is_unreplicated() {
             true => SnapshotFormat::Unreplicated,
@@ -393,14 +384,6 @@ fn encode_producers(producers: &ProducerTable, form: SnapshotFormat) -> Bytes {
     match producers.is_empty() {
         true => Bytes::new(),
         false => producers.snapshot(form),
-    }
-}
-
-/// Pairs the core's operation ids with the effects of one step.
-pub fn queue<'a>(operations: &'a mut OperationIds, effects: &'a mut Effects) -> DiskQueue<'a> {
-    DiskQueue {
-        operations,
-        effects,
     }
 }
 

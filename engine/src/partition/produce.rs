@@ -7,67 +7,101 @@
 use alloc::vec::Vec;
 
 use bytes::Bytes;
+use corelog_batch::BatchHeader;
 
-use super::{Replica, Role};
+use super::protocol::leader::LeaderState;
+use super::protocol::mutations::{Rule, holds};
+use super::{PartitionEvent, Replica, Role};
 use crate::batch_validation::VerifiedBatches;
-use crate::ids::{Offset, ProducerId};
+use crate::context::{Context, Environment};
+use crate::group::AppendToken;
+use crate::ids::{Offset, PartitionId};
 use crate::limits::{PUBLISHES_WAITING_PER_PARTITION_MAX, STAGED_BYTES_PER_PARTITION_MAX};
-use crate::log::{DiskQueue, LogPhase};
-use crate::metadata::{Image, TimestampType};
-use crate::partition::protocol::leader::LeaderState;
-use crate::partition::protocol::mutations::{Rule, holds};
+use crate::log::LogPhase;
+use crate::metadata::TimestampType;
 use crate::producer::{BatchMetadata, BatchStart, SequenceCheck};
 use crate::rejection::{Rejection, ReplicaCount};
-use crate::request::{Durability, Published, RequestId};
-use crate::time::{Monotonic, Now};
+use crate::request::{Durability, Publish, Published, RequestId, Response};
+use crate::time::Monotonic;
 
 /// The recipient of a publish's result.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Waiter {
+pub(crate) enum Waiter {
     /// A client's request.
     Request(RequestId),
     /// A client's request that also waits for `min.insync.replicas`.
     InSyncRequest(RequestId),
     /// The partition's group coordinator, with its append token.
-    Coordinator(u64),
+    Coordinator(AppendToken),
 }
 
 /// An appended or duplicate publish that is waiting to be committed.
 #[derive(Clone, Copy, Debug)]
-pub struct PendingPublish {
+pub(super) struct PendingPublish {
     /// The offset that the high watermark must reach.
-    pub end: Offset,
+    end: Offset,
     /// When the publish was accepted.
-    pub accepted_at: Monotonic,
+    accepted_at: Monotonic,
     /// When the publish times out with an unknown outcome.
-    pub deadline: Monotonic,
+    deadline: Monotonic,
     /// The recipient of the result.
-    pub waiter: Waiter,
+    waiter: Waiter,
     /// The producer and first sequence, if the producer is idempotent.
-    pub start: Option<BatchStart>,
+    start: Option<BatchStart>,
     /// The response to send on success.
-    pub published: Published,
+    published: Published,
 }
 
 impl PendingPublish {
     fn needs_min_insync(&self) -> bool {
         matches!(self.waiter, Waiter::InSyncRequest(_))
     }
-}
 
-/// The outcome of an accepted publish.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum AppendOutcome {
-    /// The batches were appended.
-    Appended {
-        /// Bytes added to the tail cache.
-        tail_bytes: usize,
-    },
-    /// The batch is a duplicate. It completes once the original is committed.
-    Duplicate,
+    fn complete(&self, partition: PartitionId, outcome: Result<(), Rejection>, cx: &mut Context) {
+        if let (Some(start), Err(rejection)) = (self.start, outcome) {
+            let event = PartitionEvent::BatchFailed(start, rejection);
+            cx.scheduler.notify(partition, event);
+        }
+        match self.waiter {
+            Waiter::Request(id) | Waiter::InSyncRequest(id) => {
+                let response = match outcome {
+                    Ok(()) => {
+                        cx.counters
+                            .publish_latencies
+                            .record(self.accepted_at, cx.now);
+                        Ok(Response::Published(self.published))
+                    }
+                    // Other replicas may still commit the batch.
+                    Err(Rejection::NotLeader) => Err(Rejection::NotEnoughReplicasAfterAppend),
+                    Err(rejection) => Err(rejection),
+                };
+                cx.reply(id, response);
+            }
+            Waiter::Coordinator(token) => {
+                let outcome = outcome.map(|()| self.published.first_offset);
+                let event = PartitionEvent::CoordinatorAppend(token, outcome);
+                cx.scheduler.notify(partition, event);
+            }
+        }
+    }
 }
 
 impl Replica {
+    /// Checks leadership, the leases and `min.insync.replicas` for a client's publish.
+    pub(crate) fn check_publish(
+        &self,
+        publish: &Publish,
+        env: &Environment,
+    ) -> Result<(), Rejection> {
+        self.check_leader()?;
+        self.check_epoch(publish.leader_epoch)?;
+        self.check_control_lease(env)?;
+        match publish.ignores_min_insync {
+            true => Ok(()),
+            false => self.check_min_insync(env),
+        }
+    }
+
     fn check_appendable(&self) -> Result<(), Rejection> {
         match self.log.phase() {
             LogPhase::Ready if self.is_fenced() => Err(Rejection::NotLeader),
@@ -84,17 +118,14 @@ impl Replica {
     /// Checks that an acknowledgment would meet the topic's durability. After recovery with a
     /// single voter it would not, until another voter has caught up.
     fn check_durability(&self) -> Result<(), Rejection> {
-        let has_other_voters = self
-            .leader_state()
-            .is_some_and(LeaderState::has_other_voters);
         match self.durability {
-            Durability::TwoZones if !has_other_voters => ReplicaCount::check(1, 2),
+            Durability::TwoZones if !self.leads_other_voters() => ReplicaCount::check(1, 2),
             _ => Ok(()),
         }
     }
 
     /// Whether a publish is committed but still waits, which only `min.insync.replicas` causes.
-    pub fn has_committed_waiting(&self) -> bool {
+    pub(super) fn has_committed_waiting(&self) -> bool {
         self.publishes
             .front()
             .is_some_and(|it| it.end <= self.high_watermark())
@@ -107,21 +138,13 @@ impl Replica {
     }
 
     /// Checks `min.insync.replicas`. Replicas on fenced brokers are not in sync.
-    ///
-    /// # Errors
-    /// [`Rejection::NotEnoughReplicas`].
-    pub fn check_min_insync(&self, image: &Image, now: Monotonic) -> Result<(), Rejection> {
+    fn check_min_insync(&self, env: &Environment) -> Result<(), Rejection> {
         let Some((leader, required)) = self.required_replicas() else {
             return Ok(());
         };
-        let partition = image.partition(self.partition);
-        let brokers = leader
-            .in_sync_followers(now)
-            .filter_map(|follower| image.broker(partition?.replica_of(follower.log_id)?.broker));
-        ReplicaCount::check(
-            1 + brokers.filter(|broker| !broker.fenced).count(),
-            required,
-        )
+        let in_sync = leader.in_sync_followers(env.now.monotonic);
+        let live = in_sync.filter_map(|follower| self.live_broker_of(follower.log_id, env));
+        ReplicaCount::check(1 + live.count(), required)
     }
 
     /// A leader may only append while its epoch is its newest promised epoch.
@@ -147,38 +170,57 @@ impl Replica {
     /// # Errors
     /// If the replica cannot accept writes, is overloaded, or rejects the producer's epoch or
     /// sequence. The log and the producer table are then unchanged.
-    pub fn append_as_leader(
+    pub(crate) fn append_as_leader(
         &mut self,
         batches: VerifiedBatches,
         waiter: Waiter,
         deadline: Monotonic,
-        now: Now,
-        queue: &mut DiskQueue<'_>,
-    ) -> Result<AppendOutcome, Rejection> {
+        cx: &mut Context,
+    ) -> Result<(), Rejection> {
         self.check_appendable()?;
+        self.check_leader()?;
         self.check_durability()?;
         let leader = self.leader_state();
-        if leader.is_some_and(|state| state.is_handing_over(now.monotonic)) {
+        if leader.is_some_and(|state| state.is_handing_over(cx.now)) {
             return Err(Rejection::NotLeader);
         }
-        match self.check_sequence(&batches)? {
+        let start = batches.start();
+        let (end, published) = match self.check_sequence(&batches, cx)? {
             Some(original) => {
-                let start = batches.start();
-                self.wait_for_original(original, start, waiter, deadline, now.monotonic);
-                Ok(AppendOutcome::Duplicate)
+                cx.counters.duplicate_publishes += 1;
+                (original.end_offset(), self.duplicate_response(original))
             }
             None => {
                 self.check_capacity(batches.bytes().len())?;
-                Ok(self.append(batches, waiter, deadline, now, queue))
+                let published = self.append(batches, cx);
+                (self.log.end(), published)
             }
+        };
+        let pending = PendingPublish {
+            end,
+            accepted_at: cx.now,
+            deadline,
+            waiter,
+            start,
+            published,
+        };
+        let index = self.publishes.partition_point(|it| it.end <= end);
+        self.publishes.insert(index, pending);
+        if !self.is_unreplicated() {
+            cx.scheduler.mark_dirty(self.partition);
         }
+        cx.scheduler.set_waiting(self.partition, true);
+        cx.peer_reads.on_publish(cx.now);
+        cx.counters.publishes += 1;
+        Ok(())
     }
 
     /// Returns the original batch if this is a duplicate. An idempotent producer must send one
     /// batch per publish, so that the result applies to the whole publish.
     fn check_sequence(
-        &mut self,
+        &self,
         batches: &VerifiedBatches,
+        cx: &mut Context,
     ) -> Result<Option<BatchMetadata>, Rejection> {
         let [only] = batches.batches() else {
             let anonymous = |header| self.producers.check(header) == SequenceCheck::NoProducerId;
@@ -195,7 +237,7 @@ impl Replica {
         match self.producers.check(&only.header) {
             SequenceCheck::NoProducerId | SequenceCheck::Next => Ok(None),
             SequenceCheck::UnknownProducer => {
-                self.unknown_producers += 1;
+                cx.counters.unknown_producers += 1;
                 Ok(None)
             }
             SequenceCheck::Duplicate(original) => Ok(Some(original)),
@@ -211,19 +253,10 @@ impl Replica {
         }
     }
 
-    /// Whether the producer is in the producer table.
-    pub fn knows_producer(&self, producer: ProducerId) -> bool {
-        self.producers.contains(producer)
-    }
-
-    fn append(
-        &mut self,
-        batches: VerifiedBatches,
-        waiter: Waiter,
-        deadline: Monotonic,
-        now: Now,
-        queue: &mut DiskQueue<'_>,
-    ) -> AppendOutcome {
+    fn append(&mut self, batches: VerifiedBatches, cx: &mut Context) -> Published {
+        cx.counters.records_in += batches.record_count();
+        cx.counters.bytes_in += batches.bytes().len() as u64;
+        let (now, queue) = (cx.env.now, cx.disk(self.partition));
         if self.log.epoch() != Some(self.epoch) {
             self.log.begin_epoch(self.epoch, queue);
         }
@@ -234,7 +267,6 @@ impl Replica {
         } else {
             batches
         };
-        let start = batches.start();
         let mut first = self.log.end();
         for batch in batches.batches() {
             self.producers
@@ -246,66 +278,35 @@ impl Replica {
             appended.end_offset, first,
             "the log and the producer table assigned different offsets"
         );
-        let tail_bytes = self.cache_batches(appended.first_offset, appended.batches);
-        self.add_pending(PendingPublish {
-            end: appended.end_offset,
-            accepted_at: now.monotonic,
-            deadline,
-            waiter,
-            start,
-            published: Published {
-                first_offset: appended.first_offset,
-                log_start_offset: self.log.start(),
-                append_time_ms: uses_append_time.then_some(append_time_ms),
-                leader_epoch: self.epoch,
-                durability: self.durability,
-                is_duplicate: false,
-            },
-        });
-        AppendOutcome::Appended { tail_bytes }
+        self.cache_batches(appended.first_offset, appended.batches, cx);
+        Published {
+            first_offset: appended.first_offset,
+            log_start_offset: self.log.start(),
+            append_time_ms: uses_append_time.then_some(append_time_ms),
+            leader_epoch: self.epoch,
+            durability: self.durability,
+            is_duplicate: false,
+        }
     }
 
-    fn wait_for_original(
-        &mut self,
-        original: BatchMetadata,
-        start: Option<BatchStart>,
-        waiter: Waiter,
-        deadline: Monotonic,
-        accepted_at: Monotonic,
-    ) {
-        self.add_pending(PendingPublish {
-            end: original.end_offset(),
-            accepted_at,
-            deadline,
-            waiter,
-            start,
-            published: Published {
-                first_offset: original.first_offset,
-                log_start_offset: self.log.start(),
-                append_time_ms: None,
-                leader_epoch: original.leader_epoch,
-                durability: self.durability,
-                is_duplicate: true,
-            },
-        });
+    fn duplicate_response(&self, original: BatchMetadata) -> Published {
+        Published {
+            first_offset: original.first_offset,
+            log_start_offset: self.log.start(),
+            append_time_ms: None,
+            leader_epoch: original.leader_epoch,
+            durability: self.durability,
+            is_duplicate: true,
+        }
     }
 
-    fn add_pending(&mut self, publish: PendingPublish) {
-        let index = self
-            .publishes
-            .partition_point(|pending| pending.end <= publish.end);
-        self.publishes.insert(index, publish);
-    }
-
-    fn cache_batches(&mut self, mut first: Offset, batches: Vec<Bytes>) -> usize {
+    fn cache_batches(&mut self, mut first: Offset, batches: Vec<Bytes>, cx: &mut Context) {
         let mut tail_bytes = 0;
         for bytes in batches {
-            let Ok(header) = corelog_batch::BatchHeader::parse(&bytes) else {
-                continue;
-            };
+            let header = BatchHeader::parse(&bytes).expect("an appended batch is invalid");
             let end = first.plus(u64::from(header.last_offset_delta.unsigned_abs()) + 1);
             tail_bytes += bytes.len();
-            self.tail.push(first, end, bytes);
+            self.tail.push(first, end, bytes, cx.memory);
             first = end;
         }
         assert_eq!(
@@ -313,11 +314,19 @@ impl Replica {
             self.log.end(),
             "the tail cache does not end at the log end offset"
         );
-        tail_bytes
+        self.notify_cached(tail_bytes, cx);
+    }
+
+    /// Announces the batches that were just appended to the tail cache.
+    pub(super) fn notify_cached(&self, bytes: usize, cx: &mut Context) {
+        if bytes > 0 {
+            let end = self.log.end();
+            self.notify(PartitionEvent::Cached { end, bytes }, cx);
+        }
     }
 
     /// Removes the next committed publish that can be acknowledged. Returns `None` on a follower.
-    pub fn next_committed(&mut self) -> Option<PendingPublish> {
+    fn next_committed(&mut self) -> Option<PendingPublish> {
         let high_watermark = self.high_watermark();
         let front = self.publishes.front()?;
         let is_leader = !matches!(self.role, Role::Follower(_)) || !holds(Rule::OwnBatch);
@@ -337,32 +346,58 @@ impl Replica {
         self.publishes.remove(index)
     }
 
-    /// Removes the publishes whose deadline has passed.
-    pub fn take_expired(&mut self, now: Monotonic) -> Vec<PendingPublish> {
-        self.take_pending_if(|pending| pending.deadline <= now)
+    /// Completes committed publishes and wakes parked fetches.
+    pub(super) fn on_high_watermark(&mut self, cx: &mut Context) {
+        self.complete_committed(cx);
+        self.notify(PartitionEvent::HighWatermark, cx);
     }
 
-    /// Removes the publishes that wait for `min.insync.replicas`.
-    pub fn take_waiting_for_min_insync(&mut self) -> Vec<PendingPublish> {
-        self.take_pending_if(PendingPublish::needs_min_insync)
+    pub(crate) fn complete_committed(&mut self, cx: &mut Context) {
+        while let Some(pending) = self.next_committed() {
+            pending.complete(self.partition, Ok(()), cx);
+        }
+        self.clear_waiting_if_idle(cx);
     }
 
-    fn take_pending_if(
+    /// Completes publishes that waited for more replicas than the quorum, and fails them if too few
+    /// replicas are in sync.
+    pub(super) fn resolve_min_insync_waiters(&mut self, cx: &mut Context) {
+        self.complete_committed(cx);
+        if self.check_min_insync(cx.env).is_err() {
+            let rejection = Rejection::NotEnoughReplicasAfterAppend;
+            self.reject_publishes(PendingPublish::needs_min_insync, rejection, cx);
+        }
+    }
+
+    /// Fails the publishes whose deadline has passed.
+    pub(super) fn expire_publishes(&mut self, cx: &mut Context) {
+        let (now, pending) = (cx.now, self.publishes.len());
+        self.reject_publishes(|it| it.deadline <= now, Rejection::RequestTimedOut, cx);
+        cx.counters.publish_timeouts += (pending - self.publishes.len()) as u64;
+    }
+
+    /// Fails all pending publishes and deletions, because the replica can no longer commit them.
+    pub(super) fn reject_pending(&mut self, rejection: Rejection, cx: &mut Context) {
+        self.reject_deletions(rejection, cx);
+        self.reject_publishes(|_| true, rejection, cx);
+        self.clear_waiting_if_idle(cx);
+    }
+
+    fn reject_publishes(
         &mut self,
         matches: impl Fn(&PendingPublish) -> bool,
-    ) -> Vec<PendingPublish> {
-        let taken = self.publishes.iter().copied().filter(&matches).collect();
-        self.publishes.retain(|pending| !matches(pending));
-        taken
+        rejection: Rejection,
+        cx: &mut Context,
+    ) {
+        for pending in self.publishes.iter().filter(|it| matches(it)) {
+            pending.complete(self.partition, Err(rejection), cx);
+        }
+        self.publishes.retain(|it| !matches(it));
     }
 
-    /// Removes all pending publishes, for a replica that can no longer commit them.
-    pub fn take_all_pending(&mut self) -> Vec<PendingPublish> {
-        core::mem::take(&mut self.publishes).into()
-    }
-
-    /// The number of pending publishes.
-    pub fn pending_publishes(&self) -> usize {
-        self.publishes.len()
+    pub(super) fn clear_waiting_if_idle(&self, cx: &mut Context) {
+        if self.publishes.is_empty() && self.deletions.is_empty() {
+            cx.scheduler.set_waiting(self.partition, false);
+        }
     }
 }

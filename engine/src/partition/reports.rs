@@ -2,35 +2,29 @@
 
 use alloc::vec::Vec;
 
+use super::protocol::progress::LeaderOffsets;
+use super::protocol::{ReplicaReport, ReplicationSettings};
 use super::{Replica, Role};
+use crate::context::{Context, Environment};
+use crate::disk::DiskLevel;
+use crate::effect::Effect;
 use crate::health::DegradedPartition;
 use crate::ids::Offset;
 use crate::limits::REPLICA_LAG_MS_MAX;
-use crate::log::LogPhase;
-use crate::metadata::{Leadership, Partition};
-use crate::partition::protocol::progress::LeaderOffsets;
-use crate::partition::protocol::{ReplicaReport, ReplicationSettings};
+use crate::metadata::{Leadership, MetadataRecord, Partition};
 use crate::time::Monotonic;
-
-/// Maximum number of retries for one corrupt batch, so that it does not block other repairs.
-const REPAIR_RETRIES_MAX: u32 = 20;
 
 impl Replica {
     /// The reports that the leader's current state calls for.
-    pub fn current_reports(
-        &self,
-        partition: &Partition,
-        now: Monotonic,
-        settings: &ReplicationSettings,
-    ) -> Vec<ReplicaReport> {
+    fn current_reports(&self, partition: &Partition, env: &Environment) -> Vec<ReplicaReport> {
+        let (now, settings) = (env.now.monotonic, &env.settings.replication);
         let mut reports = Vec::new();
         let Role::Leader(leader) = &self.role else {
-            let has_failed = matches!(self.log.phase(), LogPhase::Failed | LogPhase::Corrupt);
             let is_assigned_leader = matches!(partition.leadership, Leadership::Held { log_id, .. } if log_id == self.log.log_id());
             let epoch = partition.leader_epoch;
-            if has_failed && is_assigned_leader {
+            if self.has_failed() && is_assigned_leader {
                 reports.push(ReplicaReport::Stuck { epoch });
-            } else if is_assigned_leader && self.last_led_epoch >= Some(epoch) {
+            } else if is_assigned_leader && self.leadership_epochs.last_led >= Some(epoch) {
                 reports.push(ReplicaReport::Resigned { epoch });
             }
             return reports;
@@ -41,8 +35,10 @@ impl Replica {
         if leader.is_entry_committed && !leader.is_established {
             reports.push(ReplicaReport::Established { epoch });
         }
-        if self.waits_for_commit() && now >= leader.committed_at.plus_ms(settings.commit_timeout_ms)
-        {
+        let is_overdue = now >= leader.committed_at.plus_ms(settings.commit_timeout_ms);
+        // A full disk blocks publishes, so leadership should move to another replica.
+        let is_full = env.disk_level == DiskLevel::Full && leader.has_other_voters();
+        if is_full || (self.waits_for_commit() && is_overdue) {
             reports.push(ReplicaReport::Stuck { epoch });
         }
         for follower in &leader.followers {
@@ -68,24 +64,20 @@ impl Replica {
     }
 
     /// The health report of a partition's leader. `None` on other replicas and for a healthy partition.
-    pub fn degradation(
-        &self,
-        partition: &Partition,
-        has_leases: bool,
-        now: Monotonic,
-    ) -> Option<DegradedPartition> {
+    pub(crate) fn degradation(&self, env: &Environment) -> Option<DegradedPartition> {
+        let (partition, now) = (self.metadata(env), env.now.monotonic);
         if !matches!(partition.leadership, Leadership::Held { log_id, .. } if log_id == self.log.log_id())
         {
             return None;
         }
-        let mut is_available = !matches!(self.log.phase(), LogPhase::Failed | LogPhase::Corrupt);
+        let mut is_available = !self.has_failed();
         let mut lagging = Vec::new();
         if let Some(leader) = self.leader_state() {
             // The followers of a new partition are still creating their logs, and there is nothing to replicate.
             let is_new = self.log.end() == Offset::ZERO
                 && now.ms_since(leader.elected_at) <= REPLICA_LAG_MS_MAX;
             if !is_new {
-                is_available &= has_leases;
+                is_available &= self.check_control_lease(env).is_ok();
                 let behind = leader
                     .followers
                     .iter()
@@ -121,61 +113,44 @@ impl Replica {
         leader.is_some_and(|state| !state.is_entry_committed || self.committed < self.log.end())
     }
 
-    /// Returns the offset and retry count of a corrupt, committed batch if a repair request is due.
-    pub fn next_repair_request(
-        &mut self,
-        now: Monotonic,
-        retry_interval_ms: u64,
-    ) -> Option<(Offset, u32)> {
-        let corrupt = self.log.batch_to_repair();
-        let corrupt = corrupt.filter(|offset| *offset < self.high_watermark());
-        let repair = self.repair_request.take();
-        let (offset, retries) = match (corrupt?, repair) {
-            (corrupt, Some((offset, sent_at, retries))) if offset == corrupt => {
-                if now < sent_at.plus_ms(retry_interval_ms) {
-                    self.repair_request = repair;
-                    return None;
-                }
-                (offset, retries.wrapping_add(1))
+    /// Sends the controller the reports that are new or due for a retry. Stops tracking reports
+    /// that no longer apply.
+    pub(super) fn report_to_controller(&mut self, cx: &mut Context) {
+        let (id, partition, settings) = (self.partition, self.metadata(cx.env), &cx.env.settings);
+        let mut reports = self.current_reports(partition, cx.env);
+        let any_initialized = partition.replicas.iter().any(|other| other.initialized);
+        let promised = self.poll_promise(settings.incarnation, any_initialized, cx.disk(id));
+        reports.extend(promised.map(ReplicaReport::Promised));
+        self.sent_reports.retain(|(sent, _)| reports.contains(sent));
+        let retry_ms = settings.replication.report_retry_ms;
+        for report in reports {
+            let mut sent = self.sent_reports.iter_mut();
+            match sent.find(|(sent, _)| *sent == report) {
+                Some((_, sent_at)) if cx.now < sent_at.plus_ms(retry_ms) => continue,
+                Some((_, sent_at)) => *sent_at = cx.now,
+                None => self.sent_reports.push((report.clone(), cx.now)),
             }
-            (corrupt, _) => (corrupt, 0),
-        };
-        let is_deleted = offset < self.log.start();
-        if is_deleted || retries > REPAIR_RETRIES_MAX {
-            self.log.abort_repair();
-            return None;
+            cx.emit(Effect::ReportToController(id, self.log.log_id(), report));
         }
-        self.repair_request = Some((offset, now, retries));
-        Some((offset, retries))
     }
 
-    /// Returns the reports in `current` that are new or due for a retry. Stops tracking reports
-    /// that no longer apply.
-    pub fn take_due_reports(
-        &mut self,
-        current: Vec<ReplicaReport>,
-        now: Monotonic,
-        retry_interval_ms: u64,
-    ) -> Vec<ReplicaReport> {
-        self.sent_reports.retain(|(sent, _)| current.contains(sent));
-        let mut due = Vec::new();
-        for report in current {
-            match self
-                .sent_reports
-                .iter_mut()
-                .find(|(sent, _)| *sent == report)
-            {
-                Some((_, sent_at)) if now < sent_at.plus_ms(retry_interval_ms) => continue,
-                Some((_, sent_at)) => *sent_at = now,
-                None => self.sent_reports.push((report.clone(), now)),
-            }
-            due.push(report);
+    /// Proposes marking the log as initialized, repeatedly until the metadata does so.
+    pub(super) fn propose_log_initialized(&mut self, cx: &mut Context) {
+        let retry_ms = cx.env.settings.replication.report_retry_ms;
+        let retry_at = self.init_proposed_at.map(|at| at.plus_ms(retry_ms));
+        if self.is_initialized || !self.log.is_initialized() || Some(cx.now) < retry_at {
+            return;
         }
-        due
+        self.init_proposed_at = Some(cx.now);
+        cx.emit(Effect::Propose(MetadataRecord::LogInitialized {
+            partition: self.partition,
+            log_id: self.log.log_id(),
+            creator: self.log.creator(),
+        }));
     }
 
     /// The time of the replica's next heartbeat, retry or timeout, if any.
-    pub fn next_deadline(&self, settings: &ReplicationSettings) -> Option<Monotonic> {
+    pub(super) fn next_deadline(&self, settings: &ReplicationSettings) -> Option<Monotonic> {
         let retry_interval_ms = settings.report_retry_ms;
         let sent = self
             .sent_reports

@@ -1,11 +1,14 @@
 //! An in-memory cache of a log's newest batches.
 //!
-//! Invariant: the cached batches are contiguous and end at the log end offset.
+//! Invariants:
+//! 1. The cached batches are contiguous and end at the log end offset.
+//! 2. Every cached batch is charged to the core's memory budget.
 
 use alloc::collections::VecDeque;
 
 use bytes::Bytes;
 
+use crate::context::Memory;
 use crate::ids::Offset;
 use crate::log::BatchChunks;
 
@@ -24,11 +27,12 @@ pub(super) struct TailCache {
 
 impl TailCache {
     /// Adds the batch that was just appended to the log.
-    pub fn push(&mut self, first: Offset, end: Offset, bytes: Bytes) {
+    pub fn push(&mut self, first: Offset, end: Offset, bytes: Bytes, memory: &mut Memory) {
         assert!(
             self.batches.back().is_none_or(|last| last.end == first),
             "offset gap in the tail cache"
         );
+        memory.charge_tail(bytes.len());
         self.batches.push_back(TailBatch { first, end, bytes });
     }
 
@@ -39,22 +43,18 @@ impl TailCache {
             .is_some_and(|batch| batch.first <= offset)
     }
 
-    /// Evicts batches that end at or before `end`. Returns the bytes freed.
-    pub fn evict(&mut self, end: Offset) -> usize {
-        let mut bytes = 0;
+    /// Evicts batches that end at or before `end`.
+    pub fn evict(&mut self, end: Offset, memory: &mut Memory) {
         while let Some(batch) = self.batches.pop_front_if(|batch| batch.end <= end) {
-            bytes += batch.bytes.len();
+            memory.release_tail(batch.bytes.len());
         }
-        bytes
     }
 
-    /// Removes batches that extend past `end`. Returns the bytes freed.
-    pub fn truncate(&mut self, end: Offset) -> usize {
-        let mut bytes = 0;
+    /// Removes batches that extend past `end`.
+    pub fn truncate(&mut self, end: Offset, memory: &mut Memory) {
         while let Some(batch) = self.batches.pop_back_if(|batch| batch.end > end) {
-            bytes += batch.bytes.len();
+            memory.release_tail(batch.bytes.len());
         }
-        bytes
     }
 
     /// Reads whole batches below `up_to`, starting with the one that contains `offset`. The first

@@ -13,6 +13,9 @@ pub(super) fn log_report(report: &Report) {
         Report::BatchRepaired(partition, offset) => {
             tracing::warn!(%partition, %offset, "repaired a corrupt batch from another replica");
         }
+        Report::PeerMessageRejected(partition, sender, reason) => {
+            tracing::warn!(%partition, %sender, reason, "rejected a replication message");
+        }
         Report::ProducersRebuilt(partition, reason) => {
             tracing::warn!(%partition, reason, "producer snapshot lost; rebuilt the producer state from the log");
         }

@@ -521,7 +521,7 @@ impl World {
                     format!("{partition}: {description}")
                 })
             }
-            Report::BatchRepaired(..) => ensure(
+            Report::BatchRepaired(..) | Report::PeerMessageRejected(..) => ensure(
                 false,
                 "a standalone broker repairs no batches from peers",
                 String::new,

@@ -6,7 +6,7 @@ use corelog_batch::{BatchBuilder, BatchOptions};
 
 use super::cluster::{Cluster, log_of, orders, publish};
 use super::harness::ORDERS;
-use crate::effect::Event;
+use crate::effect::{Event, Report};
 use crate::ids::{LeaderEpoch, LogId, Offset};
 use crate::log::tests::rng::Rng;
 use crate::partition::protocol::{
@@ -244,6 +244,19 @@ fn malformed_appends_are_rejected() {
     let counters = follower.cluster.core(3).counters();
     assert_eq!(counters.peer_messages_rejected, 4);
     assert_eq!(follower.cluster.log(3).0, 3);
+}
+
+#[test]
+fn reason_for_rejected_append_is_reported_once() {
+    let mut follower = Follower::new();
+    follower.cluster.reports.clear();
+    for _ in 0..3 {
+        follower.receive_append(preceding(3, 0), &[(0, 0), (5, 3)], &[(4, 5)]);
+    }
+    let [(3, Report::PeerMessageRejected(_, _, reason))] = follower.cluster.reports[..] else {
+        panic!("{:?}", follower.cluster.reports);
+    };
+    assert_eq!(reason, "batch offsets are not contiguous");
 }
 
 /// Whether `ack` alone commits a pending batch on a leader whose followers' disks are stalled.

@@ -43,7 +43,7 @@ fn tail_cache_evicts_unread_partitions_first() {
     cluster.advance_ms(61_000);
     publish(&mut cluster, 600..1_200);
     assert!(cached_bytes(&cluster, 1) <= CACHE_BYTES);
-    let budget = cluster.core(1).counters().tail_reserved_bytes;
+    let budget = cluster.core_mut(1).budget().used_bytes();
     assert_eq!(budget, cached_bytes(&cluster, 1));
 }
 

@@ -84,3 +84,23 @@ fn lookup_skips_records_not_yet_durable_locally() {
         assert_eq!(found, expected);
     }
 }
+
+#[test]
+fn earliest_offset_has_epoch_of_first_record() {
+    let mut broker = Broker::new();
+    let first = broker.publish(partition(ORDERS, 0), 0).unwrap();
+    broker.restart(|_| {});
+    let last = broker.publish(partition(ORDERS, 0), 1).unwrap();
+    assert!(first.leader_epoch < last.leader_epoch);
+    for (query, record) in [(OffsetQuery::Earliest, first), (OffsetQuery::Latest, last)] {
+        let response = broker.call(Request::FindOffset(FindOffset {
+            partition: partition(ORDERS, 0),
+            query,
+            leader_epoch: None,
+        }));
+        let Ok(Response::OffsetFound(found)) = response else {
+            panic!("{response:?}");
+        };
+        assert_eq!(found.leader_epoch, Some(record.leader_epoch));
+    }
+}

@@ -35,14 +35,31 @@ fn next_range_is_read_ahead() {
     assert_eq!(broker.fetch(orders, 10), Ok(0));
 }
 
-#[test]
-fn fetch_takes_over_in_flight_readahead() {
+/// A broker that has served the first batch and is reading the second one ahead.
+fn broker_with_readahead_in_flight() -> Broker {
     let mut broker = broker_with_uncached_batches();
     let orders = partition(ORDERS, 0);
     let first = broker.send_fetch(orders, 0, ONE_BATCH_BYTES);
     while broker.fetched(first).is_none() {
-        broker.run_once();
+        assert!(broker.run_once(), "the fetch did not complete");
     }
+    broker
+}
+
+#[test]
+fn in_flight_readahead_keeps_its_reservation() {
+    let mut broker = broker_with_readahead_in_flight();
+    let limit_bytes = broker.core.budget().limit_bytes();
+    assert!(broker.core.reserve(limit_bytes).is_err());
+    assert_eq!(broker.core.budget().used_bytes(), ONE_BATCH_BYTES);
+    broker.run();
+    assert_eq!(broker.core.reserve(limit_bytes), Ok(()));
+}
+
+#[test]
+fn fetch_takes_over_in_flight_readahead() {
+    let mut broker = broker_with_readahead_in_flight();
+    let orders = partition(ORDERS, 0);
     let in_flight = broker.disks[&orders].pending.clone();
     let next = broker.send_fetch(orders, 1, ONE_BATCH_BYTES);
     assert_eq!(broker.fetched(next), None);

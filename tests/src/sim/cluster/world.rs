@@ -422,6 +422,7 @@ impl World {
                 })
             }
             Report::BatchRepaired(..)
+            | Report::PeerMessageRejected(..)
             | Report::Rebalance(_)
             | Report::ProducersRebuilt(..)
             | Report::Recovered { .. } => Ok(()),

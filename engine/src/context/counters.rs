@@ -54,8 +54,6 @@ pub struct Counters {
     pub publish_latencies: LatencyHistogram,
     /// Time from the start of a fetch, or its last wakeup, to its response.
     pub fetch_latencies: LatencyHistogram,
-    /// Bytes of the memory budget reserved for the tail cache.
-    pub tail_reserved_bytes: usize,
     /// Rejected requests, indexed by [`Rejection::index`].
     pub rejections: [u64; Rejection::ALL.len()],
 }
@@ -87,7 +85,6 @@ impl Default for Counters {
             stray_completions: 0,
             publish_latencies: LatencyHistogram::default(),
             fetch_latencies: LatencyHistogram::default(),
-            tail_reserved_bytes: 0,
             rejections: [0; Rejection::ALL.len()],
         }
     }

@@ -4,36 +4,10 @@
 //! 1. No record of an epoch, or of an older one, follows the end offset reported for it.
 //! 2. An end offset that the epoch history does not determine is reported as unknown.
 
-use super::CoreState;
-use crate::effect::Effects;
+use super::Replica;
 use crate::ids::{LeaderEpoch, Offset};
-use crate::partition::Replica;
 use crate::rejection::Rejection;
-use crate::request::{EpochEnd, FindEpochEnd, RequestId, Response};
-
-impl CoreState {
-    pub(super) fn on_find_epoch_end(
-        &mut self,
-        id: RequestId,
-        find: FindEpochEnd,
-        effects: &mut Effects,
-    ) {
-        let response = self.find_epoch_end(&find).map(Response::EpochEnd);
-        self.reply(id, response, effects);
-    }
-
-    fn find_epoch_end(&self, find: &FindEpochEnd) -> Result<Option<EpochEnd>, Rejection> {
-        let replica = self
-            .replicas
-            .get(&find.partition)
-            .ok_or_else(|| self.missing_replica_error(find.partition))?;
-        replica.check_leader()?;
-        self.check_lease(find.partition)?;
-        replica.check_epoch(find.leader_epoch)?;
-        replica.check_readable()?;
-        Ok(EpochHistory::new(replica, find.epoch).end_of(find.epoch))
-    }
-}
+use crate::request::EpochEnd;
 
 /// The part of a log's epoch history that is needed to look up one epoch.
 #[derive(Clone, Copy, Debug)]

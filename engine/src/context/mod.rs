@@ -1,0 +1,178 @@
+//! The inputs and resources that all subsystems of a core share during a step.
+
+mod counters;
+mod latency;
+mod settings;
+
+use crate::admission::ByteBudget;
+use crate::disk::DiskLevel;
+use crate::effect::{Effect, Effects, Event, Report};
+use crate::ids::{BrokerId, PartitionId};
+use crate::log::{DiskQueue, OperationIds};
+use crate::metadata::{Applied, Image};
+use crate::partition::{PeerReadThrottle, Scheduler};
+use crate::request::{RequestId, RequestResult};
+use crate::time::{Monotonic, Now, Wall};
+
+pub use counters::Counters;
+pub use latency::{LATENCY_BOUNDS_US, LatencyHistogram};
+pub use settings::CoreSettings;
+
+/// The core's view of the broker and the cluster. Subsystems can only read it.
+#[derive(Debug)]
+pub(crate) struct Environment {
+    pub settings: CoreSettings,
+    pub image: Image,
+    /// The time of the current or last step.
+    pub now: Now,
+    pub disk_level: DiskLevel,
+    pub controller_responded_at: Monotonic,
+    /// The controller's wall clock in its last response.
+    pub controller_time: Option<Wall>,
+    pub is_stopping: bool,
+}
+
+impl Environment {
+    /// Starts a step. Returns the change to the metadata image, if `event` made one.
+    pub fn update(&mut self, event: &Event, now: Now) -> Option<Applied> {
+        self.now = now;
+        match event {
+            // A record that conflicts with an earlier one is a no-op on every broker.
+            Event::Metadata(record) => return self.image.apply(record).ok(),
+            Event::ControllerResponded(wall) => {
+                self.controller_responded_at = now.monotonic;
+                self.controller_time = Some(*wall);
+            }
+            Event::DiskLevel(level) => self.disk_level = *level,
+            Event::Stop => self.is_stopping = true,
+            _ => {}
+        }
+        None
+    }
+
+    /// The earliest contact time that still counts toward the leader lease.
+    pub fn lease_window_start(&self) -> Monotonic {
+        let lease_ms = self.settings.replication.leader_lease_ms;
+        let lease_us = lease_ms.saturating_mul(1_000);
+        Monotonic(self.now.monotonic.0.saturating_sub(lease_us))
+    }
+
+    pub fn zone_of(&self, broker: BrokerId) -> Option<&str> {
+        Some(&self.image.broker(broker)?.zone)
+    }
+}
+
+/// The core's memory budget, and the part of it that the tail caches hold.
+#[derive(Debug)]
+pub(crate) struct Memory {
+    pub budget: ByteBudget,
+    tail_bytes: usize,
+}
+
+impl Memory {
+    pub fn tail_bytes(&self) -> usize {
+        self.tail_bytes
+    }
+
+    /// Charges cached batches to the budget. Eviction removes any excess before the step ends.
+    pub fn charge_tail(&mut self, bytes: usize) {
+        self.tail_bytes += bytes;
+        self.budget.charge(bytes);
+    }
+
+    pub fn release_tail(&mut self, bytes: usize) {
+        self.tail_bytes -= bytes;
+        self.budget.release(bytes);
+    }
+
+    /// Whether a reservation of `bytes` would succeed.
+    pub fn fits(&self, bytes: usize) -> bool {
+        self.budget.used_bytes().saturating_add(bytes) <= self.budget.limit_bytes()
+    }
+}
+
+/// Owns the mutable parts of a [`Context`] between steps.
+#[derive(Debug)]
+pub(crate) struct Resources {
+    pub memory: Memory,
+    pub counters: Counters,
+    pub scheduler: Scheduler,
+    peer_reads: PeerReadThrottle,
+    operations: OperationIds,
+}
+
+impl Resources {
+    pub fn new(settings: &CoreSettings) -> Self {
+        Self {
+            memory: Memory {
+                budget: ByteBudget::new(settings.memory_bytes),
+                tail_bytes: 0,
+            },
+            counters: Counters::default(),
+            scheduler: Scheduler::default(),
+            peer_reads: PeerReadThrottle::default(),
+            operations: OperationIds::new(),
+        }
+    }
+
+    pub fn context<'a>(
+        &'a mut self,
+        env: &'a Environment,
+        effects: &'a mut Effects,
+    ) -> Context<'a> {
+        Context {
+            env,
+            now: env.now.monotonic,
+            memory: &mut self.memory,
+            counters: &mut self.counters,
+            scheduler: &mut self.scheduler,
+            peer_reads: &mut self.peer_reads,
+            queue: DiskQueue {
+                operations: &mut self.operations,
+                effects,
+            },
+        }
+    }
+}
+
+/// The context of one step. It gives no access to replicas or pending requests.
+pub(crate) struct Context<'a> {
+    pub env: &'a Environment,
+    pub now: Monotonic,
+    pub memory: &'a mut Memory,
+    pub counters: &'a mut Counters,
+    pub scheduler: &'a mut Scheduler,
+    pub peer_reads: &'a mut PeerReadThrottle,
+    queue: DiskQueue<'a>,
+}
+
+impl<'a> Context<'a> {
+    /// Returns the queue for an operation on the partition's log, and schedules a poll of that log.
+    /// An operation can complete without disk I/O, and no I/O completion would report it.
+    pub fn disk(&mut self, partition: PartitionId) -> &mut DiskQueue<'a> {
+        self.scheduler.schedule_poll(partition);
+        &mut self.queue
+    }
+
+    /// Like [`Context::disk`], for a caller that collects the log's progress itself.
+    pub fn disk_without_poll(&mut self) -> &mut DiskQueue<'a> {
+        &mut self.queue
+    }
+
+    pub fn emit(&mut self, effect: Effect) {
+        self.queue.effects.push(effect);
+    }
+
+    /// Logs an event for the operator.
+    pub fn report(&mut self, report: Report) {
+        self.emit(Effect::Report(report));
+    }
+
+    /// Responds to a request, and counts the response if it is an error.
+    pub fn reply(&mut self, id: RequestId, response: RequestResult) {
+        if let Err(rejection) = &response {
+            self.counters.record_rejection(*rejection);
+        }
+        self.emit(Effect::Reply { id, response });
+    }
+}

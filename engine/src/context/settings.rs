@@ -1,0 +1,57 @@
+//! The configuration of one core.
+
+use crate::group;
+use crate::ids::{BrokerId, CoreIndex, IncarnationId};
+use crate::limits::FETCHES_WAITING_PER_CORE_MAX;
+use crate::log::{LogSettings, PreallocationSettings};
+use crate::partition::protocol::ReplicationSettings;
+use crate::producer::ProducerLimits;
+
+/// The configuration of one core.
+#[derive(Clone, Debug)]
+pub struct CoreSettings {
+    /// The ID of this broker.
+    pub broker: BrokerId,
+    /// The index of this core within the broker.
+    pub core: CoreIndex,
+    /// The current incarnation of the broker.
+    pub incarnation: IncarnationId,
+    /// Memory budget for incoming frames, in-flight requests and the tail cache, in bytes.
+    pub memory_bytes: usize,
+    /// The tail cache's maximum share of `memory_bytes`.
+    pub tail_cache_bytes: usize,
+    /// This core's share of the broker's preallocation budget.
+    pub preallocation: PreallocationSettings,
+    /// Maximum number of fetches waiting for data.
+    pub fetches_waiting_max: usize,
+    /// Log settings that apply unless the topic overrides them.
+    pub log: LogSettings,
+    /// Group coordinator settings.
+    pub group: group::Settings,
+    /// Producer state expires this long after the last publish, in milliseconds of log time.
+    pub producer_expiry_ms: u64,
+    /// Limits on producer state.
+    pub producers: ProducerLimits,
+    /// Replication settings.
+    pub replication: ReplicationSettings,
+}
+
+impl CoreSettings {
+    /// Returns the default settings for the given broker and core.
+    pub fn new(broker: BrokerId, core: CoreIndex) -> Self {
+        Self {
+            broker,
+            core,
+            incarnation: IncarnationId::ZERO,
+            memory_bytes: 1 << 30,
+            tail_cache_bytes: 256 << 20,
+            preallocation: PreallocationSettings::default(),
+            fetches_waiting_max: FETCHES_WAITING_PER_CORE_MAX,
+            log: LogSettings::default(),
+            group: group::Settings::default(),
+            producer_expiry_ms: 7 * 24 * 3_600_000,
+            producers: ProducerLimits::default(),
+            replication: ReplicationSettings::default(),
+        }
+    }
+}

@@ -1,0 +1,128 @@
+//! The eviction policy of the tail cache, which serves consumers that keep up with a log.
+//!
+//! Every batch enters a probation queue that all logs share and that has a sixteenth of the cache.
+//! It then moves to the protected queue if its partition has consumers or a responsive follower
+//! still needs it. Other batches are evicted, so their memory is reused while it is still in the
+//! CPU cache. Keeping every batch would write each new one into cold memory (`docs/performance.md`,
+//! "Three zones").
+//!
+//! Invariants:
+//! 1. The oldest batches of a log are evicted first, so its cached range has no gaps.
+//! 2. A queue stays within its share of the cache. It may count batches that are already evicted.
+
+use alloc::collections::VecDeque;
+
+use super::readahead::Readahead;
+use crate::context::{Context, Memory};
+use crate::ids::{Offset, PartitionId};
+use crate::partition::Partitions;
+
+/// The probation queue's size is the cache size divided by this value.
+const PROBATION_DIVISOR: usize = 16;
+
+/// The memory of a core that can be reclaimed: tail caches, in arrival order, and readahead.
+#[derive(Debug, Default)]
+pub(super) struct Cache {
+    probation: Queue,
+    protected: Queue,
+    pub readahead: Readahead,
+}
+
+#[derive(Debug, Default)]
+struct Queue {
+    entries: VecDeque<Entry>,
+    bytes: usize,
+}
+
+/// Batches that were appended together.
+#[derive(Clone, Copy, Debug)]
+struct Entry {
+    partition: PartitionId,
+    end: Offset,
+    bytes: usize,
+}
+
+impl Queue {
+    fn push(&mut self, entry: Entry) {
+        self.bytes += entry.bytes;
+        self.entries.push_back(entry);
+    }
+
+    fn pop(&mut self) -> Option<Entry> {
+        let entry = self.entries.pop_front()?;
+        self.bytes -= entry.bytes;
+        Some(entry)
+    }
+
+    fn pop_above(&mut self, bytes_max: usize) -> Option<Entry> {
+        match self.bytes > bytes_max {
+            true => self.pop(),
+            false => None,
+        }
+    }
+
+    fn remove_partition(&mut self, partition: PartitionId) {
+        self.entries.retain(|entry| entry.partition != partition);
+        self.bytes = self.entries.iter().map(|entry| entry.bytes).sum();
+    }
+}
+
+impl Entry {
+    fn evict(self, partitions: &mut Partitions, memory: &mut Memory) {
+        // The replica is missing if it was closed and that event is still queued.
+        if let Some(replica) = partitions.get_mut(self.partition) {
+            replica.evict_tail(self.end, memory);
+        }
+    }
+}
+
+impl Cache {
+    /// Tracks newly cached batches, and evicts to stay within the cache size and the memory budget.
+    pub fn insert(
+        &mut self,
+        partition: PartitionId,
+        end: Offset,
+        bytes: usize,
+        partitions: &mut Partitions,
+        cx: &mut Context,
+    ) {
+        self.probation.push(Entry {
+            partition,
+            end,
+            bytes,
+        });
+        let cache_bytes = cx.env.settings.tail_cache_bytes;
+        let probation_bytes = cache_bytes / PROBATION_DIVISOR;
+        while let Some(entry) = self.probation.pop_above(probation_bytes) {
+            let replica = partitions.get(entry.partition);
+            match replica.is_some_and(|it| it.expects_reads(entry.end, cx.env)) {
+                true => self.protected.push(entry),
+                false => entry.evict(partitions, cx.memory),
+            }
+        }
+        while let Some(entry) = self.protected.pop_above(cache_bytes - probation_bytes) {
+            entry.evict(partitions, cx.memory);
+        }
+        self.evict_tails_for(0, partitions, cx.memory);
+    }
+
+    /// Evicts the oldest entries until `bytes` fit in the budget or nothing can be evicted.
+    pub fn evict_for(&mut self, bytes: usize, partitions: &mut Partitions, memory: &mut Memory) {
+        self.evict_tails_for(bytes, partitions, memory);
+        while !memory.fits(bytes) && self.readahead.evict_oldest(memory) {}
+    }
+
+    fn evict_tails_for(&mut self, bytes: usize, partitions: &mut Partitions, memory: &mut Memory) {
+        while !memory.fits(bytes)
+            && let Some(entry) = self.protected.pop().or_else(|| self.probation.pop())
+        {
+            entry.evict(partitions, memory);
+        }
+    }
+
+    pub fn on_closed(&mut self, partition: PartitionId, memory: &mut Memory) {
+        self.probation.remove_partition(partition);
+        self.protected.remove_partition(partition);
+        self.readahead.on_closed(partition, memory);
+    }
+}

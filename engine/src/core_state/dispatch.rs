@@ -1,0 +1,305 @@
+//! Routes a core's events, and the events that its replicas emit in response, to the subsystems.
+//!
+//! Invariants:
+//! 1. Subsystems call replicas, and replicas only emit events, so no subsystem is reentered.
+//! 2. All events are delivered before the next log progress or replica stage is processed, and
+//!    before the step ends.
+
+use alloc::vec::Vec;
+
+use super::cache::Cache;
+use super::coordinators::Coordinators;
+use super::fetch::{Fetches, Sources};
+use super::lookups::Lookups;
+use super::producers::ProducerAdmission;
+use crate::context::{Context, Environment};
+use crate::effect::Event;
+use crate::ids::PartitionId;
+use crate::log::LogProgress;
+use crate::metadata::Applied;
+use crate::partition::{PartitionEvent, Partitions, Replica, Scheduler, rejection_of};
+use crate::rejection::Rejection;
+use crate::request::{Request, RequestId, Response};
+use crate::time::Monotonic;
+
+/// Interval between deadline checks of pending publishes, in milliseconds.
+const TIMEOUT_CHECK_INTERVAL_MS: u64 = 100;
+
+/// Interval between maintenance passes (segment rolling, retention, checkpoints), in milliseconds.
+const MAINTENANCE_INTERVAL_MS: u64 = 1_000;
+
+/// The subsystems of one core, and their periodic timers.
+#[derive(Debug)]
+pub(super) struct Subsystems {
+    pub partitions: Partitions,
+    pub producers: ProducerAdmission,
+    pub cache: Cache,
+    pub coordinators: Coordinators,
+    fetches: Fetches,
+    lookups: Lookups,
+    next_timeout_check: Monotonic,
+    next_maintenance: Monotonic,
+}
+
+impl Subsystems {
+    pub fn new(env: &Environment) -> Self {
+        Self {
+            partitions: Partitions::new(env),
+            producers: ProducerAdmission::new(env.settings.producers),
+            cache: Cache::default(),
+            coordinators: Coordinators::default(),
+            fetches: Fetches::default(),
+            lookups: Lookups::default(),
+            next_timeout_check: env.now.monotonic.plus_ms(TIMEOUT_CHECK_INTERVAL_MS),
+            next_maintenance: env.now.monotonic.plus_ms(MAINTENANCE_INTERVAL_MS),
+        }
+    }
+
+    pub fn on_event(&mut self, event: Event, cx: &mut Context) {
+        let (partitions, cache) = (&mut self.partitions, &mut self.cache);
+        match event {
+            Event::Request { id, request } => {
+                if let Some(response) = self.on_request(id, request, cx).transpose() {
+                    cx.reply(id, response);
+                }
+            }
+            Event::CompleteEarly(id) => {
+                self.coordinators.cancel(id, cx);
+                self.fetches
+                    .complete_early(id, &mut Sources { partitions, cache }, cx);
+            }
+            Event::Disk { operation, result } => {
+                if let Some((id, progress)) = partitions.on_disk(operation, result, cx) {
+                    self.on_log_progress(id, progress, cx);
+                }
+            }
+            // The sender's metadata may be ahead of this core's, or behind it.
+            Event::Peer(message) => {
+                if let Some(replica) = partitions.get_mut(message.partition) {
+                    replica.on_peer(message, cx);
+                }
+            }
+            Event::Control(id, request) => {
+                if let Some(replica) = partitions.get_mut(id) {
+                    replica.on_control(request, cx);
+                }
+            }
+            // Leaders must report a full disk to the controller.
+            Event::DiskLevel(_) => {
+                for replica in partitions.iter() {
+                    cx.scheduler.mark_dirty(replica.partition());
+                }
+            }
+            Event::PreallocationLimit(bytes) => partitions.set_preallocation_limit(bytes),
+            Event::Tick => self.on_tick(cx),
+            Event::Stop => {
+                self.fetches.stop(&mut Sources { partitions, cache }, cx);
+                self.coordinators.stop(cx);
+                partitions.stop(cx);
+            }
+            // Handled by `Environment::update`.
+            Event::Metadata(_) | Event::ControllerResponded(_) => {}
+        }
+    }
+
+    /// Returns `None` if a subsystem has accepted the request and is responsible for the response.
+    fn on_request(
+        &mut self,
+        id: RequestId,
+        request: Request,
+        cx: &mut Context,
+    ) -> Result<Option<Response>, Rejection> {
+        let (partitions, cache, env) = (&mut self.partitions, &mut self.cache, cx.env);
+        match request {
+            Request::Publish(publish) => self.producers.publish(id, publish, partitions, cx)?,
+            Request::Fetch(fetch) => {
+                let sources = &mut Sources { partitions, cache };
+                self.fetches.start(id, fetch, sources, cx)?;
+            }
+            Request::FindOffset(find) => self.lookups.start(id, find, partitions, cx),
+            Request::Group(request) => self.coordinators.handle(id, request, partitions, cx)?,
+            Request::DeleteRecords(partition, before) => {
+                partitions.delete_records(id, partition, before, cx)?
+            }
+            Request::FindEpochEnd(find) => {
+                let leader = partitions.readable_leader(find.partition, find.leader_epoch, env)?;
+                return Ok(Some(Response::EpochEnd(leader.epoch_end(find.epoch))));
+            }
+            Request::DescribePartition(partition) => {
+                let leader = partitions.readable_leader(partition, None, env)?;
+                leader.check_high_watermark()?;
+                return Ok(Some(Response::Partition(leader.describe())));
+            }
+            Request::DescribeProducers(partition) => {
+                let leader = partitions.readable_leader(partition, None, env)?;
+                return Ok(Some(Response::Producers(leader.active_producers())));
+            }
+            Request::DescribeReplicas(partition) => {
+                let replica = partitions.resolve(partition, env)?;
+                return Ok(Some(Response::Replicas(replica.match_offsets()?)));
+            }
+        }
+        Ok(None)
+    }
+
+    pub fn on_metadata(&mut self, applied: &Applied, cx: &mut Context) {
+        self.partitions.on_metadata(applied, cx);
+        self.deliver_events(cx);
+        if let Applied::TopicDeleted(topic) = applied {
+            self.coordinators
+                .purge_topic(topic.id, &mut self.partitions, cx);
+        }
+    }
+
+    fn on_tick(&mut self, cx: &mut Context) {
+        let (partitions, cache) = (&mut self.partitions, &mut self.cache);
+        partitions.fire_timers(cx);
+        self.fetches.expire(&mut Sources { partitions, cache }, cx);
+        self.coordinators.tick(partitions, cx);
+        if cx.now >= self.next_timeout_check {
+            self.next_timeout_check = cx.now.plus_ms(TIMEOUT_CHECK_INTERVAL_MS);
+            partitions.expire_requests(cx);
+            cache.readahead.expire(cx);
+        }
+        if cx.now >= self.next_maintenance {
+            self.next_maintenance = cx.now.plus_ms(MAINTENANCE_INTERVAL_MS);
+            partitions.maintain_storage(cx);
+            self.deliver_events(cx);
+            self.coordinators.retry_loads(&mut self.partitions, cx);
+            let idle_before_ms = self.producers.idle_before_ms(cx.env.now);
+            self.partitions.maintain_replicas(idle_before_ms, cx);
+        }
+    }
+
+    /// Performs the work that the step has scheduled, and any work that results from it.
+    pub fn run_until_idle(&mut self, cx: &mut Context) {
+        self.deliver_events(cx);
+        loop {
+            if let Some(id) = cx.scheduler.next_poll() {
+                self.poll_log(id, cx);
+            } else if let Some(id) = cx.scheduler.next_dirty() {
+                self.advance_replica(id, cx);
+            } else {
+                break;
+            }
+        }
+        self.producers.evict_idle(&mut self.partitions, cx);
+    }
+
+    /// Collects log progress that needed no disk I/O, such as a lookup served from the index or a
+    /// stop with nothing to write.
+    fn poll_log(&mut self, id: PartitionId, cx: &mut Context) {
+        if let Some(replica) = self.partitions.get_mut(id) {
+            self.producers.track(replica);
+            let mut progress = Vec::new();
+            replica.log.drain_progress(&mut progress);
+            self.on_log_progress(id, progress, cx);
+        }
+    }
+
+    fn on_log_progress(&mut self, id: PartitionId, progress: Vec<LogProgress>, cx: &mut Context) {
+        for item in progress {
+            let is_write = matches!(item, LogProgress::DurableEnd(_));
+            self.partitions.on_progress(id, item, cx);
+            self.deliver_events(cx);
+            // A checkpoint is issued after the responses and appends that the write has unblocked.
+            if is_write && let Some(replica) = self.partitions.get_mut(id) {
+                replica.checkpoint_if_due(cx);
+            }
+        }
+    }
+
+    fn advance_replica(&mut self, id: PartitionId, cx: &mut Context) {
+        if self.partitions.get(id).is_none() {
+            return self.partitions.report_lost_log(id, cx);
+        }
+        cx.scheduler.schedule_poll(id);
+        for stage in Replica::STAGES {
+            stage(self.partitions.expect_open(id), cx);
+            self.deliver_events(cx);
+        }
+    }
+
+    fn deliver_events(&mut self, cx: &mut Context) {
+        while let Some((id, event)) = cx.scheduler.next_event() {
+            self.on_partition_event(id, event, cx);
+        }
+        self.partitions.open_queued(cx);
+    }
+
+    fn on_partition_event(&mut self, id: PartitionId, event: PartitionEvent, cx: &mut Context) {
+        let Self {
+            partitions,
+            producers,
+            cache,
+            coordinators,
+            fetches,
+            lookups,
+            ..
+        } = self;
+        match event {
+            PartitionEvent::Cached { end, bytes } => cache.insert(id, end, bytes, partitions, cx),
+            PartitionEvent::MemoryNeeded(bytes) => cache.evict_for(bytes, partitions, cx.memory),
+            PartitionEvent::HighWatermark => {
+                fetches.wake(id, &mut Sources { partitions, cache }, cx)
+            }
+            PartitionEvent::BatchFailed(start, rejection) => {
+                producers.on_rejected(id, start, rejection, cx.now)
+            }
+            PartitionEvent::CoordinatorAppend(token, outcome) => {
+                coordinators.on_appended(id, token, outcome, partitions, cx)
+            }
+            PartitionEvent::Read(read, result) => {
+                if fetches.owns_read(id, read) {
+                    fetches.on_read(id, read, result, &mut Sources { partitions, cache }, cx);
+                } else if cache.readahead.owns_read(id, read) {
+                    cache.readahead.on_read(id, read, result, cx.memory);
+                } else if coordinators.owns_read(id, read) {
+                    coordinators.on_read(id, result, partitions, cx);
+                } else {
+                    cx.counters.stray_completions += 1;
+                }
+            }
+            PartitionEvent::Found(read, result) => {
+                let result = result.map_err(|error| rejection_of(&error));
+                lookups.complete(id, read, result, partitions, cx);
+            }
+            PartitionEvent::LeaderReady => coordinators.load(id, partitions, cx),
+            PartitionEvent::Repaired => coordinators.reload_if_failed(id, partitions, cx),
+            PartitionEvent::SteppedDown => {
+                coordinators.unload(id, cx);
+                fetches.retry_parked(id, &mut Sources { partitions, cache }, cx);
+            }
+            PartitionEvent::LogFailed => {
+                coordinators.resign(id, cx);
+                fetches.wake(id, &mut Sources { partitions, cache }, cx);
+            }
+            PartitionEvent::Closed => {
+                coordinators.unload(id, cx);
+                producers.on_closed(id);
+                cache.on_closed(id, cx.memory);
+                fetches.on_closed(id, &mut Sources { partitions, cache }, cx);
+                lookups.on_closed(id, partitions, cx);
+            }
+        }
+    }
+
+    pub fn next_wake(&self, scheduler: &Scheduler) -> Monotonic {
+        let deadlines = [
+            (!scheduler.waiting().is_empty()).then_some(self.next_timeout_check),
+            scheduler.next_deadline(),
+            self.fetches.next_deadline(),
+            self.coordinators.next_deadline(),
+        ];
+        let deadlines = deadlines.into_iter().flatten();
+        deadlines.fold(self.next_maintenance, Monotonic::min)
+    }
+
+    pub fn is_stopped(&self) -> bool {
+        self.fetches.is_empty()
+            && self.lookups.is_empty()
+            && !self.cache.readahead.is_reading()
+            && !self.coordinators.is_reading()
+            && self.partitions.iter().all(Replica::is_stopped)
+    }
+}

@@ -1,0 +1,146 @@
+//! Admits publishes, and enforces the limits on producer state that span a core's partitions.
+
+use crate::admission::{RequestClass, admit};
+use crate::context::Context;
+use crate::ids::PartitionId;
+use crate::limits::{PRODUCERS_PER_PARTITION_MAX, REJECTED_BATCHES_PER_CORE_MAX};
+use crate::partition::{Partitions, Replica, Waiter};
+use crate::producer::{BatchStart, ProducerBudget, ProducerLimits, RejectedBatches};
+use crate::rejection::Rejection;
+use crate::request::{Publish, RequestId};
+use crate::time::{Monotonic, Now};
+
+/// The core-wide state of the produce path.
+#[derive(Debug)]
+pub(super) struct ProducerAdmission {
+    budget: ProducerBudget,
+    /// Rejected batches that later batches of the same producer must not overtake.
+    rejected: RejectedBatches<PartitionId>,
+}
+
+impl ProducerAdmission {
+    pub fn new(limits: ProducerLimits) -> Self {
+        Self {
+            budget: ProducerBudget::new(limits),
+            rejected: RejectedBatches::new(REJECTED_BATCHES_PER_CORE_MAX),
+        }
+    }
+
+    /// Admits and appends a publish. The replica responds once the records are committed.
+    pub fn publish(
+        &mut self,
+        id: RequestId,
+        publish: Publish,
+        partitions: &mut Partitions,
+        cx: &mut Context,
+    ) -> Result<(), Rejection> {
+        let (partition, start) = (publish.partition, publish.batches.start());
+        let waiter = match publish.ignores_min_insync {
+            true => Waiter::Request(id),
+            false => Waiter::InSyncRequest(id),
+        };
+        let result = self.admit(&publish, partitions, cx).and_then(|replica| {
+            replica.append_as_leader(publish.batches, waiter, publish.deadline, cx)?;
+            // A duplicate of a committed batch completes immediately.
+            replica.complete_committed(cx);
+            Ok(())
+        });
+        if let (Some(start), Err(rejection)) = (start, result) {
+            self.on_rejected(partition, start, rejection, cx.now);
+        }
+        result
+    }
+
+    fn admit<'a>(
+        &mut self,
+        publish: &Publish,
+        partitions: &'a mut Partitions,
+        cx: &mut Context,
+    ) -> Result<&'a mut Replica, Rejection> {
+        if cx.env.is_stopping {
+            return Err(Rejection::NotLeader);
+        }
+        admit(cx.env.disk_level, RequestClass::Publish)?;
+        let (id, replica_count) = (publish.partition, partitions.iter().len());
+        let replica = partitions.resolve(id, cx.env)?;
+        replica.check_publish(publish, cx.env)?;
+        if let Some(start) = publish.batches.start() {
+            let is_new = !replica.producers().contains(start.producer.id);
+            // A new producer may start at any sequence, but must not overtake its rejected batch.
+            if is_new && (publish.follows_rejected || self.rejected.has_earlier(id, start, cx.now))
+            {
+                return Err(start.out_of_order(None));
+            }
+            if !self.rejected.is_empty() {
+                self.rejected.remove(id, start.producer.id);
+            }
+            if is_new {
+                self.admit_new_producer(replica, replica_count, cx)?;
+            }
+        }
+        Ok(replica)
+    }
+
+    /// Throttles a producer that is new to the partition if its state does not fit.
+    fn admit_new_producer(
+        &mut self,
+        replica: &mut Replica,
+        replica_count: usize,
+        cx: &mut Context,
+    ) -> Result<(), Rejection> {
+        let table = replica.producers_mut();
+        if table.len() >= PRODUCERS_PER_PARTITION_MAX
+            && table.evict_idle(self.idle_before_ms(cx.env.now))
+        {
+            cx.counters.producers_evicted += 1;
+            self.track(replica);
+        }
+        match self.budget.admits(replica.producers(), replica_count) {
+            true => Ok(()),
+            false => Err(Rejection::TooManyProducers),
+        }
+    }
+
+    pub fn on_rejected(
+        &mut self,
+        id: PartitionId,
+        start: BatchStart,
+        rejection: Rejection,
+        now: Monotonic,
+    ) {
+        if rejection.is_retriable() {
+            self.rejected.record(id, start, now);
+        }
+    }
+
+    /// Evicts idle producers, on leaders and followers, while memory for producer state is short.
+    pub fn evict_idle(&mut self, partitions: &mut Partitions, cx: &mut Context) {
+        let idle_before_ms = self.idle_before_ms(cx.env.now);
+        while let Some(id) = self.budget.eviction_candidate(idle_before_ms) {
+            // Tracking the table again also refreshes its age, which may have been stale.
+            self.budget.release(id);
+            let table = partitions.expect_open(id).producers_mut();
+            cx.counters.producers_evicted += u64::from(table.evict_idle(idle_before_ms));
+            self.budget.track(id, table);
+        }
+    }
+
+    /// Accounts for changes to the replica's producer table.
+    pub fn track(&mut self, replica: &Replica) {
+        self.budget.track(replica.partition(), replica.producers());
+    }
+
+    pub fn on_closed(&mut self, id: PartitionId) {
+        self.budget.release(id);
+    }
+
+    /// The append time before which producers are idle.
+    pub fn idle_before_ms(&mut self, now: Now) -> u64 {
+        self.budget.idle_before_ms(now)
+    }
+
+    /// Memory in use and its limit, in bytes.
+    pub fn bytes(&self) -> (usize, usize) {
+        self.budget.bytes()
+    }
+}

@@ -1,0 +1,134 @@
+//! Reopens failed logs.
+//!
+//! After a failed durable write, a log accepts no appends and serves only its durable records. It
+//! is reopened with exponential backoff and recovers as at startup: data is read past all caches
+//! and made durable again before it counts (`docs/replication.md`).
+//!
+//! Invariants:
+//! 1. No operation that could modify the log's files is in flight when it is reopened.
+//! 2. A replica never leads the same epoch twice. Batches that did not become durable locally may
+//!    exist on other replicas with the same epoch and offset.
+
+use alloc::collections::BTreeMap;
+use alloc::vec::Vec;
+
+use super::Replica;
+use super::election::LeadershipEpochs;
+use crate::ids::{LeaderEpoch, LogId, PartitionId, TopicId};
+use crate::log::LogError;
+use crate::time::Monotonic;
+
+/// Initial delay before reopening a log, in milliseconds. It doubles with each consecutive failure.
+const REOPEN_BACKOFF_MS: u64 = 1_000;
+
+/// Maximum delay before reopening a log, in milliseconds.
+const REOPEN_BACKOFF_MS_MAX: u64 = 32_000;
+
+/// The backoff of a failed log, and the replica state that must survive reopening.
+#[derive(Clone, Copy, Debug)]
+struct ReopenState {
+    log_id: LogId,
+    backoff_ms: u64,
+    /// When to reopen the log. `None` from reopening until the first durable write.
+    due: Option<Monotonic>,
+    leadership_epochs: LeadershipEpochs,
+}
+
+/// The failed logs of a core. An entry remains until the reopened log completes a durable write.
+#[derive(Debug, Default)]
+pub(super) struct FailedLogs {
+    logs: BTreeMap<PartitionId, ReopenState>,
+}
+
+impl FailedLogs {
+    /// Schedules reopening of a failed log. Of the errors during recovery, only I/O errors are
+    /// retried, since the others would recur.
+    pub fn schedule(
+        &mut self,
+        replica: &Replica,
+        error: &LogError,
+        was_recovering: bool,
+        now: Monotonic,
+    ) {
+        let is_permanent = match error {
+            LogError::Unsupported(_) => true,
+            LogError::Corruption(_) | LogError::Truncated | LogError::Oversized(_) => {
+                was_recovering
+            }
+            LogError::Disk(_) => false,
+        };
+        let (id, log_id) = (replica.partition, replica.log.log_id());
+        if is_permanent || replica.is_marked_corrupt {
+            return self.remove(id);
+        }
+        let previous = self.logs.get(&id).filter(|state| state.log_id == log_id);
+        let backoff_ms = previous.map_or(REOPEN_BACKOFF_MS, |state| {
+            (2 * state.backoff_ms).min(REOPEN_BACKOFF_MS_MAX)
+        });
+        let reopen = ReopenState {
+            log_id,
+            backoff_ms,
+            due: Some(now.plus_ms(backoff_ms)),
+            leadership_epochs: replica.leadership_epochs,
+        };
+        self.logs.insert(id, reopen);
+    }
+
+    /// Returns the logs that the caller must reopen now, and saves the state of their replicas.
+    pub fn take_due(
+        &mut self,
+        replicas: &BTreeMap<PartitionId, Replica>,
+        now: Monotonic,
+    ) -> Vec<PartitionId> {
+        let mut due = Vec::new();
+        self.logs.retain(|id, state| {
+            if state.due.is_none_or(|due| now < due) {
+                return true;
+            }
+            let has_failed = |it: &&Replica| it.log.log_id() == state.log_id && it.has_failed();
+            let Some(replica) = replicas.get(id).filter(has_failed) else {
+                // The log was discarded or deleted.
+                return false;
+            };
+            if !replica.log.is_writing() {
+                state.due = None;
+                // The replica may have been elected since it failed.
+                state.leadership_epochs = replica.leadership_epochs;
+                due.push(*id);
+            }
+            true
+        });
+        due
+    }
+
+    /// The leadership epochs to restore into a reopened replica.
+    pub fn leadership_epochs(&self, id: PartitionId, log_id: LogId) -> LeadershipEpochs {
+        let previous = self.logs.get(&id).filter(|state| state.log_id == log_id);
+        previous.map_or(LeadershipEpochs::default(), |state| state.leadership_epochs)
+    }
+
+    /// Records an election that completed while the partition had no open replica.
+    pub fn set_elected(&mut self, id: PartitionId, epoch: Option<LeaderEpoch>) {
+        if let Some(state) = self.logs.get_mut(&id) {
+            state.leadership_epochs.elected = epoch;
+        }
+    }
+
+    pub fn contains(&self, id: PartitionId) -> bool {
+        self.logs.contains_key(&id)
+    }
+
+    /// Whether no log is waiting for its backoff and all of them satisfy `is_open`.
+    pub fn all_reopened(&self, is_open: impl Fn(PartitionId) -> bool) -> bool {
+        let mut logs = self.logs.iter();
+        logs.all(|(id, state)| state.due.is_none() && is_open(*id))
+    }
+
+    pub fn remove(&mut self, id: PartitionId) {
+        self.logs.remove(&id);
+    }
+
+    pub fn remove_topic(&mut self, topic: TopicId) {
+        self.logs.retain(|id, _| id.topic != topic);
+    }
+}

@@ -1,0 +1,108 @@
+//! The work that a core's replicas have deferred: events, log polls, protocol steps and timers.
+
+use alloc::collections::{BTreeSet, VecDeque};
+
+use crate::group::AppendToken;
+use crate::ids::{Offset, PartitionId};
+use crate::log::{BatchChunks, FoundRecord, LogError, ReadId};
+use crate::producer::BatchStart;
+use crate::rejection::Rejection;
+use crate::time::Monotonic;
+
+/// A change in a replica that concerns other subsystems of the core. Events are delivered in
+/// order, within the same step, but the replica may have changed again by then.
+#[derive(Debug)]
+pub(crate) enum PartitionEvent {
+    /// Batches of `bytes` that end at `end` entered the tail cache.
+    Cached { end: Offset, bytes: usize },
+    /// The caches should shrink until this many bytes fit in the memory budget.
+    MemoryNeeded(usize),
+    /// The high watermark may have advanced.
+    HighWatermark,
+    /// A pending batch of an idempotent producer failed.
+    BatchFailed(BatchStart, Rejection),
+    /// A coordinator's append was committed at this offset, or failed.
+    CoordinatorAppend(AppendToken, Result<Offset, Rejection>),
+    /// A read that another subsystem started has completed.
+    Read(ReadId, Result<BatchChunks, LogError>),
+    /// A timestamp lookup completed.
+    Found(ReadId, Result<Option<FoundRecord>, LogError>),
+    /// The replica is the leader, and its high watermark is current.
+    LeaderReady,
+    /// The replica lost leadership.
+    SteppedDown,
+    /// The log failed, and accepts no appends until it is reopened.
+    LogFailed,
+    /// A corrupt segment was repaired.
+    Repaired,
+    /// The replica was closed. Its in-flight reads will not complete.
+    Closed,
+}
+
+/// Work queues by partition. An entry can outlive the replica that added it.
+#[derive(Debug, Default)]
+pub(crate) struct Scheduler {
+    events: VecDeque<(PartitionId, PartitionEvent)>,
+    /// Logs used in this step, which may have completed an operation without disk I/O.
+    logs_to_poll: BTreeSet<PartitionId>,
+    /// Replicas that may be able to make progress in this step.
+    dirty: BTreeSet<PartitionId>,
+    timers: BTreeSet<(Monotonic, PartitionId)>,
+    /// Replicas with pending publishes or deletions, which can time out.
+    waiting: BTreeSet<PartitionId>,
+}
+
+impl Scheduler {
+    pub(super) fn notify(&mut self, id: PartitionId, event: PartitionEvent) {
+        self.events.push_back((id, event));
+    }
+
+    pub fn next_event(&mut self) -> Option<(PartitionId, PartitionEvent)> {
+        self.events.pop_front()
+    }
+
+    pub fn schedule_poll(&mut self, id: PartitionId) {
+        self.logs_to_poll.insert(id);
+    }
+
+    pub fn next_poll(&mut self) -> Option<PartitionId> {
+        self.logs_to_poll.pop_first()
+    }
+
+    pub fn mark_dirty(&mut self, id: PartitionId) {
+        self.dirty.insert(id);
+    }
+
+    pub fn next_dirty(&mut self) -> Option<PartitionId> {
+        self.dirty.pop_first()
+    }
+
+    pub(super) fn arm_timer(&mut self, id: PartitionId, due: Monotonic) {
+        self.timers.insert((due, id));
+    }
+
+    pub(super) fn cancel_timer(&mut self, id: PartitionId, due: Monotonic) {
+        self.timers.remove(&(due, id));
+    }
+
+    pub fn next_deadline(&self) -> Option<Monotonic> {
+        self.timers.first().map(|(due, _)| *due)
+    }
+
+    pub(super) fn next_expired(&mut self, now: Monotonic) -> Option<PartitionId> {
+        self.next_deadline().filter(|due| *due <= now)?;
+        self.timers.pop_first().map(|(_, id)| id)
+    }
+
+    pub(super) fn set_waiting(&mut self, id: PartitionId, is_waiting: bool) {
+        match is_waiting {
+            true => self.waiting.insert(id),
+            false => self.waiting.remove(&id),
+        };
+    }
+
+    /// The replicas with pending publishes or deletions. All of them are open.
+    pub fn waiting(&self) -> &BTreeSet<PartitionId> {
+        &self.waiting
+    }
+}

@@ -1,0 +1,498 @@
+//! The replicas of one core. Opens, replaces and removes them as the metadata and their logs require.
+//!
+//! A log that lost a promise or acknowledged records is no longer the same replica. It is first
+//! discarded durably, then reported to the controller until the metadata marks it lost. The broker
+//! creates a replacement once the old directory is removed. The only replica of a partition is
+//! never discarded.
+//!
+//! Invariants:
+//! 1. A partition has at most one replica on a core, which is either open or being removed.
+//! 2. Replicas are opened only by [`Partitions::open_queued`], after all events have been
+//!    delivered. An event therefore never reaches the successor of the replica that emitted it.
+
+use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
+use alloc::string::ToString;
+use alloc::vec::Vec;
+use core::ops::{Bound, RangeInclusive};
+
+use super::Replica;
+use super::protocol::ReplicaReport;
+use super::reopen::FailedLogs;
+use crate::context::{Context, Environment};
+use crate::disk::{DiskResult, OperationId};
+use crate::effect::{Effect, Report};
+use crate::ids::{LeaderEpoch, LogId, Offset, PartitionId, PartitionIndex, TopicId};
+use crate::limits::{CONCURRENT_RECOVERIES_MAX, DELETIONS_WAITING_MAX};
+use crate::log::{LogError, LogPhase, LogProgress, PreallocationBudget};
+use crate::metadata::Applied;
+use crate::rejection::Rejection;
+use crate::request::RequestId;
+
+/// Maximum number of logs in one maintenance pass.
+const MAINTENANCE_LOGS_MAX: usize = 256;
+
+/// The partition table of one core.
+#[derive(Debug)]
+pub(crate) struct Partitions {
+    replicas: BTreeMap<PartitionId, Replica>,
+    to_open: VecDeque<PartitionId>,
+    recovering: BTreeSet<PartitionId>,
+    /// Closed replicas whose directories are being removed.
+    removing: BTreeMap<PartitionId, Replica>,
+    /// Logs that lost durable state and are not yet marked lost in the metadata.
+    lost_logs: BTreeMap<PartitionId, LogId>,
+    failed_logs: FailedLogs,
+    preallocation: PreallocationBudget,
+    /// The start of the next maintenance pass.
+    maintenance_cursor: Bound<PartitionId>,
+}
+
+impl Partitions {
+    /// Queues the replicas that the metadata assigns to this core for opening.
+    pub fn new(env: &Environment) -> Self {
+        let settings = &env.settings;
+        let owned = env.image.replicas_on_core(settings.broker, settings.core);
+        Self {
+            replicas: BTreeMap::new(),
+            to_open: owned.map(|(id, ..)| id).collect(),
+            recovering: BTreeSet::new(),
+            removing: BTreeMap::new(),
+            lost_logs: BTreeMap::new(),
+            failed_logs: FailedLogs::default(),
+            preallocation: PreallocationBudget::new(settings.preallocation),
+            maintenance_cursor: Bound::Unbounded,
+        }
+    }
+
+    pub fn get(&self, id: PartitionId) -> Option<&Replica> {
+        self.replicas.get(&id)
+    }
+
+    pub fn get_mut(&mut self, id: PartitionId) -> Option<&mut Replica> {
+        self.replicas.get_mut(&id)
+    }
+
+    /// Returns a replica that the caller knows to be open.
+    #[track_caller]
+    pub fn expect_open(&mut self, id: PartitionId) -> &mut Replica {
+        self.get_mut(id).expect("the replica is not open")
+    }
+
+    /// Returns the replica that a request addresses, or the error for the client.
+    pub fn resolve(
+        &mut self,
+        id: PartitionId,
+        env: &Environment,
+    ) -> Result<&mut Replica, Rejection> {
+        let missing = || match env.image.partition(id) {
+            // The log is not open yet, or another core owns it and the caller's metadata differs
+            // from this core's.
+            Some(_) => Rejection::NotLeader,
+            None => Rejection::UnknownTopicOrPartition,
+        };
+        self.get_mut(id).ok_or_else(missing)
+    }
+
+    /// Like [`Partitions::resolve`], for a read that only the leader may serve.
+    pub fn readable_leader(
+        &mut self,
+        id: PartitionId,
+        client_epoch: Option<LeaderEpoch>,
+        env: &Environment,
+    ) -> Result<&mut Replica, Rejection> {
+        let replica = self.resolve(id, env)?;
+        replica.check_leader_read(client_epoch, env)?;
+        Ok(replica)
+    }
+
+    pub fn iter(&self) -> impl ExactSizeIterator<Item = &Replica> {
+        self.replicas.values()
+    }
+
+    /// Starts a DeleteRecords request, unless too many are pending on this core.
+    pub fn delete_records(
+        &mut self,
+        request: RequestId,
+        id: PartitionId,
+        before: Option<Offset>,
+        cx: &mut Context,
+    ) -> Result<(), Rejection> {
+        let waiting = cx.scheduler.waiting().iter();
+        let pending: usize = waiting.map(|id| self.replicas[id].deletions.len()).sum();
+        if pending >= DELETIONS_WAITING_MAX {
+            return Err(Rejection::Overloaded);
+        }
+        self.resolve(id, cx.env)?
+            .delete_records(request, before, cx)
+    }
+
+    /// Opens queued logs up to the concurrency limit. The offsets topic has no priority.
+    pub fn open_queued(&mut self, cx: &mut Context) {
+        while self.recovering.len() < CONCURRENT_RECOVERIES_MAX
+            && let Some(id) = self.to_open.pop_front()
+        {
+            // The replica may have been reassigned while it was queued.
+            let Some(assigned) = cx.env.image.replica(id, cx.env.settings.broker) else {
+                continue;
+            };
+            let epochs = self.failed_logs.leadership_epochs(id, assigned.log_id);
+            let replica = Replica::open(id, assigned, epochs, cx);
+            assert_eq!(replica.log.phase(), LogPhase::Recovering);
+            let is_new = self.replicas.insert(id, replica).is_none();
+            assert!(is_new, "partition {id} was opened twice");
+            self.recovering.insert(id);
+        }
+    }
+
+    /// Handles a change of the metadata image.
+    pub fn on_metadata(&mut self, applied: &Applied, cx: &mut Context) {
+        match applied {
+            Applied::TopicCreated(topic) => self.queue_from(*partitions_of(*topic).start(), cx.env),
+            Applied::PartitionsAdded(first) => {
+                self.apply_topic_settings(first.topic, cx.env);
+                self.queue_from(*first, cx.env);
+            }
+            Applied::TopicDeleted(topic) => self.remove_topic(topic.id, cx),
+            Applied::TopicSettings(topic) => self.apply_topic_settings(*topic, cx.env),
+            Applied::LogInitialized(id) => match self.get_mut(*id) {
+                Some(replica) if replica.has_creator_mismatch(cx.env) => self.discard_lost(*id, cx),
+                Some(replica) => replica.on_log_initialized(cx),
+                None => {}
+            },
+            Applied::Elections(changed) => changed.iter().for_each(|id| self.reconcile(*id, cx)),
+            Applied::Replicas(id) => self.reconcile(*id, cx),
+            Applied::Leaders(changed) => changed.iter().for_each(|id| self.on_elected(*id, cx)),
+            Applied::Established(changed) => {
+                for id in changed {
+                    if let Some(replica) = self.get_mut(*id) {
+                        replica.on_established(cx);
+                    }
+                }
+            }
+            Applied::Nothing
+            | Applied::FeatureLevel(_)
+            | Applied::Broker(_)
+            | Applied::BrokerStarted(_)
+            | Applied::CoresChanged(_)
+            | Applied::ProducerEpochBumped(_)
+            | Applied::ProducerIds { .. } => {}
+        }
+    }
+
+    /// Queues this core's replicas of `first` and of the later partitions of its topic.
+    fn queue_from(&mut self, first: PartitionId, env: &Environment) {
+        let topic = env.image.topic(first.topic).expect("unknown topic");
+        let ids = topic.iter().map(|(id, _)| id);
+        let local = ids.filter(|id| *id >= first && assigned_log(*id, env).is_some());
+        self.to_open.extend(local);
+    }
+
+    fn apply_topic_settings(&mut self, topic: TopicId, env: &Environment) {
+        let topic = env.image.topic(topic).expect("unknown topic");
+        for (_, replica) in self.replicas.range_mut(partitions_of(topic.id)) {
+            replica.set_topic(topic, &env.settings.log);
+        }
+    }
+
+    fn remove_topic(&mut self, topic: TopicId, cx: &mut Context) {
+        while let Some((&id, _)) = self.replicas.range(partitions_of(topic)).next() {
+            let mut replica = self.close(id, Rejection::UnknownTopicOrPartition, cx);
+            replica.log.remove(cx.disk(id));
+            self.removing.insert(id, replica);
+        }
+        self.to_open.retain(|id| id.topic != topic);
+        self.lost_logs.retain(|id, _| id.topic != topic);
+        self.failed_logs.remove_topic(topic);
+    }
+
+    fn on_elected(&mut self, id: PartitionId, cx: &mut Context) {
+        let epoch = cx.env.image.partition(id).map(|it| it.leader_epoch);
+        match self.get_mut(id) {
+            Some(replica) => {
+                replica.leadership_epochs.elected = epoch;
+                replica.invalidate_role(cx);
+            }
+            None => self.failed_logs.set_elected(id, epoch),
+        }
+    }
+
+    /// Applies a metadata change that may have added a replica, removed one, or marked one lost.
+    fn reconcile(&mut self, id: PartitionId, cx: &mut Context) {
+        match self.get_mut(id) {
+            Some(replica) if is_in_metadata(id, replica.log.log_id(), cx.env) => {
+                replica.invalidate_role(cx)
+            }
+            Some(_) => self.discard(id, cx),
+            None => self.queue_replacement(id, cx.env),
+        }
+    }
+
+    /// Queues the replica assigned to this core, unless its predecessor is still being removed.
+    fn queue_replacement(&mut self, id: PartitionId, env: &Environment) {
+        if let Some(log_id) = assigned_log(id, env)
+            && self.lost_logs.get(&id) != Some(&log_id)
+            && !self.replicas.contains_key(&id)
+            && !self.removing.contains_key(&id)
+            && !self.to_open.contains(&id)
+            && !env.is_stopping
+        {
+            self.to_open.push_back(id);
+        }
+    }
+
+    /// Passes an I/O completion to its log. The caller passes each item of the result to
+    /// [`Partitions::on_progress`]. Returns `None` if the log no longer exists.
+    pub fn on_disk(
+        &mut self,
+        operation: OperationId,
+        result: DiskResult,
+        cx: &mut Context,
+    ) -> Option<(PartitionId, Vec<LogProgress>)> {
+        let Some(id) = cx.disk_without_poll().operations.finish(operation) else {
+            cx.counters.stray_completions += 1;
+            return None;
+        };
+        let Some(replica) = self.replicas.get_mut(&id) else {
+            let closed = self.removing.get_mut(&id)?;
+            return Some((id, closed.on_disk(operation, result, cx)));
+        };
+        let progress = replica.on_disk(operation, result, cx);
+        self.preallocation.update(&mut replica.log);
+        Some((id, progress))
+    }
+
+    /// Handles a progress notification from a log.
+    pub fn on_progress(&mut self, id: PartitionId, progress: LogProgress, cx: &mut Context) {
+        let Some(replica) = self.replicas.get_mut(&id) else {
+            return self.on_removal_progress(id, progress, cx);
+        };
+        // An unreplicated partition may have gained replicas while its log was opening.
+        if !replica.is_unreplicated() || replica.is_role_stale {
+            cx.scheduler.mark_dirty(id);
+        }
+        match progress {
+            LogProgress::Recovered(recovered) => {
+                self.recovering.remove(&id);
+                cx.scheduler.schedule_poll(id);
+                match replica.finish_recovery(&recovered) {
+                    Ok(()) if replica.has_creator_mismatch(cx.env) => self.discard_lost(id, cx),
+                    Ok(()) => replica.start(&recovered, cx),
+                    // The log has stopped and reports the error next. The replica remains so that
+                    // it can reject requests and be deleted.
+                    Err(_) => {}
+                }
+            }
+            LogProgress::Failed(error) => self.on_log_failed(id, &error, cx),
+            LogProgress::DurableEnd(_) => {
+                self.failed_logs.remove(id);
+                replica.on_progress(progress, cx);
+            }
+            _ => replica.on_progress(progress, cx),
+        }
+        self.resume_catch_ups(cx);
+    }
+
+    fn on_removal_progress(&mut self, id: PartitionId, progress: LogProgress, cx: &mut Context) {
+        match progress {
+            LogProgress::Removed => {
+                self.removing.remove(&id);
+                self.report_lost_log(id, cx);
+                self.queue_replacement(id, cx.env);
+            }
+            LogProgress::Failed(error) => {
+                report_failure(id, &error, cx);
+                self.failed_logs.remove(id);
+            }
+            LogProgress::Read(..) => cx.counters.stray_completions += 1,
+            _ => {}
+        }
+    }
+
+    fn on_log_failed(&mut self, id: PartitionId, error: &LogError, cx: &mut Context) {
+        let was_recovering = self.recovering.remove(&id);
+        let replica = self.expect_open(id);
+        let is_replaceable = replica.is_replaceable(error, cx.env);
+        if is_replaceable && was_recovering && !replica.is_initialized {
+            // The files belong to a log that was removed while the broker was down, or to an
+            // interrupted initialization. The log has not promised or acknowledged anything, so it
+            // is safe to recreate it with the same ID.
+            return self.discard(id, cx);
+        }
+        report_failure(id, error, cx);
+        if is_replaceable && !replica.is_marked_corrupt {
+            // Recovery does not detect corruption at a truncation point, so reopening would hit it
+            // every time.
+            return self.discard_lost(id, cx);
+        }
+        replica.on_log_failed(error, cx);
+        self.failed_logs
+            .schedule(&self.replicas[&id], error, was_recovering, cx.now);
+    }
+
+    /// Discards a log whose contents do not match its identity in the metadata.
+    fn discard_lost(&mut self, id: PartitionId, cx: &mut Context) {
+        self.lost_logs.insert(id, self.replicas[&id].log.log_id());
+        cx.counters.replicas_lost += 1;
+        self.discard(id, cx);
+    }
+
+    fn discard(&mut self, id: PartitionId, cx: &mut Context) {
+        let mut replica = self.close(id, Rejection::NotLeader, cx);
+        replica.log.discard(cx.disk(id));
+        self.removing.insert(id, replica);
+    }
+
+    fn close(&mut self, id: PartitionId, rejection: Rejection, cx: &mut Context) -> Replica {
+        let mut replica = self.replicas.remove(&id).expect("the replica is not open");
+        replica.close(rejection, cx);
+        self.recovering.remove(&id);
+        self.preallocation.remove(id);
+        self.resume_catch_ups(cx);
+        replica
+    }
+
+    /// Reports the partition's lost log, if any, repeatedly until the metadata marks it lost.
+    pub fn report_lost_log(&mut self, id: PartitionId, cx: &mut Context) {
+        let Some(&log_id) = self.lost_logs.get(&id) else {
+            return;
+        };
+        if !is_in_metadata(id, log_id, cx.env) {
+            self.lost_logs.remove(&id);
+        } else if !self.removing.contains_key(&id) {
+            // The removal is durable, so the log cannot reappear.
+            let report = ReplicaReport::LogLost { log_id };
+            cx.emit(Effect::ReportToController(id, log_id, report));
+            let retry_ms = cx.env.settings.replication.report_retry_ms;
+            cx.scheduler.arm_timer(id, cx.now.plus_ms(retry_ms));
+        }
+    }
+
+    /// Resumes the followers that were waiting for a free read slot.
+    fn resume_catch_ups(&mut self, cx: &mut Context) {
+        while let Some((id, to)) = cx.peer_reads.next_resumable(cx.env) {
+            if let Some(follower) = self.get_mut(id).and_then(|it| it.progress_mut(to)) {
+                follower.set_paused(false);
+                cx.scheduler.mark_dirty(id);
+            }
+        }
+    }
+
+    /// Marks the partitions with expired timers as dirty.
+    pub fn fire_timers(&mut self, cx: &mut Context) {
+        while let Some(id) = cx.scheduler.next_expired(cx.now) {
+            if let Some(replica) = self.get_mut(id) {
+                replica.wake_at = None;
+            }
+            cx.scheduler.mark_dirty(id);
+        }
+    }
+
+    /// Times out pending publishes and deletions. A deletion may also have become complete because
+    /// a broker was fenced.
+    pub fn expire_requests(&mut self, cx: &mut Context) {
+        for id in cx.scheduler.waiting().clone() {
+            let replica = self.expect_open(id);
+            replica.expire_publishes(cx);
+            replica.advance_deletions(cx);
+        }
+    }
+
+    /// Retries failed removals, reclaims preallocated space, and queues the failed logs whose
+    /// backoff has elapsed for reopening.
+    pub fn maintain_storage(&mut self, cx: &mut Context) {
+        for (id, replica) in &mut self.removing {
+            replica.log.tick(cx.env.now, cx.disk(*id));
+        }
+        for id in self.preallocation.start_round(cx.now) {
+            if let Some(replica) = self.replicas.get_mut(&id) {
+                self.preallocation.reclaim(&mut replica.log, cx.disk(id));
+            }
+        }
+        if !cx.env.is_stopping {
+            for id in self.failed_logs.take_due(&self.replicas, cx.now) {
+                self.close(id, Rejection::NotLeader, cx);
+                self.to_open.push_back(id);
+                cx.counters.logs_reopened += 1;
+            }
+        }
+    }
+
+    /// Runs [`Replica::maintain`] on a bounded number of replicas, round-robin.
+    pub fn maintain_replicas(&mut self, idle_before_ms: u64, cx: &mut Context) {
+        let from = core::mem::replace(&mut self.maintenance_cursor, Bound::Unbounded);
+        for (count, (id, replica)) in (1..).zip(self.replicas.range_mut((from, Bound::Unbounded))) {
+            replica.maintain(idle_before_ms, cx);
+            if count == MAINTENANCE_LOGS_MAX {
+                self.maintenance_cursor = Bound::Excluded(*id);
+                break;
+            }
+        }
+    }
+
+    /// Starts a clean shutdown of all logs.
+    pub fn stop(&mut self, cx: &mut Context) {
+        self.to_open.clear();
+        self.replicas.values_mut().for_each(|it| it.stop(cx));
+    }
+
+    pub fn set_preallocation_limit(&mut self, bytes: u64) {
+        self.preallocation.set_limit(bytes);
+    }
+
+    pub fn preallocated_bytes(&self) -> u64 {
+        self.preallocation.held_bytes()
+    }
+
+    /// The partitions whose logs are queued for opening or recovering.
+    pub fn opening(&self) -> impl Iterator<Item = PartitionId> {
+        self.to_open.iter().chain(&self.recovering).copied()
+    }
+
+    /// The number of open logs and the total number of logs.
+    pub fn open_progress(&self) -> (usize, usize) {
+        let total = self.replicas.len() + self.to_open.len();
+        (self.replicas.len() - self.recovering.len(), total)
+    }
+
+    /// Whether the log has failed and has not completed a durable write since.
+    pub fn is_reopening(&self, id: PartitionId) -> bool {
+        self.failed_logs.contains(id)
+    }
+
+    /// Whether no failed log is waiting to be reopened or recovering.
+    pub fn has_reopened(&self) -> bool {
+        let is_open = |replica: &Replica| replica.log.phase() != LogPhase::Recovering;
+        self.failed_logs
+            .all_reopened(|id| self.get(id).is_some_and(is_open))
+    }
+
+    /// Whether a replica of the topic is open or still being removed.
+    pub fn contains_topic(&self, topic: TopicId) -> bool {
+        let mut maps = [&self.replicas, &self.removing].into_iter();
+        maps.any(|map| map.range(partitions_of(topic)).next().is_some())
+    }
+}
+
+/// The log that the metadata assigns to this core for the partition.
+fn assigned_log(id: PartitionId, env: &Environment) -> Option<LogId> {
+    let assigned = env.image.replica(id, env.settings.broker)?;
+    (assigned.core == env.settings.core).then_some(assigned.log_id)
+}
+
+fn is_in_metadata(id: PartitionId, log_id: LogId, env: &Environment) -> bool {
+    let replica = env.image.partition(id).and_then(|it| it.replica_of(log_id));
+    replica.is_some_and(|replica| !replica.marked_lost)
+}
+
+fn report_failure(id: PartitionId, error: &LogError, cx: &mut Context) {
+    cx.counters.log_failures += 1;
+    cx.report(Report::LogStopped(id, error.to_string()));
+}
+
+fn partitions_of(topic: TopicId) -> RangeInclusive<PartitionId> {
+    let partition_id = |partition| PartitionId {
+        topic,
+        partition: PartitionIndex(partition),
+    };
+    partition_id(0)..=partition_id(u32::MAX)
+}
