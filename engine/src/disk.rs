@@ -285,6 +285,16 @@ pub enum DiskError {
     Failed(String),
 }
 
+impl fmt::Display for DiskError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Missing => "no such file or directory",
+            Self::Full => "the disk is full",
+            Self::Failed(reason) => reason,
+        })
+    }
+}
+
 /// The result of one request.
 pub type DiskResult = Result<DiskReply, DiskError>;
 

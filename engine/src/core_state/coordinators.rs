@@ -330,7 +330,7 @@ impl CoordinatorState {
             return;
         };
         let on_failure = match result {
-            Err(LogError::Disk(_)) => Status::AwaitingReload,
+            Err(LogError::Disk { .. }) => Status::AwaitingReload,
             _ => Status::Failed,
         };
         let chunks = result.map_err(|error| error.to_string());

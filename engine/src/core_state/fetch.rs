@@ -226,7 +226,7 @@ impl Fetches {
             }
             // Repeat the read if the response has space for the batch or contains no earlier one
             // (KIP-74).
-            (Ok(replica), Err(LogError::Oversized(bytes))) => {
+            (Ok(replica), Err(LogError::Oversized { bytes, .. })) => {
                 let fits =
                     state.is_empty_before(index) || bytes <= state.spare_bytes + reserved_bytes;
                 // Retention or truncation may have removed the offset during the first read.

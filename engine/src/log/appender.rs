@@ -20,11 +20,16 @@ use alloc::vec::Vec;
 use core::ops::Range;
 
 use bytes::{Bytes, BytesMut};
+use corelog_batch::BatchHeader;
 
-use super::settings::LogSettings;
-use crate::disk::{OperationId, Preallocation};
-use crate::ids::Offset;
-use crate::limits::BLOCK_BYTES;
+use super::batch_check::{add_batch_crc, record_count};
+use super::cursor::Cursor;
+use super::io::LogIo;
+use super::task::Task;
+use super::{DiskQueue, LogSettings};
+use crate::disk::{DiskRequest, LogFile, Preallocation};
+use crate::ids::{Offset, Position};
+use crate::limits::{BLOCK_BYTES, EXTEND_BYTES_MIN};
 
 const BLOCK: u64 = BLOCK_BYTES as u64;
 
@@ -36,33 +41,38 @@ fn block_end(position: u64) -> u64 {
     position.next_multiple_of(BLOCK)
 }
 
+/// The purpose of an appender's request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum AppendTask {
+    /// Create the segment file.
+    Create,
+    /// Read the partially filled last block.
+    ReadPartialBlock,
+    /// Write batches at this position, which identifies the write (invariant 1).
+    Write(u64),
+    /// Preallocate space.
+    Extend,
+    /// Truncate the file to this length, to release preallocated space.
+    Release(u64),
+}
+
 /// A batch that is not durable yet.
 #[derive(Clone, Debug)]
 pub(super) struct StagedBatch {
     pub bytes: Bytes,
-    pub base_offset: Offset,
+    pub start: Cursor,
     pub end_offset: Offset,
-    pub position: u64,
 }
 
 impl StagedBatch {
     fn end(&self) -> u64 {
-        self.position + self.bytes.len() as u64
+        self.start.position + self.bytes.len() as u64
     }
 }
 
 #[derive(Debug)]
 struct InFlightWrite {
-    operation: OperationId,
     blocks: Range<u64>,
-    new_data: Range<u64>,
-}
-
-/// A write to be issued.
-#[derive(Debug, PartialEq, Eq)]
-pub(super) struct PlannedWrite {
-    pub position: u64,
-    pub parts: Vec<Bytes>,
     new_data: Range<u64>,
 }
 
@@ -75,17 +85,26 @@ enum PartialBlock {
     Reading,
 }
 
+impl PartialBlock {
+    fn before(position: u64) -> Self {
+        match position.is_multiple_of(BLOCK) {
+            true => Self::Cached(Bytes::new()),
+            false => Self::OnDisk,
+        }
+    }
+}
+
 /// The write state of one active segment.
 #[derive(Debug)]
 pub(super) struct SegmentAppender {
     /// Base offset of the segment.
-    pub base: Offset,
+    base: Offset,
     /// Whether the segment file durably exists.
-    pub created: bool,
+    created: bool,
     /// CRC-32C of the segment up to `end`, if known.
-    pub crc: Option<u32>,
+    crc: Option<u32>,
     /// Append time of the segment's first batch, in milliseconds.
-    pub first_append_ms: Option<u64>,
+    first_append_ms: Option<u64>,
     partial_block: PartialBlock,
     durable_position: u64,
     durable_offset: Offset,
@@ -99,7 +118,7 @@ pub(super) struct SegmentAppender {
     /// Upper bound of the preallocated range. Includes failed extensions, which may have allocated a part.
     allocated_to: u64,
     is_releasing: bool,
-    extending: Option<(OperationId, Range<u64>)>,
+    extending: Option<Range<u64>>,
     /// Moving average of recent write sizes. The last write alone is misleading, because a large
     /// batch often starts or ends with a single-block write.
     mean_write_bytes: usize,
@@ -107,17 +126,19 @@ pub(super) struct SegmentAppender {
 
 impl SegmentAppender {
     /// Creates the appender for a segment that is durable up to `end`, in a file of `file_bytes`.
-    pub fn new(base: Offset, end: u64, end_offset: Offset, file_bytes: u64) -> Self {
+    pub fn new(
+        end: Cursor,
+        file_bytes: u64,
+        crc: Option<u32>,
+        first_append_ms: Option<u64>,
+    ) -> Self {
+        let (base, end_offset, end) = (end.base, end.offset, end.position);
         Self {
             base,
             created: true,
-            crc: (end == 0).then_some(0),
-            first_append_ms: None,
-            partial_block: if end.is_multiple_of(BLOCK) {
-                PartialBlock::Cached(Bytes::new())
-            } else {
-                PartialBlock::OnDisk
-            },
+            crc: if end == 0 { Some(0) } else { crc },
+            first_append_ms,
+            partial_block: PartialBlock::before(end),
             durable_position: end,
             durable_offset: end_offset,
             end,
@@ -138,35 +159,43 @@ impl SegmentAppender {
     pub fn without_file(base: Offset) -> Self {
         Self {
             created: false,
-            ..Self::new(base, 0, base, 0)
+            ..Self::new(Cursor::start_of(base), 0, None, None)
         }
     }
 
-    /// Records that the file was durably created with `zero_bytes` of zeros.
-    pub fn on_created(&mut self, zero_bytes: u64) {
-        self.created = true;
-        self.extended_to = self.extended_to.max(zero_bytes);
-        self.allocated_to = self.allocated_to.max(zero_bytes);
+    pub fn base(&self) -> Offset {
+        self.base
     }
 
-    /// One past the last byte, durable or not.
-    pub fn end(&self) -> u64 {
-        self.end
+    pub fn is_created(&self) -> bool {
+        self.created
     }
 
-    /// One past the last record, durable or not.
-    pub fn end_offset(&self) -> Offset {
-        self.end_offset
+    pub fn crc(&self) -> Option<u32> {
+        self.crc
     }
 
-    /// The position below which everything is durable.
-    pub fn durable_position(&self) -> u64 {
-        self.durable_position
+    pub fn first_append_ms(&self) -> Option<u64> {
+        self.first_append_ms
     }
 
-    /// The offset below which everything is durable.
-    pub fn durable_offset(&self) -> Offset {
-        self.durable_offset
+    pub fn is_empty(&self) -> bool {
+        self.end == 0
+    }
+
+    /// The end of the last batch, durable or not.
+    pub fn end(&self) -> Cursor {
+        Cursor::new(self.base, self.end_offset, self.end)
+    }
+
+    /// The location below which everything is durable.
+    pub fn durable_end(&self) -> Cursor {
+        Cursor::new(self.base, self.durable_offset, self.durable_position)
+    }
+
+    /// Whether the file exists and the appender is idle.
+    pub fn is_flushed(&self) -> bool {
+        self.created && self.is_idle()
     }
 
     /// Bytes that are not durable.
@@ -189,36 +218,82 @@ impl SegmentAppender {
         &self.staged
     }
 
-    /// Adds a batch at the end.
-    pub fn stage(&mut self, bytes: Bytes, end_offset: Offset) {
+    /// Stages a batch at the end. [`SegmentAppender::flush`] writes it.
+    pub fn append(&mut self, header: &BatchHeader, bytes: Bytes, time_ms: u64) {
+        let start = self.end();
+        self.crc = self.crc.map(|crc| add_batch_crc(crc, &bytes, header.crc));
+        self.first_append_ms.get_or_insert(time_ms);
+        self.end += bytes.len() as u64;
+        self.end_offset = start.offset.plus(record_count(header));
         assert!(
-            end_offset > self.end_offset,
+            self.end_offset > start.offset,
             "staged batch does not advance the end offset"
         );
-        let start = self.end;
-        self.end += bytes.len() as u64;
         self.staged.push_back(StagedBatch {
             bytes,
-            base_offset: self.end_offset,
-            end_offset,
-            position: start,
+            start,
+            end_offset: self.end_offset,
         });
-        self.end_offset = end_offset;
         match self.unwritten.back_mut() {
-            Some(last) if last.end == start => last.end = self.end,
-            _ => self.unwritten.push_back(start..self.end),
+            Some(last) if last.end == start.position => last.end = self.end,
+            _ => self.unwritten.push_back(start.position..self.end),
         }
     }
 
-    /// Returns the position and length of the partial block if it must be read before the next
-    /// write.
-    pub fn start_partial_block_read(&mut self) -> Option<(u64, usize)> {
-        if self.staged.is_empty() || !matches!(self.partial_block, PartialBlock::OnDisk) {
-            return None;
+    /// Issues every request that is possible now. At most `preallocation_bytes` are allocated past
+    /// the last block of data.
+    pub fn flush(
+        &mut self,
+        settings: &LogSettings,
+        preallocation_bytes: u64,
+        io: &mut LogIo,
+        queue: &mut DiskQueue<'_>,
+    ) {
+        if !self.created {
+            return self.create_file(io, queue);
         }
-        self.partial_block = PartialBlock::Reading;
-        let start = block_start(self.durable_position);
-        Some((start, (self.durable_position - start) as usize))
+        let file = LogFile::Segment(self.base);
+        if !self.staged.is_empty() && matches!(self.partial_block, PartialBlock::OnDisk) {
+            self.partial_block = PartialBlock::Reading;
+            let start = block_start(self.durable_position);
+            let length = (self.durable_position - start) as usize;
+            let task = Task::Append(AppendTask::ReadPartialBlock);
+            io.read(queue, task, file, start, length);
+        }
+        if self.is_releasing {
+            return;
+        }
+        while let Some(range) = self.start_write(settings) {
+            let task = Task::Append(AppendTask::Write(range.start));
+            io.write(queue, task, file, range.start, self.parts(range));
+        }
+        if let Some((range, mode)) = self.plan_extension(settings, preallocation_bytes) {
+            assert!(range.start >= self.end, "invariant 5: extension over data");
+            let request = DiskRequest::Extend {
+                file: io.file(file),
+                from: Position(range.start),
+                to: Position(range.end),
+                mode,
+            };
+            io.submit(queue, Task::Append(AppendTask::Extend), request);
+            self.allocated_to = self.allocated_to.max(range.end);
+            self.extending = Some(range);
+        }
+    }
+
+    /// Creates the segment file, unless that is already in progress.
+    pub fn create_file(&self, io: &mut LogIo, queue: &mut DiskQueue<'_>) {
+        let task = Task::Append(AppendTask::Create);
+        if !io.is_running(task) {
+            io.create(queue, task, LogFile::Segment(self.base), EXTEND_BYTES_MIN);
+        }
+    }
+
+    pub fn on_created(&mut self) {
+        assert!(!self.created, "segment {} was created twice", self.base);
+        self.created = true;
+        self.extended_to = self.extended_to.max(EXTEND_BYTES_MIN);
+        self.allocated_to = self.allocated_to.max(EXTEND_BYTES_MIN);
     }
 
     /// Caches the partial block. Returns false if the read was short.
@@ -245,23 +320,17 @@ impl SegmentAppender {
         }
     }
 
-    /// Returns the next write, if any. The caller must submit it and call
-    /// [`SegmentAppender::on_write_issued`].
-    pub fn plan_write(&mut self, settings: &LogSettings) -> Option<PlannedWrite> {
-        if !self.created
-            || self.is_releasing
-            || !matches!(self.partial_block, PartialBlock::Cached(_))
+    /// Marks the next write as in flight, if one is possible, and returns its byte range.
+    fn start_write(&mut self, settings: &LogSettings) -> Option<Range<u64>> {
+        if !matches!(self.partial_block, PartialBlock::Cached(_))
+            || self.in_flight.len() >= settings.writes_in_flight_max.max(1)
         {
-            return None;
-        }
-        if self.in_flight.len() >= settings.writes_in_flight_max.max(1) {
             return None;
         }
         let (index, new_data) = (0..self.unwritten.len()).find_map(|index| {
             Some((index, self.writable(self.unwritten.get(index)?, settings)?))
         })?;
-        let range = self.unwritten.get(index)?.clone();
-        self.unwritten.remove(index);
+        let range = self.unwritten.remove(index)?;
         // Insert the later range first, so that `index` remains valid.
         if new_data.end < range.end {
             self.unwritten.insert(index, new_data.end..range.end);
@@ -269,12 +338,20 @@ impl SegmentAppender {
         if range.start < new_data.start {
             self.unwritten.insert(index, range.start..new_data.start);
         }
-        let position = block_start(new_data.start);
-        Some(PlannedWrite {
-            position,
-            parts: self.parts(position..new_data.end),
-            new_data,
-        })
+        let write = block_start(new_data.start)..new_data.end;
+        let blocks = write.start..block_end(write.end);
+        let is_disjoint = self.in_flight.iter().all(|pending| {
+            blocks.end <= pending.blocks.start || pending.blocks.end <= blocks.start
+        });
+        assert!(is_disjoint, "invariant 1: concurrent writes to one block");
+        self.issued_to = self.issued_to.max(blocks.end);
+        let bytes = (write.end - write.start) as usize;
+        self.mean_write_bytes = match self.mean_write_bytes {
+            0 => bytes,
+            mean => (mean - mean / 8 + bytes / 8).max(1),
+        };
+        self.in_flight.push(InFlightWrite { blocks, new_data });
+        Some(write)
     }
 
     /// The part of an unwritten range that may be written now.
@@ -292,7 +369,7 @@ impl SegmentAppender {
         let first_block = block_start(start);
         let write_bytes_max = (settings.write_bytes_max.max(BLOCK_BYTES) as u64 / BLOCK) * BLOCK;
         let mut end = range.end.min(first_block + write_bytes_max);
-        if let Some((_, extension)) = &self.extending
+        if let Some(extension) = &self.extending
             && first_block < extension.end
             && block_end(end) > extension.start
         {
@@ -307,30 +384,14 @@ impl SegmentAppender {
             .all(|pending| !pending.blocks.contains(&position))
     }
 
-    /// Records that a planned write was submitted.
-    pub fn on_write_issued(&mut self, operation: OperationId, write: PlannedWrite) {
-        let blocks = write.position..block_end(write.new_data.end);
-        let is_disjoint = self.in_flight.iter().all(|pending| {
-            blocks.end <= pending.blocks.start || pending.blocks.end <= blocks.start
-        });
-        assert!(is_disjoint, "invariant 1: concurrent writes to one block");
-        self.issued_to = self.issued_to.max(blocks.end);
-        let bytes = (write.new_data.end - write.position) as usize;
-        self.mean_write_bytes = match self.mean_write_bytes {
-            0 => bytes,
-            mean => (mean - mean / 8 + bytes / 8).max(1),
-        };
-        self.in_flight.push(InFlightWrite {
-            operation,
-            blocks,
-            new_data: write.new_data,
-        });
-    }
-
-    /// Completes a write and advances the durable position.
-    pub fn on_written(&mut self, operation: OperationId) {
-        self.in_flight
-            .retain(|pending| pending.operation != operation);
+    /// Completes the write at `position`. Returns the durable end offset if it has advanced.
+    ///
+    /// Writes complete in any order. A batch is durable only once all earlier bytes are, because
+    /// recovery stops at the first hole that a power loss leaves.
+    pub fn on_written(&mut self, position: u64) -> Option<Offset> {
+        let mut writes = self.in_flight.iter();
+        let index = writes.position(|write| write.blocks.start == position);
+        self.in_flight.remove(index.expect("no write in flight"));
         let written_to = self
             .in_flight
             .iter()
@@ -343,12 +404,7 @@ impl SegmentAppender {
             .iter()
             .take_while(|batch| batch.end() <= written_to)
             .count();
-        let Some(last) = durable_batches
-            .checked_sub(1)
-            .and_then(|index| self.staged.get(index))
-        else {
-            return;
-        };
+        let last = &self.staged[durable_batches.checked_sub(1)?];
         let (durable_position, durable_offset) = (last.end(), last.end_offset);
         // Copy, so that a few bytes do not keep a large batch buffer alive.
         let mut partial_block =
@@ -360,6 +416,7 @@ impl SegmentAppender {
         self.staged.drain(..durable_batches);
         self.durable_position = durable_position;
         self.durable_offset = durable_offset;
+        Some(durable_offset)
     }
 
     /// Returns the buffers for `range`, which must not start before the partial block.
@@ -383,11 +440,11 @@ impl SegmentAppender {
             .staged
             .partition_point(|batch| batch.end() <= range.start);
         for batch in self.staged.range(first..) {
-            if batch.position >= range.end {
+            if batch.start.position >= range.end {
                 break;
             }
-            let from = range.start.max(batch.position) - batch.position;
-            let to = range.end.min(batch.end()) - batch.position;
+            let from = range.start.max(batch.start.position) - batch.start.position;
+            let to = range.end.min(batch.end()) - batch.start.position;
             parts.push(batch.bytes.slice(from as usize..to as usize));
         }
         let bytes: usize = parts.iter().map(Bytes::len).sum();
@@ -405,7 +462,7 @@ impl SegmentAppender {
     }
 
     /// The kind of preallocation that suits recent writes, with its smallest and largest step.
-    pub fn extension_steps(&self, settings: &LogSettings) -> (Preallocation, (u64, u64)) {
+    fn extension_steps(&self, settings: &LogSettings) -> (Preallocation, (u64, u64)) {
         if self.mean_write_bytes < settings.extend_below_bytes {
             (Preallocation::ZeroFilled, settings.extend_bytes)
         } else {
@@ -413,31 +470,36 @@ impl SegmentAppender {
         }
     }
 
-    /// Returns the file length that leaves `keep_bytes` preallocated. Writes wait for [`SegmentAppender::on_released`].
-    pub fn start_release(&mut self, keep_bytes: u64) -> u64 {
+    /// The most bytes that the appender would preallocate: it extends when half a step is left.
+    pub fn useful_preallocation(&self, settings: &LogSettings) -> u64 {
+        let (_, (_, step)) = self.extension_steps(settings);
+        step + step / 2
+    }
+
+    /// Truncates the file so that `keep_bytes` remain preallocated. Writes wait for the completion.
+    pub fn release(&mut self, keep_bytes: u64, io: &mut LogIo, queue: &mut DiskQueue<'_>) {
         assert!(self.is_idle(), "invariant 6: release during a write");
         self.is_releasing = true;
-        block_end(self.end) + block_start(keep_bytes)
+        let length = block_end(self.end) + block_start(keep_bytes);
+        let task = Task::Append(AppendTask::Release(length));
+        io.truncate(queue, task, self.base, length);
     }
 
     /// The file has been truncated to `length_bytes`.
     pub fn on_released(&mut self, length_bytes: u64) {
+        assert!(self.is_releasing, "no release in flight");
         self.is_releasing = false;
         self.allocated_to = length_bytes;
         self.extended_to = self.extended_to.min(length_bytes);
     }
 
     /// The range to preallocate now, if any. It ends at most `limit_bytes` past the last block of data.
-    pub fn plan_extension(
-        &mut self,
+    fn plan_extension(
+        &self,
         settings: &LogSettings,
         limit_bytes: u64,
     ) -> Option<(Range<u64>, Preallocation)> {
-        if !self.created
-            || self.is_releasing
-            || self.extending.is_some()
-            || self.mean_write_bytes == 0
-        {
+        if self.extending.is_some() || self.mean_write_bytes == 0 {
             return None;
         }
         let (space, (step_min, step_max)) = self.extension_steps(settings);
@@ -464,32 +526,32 @@ impl SegmentAppender {
         (headroom < step / 2 && from < to).then_some((from..to, space))
     }
 
-    /// Records that a planned extension was submitted.
-    pub fn on_extension_issued(&mut self, operation: OperationId, range: Range<u64>) {
-        self.allocated_to = self.allocated_to.max(range.end);
-        self.extending = Some((operation, range));
-    }
-
     /// Completes the in-flight extension.
     pub fn on_extended(&mut self, succeeded: bool) {
-        if let Some((_, range)) = self.extending.take() {
-            if succeeded {
-                self.extended_to = range.end;
-            } else {
-                // Suppresses retries until the next write.
-                self.mean_write_bytes = 0;
-            }
+        let range = self.extending.take().expect("no extension in flight");
+        if succeeded {
+            self.extended_to = range.end;
+        } else {
+            // Suppresses retries until the next write.
+            self.mean_write_bytes = 0;
         }
     }
 
     /// Discards all data from the batch boundary `end`, which may be below the durable position. No
     /// write may be in flight.
-    pub fn truncate(&mut self, end: u64, end_offset: Offset) {
+    pub fn truncate(&mut self, end: Cursor) {
+        assert_eq!(end.base, self.base, "truncation of another segment");
+        let (end_offset, end) = (end.offset, end.position);
         assert!(
             self.in_flight.is_empty(),
             "truncation with a write in flight"
         );
-        let mut crc_known = end == self.end;
+        if end == 0 {
+            self.crc = Some(0);
+            self.first_append_ms = None;
+        } else if end != self.end {
+            self.crc = None;
+        }
         self.staged.retain(|batch| batch.end() <= end);
         self.unwritten.retain_mut(|range| {
             range.end = range.end.min(end);
@@ -498,38 +560,12 @@ impl SegmentAppender {
         if end < self.durable_position {
             self.durable_position = end;
             self.durable_offset = end_offset;
-            self.partial_block = if end.is_multiple_of(BLOCK) {
-                PartialBlock::Cached(Bytes::new())
-            } else {
-                PartialBlock::OnDisk
-            };
+            self.partial_block = PartialBlock::before(end);
         }
         self.end = end;
         self.end_offset = end_offset;
         self.issued_to = block_end(end);
         self.extended_to = block_start(end);
         self.allocated_to = end;
-        if end == 0 {
-            self.crc = Some(0);
-            self.first_append_ms = None;
-            crc_known = true;
-        }
-        if !crc_known {
-            self.crc = None;
-        }
-    }
-}
-
-/// Extends the running CRC-32C `crc` with `batch`. `batch_crc` covers all but the first bytes of
-/// the batch, so for a large batch the CRCs are combined without rereading it.
-pub(super) fn add_batch_crc(crc: u32, batch: &[u8], batch_crc: u32) -> u32 {
-    const COMBINE_BYTES_MIN: usize = 16 << 10;
-    let covered = corelog_batch::CRC_COVERS_FROM;
-    match batch.get(..covered) {
-        Some(prefix) if batch.len() >= COMBINE_BYTES_MIN => {
-            let shift = corelog_batch::CrcShift::for_length(batch.len() - covered);
-            shift.combine(crc32c::crc32c_append(crc, prefix), batch_crc)
-        }
-        _ => crc32c::crc32c_append(crc, batch),
     }
 }

@@ -5,7 +5,7 @@ use alloc::string::String;
 
 use corelog_batch::{BatchError, BatchHeader};
 
-use crate::ids::Offset;
+use crate::ids::{LeaderEpoch, Offset};
 use crate::limits::BATCH_BYTES_MAX;
 
 /// The result of validating the bytes at a log position.
@@ -20,25 +20,24 @@ pub(super) enum BatchCheck {
 }
 
 /// Validates the magic, length, CRC and base offset of the first batch in `bytes`. Zero is a valid
-/// CRC.
-pub(super) fn check_batch(bytes: &[u8], expected: Offset) -> BatchCheck {
-    let header = match BatchHeader::parse(bytes) {
-        Ok(header) => header,
-        Err(BatchError::Incomplete { needed_bytes, .. }) => {
-            return BatchCheck::Incomplete(needed_bytes);
+/// CRC. The CRC does not cover the leader epoch, which is compared with `epoch` if that is known.
+pub(super) fn check_batch(
+    bytes: &[u8],
+    expected: Offset,
+    epoch: Option<LeaderEpoch>,
+) -> BatchCheck {
+    let batch = match check_header(bytes, expected) {
+        BatchCheck::Valid(_, length) if length <= bytes.len() => &bytes[..length],
+        BatchCheck::Valid(_, length) => return BatchCheck::Incomplete(length),
+        other => return other,
+    };
+    match (corelog_batch::verify_stored_batch(batch), epoch) {
+        (Ok(header), Some(epoch)) if header.leader_epoch != epoch.to_wire() => {
+            let found = header.leader_epoch;
+            BatchCheck::Invalid(format!("batch has leader epoch {found}, expected {epoch}"))
         }
-        Err(error) => return BatchCheck::Invalid(format!("invalid batch header: {error}")),
-    };
-    if let Err(reason) = validate_header(&header, expected) {
-        return BatchCheck::Invalid(reason);
-    }
-    let batch_bytes = header.batch_bytes();
-    let Some(batch) = bytes.get(..batch_bytes) else {
-        return BatchCheck::Incomplete(batch_bytes);
-    };
-    match corelog_batch::verify_stored_batch(batch) {
-        Ok(header) => BatchCheck::Valid(header, batch_bytes),
-        Err(error) => BatchCheck::Invalid(format!("invalid batch: {error}")),
+        (Ok(header), _) => BatchCheck::Valid(header, batch.len()),
+        (Err(error), _) => BatchCheck::Invalid(format!("invalid batch: {error}")),
     }
 }
 
@@ -86,4 +85,23 @@ fn validate_header(header: &BatchHeader, expected: Offset) -> Result<(), String>
         ));
     }
     Ok(())
+}
+
+/// Extends the running CRC-32C `crc` with `batch`. `batch_crc` covers all but the first bytes of
+/// the batch, so for a large batch the CRCs are combined without rereading it.
+pub(super) fn add_batch_crc(crc: u32, batch: &[u8], batch_crc: u32) -> u32 {
+    const COMBINE_BYTES_MIN: usize = 16 << 10;
+    let covered = corelog_batch::CRC_COVERS_FROM;
+    match batch.get(..covered) {
+        Some(prefix) if batch.len() >= COMBINE_BYTES_MIN => {
+            let shift = corelog_batch::CrcShift::for_length(batch.len() - covered);
+            shift.combine(crc32c::crc32c_append(crc, prefix), batch_crc)
+        }
+        _ => crc32c::crc32c_append(crc, batch),
+    }
+}
+
+/// The number of offsets that a batch occupies.
+pub(super) fn record_count(header: &BatchHeader) -> u64 {
+    u64::from(header.last_offset_delta.unsigned_abs()) + 1
 }

@@ -74,12 +74,15 @@ pub(super) fn decode_versioned<'a>(
     if bytes.iter().all(|byte| *byte == 0) {
         return Err(FrameError::Blank);
     }
-    let invalid = |reason: &str| FrameError::Invalid(format!("{}: {reason}", format.name));
+    let invalid = |reason: String| FrameError::Invalid(format!("{}: {reason}", format.name));
+    let found = bytes.len();
+    let truncated = |end| invalid(format!("truncated to {found} bytes, expected {end}"));
     let header = bytes
         .first_chunk::<FRAME_HEADER_BYTES>()
-        .ok_or_else(|| invalid("truncated header"))?;
+        .ok_or_else(|| truncated(FRAME_HEADER_BYTES))?;
     if header[..8] != format.magic {
-        return Err(invalid("wrong magic"));
+        let (found, expected) = (header[..8].escape_ascii(), format.magic.escape_ascii());
+        return Err(invalid(format!("magic is {found}, expected {expected}")));
     }
     let version = u16::from_be_bytes([header[8], header[9]]);
     let length = u32::from_be_bytes([header[12], header[13], header[14], header[15]]) as usize;
@@ -87,9 +90,11 @@ pub(super) fn decode_versioned<'a>(
     let end = FRAME_HEADER_BYTES.saturating_add(length);
     let body = bytes
         .get(FRAME_HEADER_BYTES..end)
-        .ok_or_else(|| invalid("truncated body"))?;
-    if crc32c::crc32c_append(crc32c::crc32c(&header[..CRC_POSITION]), body) != stored_crc {
-        return Err(invalid("checksum mismatch"));
+        .ok_or_else(|| truncated(end))?;
+    let crc = crc32c::crc32c_append(crc32c::crc32c(&header[..CRC_POSITION]), body);
+    if crc != stored_crc {
+        let reason = format!("checksum is {crc:#010x}, expected {stored_crc:#010x}");
+        return Err(invalid(reason));
     }
     // The version field can be trusted only after the checksum is verified.
     if version > format.version {
@@ -99,7 +104,7 @@ pub(super) fn decode_versioned<'a>(
         )));
     }
     if version == 0 {
-        return Err(invalid("invalid format version 0"));
+        return Err(invalid("invalid format version 0".into()));
     }
     Ok((version, body))
 }

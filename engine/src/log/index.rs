@@ -74,10 +74,7 @@ impl SparseIndex {
             last.max_timestamp_ms = last.max_timestamp_ms.max(max_timestamp_ms);
             return;
         }
-        let narrow = |wide: u64| match u32::try_from(wide) {
-            Ok(narrow) => narrow,
-            Err(_) => index_overflow(),
-        };
+        let narrow = |wide: u64| u32::try_from(wide).expect("segment exceeds its 32-bit index");
         self.entries.push(IndexEntry {
             offset_delta: narrow(offset.get() - self.base.get()),
             position: narrow(position),
@@ -213,9 +210,4 @@ impl SparseIndex {
         (stored_base == base.get() && covered_bytes >= covered_bytes_min && is_complete)
             .then_some((count, body))
     }
-}
-
-#[allow(clippy::panic)]
-fn index_overflow() -> ! {
-    panic!("segment exceeds the 32-bit range of its index")
 }

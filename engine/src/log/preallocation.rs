@@ -16,10 +16,7 @@
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
-use super::appender::SegmentAppender;
-use super::task::{PlannedRequest, Task};
-use super::{DiskQueue, Log, LogPhase};
-use crate::disk::{DiskRequest, LogFile};
+use super::{DiskQueue, Log};
 use crate::ids::PartitionId;
 use crate::time::Monotonic;
 
@@ -46,6 +43,17 @@ impl Default for PreallocationSettings {
             window_ms: 5_000,
         }
     }
+}
+
+/// The inputs to the grant of one log, in bytes.
+#[derive(Debug, Default)]
+pub(super) struct Usage {
+    /// Appended since the previous grant.
+    pub appended: u64,
+    /// The most that the log would hold without a limit.
+    pub useful: u64,
+    /// Preallocated space, or zero if it is within the minimum that every log may keep.
+    pub held: u64,
 }
 
 /// Per-log accounting, in bytes.
@@ -95,12 +103,17 @@ impl PreallocationBudget {
 
     /// Recomputes the grant of `log`. Call it after each of the log's disk completions.
     pub fn update(&mut self, log: &mut Log) {
-        let account = self.accounts.entry(log.partition).or_default();
+        log.renew_grant(self);
+    }
+
+    /// Updates the account of a log and returns its grant in bytes.
+    pub(super) fn grant(&mut self, partition: PartitionId, usage: &Usage) -> u64 {
+        let account = self.accounts.entry(partition).or_default();
         let other_demand = self.total_demand - account.demand;
         let other_charge = self.total_charge - account.charge;
-        account.appended[0] += core::mem::take(&mut log.unmetered_bytes);
+        account.appended[0] += usage.appended;
         let appended: u64 = account.appended.iter().sum();
-        account.demand = (DEMAND_FACTOR * appended).min(log.useful_preallocation());
+        account.demand = (DEMAND_FACTOR * appended).min(usage.useful);
         self.total_demand = other_demand + account.demand;
 
         let limit = self.settings.limit_bytes;
@@ -108,14 +121,15 @@ impl PreallocationBudget {
             total if total <= limit => account.demand,
             total => (u128::from(limit) * u128::from(account.demand) / u128::from(total)) as u64,
         };
-        log.preallocation_grant = share.min(limit.saturating_sub(other_charge));
-        account.held = log.preallocated_bytes();
-        account.charge = account.held.max(log.preallocation_grant);
+        let grant = share.min(limit.saturating_sub(other_charge));
+        account.held = usage.held;
+        account.charge = account.held.max(grant);
         self.total_charge = other_charge + account.charge;
         assert!(
             account.charge == account.held || self.total_charge <= limit,
             "invariant 1: grant exceeds the preallocation limit"
         );
+        grant
     }
 
     /// Removes the account of a log that is closed or deleted.
@@ -142,64 +156,9 @@ impl PreallocationBudget {
 
     /// Makes `log` release its excess space, unless it is being written.
     pub fn reclaim(&mut self, log: &mut Log, queue: &mut DiskQueue<'_>) {
-        self.update(log);
-        let has_excess = log.preallocated_bytes() / 2 > log.preallocation_grant;
+        let has_excess = log.renew_grant(self);
         if has_excess && self.releases_left > 0 && log.release_preallocation(queue) {
             self.releases_left -= 1;
         }
-    }
-}
-
-impl Log {
-    /// How far past its data the active segment may be allocated, in bytes.
-    pub(super) fn preallocation_limit(&self) -> u64 {
-        self.preallocation_grant.max(self.settings.extend_bytes.0)
-    }
-
-    /// Preallocated bytes, or zero if they are within the minimum that every log may keep.
-    fn preallocated_bytes(&self) -> u64 {
-        let bytes = self
-            .appenders
-            .front()
-            .map(SegmentAppender::preallocated_bytes);
-        bytes
-            .filter(|bytes| *bytes > self.settings.extend_bytes.0)
-            .unwrap_or(0)
-    }
-
-    /// The most that the log would hold without a limit: it extends when half a step is left.
-    fn useful_preallocation(&self) -> u64 {
-        self.appenders.front().map_or(0, |appender| {
-            let (_, (_, step)) = appender.extension_steps(&self.settings);
-            step + step / 2
-        })
-    }
-
-    /// Truncates the active segment to the limit. Returns false if the log is busy.
-    fn release_preallocation(&mut self, queue: &mut DiskQueue<'_>) -> bool {
-        let keep_bytes = self.preallocation_limit();
-        let is_ready = self.phase == LogPhase::Ready && !self.is_rewriting();
-        let Some(appender) = self
-            .appenders
-            .front_mut()
-            .filter(|appender| is_ready && appender.is_idle())
-        else {
-            return false;
-        };
-        if self.state_writer.allows_changes() {
-            let (base, length_bytes) = (appender.base, appender.start_release(keep_bytes));
-            let file = self.file(LogFile::Segment(base));
-            let request = DiskRequest::Truncate { file, length_bytes };
-            // Foreground, because an append that arrives now waits for it.
-            self.submit(
-                queue,
-                PlannedRequest::foreground(Task::Release { base, length_bytes }, request),
-            );
-        } else {
-            // The clean-shutdown mark must be cleared durably first. The next round truncates.
-            self.state_writer.mark_dirty();
-            self.write_state(queue);
-        }
-        true
     }
 }

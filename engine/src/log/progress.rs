@@ -1,5 +1,6 @@
 //! Events, results and errors that a log reports to its owner.
 
+use alloc::string::String;
 use alloc::vec::Vec;
 use core::fmt;
 
@@ -47,22 +48,57 @@ pub enum LogError {
     /// A file is intact but was written by a newer build. No data is lost.
     Unsupported(Corruption),
     /// The requested records were truncated during the read.
-    Truncated,
-    /// A bounded read needs this many bytes for its first batch. The log is intact.
-    Oversized(usize),
+    Truncated {
+        /// The first offset that was removed, or zero if the log was reset.
+        offset: Offset,
+    },
+    /// The first batch of a bounded read exceeds its limit. The log is intact.
+    Oversized {
+        /// The bytes needed for the batch.
+        bytes: usize,
+        /// The limit of the read.
+        bytes_max: usize,
+    },
     /// The device or file system returned an error.
-    Disk(DiskError),
+    Disk {
+        /// The failed operation, such as `write` or `sync`.
+        operation: &'static str,
+        /// The file or directory, relative to the data directory.
+        path: String,
+        /// The cause.
+        error: DiskError,
+    },
+}
+
+pub(super) type LogResult<T = ()> = Result<T, LogError>;
+
+impl LogError {
+    /// Whether a request failed because the disk is full.
+    pub fn is_disk_full(&self) -> bool {
+        matches!(self, Self::Disk { error, .. } if *error == DiskError::Full)
+    }
+
+    pub(super) fn is_missing_file(&self) -> bool {
+        matches!(self, Self::Disk { error, .. } if *error == DiskError::Missing)
+    }
 }
 
 impl fmt::Display for LogError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Corruption(reason) | Self::Unsupported(reason) => write!(f, "{reason}"),
-            Self::Oversized(bytes) => write!(f, "a batch of {bytes} bytes exceeds the read limit"),
-            Self::Truncated => f.write_str("log was truncated during the read"),
-            Self::Disk(DiskError::Missing) => f.write_str("a file is missing"),
-            Self::Disk(DiskError::Full) => f.write_str("the disk is full"),
-            Self::Disk(DiskError::Failed(reason)) => write!(f, "disk I/O failed: {reason}"),
+            Self::Oversized { bytes, bytes_max } => write!(
+                f,
+                "batch of {bytes} bytes exceeds the read limit of {bytes_max} bytes"
+            ),
+            Self::Truncated { offset } => {
+                write!(f, "log was truncated to offset {offset} during the read")
+            }
+            Self::Disk {
+                operation,
+                path,
+                error,
+            } => write!(f, "failed to {operation} {path}: {error}"),
         }
     }
 }

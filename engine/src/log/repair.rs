@@ -2,8 +2,8 @@
 //!
 //! 1. An active segment is closed first, so that appends do not write its blocks.
 //! 2. The segment is validated from its start, and the first corrupt batch is requested
-//!    ([`Log::batch_to_repair`]).
-//! 3. The copy is written in place ([`Log::apply_repair`]), and validation continues.
+//!    ([`Repairer::awaited_batch`]).
+//! 3. The copy is written in place ([`Repairer::apply`]), and validation continues.
 //!
 //! Invariants:
 //! 1. Only committed batches are repaired. They are byte-identical on all replicas, so the copy
@@ -15,31 +15,35 @@ use alloc::boxed::Box;
 
 use bytes::Bytes;
 
-use super::Log;
-use super::batch_check::{BatchCheck, next_offset};
-use super::operations::DiskQueue;
-use super::progress::{LogPhase, LogProgress};
-use super::task::{PlannedRequest, Task};
-use crate::disk::{DiskError, DiskRequest, LogFile};
-use crate::ids::{Offset, Position};
+use super::batch_check::{BatchCheck, check_batch, next_offset};
+use super::cursor::{Chunk, Cursor};
+use super::io::Reply;
+use super::progress::LogResult;
+use super::store::Store;
+use super::task::Task;
+use super::{DiskQueue, LogProgress};
+use crate::ids::Offset;
 use crate::limits::{BLOCK_BYTES, SCAN_READ_BYTES};
 
 const BLOCK: u64 = BLOCK_BYTES as u64;
 
-/// The repair of one segment.
-#[derive(Debug)]
-pub(super) struct Repair {
-    /// Base offset of the segment.
-    pub base: Offset,
-    /// Position of the next batch, whose base offset is `expected`.
-    position: u64,
-    expected: Offset,
-    /// Start position of the in-flight read.
-    read_position: Option<u64>,
-    step: Step,
+/// Repairs one segment at a time. If a repair is abandoned, the next read of the corrupt data
+/// triggers another one.
+#[derive(Debug, Default)]
+pub(super) struct Repairer {
+    current: Option<Box<Repair>>,
 }
 
 #[derive(Debug)]
+struct Repair {
+    /// The next batch to validate.
+    cursor: Cursor,
+    /// Distinguishes this repair's read from the read of a canceled repair.
+    is_reading: bool,
+    step: Step,
+}
+
+#[derive(Debug, PartialEq, Eq)]
 enum Step {
     /// Validating batches, with this read size in bytes.
     Checking(usize),
@@ -49,254 +53,164 @@ enum Step {
     Received(Bytes),
     /// Writing the blocks, up to this file position.
     Writing(u64),
-    /// Truncating the file to its original length.
-    Trimming,
 }
 
-impl Log {
-    /// Scans the segment at `base` and requests a copy of each corrupt batch. Reports `Repaired`
-    /// once all batches are valid.
-    ///
-    /// Does nothing if another repair is in progress or the phase is not `Ready`. The next read of
-    /// the corrupt data triggers another attempt.
-    pub fn start_repair(&mut self, base: Offset, queue: &mut DiskQueue<'_>) {
-        if self.phase != LogPhase::Ready || self.repair.is_some() || self.segment(base).is_none() {
-            return;
-        }
-        if self
-            .appenders
-            .back()
-            .is_some_and(|appender| appender.base == base)
+impl Repairer {
+    /// Starts repairing the segment at `base`. Returns false if that is not possible now.
+    pub fn start(&mut self, base: Offset, store: &mut Store) -> bool {
+        if !store.status.is_ready() || self.current.is_some() || store.segments.get(base).is_none()
         {
-            self.state_writer.mark_dirty();
-            self.roll();
+            return false;
         }
-        self.repair = Some(Box::new(Repair {
-            base,
-            position: 0,
-            expected: base,
-            read_position: None,
+        match store.segments.active() {
+            Some(active) if active.base() == base && active.is_empty() => return false,
+            Some(active) if active.base() == base => store.roll(),
+            _ => {}
+        }
+        self.current = Some(Box::new(Repair {
+            cursor: Cursor::start_of(base),
+            is_reading: false,
             step: Step::Checking(SCAN_READ_BYTES),
         }));
-        self.advance(queue);
+        true
     }
 
-    /// Base offset of the corrupt batch that must be fetched from another replica.
-    pub fn batch_to_repair(&self) -> Option<Offset> {
-        let repair = self.repair.as_ref()?;
-        repair.is_waiting().then_some(repair.expected)
+    /// Base offset of the batch that must be fetched from another replica.
+    pub fn awaited_batch(&self) -> Option<Offset> {
+        let repair = self.current.as_ref()?;
+        (repair.step == Step::AwaitingBatch).then_some(repair.cursor.offset)
     }
 
-    /// Aborts a repair for which no replica has the batch. The next read of that batch triggers
-    /// another attempt.
-    pub fn abort_repair(&mut self) {
-        self.repair.take_if(|repair| repair.is_waiting());
+    /// Whether the segment is in use. Waiting for another replica does not delay retention.
+    pub fn pins(&self, base: Offset) -> bool {
+        let repair = self.current.as_ref();
+        repair.is_some_and(|repair| repair.cursor.base == base) && self.awaited_batch().is_none()
     }
 
-    /// Supplies a copy of the corrupt batch, which the caller must know to be committed. Returns
-    /// whether the copy is valid and was accepted.
-    pub fn apply_repair(&mut self, batch: Bytes, queue: &mut DiskQueue<'_>) -> bool {
-        let Some(offset) = self.batch_to_repair() else {
-            return false;
-        };
-        let BatchCheck::Valid(header, batch_bytes) = self.check_stored(&batch, offset) else {
-            return false;
-        };
-        let Some(mut repair) = self.repair.take() else {
-            return false;
-        };
-        let (segment_bytes, end) = self.durable_end_of(repair.base);
-        let fits = batch_bytes == batch.len()
-            && repair.position + batch_bytes as u64 <= segment_bytes
-            && next_offset(&header) <= end;
-        if fits {
+    pub fn cancel(&mut self) {
+        self.current = None;
+    }
+
+    /// Accepts `batch` if it is a valid copy of the awaited batch.
+    pub fn apply(&mut self, batch: Bytes, store: &Store) -> bool {
+        if let Some(offset) = self.awaited_batch()
+            && let Some(repair) = &mut self.current
+            && store.segments.get(repair.cursor.base).is_some()
+            && let BatchCheck::Valid(header, batch_bytes) =
+                check_batch(&batch, offset, store.state.latest().epoch_at(offset))
+            && let end = store.segments.durable_end_of(repair.cursor.base)
+            && batch_bytes == batch.len()
+            && repair.cursor.position + batch_bytes as u64 <= end.position
+            && next_offset(&header) <= end.offset
+        {
             repair.step = Step::Received(batch);
+            return true;
         }
-        self.repair = Some(repair);
-        self.advance(queue);
-        fits
+        false
     }
 
-    /// Advances the repair by one step.
-    pub(super) fn advance_repair(&mut self, queue: &mut DiskQueue<'_>) {
-        let is_busy = |task: &Task| matches!(task, Task::RepairRead { .. } | Task::RepairWrite);
-        if self.repair.is_none() || self.is_rewriting() || self.has_task(is_busy) {
-            return;
-        }
-        let Some(mut repair) = self.repair.take() else {
-            return;
-        };
-        let base = repair.base;
-        let is_closed = self.appender(base).is_none();
-        let Some(segment) = self.segment(base) else {
-            return;
-        };
-        if !is_closed || segment.is_closing || self.phase != LogPhase::Ready {
-            self.repair = Some(repair);
-            return;
-        }
-        let segment_bytes = segment.bytes;
-        match &repair.step {
-            Step::AwaitingBatch => {}
-            Step::Checking(length) => {
-                let (_, end) = self.durable_end_of(base);
-                if repair.expected >= end && repair.position < segment_bytes {
+    /// Takes the next step, once no repair request is in flight.
+    pub fn advance(&mut self, store: &mut Store, queue: &mut DiskQueue<'_>) {
+        while let Some(repair) = &mut self.current
+            && !store.io.is_running(Task::RepairRead)
+            && !store.io.is_running(Task::RepairWrite)
+        {
+            let (cursor, base) = (repair.cursor, repair.cursor.base);
+            if store.segments.get(base).is_none() {
+                assert!(!self.pins(base), "segment {base} was removed during repair");
+                return self.cancel();
+            }
+            if !store.segments.is_closed(base) || !store.status.is_ready() {
+                return;
+            }
+            let (end, io) = (store.segments.durable_end_of(base), &mut store.io);
+            match repair.step {
+                Step::AwaitingBatch => return,
+                Step::Checking(_) if cursor.position >= end.position => {
+                    store.status.report(LogProgress::Repaired(base));
+                    self.current = None;
+                }
+                Step::Checking(_) if cursor.offset >= end.offset => {
                     // A crash left zero padding after the last batch.
-                    let length = repair.position;
-                    if let Some(segment) = self.segment_mut(base) {
-                        segment.bytes = length;
+                    store.segments[base].trim(cursor.position, None);
+                    io.truncate(queue, Task::RepairWrite, base, cursor.position);
+                }
+                Step::Checking(length) => {
+                    let length = cursor.clamp_length(length, end.position);
+                    io.read_at(queue, Task::RepairRead, cursor, length);
+                    repair.is_reading = true;
+                }
+                Step::Received(_) if !store.state.allows_changes() => {
+                    store.state.mark_dirty();
+                    return store.flush_state(queue);
+                }
+                Step::Received(ref batch) => {
+                    let from = cursor.position - cursor.position % BLOCK;
+                    let to = (cursor.position + batch.len() as u64).next_multiple_of(BLOCK);
+                    let length = (to.min(end.position) - from) as usize;
+                    io.read(queue, Task::RepairRead, cursor.file(), from, length);
+                    repair.is_reading = true;
+                }
+                Step::Writing(file_end) => {
+                    if file_end > end.position {
+                        io.truncate(queue, Task::RepairWrite, base, end.position);
                     }
-                    self.trim(base, length, queue);
-                    self.repair = Some(repair);
-                    return;
+                    // Verify the write by reading it back.
+                    repair.step = Step::Checking(SCAN_READ_BYTES);
                 }
-                if repair.expected >= end || repair.position >= segment_bytes {
-                    self.outbox.push(LogProgress::Repaired(base));
-                    return;
-                }
-                let remaining =
-                    usize::try_from(segment_bytes - repair.position).unwrap_or(usize::MAX);
-                let range = (repair.position, (*length).min(remaining));
-                self.submit_repair_read(&mut repair, range, queue);
-            }
-            Step::Received(batch) => {
-                let from = repair.position - repair.position % BLOCK;
-                let to = (repair.position + batch.len() as u64).next_multiple_of(BLOCK);
-                let length = (to.min(segment_bytes) - from) as usize;
-                self.state_writer.mark_dirty();
-                self.write_state(queue);
-                if self.state_writer.allows_changes() {
-                    self.submit_repair_read(&mut repair, (from, length), queue);
-                }
-            }
-            Step::Writing(file_end) if *file_end > segment_bytes => {
-                self.trim(base, segment_bytes, queue);
-                repair.step = Step::Trimming;
-            }
-            // Verify the write by reading it back.
-            Step::Writing(_) | Step::Trimming => {
-                repair.step = Step::Checking(SCAN_READ_BYTES);
-                self.repair = Some(repair);
-                return self.advance_repair(queue);
             }
         }
-        self.repair = Some(repair);
-    }
-
-    fn trim(&mut self, base: Offset, length_bytes: u64, queue: &mut DiskQueue<'_>) {
-        let file = self.file(LogFile::Segment(base));
-        let request = DiskRequest::Truncate { file, length_bytes };
-        self.submit(
-            queue,
-            PlannedRequest::background(Task::RepairWrite, request),
-        );
-    }
-
-    fn submit_repair_read(
-        &mut self,
-        repair: &mut Repair,
-        (position, length): (u64, usize),
-        queue: &mut DiskQueue<'_>,
-    ) {
-        repair.read_position = Some(position);
-        let request = DiskRequest::Read {
-            file: self.file(LogFile::Segment(repair.base)),
-            position: Position(position),
-            length_bytes: length,
-        };
-        let task = Task::RepairRead {
-            base: repair.base,
-            position,
-            length,
-        };
-        self.submit(queue, PlannedRequest::background(task, request));
     }
 
     /// Handles the read of a chunk to validate, or of the blocks around the corrupt batch.
-    pub(super) fn on_repair_read(
+    pub fn on_read(
         &mut self,
-        (base, position, length): (Offset, u64, usize),
-        bytes: Result<Bytes, DiskError>,
+        result: LogResult<Reply>,
+        store: &mut Store,
         queue: &mut DiskQueue<'_>,
     ) {
-        let is_awaited = |repair: &mut Box<Repair>| {
-            repair.base == base
-                && repair
-                    .read_position
-                    .take_if(|pending| *pending == position)
-                    .is_some()
+        let Some(repair) = self.current.as_mut().filter(|repair| repair.is_reading) else {
+            return; // A truncation or reset canceled the repair.
         };
-        let Some(mut repair) = self.repair.take_if(is_awaited) else {
-            return;
+        repair.is_reading = false;
+        let Ok(chunk) = result.map(Reply::into_chunk) else {
+            return self.cancel();
         };
-        // The next read of the corrupt data restarts the repair.
-        let Ok(bytes) = bytes else { return };
-        repair.step = match repair.step {
-            Step::Checking(_) => self.check_chunk(&mut repair, &bytes, length),
+        repair.step = match &repair.step {
+            Step::Checking(_) => repair.check(&chunk, store),
             Step::Received(batch) => {
-                let start = (repair.position - position) as usize;
+                let (blocks, from) = (chunk.bytes, chunk.position);
+                let start = (repair.cursor.position - from) as usize;
                 let end = start + batch.len();
-                let is_complete = bytes.len() == length && end <= length;
-                if !is_complete || self.phase != LogPhase::Ready {
-                    return;
+                if chunk.is_end_of_file || end > blocks.len() || !store.status.is_ready() {
+                    return self.cancel();
                 }
-                let parts = alloc::vec![bytes.slice(..start), batch, bytes.slice(end..)];
-                let request = DiskRequest::Write {
-                    file: self.file(LogFile::Segment(base)),
-                    position: Position(position),
-                    parts,
-                };
-                self.submit(
-                    queue,
-                    PlannedRequest::background(Task::RepairWrite, request),
-                );
-                Step::Writing((position + length as u64).next_multiple_of(BLOCK))
+                let parts = alloc::vec![blocks.slice(..start), batch.clone(), blocks.slice(end..)];
+                let file = repair.cursor.file();
+                store.io.write(queue, Task::RepairWrite, file, from, parts);
+                Step::Writing((from + blocks.len() as u64).next_multiple_of(BLOCK))
             }
-            other => other,
+            step => unreachable!("repair read completed in step {step:?}"),
         };
-        self.repair = Some(repair);
     }
+}
 
+impl Repair {
     /// Advances to the first corrupt batch or to the end of the chunk.
-    fn check_chunk(&mut self, repair: &mut Repair, bytes: &Bytes, length: usize) -> Step {
-        let (segment_bytes, end) = self.durable_end_of(repair.base);
-        let mut consumed = 0;
-        while repair.expected < end {
-            let rest = bytes.get(consumed..).unwrap_or_default();
-            match self.check_stored(rest, repair.expected) {
-                BatchCheck::Valid(header, batch_bytes) => {
-                    consumed += batch_bytes;
-                    repair.position += batch_bytes as u64;
-                    repair.expected = next_offset(&header);
-                }
-                BatchCheck::Incomplete(needed_bytes)
-                    if bytes.len() == length
-                        && repair.position + needed_bytes as u64 <= segment_bytes =>
-                {
-                    return Step::Checking(needed_bytes.max(SCAN_READ_BYTES));
-                }
-                BatchCheck::Incomplete(_) | BatchCheck::Invalid(_) => {
-                    self.outbox.push(LogProgress::RepairNeeded(repair.expected));
+    fn check(&mut self, chunk: &Chunk, store: &mut Store) -> Step {
+        let end = store.segments.durable_end_of(self.cursor.base);
+        while self.cursor.offset < end.offset {
+            let offset = self.cursor.offset;
+            let epoch = store.state.latest().epoch_at(offset);
+            match chunk.check(self.cursor, epoch, end.position) {
+                BatchCheck::Valid(header, _) => self.cursor.skip(&header),
+                BatchCheck::Incomplete(bytes) => return Step::Checking(bytes.max(SCAN_READ_BYTES)),
+                BatchCheck::Invalid(_) => {
+                    store.status.report(LogProgress::RepairNeeded(offset));
                     return Step::AwaitingBatch;
                 }
             }
         }
         Step::Checking(SCAN_READ_BYTES)
-    }
-
-    /// Reports a corrupt segment, so that the owner can repair it from another replica.
-    pub(super) fn report_corruption(&mut self, base: Offset) {
-        let is_duplicate = |event: &LogProgress| *event == LogProgress::CorruptSegment(base);
-        if self.phase == LogPhase::Ready && !self.outbox.iter().any(is_duplicate) {
-            self.outbox.push(LogProgress::CorruptSegment(base));
-        }
-    }
-}
-
-impl Repair {
-    /// Whether the repair is waiting for another replica. In that state it does not pin its
-    /// segment.
-    pub fn is_waiting(&self) -> bool {
-        matches!(self.step, Step::AwaitingBatch)
     }
 }

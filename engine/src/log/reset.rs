@@ -9,22 +9,23 @@
 //! Step 2 is the commit point. A crash before it leaves the old log. After it, recovery completes
 //! the reset.
 
-use alloc::boxed::Box;
 use alloc::vec::Vec;
 
 use bytes::Bytes;
 
-use super::Log;
-use super::appender::SegmentAppender;
-use super::operations::DiskQueue;
-use super::progress::{LogPhase, LogProgress};
+use super::checkpoint::Checkpointer;
+use super::cursor::Cursor;
 use super::seal::encode_producers;
 use super::segment::Segment;
-use super::state::{Checkpoint, DurableState};
-use super::task::{PlannedRequest, Task};
-use crate::disk::{DiskRequest, LogFile};
+use super::segment_set::SegmentSet;
+use super::state::Checkpoint;
+use super::state_file::StateFile;
+use super::store::Store;
+use super::task::Task;
+use super::truncation::TruncationStatus;
+use super::{DiskQueue, LogProgress};
+use crate::disk::LogFile;
 use crate::ids::Offset;
-use crate::limits::EXTEND_BYTES_MIN;
 use crate::partition::protocol::{EpochStart, LogStart};
 
 /// A reset in progress.
@@ -41,15 +42,10 @@ pub(super) struct Reset {
 enum Step {
     /// Waiting for in-flight I/O.
     Draining,
-    /// Writing a state that no longer references the old snapshot at the same offset.
-    DetachingSnapshot,
-    /// The producer snapshot is being written.
     WritingSnapshot,
-    SnapshotWritten,
     /// Waiting for the intent to become durable before removing these files.
     WritingIntent(Vec<LogFile>),
     Removing,
-    Removed,
     /// The first segment is being created.
     Creating,
     /// Writing the state that clears the intent.
@@ -57,50 +53,19 @@ enum Step {
 }
 
 impl Reset {
-    /// Whether the intent is durable or being written.
-    pub fn is_irreversible(&self) -> bool {
-        !matches!(
-            self.step,
-            Step::Draining
-                | Step::DetachingSnapshot
-                | Step::WritingSnapshot
-                | Step::SnapshotWritten
-        )
-    }
-}
-
-impl Log {
-    /// Discards everything except the promised epoch and continues at the leader's log start. The
-    /// phase is `Truncating` until `Reset` is reported. A crash leaves either the old log or the
-    /// new, empty one. The log need not have any files yet.
-    ///
-    /// If there is no space for the snapshot, the log reports `NoSpace` and returns to `Ready` with
-    /// its old contents. The caller should retry later.
-    ///
-    /// `history` is the leader's epoch history up to `start`, including at least the newest such
-    /// entry. `producers_snapshot` is the producer table at `start`, or empty if there are no
-    /// producers. `append_time_ms` is the append time of the last batch before `start`.
-    ///
-    /// # Panics
-    /// If the phase is not `Ready`, or if `history` is unordered, extends past `start`, or contains
-    /// an epoch above the promised epoch.
-    pub fn reset(
-        &mut self,
+    /// See [`super::Log::reset`] for the arguments.
+    pub fn start(
         start: LogStart,
         history: &[EpochStart],
-        producers_snapshot: Bytes,
+        snapshot: Bytes,
         append_time_ms: u64,
-        queue: &mut DiskQueue<'_>,
-    ) {
-        assert!(
-            self.phase == LogPhase::Ready,
-            "reset of a log that is not ready"
-        );
+        state: &mut StateFile,
+    ) -> Self {
         let is_in_order = history.is_sorted_by(|previous, next| {
             previous.epoch < next.epoch && previous.first_offset <= next.first_offset
         });
         assert!(is_in_order, "epoch history is out of order");
-        let promised = self.promised();
+        let promised = state.latest().promised;
         let is_in_bounds = start.epoch.is_none_or(|epoch| epoch <= promised)
             && history
                 .last()
@@ -109,207 +74,92 @@ impl Log {
             is_in_bounds,
             "epoch history exceeds the log start or the promised epoch"
         );
-        self.phase = LogPhase::Truncating;
-        self.needs_state_file = true;
-        self.state_writer.mark_dirty();
-        self.abort_checkpoint();
-        self.reset = Some(Box::new(Reset {
+        state.mark_dirty();
+        Self {
             start,
             history: history.to_vec(),
-            snapshot: producers_snapshot,
+            snapshot,
             append_time_ms,
             step: Step::Draining,
-        }));
-        self.advance(queue);
+        }
     }
 
-    /// Handles the completion of one reset request.
-    pub(super) fn on_reset_step(&mut self) {
-        if let Some(reset) = &mut self.reset {
-            match reset.step {
-                Step::WritingSnapshot => reset.step = Step::SnapshotWritten,
-                Step::Removing => reset.step = Step::Removed,
-                _ => {}
+    /// Whether the intent is durable or being written.
+    pub fn is_irreversible(&self) -> bool {
+        !matches!(self.step, Step::Draining | Step::WritingSnapshot)
+    }
+
+    /// Takes the next step, once the request or state update of the previous step is durable.
+    pub fn advance(
+        &mut self,
+        checkpointer: &mut Checkpointer,
+        store: &mut Store,
+        queue: &mut DiskQueue<'_>,
+    ) -> TruncationStatus {
+        if !store.state.allows_changes() || store.io.any(Task::blocks_truncation) {
+            return TruncationStatus::Pending;
+        }
+        let base = self.start.offset;
+        match &mut self.step {
+            Step::Draining if !self.snapshot.is_empty() => {
+                let file = LogFile::Producers(base);
+                if store.state.latest().checkpoint.snapshot_file() == Some(file) {
+                    // The old log must stop referencing the file before it is overwritten.
+                    // Otherwise a crash would combine the old batches with the new producer table.
+                    checkpointer.rewind(store);
+                    store.obsolete.keep(file);
+                } else {
+                    let content = encode_producers(base, &self.snapshot);
+                    store.io.replace(queue, Task::ResetSnapshot, file, content);
+                    self.step = Step::WritingSnapshot;
+                }
             }
-        }
-    }
-
-    /// Aborts a reset that has no space for its snapshot. The old log can still take part in
-    /// elections.
-    pub(super) fn on_reset_failed(&mut self) {
-        self.reset = None;
-        if self.phase == LogPhase::Truncating {
-            self.phase = LogPhase::Ready;
-            self.outbox.push(LogProgress::NoSpace);
-        }
-    }
-
-    /// Advances the reset by one step, once the previous step's state update is durable.
-    pub(super) fn advance_reset(&mut self, queue: &mut DiskQueue<'_>) {
-        let may_advance =
-            self.reset.is_some() && self.state_writer.allows_changes() && !self.is_changing_files();
-        if !may_advance {
-            return;
-        }
-        let Some(mut reset) = self.reset.take() else {
-            return;
-        };
-        let base = reset.start.offset;
-        reset.step = match reset.step {
-            Step::Draining if reset.snapshot.is_empty() => self.record_reset_intent(&reset),
-            Step::Draining if self.references_snapshot(base) => {
-                let version = self.rewind_checkpoint();
-                self.state_writer.barrier(version);
-                self.obsolete_files
-                    .retain(|file| *file != LogFile::Producers(base));
-                Step::DetachingSnapshot
+            Step::Draining | Step::WritingSnapshot => {
+                assert!(checkpointer.is_idle(), "checkpoint during a reset");
+                *checkpointer = Checkpointer::default();
+                self.step = Step::WritingIntent(self.record_intent(store));
+                return TruncationStatus::Discarded(Cursor::start_of(Offset::ZERO));
             }
-            Step::Draining | Step::DetachingSnapshot => self.write_reset_snapshot(&reset, queue),
-            Step::SnapshotWritten => self.record_reset_intent(&reset),
             Step::WritingIntent(obsolete) => {
-                let request = DiskRequest::Remove {
-                    partition: self.partition,
-                    files: obsolete,
-                };
-                self.submit(
-                    queue,
-                    PlannedRequest::foreground(Task::ResetRemove, request),
-                );
-                Step::Removing
+                let files = core::mem::take(obsolete);
+                store.io.remove(queue, Task::Truncate, files);
+                self.step = Step::Removing;
             }
-            Step::Removed => {
-                self.create_segment(base, queue);
-                Step::Creating
+            Step::Removing => {
+                let first = store.segments.active().expect("log has no active segment");
+                first.create_file(&mut store.io, queue);
+                self.step = Step::Creating;
             }
             Step::Creating => {
-                let version = self.state_writer.update(|state| state.resetting = false);
-                self.state_writer.barrier(version);
-                Step::ClearingIntent
+                store.state.clear_intent();
+                self.step = Step::ClearingIntent;
             }
             Step::ClearingIntent => {
-                if self.phase == LogPhase::Truncating {
-                    self.phase = LogPhase::Ready;
-                }
-                self.outbox.push(LogProgress::Reset(base));
-                return;
+                assert_eq!(store.segments.end(), base, "wrong log end after a reset");
+                store.status.report(LogProgress::Reset(base));
+                return TruncationStatus::Done;
             }
-            waiting @ (Step::WritingSnapshot | Step::Removing) => waiting,
-        };
-        self.reset = Some(reset);
-        self.write_state(queue);
-    }
-
-    fn references_snapshot(&self, offset: Offset) -> bool {
-        let checkpoint = self.state_writer.state().checkpoint;
-        checkpoint.has_snapshot && checkpoint.offset == offset
-    }
-
-    fn write_reset_snapshot(&mut self, reset: &Reset, queue: &mut DiskQueue<'_>) -> Step {
-        let offset = reset.start.offset;
-        let request = DiskRequest::Replace {
-            file: self.file(LogFile::Producers(offset)),
-            content: encode_producers(offset, &reset.snapshot),
-        };
-        self.submit(
-            queue,
-            PlannedRequest::foreground(Task::ResetSnapshot, request),
-        );
-        Step::WritingSnapshot
-    }
-
-    /// Resets the log in memory and records the intent in the state.
-    fn record_reset_intent(&mut self, reset: &Reset) -> Step {
-        let base = reset.start.offset;
-        let old = self.state_writer.state().checkpoint;
-        let mut obsolete = core::mem::take(&mut self.obsolete_files);
-        obsolete.extend(old.has_snapshot.then_some(LogFile::Producers(old.offset)));
-        if !reset.snapshot.is_empty() {
-            obsolete.retain(|file| *file != LogFile::Producers(base));
         }
-        for segment in &self.segments {
-            obsolete.extend(Segment::files(segment.base));
-        }
-        self.closing = None;
-        self.repair = None;
-        self.cursors.clear();
-        // The completion of a canceled job's read is ignored.
-        self.index_job = None;
-        self.cancel_reads_past(Offset::ZERO);
-        self.segments.clear();
-        self.segments.push_back(Segment::empty(base));
-        self.appenders.clear();
-        self.appenders
-            .push_back(SegmentAppender::without_file(base));
-        self.last_append_ms = reset.append_time_ms;
-        self.bytes_since_checkpoint = 0;
-        self.has_closed_since_checkpoint = false;
-        self.is_snapshot_lost = false;
-        self.reported_durable_end = base;
-        self.reported_start = base;
-        let version = self.state_writer.update(|state| {
-            *state = DurableState {
-                promised: state.promised,
-                checkpoint: Checkpoint {
-                    offset: base,
-                    segment: base,
-                    crc: Some(0),
-                    last_append_ms: reset.append_time_ms,
-                    has_snapshot: !reset.snapshot.is_empty(),
-                    ..Checkpoint::default()
-                },
-                start: base,
-                start_epoch: reset.start.epoch,
-                resetting: true,
-                history: reset.history.clone(),
-                creator: state.creator,
-                ..DurableState::new(state.partition, state.log_id)
-            };
-        });
-        self.state_writer.barrier(version);
-        Step::WritingIntent(obsolete)
+        TruncationStatus::Pending
     }
 
-    /// Resumes a reset after a crash by removing all files except the state file and its snapshot.
-    pub(super) fn recover_reset(&mut self, queue: &mut DiskQueue<'_>) {
-        let checkpoint = self.state_writer.state().checkpoint;
-        let is_kept = |file: &LogFile| {
-            *file == LogFile::State
-                || (checkpoint.has_snapshot && *file == LogFile::Producers(checkpoint.offset))
+    /// Resets the log in memory, records the intent in the state, and returns the old files.
+    fn record_intent(&self, store: &mut Store) -> Vec<LogFile> {
+        let checkpoint = Checkpoint {
+            has_snapshot: !self.snapshot.is_empty(),
+            ..Checkpoint::start_of(self.start.offset, self.append_time_ms)
         };
-        let Some(recovery) = &mut self.recovery else {
-            return;
-        };
-        let obsolete = recovery.take_files_except(is_kept);
-        let request = DiskRequest::Remove {
-            partition: self.partition,
-            files: obsolete,
-        };
-        self.submit(
-            queue,
-            PlannedRequest::foreground(Task::RecoverReset, request),
-        );
-    }
-
-    /// Creates the first segment after the old files are removed.
-    pub(super) fn recreate_segment(&mut self, queue: &mut DiskQueue<'_>) {
-        if self.recovery.is_some() {
-            let request = DiskRequest::Create {
-                file: self.file(LogFile::Segment(self.state_writer.state().start)),
-                zeroed_bytes: EXTEND_BYTES_MIN,
-            };
-            self.submit(
-                queue,
-                PlannedRequest::foreground(Task::RecreateSegment, request),
-            );
+        let mut obsolete = store.obsolete.take();
+        obsolete.extend(store.state.latest().checkpoint.snapshot_file());
+        obsolete.retain(|file| Some(*file) != checkpoint.snapshot_file());
+        for segment in store.segments.iter() {
+            obsolete.extend(Segment::files(segment.base()));
         }
-    }
-
-    /// Continues with normal recovery.
-    pub(super) fn on_segment_recreated(&mut self, queue: &mut DiskQueue<'_>) {
-        let file = LogFile::Segment(self.state_writer.state().start);
-        if let Some(recovery) = &mut self.recovery {
-            recovery.add_file(file, EXTEND_BYTES_MIN);
-            self.recover_segments(queue);
-        }
+        store.segments = SegmentSet::new(&checkpoint, &[]);
+        store.segments.roll();
+        store
+            .state
+            .begin_reset(self.start, &self.history, checkpoint);
+        obsolete
     }
 }

@@ -80,10 +80,10 @@ pub(super) fn encode_producers(offset: Offset, snapshot: &[u8]) -> Bytes {
 /// Decodes a producer snapshot file and verifies that it was taken at `offset`.
 pub(super) fn decode_producers(offset: Offset, file: &Bytes) -> Result<Bytes, FrameError> {
     let mut body = frame::decode(&PRODUCERS, file)?;
-    match body.try_get_u64() {
-        Ok(stored_offset) if stored_offset == offset.get() => Ok(file.slice_ref(body)),
-        _ => Err(FrameError::Invalid(
-            "producer snapshot: offset does not match the checkpoint".into(),
-        )),
-    }
+    let reason = match body.try_get_u64() {
+        Ok(found) if found == offset.get() => return Ok(file.slice_ref(body)),
+        Ok(found) => alloc::format!("producer snapshot: offset is {found}, expected {offset}"),
+        Err(_) => "producer snapshot: offset is missing".into(),
+    };
+    Err(FrameError::Invalid(reason))
 }

@@ -11,11 +11,15 @@
 //! 3. In the history, epochs strictly increase and first offsets never decrease. It holds at most
 //!    [`HISTORY_ENTRIES_MAX`] entries, and the oldest are evicted first.
 
+use alloc::format;
+use alloc::string::String;
 use alloc::vec::Vec;
 
-use bytes::{Buf, BufMut};
+use bytes::BufMut;
 
+use super::cursor::Cursor;
 use super::frame::{self, FRAME_HEADER_BYTES, Format, FrameError};
+use crate::disk::LogFile;
 use crate::ids::{IncarnationId, LeaderEpoch, LogId, Offset, PartitionId, PartitionIndex, TopicId};
 use crate::limits::{BLOCK_BYTES, HISTORY_ENTRIES_MAX};
 use crate::partition::protocol::{EpochStart, LogStart};
@@ -28,6 +32,11 @@ pub(super) const STATE_FILE_BYTES: usize = 2 * SLOT_BYTES;
 /// A larger sequence number is unreachable in practice and could overflow, so it is treated as
 /// corruption.
 const SEQUENCE_MAX: u64 = 1 << 60;
+/// Offsets and epochs are signed in the Kafka protocol.
+const OFFSET_MAX: u64 = i64::MAX as u64;
+const EPOCH_MAX: u32 = i32::MAX as u32;
+/// A segment's indexes count offsets and positions from its base in 32 bits.
+const INDEX_DELTA_MAX: u64 = u32::MAX as u64;
 
 const FORMAT: Format = Format {
     magic: *b"corelogS",
@@ -58,6 +67,27 @@ pub(super) struct Checkpoint {
     pub first_append_ms: u64,
     /// Whether there is a producer snapshot of this offset.
     pub has_snapshot: bool,
+}
+
+impl Checkpoint {
+    /// A checkpoint at the start of the segment at `base`, without a producer snapshot.
+    pub fn start_of(base: Offset, last_append_ms: u64) -> Self {
+        Self {
+            offset: base,
+            segment: base,
+            crc: Some(0),
+            last_append_ms,
+            ..Self::default()
+        }
+    }
+
+    pub fn cursor(&self) -> Cursor {
+        Cursor::new(self.segment, self.offset, self.position)
+    }
+
+    pub fn snapshot_file(&self) -> Option<LogFile> {
+        self.has_snapshot.then_some(LogFile::Producers(self.offset))
+    }
 }
 
 /// The contents of a slot.
@@ -111,6 +141,23 @@ impl DurableState {
             offset: self.start,
             epoch: self.start_epoch,
         }
+    }
+
+    /// Whether a truncation or reset is in progress.
+    pub fn has_intent(&self) -> bool {
+        self.truncate_to.is_some() || self.resetting
+    }
+
+    /// The epoch of the newest history entry.
+    pub fn epoch(&self) -> Option<LeaderEpoch> {
+        self.history.last().map(|entry| entry.epoch)
+    }
+
+    /// The newest epoch at or below `epoch` and its end offset, in a log that ends at `end`.
+    pub fn end_of_epoch(&self, epoch: LeaderEpoch, end: Offset) -> Option<(LeaderEpoch, Offset)> {
+        let after = self.history.partition_point(|entry| entry.epoch <= epoch);
+        let (found, next) = (self.history[..after].last()?, self.history.get(after));
+        Some((found.epoch, next.map_or(end, |next| next.first_offset)))
     }
 
     /// Adds an epoch entry, unless `epoch` is already the newest.
@@ -230,148 +277,126 @@ impl DurableState {
     /// Decodes one slot into its sequence number and state.
     pub fn decode(slot: &[u8]) -> Result<(u64, Self), FrameError> {
         let (version, body) = frame::decode_versioned(&FORMAT, slot)?;
-        Self::decode_body(version, body)
-            .ok_or_else(|| FrameError::Invalid("log state: invalid fields".into()))
+        Self::decode_body(version, Fields(body))
+            .map_err(|reason| FrameError::Invalid(format!("{}: {reason}", FORMAT.name)))
     }
 
-    fn decode_body(version: u16, mut body: &[u8]) -> Option<(u64, Self)> {
-        let body = &mut body;
-        let sequence = body.try_get_u64().ok()?;
-        if sequence > SEQUENCE_MAX {
-            return None;
-        }
-        let topic = TopicId(get_id(body)?);
-        let partition = PartitionIndex(body.try_get_u32().ok()?);
-        let log_id = LogId(get_id(body)?);
-        let creator = match version {
-            1 | 2 => IncarnationId::ZERO,
-            _ => IncarnationId(get_id(body)?),
+    fn decode_body(version: u16, mut body: Fields<'_>) -> Result<(u64, Self), String> {
+        let sequence = body.u64("sequence number", SEQUENCE_MAX)?;
+        let mut state = Self {
+            partition: PartitionId {
+                topic: TopicId(body.take("topic id")?),
+                partition: PartitionIndex(body.u32("partition")?),
+            },
+            log_id: LogId(body.take("log id")?),
+            creator: match version {
+                1 | 2 => IncarnationId::ZERO,
+                _ => IncarnationId(body.take("creator")?),
+            },
+            clean: body.flag("clean-shutdown mark")?,
+            promised: body.epoch("promised epoch")?,
+            checkpoint: Checkpoint {
+                offset: body.offset("checkpoint offset")?,
+                segment: body.offset("checkpoint segment")?,
+                position: body.u64("checkpoint position", INDEX_DELTA_MAX)?,
+                crc: body.optional_u32("checkpoint CRC")?,
+                last_append_ms: body.u64("last append time", u64::MAX)?,
+                first_append_ms: body.u64("first append time", u64::MAX)?,
+                has_snapshot: body.flag("snapshot flag")?,
+            },
+            start: body.offset("log start")?,
+            start_epoch: match body.optional_u32("start epoch")? {
+                Some(epoch) => Some(LeaderEpoch(at_most("start epoch", epoch, EPOCH_MAX)?)),
+                None => None,
+            },
+            durable_end: body.offset("durable end")?,
+            truncate_to: match body.u64("truncation target", u64::MAX)? {
+                u64::MAX => None,
+                offset => Some(Offset(at_most("truncation target", offset, OFFSET_MAX)?)),
+            },
+            resetting: version >= 2 && body.flag("reset flag")?,
+            history: Vec::new(),
         };
-        let clean = get_bool(body)?;
-        let promised = get_epoch(body)?;
-        let checkpoint = Checkpoint {
-            offset: get_offset(body)?,
-            segment: get_offset(body)?,
-            position: body.try_get_u64().ok()?,
-            crc: get_optional_u32(body)?,
-            last_append_ms: body.try_get_u64().ok()?,
-            first_append_ms: body.try_get_u64().ok()?,
-            has_snapshot: get_bool(body)?,
-        };
-        // A segment's indexes count offsets and positions from its base in 32 bits.
-        let in_segment = checkpoint
-            .offset
-            .get()
-            .checked_sub(checkpoint.segment.get())?;
-        if in_segment > u64::from(u32::MAX) || checkpoint.position > u64::from(u32::MAX) {
-            return None;
-        }
-        let start = get_offset(body)?;
-        let start_epoch = match get_optional_u32(body)? {
-            Some(epoch) => Some(checked_epoch(epoch)?),
-            None => None,
-        };
-        let durable_end = get_offset(body)?;
-        let truncate_to = match body.try_get_u64().ok()? {
-            u64::MAX => None,
-            offset => Some(Offset(offset).checked()?),
-        };
-        let resetting = version >= 2 && get_bool(body)?;
-        let is_empty_log = checkpoint.position == 0
-            && checkpoint.offset == start
-            && checkpoint.segment == start
-            && truncate_to.is_none();
-        if resetting && !is_empty_log {
-            return None;
-        }
-        let count = body.try_get_u32().ok()? as usize;
-        if count > HISTORY_ENTRIES_MAX || body.remaining() != count * ENTRY_BYTES {
-            return None;
-        }
-        let mut history: Vec<EpochStart> = Vec::with_capacity(count);
-        for _ in 0..count {
-            let entry = EpochStart {
-                epoch: get_epoch(body)?,
-                first_offset: get_offset(body)?,
-            };
-            let in_order = history.last().is_none_or(|last| {
-                last.epoch < entry.epoch && last.first_offset <= entry.first_offset
+        let count = body.u32("epoch count")? as usize;
+        for _ in 0..at_most("epoch count", count, HISTORY_ENTRIES_MAX)? {
+            state.history.push(EpochStart {
+                epoch: body.epoch("epoch")?,
+                first_offset: body.offset("epoch start offset")?,
             });
-            if !in_order {
-                return None;
+        }
+        at_most("number of trailing bytes", body.0.len(), 0)?;
+        state.validate()?;
+        Ok((sequence, state))
+    }
+
+    /// Checks the relations between the fields of a decoded state.
+    fn validate(&self) -> Result<(), String> {
+        let (checkpoint, start, target) = (self.checkpoint.cursor(), self.start, self.truncate_to);
+        let (base, offset) = (checkpoint.base.get(), checkpoint.offset.get());
+        at_most("checkpoint segment", base, offset)?;
+        at_most("checkpoint offset", offset, base + INDEX_DELTA_MAX)?;
+        if self.resetting && (checkpoint != Cursor::start_of(start) || target.is_some()) {
+            return Err(format!(
+                "reset to offset {start} has checkpoint {checkpoint:?} and truncation {target:?}"
+            ));
+        }
+        for (entry, next) in self.history.iter().zip(self.history.iter().skip(1)) {
+            if entry.epoch >= next.epoch || entry.first_offset > next.first_offset {
+                return Err(format!("epochs are out of order: {entry:?}, {next:?}"));
             }
-            history.push(entry);
         }
         // An epoch is always promised before it is added to the history.
-        let is_promised = history.last().is_none_or(|last| last.epoch <= promised);
-        if checkpoint.segment > checkpoint.offset || !is_promised {
-            return None;
-        }
-        let state = Self {
-            partition: PartitionId { topic, partition },
-            log_id,
-            creator,
-            clean,
-            promised,
-            checkpoint,
-            start,
-            start_epoch,
-            durable_end,
-            truncate_to,
-            resetting,
-            history,
-        };
-        Some((sequence, state))
+        let newest = self.epoch().unwrap_or_default();
+        at_most("newest epoch", newest, self.promised).map(drop)
     }
 }
 
-trait RangeChecked: Sized {
-    fn checked(self) -> Option<Self>;
-}
+/// The fields of a slot that remain to be decoded. Each error names its field.
+struct Fields<'a>(&'a [u8]);
 
-impl RangeChecked for Offset {
-    /// Offsets are at most `i64::MAX`.
-    fn checked(self) -> Option<Self> {
-        (self.0 <= i64::MAX as u64).then_some(self)
+impl Fields<'_> {
+    fn take<const N: usize>(&mut self, name: &str) -> Result<[u8; N], String> {
+        let split = self.0.split_first_chunk();
+        let (field, rest) = split.ok_or_else(|| format!("{name} is missing"))?;
+        self.0 = rest;
+        Ok(*field)
+    }
+
+    fn flag(&mut self, name: &str) -> Result<bool, String> {
+        Ok(at_most(name, u8::from_be_bytes(self.take(name)?), 1)? == 1)
+    }
+
+    fn u32(&mut self, name: &str) -> Result<u32, String> {
+        self.take(name).map(u32::from_be_bytes)
+    }
+
+    fn optional_u32(&mut self, name: &str) -> Result<Option<u32>, String> {
+        Ok(self.flag(name)?.then_some(self.u32(name)?))
+    }
+
+    fn u64(&mut self, name: &str, max: u64) -> Result<u64, String> {
+        at_most(name, u64::from_be_bytes(self.take(name)?), max)
+    }
+
+    fn offset(&mut self, name: &str) -> Result<Offset, String> {
+        self.u64(name, OFFSET_MAX).map(Offset)
+    }
+
+    fn epoch(&mut self, name: &str) -> Result<LeaderEpoch, String> {
+        at_most(name, self.u32(name)?, EPOCH_MAX).map(LeaderEpoch)
     }
 }
 
-fn get_id(body: &mut &[u8]) -> Option<[u8; 16]> {
-    let (id, rest) = body.split_first_chunk::<16>()?;
-    *body = rest;
-    Some(*id)
-}
-
-fn get_bool(body: &mut &[u8]) -> Option<bool> {
-    match body.try_get_u8().ok()? {
-        0 => Some(false),
-        1 => Some(true),
-        _ => None,
+fn at_most<T: Ord + core::fmt::Display>(name: &str, value: T, max: T) -> Result<T, String> {
+    if value > max {
+        return Err(format!("{name} is {value}, expected at most {max}"));
     }
-}
-
-fn get_offset(body: &mut &[u8]) -> Option<Offset> {
-    Offset(body.try_get_u64().ok()?).checked()
+    Ok(value)
 }
 
 fn put_optional_u32(body: &mut Vec<u8>, value: Option<u32>) {
     body.put_u8(u8::from(value.is_some()));
     body.put_u32(value.unwrap_or(0));
-}
-
-/// Converts `number` to an epoch if it fits the wire format.
-fn checked_epoch(number: u32) -> Option<LeaderEpoch> {
-    LeaderEpoch::from_wire(i32::try_from(number).ok()?)
-}
-
-fn get_epoch(body: &mut &[u8]) -> Option<LeaderEpoch> {
-    checked_epoch(body.try_get_u32().ok()?)
-}
-
-fn get_optional_u32(body: &mut &[u8]) -> Option<Option<u32>> {
-    let is_present = get_bool(body)?;
-    let value = body.try_get_u32().ok()?;
-    Some(is_present.then_some(value))
 }
 
 /// The result of decoding both slots of a state file.

@@ -1,143 +1,87 @@
-//! The purpose and error policy of each disk request.
+//! The purpose of each disk request, which determines its priority and its completion handler.
 
-use super::progress::ReadId;
-use crate::disk::{DiskError, DiskRequest, LogFile};
+use super::ReadId;
+use super::appender::AppendTask;
+use super::recovery::RecoveryTask;
+use super::removal::Removal;
 use crate::ids::Offset;
+use crate::partition::protocol::mutations::{Rule, holds};
 
 /// The purpose of one request in flight.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Task {
-    /// Recovery: list the directory.
-    List,
-    /// Recovery: read the state file.
-    ReadState,
-    /// Recovery: remove a directory that holds no data.
-    RemoveBlank,
-    /// Recovery: read the producer snapshot.
-    ReadProducers,
-    /// Recovery: read batches below the checkpoint to rebuild the producer table.
-    Rebuild { length: usize },
-    /// Recovery: read `length` bytes above the checkpoint.
-    Scan { length: usize },
-    /// Recovery: truncate the stale tail.
-    TruncateTail,
-    /// Recovery: sync a recovered file or the directory.
-    SyncRecovered,
+    Recovery(RecoveryTask),
+    Append(AppendTask),
     /// Create the state file.
     CreateState,
-    /// Write a slot of the state file.
+    /// Write a new version of the state to a slot.
     WriteState,
-    /// Create a segment file.
-    CreateSegment { base: Offset },
-    /// Read the partially filled last block of a segment.
-    ReadPartialBlock { base: Offset },
-    /// Write batches.
-    WriteData { base: Offset },
-    /// Preallocate space.
-    Extend { base: Offset },
-    /// Truncate a segment to release preallocated space.
-    Release { base: Offset, length_bytes: u64 },
+    /// Copy the durable state to the other slot.
+    MirrorState,
     /// Perform one step of closing a segment.
     Close,
     /// Write a snapshot or index file for a checkpoint.
     CheckpointFile,
     /// Remove obsolete files.
-    Remove { files: alloc::vec::Vec<LogFile> },
-    /// Read a segment's seal.
-    ReadSeal { base: Offset },
+    RemoveObsolete,
+    /// Read the seal of the segment with this base offset.
+    ReadSeal(Offset),
     /// Load or rebuild a segment's index.
-    LoadIndex { length: usize },
+    LoadIndex,
     /// Read batches for a caller.
-    Read { id: ReadId, length: usize },
+    Read(ReadId),
     /// Read batches for a timestamp lookup.
-    Lookup { id: ReadId, length: usize },
+    Lookup(ReadId),
     /// Yield between the steps of a timestamp lookup.
-    LookupYield { id: ReadId },
-    /// Repair: read a chunk of the segment.
-    RepairRead {
-        base: Offset,
-        position: u64,
-        length: usize,
-    },
-    /// Repair: overwrite a corrupt batch, or restore the file length afterward.
+    LookupYield(ReadId),
+    /// Read a chunk of the segment under repair.
+    RepairRead,
+    /// Overwrite a corrupt batch, or restore the file length afterward.
     RepairWrite,
-    /// Truncation: remove obsolete files.
-    TruncateRemove,
-    /// Truncation: shorten the last segment.
-    TruncateSegment,
-    /// Reset: write the producer snapshot.
+    /// Remove or shorten files for a truncation or reset.
+    Truncate,
+    /// Write the producer snapshot of a reset.
     ResetSnapshot,
-    /// Reset: remove the old files.
-    ResetRemove,
-    /// Recovery: remove the old files of an interrupted reset.
-    RecoverReset,
-    /// Recovery: create the first segment of an interrupted reset.
-    RecreateSegment,
-    /// Remove the state file of a discarded log.
-    RemoveState,
-    /// Remove the partition directory.
-    RemoveDirectory,
-}
-
-/// How the log handles a failed request.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum ErrorPolicy {
-    /// Fail the log.
-    Fatal,
-    /// Pass the error to the task's handler.
-    Propagate,
-    /// Retry later.
-    Retry,
+    /// Perform one step of removing the log.
+    Removal(Removal),
 }
 
 impl Task {
-    /// Returns the policy for `error` in this task.
-    pub fn error_policy(&self, error: &DiskError) -> ErrorPolicy {
+    /// Whether the request is paced and has low priority.
+    pub fn is_background(self) -> bool {
         match self {
-            // The producer table can be rebuilt from the log.
-            Self::ReadProducers => ErrorPolicy::Propagate,
-            Self::LoadIndex { .. }
-            | Self::Read { .. }
-            | Self::Lookup { .. }
-            | Self::LookupYield { .. }
-            | Self::RepairRead { .. }
-            | Self::ReadSeal { .. } => ErrorPolicy::Propagate,
-            Self::Extend { .. } if *error == DiskError::Full => ErrorPolicy::Retry,
-            // These files are replaced atomically, so the previous version is intact.
-            Self::Close | Self::CheckpointFile | Self::ResetSnapshot
-                if *error == DiskError::Full =>
-            {
-                ErrorPolicy::Retry
-            }
-            Self::RemoveState if *error == DiskError::Missing => ErrorPolicy::Propagate,
-            Self::Remove { .. } | Self::RemoveState | Self::RemoveDirectory => ErrorPolicy::Retry,
-            _ => ErrorPolicy::Fatal,
-        }
-    }
-}
-
-/// A request together with its purpose and whether it is background work.
-pub(super) struct PlannedRequest {
-    pub request: DiskRequest,
-    pub task: Task,
-    pub background: bool,
-}
-
-impl PlannedRequest {
-    /// A latency-sensitive request.
-    pub fn foreground(task: Task, request: DiskRequest) -> Self {
-        Self {
-            request,
-            task,
-            background: false,
+            Self::Recovery(task) => task == RecoveryTask::Rebuild,
+            // A release is foreground work, because an append that arrives meanwhile waits for it.
+            Self::Append(task) => task == AppendTask::Extend,
+            Self::CreateState
+            | Self::WriteState
+            | Self::Read(_)
+            | Self::Lookup(_)
+            | Self::Truncate
+            | Self::ResetSnapshot => false,
+            _ => true,
         }
     }
 
-    /// A paced, low-priority request.
-    pub fn background(task: Task, request: DiskRequest) -> Self {
-        Self {
-            background: true,
-            ..Self::foreground(task, request)
+    /// Whether the request belongs to a read, which a failed log still serves.
+    pub fn is_read(self) -> bool {
+        matches!(
+            self,
+            Self::RepairRead
+                | Self::LoadIndex
+                | Self::Read(_)
+                | Self::Lookup(_)
+                | Self::LookupYield(_)
+        )
+    }
+
+    /// Whether a truncation or reset must wait for the request, because it modifies the log's files
+    /// or reads a block for the next write.
+    pub fn blocks_truncation(self) -> bool {
+        match self {
+            Self::Append(AppendTask::Write(_)) => holds(Rule::CompletedWrites),
+            Self::WriteState | Self::MirrorState | Self::ReadSeal(_) => false,
+            _ => !self.is_read(),
         }
     }
 }

@@ -390,9 +390,9 @@ fn encode_producers(producers: &ProducerTable, form: SnapshotFormat) -> Bytes {
 /// Maps a log error to the error returned to clients.
 pub fn rejection_of(error: &LogError) -> Rejection {
     match error {
-        LogError::Disk(crate::disk::DiskError::Full) => Rejection::StorageFull,
+        _ if error.is_disk_full() => Rejection::StorageFull,
         // Only followers truncate their logs.
-        LogError::Truncated => Rejection::NotLeader,
+        LogError::Truncated { .. } => Rejection::NotLeader,
         _ => Rejection::StorageError,
     }
 }

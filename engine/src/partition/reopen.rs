@@ -52,10 +52,10 @@ impl FailedLogs {
     ) {
         let is_permanent = match error {
             LogError::Unsupported(_) => true,
-            LogError::Corruption(_) | LogError::Truncated | LogError::Oversized(_) => {
+            LogError::Corruption(_) | LogError::Truncated { .. } | LogError::Oversized { .. } => {
                 was_recovering
             }
-            LogError::Disk(_) => false,
+            LogError::Disk { .. } => false,
         };
         let (id, log_id) = (replica.partition, replica.log.log_id());
         if is_permanent || replica.is_marked_corrupt {

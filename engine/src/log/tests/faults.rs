@@ -142,7 +142,7 @@ fn failed_write_is_fatal() {
     assert_eq!(harness.log.phase(), LogPhase::Failed);
     assert!(matches!(
         harness.error(),
-        LogError::Disk(DiskError::Failed(_))
+        LogError::Disk { operation: "write", path, error: DiskError::Failed(_) } if path.ends_with("0.log")
     ));
     assert_eq!(harness.log.durable_end(), Offset(1));
     // No more writes are issued, however much time passes.
@@ -198,7 +198,7 @@ fn full_disk_is_fatal_for_writes_but_not_preallocation() {
     harness.disk.fail_next = Some((is_data_write, DiskError::Full));
     harness.run();
     assert_eq!(harness.log.phase(), LogPhase::Failed);
-    assert_eq!(harness.error(), LogError::Disk(DiskError::Full));
+    assert!(harness.error().is_disk_full());
     // All acknowledged records are served after a restart.
     let mut harness = harness.reopen_and_run();
     assert!(harness.log.end() >= Offset(30));

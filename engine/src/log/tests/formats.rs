@@ -126,6 +126,23 @@ fn bit_flips_and_truncation_are_detected() {
 }
 
 #[test]
+fn state_errors_name_the_field_and_its_value() {
+    let reason = |slot: &[u8]| DurableState::decode(slot).unwrap_err().into_reason();
+    let mut state = sample_state();
+    state.promised = LeaderEpoch(8);
+    let mut slot = state.encode(1);
+    assert_eq!(
+        reason(&slot),
+        "log state: newest epoch is 9, expected at most 8"
+    );
+    slot[7] = b'X';
+    assert_eq!(
+        reason(&slot),
+        "log state: magic is corelogX, expected corelogS"
+    );
+}
+
+#[test]
 fn random_bytes_do_not_decode_as_state() {
     let mut rng = Rng::new(5);
     for _ in 0..200 {

@@ -80,7 +80,7 @@ fn batches(rng: &mut Rng) -> Vec<Bytes> {
 
 fn truncate(harness: &mut Harness, guarantees: &mut Guarantees, rng: &mut Rng) {
     // A replica never truncates below its high watermark, which is at or above the log start.
-    let start = harness.log.state_writer.state().start.get();
+    let start = harness.log.requested_start().get();
     let to = start + rng.below(harness.log.end().get() - start + 1);
     let boundary = harness.appended.range(..=to).next_back();
     guarantees.truncate(boundary.map_or(to, |(boundary, _)| *boundary));

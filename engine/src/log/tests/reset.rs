@@ -192,7 +192,10 @@ fn reset_fails_pending_reads() {
     while harness.disk.pending.len() > 1 {
         harness.complete(1);
     }
-    assert_eq!(harness.read_result(id), Some(Err(LogError::Truncated)));
+    assert_eq!(
+        harness.read_result(id),
+        Some(Err(LogError::Truncated { offset: Offset(0) }))
+    );
     harness.run();
     assert!(harness.log.is_settled());
     assert_eq!(harness.log.phase(), LogPhase::Ready);

@@ -341,7 +341,7 @@ fn pending_read_of_truncated_range_fails() {
     }
     assert_eq!(
         harness.read_result(pending[1]),
-        Some(Err(LogError::Truncated))
+        Some(Err(LogError::Truncated { offset: Offset(1) }))
     );
     harness.run();
     assert!(harness.read_result(pending[0]).unwrap().is_ok());

@@ -136,5 +136,5 @@ fn log_error(error: &LogError) -> io::Error {
 }
 
 fn disk_error(error: corelog_engine::disk::DiskError) -> io::Error {
-    log_error(&LogError::Disk(error))
+    io::Error::other(error.to_string())
 }

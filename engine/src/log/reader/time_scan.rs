@@ -1,0 +1,183 @@
+//! Incremental scan of one index range for a timestamp lookup. It reads chunks, validates their
+//! batches, and decompresses those that may contain the record.
+//!
+//! Invariants:
+//! 1. A read covers at most [`SCAN_READ_BYTES`], or one batch if that is larger.
+//! 2. A step processes about [`LOOKUP_STEP_BYTES`], plus at most one codec step or record. Every
+//!    step makes progress, so the scan terminates.
+
+use alloc::boxed::Box;
+use alloc::format;
+use alloc::string::String;
+
+use corelog_batch::{BatchHeader, Codec, DecompressStatus, Decompressor, Records};
+
+use super::time_lookup::Search;
+use crate::ids::{LeaderEpoch, Offset};
+use crate::limits::{BATCH_DECOMPRESSED_BYTES_MAX, LOOKUP_STEP_BYTES, SCAN_READ_BYTES};
+use crate::log::FoundRecord;
+use crate::log::batch_check::{BatchCheck, is_misplaced};
+use crate::log::cursor::{Chunk, Cursor};
+use crate::log::index::IndexRange;
+
+/// The cost of examining one record, expressed in decompressed bytes.
+const RECORD_COST_BYTES: usize = 32;
+
+/// The action that the caller of a scan must take next.
+#[derive(Debug)]
+pub(super) enum ScanAction {
+    /// Read `length` bytes of the segment.
+    Read { from: Cursor, length: usize },
+    /// Yield, then continue the scan.
+    Yield,
+    /// The range is finished.
+    Done,
+    /// The batch is invalid. `is_misplaced` means that the index entry does not point
+    /// to the expected batch.
+    Corrupt {
+        at: Cursor,
+        reason: String,
+        is_misplaced: bool,
+    },
+}
+
+/// The scan of one range.
+#[derive(Debug)]
+pub(super) struct TimeScan {
+    /// The file positions of the range.
+    positions: core::ops::Range<u64>,
+    /// The current batch.
+    cursor: Cursor,
+    chunk: Chunk,
+    batch: Option<Box<BatchScan>>,
+}
+
+#[derive(Debug)]
+struct BatchScan {
+    header: BatchHeader,
+    body: Body,
+}
+
+#[derive(Debug)]
+enum Body {
+    Decompressing(Decompressor),
+    Decompressed(Records),
+}
+
+impl TimeScan {
+    pub fn new(range: IndexRange, segment_end: Cursor) -> Self {
+        let end = range.end_position.unwrap_or(u64::MAX);
+        Self {
+            positions: range.position..end.min(segment_end.position),
+            cursor: Cursor::new(segment_end.base, range.offset, range.position),
+            chunk: Chunk::default(),
+            batch: None,
+        }
+    }
+
+    /// Supplies the result of [`ScanAction::Read`].
+    pub fn on_read(&mut self, chunk: Chunk) {
+        self.chunk = chunk;
+    }
+
+    /// Runs the scan for one time slice.
+    pub fn step(&mut self, search: &mut Search) -> ScanAction {
+        self.try_step(search)
+            .unwrap_or_else(|reason| ScanAction::Corrupt {
+                at: self.cursor,
+                reason,
+                is_misplaced: self.cursor.position == self.positions.start
+                    && is_misplaced(self.chunk.at(self.cursor), self.cursor.offset),
+            })
+    }
+
+    fn try_step(&mut self, search: &mut Search) -> Result<ScanAction, String> {
+        let mut budget = LOOKUP_STEP_BYTES;
+        while budget > 0 {
+            if let Some(batch) = &mut self.batch {
+                if !batch.step(search, &mut budget)? {
+                    break;
+                }
+                self.cursor.skip(&batch.header);
+                self.batch = None;
+            }
+            let (from, end) = (self.cursor, self.positions.end);
+            if from.position >= end || from.offset >= search.up_to() || search.is_complete() {
+                return Ok(ScanAction::Done);
+            }
+            let (header, bytes) = match self.chunk.check(from, None, end) {
+                BatchCheck::Valid(header, bytes) => (header, bytes),
+                BatchCheck::Incomplete(bytes) => {
+                    let length = from.clamp_length(bytes.max(SCAN_READ_BYTES), end);
+                    return Ok(ScanAction::Read { from, length });
+                }
+                BatchCheck::Invalid(reason) => return Err(reason),
+            };
+            budget = budget.saturating_sub(bytes);
+            if search.may_match(from.offset, header.max_timestamp_ms) {
+                let batch = self.chunk.bytes.slice_ref(&self.chunk.at(from)[..bytes]);
+                let decompressor = Decompressor::new(&batch, BATCH_DECOMPRESSED_BYTES_MAX)
+                    .map_err(|error| format!("failed to decompress batch: {error}"))?;
+                let body = Body::Decompressing(decompressor);
+                self.batch = Some(Box::new(BatchScan { header, body }));
+            } else {
+                self.cursor.skip(&header);
+            }
+        }
+        Ok(ScanAction::Yield)
+    }
+}
+
+impl BatchScan {
+    /// Decompresses and scans until the budget is exhausted. Returns true once the batch is
+    /// finished.
+    fn step(&mut self, search: &mut Search, budget: &mut usize) -> Result<bool, String> {
+        loop {
+            match &mut self.body {
+                Body::Decompressing(decompressor) => {
+                    let progress = decompressor.advance(*budget);
+                    match progress
+                        .map_err(|error| format!("failed to decompress batch: {error}"))?
+                    {
+                        DecompressStatus::Pending => return Ok(false),
+                        DecompressStatus::Done(body) => {
+                            if self.header.codec() != Ok(Codec::None) {
+                                *budget = budget.saturating_sub(body.len());
+                            }
+                            self.body =
+                                Body::Decompressed(corelog_batch::records(&self.header, body));
+                        }
+                    }
+                }
+                Body::Decompressed(records) => {
+                    return scan_records(records, &self.header, search, budget);
+                }
+            }
+        }
+    }
+}
+
+/// Scans the records of one batch. Returns true once the batch or the search is finished.
+fn scan_records(
+    records: &mut Records,
+    header: &BatchHeader,
+    search: &mut Search,
+    budget: &mut usize,
+) -> Result<bool, String> {
+    for record in records {
+        let record = record.map_err(|error| format!("failed to decode record: {error}"))?;
+        search.offer(FoundRecord {
+            offset: Offset::from_wire(record.offset(header)).unwrap_or_default(),
+            timestamp_ms: record.timestamp_ms(header),
+            leader_epoch: LeaderEpoch::from_wire(header.leader_epoch).unwrap_or_default(),
+        });
+        if search.is_complete() {
+            return Ok(true);
+        }
+        *budget = budget.saturating_sub(RECORD_COST_BYTES);
+        if *budget == 0 {
+            return Ok(false);
+        }
+    }
+    Ok(true)
+}
