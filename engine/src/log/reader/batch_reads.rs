@@ -300,7 +300,8 @@ impl PendingRead {
             }
             match check_header(chunk.at(cursor), cursor.offset) {
                 BatchCheck::Valid(header, bytes) if next_offset(&header) <= request.offset => {
-                    if bytes > chunk.at(cursor).len() {
+                    // The body of a skipped batch need not be in the chunk.
+                    if cursor.position + bytes as u64 > limit.position {
                         break BatchCheck::Incomplete(bytes);
                     }
                     cursor.skip(&header);

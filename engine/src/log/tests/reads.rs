@@ -9,7 +9,7 @@ use super::harness::{Harness, batch, batch_of, settings};
 use crate::disk::LogFile;
 use crate::ids::Offset;
 use crate::log::index::SparseIndex;
-use crate::log::{LogSettings, ReadStatus};
+use crate::log::{LogError, LogSettings, ReadStatus};
 
 fn populated_log(segment_bytes_max: u64) -> Harness {
     let mut harness = Harness::new(LogSettings {
@@ -179,4 +179,26 @@ fn concurrent_reads_all_complete() {
         let chunks = harness.read_result(id).unwrap().unwrap();
         assert_eq!(chunks, std::slice::from_ref(expected));
     }
+}
+
+#[test]
+fn bounded_read_ignores_the_size_of_skipped_batches() {
+    let mut harness = Harness::new(settings());
+    harness.append(&[batch(2 << 20, 1), batch(10, 2)]);
+    harness.stop(b"");
+    // The index is only a hint, so it may lack an entry after the large batch.
+    let mut index = SparseIndex::new(Offset(0));
+    index.add_batch(Offset(0), 0, 1_000);
+    let (offsets, times) = index.encode(1 << 30);
+    harness.disk.file_mut(LogFile::OffsetIndex(Offset(0))).bytes = offsets.to_vec();
+    harness.disk.file_mut(LogFile::TimeIndex(Offset(0))).bytes = times.to_vec();
+    let mut harness = harness.reopen_and_run();
+    let (bytes, bytes_max) = (harness.appended[&0].len(), 1_000);
+    let [large, small] = [Offset(0), Offset(1)].map(|offset| {
+        let started =
+            harness.call(|log, _, queue| log.read_bounded(offset, bytes_max, Offset(2), queue));
+        harness.wait_for_read(started)
+    });
+    assert_eq!(large, Err(LogError::Oversized { bytes, bytes_max }));
+    assert_eq!(small.unwrap(), [harness.appended[&1].clone()]);
 }
