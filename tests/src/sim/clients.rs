@@ -207,7 +207,8 @@ impl World {
         let index = self.rng.below(self.plan.topics.len() as u64) as usize;
         let topic = self.plan.topics[index].clone();
         let existing = self.control.image.topic_named(DEFAULT_TENANT, topic.name);
-        let existing = existing.map(|existing| (existing.id, existing.settings.clone()));
+        let existing =
+            existing.map(|existing| (existing.id, existing.tag(), existing.settings.clone()));
         let partitions = self.control.image.topic_named(DEFAULT_TENANT, topic.name);
         let partitions = partitions.map_or(0, |existing| existing.partition_count());
         let record = match existing {
@@ -217,18 +218,25 @@ impl World {
                 topic.settings,
                 &mut self.rng,
             ),
-            Some((id, mut settings)) if self.rng.one_in(2) => {
+            Some((id, expected, mut settings)) if self.rng.one_in(2) => {
                 settings.retention_bytes = self.rng.pick(&[None, Some(16 << 10)]);
                 settings.segment_bytes = self.rng.pick(&[8 << 10, 128 << 10]);
-                MetadataRecord::TopicSettingsChanged {
+                MetadataRecord::TopicChanged {
+                    expected,
+                    added: Vec::new(),
                     topic: id,
                     settings,
                 }
             }
-            Some((id, _)) if partitions < 4 && self.rng.one_in(3) => {
-                self.control.add_partitions_record(id, 1, &mut self.rng)
+            Some((id, expected, settings)) if partitions < 4 && self.rng.one_in(3) => {
+                MetadataRecord::TopicChanged {
+                    topic: id,
+                    expected,
+                    settings,
+                    added: vec![super::control_plane::assignment(&mut self.rng)],
+                }
             }
-            Some((id, _)) => MetadataRecord::TopicDeleted {
+            Some((id, ..)) => MetadataRecord::TopicDeleted {
                 topic: id,
                 expected: None,
             },

@@ -96,22 +96,6 @@ impl ControlPlane {
         })
     }
 
-    /// Builds a record that adds partitions to a topic.
-    pub fn add_partitions_record(
-        &self,
-        topic: TopicId,
-        partitions: u32,
-        rng: &mut Rng,
-    ) -> MetadataRecord {
-        let metadata = self.image.topic(topic);
-        let current_count = metadata.map_or(0, |metadata| metadata.partition_count());
-        MetadataRecord::PartitionsAdded {
-            topic,
-            partitions: (0..partitions).map(|_| assignment(rng)).collect(),
-            slots: (current_count + partitions) * 64,
-        }
-    }
-
     /// Resolves a topic name and partition index in the current metadata.
     pub fn partition(&self, name: &str, number: u32) -> Option<PartitionId> {
         let topic = self.image.topic_named(DEFAULT_TENANT, name)?;
@@ -120,7 +104,7 @@ impl ControlPlane {
     }
 }
 
-fn assignment(rng: &mut Rng) -> PartitionAssignment {
+pub(super) fn assignment(rng: &mut Rng) -> PartitionAssignment {
     PartitionAssignment {
         leader: BROKER,
         replicas: vec![ReplicaAssignment {
