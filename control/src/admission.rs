@@ -54,7 +54,7 @@ const GENERATION_INTERVAL: Duration = Duration::from_secs(5);
 /// A new store skips this many generations: a peer that is down may have seen later ones of the previous store.
 const GENERATION_GAP: u64 = 1 << 20;
 
-/// A process stops when the leader has listed another address for its broker in this many exchanges in a row.
+/// A process stops when the leader has listed another address, or none, for its broker in this many exchanges in a row.
 const REPLACED_EXCHANGES: u32 = 3;
 
 /// The durable state of this module.
@@ -131,7 +131,7 @@ struct State {
     reported_generation: u64,
     /// Invariant 4: the last log entries of the other voters at the check.
     log_floors: BTreeMap<u64, Option<LogId>>,
-    /// Whether a peer has sent a Raft request. Builds without the status exchange show themselves only in this way.
+    /// Whether a peer has sent a Raft request. A peer that this member cannot connect to is seen only in this way.
     was_contacted: bool,
     has_joined: bool,
     failure: Option<ControlError>,
@@ -564,6 +564,13 @@ impl Admission {
                 replaced = if is_replaced { replaced + 1 } else { 0 };
                 if replaced >= REPLACED_EXCHANGES && recorded.is_some() {
                     return Err(ControlError::DuplicateBrokerId(self.node));
+                }
+                // A removed member receives no metadata, yet its heartbeats would keep a second process
+                // with its id from joining. A deposed leader may predate this member's join.
+                if replaced >= REPLACED_EXCHANGES
+                    && leader.membership.log_id() >= membership.log_id()
+                {
+                    return Err(ControlError::Removed(self.node));
                 }
                 let position = self.position().await?;
                 if !is_replaced

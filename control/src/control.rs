@@ -8,7 +8,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use corelog_engine::ids::{BrokerId, IncarnationId, TopicId};
-use corelog_engine::metadata::{Broker, DetailedRejection, Image, MetadataRecord};
+use corelog_engine::metadata::{Broker, DetailedRejection, FeatureRange, Image, MetadataRecord};
 use openraft::{BasicNode, Config, Raft, SnapshotPolicy};
 use tokio::sync::{Mutex, mpsc, oneshot, watch};
 use tokio::task::JoinHandle;
@@ -67,6 +67,8 @@ pub struct ControlOptions {
     pub pending_records_max: usize,
     /// Cluster options, or `None` for a standalone broker.
     pub peers: Option<PeerOptions>,
+    /// The feature levels that this broker announces when it joins.
+    pub feature_levels: FeatureRange,
 }
 
 impl ControlOptions {
@@ -81,6 +83,7 @@ impl ControlOptions {
             pending_proposals_max: 16_384,
             pending_records_max: 16_384,
             peers: None,
+            feature_levels: FeatureRange::SUPPORTED,
         }
     }
 }
@@ -168,6 +171,7 @@ impl Control {
                     member,
                 ));
                 let server = Server {
+                    shared: shared.clone(),
                     raft: raft.clone(),
                     members: members.clone(),
                     identity: Arc::clone(&identity),
@@ -203,7 +207,7 @@ impl Control {
                 if joined.is_ok() {
                     is_admitted.store(true, Ordering::Release);
                     tasks.push(tokio::spawn(Arc::clone(&admission).run()));
-                    joined = joining.join().await;
+                    joined = joining.join(options.feature_levels).await;
                 }
                 if let Err(error) = joined {
                     tasks.iter().for_each(JoinHandle::abort);
@@ -467,7 +471,9 @@ impl Control {
             .map_err(|error| match error {
                 mpsc::error::TrySendError::Full(_) => {
                     self.overloads.fetch_add(1, Ordering::Relaxed);
-                    ControlError::Overloaded
+                    ControlError::Overloaded {
+                        pending_max: self.proposals.max_capacity(),
+                    }
                 }
                 mpsc::error::TrySendError::Closed(_) => stopped("shutdown requested"),
             })?;

@@ -13,6 +13,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use corelog_engine::metadata::DecodeError;
 use openraft::LogIdOptionExt;
 use redb::{
     Builder, Database as Redb, DatabaseError, Durability, ReadableDatabase, ReadableTable,
@@ -40,7 +41,7 @@ const SNAPSHOT_META: &str = "snapshot_meta";
 const SNAPSHOT: &str = "snapshot";
 const MUST_JOIN: &str = "must_join";
 
-const FORMAT_VERSION: u32 = 1;
+const FORMAT_VERSION: u32 = 2;
 
 /// Size of redb's page cache in bytes. It can be small because readers keep the image in memory.
 const CACHE_BYTES: usize = 8 << 20;
@@ -207,10 +208,11 @@ impl Database {
         })?;
         match <[u8; 4]>::try_from(version.as_slice()).map(u32::from_le_bytes) {
             Ok(FORMAT_VERSION) => Ok(()),
-            Ok(version) if version > FORMAT_VERSION => Err(format!(
-                "the metadata store has format version {version}, but this build supports up to \
-                 {FORMAT_VERSION}: use a newer corelog"
-            )),
+            Ok(version) => Err(failure(DecodeError::UnsupportedVersion {
+                context: "the metadata store",
+                version,
+                supported: FORMAT_VERSION..=FORMAT_VERSION,
+            })),
             _ => Err("the metadata store has no readable format version".into()),
         }
     }

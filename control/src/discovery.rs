@@ -84,7 +84,7 @@ async fn announce_repeatedly(identity: Arc<Identity>, advertised: String, peer: 
                 && logged.replace(error) != Some(error)
             {
                 let remedy = match error {
-                    HandshakeError::Cluster => {
+                    HandshakeError::Cluster { .. } => {
                         "; after `corelog cluster recover`, a former member must start with an empty data directory"
                     }
                     _ => "",
@@ -98,8 +98,8 @@ async fn announce_repeatedly(identity: Arc<Identity>, advertised: String, peer: 
 
 async fn announce(identity: &Identity, advertised: &str, address: String) -> io::Result<()> {
     let mut peer = connect(&address, identity, ConnectionKind::Consensus).await?;
-    if let Some(broker) = peer.broker.filter(|broker| *broker != identity.broker) {
-        identity.discovered.insert(broker, address);
+    if peer.broker != identity.broker {
+        identity.discovered.insert(peer.broker, address);
         let request = encode(&Request::Announce(advertised.to_owned()))?;
         write_frame(&mut peer.stream, 0, &request).await?;
         read_frame(&mut peer.stream).await?;

@@ -16,9 +16,17 @@ pub enum ControlError {
     /// invalidated it.
     Conflict(String),
     /// The proposal queue is full.
-    Overloaded,
-    /// The proposal exceeds the maximum entry size. Contains its size in bytes.
-    TooLarge(usize),
+    Overloaded {
+        /// The capacity of the queue, in proposals.
+        pending_max: usize,
+    },
+    /// The proposal exceeds the maximum entry size.
+    TooLarge {
+        /// The size of its records.
+        bytes: usize,
+        /// The limit.
+        bytes_max: usize,
+    },
     /// The control plane has stopped. The proposal may or may not have been stored.
     Stopped(String),
     /// The group has no leader, or a broker is unreachable. The proposal was not stored.
@@ -29,6 +37,8 @@ pub enum ControlError {
     InUse(PathBuf),
     /// Another running process has this broker id.
     DuplicateBrokerId(u64),
+    /// The group removed this broker while it was running.
+    Removed(u64),
     /// The data directory is older than a state that another member has seen.
     RolledBack(String),
     /// The metadata store fails its integrity checks.
@@ -54,13 +64,14 @@ impl fmt::Display for ControlError {
             Self::Conflict(reason) => {
                 write!(f, "conflict with a concurrent metadata change: {reason}")
             }
-            Self::Overloaded => f.write_str("too many pending metadata changes; try again"),
-            Self::TooLarge(bytes) => {
-                write!(
-                    f,
-                    "metadata change of {bytes} bytes exceeds the maximum entry size"
-                )
-            }
+            Self::Overloaded { pending_max } => write!(
+                f,
+                "too many pending metadata changes (the limit is {pending_max}); try again"
+            ),
+            Self::TooLarge { bytes, bytes_max } => write!(
+                f,
+                "metadata change of {bytes} bytes exceeds the limit of {bytes_max}; split it"
+            ),
             Self::Stopped(reason) => write!(f, "the control plane has stopped: {reason}"),
             Self::Unreachable(reason) => write!(f, "the control plane cannot be reached: {reason}"),
             Self::OutcomeUnknown(reason) => write!(
@@ -75,6 +86,11 @@ impl fmt::Display for ControlError {
             Self::DuplicateBrokerId(broker) => write!(
                 f,
                 "another process is running as broker {broker} in this cluster: give each broker a unique id"
+            ),
+            Self::Removed(broker) => write!(
+                f,
+                "broker {broker} was removed from the control plane: check that no other process \
+                 uses its id, then restart it"
             ),
             Self::RolledBack(proof) => write!(
                 f,

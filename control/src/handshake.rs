@@ -18,7 +18,7 @@ use sha2::{Digest, Sha256};
 const MAGIC: [u8; 8] = *b"clogpeer";
 
 /// The oldest and newest versions of the peer protocol that this build supports.
-pub const VERSIONS: (u16, u16) = (1, 2);
+pub const VERSIONS: (u16, u16) = (3, 3);
 
 const PROOF_BYTES: usize = 32;
 /// Size of a [`challenge`] in bytes.
@@ -27,7 +27,7 @@ const CALLER_BYTES: usize = 8 + 4 + 16 + 4 + 16 + 1 + 2 + 16;
 /// Size of a [`request`] in bytes.
 pub const REQUEST_BYTES: usize = CALLER_BYTES + PROOF_BYTES;
 /// Size of the response from [`accept`] in bytes.
-pub const RESPONSE_BYTES: usize = 1 + 2 + 16 + PROOF_BYTES;
+pub const RESPONSE_BYTES: usize = 1 + 2 + 16 + 4 + PROOF_BYTES;
 
 /// The secret key shared by the brokers of a cluster.
 #[derive(Clone)]
@@ -96,47 +96,48 @@ pub enum HandshakeError {
     /// The peer is not a broker, or uses an unknown handshake format.
     NotABroker,
     /// The brokers have no protocol version in common.
-    Version,
+    Version {
+        /// The oldest and newest versions that the peer supports.
+        peer: (u16, u16),
+    },
     /// The peer has a different cluster secret.
     Secret,
     /// The peer belongs to another cluster.
-    Cluster,
+    Cluster {
+        /// This broker's cluster id.
+        local: ClusterId,
+        /// The peer's cluster id.
+        peer: ClusterId,
+    },
 }
 
 impl fmt::Display for HandshakeError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::NotABroker => "the peer is not a corelog broker",
-            Self::Version => {
-                "the brokers have no common protocol version: upgrade the older one first"
-            }
-            Self::Secret => "the cluster secrets differ",
-            Self::Cluster => "the peer belongs to another cluster",
-        })
+        match self {
+            Self::NotABroker => f.write_str("the peer is not a corelog broker"),
+            Self::Version { peer } => write!(
+                f,
+                "no common protocol version: the peer supports {} to {} and this broker {} to {}; \
+                 upgrade the older one",
+                peer.0, peer.1, VERSIONS.0, VERSIONS.1
+            ),
+            Self::Secret => f.write_str("the cluster secrets differ"),
+            Self::Cluster { local, peer } => write!(
+                f,
+                "the peer belongs to another cluster: {peer} instead of {local}"
+            ),
+        }
     }
 }
 
 impl std::error::Error for HandshakeError {}
 
-impl HandshakeError {
-    fn code(self) -> u8 {
-        match self {
-            Self::NotABroker => 1,
-            Self::Version => 2,
-            Self::Secret => 3,
-            Self::Cluster => 4,
-        }
-    }
-
-    fn from_code(code: u8) -> Self {
-        match code {
-            2 => Self::Version,
-            3 => Self::Secret,
-            4 => Self::Cluster,
-            _ => Self::NotABroker,
-        }
-    }
-}
+// The first byte of a response.
+const ACCEPTED: u8 = 0;
+const NOT_A_BROKER: u8 = 1;
+const WRONG_VERSION: u8 = 2;
+const WRONG_SECRET: u8 = 3;
+const WRONG_CLUSTER: u8 = 4;
 
 fn header() -> Vec<u8> {
     let mut header = MAGIC.to_vec();
@@ -147,24 +148,21 @@ fn header() -> Vec<u8> {
 
 /// The newest version that both sides support, given the peer's header.
 fn common_version(header: &[u8]) -> Result<u16, HandshakeError> {
-    let versions = header
-        .strip_prefix(&MAGIC)
-        .and_then(|rest| rest.first_chunk::<4>());
-    let Some([a, b, c, d]) = versions else {
+    if !header.starts_with(&MAGIC) {
         return Err(HandshakeError::NotABroker);
-    };
-    let (oldest, newest) = (u16::from_le_bytes([*a, *b]), u16::from_le_bytes([*c, *d]));
+    }
+    let peer @ (oldest, newest) = versions(header);
     let common = newest.min(VERSIONS.1);
     match common >= oldest.max(VERSIONS.0) {
         true => Ok(common),
-        false => Err(HandshakeError::Version),
+        false => Err(HandshakeError::Version { peer }),
     }
 }
 
-/// Whether a successful response is followed by the server's broker id (4 bytes), as it is since
-/// version 2. `header` is the peer's challenge or request.
-pub fn has_broker_id(header: &[u8]) -> bool {
-    common_version(header).is_ok_and(|version| version >= 2)
+fn versions(header: &[u8]) -> (u16, u16) {
+    [8, 10]
+        .map(|at| u16::from_le_bytes(read_array(header, at)))
+        .into()
 }
 
 fn read_array<const N: usize>(bytes: &[u8], at: usize) -> [u8; N] {
@@ -208,30 +206,35 @@ pub fn request(
     Ok(request)
 }
 
-/// Verifies a client's request. `nonce` is the nonce of the [`challenge`], and `cluster` is this
-/// broker's cluster id. Returns the response, which must be sent even on failure, and the client's
-/// identity.
+/// Verifies a client's request. `nonce` is the nonce of the [`challenge`], and `cluster` and
+/// `broker` identify this broker. Returns the response, which must be sent even on failure, and the
+/// client's identity.
 pub fn accept(
     secret: &Secret,
     nonce: [u8; 16],
     request: &[u8; REQUEST_BYTES],
     cluster: ClusterId,
+    broker: BrokerId,
 ) -> (Vec<u8>, Result<Caller, HandshakeError>) {
     let caller = verify_request(secret, nonce, request, cluster);
-    let code = caller.err().map_or(0, HandshakeError::code);
+    let code = match caller {
+        Ok(_) => ACCEPTED,
+        Err(HandshakeError::NotABroker) => NOT_A_BROKER,
+        Err(HandshakeError::Version { .. }) => WRONG_VERSION,
+        Err(HandshakeError::Secret) => WRONG_SECRET,
+        Err(HandshakeError::Cluster { .. }) => WRONG_CLUSTER,
+    };
     let version = common_version(request).unwrap_or_default();
     let mut response = vec![code];
     response.extend(version.to_le_bytes());
     // Do not reveal the cluster id or a proof to an unauthenticated peer.
-    match code {
-        0 => response.extend(cluster.bytes()),
-        _ => response.extend([0; 16]),
+    if matches!(code, ACCEPTED | WRONG_CLUSTER) {
+        response.extend(cluster.bytes());
+        response.extend(broker.get().to_le_bytes());
+        let proof = secret.mac(b"called", &[&challenge(nonce), request, &response]);
+        response.extend(proof.finalize().into_bytes());
     }
-    let proof = secret.mac(b"called", &[&challenge(nonce), request, &response]);
-    match code {
-        0 => response.extend(proof.finalize().into_bytes()),
-        _ => response.extend([0; PROOF_BYTES]),
-    }
+    response.resize(RESPONSE_BYTES, 0);
     (response, caller)
 }
 
@@ -262,11 +265,14 @@ fn verify_request(
     };
     match [cluster, ClusterId::ZERO].contains(&caller.cluster) {
         true => Ok(caller),
-        false => Err(HandshakeError::Cluster),
+        false => Err(HandshakeError::Cluster {
+            local: cluster,
+            peer: caller.cluster,
+        }),
     }
 }
 
-/// Verifies the response to a [`request`] and returns the server's cluster id.
+/// Verifies the response to a [`request`] and returns the server's cluster id and broker id.
 ///
 /// # Errors
 /// The server's reason for rejecting the request, or [`HandshakeError::Secret`] if the server's
@@ -276,17 +282,29 @@ pub fn confirm(
     challenge: &[u8; CHALLENGE_BYTES],
     request: &[u8],
     response: &[u8; RESPONSE_BYTES],
-) -> Result<ClusterId, HandshakeError> {
+) -> Result<(ClusterId, BrokerId), HandshakeError> {
     let (signed, proof) = response.split_at(RESPONSE_BYTES - PROOF_BYTES);
-    match signed.first() {
-        Some(0) => {}
-        code => return Err(HandshakeError::from_code(code.copied().unwrap_or_default())),
+    let [code, ..] = *response;
+    match code {
+        ACCEPTED | WRONG_CLUSTER => {}
+        WRONG_VERSION => {
+            return Err(HandshakeError::Version {
+                peer: versions(challenge),
+            });
+        }
+        WRONG_SECRET => return Err(HandshakeError::Secret),
+        _ => return Err(HandshakeError::NotABroker),
     }
     let expected = secret.mac(b"called", &[challenge, request, signed]);
     expected
         .verify_slice(proof)
         .map_err(|_| HandshakeError::Secret)?;
-    Ok(ClusterId(read_array(signed, 3)))
+    let peer = ClusterId(read_array(signed, 3));
+    if code == WRONG_CLUSTER {
+        let local = ClusterId(read_array(request, 12));
+        return Err(HandshakeError::Cluster { local, peer });
+    }
+    Ok((peer, BrokerId(u32::from_le_bytes(read_array(signed, 19)))))
 }
 
 #[cfg(test)]
@@ -294,6 +312,9 @@ mod tests {
     use super::*;
 
     const CLUSTER: ClusterId = ClusterId([7; 16]);
+    const SERVER: BrokerId = BrokerId(4);
+
+    type Outcome<T> = Result<T, HandshakeError>;
 
     fn caller(cluster: ClusterId) -> Caller {
         Caller {
@@ -312,10 +333,7 @@ mod tests {
         server_secret: &Secret,
         cluster: ClusterId,
         tamper: impl Fn(&mut Vec<u8>),
-    ) -> (
-        Result<Caller, HandshakeError>,
-        Result<ClusterId, HandshakeError>,
-    ) {
+    ) -> (Outcome<Caller>, Outcome<(ClusterId, BrokerId)>) {
         let challenge: [u8; CHALLENGE_BYTES] = challenge([1; 16]).try_into().unwrap();
         let mut request = request(client_secret, &challenge, &caller(cluster), [2; 16]).unwrap();
         tamper(&mut request);
@@ -324,6 +342,7 @@ mod tests {
             [1; 16],
             &request.clone().try_into().unwrap(),
             CLUSTER,
+            SERVER,
         );
         let confirmed = confirm(
             client_secret,
@@ -339,10 +358,10 @@ mod tests {
         let secret = Secret::new(b" swordfish\n");
         let same = Secret::new(b"swordfish");
         let results = run_handshake(&secret, &same, CLUSTER, |_| {});
-        assert_eq!(results, (Ok(caller(CLUSTER)), Ok(CLUSTER)));
+        assert_eq!(results, (Ok(caller(CLUSTER)), Ok((CLUSTER, SERVER))));
         // A joining broker learns the cluster id.
         let joined = run_handshake(&secret, &same, ClusterId::ZERO, |_| {});
-        assert_eq!(joined, (Ok(caller(ClusterId::ZERO)), Ok(CLUSTER)));
+        assert_eq!(joined, (Ok(caller(ClusterId::ZERO)), Ok((CLUSTER, SERVER))));
     }
 
     #[test]
@@ -354,15 +373,25 @@ mod tests {
             rejected(HandshakeError::Secret)
         );
         let other = ClusterId([8; 16]);
+        let mismatch = |local, peer| HandshakeError::Cluster { local, peer };
         assert_eq!(
             run_handshake(&server_secret, &server_secret, other, |_| {}),
-            rejected(HandshakeError::Cluster)
+            (Err(mismatch(CLUSTER, other)), Err(mismatch(other, CLUSTER)))
         );
-        let newer = |request: &mut Vec<u8>| request[8] = 9;
-        assert_eq!(
-            run_handshake(&server_secret, &server_secret, CLUSTER, newer),
-            rejected(HandshakeError::Version)
-        );
+        for (oldest, newest) in [(1, 2), (9, 9)] {
+            let set_versions = |header: &mut Vec<u8>| (header[8], header[10]) = (oldest, newest);
+            let peer = (oldest.into(), newest.into());
+            let error = HandshakeError::Version { peer };
+            assert_eq!(
+                run_handshake(&server_secret, &server_secret, CLUSTER, set_versions),
+                (Err(error), Err(HandshakeError::Version { peer: VERSIONS }))
+            );
+            let mut challenge = challenge([1; 16]);
+            set_versions(&mut challenge);
+            let challenge = challenge.try_into().unwrap();
+            let sent = request(&server_secret, &challenge, &caller(CLUSTER), [2; 16]);
+            assert_eq!(sent, Err(error));
+        }
         for at in 0..REQUEST_BYTES {
             let (accepted, _) = run_handshake(&server_secret, &server_secret, CLUSTER, |request| {
                 request[at] ^= 1
@@ -381,6 +410,7 @@ mod tests {
             [1; 16],
             &request.clone().try_into().unwrap(),
             CLUSTER,
+            SERVER,
         );
         let response: [u8; RESPONSE_BYTES] = response.try_into().unwrap();
         for at in 1..RESPONSE_BYTES {

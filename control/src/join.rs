@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use corelog_engine::ids::{BrokerId, ClusterId, IncarnationId};
+use corelog_engine::metadata::{ApplyError, FeatureLevel, FeatureRange};
 use openraft::{BasicNode, Raft, RaftMetrics};
 use tokio::net::TcpListener;
 use tokio::sync::{mpsc, watch};
@@ -212,23 +213,36 @@ impl JoiningMember<'_> {
             matches!(response, Response::Removed)
         })
         .await
+        .map(drop)
     }
 
     /// Returns when the group has a leader that knows the address of this broker.
     ///
     /// # Errors
-    /// [`ControlError::DuplicateBrokerId`].
-    pub(crate) async fn join(&self) -> Result<(), ControlError> {
+    /// [`ControlError::DuplicateBrokerId`], or [`ControlError::NotApplied`] if the cluster's
+    /// feature level is above `supported`.
+    pub(crate) async fn join(&self, supported: FeatureRange) -> Result<(), ControlError> {
         let broker = u32::try_from(self.node).unwrap_or(u32::MAX);
         let join = Request::Join {
             broker,
             address: self.peers.advertised.clone(),
+            feature_level_max: supported.max.0,
         };
         // This broker learns the membership only when its own log has reached that entry.
-        let is_known = |response: &Response| {
-            matches!(response, Response::Joined) && self.members.nodes().contains_key(&self.node)
+        let is_done = |response: &Response| match response {
+            Response::Joined => self.members.nodes().contains_key(&self.node),
+            other => matches!(other, Response::FeatureLevelRequired(_)),
         };
-        self.call_leader(&join, is_known).await
+        match self.call_leader(&join, is_done).await? {
+            Response::FeatureLevelRequired(level) => {
+                Err(ControlError::NotApplied(ApplyError::IncompatibleBroker {
+                    broker: BrokerId(broker),
+                    supported,
+                    level: FeatureLevel(level),
+                }))
+            }
+            _ => Ok(()),
+        }
     }
 
     /// Sends `request` to the leader, retrying until `is_done` accepts the response.
@@ -236,7 +250,7 @@ impl JoiningMember<'_> {
         &self,
         request: &Request,
         is_done: impl Fn(&Response) -> bool,
-    ) -> Result<(), ControlError> {
+    ) -> Result<Response, ControlError> {
         let mut logged_at = Instant::now();
         let mut duplicate_since = None;
         let mut attempt = 0_usize;
@@ -246,7 +260,7 @@ impl JoiningMember<'_> {
             let step = usize::from(redirect.is_none());
             let response = self.call_once(request, attempt, redirect.take()).await;
             if is_done(&response) {
-                return Ok(());
+                return Ok(response);
             }
             attempt += step;
             let is_duplicate = matches!(response, Response::DuplicateBrokerId);

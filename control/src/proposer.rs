@@ -8,6 +8,7 @@
 use std::time::Duration;
 
 use corelog_engine::metadata::{DetailedRejection, Image, MetadataRecord};
+use corelog_engine::rejection::Rejection;
 use openraft::Raft;
 use openraft::error::{ClientWriteError, RaftError};
 use tokio::sync::{mpsc, oneshot};
@@ -231,7 +232,19 @@ impl Batch {
         let encoded: Vec<Vec<u8>> = records.iter().map(MetadataRecord::encode).collect();
         let bytes = encoded.iter().map(Vec::len).sum();
         if bytes > ENTRY_BYTES_MAX {
-            return Err(ControlError::TooLarge(bytes));
+            return Err(ControlError::TooLarge {
+                bytes,
+                bytes_max: ENTRY_BYTES_MAX,
+            });
+        }
+        for (record, encoded) in records.iter().zip(&encoded) {
+            if let Err(error) = speculative.require_feature_level(record.min_feature_level()) {
+                let rejection =
+                    DetailedRejection::new(Rejection::UnsupportedVersion, error.to_string());
+                return Err(ControlError::Rejected(rejection));
+            }
+            // Every member would stop at a committed record that exceeds a limit of the decoder.
+            MetadataRecord::decode(encoded)?;
         }
         for (record, encoded) in records.iter().zip(encoded) {
             speculative

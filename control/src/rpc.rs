@@ -46,6 +46,7 @@ pub(crate) enum Request {
         broker: u32,
         /// The `host:port` of the sender's control plane.
         address: String,
+        feature_level_max: u32,
     },
     /// An opaque controller message.
     Message(Vec<u8>),
@@ -73,6 +74,8 @@ pub(crate) enum Response {
     Removed,
     /// Another live process has the sender's broker id.
     DuplicateBrokerId,
+    /// The joining broker is too old for the cluster, which has this feature level.
+    FeatureLevelRequired(u32),
     Message(Vec<u8>),
     /// The recipient is not the leader. Contains the leader's address if it is known.
     NotLeader(Option<String>),

@@ -48,8 +48,7 @@ pub(crate) struct Target {
 pub(crate) struct Peer {
     pub(crate) stream: TcpStream,
     pub(crate) cluster: ClusterId,
-    /// `None` for a peer that speaks version 1.
-    pub(crate) broker: Option<BrokerId>,
+    pub(crate) broker: BrokerId,
 }
 
 struct PendingRequest {
@@ -134,8 +133,9 @@ async fn connect_to_node(
     kind: ConnectionKind,
 ) -> io::Result<TcpStream> {
     let peer = timeout(CONNECT_TIMEOUT, connect(address, identity, kind)).await??;
-    match node.zip(peer.broker) {
-        Some((node, id)) if node != u64::from(id.get()) => Err(io::Error::other(format!(
+    let id = peer.broker;
+    match node {
+        Some(node) if node != u64::from(id.get()) => Err(io::Error::other(format!(
             "expected broker {node} at {address}, reached broker {id}"
         ))),
         _ => Ok(peer.stream),
@@ -169,12 +169,8 @@ pub(crate) async fn connect(
     stream.write_all(&request).await?;
     let mut response = [0; handshake::RESPONSE_BYTES];
     stream.read_exact(&mut response).await?;
-    let cluster = handshake::confirm(&identity.secret, &challenge, &request, &response);
-    let cluster = cluster.map_err(io::Error::other)?;
-    let broker = match handshake::has_broker_id(&challenge) {
-        true => Some(BrokerId(stream.read_u32_le().await?)),
-        false => None,
-    };
+    let confirmed = handshake::confirm(&identity.secret, &challenge, &request, &response);
+    let (cluster, broker) = confirmed.map_err(io::Error::other)?;
     Ok(Peer {
         stream,
         cluster,

@@ -27,6 +27,7 @@ use crate::proposer::{LEADER_TIMEOUT, NO_QUORUM};
 use crate::rpc::{Request, Response, decode, encode, read_frame, write_frame};
 use crate::rpc_client::Identity;
 use crate::sockets;
+use crate::state_machine::Shared;
 use crate::types::{Proposal, TypeConfig};
 use crate::validation::{Invalid, Receiver, check_proposal, check_vote_request};
 
@@ -74,6 +75,7 @@ pub enum Inbound {
 pub(crate) struct Server {
     pub(crate) raft: Raft<TypeConfig>,
     pub(crate) members: Members,
+    pub(crate) shared: Shared,
     pub(crate) identity: Arc<Identity>,
     pub(crate) inbound: mpsc::Sender<Inbound>,
     /// Whether this broker takes part in Raft. A broker that has lost its state does not until the
@@ -133,11 +135,13 @@ impl Server {
         let mut request = [0; handshake::REQUEST_BYTES];
         stream.read_exact(&mut request).await?;
         let identity = &self.identity;
-        let (mut response, caller) =
-            handshake::accept(&identity.secret, nonce, &request, identity.cluster);
-        if caller.is_ok() && handshake::has_broker_id(&request) {
-            response.extend(identity.broker.get().to_le_bytes());
-        }
+        let (response, caller) = handshake::accept(
+            &identity.secret,
+            nonce,
+            &request,
+            identity.cluster,
+            identity.broker,
+        );
         stream.write_all(&response).await?;
         caller.map_err(io::Error::other)
     }
@@ -284,7 +288,15 @@ impl Server {
                 Err(format!("an address of {} bytes", address.len()))
             }
             Request::Leave { .. } => Ok(self.members.remove(sender).await),
-            Request::Join { address, .. } => Ok(self.members.join(sender, address).await),
+            Request::Join {
+                address,
+                feature_level_max,
+                ..
+            } => Ok(match self.shared.read(|image| image.feature_level().0) {
+                // A member that cannot apply the log must not count toward the quorum.
+                level if level > feature_level_max => Response::FeatureLevelRequired(level),
+                _ => self.members.join(sender, address).await,
+            }),
             Request::DescribeQuorum => Ok(Response::Quorum(
                 crate::quorum::describe_as_leader(&self.raft).await,
             )),

@@ -5,7 +5,7 @@ use std::io::Cursor;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use corelog_engine::ids::TopicId;
-use corelog_engine::metadata::{Image, MetadataRecord};
+use corelog_engine::metadata::{ApplyError, FeatureRange, Image, MetadataRecord};
 use openraft::storage::RaftStateMachine;
 use openraft::{AnyError, EntryPayload, OptionalSend, RaftSnapshotBuilder};
 use tokio::sync::{mpsc, watch};
@@ -140,6 +140,11 @@ impl Shared {
                     if let Err(error) = state.image.apply(&record) {
                         outcome.rejected.push((position, error.to_string()));
                         continue;
+                    }
+                    // From here on, this build would reject records that the other members apply.
+                    let level = state.image.feature_level();
+                    if level > FeatureRange::SUPPORTED.max {
+                        return Err(AnyError::new(&ApplyError::UnsupportedFeatureLevel(level)));
                     }
                     if let (MetadataRecord::TopicDeleted { topic, .. }, Some(maybe_deleted)) =
                         (&record, &mut state.maybe_deleted)

@@ -91,10 +91,7 @@ impl Store {
         });
         match loaded.await {
             Ok(Err(ControlError::Decode(error)))
-                if !matches!(
-                    error,
-                    DecodeError::UnsupportedVersion { .. } | DecodeError::UnknownKind(_)
-                ) =>
+                if !matches!(error, DecodeError::UnsupportedVersion { .. }) =>
             {
                 Err(ControlError::Corrupt(error.to_string()))
             }

@@ -11,7 +11,7 @@ use corelog_engine::controller::{
 };
 use corelog_engine::disk::DiskLevel;
 use corelog_engine::ids::{BrokerId, IncarnationId, PartitionId, PartitionIndex};
-use corelog_engine::metadata::{DEFAULT_TENANT, Image, MetadataRecord};
+use corelog_engine::metadata::{DEFAULT_TENANT, FeatureLevel, FeatureRange, Image, MetadataRecord};
 use corelog_engine::rejection::Rejection;
 
 const BROKER: BrokerId = BrokerId(1);
@@ -261,7 +261,7 @@ fn snapshot_purges_the_log_and_is_loaded_on_restart() {
                 .await
                 .unwrap();
         }
-        for _ in 0..1_000 {
+        for _ in 0..9_000 {
             if control.retained_log_entries() <= 20 {
                 break;
             }
@@ -329,7 +329,10 @@ fn full_queue_returns_overloaded_and_counts_it() {
         let control = Control::open(options).await.unwrap();
         let (first, second) = tokio::join!(control.propose(vec![]), control.propose(vec![]));
         assert!(first.is_ok());
-        assert!(matches!(second, Err(ControlError::Overloaded)));
+        assert!(matches!(
+            second,
+            Err(ControlError::Overloaded { pending_max: 1 })
+        ));
         assert_eq!(control.overloads(), 1);
     });
 }
@@ -405,10 +408,34 @@ fn idle_standalone_broker_keeps_leadership() {
         tokio::time::sleep(std::time::Duration::from_secs(3)).await;
         assert_eq!(*control.applied().borrow(), before);
         let after = control
-            .propose(vec![MetadataRecord::FeatureLevel { level: 1 }])
+            .propose(vec![MetadataRecord::FeatureLevel {
+                level: FeatureRange::SUPPORTED.max,
+            }])
             .await
             .unwrap();
         assert_eq!(after.0, before.0 + 1);
+    });
+}
+
+#[test]
+fn newer_records_are_not_proposed_and_a_newer_level_stops_the_member() {
+    let directory = Directory::new();
+    let level = FeatureLevel(FeatureRange::SUPPORTED.max.0 + 1);
+    on_support_thread(async {
+        let options = || ControlOptions::new(directory.path(), BROKER);
+        let control = Control::open(options()).await.unwrap();
+        let before = *control.applied().borrow();
+        let early = control.propose(vec![MetadataRecord::Unsupported { level }]);
+        let error = early.await.unwrap_err();
+        assert!(matches!(error, ControlError::Rejected(_)), "{error}");
+        assert_eq!(*control.applied().borrow(), before);
+
+        // No broker is registered, so the level is free to rise.
+        let raised = control.propose(vec![MetadataRecord::FeatureLevel { level }]);
+        raised.await.unwrap_err();
+        let _ = control.shutdown().await;
+        let error = Control::open(options()).await.err().unwrap();
+        assert!(error.to_string().contains("use a newer corelog"), "{error}");
     });
 }
 

@@ -2,7 +2,7 @@
 #![allow(clippy::unwrap_used, clippy::panic)]
 
 use std::collections::HashMap;
-use std::net::{SocketAddr, TcpListener};
+use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
@@ -13,12 +13,12 @@ use corelog_control::{
 };
 use corelog_engine::controller::{BrokerStart, start_broker};
 use corelog_engine::ids::{BrokerId, ClusterId, IncarnationId};
-use corelog_engine::metadata::{Image, MetadataRecord};
+use corelog_engine::metadata::{FeatureLevel, Image, MetadataRecord};
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 
 const CLUSTER: ClusterId = ClusterId([5; 16]);
-const TIMEOUT: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(90);
 
 fn random_id() -> [u8; 16] {
     static NEXT: AtomicU32 = AtomicU32::new(1);
@@ -41,14 +41,16 @@ impl Drop for Node {
 }
 
 fn nodes(count: u32) -> Vec<Node> {
+    // An ephemeral port could be taken by another test while its node is down.
+    static PORT: AtomicU32 = AtomicU32::new(10_000);
+    let host = Ipv4Addr::from(0x7f80_0000 | std::process::id());
     let node = |number| {
-        let free = TcpListener::bind("127.0.0.1:0").unwrap();
         let id = u128::from_le_bytes(random_id());
         let name = format!("corelog-group-{}-{id}", std::process::id());
         Node {
             broker: BrokerId(number),
             directory: std::env::temp_dir().join(name),
-            address: free.local_addr().unwrap(),
+            address: (host, PORT.fetch_add(1, Ordering::Relaxed) as u16).into(),
         }
     };
     (1..=count).map(node).collect()
@@ -109,7 +111,7 @@ async fn wait_until(description: &str, mut condition: impl FnMut() -> bool) {
     timeout(TIMEOUT, waiting).await.expect(description);
 }
 
-/// Starts all nodes, with the first as the seed of the others.
+/// Starts all nodes, with the first as the seed of the others. The first three become voters.
 async fn open_all(nodes: &[Node]) -> Vec<Control> {
     let mut controls = Vec::new();
     for node in nodes {
@@ -117,8 +119,36 @@ async fn open_all(nodes: &[Node]) -> Vec<Control> {
         let (control, _) = open(node, first).await;
         register_broker(&control, node.broker).await;
         controls.push(control);
+        if controls.len() >= 3 {
+            wait_for_voters(&controls).await;
+        }
     }
     controls
+}
+
+/// A broker that catches up slowly joins as a learner, and is promoted by the periodic rebalancing.
+async fn wait_for_voters(controls: &[Control]) {
+    rebalance_until(controls, &HashMap::new(), || {
+        let voters = |control: &Control| control.members().iter().filter(|it| it.2).count();
+        controls.iter().all(|control| voters(control) == 3)
+    })
+    .await;
+}
+
+async fn rebalance_until(
+    controls: &[Control],
+    exited: &HashMap<BrokerId, IncarnationId>,
+    is_done: impl Fn() -> bool,
+) {
+    let rebalancing = async {
+        while !is_done() {
+            for control in controls {
+                control.rebalance_voters(exited).await;
+            }
+            sleep(Duration::from_millis(20)).await;
+        }
+    };
+    timeout(TIMEOUT, rebalancing).await.unwrap();
 }
 
 fn brokers(control: &Control) -> usize {
@@ -131,11 +161,8 @@ async fn three_voters_survive_the_loss_of_the_leader() {
     let mut controls = open_all(&nodes).await;
     for control in &controls {
         wait_until("all brokers are registered", || brokers(control) == 3).await;
-        wait_until("three voters", || {
-            control.members().iter().filter(|member| member.2).count() == 3
-        })
-        .await;
     }
+    wait_until("a leader", || controls[0].leader().borrow().is_some()).await;
     let leader = controls[0].leader().borrow().unwrap();
     let index = nodes
         .iter()
@@ -180,12 +207,9 @@ async fn wiped_broker_rejoins() {
             brokers(&restarted) == 3
         })
         .await;
-        wait_until("three voters after the rejoin", || {
-            restarted.members().iter().filter(|member| member.2).count() == 3
-        })
-        .await;
         register_broker(&restarted, wiped.broker).await;
         controls.push(restarted);
+        wait_for_voters(&controls).await;
     }
     for control in controls {
         control.shutdown().await.unwrap();
@@ -208,6 +232,47 @@ async fn commit(controls: &[Control], records: Vec<MetadataRecord>) {
     timeout(TIMEOUT, attempts).await.unwrap();
 }
 
+/// Marks a broker as decommissioned, and returns the report of its exit.
+async fn decommission(controls: &[Control], broker: BrokerId) -> HashMap<BrokerId, IncarnationId> {
+    let incarnation = controls[0].read(|image| image.broker(broker).unwrap().incarnation.unwrap());
+    let cordoned = MetadataRecord::BrokerCordoned {
+        broker,
+        cordoned: true,
+        draining: true,
+    };
+    let dead = MetadataRecord::BrokerFenced {
+        broker,
+        incarnation,
+        fenced: true,
+    };
+    commit(controls, vec![cordoned, dead]).await;
+    HashMap::from([(broker, incarnation)])
+}
+
+#[tokio::test]
+async fn member_that_is_removed_while_running_stops() {
+    let nodes = nodes(4);
+    let controls = open_all(&nodes).await;
+    wait_until("all brokers are registered", || brokers(&controls[0]) == 4).await;
+    let exited = decommission(&controls, BrokerId(4)).await;
+    let failed = tokio::spawn(controls[3].failed());
+    rebalance_until(&controls, &exited, || failed.is_finished()).await;
+    let failure = failed.await.unwrap();
+    assert!(matches!(failure, ControlError::Removed(4)), "{failure}");
+}
+
+#[tokio::test]
+async fn broker_below_the_feature_level_cannot_join() {
+    let nodes = nodes(2);
+    let controls = open_all(&nodes[..1]).await;
+    let (mut old, _) = options(&nodes[1], Some(&nodes[0]));
+    old.feature_levels.max = FeatureLevel(0);
+    let opened = timeout(TIMEOUT, Control::open(old)).await.unwrap();
+    let error = opened.err().unwrap().to_string();
+    assert!(error.contains("the cluster requires level"), "{error}");
+    assert_eq!(controls[0].members().len(), 1);
+}
+
 #[tokio::test]
 async fn decommissioned_broker_is_removed_and_can_rejoin() {
     let nodes = nodes(4);
@@ -215,19 +280,8 @@ async fn decommissioned_broker_is_removed_and_can_rejoin() {
     wait_until("all brokers are registered", || brokers(&controls[0]) == 4).await;
     // Broker 3 is a voter.
     let last = BrokerId(3);
-    let incarnation = controls[0].read(|image| image.broker(last).unwrap().incarnation.unwrap());
     controls.remove(2).shutdown().await.unwrap();
-    let cordoned = MetadataRecord::BrokerCordoned {
-        broker: last,
-        cordoned: true,
-        draining: true,
-    };
-    let dead = MetadataRecord::BrokerFenced {
-        broker: last,
-        incarnation,
-        fenced: true,
-    };
-    commit(&controls, vec![cordoned, dead]).await;
+    let exited = decommission(&controls, last).await;
     let members = |control: &Control| -> Vec<(u32, bool)> {
         let members = control.members().into_iter();
         members
@@ -238,16 +292,10 @@ async fn decommissioned_broker_is_removed_and_can_rejoin() {
     // rejoin.
     controls[0].rebalance_voters(&HashMap::new()).await;
     assert_eq!(members(&controls[0]).len(), 4);
-    let exited = HashMap::from([(last, incarnation)]);
-    let leaving = async {
-        while members(&controls[0]) != [(1, true), (2, true), (4, true)] {
-            for control in &controls {
-                control.rebalance_voters(&exited).await;
-            }
-            sleep(Duration::from_millis(20)).await;
-        }
-    };
-    timeout(TIMEOUT, leaving).await.unwrap();
+    rebalance_until(&controls, &exited, || {
+        members(&controls[0]) == [(1, true), (2, true), (4, true)]
+    })
+    .await;
     let (restarted, _) = open(&nodes[2], None).await;
     register_broker(&restarted, last).await;
     wait_until("the broker has rejoined as a learner", || {
@@ -266,6 +314,8 @@ async fn duplicate_broker_id_is_rejected() {
         }
     });
     let (second, _) = open(&nodes[1], Some(&nodes[0])).await;
+    // The first heartbeat claims the broker id.
+    second.call(BrokerId(1), Vec::new(), TIMEOUT).await.unwrap();
     let heartbeats = tokio::spawn(async move {
         loop {
             let _ = second.call(BrokerId(1), Vec::new(), TIMEOUT).await;

@@ -19,8 +19,7 @@ use corelog_batch::{
     BatchError, BatchErrorKind, BatchHeader, BatchLimits, Codec, Compression, DecompressStatus,
     Decompressor, RecordError,
 };
-use serde::de::Error;
-use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use minicbor::{Decode, Decoder, Encode, Encoder, decode, encode};
 
 use crate::limits::{BATCH_BYTES_MAX, BATCH_DECOMPRESSED_BYTES_MAX};
 use crate::metadata::{Setting, TimestampType, TopicSettings};
@@ -165,29 +164,34 @@ impl VerifiedBatches {
     }
 }
 
-/// Serializes only the bytes.
-impl Serialize for VerifiedBatches {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        self.bytes.serialize(serializer)
+/// Encodes only the bytes.
+impl<C> Encode<C> for VerifiedBatches {
+    fn encode<W: encode::Write>(
+        &self,
+        encoder: &mut Encoder<W>,
+        _: &mut C,
+    ) -> Result<(), encode::Error<W::Error>> {
+        encoder.bytes(&self.bytes)?.ok()
     }
 }
 
 /// Verifies checksums and lengths again. The records were already validated by the broker that
 /// received them from the producer.
-impl<'de> Deserialize<'de> for VerifiedBatches {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        let bytes = Bytes::deserialize(deserializer)?;
+impl<C> Decode<'_, C> for VerifiedBatches {
+    fn decode(decoder: &mut Decoder<'_>, _: &mut C) -> Result<Self, decode::Error> {
+        let bytes = Bytes::copy_from_slice(decoder.bytes()?);
         let mut batches = Vec::new();
         let mut start = 0;
         for batch in corelog_batch::batches(bytes.clone()) {
-            let (_, batch) = batch.map_err(D::Error::custom)?;
-            let header = corelog_batch::verify_stored_batch(&batch).map_err(D::Error::custom)?;
+            let (_, batch) = batch.map_err(decode::Error::message)?;
+            let header =
+                corelog_batch::verify_stored_batch(&batch).map_err(decode::Error::message)?;
             let end = start + batch.len();
             batches.push(VerifiedBatch { header, start, end });
             start = end;
         }
         if !(1..=BATCHES_PER_PUBLISH_MAX).contains(&batches.len()) {
-            return Err(D::Error::custom(
+            return Err(decode::Error::message(
                 "batch count of a publish is zero or exceeds the limit",
             ));
         }

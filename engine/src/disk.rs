@@ -15,6 +15,8 @@ use core::fmt;
 
 use bytes::Bytes;
 
+use minicbor::{Decode, Encode};
+
 use crate::ids::{Offset, PartitionId, Position};
 use crate::limits::BLOCK_BYTES;
 
@@ -300,13 +302,16 @@ pub type DiskResult = Result<DiskReply, DiskError>;
 
 /// Free disk space relative to the configured thresholds. Reads and deletions are allowed at every
 /// level.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
 pub enum DiskLevel {
     /// There is enough free space.
     #[default]
+    #[n(0)]
     Normal,
     /// New topics and partitions are rejected.
+    #[n(1)]
     Low,
     /// Publishes are also rejected, with a retriable error.
+    #[n(2)]
     Full,
 }

@@ -12,6 +12,8 @@
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 
+use minicbor::{Decode, Encode};
+
 use crate::disk::DiskLevel;
 use crate::ids::{BrokerId, LeaderEpoch, LogId, PartitionId};
 use crate::metadata::{Image, Partition, Replica, VoterSet, commit_quorum};
@@ -22,26 +24,33 @@ use crate::time::Monotonic;
 pub const CONTACT_TIMEOUT_MS: u64 = 3_000;
 
 /// A leader's report on a partition that is unavailable or has lagging followers.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct DegradedPartition {
     /// The partition.
+    #[n(0)]
     pub partition: PartitionId,
     /// The epoch of the reporting leader.
+    #[n(1)]
     pub epoch: LeaderEpoch,
     /// False if the leader's log has failed or one of its leases has expired.
+    #[n(2)]
     pub is_available: bool,
     /// The replicas that are not in sync.
+    #[n(3)]
     pub lagging: Vec<LogId>,
 }
 
 /// The state that a broker, or one of its cores, reports about itself.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct BrokerHealth {
     /// Free space in the data directory.
+    #[n(0)]
     pub disk_level: DiskLevel,
     /// Whether a core failed to report in time.
+    #[n(1)]
     pub has_stalled_core: bool,
     /// At most one entry per partition that the broker leads. Healthy partitions are omitted.
+    #[n(2)]
     pub degraded: Vec<DegradedPartition>,
 }
 

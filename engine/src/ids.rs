@@ -2,27 +2,29 @@
 
 use core::fmt;
 
-use serde::{Deserialize, Deserializer, Serialize, de};
+use minicbor::{Decode, Decoder, Encode, decode};
 
-/// Rejects a number from a peer that does not fit its signed wire type, and on which `to_wire` would panic.
-fn deserialize_bounded<'de, D, T, Wire>(deserializer: D) -> Result<T, D::Error>
-where
-    D: Deserializer<'de>,
-    T: Deserialize<'de> + Copy,
-    Wire: TryFrom<T>,
-{
-    let value = T::deserialize(deserializer)?;
-    match Wire::try_from(value) {
-        Ok(_) => Ok(value),
-        Err(_) => Err(de::Error::custom("number exceeds its wire type")),
-    }
-}
+use crate::encoding::check_limit;
 
+/// Defines an integer newtype. Decoding rejects values above `max`, which would not fit the signed
+/// type of the Kafka protocol.
 macro_rules! number {
-    ($(#[$doc:meta])* $name:ident($(#[$field:meta])* $inner:ty)) => {
+    ($(#[$doc:meta])* $name:ident($inner:ty)) => {
+        number!($(#[$doc])* $name($inner), max = <$inner>::MAX);
+    };
+    ($(#[$doc:meta])* $name:ident($inner:ty), max = $max:expr) => {
         $(#[$doc])*
-        #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-        pub struct $name($(#[$field])* pub $inner);
+        #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Encode)]
+        #[cbor(transparent)]
+        pub struct $name(pub $inner);
+
+        impl<C> Decode<'_, C> for $name {
+            fn decode(decoder: &mut Decoder<'_>, _: &mut C) -> Result<Self, decode::Error> {
+                let value = decoder.u64()?;
+                check_limit(stringify!($name), value, $max as u64)?;
+                Ok(Self(value as $inner))
+            }
+        }
 
         impl $name {
             /// The smallest value, zero.
@@ -50,8 +52,9 @@ macro_rules! number {
 macro_rules! random_id {
     ($(#[$doc:meta])* $name:ident) => {
         $(#[$doc])*
-        #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-        pub struct $name(pub [u8; 16]);
+        #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode)]
+        #[cbor(transparent)]
+        pub struct $name(#[cbor(n(0), with = "minicbor::bytes")] pub [u8; 16]);
 
         impl $name {
             /// The all-zero value, which means "no id".
@@ -78,7 +81,7 @@ macro_rules! random_id {
 
 number!(
     /// A record offset in a partition's log, at most `i64::MAX`. End offsets are exclusive.
-    Offset(#[serde(deserialize_with = "deserialize_bounded::<_, _, i64>")] u64)
+    Offset(u64), max = i64::MAX
 );
 number!(
     /// A byte position in a file.
@@ -87,7 +90,7 @@ number!(
 number!(
     /// A partition's leader epoch. It increases by at least one whenever the leader or the voters
     /// change.
-    LeaderEpoch(#[serde(deserialize_with = "deserialize_bounded::<_, _, i32>")] u32)
+    LeaderEpoch(u32), max = i32::MAX
 );
 number!(
     /// The index of a partition within its topic.
@@ -103,11 +106,11 @@ number!(
 );
 number!(
     /// The id of an idempotent producer. Never negative: a missing producer id is `None`.
-    ProducerId(u64)
+    ProducerId(u64), max = i64::MAX
 );
 number!(
     /// Fences older incarnations of one producer id. At most `i16::MAX`.
-    ProducerEpoch(u16)
+    ProducerEpoch(u16), max = i16::MAX
 );
 number!(
     /// The sequence number of a producer's record in one partition. Wraps to zero after `i32::MAX`.
@@ -222,11 +225,13 @@ impl Sequence {
 }
 
 /// Identifies a partition by topic id and index.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode)]
 pub struct PartitionId {
     /// The topic id.
+    #[n(0)]
     pub topic: TopicId,
     /// The partition index.
+    #[n(1)]
     pub partition: PartitionIndex,
 }
 
@@ -237,10 +242,12 @@ impl fmt::Display for PartitionId {
 }
 
 /// A producer id and epoch.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode)]
 pub struct Producer {
     /// The producer id.
+    #[n(0)]
     pub id: ProducerId,
     /// The producer epoch.
+    #[n(1)]
     pub epoch: ProducerEpoch,
 }

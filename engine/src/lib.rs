@@ -10,6 +10,7 @@ extern crate alloc;
 extern crate std;
 
 pub mod limits;
+pub mod encoding;
 pub mod ids;
 pub mod time;
 pub mod disk;

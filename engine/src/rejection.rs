@@ -10,8 +10,7 @@ mod values;
 use alloc::string::{String, ToString};
 use core::fmt;
 
-use serde::de::{SeqAccess, Visitor};
-use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use minicbor::{Decode, Decoder, Encode, Encoder, decode, encode};
 
 pub use values::{
     CommitBound, OffsetRange, ReplicaCount, SequenceGap, StaleEpoch, StaleGeneration,
@@ -54,11 +53,18 @@ macro_rules! rejections {
                 }
             }
 
-            fn deserialize_values<'de, A: SeqAccess<'de>>(self, mut input: A) -> Result<Self, A::Error> {
-                Ok(match self {
-                    $($(Self::$name(_) => Self::$name(input.next_element::<Option<$values>>()?.flatten()),)?)*
-                    _ => self,
-                })
+            fn encode_values<W: encode::Write>(self, encoder: &mut Encoder<W>) -> Result<(), encode::Error<W::Error>> {
+                match self {
+                    $($(Self::$name(values) => encoder.encode::<Option<$values>>(values)?.ok(),)?)*
+                    _ => encoder.null()?.ok(),
+                }
+            }
+
+            fn decode_values(self, decoder: &mut Decoder<'_>) -> Result<Self, decode::Error> {
+                match self {
+                    $($(Self::$name(_) => decoder.decode::<Option<$values>>().map(Self::$name),)?)*
+                    _ => decoder.skip().map(|()| self),
+                }
             }
 
             /// The Kafka error code.
@@ -84,17 +90,6 @@ macro_rules! rejections {
             /// A one-sentence description of the error and its remedy.
             pub const fn text(self) -> &'static str {
                 match self { $(Self::$name { .. } => $text,)* }
-            }
-        }
-
-        /// Serializes the label and the values. The label identifies the variant, because the peer
-        /// may run a version with different variants.
-        impl Serialize for Rejection {
-            fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-                match *self {
-                    $($(Self::$name(values) => <(&str, Option<$values>)>::serialize(&($label, values), serializer),)?)*
-                    _ => (self.label(),).serialize(serializer),
-                }
             }
         }
     };
@@ -240,27 +235,35 @@ impl Rejection {
     }
 }
 
-impl<'de> Deserialize<'de> for Rejection {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        deserializer.deserialize_tuple(2, RejectionVisitor)
+/// Encodes the label, the Kafka error code and the values. The peer may have different variants.
+impl<C> Encode<C> for Rejection {
+    fn encode<W: encode::Write>(
+        &self,
+        encoder: &mut Encoder<W>,
+        _: &mut C,
+    ) -> Result<(), encode::Error<W::Error>> {
+        encoder
+            .array(3)?
+            .str(self.label())?
+            .i16(self.kafka_code())?;
+        self.encode_values(encoder)
     }
 }
 
-struct RejectionVisitor;
-
-impl<'de> Visitor<'de> for RejectionVisitor {
-    type Value = Rejection;
-
-    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("an error label and its values")
-    }
-
-    fn visit_seq<A: SeqAccess<'de>>(self, mut input: A) -> Result<Rejection, A::Error> {
-        let label = input.next_element::<&str>()?;
-        let known = Rejection::ALL.iter().find(|it| Some(it.label()) == label);
-        known
-            .unwrap_or(&Rejection::NotLeader)
-            .deserialize_values(input)
+/// An unknown label becomes the rejection with the same Kafka error code. If there is none, it
+/// becomes [`Rejection::RequestTimedOut`], which makes no claim about the outcome of the request.
+impl<C> Decode<'_, C> for Rejection {
+    fn decode(decoder: &mut Decoder<'_>, _: &mut C) -> Result<Self, decode::Error> {
+        if decoder.array()? != Some(3) {
+            return Err(decode::Error::message("a rejection must have three fields"));
+        }
+        let (label, code) = (decoder.str()?, decoder.i16()?);
+        if let Some(known) = Self::ALL.iter().find(|it| it.label() == label) {
+            return known.decode_values(decoder);
+        }
+        decoder.skip()?;
+        let similar = Self::ALL.iter().find(|it| it.kafka_code() == code);
+        Ok(similar.copied().unwrap_or(Self::RequestTimedOut))
     }
 }
 

@@ -1,16 +1,16 @@
 //! Time types. The engine never reads a clock; its caller passes the time in.
 
-use serde::{Deserialize, Serialize};
+use minicbor::{Decode, Encode};
 
 /// An instant on the monotonic clock, in microseconds since an arbitrary per-process origin.
-#[derive(
-    Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
-)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode)]
+#[cbor(transparent)]
 pub struct Monotonic(pub u64);
 
 /// Wall clock time, in milliseconds since the Unix epoch. It can step in either direction, so no
 /// timer or safety rule depends on it.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode)]
+#[cbor(transparent)]
 pub struct Wall(pub u64);
 
 /// The current time on both clocks, read together by the engine's caller.

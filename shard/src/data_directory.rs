@@ -59,7 +59,7 @@ impl DataDirectory {
     /// to a new cluster if that is `None`.
     ///
     /// # Errors
-    /// If the directory is locked by another process, belongs to another broker or a newer version,
+    /// If the directory is locked by another process, belongs to another broker or format version,
     /// has an unreadable identity file, or the file system fails. An unreadable directory is never
     /// reinitialized.
     pub fn open(
@@ -103,6 +103,8 @@ impl DataDirectory {
 
 /// Takes the exclusive lock on the directory.
 fn lock(path: &Path) -> io::Result<File> {
+    // A directory of an unsupported version must stay untouched, so it does not get a lock file.
+    read_identity(path)?;
     let lock = OpenOptions::new()
         .create(true)
         .truncate(false)
@@ -124,16 +126,32 @@ fn read_or_create_identity(
     joined_cluster: Option<ClusterId>,
     now: Wall,
 ) -> io::Result<DataDirectoryIdentity> {
+    if let Some(identity) = read_identity(path)? {
+        return Ok(identity);
+    }
+    reject_missing_identity(path)?;
+    let identity = DataDirectoryIdentity {
+        cluster: joined_cluster.unwrap_or_else(|| ClusterId(random_id())),
+        broker,
+        created_at_ms: now.0,
+    };
+    write_durably(path, IDENTITY_NAME, &identity.encode())?;
+    Ok(identity)
+}
+
+fn read_identity(path: &Path) -> io::Result<Option<DataDirectoryIdentity>> {
     let name = path.join(IDENTITY_NAME);
     match fs::metadata(&name) {
         Ok(metadata) if metadata.len() <= IDENTITY_BYTES_MAX => {
             let bytes = fs::read(&name)?;
-            DataDirectoryIdentity::decode(&bytes).map_err(|error| {
-                io::Error::new(
-                    io::ErrorKind::InvalidData,
-                    format!("{}: {error}", name.display()),
-                )
-            })
+            DataDirectoryIdentity::decode(&bytes)
+                .map(Some)
+                .map_err(|error| {
+                    io::Error::new(
+                        io::ErrorKind::InvalidData,
+                        format!("{}: {error}", name.display()),
+                    )
+                })
         }
         Ok(_) => Err(io::Error::new(
             io::ErrorKind::InvalidData,
@@ -142,16 +160,7 @@ fn read_or_create_identity(
                 name.display()
             ),
         )),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => {
-            reject_missing_identity(path)?;
-            let identity = DataDirectoryIdentity {
-                cluster: joined_cluster.unwrap_or_else(|| ClusterId(random_id())),
-                broker,
-                created_at_ms: now.0,
-            };
-            write_durably(path, IDENTITY_NAME, &identity.encode())?;
-            Ok(identity)
-        }
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
         Err(error) => Err(error),
     }
 }

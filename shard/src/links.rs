@@ -280,17 +280,12 @@ pub async fn connect(
     let mut response = [0; handshake::RESPONSE_BYTES];
     stream.read_exact(&mut response).await?;
     let confirmed = handshake::confirm(&identity.secret, &challenge, &call, &response);
-    confirmed.map_err(io::Error::other)?;
-    if handshake::has_broker_id(&challenge) {
-        let mut id = [0; 4];
-        stream.read_exact(&mut id).await?;
-        let id = BrokerId(u32::from_le_bytes(id));
-        // The metadata is briefly stale after brokers swap addresses.
-        if id != broker {
-            return Err(io::Error::other(format!(
-                "expected broker {broker}, reached broker {id}"
-            )));
-        }
+    let (_, id) = confirmed.map_err(io::Error::other)?;
+    // The metadata is briefly stale after brokers swap addresses.
+    if id != broker {
+        return Err(io::Error::other(format!(
+            "expected broker {broker}, reached broker {id}"
+        )));
     }
     Ok(stream)
 }
@@ -343,11 +338,13 @@ async fn accept_handshake(identity: &PeerIdentity, stream: &Stream) -> io::Resul
     stream.write_all(&handshake::challenge(nonce)).await?;
     let mut call = [0; handshake::REQUEST_BYTES];
     stream.read_exact(&mut call).await?;
-    let (mut response, caller) =
-        handshake::accept(&identity.secret, nonce, &call, identity.cluster);
-    if caller.is_ok() && handshake::has_broker_id(&call) {
-        response.extend(identity.broker.get().to_le_bytes());
-    }
+    let (response, caller) = handshake::accept(
+        &identity.secret,
+        nonce,
+        &call,
+        identity.cluster,
+        identity.broker,
+    );
     stream.write_all(&response).await?;
     Ok(caller.map_err(io::Error::other)?.kind)
 }

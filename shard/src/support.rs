@@ -429,7 +429,7 @@ impl Support {
                 ))
             });
             match result.await {
-                Err(ControlError::Overloaded) => tokio::time::sleep(RETRY_DELAY).await,
+                Err(ControlError::Overloaded { .. }) => tokio::time::sleep(RETRY_DELAY).await,
                 // The topic was deleted concurrently.
                 Err(ControlError::Rejected(error))
                     if error.rejection == Rejection::UnknownTopicOrPartition =>
@@ -526,7 +526,7 @@ impl Support {
 fn to_rejection(error: ControlError) -> DetailedRejection {
     match error {
         ControlError::Rejected(rejection) => rejection,
-        ControlError::Overloaded => {
+        ControlError::Overloaded { .. } => {
             DetailedRejection::new(Rejection::Overloaded, error.to_string())
         }
         other => DetailedRejection::new(Rejection::RequestTimedOut, other.to_string()),

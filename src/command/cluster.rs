@@ -169,6 +169,7 @@ pub struct UnsafeRecoverArguments {
 pub struct Status {
     cluster: String,
     pub controller_id: Option<u32>,
+    feature_level: u32,
     pub brokers: Vec<Broker>,
     #[serde(default)]
     recoveries: Vec<RecoveryRecord>,
@@ -188,6 +189,7 @@ pub struct Broker {
     cores: u16,
     replicas: u32,
     leader_count: u32,
+    feature_level_max: u32,
 }
 
 /// Runs the command.
@@ -331,7 +333,11 @@ fn format_status(status: &Status) -> String {
         format!("{text}\n\n{record}")
     });
     format!(
-        "cluster {}: {controller}\n\n{brokers}\n\n{} partitions (including internal topics), {} leaderless, {} under-replicated",
-        status.cluster, status.partitions, status.leaderless, status.under_replicated
+        "cluster {} (feature level {}): {controller}\n\n{brokers}\n\n{} partitions (including internal topics), {} leaderless, {} under-replicated",
+        status.cluster,
+        status.feature_level,
+        status.partitions,
+        status.leaderless,
+        status.under_replicated
     )
 }

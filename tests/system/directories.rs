@@ -1,19 +1,20 @@
 //! On-disk compatibility: every build must open, and append to, data directories written by earlier
 //! builds.
 //!
-//! `tests/data/directory_N.tar.gz` contains a data directory and `kept.json`, a manifest of the
-//! acknowledged writes. Add an archive whenever the version of an on-disk format changes:
+//! `tests/data/directory_N.tar.gz` contains a data directory and `manifest.json`, a manifest of the
+//! acknowledged writes. Add an archive whenever the version of an on-disk format or the feature
+//! level changes:
 //!
 //! ```sh
-//! cargo build --release
-//! CORELOG_WRITE_DIRECTORY=tests/data/directory_4.tar.gz \
-//!     cargo test --release -p corelog-tests --test directories -- --ignored current_format
+//! CORELOG_WRITE_DIRECTORY=tests/data/directory_5.tar.gz cargo test --test system current_format
 //! ```
 //!
 //! Never modify an existing archive. Each contains batches in every codec, closed segments with
 //! their indexes and seals, a clean-shutdown checkpoint followed by more writes and a SIGKILL, a
 //! deleted topic, producer state, and group offsets committed over Kafka and HTTP. Time-based
 //! retention is disabled.
+//!
+//! `tests/data/unsupported.tar.gz` has format version 1, which must be rejected.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -22,7 +23,7 @@ use std::process::Command;
 
 use bytes::Bytes;
 use corelog_batch::{BatchBuilder, BatchOptions, Codec, HeaderRef};
-use corelog_tests::broker::{Broker, Options};
+use corelog_tests::broker::{Broker, Options, binary};
 use corelog_tests::scratch::Scratch;
 use corelog_tests::{http, kafka, message_api};
 use corelog_wire::{CreatableTopic, CreatableTopicConfig, CreateTopicsRequest, ErrorCode};
@@ -177,6 +178,7 @@ fn create_topics(kafka: &mut kafka::Connection) {
         configs: vec![
             setting("retention.ms", "-1"),
             setting("segment.bytes", "262144"),
+            setting("min.insync.replicas", "1"),
         ],
         ..CreatableTopic::default()
     };
@@ -401,7 +403,7 @@ fn tar(arguments: &[&str], archive: &Path, directory: &Path) {
         .args(if arguments[0] == "-x" {
             &[]
         } else {
-            &["data", "kept.json"][..]
+            &["data", "manifest.json"][..]
         })
         .status()
         .unwrap();
@@ -417,14 +419,14 @@ fn archived_directories_open_and_accept_writes() {
     let mut archives: Vec<PathBuf> = fs::read_dir(repository().join("tests/data"))
         .unwrap()
         .map(|entry| entry.unwrap().path())
-        .filter(|path| path.to_string_lossy().ends_with(".tar.gz"))
+        .filter(|path| path.to_string_lossy().contains("data/directory_"))
         .collect();
     archives.sort();
     assert!(!archives.is_empty());
     for archive in archives {
-        let scratch = Scratch::new("kept-directory").unwrap();
+        let scratch = Scratch::new("reference-directory").unwrap();
         tar(&["-x", "-z", "-f"], &archive, scratch.path());
-        let text = fs::read(scratch.path().join("kept.json")).unwrap();
+        let text = fs::read(scratch.path().join("manifest.json")).unwrap();
         let manifest = Manifest::from_json(&serde_json::from_slice(&text).unwrap());
         eprintln!("{}: {} batches", archive.display(), manifest.batches.len());
         assert_opens(&scratch.path().join("data"), &manifest);
@@ -439,7 +441,7 @@ fn current_format_opens_and_accepts_writes() {
     let data = scratch.path().join("data");
     let manifest = populate_directory(&data);
     fs::write(
-        scratch.path().join("kept.json"),
+        scratch.path().join("manifest.json"),
         manifest.to_json().to_string(),
     )
     .unwrap();
@@ -460,4 +462,52 @@ fn current_format_opens_and_accepts_writes() {
         "archive of {bytes} bytes exceeds the limit of {ARCHIVE_BYTES_MAX}"
     );
     assert_opens(&data, &Manifest::from_json(&manifest.to_json()));
+}
+
+/// Every path below `directory`, with its contents if it is a file.
+fn contents(directory: &Path) -> BTreeMap<PathBuf, Option<Vec<u8>>> {
+    let mut found = BTreeMap::new();
+    for entry in fs::read_dir(directory).unwrap() {
+        let path = entry.unwrap().path();
+        if path.is_dir() {
+            found.extend(contents(&path));
+        }
+        let bytes = path.is_file().then(|| fs::read(&path).unwrap());
+        found.insert(path, bytes);
+    }
+    found
+}
+
+#[test]
+fn older_directory_is_rejected_untouched_and_its_segments_stay_readable() {
+    let scratch = Scratch::new("older-directory").unwrap();
+    let archive = repository().join("tests/data/unsupported.tar.gz");
+    tar(&["-x", "-z", "-f"], &archive, scratch.path());
+    let data = scratch.path().join("data");
+    fs::remove_file(data.join("lock")).unwrap();
+    let before = contents(&data);
+    let run = |arguments: &str| {
+        let mut command = Command::new(binary().unwrap());
+        let output = command.args(arguments.split(' ')).arg(&data).output();
+        assert!(
+            contents(&data) == before,
+            "`{arguments}` changed the directory"
+        );
+        output.unwrap()
+    };
+    for arguments in [
+        "dev --data-dir",
+        "serve --data-dir",
+        "cluster recover --data-dir",
+        "cluster recover --accept-data-loss --data-dir",
+    ] {
+        let output = run(arguments);
+        let expected =
+            "the data directory has format version 1, but this build requires at least 2";
+        let is_explained = String::from_utf8_lossy(&output.stderr).contains(expected);
+        assert!(!output.status.success() && is_explained, "{output:?}");
+    }
+    let output = run("log verify");
+    let lists_segments = String::from_utf8_lossy(&output.stdout).contains(".log");
+    assert!(output.status.success() && lists_segments, "{output:?}");
 }

@@ -89,11 +89,12 @@ async fn run(options: ControlOptions, state: Arc<Mutex<State>>) -> ControlError 
         }
         state.lock().unwrap().control = Some(control.clone());
         loop {
+            let mut is_acknowledged = true;
             for (peer, ..) in control.members() {
-                let _ = control
-                    .call(peer, Vec::new(), Duration::from_millis(500))
-                    .await;
+                let heartbeat = control.call(peer, Vec::new(), Duration::from_millis(500));
+                is_acknowledged &= heartbeat.await.is_ok();
             }
+            state.lock().unwrap().has_claimed_id |= is_acknowledged;
             let control = control.clone();
             tokio::spawn(async move { control.rebalance_voters(&HashMap::new()).await });
             sleep(Duration::from_millis(300)).await;
@@ -105,6 +106,7 @@ async fn run(options: ControlOptions, state: Arc<Mutex<State>>) -> ControlError 
 #[derive(Default)]
 struct State {
     control: Option<Control>,
+    has_claimed_id: bool,
     failure: Option<ControlError>,
 }
 
@@ -138,13 +140,17 @@ impl Member {
         }
     }
 
-    /// Starts a second process with this member's id at another address.
-    pub fn start_clone(&self, store: &[u8]) -> Self {
+    /// A stopped copy of this member at another address.
+    pub fn clone_with(&self, store: &[u8]) -> Self {
         let mut clone = Self::new(self.broker);
         clone.seeds = self.seeds.clone();
         clone.restore(store);
-        clone.start();
         clone
+    }
+
+    /// Whether every member has acknowledged a heartbeat, and so knows that this process has the broker id.
+    fn has_claimed_id(&self) -> bool {
+        self.state.lock().unwrap().has_claimed_id
     }
 
     pub fn start(&mut self) {
@@ -197,7 +203,8 @@ impl Member {
             drop(kill);
             thread.join().unwrap();
         }
-        self.state.lock().unwrap().control = None;
+        let mut state = self.state.lock().unwrap();
+        (state.control, state.has_claimed_id) = (None, false);
     }
 
     /// Kills the member and returns the content of its store.
@@ -376,7 +383,8 @@ impl Cluster {
         self.wait("all members", || {
             self.members
                 .iter()
-                .try_for_each(|member| member.control().map(drop))
+                .all(Member::has_claimed_id)
+                .then_some(())
         });
         self.write(1);
         let images: Vec<Image> = self.wait("convergence", || {

@@ -130,12 +130,12 @@ fn run(seed: u64, rounds: usize) {
         }
         cluster.write(1 + random.below(25));
         let member = &mut cluster.members[victim];
-        let mut clone = None;
+        let mut clone: Option<Member> = None;
         match fault {
             Fault::Rollback => member.restore(backup),
             Fault::RecentRollback => restore_undetectably(member, &recent),
             Fault::Wipe => member.wipe(),
-            Fault::Clone => clone = Some(member.start_clone(backup)),
+            Fault::Clone => clone.insert(member.clone_with(backup)).start(),
             Fault::Corruption => corrupt(member, random.below(CORRUPTIONS), &mut random),
         }
         // A rollback can lose records if the only other member that has them stays away (docs/limits.md).
@@ -283,19 +283,41 @@ fn copy_from_before_the_others_joined_does_not_lead_itself() {
 #[test]
 fn one_of_two_processes_with_the_same_store_stops() {
     let mut cluster = Cluster::start();
+    for clone_starts_first in [false, true] {
+        let [leader, ..] = cluster.roles();
+        let first = &mut cluster.members[leader];
+        let backup = first.backup();
+        let mut second = first.clone_with(&backup);
+        if clone_starts_first {
+            std::mem::swap(first, &mut second);
+        }
+        cluster.converge();
+        second.start();
+        let failure = second.wait_for_start().unwrap();
+        assert!(
+            matches!(failure, ControlError::DuplicateBrokerId(_)),
+            "{failure}"
+        );
+        cluster.converge();
+        assert_eq!(cluster.members[leader].rollbacks(), 0);
+    }
+}
+
+#[test]
+fn exactly_one_of_two_racing_processes_survives() {
+    let mut cluster = Cluster::start();
     let [leader, ..] = cluster.roles();
-    let backup = cluster.members[leader].backup();
-    cluster.members[leader].start();
-    let failure = cluster.members[leader]
-        .start_clone(&backup)
-        .wait_for_start()
-        .unwrap();
-    assert!(
-        matches!(failure, ControlError::DuplicateBrokerId(_)),
-        "{failure}"
-    );
+    let slot = &mut cluster.members[leader];
+    let backup = slot.backup();
+    // Both run outside the cluster, whose own members must not fail.
+    let mut racers = [slot.clone_with(&backup), slot.clone_with(&backup)];
+    std::mem::swap(slot, &mut racers[1]);
+    racers.iter_mut().for_each(Member::start);
+    let loser = cluster.wait("one process to stop", || {
+        racers.iter().position(|it| it.take_failure().is_some())
+    });
+    std::mem::swap(&mut cluster.members[leader], &mut racers[1 - loser]);
     cluster.converge();
-    assert_eq!(cluster.members[leader].rollbacks(), 0);
 }
 
 #[test]

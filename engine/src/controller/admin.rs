@@ -307,6 +307,7 @@ fn move_replica<'a>(
     out: &mut Decisions<'a>,
 ) -> Result<Vec<MetadataRecord>, DetailedRejection> {
     let partition = find_partition(id, view)?;
+    check_registered(to, view)?;
     let source = partition.replica_on(from);
     let Some(source) = source.filter(|source| source.votes.any()) else {
         return reject(format!("broker {from} has no voting replica of {id}"));
@@ -359,6 +360,7 @@ pub(super) fn add_replica<'a>(
     out: &mut Decisions<'a>,
 ) -> Result<Vec<MetadataRecord>, DetailedRejection> {
     let partition = find_partition(id, view)?;
+    check_registered(to, view)?;
     let zone = |broker| view.image.broker(broker).map(|info| &info.zone);
     let replicas = partition.replicas.iter();
     let mut in_zone = replicas.filter(|other| zone(other.broker) == zone(to));
@@ -404,9 +406,7 @@ fn cordon(
     cordoned: bool,
     view: &View<'_>,
 ) -> Result<Vec<MetadataRecord>, DetailedRejection> {
-    if view.image.broker(broker).is_none() {
-        return reject(format!("broker {broker} is unknown"));
-    }
+    check_registered(broker, view)?;
     Ok(vec![MetadataRecord::BrokerCordoned {
         broker,
         cordoned,
@@ -418,9 +418,7 @@ fn decommission(
     broker: BrokerId,
     view: &View<'_>,
 ) -> Result<Vec<MetadataRecord>, DetailedRejection> {
-    if view.image.broker(broker).is_none() {
-        return reject(format!("broker {broker} is unknown"));
-    }
+    check_registered(broker, view)?;
     // Simulate the placements in sequence, so that each one counts as load for the next.
     let mut dummy_id = || [0; 16];
     let mut dry_run = Decisions::new(LeaderCounts::default(), usize::MAX, &mut dummy_id);
@@ -590,6 +588,13 @@ impl<'a> UnsafeRecovery<'a, '_> {
             voters,
             accept_loss_from: self.accept_loss_from,
         })
+    }
+}
+
+fn check_registered(broker: BrokerId, view: &View<'_>) -> Result<(), DetailedRejection> {
+    match view.image.broker(broker) {
+        Some(_) => Ok(()),
+        None => reject(format!("broker {broker} is unknown")),
     }
 }
 

@@ -9,7 +9,7 @@ use crate::ids::{BrokerId, CoreIndex, IncarnationId, LogId, PartitionId, Produce
 use crate::metadata::record::{Address, BrokerRegistered, MetadataRecord};
 use crate::metadata::settings::{Setting, SettingDescription, SettingKind, TopicSettings};
 use crate::metadata::{
-    BROKER_ADDRESSES_MAX, CORES_MAX, DetailedRejection, FEATURE_LEVEL_SUPPORTED, Image, Partition,
+    BROKER_ADDRESSES_MAX, CORES_MAX, DetailedRejection, FeatureRange, Image, Partition,
     STRING_BYTES_MAX, Topic,
 };
 use crate::rejection::Rejection;
@@ -36,36 +36,54 @@ pub struct BrokerStart {
 /// replicas if the core count changed. Every partition that it led then gets a new epoch.
 ///
 /// # Errors
-/// [`Rejection::InvalidRequest`] for an invalid core count, too many addresses or an overlong name.
+/// [`Rejection::InvalidRequest`] for an invalid core count, too many addresses or an overlong name;
+/// [`Rejection::UnsupportedVersion`] if this build does not support the cluster's feature level.
 pub fn start_broker(
     image: &Image,
     start: &BrokerStart,
 ) -> Result<Vec<MetadataRecord>, DetailedRejection> {
+    start_broker_with_levels(image, start, FeatureRange::SUPPORTED)
+}
+
+pub(super) fn start_broker_with_levels(
+    image: &Image,
+    start: &BrokerStart,
+    feature_levels: FeatureRange,
+) -> Result<Vec<MetadataRecord>, DetailedRejection> {
     check_start(start)?;
+    feature_levels
+        .check(start.broker, image.feature_level())
+        .map_err(|error| {
+            DetailedRejection::new(Rejection::UnsupportedVersion, error.to_string())
+        })?;
     let mut records = Vec::new();
-    if image.feature_level() == 0 {
-        records.push(MetadataRecord::FeatureLevel {
-            level: FEATURE_LEVEL_SUPPORTED,
-        });
-    }
     let registered = image.broker(start.broker);
     if registered.is_some_and(|broker| broker.cores() != start.cores) {
         records.push(spread_over_cores(image, start.broker, start.cores));
     }
-    let is_unchanged = registered
-        .is_some_and(|broker| broker.zone == start.zone && broker.addresses == start.addresses);
+    let is_unchanged = registered.is_some_and(|broker| {
+        broker.zone == start.zone
+            && broker.addresses == start.addresses
+            && broker.feature_levels == feature_levels
+    });
     if !is_unchanged {
         records.push(MetadataRecord::BrokerRegistered(BrokerRegistered {
             broker: start.broker,
             zone: start.zone.clone(),
             cores: start.cores,
             addresses: start.addresses.clone(),
+            feature_levels,
         }));
     }
     records.push(MetadataRecord::BrokerStarted {
         broker: start.broker,
         incarnation: start.incarnation,
     });
+    // A single broker has all of its features from its first request, without waiting for a controller.
+    let level = feature_levels.max;
+    if level > image.feature_level() && image.brokers().all(|(id, _)| id == start.broker) {
+        records.push(MetadataRecord::FeatureLevel { level });
+    }
     Ok(records)
 }
 

@@ -50,6 +50,8 @@ mod admin;
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
+use minicbor::{Decode, Decoder, Encode, decode};
+
 pub use brokers::{
     BrokerSettings, BrokerStart, bump_producer_epoch, describe_broker, grant_producer_ids,
     initialize_log, mark_replicas_lost, may_be_last_replica, missing_replicas, start_broker,
@@ -121,61 +123,89 @@ pub enum ControllerEvent {
 }
 
 /// An operator's command to the controller.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum AdminCommand {
     /// Transfers the leadership of a partition.
+    #[n(0)]
     MoveLeader {
         /// The partition.
+        #[n(0)]
         partition: PartitionId,
         /// The new leader.
+        #[n(1)]
         to: BrokerId,
     },
     /// Moves a replica to another broker.
+    #[n(1)]
     MoveReplica {
         /// The partition.
+        #[n(0)]
         partition: PartitionId,
         /// The source broker.
+        #[n(1)]
         from: BrokerId,
         /// The target broker.
+        #[n(2)]
         to: BrokerId,
     },
     /// Adds a replica to a partition.
+    #[n(2)]
     AddReplica {
         /// The partition.
+        #[n(0)]
         partition: PartitionId,
         /// The target broker. Its zone must not have a replica of the partition.
+        #[n(1)]
         to: BrokerId,
     },
     /// Adds, moves, removes and reorders replicas until the partition has exactly these.
+    #[n(3)]
     Reassign {
         /// The partition.
+        #[n(0)]
         partition: PartitionId,
         /// The target brokers, the preferred leader first.
+        #[n(1)]
         replicas: Vec<BrokerId>,
     },
     /// Cancels pending replica removals, and moves whose new replica is still a learner.
+    #[n(4)]
     CancelMoves {
         /// The partition.
+        #[n(0)]
         partition: PartitionId,
     },
     /// Cordons or uncordons a broker. A cordoned broker is avoided for new replicas and leaders.
+    #[n(5)]
     Cordon {
         /// The broker.
+        #[n(0)]
         broker: BrokerId,
         /// `true` to cordon, `false` to uncordon.
+        #[n(1)]
         cordoned: bool,
     },
     /// Moves all replicas off a broker.
-    Decommission(BrokerId),
+    #[n(6)]
+    Decommission(#[n(0)] BrokerId),
     /// Restores a partition that lost its quorum from the surviving replicas. May lose records.
+    #[n(7)]
     UnsafeRecover {
         /// The partition.
+        #[n(0)]
         partition: PartitionId,
         /// The brokers whose replicas are kept. The brokers of all other voters must be down.
+        #[n(1)]
         survivors: Vec<BrokerId>,
         /// The first offset that may be lost: the largest high watermark among the survivors.
+        #[cbor(n(2), decode_with = "unchecked_offset")]
         accept_loss_from: Offset,
     },
+}
+
+/// Leaves the range check to the controller, which can report the error to the operator.
+fn unchecked_offset<C>(decoder: &mut Decoder<'_>, _: &mut C) -> Result<Offset, decode::Error> {
+    decoder.u64().map(Offset)
 }
 
 /// An output of [`Controller::step`], which the caller performs.
@@ -542,6 +572,9 @@ impl Controller {
         if scan_started {
             balance::update_fencing(&view, &mut out);
             term.internal_topics.schedule(now);
+            if let Some(level) = self.image.next_feature_level() {
+                out.propose(alloc::vec![MetadataRecord::FeatureLevel { level }]);
+            }
         }
         term.internal_topics.process_due(&view, &mut out);
         term.commands.process_due(&view, &mut term.queue, &mut out);

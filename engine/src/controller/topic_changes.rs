@@ -233,7 +233,19 @@ fn place_new_partitions(
         let numbered: Vec<(i32, Vec<i32>)> = numbered
             .map(|(index, brokers)| (index as i32, brokers.clone()))
             .collect();
-        Placement::Assignments(check_brokers(image, &numbered)?)
+        let assigned = check_brokers(image, &numbered)?;
+        let factor = replication_factor(topic);
+        if let Some(count) = assigned.iter().map(Vec::len).find(|count| *count < factor) {
+            let detail = format!(
+                "topic {} has replication factor {factor}, but the assignment lists only {count}",
+                topic.name
+            );
+            return Err(DetailedRejection::new(
+                Rejection::InvalidReplicaAssignment,
+                detail,
+            ));
+        }
+        Placement::Assignments(assigned)
     };
     let mut loads = BrokerLoads::new(image, defaults.limits.partitions_per_broker_max);
     placement.place(&mut loads, random_id)

@@ -2,22 +2,19 @@
 
 use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
-use alloc::string::String;
 use alloc::vec::Vec;
-use core::fmt;
 
 use super::image::{Broker, Image, Partition, Replica, Topic};
 use super::record::{
     BrokerRegistered, MetadataRecord, PartitionAssignment, ReplicaAssignment, TopicCreated,
 };
 use super::votes::{Leadership, Votes};
-use super::{BROKERS_MAX, REPLICAS_MAX, TopicSettings, TopicTag};
+use super::{ApplyError, BROKERS_MAX, FeatureLevel, REPLICAS_MAX, TopicSettings, TopicTag};
 use crate::ids::{
     BrokerId, CoreIndex, IncarnationId, LeaderEpoch, LogId, PartitionId, PartitionIndex, Producer,
     ProducerId, TopicId,
 };
 use crate::limits::{SLOTS_PER_PARTITION, TOPIC_PARTITIONS_MAX};
-use crate::rejection::StaleEpoch;
 
 /// The change that a record made to the image.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -25,7 +22,7 @@ pub enum Applied {
     /// The record had no effect.
     Nothing,
     /// The cluster's feature level was set.
-    FeatureLevel(u16),
+    FeatureLevel(FeatureLevel),
     /// A broker registered, or its addresses, zone, cordon or fencing changed.
     Broker(BrokerId),
     /// A broker has a new incarnation, which affects all partitions that it led.
@@ -63,117 +60,17 @@ pub enum Applied {
     },
 }
 
-/// The reason a record was rejected, leaving the image unchanged. A record may be planned on an
-/// older image than it is applied to, so concurrent changes surface as these errors.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum ApplyError {
-    /// The cluster has reached [`BROKERS_MAX`].
-    TooManyBrokers,
-    /// No such broker.
-    UnknownBroker(BrokerId),
-    /// No such topic.
-    UnknownTopic(TopicId),
-    /// The topic changed after the record was computed.
-    TopicChanged(TopicId),
-    /// The topic's name is taken.
-    TopicNameTaken(String),
-    /// The topic's id is taken.
-    TopicIdTaken(TopicId),
-    /// No such partition.
-    UnknownPartition(PartitionId),
-    /// The partition has no replica with this log.
-    UnknownLog(PartitionId, LogId),
-    /// A voter cannot be removed.
-    ReplicaIsVoter(PartitionId, LogId),
-    /// The replica assignment is invalid: for example, no or too many replicas, two in one zone, a
-    /// leader that is not a replica, or a nonexistent core.
-    InvalidAssignment(TopicId),
-    /// A registration has a different core count. Only `CoresChanged` may change it.
-    CoreCountMismatch(BrokerId),
-    /// A replica of this broker would be left without a core.
-    CoreMissing(BrokerId),
-    /// The broker's new zone has another voter of this partition.
-    ZoneConflict(BrokerId, PartitionId),
-    /// An epoch bump does not exceed the producer's current epoch.
-    StaleProducerEpoch(StaleEpoch),
-    /// A producer id block does not start at the next free id, or an epoch bump is for an unknown
-    /// id.
-    ProducerIdConflict {
-        /// The next free producer id.
-        next: ProducerId,
-    },
-    /// The record would lower the feature level.
-    FeatureLevelDowngrade,
-    /// The partition has reached the maximum leader epoch.
-    EpochsExhausted(PartitionId),
-}
-
-impl fmt::Display for ApplyError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::TooManyBrokers => write!(
-                f,
-                "the cluster has reached the limit of {BROKERS_MAX} brokers"
-            ),
-            Self::UnknownBroker(broker) => write!(f, "broker {broker} is unknown"),
-            Self::UnknownTopic(topic) => write!(f, "topic id {topic} does not exist"),
-            Self::TopicChanged(topic) => write!(f, "topic {topic} was changed concurrently"),
-            Self::TopicNameTaken(name) => write!(f, "topic {name} already exists"),
-            Self::TopicIdTaken(topic) => write!(f, "topic id {topic} already exists"),
-            Self::UnknownPartition(partition) => write!(f, "partition {partition} does not exist"),
-            Self::UnknownLog(partition, log) => {
-                write!(f, "partition {partition} has no replica with log id {log}")
-            }
-            Self::ReplicaIsVoter(partition, log) => {
-                write!(
-                    f,
-                    "cannot remove log {log} of partition {partition}: it is a voter"
-                )
-            }
-            Self::InvalidAssignment(topic) => {
-                write!(f, "invalid replica assignment for topic {topic}")
-            }
-            Self::CoreCountMismatch(broker) => {
-                write!(
-                    f,
-                    "broker {broker} is registered with a different core count"
-                )
-            }
-            Self::CoreMissing(broker) => {
-                write!(f, "a replica on broker {broker} would have no core")
-            }
-            Self::ZoneConflict(broker, partition) => write!(
-                f,
-                "broker {broker} cannot change its zone: partition {partition} has another replica there; \
-                 decommission the broker first"
-            ),
-            Self::StaleProducerEpoch(stale) => write!(f, "{stale}"),
-            Self::ProducerIdConflict { next } => {
-                write!(
-                    f,
-                    "conflicting producer id; the next free producer id is {next}"
-                )
-            }
-            Self::FeatureLevelDowngrade => f.write_str("the feature level cannot be lowered"),
-            Self::EpochsExhausted(partition) => {
-                write!(
-                    f,
-                    "the leader epochs of partition {partition} are exhausted"
-                )
-            }
-        }
-    }
-}
-
-impl core::error::Error for ApplyError {}
-
 impl Image {
     /// Applies the next record of the metadata log.
     ///
     /// # Errors
     /// [`ApplyError`] if the record conflicts with the image, which is then unchanged.
     pub fn apply(&mut self, record: &MetadataRecord) -> Result<Applied, ApplyError> {
+        self.require_feature_level(record.min_feature_level())?;
         match record {
+            MetadataRecord::Unsupported { level } => {
+                Err(ApplyError::UnsupportedFeatureLevel(*level))
+            }
             MetadataRecord::FeatureLevel { level } => self.raise_feature_level(*level),
             MetadataRecord::BrokerRegistered(registered) => self.register_broker(registered),
             MetadataRecord::BrokerStarted {
@@ -196,17 +93,6 @@ impl Image {
                 settings,
                 added,
             } => self.change_topic(*topic, *expected, settings, added),
-            MetadataRecord::TopicSettingsChanged { topic, settings } => {
-                let entry = self.topics.get_mut(topic);
-                let entry = entry.ok_or(ApplyError::UnknownTopic(*topic))?;
-                entry.settings = settings.clone();
-                Ok(Applied::TopicSettings(*topic))
-            }
-            MetadataRecord::PartitionsAdded {
-                topic,
-                partitions,
-                slots,
-            } => self.add_partitions(*topic, partitions, *slots),
             MetadataRecord::LogInitialized {
                 partition,
                 log_id,
@@ -246,7 +132,8 @@ impl Image {
                 let entry = self.brokers.get_mut(broker);
                 let entry = entry.ok_or(ApplyError::UnknownBroker(*broker))?;
                 entry.cordoned = *cordoned;
-                entry.draining = *cordoned && *draining;
+                // A cordon that was planned before a decommission must not cancel it.
+                entry.draining = *cordoned && (*draining || entry.draining);
                 Ok(Applied::Broker(*broker))
             }
             MetadataRecord::BrokerFenced {
@@ -266,33 +153,32 @@ impl Image {
         }
     }
 
-    fn raise_feature_level(&mut self, level: u16) -> Result<Applied, ApplyError> {
-        if level < self.feature_level {
-            return Err(ApplyError::FeatureLevelDowngrade);
-        }
-        self.feature_level = level;
-        Ok(Applied::FeatureLevel(level))
-    }
-
     fn register_broker(&mut self, registered: &BrokerRegistered) -> Result<Applied, ApplyError> {
         let id = registered.broker;
+        registered.feature_levels.check(id, self.feature_level)?;
         let full = self.brokers.len() >= BROKERS_MAX;
         if let Some(partition) = self.find_zone_conflict(&registered.zone, id) {
             return Err(ApplyError::ZoneConflict(id, partition));
         }
         match self.brokers.get_mut(&id) {
             Some(broker) if broker.cores() != registered.cores => {
-                return Err(ApplyError::CoreCountMismatch(id));
+                return Err(ApplyError::CoreCountMismatch {
+                    broker: id,
+                    registered: broker.cores(),
+                    requested: registered.cores,
+                });
             }
             Some(broker) => {
                 broker.zone.clone_from(&registered.zone);
                 broker.addresses.clone_from(&registered.addresses);
+                broker.feature_levels = registered.feature_levels;
             }
-            None if full => return Err(ApplyError::TooManyBrokers),
+            None if full => return Err(ApplyError::TooManyBrokers(id)),
             None => {
                 let broker = Broker {
                     zone: registered.zone.clone(),
                     addresses: registered.addresses.clone(),
+                    feature_levels: registered.feature_levels,
                     incarnation: None,
                     cordoned: false,
                     draining: false,
@@ -313,6 +199,7 @@ impl Image {
     ) -> Result<Applied, ApplyError> {
         let broker = self.brokers.get_mut(&id);
         let broker = broker.ok_or(ApplyError::UnknownBroker(id))?;
+        broker.feature_levels.check(id, self.feature_level)?;
         if broker.incarnation == Some(incarnation) {
             return Ok(Applied::Nothing);
         }
@@ -375,16 +262,16 @@ impl Image {
             };
             match replicas_per_core.get_mut(usize::from(core.0)) {
                 Some(count) => *count += 1,
-                None => return Err(ApplyError::CoreMissing(id)),
+                None => return Err(ApplyError::CoreMissing(partition, id, core)),
             }
         }
-        if found != placements.len() {
+        if found != placements.len()
+            && let Some(first) = placements.first()
+        {
             let unknown = placements
                 .iter()
                 .find(|(partition, _)| self.replica(*partition, id).is_none());
-            let (partition, _) = unknown
-                .or(placements.first())
-                .ok_or(ApplyError::CoreMissing(id))?;
+            let (partition, _) = unknown.unwrap_or(first);
             return Err(ApplyError::UnknownPartition(*partition));
         }
         for (partition, core) in moved {
@@ -411,9 +298,10 @@ impl Image {
         {
             return Err(ApplyError::TopicNameTaken(created.name.clone()));
         }
-        if created.slots == 0 || !self.are_valid_assignments(&created.partitions, 0) {
-            return Err(ApplyError::InvalidAssignment(id));
+        if created.slots == 0 {
+            return Err(ApplyError::NoSlots(id));
         }
+        self.check_assignments(id, &created.partitions, 0)?;
         self.add_to_broker_counts(&created.partitions);
         let names = self.tenants.entry(created.tenant.clone()).or_default();
         names.insert(&created.name, id);
@@ -438,8 +326,12 @@ impl Image {
         expected: Option<TopicTag>,
     ) -> Result<&Topic, ApplyError> {
         let topic = self.topics.get(&id).ok_or(ApplyError::UnknownTopic(id))?;
-        if expected.is_some_and(|tag| tag != topic.tag()) {
-            return Err(ApplyError::TopicChanged(id));
+        if let Some(expected) = expected.filter(|tag| *tag != topic.tag()) {
+            return Err(ApplyError::TopicChanged {
+                topic: id,
+                expected,
+                actual: topic.tag(),
+            });
         }
         Ok(topic)
     }
@@ -452,11 +344,10 @@ impl Image {
         added: &[PartitionAssignment],
     ) -> Result<Applied, ApplyError> {
         let topic = self.topic_with_tag(id, Some(expected))?;
-        let slots = (topic.partition_count() + added.len() as u32) * SLOTS_PER_PARTITION;
         let applied = match added {
             [] if topic.settings == *settings => Applied::Nothing,
             [] => Applied::TopicSettings(id),
-            _ => self.add_partitions(id, added, slots)?,
+            _ => self.add_partitions(id, added)?,
         };
         if let Some(topic) = self.topics.get_mut(&id) {
             topic.settings.clone_from(settings);
@@ -491,22 +382,15 @@ impl Image {
         &mut self,
         id: TopicId,
         added: &[PartitionAssignment],
-        slots: u32,
     ) -> Result<Applied, ApplyError> {
         let topic = self.topics.get(&id).ok_or(ApplyError::UnknownTopic(id))?;
         let existing = topic.partition_count();
-        // The slot count reveals whether another broker added partitions after this record was
-        // planned.
-        let partitions = existing as usize + added.len();
-        let slots_match = slots as usize == partitions * SLOTS_PER_PARTITION as usize;
-        if !slots_match || !self.are_valid_assignments(added, existing) {
-            return Err(ApplyError::InvalidAssignment(id));
-        }
+        self.check_assignments(id, added, existing)?;
         self.add_to_broker_counts(added);
         let new = self.new_partitions(added);
         if let Some(topic) = self.topics.get_mut(&id) {
-            topic.slots = slots;
             topic.partitions.extend(new);
+            topic.slots = topic.partition_count() * SLOTS_PER_PARTITION;
         }
         Ok(Applied::PartitionsAdded(PartitionId {
             topic: id,
@@ -554,15 +438,23 @@ impl Image {
                     count,
                 })
             }
-            _ => Err(ApplyError::ProducerIdConflict { next }),
+            _ => Err(ApplyError::ProducerIdConflict { first, count, next }),
         }
     }
 
-    /// Whether `added` can be appended to a topic with `existing` partitions. The total must be
+    /// Checks that `added` can be added to a topic with `existing` partitions. The total must be
     /// within the limit. Each partition needs registered brokers in distinct zones, existing cores
     /// and a leader among its replicas.
-    fn are_valid_assignments(&self, added: &[PartitionAssignment], existing: u32) -> bool {
-        let capacity = TOPIC_PARTITIONS_MAX.saturating_sub(existing) as usize;
+    fn check_assignments(
+        &self,
+        topic: TopicId,
+        added: &[PartitionAssignment],
+        existing: u32,
+    ) -> Result<(), ApplyError> {
+        let count = existing as usize + added.len();
+        if !(1..=TOPIC_PARTITIONS_MAX as usize).contains(&count) {
+            return Err(ApplyError::InvalidPartitionCount(topic, count));
+        }
         let is_valid = |partition: &PartitionAssignment| {
             let replicas = &partition.replicas;
             let zone_of = |broker: BrokerId| self.brokers.get(&broker).map(|info| &info.zone);
@@ -581,7 +473,15 @@ impl Image {
                         && distinct(index, replica)
                 })
         };
-        !added.is_empty() && added.len() <= capacity && added.iter().all(is_valid)
+        let mut indexed = added.iter().zip((existing..).map(PartitionIndex));
+        let Some((invalid, partition)) = indexed.find(|(added, _)| !is_valid(added)) else {
+            return Ok(());
+        };
+        let brokers = invalid.replicas.iter().map(|it| it.broker).collect();
+        Err(ApplyError::InvalidAssignment(
+            PartitionId { topic, partition },
+            brokers,
+        ))
     }
 
     fn add_to_broker_counts(&mut self, added: &[PartitionAssignment]) {
@@ -620,9 +520,7 @@ impl Image {
             .iter_mut()
             .find(|replica| predicate(replica))
     }
-}
 
-impl Image {
     /// New partitions need no election: their logs are empty, and the record serves as their
     /// promise of the first epoch.
     fn new_partitions(&self, added: &[PartitionAssignment]) -> Vec<Partition> {

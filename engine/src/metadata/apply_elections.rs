@@ -17,12 +17,10 @@
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
-use super::apply::{Applied, ApplyError};
-use super::election_records::{ElectionStarted, LeaderAssigned, LossAccepted};
 use super::image::{Image, Partition, Replica};
-use super::record::ReplicaAssignment;
+use super::record::{ElectionStarted, LeaderAssigned, LossAccepted, ReplicaAssignment};
 use super::votes::{Leadership, VoterSet, Votes};
-use super::{PRODUCER_EPOCHS_MAX, REPLICAS_MAX, REPLICAS_TOTAL_MAX};
+use super::{Applied, ApplyError, PRODUCER_EPOCHS_MAX, REPLICAS_MAX, REPLICAS_TOTAL_MAX};
 use crate::ids::{BrokerId, LeaderEpoch, LogId, PartitionId, Producer};
 use crate::partition::protocol::mutations::{Rule, holds};
 use crate::rejection::StaleEpoch;
@@ -212,7 +210,7 @@ impl Image {
                 .is_none_or(|core| core == added.core)
             && partition.replica_of(added.log_id).is_none();
         if !is_valid {
-            return Err(ApplyError::InvalidAssignment(id.topic));
+            return Err(ApplyError::InvalidReplica(id, added.broker, added.core));
         }
         if let Some(partition) = self.partition_mut(id) {
             let learner = Replica {
@@ -266,7 +264,11 @@ impl Image {
         if !retiring.iter().all(may_retire)
             || (!retiring.is_empty() && changed.replication_factor() < required)
         {
-            return Err(ApplyError::InvalidAssignment(id.topic));
+            return Err(ApplyError::InvalidRetirement {
+                partition: id,
+                retiring: retiring.to_vec(),
+                required,
+            });
         }
         let rank = |replica: &Replica| order.iter().position(|broker| *broker == replica.broker);
         changed
@@ -366,7 +368,11 @@ impl Image {
             && proposed.iter().all(is_intact)
             && self.are_in_distinct_zones(partition, &proposed);
         if !is_valid {
-            return Err(ApplyError::InvalidAssignment(id.topic));
+            return Err(ApplyError::InvalidRecovery(
+                id,
+                loss.epoch,
+                loss.voters.clone(),
+            ));
         }
         if let Some(partition) = self.partition_mut(id) {
             partition.leader_epoch = loss.epoch;
@@ -389,6 +395,9 @@ impl Image {
 
     /// Producer epochs are tracked in the image, so that two brokers never issue the same one.
     pub(super) fn bump_producer_epoch(&mut self, bumped: Producer) -> Result<Applied, ApplyError> {
+        if bumped.id >= self.next_producer_id {
+            return Err(ApplyError::UnknownProducer(bumped.id));
+        }
         if let Some(&current) = self.producer_epochs.get(&bumped.id)
             && current >= bumped.epoch
         {
@@ -396,11 +405,6 @@ impl Image {
                 producer: bumped,
                 current,
             }));
-        }
-        if bumped.id >= self.next_producer_id {
-            return Err(ApplyError::ProducerIdConflict {
-                next: self.next_producer_id,
-            });
         }
         self.producer_epochs.insert(bumped.id, bumped.epoch);
         // Ids are issued in increasing order, so this evicts the oldest producer.

@@ -6,13 +6,19 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use core::ops::Bound;
 
-use super::codec::Writer;
-use super::record::Address;
+use minicbor::{Decode, Encode};
+
+use super::record::{Address, PARTITIONS_MAX};
 use super::recovery::Recovery;
 use super::settings::{Partitioner, TopicSettings};
+use super::snapshot::core_count;
 use super::topic_name::normalized_name;
 use super::votes::{Leadership, Votes};
-use super::{DEFAULT_TENANT, OFFSETS_TOPIC};
+use super::{
+    BROKER_ADDRESSES_MAX, BROKERS_MAX, DEFAULT_TENANT, FeatureLevel, FeatureRange, OFFSETS_TOPIC,
+    PRODUCER_EPOCHS_MAX, REPLICAS_TOTAL_MAX, STRING_BYTES_MAX,
+};
+use crate::encoding::{self, bounded, bounded_map};
 use crate::ids::{
     BrokerId, CoreIndex, IncarnationId, LeaderEpoch, LogId, PartitionId, PartitionIndex, Producer,
     ProducerEpoch, ProducerId, TopicId,
@@ -20,16 +26,24 @@ use crate::ids::{
 use crate::limits::OFFSETS_TOPIC_PARTITIONS;
 
 /// The cluster metadata after a prefix of the metadata log has been applied.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct Image {
-    pub(super) feature_level: u16,
+    /// Stored as the version of the snapshot's frame.
+    #[cbor(skip)]
+    pub(super) feature_level: FeatureLevel,
+    #[n(0)]
     pub(super) next_producer_id: ProducerId,
     /// The latest epoch of each producer whose epoch was bumped.
+    #[cbor(n(1), decode_with = "bounded_map::<PRODUCER_EPOCHS_MAX, _, _, _>")]
     pub(super) producer_epochs: BTreeMap<ProducerId, ProducerEpoch>,
+    #[cbor(n(2), decode_with = "bounded_map::<BROKERS_MAX, _, _, _>")]
     pub(super) brokers: BTreeMap<BrokerId, Broker>,
+    #[cbor(n(3), decode_with = "bounded_map::<{ usize::MAX }, _, _, _>")]
     pub(super) topics: BTreeMap<TopicId, Topic>,
+    #[cbor(skip)]
     pub(super) tenants: BTreeMap<String, TopicNames>,
     /// Bounded because each recovery consumes part of the leader epoch range.
+    #[n(4)]
     pub(super) recoveries: Vec<Recovery>,
 }
 
@@ -43,108 +57,141 @@ pub(super) struct TopicNames {
 }
 
 /// A broker.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct Broker {
     /// The broker's zone.
+    #[cbor(n(0), decode_with = "bounded::<STRING_BYTES_MAX, _, _>")]
     pub zone: String,
     /// The advertised listener addresses.
+    #[cbor(n(1), decode_with = "bounded::<BROKER_ADDRESSES_MAX, _, _>")]
     pub addresses: Vec<Address>,
+    /// The feature levels that the broker's build supports.
+    #[n(2)]
+    pub feature_levels: FeatureRange,
     /// The latest incarnation, or `None` before the first start.
+    #[n(3)]
     pub incarnation: Option<IncarnationId>,
     /// Whether the broker is avoided for new replicas and leaders.
+    #[n(4)]
     pub cordoned: bool,
     /// Whether the broker's replicas are being moved to other brokers. Implies `cordoned`.
+    #[n(5)]
     pub draining: bool,
     /// Whether the latest incarnation's session has ended, so that the broker is considered down.
+    #[n(6)]
     pub fenced: bool,
     /// The number of partitions whose current or most recent leader is this broker.
+    #[cbor(skip)]
     pub(super) leader_count: u32,
     /// Replica counts, indexed by core.
+    #[cbor(n(7), with = "core_count")]
     pub(super) replicas_per_core: Vec<u32>,
 }
 
 /// A topic.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct Topic {
     /// The unique id. A recreated topic gets a new one.
+    #[n(0)]
     pub id: TopicId,
     /// The owning tenant.
+    #[cbor(n(1), decode_with = "bounded::<STRING_BYTES_MAX, _, _>")]
     pub tenant: String,
     /// The name, unique within the tenant.
+    #[cbor(n(2), decode_with = "bounded::<STRING_BYTES_MAX, _, _>")]
     pub name: String,
     /// The hash that maps keys to partitions.
+    #[n(3)]
     pub partitioner: Partitioner,
     /// The number of key slots. Slot `s` belongs to partition `s % partitions`.
+    #[n(4)]
     pub slots: u32,
     /// Whether the broker manages the topic. Clients cannot write to an internal topic.
+    #[n(5)]
     pub internal: bool,
     /// The topic's settings.
+    #[n(6)]
     pub settings: TopicSettings,
     /// The partitions, in index order.
+    #[cbor(n(7), decode_with = "bounded::<PARTITIONS_MAX, _, _>")]
     pub partitions: Vec<Partition>,
 }
 
 /// A checksum of a topic's id, partition count and settings. Like an HTTP ETag, it makes a change
-/// conditional on the state that the caller read.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// conditional on the state that the caller read. Records contain tags, so every build must compute
+/// the same one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
+#[cbor(transparent)]
 pub struct TopicTag(pub u32);
 
 impl TopicTag {
     pub(crate) fn compute(topic: TopicId, partitions: u32, settings: &TopicSettings) -> Self {
-        let mut out = Writer::default();
-        out.bytes(&topic.0);
-        out.u32(partitions);
-        settings.encode(&mut out);
-        Self(crc32c::crc32c(&out.0))
+        let bytes = encoding::encode(&(topic, partitions, settings), 0);
+        Self(crc32c::crc32c(&bytes))
     }
 }
 
 /// A partition.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct Partition {
     /// The current leader or, during an election, the previous one. [`Image::active_leader`] checks
     /// whether it still leads.
+    #[n(0)]
     pub leader: BrokerId,
     /// The newest epoch, whether it has a leader yet or not.
+    #[n(1)]
     pub leader_epoch: LeaderEpoch,
     /// The leader assignment of `leader_epoch`.
+    #[n(2)]
     pub leadership: Leadership,
     /// The newest epoch whose epoch entry is known to be committed. It reaches `leader_epoch` once
     /// the leader has reported the commit. Epoch zero has no predecessor and is established from
     /// the start.
+    #[n(3)]
     pub established_epoch: LeaderEpoch,
     /// The newest epoch started by an unsafe recovery, which may have lost records.
+    #[n(4)]
     pub loss_epoch: Option<LeaderEpoch>,
     /// The voters, the learners, and lost replicas that have not been removed yet.
+    #[cbor(n(5), decode_with = "bounded::<REPLICAS_TOTAL_MAX, _, _>")]
     pub replicas: Box<[Replica]>,
     /// Cores that may still be deleting the log of a former replica. There is one entry per broker
     /// that had a replica removed or marked lost in its current incarnation.
+    #[cbor(n(6), decode_with = "bounded::<BROKERS_MAX, _, _>")]
     pub(super) former_cores: Box<[(BrokerId, CoreIndex)]>,
 }
 
 /// A replica of a partition.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct Replica {
     /// The hosting broker.
+    #[n(0)]
     pub broker: BrokerId,
     /// The unique id of the replica's log.
+    #[n(1)]
     pub log_id: LogId,
     /// The core that owns the replica.
+    #[n(2)]
     pub core: CoreIndex,
     /// Whether the log was initialized for its first append. If so, a missing log means data loss
     /// and must not be recreated as empty.
+    #[n(3)]
     pub initialized: bool,
-    /// The incarnation that created the log. Zero before initialization, or if an older build
-    /// recorded it.
+    /// The incarnation that created the log. Zero before initialization.
+    #[n(4)]
     pub creator: IncarnationId,
     /// The voter sets that include the replica.
+    #[n(5)]
     pub votes: Votes,
     /// Whether the log lost durable state. Such a log counts toward no quorum and must be replaced.
+    #[n(6)]
     pub marked_lost: bool,
     /// Whether a reassignment removes this replica without a replacement.
+    #[n(7)]
     pub retiring: bool,
     /// The log that this replica replaces, until that log is removed. A learner without one becomes
     /// an additional voter.
+    #[n(8)]
     pub replaces: Option<LogId>,
 }
 
@@ -285,11 +332,6 @@ impl Image {
         Self::default()
     }
 
-    /// The cluster's feature level, or zero if it has not been set.
-    pub fn feature_level(&self) -> u16 {
-        self.feature_level
-    }
-
     /// The first producer id not granted yet.
     pub fn next_producer_id(&self) -> ProducerId {
         self.next_producer_id
@@ -304,7 +346,7 @@ impl Image {
     /// Whether the newest epoch of a producer may have been evicted from the bounded table of epochs.
     pub fn is_producer_epoch_evicted(&self, id: ProducerId) -> bool {
         let oldest = self.producer_epochs.keys().next();
-        self.producer_epochs.len() >= super::PRODUCER_EPOCHS_MAX && Some(&id) < oldest
+        self.producer_epochs.len() >= PRODUCER_EPOCHS_MAX && Some(&id) < oldest
     }
 
     /// All brokers, ordered by id.

@@ -18,8 +18,9 @@
 
 pub mod apply;
 mod apply_elections;
-mod codec;
-pub mod election_records;
+mod apply_error;
+mod features;
+mod frame;
 pub mod identity_file;
 pub mod image;
 pub mod record;
@@ -28,18 +29,19 @@ mod rejection;
 pub mod settings;
 pub mod snapshot;
 pub mod topic_name;
-mod topic_records;
 pub mod votes;
 
 #[cfg(test)]
 pub(crate) mod tests;
 
-pub use apply::{Applied, ApplyError};
-pub use codec::{DecodeError, STRING_BYTES_MAX};
-pub use election_records::{ElectionStarted, LeaderAssigned, LossAccepted};
+pub use apply::Applied;
+pub use apply_error::ApplyError;
+pub use features::{FeatureLevel, FeatureRange};
+pub use frame::DecodeError;
 pub use image::{Broker, Image, Partition, Replica, Topic, TopicTag, group_partition};
 pub use record::{
-    Address, BrokerRegistered, MetadataRecord, PartitionAssignment, ReplicaAssignment, TopicCreated,
+    Address, BrokerRegistered, ElectionStarted, LeaderAssigned, LossAccepted, MetadataRecord,
+    PartitionAssignment, ReplicaAssignment, TopicCreated,
 };
 pub use rejection::DetailedRejection;
 pub use settings::{
@@ -55,8 +57,9 @@ pub const DEFAULT_TENANT: &str = "default";
 /// The internal topic that stores groups and their offsets. The name is the same as in Kafka.
 pub const OFFSETS_TOPIC: &str = "__consumer_offsets";
 
-/// The highest cluster feature level that this build supports.
-pub const FEATURE_LEVEL_SUPPORTED: u16 = 1;
+/// Maximum length of a string in a metadata record, in bytes. Applies to hosts, zones and tenants.
+/// Topic names have a separate limit.
+pub const STRING_BYTES_MAX: usize = 1_024;
 
 /// Maximum voters per partition.
 pub const REPLICAS_MAX: usize = 7;

@@ -13,12 +13,14 @@ use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 
-use super::codec::{DecodeError, Reader, Writer};
+use minicbor::{Decode, Encode};
+
 use super::{
     DetailedRejection, Image, Leadership, Partition, Replica, ReplicaAssignment, STRING_BYTES_MAX,
     VoterSet, Votes, commit_quorum,
 };
 use crate::controller::RandomId;
+use crate::encoding::bounded;
 use crate::ids::{BrokerId, ClusterId, CoreIndex, LogId, PartitionId, ProducerId};
 use crate::limits::{PRODUCER_ID_BLOCK, PRODUCER_ID_SPREAD};
 use crate::rejection::Rejection;
@@ -31,36 +33,48 @@ pub const LEADER_EPOCH_GAP: u32 = 1_000_000;
 pub const PRODUCER_ID_GAP: u64 = (1 << 16) * PRODUCER_ID_BLOCK * PRODUCER_ID_SPREAD;
 
 /// An operator's request to recover the cluster.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct RecoveryRequest {
     /// When the command ran.
+    #[n(0)]
     pub time: Wall,
     /// The account that ran it.
+    #[cbor(n(1), decode_with = "bounded::<STRING_BYTES_MAX, _, _>")]
     pub operator: String,
     /// The operator's explanation; may be empty.
+    #[cbor(n(2), decode_with = "bounded::<STRING_BYTES_MAX, _, _>")]
     pub reason: String,
     /// The cluster id before the recovery.
+    #[n(3)]
     pub previous_cluster: ClusterId,
     /// The cluster id after the recovery.
+    #[n(4)]
     pub cluster: ClusterId,
     /// Brokers whose data directories are intact.
+    #[n(5)]
     pub survivors: BTreeSet<BrokerId>,
 }
 
 /// The audit record of one recovery.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct Recovery {
     /// The request.
+    #[n(0)]
     pub request: RecoveryRequest,
     /// Brokers that were declared lost.
+    #[n(1)]
     pub lost_brokers: BTreeSet<BrokerId>,
     /// The last index of the survivor's metadata log. Later changes are lost.
+    #[n(2)]
     pub metadata_index: u64,
     /// The first producer id issued after the recovery.
+    #[n(3)]
     pub first_producer_id: ProducerId,
     /// Partitions that continue without a quorum and may lack their newest records.
+    #[n(4)]
     pub unclean_partitions: u32,
     /// Partitions without a surviving replica.
+    #[n(5)]
     pub offline_partitions: u32,
 }
 
@@ -214,49 +228,4 @@ fn has_quorums(partition: &Partition, survives: impl Fn(&Replica) -> bool + Copy
     };
     let sets = [VoterSet::Established, VoterSet::Assigned, VoterSet::Elected];
     partition.has_fence_quorum(survives) && sets.into_iter().all(can_commit)
-}
-
-impl Recovery {
-    pub(super) const BYTES_MIN: usize = 76;
-
-    pub(super) fn encode(&self, out: &mut Writer) {
-        let request = &self.request;
-        out.u64(request.time.0);
-        out.string(&request.operator);
-        out.string(&request.reason);
-        out.bytes(&request.previous_cluster.0);
-        out.bytes(&request.cluster.0);
-        for brokers in [&request.survivors, &self.lost_brokers] {
-            out.count(brokers.len());
-            brokers.iter().for_each(|broker| out.u32(broker.0));
-        }
-        out.u64(self.metadata_index);
-        out.u64(self.first_producer_id.0);
-        out.u32(self.unclean_partitions);
-        out.u32(self.offline_partitions);
-    }
-
-    pub(super) fn decode(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        Ok(Self {
-            request: RecoveryRequest {
-                time: Wall(reader.u64()?),
-                operator: reader.string()?,
-                reason: reader.string()?,
-                previous_cluster: ClusterId(reader.array()?),
-                cluster: ClusterId(reader.array()?),
-                survivors: decode_brokers(reader)?,
-            },
-            lost_brokers: decode_brokers(reader)?,
-            metadata_index: reader.u64()?,
-            first_producer_id: ProducerId(reader.u64()?),
-            unclean_partitions: reader.u32()?,
-            offline_partitions: reader.u32()?,
-        })
-    }
-}
-
-fn decode_brokers(reader: &mut Reader<'_>) -> Result<BTreeSet<BrokerId>, DecodeError> {
-    (0..reader.count(4)?)
-        .map(|_| reader.u32().map(BrokerId))
-        .collect()
 }

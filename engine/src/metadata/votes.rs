@@ -11,19 +11,24 @@
 //! - The **elected** set contains the voters of the newest epoch, whether or not it has a leader.
 //!   The leader counts their acknowledgments.
 
+use minicbor::{Decode, Encode};
+
 use super::image::{Partition, Replica};
 use super::{Broker, Image};
 use crate::ids::{BrokerId, IncarnationId, LogId};
 use crate::partition::protocol::mutations::{Rule, holds};
 
 /// A replica's membership in the voter sets. A replica in no set is a learner.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode)]
 pub struct Votes {
     /// In the established set.
+    #[n(0)]
     pub established: bool,
     /// In the assigned set.
+    #[n(1)]
     pub assigned: bool,
     /// In the elected set.
+    #[n(2)]
     pub elected: bool,
 }
 
@@ -42,19 +47,9 @@ impl Votes {
 
     /// Whether the two replicas share a voter set.
     pub(super) fn intersects(self, other: Self) -> bool {
-        self.bits() & other.bits() != 0
-    }
-
-    pub(super) fn bits(self) -> u8 {
-        u8::from(self.established) | u8::from(self.assigned) << 1 | u8::from(self.elected) << 2
-    }
-
-    pub(super) fn from_bits(bits: u8) -> Option<Self> {
-        (bits < 8).then_some(Self {
-            established: bits & 1 != 0,
-            assigned: bits & 2 != 0,
-            elected: bits & 4 != 0,
-        })
+        (self.established && other.established)
+            || (self.assigned && other.assigned)
+            || (self.elected && other.elected)
     }
 }
 
@@ -70,16 +65,20 @@ pub enum VoterSet {
 }
 
 /// The leader assignment of a partition's newest epoch.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub enum Leadership {
     /// The election is in progress.
     #[default]
+    #[n(0)]
     Vacant,
     /// A leader is assigned. It loses leadership if its broker restarts.
+    #[n(1)]
     Held {
         /// The leader's log.
+        #[n(0)]
         log_id: LogId,
         /// The broker incarnation to which leadership was assigned.
+        #[n(1)]
         incarnation: IncarnationId,
     },
 }
@@ -206,6 +205,7 @@ impl Image {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::encoding::{decode, encode};
 
     #[test]
     fn fence_and_commit_quorums_intersect() {
@@ -220,10 +220,15 @@ mod tests {
     }
 
     #[test]
-    fn votes_round_trip_through_bits() {
+    fn votes_round_trip() {
         for bits in 0..8 {
-            assert_eq!(Votes::from_bits(bits).map(Votes::bits), Some(bits));
+            let [established, assigned, elected] = [1, 2, 4].map(|bit| bits & bit != 0);
+            let votes = Votes {
+                established,
+                assigned,
+                elected,
+            };
+            assert_eq!(decode(&encode(&votes, 0)).ok(), Some(votes));
         }
-        assert_eq!(Votes::from_bits(8), None);
     }
 }

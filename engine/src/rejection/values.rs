@@ -2,7 +2,7 @@
 
 use core::fmt;
 
-use serde::{Deserialize, Serialize};
+use minicbor::{Decode, Encode};
 
 use super::Rejection;
 use crate::ids::{Generation, Offset, Producer, ProducerEpoch, Sequence};
@@ -23,13 +23,16 @@ impl Rejection {
 }
 
 /// An offset outside the readable range of a partition.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct OffsetRange {
     /// The requested offset.
+    #[n(0)]
     pub offset: Offset,
     /// The oldest retained offset.
+    #[n(1)]
     pub log_start_offset: Offset,
     /// The first offset that is not yet readable.
+    #[n(2)]
     pub high_watermark: Offset,
 }
 
@@ -44,11 +47,13 @@ impl fmt::Display for OffsetRange {
 }
 
 /// An offset commit past the end of a log.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct CommitBound {
     /// The offset to commit.
+    #[n(0)]
     pub offset: Offset,
     /// The highest offset that can be committed.
+    #[n(1)]
     pub log_end_offset: Offset,
 }
 
@@ -63,11 +68,13 @@ impl fmt::Display for CommitBound {
 }
 
 /// Too few in-sync replicas for a publish. Both counts include the leader.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct ReplicaCount {
     /// The number of in-sync replicas.
+    #[n(0)]
     pub in_sync: usize,
     /// The number that the topic requires.
+    #[n(1)]
     pub required: usize,
 }
 
@@ -95,13 +102,16 @@ impl fmt::Display for ReplicaCount {
 }
 
 /// A batch that does not continue its producer's sequence.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct SequenceGap {
     /// The producer id and epoch of the batch.
+    #[n(0)]
     pub producer: Producer,
     /// The base sequence of the batch.
+    #[n(1)]
     pub actual: Sequence,
     /// The next sequence, or `None` if the producer's first batch was rejected.
+    #[n(2)]
     pub expected: Option<Sequence>,
 }
 
@@ -117,11 +127,13 @@ impl fmt::Display for SequenceGap {
 }
 
 /// A producer epoch that has been superseded.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct StaleEpoch {
     /// The producer id and the rejected epoch.
+    #[n(0)]
     pub producer: Producer,
     /// The producer's current epoch.
+    #[n(1)]
     pub current: ProducerEpoch,
 }
 
@@ -136,11 +148,13 @@ impl fmt::Display for StaleEpoch {
 }
 
 /// A request from a member that is not in its group's current generation.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct StaleGeneration {
     /// The generation in the request.
+    #[n(0)]
     pub actual: Generation,
     /// The group's generation.
+    #[n(1)]
     pub current: Generation,
 }
 

@@ -20,6 +20,7 @@ pub(super) struct ClusterBody<'a> {
     cluster: &'a str,
     #[cfg_attr(test, schema(required))]
     controller_id: Option<u32>,
+    feature_level: u32,
     brokers: Vec<BrokerBody<'a>>,
     recoveries: Vec<RecoveryRecord>,
     #[serde(flatten)]
@@ -73,6 +74,7 @@ struct BrokerBody<'a> {
     cores: u16,
     replicas: u32,
     leader_count: u32,
+    feature_level_max: u32,
 }
 
 #[derive(PartialEq, Serialize)]
@@ -107,10 +109,12 @@ pub fn cluster_response(image: &Image, cluster: &str, view: &ClusterView) -> Htt
         cores: broker.cores(),
         replicas: broker.replica_count(),
         leader_count: broker.leader_count(),
+        feature_level_max: broker.feature_levels.max.0,
     });
     let body = ClusterBody {
         cluster,
         controller_id: view.controller.map(BrokerId::get),
+        feature_level: image.feature_level().0,
         brokers: brokers.collect(),
         recoveries: image.recoveries().iter().map(Into::into).collect(),
         partitions: PartitionCounts::compute(image, view),

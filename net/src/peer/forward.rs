@@ -2,33 +2,37 @@
 //! responses.
 //!
 //! A frame consists of its length (4 bytes, little-endian, excluding this field) and a
-//! postcard-encoded [`ForwardedRequest`] or [`ForwardedResponse`]. Deadlines are sent as remaining
+//! CBOR-encoded [`ForwardedRequest`] or [`ForwardedResponse`]. Deadlines are sent as remaining
 //! time, because each broker has its own monotonic clock.
 
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::Bytes;
+use corelog_engine::encoding;
 use corelog_engine::request::{Request, RequestId, RequestResult};
 use corelog_engine::time::Monotonic;
-use serde::de::DeserializeOwned;
-use serde::{Deserialize, Serialize};
+use minicbor::{Decode, Encode};
 
 use super::CodecError;
 use super::replication::{FRAME_BYTES_MAX, LENGTH_BYTES};
 
 /// A message to the partition leader.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Debug, Encode, Decode)]
 pub enum ForwardedRequest {
     /// A request, with an id chosen by the sender.
-    Request(RequestId, Box<Request>),
+    #[n(0)]
+    Request(#[n(0)] RequestId, #[n(1)] Box<Request>),
     /// Completes a waiting fetch immediately.
-    CompleteEarly(RequestId),
+    #[n(1)]
+    CompleteEarly(#[n(0)] RequestId),
 }
 
 /// A response from the partition leader. Responses may arrive in any order.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Debug, Encode, Decode)]
 pub struct ForwardedResponse {
     /// The id of the request.
+    #[n(0)]
     pub id: RequestId,
     /// The result of the request.
+    #[n(1)]
     pub result: RequestResult,
 }
 
@@ -90,37 +94,36 @@ fn map_deadline(
     request
 }
 
-fn encode(message: &impl Serialize) -> Result<Bytes, CodecError> {
-    let body = postcard::to_allocvec(message).map_err(CodecError::new)?;
+fn encode(message: &impl Encode<()>) -> Result<Bytes, CodecError> {
+    let mut frame = encoding::encode(message, LENGTH_BYTES);
+    let (prefix, body) = frame.split_at_mut(LENGTH_BYTES);
     if body.len() > FRAME_BYTES_MAX {
         return Err(CodecError::new(format_args!(
             "frame of {} bytes exceeds the limit of {FRAME_BYTES_MAX} bytes",
             body.len()
         )));
     }
-    let mut frame = BytesMut::with_capacity(LENGTH_BYTES + body.len());
-    frame.put_u32_le(body.len() as u32);
-    frame.put_slice(&body);
-    Ok(frame.freeze())
+    prefix.copy_from_slice(&(body.len() as u32).to_le_bytes());
+    Ok(frame.into())
 }
 
-fn decode<T: DeserializeOwned>(frame: &[u8]) -> Result<T, CodecError> {
-    postcard::from_bytes(frame).map_err(CodecError::new)
+fn decode<'a, T: Decode<'a, ()>>(frame: &'a [u8]) -> Result<T, CodecError> {
+    encoding::decode(frame).map_err(CodecError::new)
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     #![allow(clippy::unwrap_used, clippy::panic)]
 
     use corelog_batch::{BatchBuilder, BatchOptions};
     use corelog_engine::batch_validation::VerifiedBatches;
     use corelog_engine::ids::{LeaderEpoch, Offset, PartitionId, PartitionIndex, TopicId};
     use corelog_engine::rejection::Rejection;
-    use corelog_engine::request::Publish;
+    use corelog_engine::request::{FoundOffset, Publish};
 
     use super::*;
 
-    fn publish(deadline: u64) -> ForwardedRequest {
+    pub fn publish(deadline: u64) -> ForwardedRequest {
         let mut builder = BatchBuilder::new(BatchOptions::default());
         builder.append(1, None, Some(b"value"), &[]).unwrap();
         let publish = Publish {
@@ -164,11 +167,31 @@ mod tests {
 
     #[test]
     fn out_of_range_numbers_and_empty_publishes_are_malformed() {
-        let bytes = |number: u64| postcard::to_allocvec(&number).unwrap();
+        let bytes = |number: u64| encoding::encode(&number, 0);
         assert!(decode::<Offset>(&bytes((1 << 63) - 1)).is_ok());
         assert!(decode::<Offset>(&bytes(1 << 63)).is_err());
         assert!(decode::<LeaderEpoch>(&bytes(1 << 31)).is_err());
-        assert!(decode::<VerifiedBatches>(&bytes(0)).is_err());
+        let empty_byte_string = [0x40];
+        assert!(decode::<VerifiedBatches>(&empty_byte_string).is_err());
+    }
+
+    #[test]
+    fn unknown_rejection_keeps_its_kafka_code_or_has_an_unknown_outcome() {
+        let unknown = |code: i16| decode(&encoding::encode(&("added_later", code, [1]), 0));
+        assert_eq!(unknown(10), Ok(Rejection::MessageTooLarge));
+        assert_eq!(unknown(9_999), Ok(Rejection::RequestTimedOut));
+    }
+
+    #[test]
+    fn older_and_newer_builds_may_send_fewer_or_more_fields() {
+        let found = FoundOffset {
+            offset: Some(Offset(7)),
+            timestamp_ms: None,
+            leader_epoch: None,
+        };
+        assert_eq!(decode(&encoding::encode(&[7], 0)), Ok(found));
+        let newer = (7, None::<u64>, None::<u32>, ["added"]);
+        assert_eq!(decode(&encoding::encode(&newer, 0)), Ok(found));
     }
 
     #[test]

@@ -5,6 +5,7 @@
 //! through unmodified. Integers are little-endian.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
+use corelog_engine::ids::{LeaderEpoch, LogId, Offset, PartitionId, PartitionIndex, TopicId};
 use corelog_engine::limits::{BATCH_BYTES_MAX, HISTORY_ENTRIES_MAX};
 use corelog_engine::partition::protocol::{
     Acknowledge, Append, Diverge, EpochStart, PeerBody, PeerMessage, Preceding, Reset,
@@ -13,10 +14,7 @@ use corelog_engine::time::Monotonic;
 use rkyv::rancor::Error;
 use rkyv::{Archive, Deserialize, Serialize};
 
-use super::{
-    CodecError, WirePartitionId, epoch, log_id_from_wire, offset, partition_from_wire,
-    partition_to_wire,
-};
+use super::CodecError;
 
 /// Maximum frame size, in bytes. Fits an append that ends with a maximum-size batch, or a large
 /// producer table.
@@ -27,6 +25,20 @@ pub const LENGTH_BYTES: usize = 4;
 
 /// Maximum header size, in bytes. Fits a full epoch history.
 const HEADER_BYTES_MAX: usize = 1_024 + 16 * HISTORY_ENTRIES_MAX;
+
+/// A topic id and a partition number.
+type WirePartitionId = ([u8; 16], u32);
+
+fn partition_to_wire(partition: PartitionId) -> WirePartitionId {
+    (partition.topic.0, partition.partition.0)
+}
+
+fn partition_from_wire((topic, index): WirePartitionId) -> PartitionId {
+    PartitionId {
+        topic: TopicId(topic),
+        partition: PartitionIndex(index),
+    }
+}
 
 #[derive(Archive, Serialize, Deserialize)]
 struct Header {
@@ -91,8 +103,8 @@ fn preceding_to_wire(preceding: Preceding) -> OffsetAndEpoch {
 
 fn preceding_from_wire(point: &OffsetAndEpoch) -> Preceding {
     Preceding {
-        offset: offset(point.offset),
-        epoch: point.epoch.map(epoch),
+        offset: Offset(point.offset),
+        epoch: point.epoch.map(LeaderEpoch),
     }
 }
 
@@ -103,8 +115,8 @@ fn history_to_wire(history: &[EpochStart]) -> Vec<(u32, u64)> {
 
 fn history_from_wire(entries: &[(u32, u64)]) -> Vec<EpochStart> {
     let entry = |(raw, first): &(u32, u64)| EpochStart {
-        epoch: epoch(*raw),
-        first_offset: offset(*first),
+        epoch: LeaderEpoch(*raw),
+        first_offset: Offset(*first),
     };
     entries.iter().map(entry).collect()
 }
@@ -217,8 +229,8 @@ pub fn decode(mut frame: Bytes) -> Result<PeerMessage, CodecError> {
     let header = rkyv::from_bytes::<Header, Error>(&header).map_err(CodecError::new)?;
     Ok(PeerMessage {
         partition: partition_from_wire(header.partition),
-        from: log_id_from_wire(header.from),
-        to: log_id_from_wire(header.to),
+        from: LogId(header.from),
+        to: LogId(header.to),
         body: assemble_body(header.body, frame),
     })
 }
@@ -234,12 +246,12 @@ fn assemble_body(header: WireBody, payload: Bytes) -> PeerBody {
             high_watermark,
             sent_at,
         } => PeerBody::Append(Append {
-            epoch: epoch(raw),
+            epoch: LeaderEpoch(raw),
             preceding: preceding_from_wire(&previous),
             history: history_from_wire(&entries),
             append_time_ms,
             log_start_offset: preceding_from_wire(&log_start_offset),
-            high_watermark: offset(high_watermark),
+            high_watermark: Offset(high_watermark),
             sent_at: Monotonic(sent_at),
             batches: match payload.is_empty() {
                 true => Vec::new(),
@@ -252,9 +264,9 @@ fn assemble_body(header: WireBody, payload: Bytes) -> PeerBody {
             end,
             sent_at,
         } => PeerBody::Acknowledge(Acknowledge {
-            epoch: epoch(raw),
-            history_epoch: history_epoch.map(epoch),
-            end: offset(end),
+            epoch: LeaderEpoch(raw),
+            history_epoch: history_epoch.map(LeaderEpoch),
+            end: Offset(end),
             sent_at: Monotonic(sent_at),
         }),
         WireBody::Diverge {
@@ -264,17 +276,17 @@ fn assemble_body(header: WireBody, payload: Bytes) -> PeerBody {
             rejected_offset,
             sent_at,
         } => PeerBody::Diverge(Diverge {
-            epoch: epoch(raw),
-            last_epoch: last_epoch.map(epoch),
-            end: offset(end),
-            rejected_offset: offset(rejected_offset),
+            epoch: LeaderEpoch(raw),
+            last_epoch: last_epoch.map(LeaderEpoch),
+            end: Offset(end),
+            rejected_offset: Offset(rejected_offset),
             sent_at: Monotonic(sent_at),
         }),
         WireBody::Stale { promised } => PeerBody::StaleEpoch {
-            promised: epoch(promised),
+            promised: LeaderEpoch(promised),
         },
         WireBody::RepairRequest { offset: raw } => PeerBody::RepairRequest {
-            offset: offset(raw),
+            offset: Offset(raw),
         },
         WireBody::RepairResponse => PeerBody::RepairResponse { batch: payload },
         WireBody::Reset {
@@ -284,7 +296,7 @@ fn assemble_body(header: WireBody, payload: Bytes) -> PeerBody {
             append_time_ms,
             sent_at,
         } => PeerBody::Reset(Reset {
-            epoch: epoch(raw),
+            epoch: LeaderEpoch(raw),
             log_start_offset: preceding_from_wire(&log_start_offset),
             history: history_from_wire(&entries),
             producers: payload,
@@ -297,9 +309,6 @@ fn assemble_body(header: WireBody, payload: Bytes) -> PeerBody {
 #[cfg(test)]
 #[allow(clippy::unwrap_used, clippy::panic)]
 pub(super) mod tests {
-    use corelog_engine::ids::PartitionId;
-    use corelog_engine::ids::{LeaderEpoch, LogId, Offset, PartitionIndex, TopicId};
-
     use super::*;
 
     pub fn messages() -> Vec<PeerMessage> {

@@ -122,7 +122,9 @@ impl Support {
             self.wait_until_applied(index).await;
         }
         let outcome = match result {
-            Err(ControlError::Rejected(_) | ControlError::Overloaded) => StepOutcome::Rejected,
+            Err(ControlError::Rejected(_) | ControlError::Overloaded { .. }) => {
+                StepOutcome::Rejected
+            }
             _ => StepOutcome::Finished,
         };
         let _ = reply.send(result.map(drop).map_err(to_rejection));

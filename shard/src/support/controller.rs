@@ -236,8 +236,8 @@ impl ControllerDriver {
 
 fn respond(reply: Option<oneshot::Sender<Vec<u8>>>, response: &ControllerResponse) {
     // The caller may have timed out.
-    if let (Some(reply), Ok(bytes)) = (reply, controller::encode_response(response)) {
-        let _ = reply.send(bytes);
+    if let Some(reply) = reply {
+        let _ = reply.send(controller::encode_response(response));
     }
 }
 
@@ -258,7 +258,7 @@ pub(crate) async fn send_to_broker(
         ControllerMessage::AdminCommand(_) => ADMIN_TIMEOUT,
         _ => MESSAGE_TIMEOUT,
     };
-    let bytes = controller::encode(&message).ok()?;
+    let bytes = controller::encode(&message);
     let response = control.call(to, bytes, timeout).await;
     let response = response.inspect_err(|error: &ControlError| {
         tracing::debug!(broker = %to, %error, "no response to a controller message");

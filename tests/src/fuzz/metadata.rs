@@ -3,22 +3,15 @@
 
 use bytes::Bytes;
 use corelog_batch::{BatchHeader, Codec};
-use corelog_engine::controller::{
-    BrokerStart, TopicDefaults, TopicRequest, create_topic, start_broker,
-};
-use corelog_engine::disk::DiskLevel;
-use corelog_engine::ids::{
-    BrokerId, ClusterId, CoreIndex, IncarnationId, LeaderEpoch, LogId, Offset, PartitionId,
-    PartitionIndex, ProducerId, TopicId,
-};
+use corelog_engine::ids::{BrokerId, ClusterId, LeaderEpoch, Offset};
 use corelog_engine::metadata::identity_file::DataDirectoryIdentity;
-use corelog_engine::metadata::{DEFAULT_TENANT, Image, MetadataRecord, TopicSettings};
+use corelog_engine::metadata::{FeatureRange, Image, MetadataRecord};
 use corelog_engine::producer::{ProducerTable, SnapshotFormat};
 
-use super::{MemoryLimits, Target, record_coverage, record_result};
+use super::{MemoryLimits, Target, golden_samples, record_coverage, record_result};
 
-const RECORD_HEADER_BYTES: usize = 10;
-const SNAPSHOT_HEADER_BYTES: usize = 22;
+const GOLDEN: &str = include_str!("../../../engine/src/metadata/tests/golden.txt");
+const MAGIC_BYTES: usize = 8;
 /// A partition is larger in memory than on disk, and maps allocate whole nodes.
 const IMAGE_LIMITS: MemoryLimits = MemoryLimits {
     allocation_per_input_byte: 64,
@@ -37,9 +30,9 @@ pub(super) const TARGETS: &[Target] = &[
     Target {
         name: "metadata_snapshot",
         run: snapshot,
-        samples: || vec![Image::new().encode_snapshot(), image().encode_snapshot()],
+        samples: || golden_samples(GOLDEN, "snapshot"),
         dictionary: &[],
-        repair: Some(repair_snapshot),
+        repair: Some(|bytes| repair_frame(bytes, MAGIC_BYTES)),
         memory_limits: IMAGE_LIMITS,
     },
     Target {
@@ -47,7 +40,7 @@ pub(super) const TARGETS: &[Target] = &[
         run: identity,
         samples: || vec![identity_sample()],
         dictionary: &[],
-        repair: Some(repair_identity),
+        repair: Some(|bytes| repair_frame(bytes, MAGIC_BYTES)),
         memory_limits: MemoryLimits::DEFAULT,
     },
     Target {
@@ -75,6 +68,10 @@ fn records(bytes: &[u8]) {
         let applied = image.apply(&record);
         record_coverage(std::mem::discriminant(&record));
         record_result(&applied);
+        // The control plane stops here.
+        if image.feature_level() > FeatureRange::SUPPORTED.max {
+            return;
+        }
         rest = remainder;
     }
     let encoded = image.encode_snapshot();
@@ -123,36 +120,23 @@ fn producers(bytes: &[u8]) {
 }
 
 fn repair_records(bytes: &mut Vec<u8>) {
-    let mut start = 0;
-    while bytes.len() - start >= RECORD_HEADER_BYTES {
-        let header = &bytes[start..];
-        let claimed = u32::from_le_bytes([header[2], header[3], header[4], header[5]]) as usize;
-        let length = claimed.min(bytes.len() - start - RECORD_HEADER_BYTES);
-        let record = &mut bytes[start..start + RECORD_HEADER_BYTES + length];
-        record[2..6].copy_from_slice(&(length as u32).to_le_bytes());
-        let crc =
-            crc32c::crc32c_append(crc32c::crc32c(&record[..6]), &record[RECORD_HEADER_BYTES..]);
-        record[6..10].copy_from_slice(&crc.to_le_bytes());
-        start += record.len();
+    let mut rest = bytes.as_mut_slice();
+    while let [_, _, _, _, a, b, c, d, ..] = *rest {
+        let length = rest
+            .len()
+            .min(12 + u32::from_le_bytes([a, b, c, d]) as usize);
+        let (frame, tail) = rest.split_at_mut(length);
+        repair_frame(frame, 0);
+        rest = tail;
     }
 }
 
-fn repair_snapshot(bytes: &mut Vec<u8>) {
-    if bytes.len() >= SNAPSHOT_HEADER_BYTES {
-        let length = (bytes.len() - SNAPSHOT_HEADER_BYTES) as u64;
-        bytes[10..18].copy_from_slice(&length.to_le_bytes());
-        let crc = crc32c::crc32c_append(
-            crc32c::crc32c(&bytes[..18]),
-            &bytes[SNAPSHOT_HEADER_BYTES..],
-        );
-        bytes[18..22].copy_from_slice(&crc.to_le_bytes());
-    }
-}
-
-fn repair_identity(bytes: &mut Vec<u8>) {
-    if bytes.len() >= 20 {
-        let crc = crc32c::crc32c_append(crc32c::crc32c(&bytes[..16]), &bytes[20..]);
-        bytes[16..20].copy_from_slice(&crc.to_le_bytes());
+/// Sets the length and the checksum, which follow the magic and the version.
+fn repair_frame(frame: &mut [u8], magic_bytes: usize) {
+    if let Some((header, body)) = frame.split_at_mut_checked(magic_bytes + 12) {
+        let (fields, crc) = header.split_at_mut(magic_bytes + 8);
+        fields[magic_bytes + 4..].copy_from_slice(&(body.len() as u32).to_le_bytes());
+        crc.copy_from_slice(&crc32c::crc32c_append(crc32c::crc32c(fields), body).to_le_bytes());
     }
 }
 
@@ -165,99 +149,10 @@ fn identity_sample() -> Vec<u8> {
     identity.encode()
 }
 
-/// Records for one broker and two topics, followed by other record kinds.
-fn history() -> Vec<MetadataRecord> {
-    let broker = BrokerId(1);
-    let mut image = Image::new();
-    let mut history = Vec::new();
-    let mut add = |image: &mut Image, records: Vec<MetadataRecord>| {
-        for record in &records {
-            let _ = image.apply(record);
-        }
-        history.extend(records);
-    };
-    let start = BrokerStart {
-        broker,
-        incarnation: IncarnationId([1; 16]),
-        zone: "zone-1".to_owned(),
-        cores: 2,
-        addresses: Vec::new(),
-    };
-    let started = start_broker(&image, &start).unwrap_or_default();
-    add(&mut image, started);
-    let mut next_id = 0_u128;
-    let mut id = || {
-        next_id += 1;
-        next_id.to_be_bytes()
-    };
-    for name in ["orders", "events"] {
-        let request = TopicRequest {
-            tenant: DEFAULT_TENANT.to_owned(),
-            name: name.to_owned(),
-            partitions: 3,
-            replication_factor: -1,
-            ..TopicRequest::default()
-        };
-        let defaults = TopicDefaults::default();
-        let plan = create_topic(&image, &request, &defaults, DiskLevel::Normal, &mut id);
-        add(
-            &mut image,
-            plan.map(|plan| plan.records).unwrap_or_default(),
-        );
-    }
-    let topics: Vec<TopicId> = image.topics().map(|topic| topic.id).collect();
-    let Some((&first, &last)) = topics.first().zip(topics.last()) else {
-        return history;
-    };
-    let partition = PartitionId {
-        topic: first,
-        partition: PartitionIndex(0),
-    };
-    let log_id = image
-        .replica(partition, broker)
-        .map_or(LogId::ZERO, |replica| replica.log_id);
-    let other_records = vec![
-        MetadataRecord::LogInitialized {
-            partition,
-            log_id,
-            creator: IncarnationId::ZERO,
-        },
-        MetadataRecord::TopicSettingsChanged {
-            topic: first,
-            settings: TopicSettings::default(),
-        },
-        MetadataRecord::CoresChanged {
-            broker,
-            cores: 3,
-            placements: vec![(partition, CoreIndex(2))],
-        },
-        MetadataRecord::ProducerIdBlockGranted {
-            broker,
-            first: ProducerId(0),
-            count: 1_000,
-        },
-        MetadataRecord::TopicDeleted {
-            topic: last,
-            expected: None,
-        },
-    ];
-    add(&mut image, other_records);
-    history
-}
-
-fn image() -> Image {
-    let mut image = Image::new();
-    for record in history() {
-        let _ = image.apply(&record);
-    }
-    image
-}
-
+/// Every kind of record, and the history that they form together.
 fn record_samples() -> Vec<Vec<u8>> {
-    let history = history();
-    let concatenated = history.iter().flat_map(MetadataRecord::encode).collect();
-    let mut samples: Vec<Vec<u8>> = history.iter().map(MetadataRecord::encode).collect();
-    samples.push(concatenated);
+    let mut samples = golden_samples(GOLDEN, "record");
+    samples.push(samples.concat());
     samples
 }
 

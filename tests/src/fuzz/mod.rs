@@ -23,6 +23,7 @@ mod log_disk;
 mod log_scenarios;
 mod metadata;
 pub mod mutation;
+mod peer;
 mod recovery;
 pub mod runner;
 
@@ -76,11 +77,12 @@ impl MemoryLimits {
 
 /// All targets, in the order in which they run.
 pub fn targets() -> Vec<Target> {
-    let groups: [&[Target]; 6] = [
+    let groups: [&[Target]; 7] = [
         batches::TARGETS,
         kafka::TARGETS,
         http::TARGETS,
         metadata::TARGETS,
+        peer::TARGETS,
         consumer_groups::TARGETS,
         recovery::TARGETS,
     ];
@@ -90,6 +92,18 @@ pub fn targets() -> Vec<Target> {
 /// Looks up a target by name.
 pub fn target_named(name: &str) -> Option<Target> {
     targets().into_iter().find(|target| target.name == name)
+}
+
+/// Decodes the lines of a golden file that have the form `KIND HEX`.
+fn golden_samples(golden: &str, kind: &str) -> Vec<Vec<u8>> {
+    let unhex = |hex: &str| {
+        let byte = |at: usize| u8::from_str_radix(hex.get(at..at + 2)?, 16).ok();
+        (0..hex.len()).step_by(2).map(byte).collect()
+    };
+    golden
+        .lines()
+        .filter_map(|line| unhex(line.strip_prefix(kind)?.strip_prefix(' ')?))
+        .collect()
 }
 
 thread_local! {

@@ -5,7 +5,8 @@ use alloc::vec::Vec;
 
 use super::three_brokers;
 use super::world::{Faults, World};
-use crate::controller::AdminCommand;
+use crate::controller::{AdminCommand, TopicChange, TopicDefaults, change_topic};
+use crate::disk::DiskLevel;
 use crate::ids::{BrokerId, Offset, PartitionId, PartitionIndex, TopicId};
 use crate::metadata::VoterSet;
 use crate::rejection::Rejection;
@@ -225,4 +226,52 @@ fn command_does_not_succeed_before_it_is_recorded() {
     let late = world.submit(cordon);
     let error = world.responses[&late].clone().unwrap_err();
     assert_eq!(error.rejection, Rejection::NotController);
+}
+
+#[test]
+fn concurrent_cordon_does_not_cancel_a_decommission() {
+    let mut world = World::new(&["a", "b"]);
+    let broker = BrokerId(2);
+    world.submit(AdminCommand::Decommission(broker));
+    for cordoned in [true, false] {
+        world.submit(AdminCommand::Cordon { broker, cordoned });
+        world.run(50);
+        assert_eq!(world.image.broker(broker).unwrap().draining, cordoned);
+    }
+}
+
+#[test]
+fn unknown_target_broker_is_reported_as_unknown() {
+    let (mut world, partition) = three_brokers();
+    let (from, to) = (BrokerId(1), BrokerId(9));
+    for command in [
+        AdminCommand::AddReplica { partition, to },
+        AdminCommand::MoveReplica {
+            partition,
+            from,
+            to,
+        },
+    ] {
+        let id = world.submit(command);
+        let error = world.responses.remove(&id).unwrap().unwrap_err();
+        assert_eq!(error.detail, "broker 9 is unknown");
+    }
+}
+
+#[test]
+fn new_partitions_need_the_replication_factor_of_their_topic() {
+    let (world, partition) = three_brokers();
+    let grow = |brokers: &[i32]| {
+        let change = TopicChange {
+            topic: partition.topic,
+            partitions: Some(2),
+            assignments: vec![brokers.into()],
+            ..TopicChange::default()
+        };
+        let (defaults, disk) = (TopicDefaults::default(), DiskLevel::Normal);
+        let plan = change_topic(&world.image, &change, &defaults, disk, &mut || [0; 16]);
+        plan.err().map(|error| error.rejection)
+    };
+    assert_eq!(grow(&[2]), Some(Rejection::InvalidReplicaAssignment));
+    assert_eq!(grow(&[2, 3, 1]), None);
 }

@@ -3,6 +3,7 @@
 mod balance;
 mod elections;
 mod failover;
+mod features;
 mod membership;
 mod random;
 mod reassignment;

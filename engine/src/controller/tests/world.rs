@@ -7,15 +7,16 @@ use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
 use super::replicas::Log;
+use crate::controller::brokers::start_broker_with_levels;
 use crate::controller::{
     AdminCommand, Controller, ControllerEffect, ControllerEvent, ControllerSettings,
 };
-use crate::controller::{BrokerStart, TopicDefaults, TopicRequest, create_topic, start_broker};
+use crate::controller::{BrokerStart, TopicDefaults, TopicRequest, create_topic};
 use crate::disk::DiskLevel;
 use crate::ids::{BrokerId, IncarnationId, LeaderEpoch, LogId, PartitionId};
 use crate::metadata::{
-    Applied, DEFAULT_TENANT, DetailedRejection, Image, Leadership, MetadataRecord, Partition,
-    VoterSet,
+    Applied, DEFAULT_TENANT, DetailedRejection, FeatureRange, Image, Leadership, MetadataRecord,
+    Partition, VoterSet,
 };
 use crate::partition::protocol::{ControlRequest, ReplicaReport};
 use crate::time::{Monotonic, Now, Wall};
@@ -154,6 +155,17 @@ impl World {
     }
 
     pub(super) fn start_in_zone(&mut self, broker: BrokerId, zone: &str) {
+        self.start_build(broker, zone, FeatureRange::SUPPORTED)
+            .unwrap();
+    }
+
+    /// Starts a broker whose build supports the given feature levels.
+    pub(super) fn start_build(
+        &mut self,
+        broker: BrokerId,
+        zone: &str,
+        levels: FeatureRange,
+    ) -> Result<(), DetailedRejection> {
         let incarnation = IncarnationId(self.next_id());
         let start = BrokerStart {
             broker,
@@ -162,9 +174,10 @@ impl World {
             cores: 2,
             addresses: Vec::new(),
         };
-        let records = start_broker(&self.image, &start).unwrap();
+        let records = start_broker_with_levels(&self.image, &start, levels)?;
         self.append(records);
         self.running.insert(broker, incarnation);
+        Ok(())
     }
 
     /// Restarts a broker.

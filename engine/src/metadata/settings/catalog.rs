@@ -5,6 +5,7 @@
 //! Invariants:
 //! 1. The settings up to [`Setting::SegmentMs`] keep their order: it numbers the bits of the stored form.
 //! 2. Normalizing a normalized value does not change it.
+//! 3. New settings are appended, and `FEATURE_LEVELS` lists their level.
 
 use alloc::format;
 use alloc::string::{String, ToString};
@@ -16,6 +17,7 @@ use crate::limits::{
     BATCH_BYTES_DEFAULT, BATCH_BYTES_MAX, SEGMENT_BYTES_DEFAULT, SETTING_VALUE_BYTES_MAX,
     TIMESTAMP_AHEAD_MS_DEFAULT,
 };
+use crate::metadata::FeatureLevel;
 
 const INT_MAX: i64 = i32::MAX as i64;
 
@@ -166,7 +168,17 @@ settings! {
         "Must be false: only an operator can accept the loss of acknowledged records.";
 }
 
+/// The last setting that each feature level added.
+const FEATURE_LEVELS: &[(Setting, FeatureLevel)] =
+    &[(Setting::UncleanElection, FeatureLevel::INITIAL)];
+
 impl Setting {
+    /// The feature level that added the setting. A setting without one can never be stored.
+    pub(super) fn min_feature_level(self) -> FeatureLevel {
+        let added = FEATURE_LEVELS.iter().find(|(last, _)| self <= *last);
+        added.map_or(FeatureLevel(u32::MAX), |(_, level)| *level)
+    }
+
     /// The setting with the given key.
     pub fn named(name: &str) -> Option<Self> {
         Self::ALL

@@ -10,10 +10,11 @@ use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
 use corelog_batch::{Codec, Compression};
+use minicbor::{Decode, Decoder, Encode, Encoder, decode, encode};
 
 use self::catalog::list_items;
 pub use self::catalog::{Domain, Setting};
-use super::codec::{DecodeError, Reader, Writer};
+use super::FeatureLevel;
 use super::rejection::DetailedRejection;
 use crate::limits::{BATCH_BYTES_DEFAULT, SEGMENT_BYTES_DEFAULT, SETTING_VALUE_BYTES_MAX};
 use crate::rejection::Rejection;
@@ -27,14 +28,16 @@ pub const SEGMENT_BYTES_MAX: u64 = i32::MAX as u64;
 pub const RETENTION_MS_DEFAULT: u64 = 7 * 24 * 60 * 60 * 1_000;
 
 /// The hash that maps keys to partitions. Fixed when the topic is created.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub enum Partitioner {
     /// The hash used by Kafka's clients, so that a key maps to the same partition over every
     /// protocol.
     #[default]
+    #[n(0)]
     Murmur2,
     /// A hash of tenant, topic and key. Reserved in the storage format, but rejected at creation
     /// until clients implement it. Otherwise the keys of existing topics would move once they did.
+    #[n(1)]
     Routed,
 }
 
@@ -49,12 +52,14 @@ impl Partitioner {
 }
 
 /// The source of a batch's timestamps.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub enum TimestampType {
     /// Set by the producer.
     #[default]
+    #[n(0)]
     CreateTime,
     /// Set by the broker on append.
+    #[n(1)]
     LogAppendTime,
 }
 
@@ -69,12 +74,14 @@ impl TimestampType {
 }
 
 /// Whether per-key ordering must survive a change of the partition count.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub enum KeyOrder {
     /// Adding partitions is allowed, and moves keys.
     #[default]
+    #[n(0)]
     Relaxed,
     /// Adding partitions is rejected, because slots cannot yet be moved without reordering.
+    #[n(1)]
     Strict,
 }
 
@@ -90,26 +97,35 @@ impl KeyOrder {
 
 /// A topic's settings. The fields are always stored, so a later change of their defaults affects no existing topic.
 /// All other settings are stored only when they are set explicitly.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct TopicSettings {
     /// The age in milliseconds at which closed segments are deleted, or `None` for no limit.
+    #[n(0)]
     pub retention_ms: Option<u64>,
     /// The partition size in bytes above which the oldest segments are deleted, or `None` for no
     /// limit.
+    #[n(1)]
     pub retention_bytes: Option<u64>,
     /// A segment rolls at this size, in bytes.
+    #[n(2)]
     pub segment_bytes: u64,
     /// A segment rolls at this age, in milliseconds.
+    #[n(3)]
     pub segment_ms: u64,
     /// Largest batch, in bytes.
+    #[n(4)]
     pub max_message_bytes: u32,
     /// The source of timestamps.
+    #[n(5)]
     pub timestamp_type: TimestampType,
     /// Where a record must be stored before it is acknowledged.
+    #[n(6)]
     pub durability: Durability,
     /// Whether partitions may be added.
+    #[n(7)]
     pub key_order: KeyOrder,
     /// The explicitly set settings.
+    #[n(8)]
     pub explicit: ExplicitSettings,
 }
 
@@ -125,16 +141,15 @@ pub struct ListEdit {
 }
 
 /// The explicitly set settings of a topic; the others have their defaults.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct ExplicitSettings {
     /// See [`flag_of`].
+    #[n(0)]
     flags: u16,
     /// Normalized values of the settings that have no field in [`TopicSettings`].
+    #[cbor(n(1), decode_with = "decode_values")]
     values: BTreeMap<Setting, String>,
 }
-
-/// Set in the stored flags when a list of names and values follows them.
-const HAS_VALUES: u16 = 1 << 15;
 
 /// The bit that marks `setting` as explicit; 0 for a setting that only its stored value marks.
 fn flag_of(setting: Setting) -> u16 {
@@ -159,44 +174,35 @@ impl ExplicitSettings {
         self.flags &= !flag_of(setting);
         self.values.remove(&setting);
     }
+}
 
-    fn encode(&self, out: &mut Writer) {
-        if self.values.is_empty() {
-            return out.u16(self.flags);
-        }
-        out.u16(self.flags | HAS_VALUES);
-        out.count(self.values.len());
-        for (setting, value) in &self.values {
-            out.string(setting.name());
-            out.count(value.len());
-            out.bytes(value.as_bytes());
-        }
+/// A setting is stored by name.
+impl<C> Encode<C> for Setting {
+    fn encode<W: encode::Write>(
+        &self,
+        encoder: &mut Encoder<W>,
+        _: &mut C,
+    ) -> Result<(), encode::Error<W::Error>> {
+        encoder.str(self.name())?.ok()
     }
+}
 
-    fn decode(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        let flags = reader.u16()?;
-        let count = if flags & HAS_VALUES == 0 {
-            0
-        } else {
-            reader.count(6)?
-        };
-        let mut values = BTreeMap::new();
-        for _ in 0..count {
-            let Some(setting) = Setting::named(&reader.string()?) else {
-                return reader.invalid();
-            };
-            let length = reader.count(1)?;
-            let text = str::from_utf8(reader.take(length)?).ok();
-            let Some(value) = text.and_then(|text| setting.domain().normalize(text)) else {
-                return reader.invalid();
-            };
-            values.insert(setting, value);
-        }
-        Ok(Self {
-            flags: flags & !HAS_VALUES,
-            values,
-        })
-    }
+/// Decodes settings by name and validates their values.
+fn decode_values<C>(
+    decoder: &mut Decoder<'_>,
+    _: &mut C,
+) -> Result<BTreeMap<Setting, String>, decode::Error> {
+    let validate = |(name, value): (&str, &str)| {
+        let setting = Setting::named(name).ok_or_else(|| unknown_setting(name))?;
+        let normalized = setting.domain().normalize(value);
+        normalized
+            .map(|value| (setting, value))
+            .ok_or_else(|| invalid_value(setting, value))
+    };
+    decoder
+        .map_iter::<&str, &str>()?
+        .map(|entry| validate(entry?).map_err(decode::Error::message))
+        .collect()
 }
 
 impl Default for TopicSettings {
@@ -425,61 +431,10 @@ impl TopicSettings {
         Ok(items.join(","))
     }
 
-    /// The oldest record version that can hold these settings.
-    pub(super) fn record_version(&self) -> u8 {
-        if self.explicit.values.is_empty() {
-            1
-        } else {
-            2
-        }
-    }
-
-    pub(crate) fn encode(&self, out: &mut Writer) {
-        out.option_u64(self.retention_ms);
-        out.option_u64(self.retention_bytes);
-        out.u64(self.segment_bytes);
-        out.u64(self.segment_ms);
-        out.u32(self.max_message_bytes);
-        out.bool(self.timestamp_type == TimestampType::LogAppendTime);
-        out.bool(self.durability == Durability::TwoZones);
-        out.bool(self.key_order == KeyOrder::Strict);
-        self.explicit.encode(out);
-    }
-
-    pub(crate) fn decode(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        Ok(Self {
-            retention_ms: reader.option_u64()?,
-            retention_bytes: reader.option_u64()?,
-            segment_bytes: reader.u64()?,
-            segment_ms: reader.u64()?,
-            max_message_bytes: reader.u32()?,
-            timestamp_type: match reader.bool()? {
-                false => TimestampType::CreateTime,
-                true => TimestampType::LogAppendTime,
-            },
-            durability: match reader.bool()? {
-                false => Durability::OneDisk,
-                true => Durability::TwoZones,
-            },
-            key_order: match reader.bool()? {
-                false => KeyOrder::Relaxed,
-                true => KeyOrder::Strict,
-            },
-            explicit: ExplicitSettings::decode(reader)?,
-        })
-    }
-}
-
-impl Partitioner {
-    pub(crate) fn encode(self, out: &mut Writer) {
-        out.bool(self == Self::Routed);
-    }
-
-    pub(crate) fn decode(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        Ok(match reader.bool()? {
-            false => Self::Murmur2,
-            true => Self::Routed,
-        })
+    /// The lowest feature level at which every broker understands these settings and their values.
+    pub(super) fn min_feature_level(&self) -> FeatureLevel {
+        let levels = self.explicit.values.keys().map(|it| it.min_feature_level());
+        levels.max().unwrap_or(FeatureLevel::INITIAL)
     }
 }
 

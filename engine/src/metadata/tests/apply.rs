@@ -219,7 +219,11 @@ fn core_count_change_cannot_orphan_replica() {
         cores: 2,
         placements: Vec::new(),
     };
-    assert_eq!(image.apply(&record), Err(ApplyError::CoreMissing(BROKER)));
+    let (partition, ..) = image.replicas_on_core(BROKER, CoreIndex(2)).next().unwrap();
+    assert_eq!(
+        image.apply(&record),
+        Err(ApplyError::CoreMissing(partition, BROKER, CoreIndex(2)))
+    );
 }
 
 #[test]

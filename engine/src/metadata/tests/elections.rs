@@ -279,7 +279,14 @@ fn voter_has_one_successor_at_a_time() {
     let mut image = image(3);
     add_learner(&mut image, 4, Some(3)).unwrap();
     let second = add_learner(&mut image, 5, Some(3));
-    assert_eq!(second, Err(ApplyError::InvalidAssignment(TOPIC)));
+    assert_eq!(
+        second,
+        Err(ApplyError::InvalidReplica(
+            PARTITION,
+            BrokerId(5),
+            CoreIndex(0)
+        ))
+    );
     mark_lost(&mut image, 4);
     add_learner(&mut image, 5, Some(3)).unwrap();
 }
@@ -379,9 +386,15 @@ fn accepted_loss_requires_all_promises_until_epoch_is_established() {
             accept_loss_from: Offset(10),
         })
     };
-    let invalid = Err(ApplyError::InvalidAssignment(TOPIC));
-    assert_eq!(image.apply(&loss(&[])), invalid);
-    assert_eq!(image.apply(&loss(&[4])), invalid);
+    let invalid = |voters: &[LogId]| {
+        Err(ApplyError::InvalidRecovery(
+            PARTITION,
+            LeaderEpoch(5),
+            voters.into(),
+        ))
+    };
+    assert_eq!(image.apply(&loss(&[])), invalid(&[]));
+    assert_eq!(image.apply(&loss(&[4])), invalid(&[log(4)]));
     image.apply(&loss(&[1, 2])).unwrap();
     assert_eq!(partition(&image).loss_epoch, Some(LeaderEpoch(5)));
     assert!(!has_fence_quorum(&image, &[1]) && has_fence_quorum(&image, &[1, 2]));
@@ -466,7 +479,11 @@ fn cores_of_one_incarnation_never_share_a_directory() {
             log_id: log(number),
         })
     };
-    let invalid = Err(ApplyError::InvalidAssignment(TOPIC));
+    let invalid = Err(ApplyError::InvalidReplica(
+        PARTITION,
+        BrokerId(4),
+        CoreIndex(0),
+    ));
     add(&mut image, 40, 1).unwrap();
     remove(&mut image, 40).unwrap();
     // Core 1 may still be removing log 40.

@@ -6,9 +6,12 @@ use proptest::prelude::*;
 
 use super::generators::{history, record};
 use super::{create, image_with_broker, request, sequential_ids};
-use crate::ids::{BrokerId, ClusterId, ProducerId, TopicId};
+use crate::encoding::encode;
+use crate::ids::{BrokerId, ClusterId, CoreIndex, LeaderEpoch, ProducerId, TopicId};
 use crate::metadata::identity_file::DataDirectoryIdentity;
-use crate::metadata::{DecodeError, Image, MetadataRecord};
+use crate::metadata::{
+    ApplyError, DecodeError, FeatureLevel, FeatureRange, Image, MetadataRecord, Topic,
+};
 
 fn image_of(records: &[MetadataRecord]) -> Image {
     let mut image = Image::new();
@@ -54,16 +57,15 @@ proptest! {
 
     #[test]
     fn arbitrary_body_with_valid_checksum_round_trips_or_is_rejected(
-        kind in 0_u8..21, body in prop::collection::vec(any::<u8>(), 0..300),
+        record in record(), edits in prop::collection::vec(any::<(usize, u8)>(), 0..4),
     ) {
-        let bytes = frame(kind, 1, &body);
-        if let Ok(record) = MetadataRecord::decode(&bytes) {
-            let reencoded = record.encode();
-            match reencoded[1] {
-                1 => prop_assert_eq!(reencoded, bytes),
-                // A record of an older version is re-encoded in the newest version.
-                _ => prop_assert_eq!(MetadataRecord::decode(&reencoded), Ok(record)),
-            }
+        let mut body = encode(&record, 0);
+        for (at, byte) in edits {
+            let at = at % body.len();
+            body[at] = byte;
+        }
+        if let Ok(record) = MetadataRecord::decode(&frame(1, &body)) {
+            prop_assert_eq!(MetadataRecord::decode(&record.encode()), Ok(record));
         }
     }
 
@@ -97,8 +99,8 @@ proptest! {
     }
 }
 
-fn frame(kind: u8, version: u8, body: &[u8]) -> Vec<u8> {
-    let mut bytes = alloc::vec![kind, version];
+fn frame(level: u32, body: &[u8]) -> Vec<u8> {
+    let mut bytes = level.to_le_bytes().to_vec();
     bytes.extend_from_slice(&(body.len() as u32).to_le_bytes());
     let crc = crc32c::crc32c_append(crc32c::crc32c(&bytes), body);
     bytes.extend_from_slice(&crc.to_le_bytes());
@@ -106,32 +108,86 @@ fn frame(kind: u8, version: u8, body: &[u8]) -> Vec<u8> {
     bytes
 }
 
+/// Decodes the variant number `kind` with the given fields, as another build might write them.
+fn decode_fields(
+    kind: u8,
+    fields: impl minicbor::Encode<()>,
+) -> Result<MetadataRecord, DecodeError> {
+    MetadataRecord::decode(&frame(1, &encode(&(kind, fields), 0)))
+}
+
 #[test]
-fn newer_record_version_or_kind_is_reported() {
-    let newer = MetadataRecord::decode(&frame(6, 3, &[0; 40])).unwrap_err();
-    assert_eq!(
-        newer,
-        DecodeError::UnsupportedVersion {
-            context: "metadata record TopicDeleted",
-            version: 3,
-            supported: 2
-        }
-    );
-    let unknown = MetadataRecord::decode(&frame(200, 1, &[])).unwrap_err();
-    assert_eq!(unknown, DecodeError::UnknownKind(200));
-    let level = MetadataRecord::decode(&frame(1, 1, &9_u16.to_le_bytes())).unwrap_err();
+fn older_and_newer_builds_may_write_fewer_or_more_fields() {
+    let topic = TopicId([5; 16]);
+    let deleted = Ok(MetadataRecord::TopicDeleted {
+        topic,
+        expected: None,
+    });
+    assert_eq!(decode_fields(6, (topic,)), deleted);
+    assert_eq!(decode_fields(6, (topic, None::<u32>, ["added"])), deleted);
     assert!(matches!(
-        level,
-        DecodeError::UnsupportedVersion { version: 9, .. }
+        decode_fields(6, ()),
+        Err(DecodeError::Invalid(..))
+    ));
+}
+
+#[test]
+fn record_of_a_newer_level_is_rejected_without_decoding_its_body() {
+    let required = FeatureLevel(FeatureRange::SUPPORTED.max.0 + 1);
+    let record = MetadataRecord::decode(&frame(required.0, b"unknown")).unwrap();
+    let current = FeatureLevel::INITIAL;
+    assert_eq!(
+        Image::new().apply(&record),
+        Err(ApplyError::FeatureLevelTooLow { required, current })
+    );
+    assert!(matches!(
+        decode_fields(200, ()),
+        Err(DecodeError::Invalid(..))
     ));
 }
 
 #[test]
 fn oversized_count_is_rejected_before_allocation() {
-    let mut body = alloc::vec![0; 16 + 4];
-    body.extend_from_slice(&u32::MAX.to_le_bytes());
-    let result = MetadataRecord::decode(&frame(8, 1, &body));
+    // `ElectionsStarted` with `u32::MAX` elections, and with an indefinite number.
+    let result = MetadataRecord::decode(&frame(1, &[0x82, 11, 0x81, 0x9a, 255, 255, 255, 255]));
     assert!(matches!(result, Err(DecodeError::Truncated(_))));
+    let result = MetadataRecord::decode(&frame(1, &[0x82, 11, 0x81, 0x9f, 255]));
+    assert!(matches!(result, Err(DecodeError::Invalid(..))));
+}
+
+#[test]
+fn strings_numbers_and_lists_are_bounded() {
+    let register = |zone_bytes, cores: u16, addresses| {
+        let addresses = alloc::vec![("kafka", "host", 1); addresses];
+        decode_fields(2, [(1, "z".repeat(zone_bytes), cores, addresses, (1, 1))]).is_ok()
+    };
+    assert!(register(1_024, 1_024, 16));
+    assert!(!register(1_025, 1, 1) && !register(1, 1_025, 1) && !register(1, 1, 17));
+}
+
+#[test]
+fn snapshot_that_violates_an_invariant_is_rejected() {
+    fn topic(image: &mut Image) -> &mut Topic {
+        image.topics.values_mut().next().unwrap()
+    }
+    let violations: [fn(&mut Image); 8] = [
+        |image| image.next_producer_id = ProducerId(1 << 63),
+        |image| topic(image).id = TopicId::ZERO,
+        |image| topic(image).name = "second".into(),
+        |image| topic(image).slots = 0,
+        |image| topic(image).partitions.clear(),
+        |image| topic(image).partitions[0].leader = BrokerId(9),
+        |image| topic(image).partitions[0].leader_epoch = LeaderEpoch(1 << 31),
+        |image| topic(image).partitions[0].replicas[0].core = CoreIndex(1),
+    ];
+    for violate in violations {
+        let (mut image, mut ids) = (image_with_broker(1), sequential_ids());
+        create(&mut image, &request("first", 1), &mut ids);
+        create(&mut image, &request("second", 1), &mut ids);
+        violate(&mut image);
+        let result = Image::decode_snapshot(&image.encode_snapshot());
+        assert!(matches!(result, Err(DecodeError::Invalid(..))), "{image:?}");
+    }
 }
 
 #[test]
@@ -166,7 +222,7 @@ fn identity() -> DataDirectoryIdentity {
 #[test]
 fn identity_file_round_trips() {
     let bytes = identity().encode();
-    assert_eq!(bytes.len(), 52);
+    assert_eq!(bytes.len(), 48);
     assert_eq!(DataDirectoryIdentity::decode(&bytes), Ok(identity()));
 }
 
@@ -190,40 +246,16 @@ fn truncated_or_corrupt_identity_file_is_rejected() {
 }
 
 #[test]
-fn newer_data_directory_version_is_reported_regardless_of_contents() {
-    let mut bytes = identity().encode();
-    bytes[8] = 2;
-    bytes.extend_from_slice(&[1; 100]);
-    let error = DataDirectoryIdentity::decode(&bytes).unwrap_err();
-    assert_eq!(
-        error,
-        DecodeError::UnsupportedVersion {
+fn other_data_directory_version_is_reported_regardless_of_contents() {
+    for version in [1, 3] {
+        let mut bytes = identity().encode();
+        bytes[8] = version;
+        bytes.extend_from_slice(&[1; 100]);
+        let error = DecodeError::UnsupportedVersion {
             context: "the data directory",
-            version: 2,
-            supported: 1
-        }
-    );
-}
-
-/// Pins the version 1 encoding. Changing it would make existing metadata unreadable.
-#[test]
-fn version_one_encoding_is_stable() {
-    let record = MetadataRecord::ProducerIdBlockGranted {
-        broker: BrokerId(1),
-        first: ProducerId(2_000),
-        count: 1_000,
-    };
-    let mut expected = alloc::vec![10, 1, 20, 0, 0, 0];
-    let body = [
-        1, 0, 0, 0, 0xd0, 0x07, 0, 0, 0, 0, 0, 0, 0xe8, 0x03, 0, 0, 0, 0, 0, 0,
-    ];
-    let crc = crc32c::crc32c_append(crc32c::crc32c(&expected), &body);
-    expected.extend_from_slice(&crc.to_le_bytes());
-    expected.extend_from_slice(&body);
-    assert_eq!(record.encode(), expected);
-    let deleted = MetadataRecord::TopicDeleted {
-        topic: TopicId([5; 16]),
-        expected: None,
-    };
-    assert_eq!(deleted.encode().get(10..), Some([5; 16].as_slice()));
+            version: version.into(),
+            supported: 2..=2,
+        };
+        assert_eq!(DataDirectoryIdentity::decode(&bytes), Err(error));
+    }
 }

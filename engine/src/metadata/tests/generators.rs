@@ -11,11 +11,13 @@ use crate::ids::{
     BrokerId, CoreIndex, IncarnationId, LeaderEpoch, LogId, Offset, PartitionId, PartitionIndex,
     Producer, ProducerEpoch, ProducerId, TopicId,
 };
-use crate::metadata::election_records::{ElectionStarted, LeaderAssigned, LossAccepted};
 use crate::metadata::record::{
     Address, BrokerRegistered, MetadataRecord, PartitionAssignment, ReplicaAssignment, TopicCreated,
 };
 use crate::metadata::settings::{KeyOrder, Partitioner, TimestampType, TopicSettings};
+use crate::metadata::{
+    ElectionStarted, FeatureLevel, FeatureRange, Image, LeaderAssigned, LossAccepted, TopicTag,
+};
 use crate::request::Durability;
 
 /// Uses few distinct ids, so that records often refer to the same entities.
@@ -108,6 +110,7 @@ fn broker_registered() -> impl Strategy<Value = BrokerRegistered> {
             zone,
             cores,
             addresses,
+            feature_levels: FeatureRange::SUPPORTED,
         }
     })
 }
@@ -185,7 +188,7 @@ pub(super) fn record() -> impl Strategy<Value = MetadataRecord> {
 fn broker_or_topic_record() -> impl Strategy<Value = MetadataRecord> {
     let placement = (partition_id(), (0_u16..3).prop_map(CoreIndex));
     prop_oneof![
-        1 => (0_u16..=1).prop_map(|level| MetadataRecord::FeatureLevel { level }),
+        1 => (0_u32..=1).prop_map(|level| MetadataRecord::FeatureLevel { level: FeatureLevel(level) }),
         4 => broker_registered().prop_map(MetadataRecord::BrokerRegistered),
         3 => (broker(), id()).prop_map(|(broker, incarnation)| MetadataRecord::BrokerStarted {
             broker,
@@ -196,12 +199,8 @@ fn broker_or_topic_record() -> impl Strategy<Value = MetadataRecord> {
         }),
         6 => topic_created().prop_map(MetadataRecord::TopicCreated),
         2 => id().prop_map(|topic| MetadataRecord::TopicDeleted { topic: TopicId(topic), expected: None }),
-        1 => (id(), settings()).prop_map(|(topic, settings)| MetadataRecord::TopicSettingsChanged {
-            topic: TopicId(topic),
-            settings,
-        }),
-        2 => (id(), vec(assignment(), 1..3), 1_u32..8).prop_map(|(topic, partitions, all)| {
-            MetadataRecord::PartitionsAdded { topic: TopicId(topic), partitions, slots: 64 * all }
+        3 => (id(), settings(), vec(assignment(), 0..3)).prop_map(|(topic, settings, added)| {
+            MetadataRecord::TopicChanged { topic: TopicId(topic), expected: TopicTag(0), settings, added }
         }),
         3 => (partition_id(), id(), id()).prop_map(|(partition, log, creator)| {
             MetadataRecord::LogInitialized { partition, log_id: LogId(log), creator: IncarnationId(creator) }
@@ -220,10 +219,23 @@ pub(super) fn history() -> impl Strategy<Value = Vec<MetadataRecord>> {
             zone: alloc::format!("zone-{id}"),
             cores: 3,
             addresses: Vec::new(),
+            feature_levels: FeatureRange::SUPPORTED,
         })
     };
     vec(record(), 0..60).prop_map(move |mut records| {
         records.splice(0..0, (0..3).map(broker));
+        // A random tag would never match.
+        let mut image = Image::new();
+        for record in &mut records {
+            if let MetadataRecord::TopicChanged {
+                topic, expected, ..
+            } = record
+                && let Some(topic) = image.topic(*topic)
+            {
+                *expected = topic.tag();
+            }
+            let _ = image.apply(record);
+        }
         records
     })
 }

@@ -5,6 +5,7 @@ mod decisions;
 mod elections;
 mod encoding;
 mod generators;
+mod golden;
 mod topic_settings;
 mod recovery;
 

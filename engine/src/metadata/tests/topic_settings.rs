@@ -63,9 +63,14 @@ fn changes_computed_from_a_stale_image_are_not_applied() {
         .apply(&record_for(&image, &set(topic, "min.insync.replicas", "2")))
         .unwrap();
     let before = image.clone();
+    let conflict = Err(ApplyError::TopicChanged {
+        topic,
+        expected: tag,
+        actual: image.topic(topic).unwrap().tag(),
+    });
     for record in stale {
         assert_eq!(MetadataRecord::decode(&record.encode()).unwrap(), record);
-        assert_eq!(image.apply(&record), Err(ApplyError::TopicChanged(topic)));
+        assert_eq!(image.apply(&record), conflict);
         assert_eq!(image, before);
     }
     image.apply(&record_for(&image, &grow)).unwrap();

@@ -5,6 +5,8 @@
 
 use alloc::vec::Vec;
 
+use minicbor::{Decode, Encode};
+
 use crate::ids::{IncarnationId, LeaderEpoch, LogId, Offset, PartitionId};
 use crate::log::BatchChunks;
 use crate::time::Monotonic;
@@ -144,69 +146,91 @@ pub struct Reset {
 
 /// A report from a replica to the controller. It is resent until the metadata reflects it or it no
 /// longer applies.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum ReplicaReport {
     /// The replica has promised an election's epoch.
-    Promised(Promised),
+    #[n(0)]
+    Promised(#[n(0)] Promised),
     /// The leader's epoch entry is committed, so its voters become the established set.
+    #[n(1)]
     Established {
         /// The epoch.
+        #[n(0)]
         epoch: LeaderEpoch,
     },
     /// The leader could not commit for `commit_timeout`, or its disk is full.
+    #[n(2)]
     Stuck {
         /// The epoch.
+        #[n(0)]
         epoch: LeaderEpoch,
     },
     /// The leader stepped down because its log was reopened or it saw a newer epoch. It will not
     /// lead this epoch again.
+    #[n(3)]
     Resigned {
         /// The epoch.
+        #[n(0)]
         epoch: LeaderEpoch,
     },
     /// From the leader: a learner has reached the high watermark and is keeping up.
+    #[n(4)]
     CaughtUp {
         /// The leader's epoch.
+        #[n(0)]
         epoch: LeaderEpoch,
         /// The learner's log ID.
+        #[n(1)]
         learner: LogId,
     },
     /// A log lost a promise or acknowledged records. Sent by its own broker after durably
     /// discarding it, or by the leader that detected the loss.
+    #[n(5)]
     LogLost {
         /// The ID of the lost log.
+        #[n(0)]
         log_id: LogId,
     },
     /// The leader has stopped accepting publishes, and `to` has its entire log.
+    #[n(6)]
     HandoverReady {
         /// The leader's epoch.
+        #[n(0)]
         epoch: LeaderEpoch,
         /// The next leader.
+        #[n(1)]
         to: LogId,
     },
 }
 
 /// A replica's response to an election.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct Promised {
     /// The epoch that the log has promised, durably.
+    #[n(0)]
     pub epoch: LeaderEpoch,
     /// The responding broker incarnation. A later incarnation must promise again.
+    #[n(1)]
     pub incarnation: IncarnationId,
     /// The newest durable entry of the log's history.
+    #[n(2)]
     pub history_epoch: Option<LeaderEpoch>,
     /// The log end offset. The whole log is durable, and no write is in flight.
+    #[n(3)]
     pub durable_end: Offset,
 }
 
 /// A request from the controller to a replica that is not recorded in the metadata.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum ControlRequest {
     /// Pause publishes for up to the handover timeout, so that `to` can catch up.
+    #[n(0)]
     Handover {
         /// The leader's epoch.
+        #[n(0)]
         epoch: LeaderEpoch,
         /// The next leader.
+        #[n(1)]
         to: LogId,
     },
 }

@@ -10,12 +10,12 @@ use corelog_engine::rejection::Rejection;
 use corelog_engine::request::{
     ActiveProducer, Commit, Durability, Fetch, FetchPartition, Fetched, FetchedPartition,
     FindOffset, GroupAction, GroupRequest, GroupResponse, MemberFence, OffsetQuery, OffsetToCommit,
-    Published, Request, RequestId, Response,
+    Published, Request, RequestId, Response, Sync,
 };
 use corelog_engine::time::Monotonic;
 
 use crate::peer::forward::{ForwardedRequest, ForwardedResponse, encode_request, encode_response};
-use crate::peer::{controller, replication};
+use crate::peer::{controller, forward, replication};
 
 const PARTITION: PartitionId = PartitionId {
     topic: TopicId([1; 16]),
@@ -55,7 +55,10 @@ fn requests() -> Vec<Request> {
         query: OffsetQuery::AtOrAfterMs(11),
         leader_epoch: None,
     };
-    let group_actions = [GroupAction::Commit(commit), GroupAction::Heartbeat(fence)];
+    let group_actions = [
+        GroupAction::Commit(commit),
+        GroupAction::Heartbeat(fence.clone()),
+    ];
     let mut requests = vec![
         Request::Fetch(fetch),
         Request::FindOffset(find),
@@ -75,6 +78,17 @@ fn requests() -> Vec<Request> {
         coordinator: PARTITION,
         group: "group".into(),
         action: GroupAction::DeleteUnsubscribedOffsets(Generation(3), vec![PARTITION]),
+    }));
+    let sync = Sync {
+        fence,
+        protocol_type: None,
+        protocol: Some("range".into()),
+        assignments: vec![("member".into(), Bytes::from_static(b"assignment"))],
+    };
+    requests.push(Request::Group(GroupRequest {
+        coordinator: PARTITION,
+        group: "group".into(),
+        action: GroupAction::Sync(sync),
     }));
     requests
 }
@@ -101,7 +115,7 @@ fn responses() -> Vec<Response> {
         }]),
         Response::Group(GroupResponse::Committed(vec![(
             PARTITION,
-            Err(Rejection::UnknownTopicOrPartition),
+            Err(Rejection::out_of_range(Offset(9), Offset(2), Offset(5))),
         )])),
         Response::RecordsDeleted(Offset(8)),
         Response::Producers(vec![ActiveProducer {
@@ -125,10 +139,16 @@ fn wire_format_matches_previous_build() {
     }
     for message in controller::tests::messages() {
         lines.push(format!(
-            "letter {}",
-            hex(&controller::encode(&message).unwrap())
+            "controller-message {}",
+            hex(&controller::encode(&message))
         ));
     }
+    for response in controller::tests::responses() {
+        let bytes = controller::encode_response(&response);
+        lines.push(format!("controller-response {}", hex(&bytes)));
+    }
+    let publish = encode_request(forward::tests::publish(5), Monotonic(0)).unwrap();
+    lines.push(format!("request {}", hex(&publish)));
     for request in requests() {
         let request = ForwardedRequest::Request(RequestId(9), Box::new(request));
         let frame = encode_request(request, Monotonic(0)).unwrap();
@@ -140,15 +160,15 @@ fn wire_format_matches_previous_build() {
             result: Ok(response),
         };
         lines.push(format!(
-            "answer {}",
+            "response {}",
             hex(&encode_response(&forwarded).unwrap())
         ));
     }
     let expected: Vec<&str> = include_str!("layouts.txt").lines().collect();
     assert!(
         lines == expected,
-        "the wire format is incompatible with the previous build. Append new fields and \
-         variants after the existing ones. If that is not possible, raise the maximum of \
+        "the wire format is incompatible with the previous build. Give new fields and \
+         variants unused numbers. If that is not possible, raise the maximum of \
          `handshake::VERSIONS` and keep sending the old format to older peers. Current \
          encoding:\n{}",
         lines.join("\n")

@@ -422,10 +422,12 @@ fn small_retention() -> Plan {
 fn set_one_week_retention(world: &mut World) {
     let partition = world.first_partition();
     let topic = world.consensus.image.topic(partition.topic);
-    if let Some(mut settings) = topic.map(|topic| topic.settings.clone()) {
+    if let Some((expected, mut settings)) = topic.map(|it| (it.tag(), it.settings.clone())) {
         settings.retention_bytes = None;
         settings.retention_ms = Some(7 * 24 * 3_600_000);
-        world.commit(MetadataRecord::TopicSettingsChanged {
+        world.commit(MetadataRecord::TopicChanged {
+            expected,
+            added: Vec::new(),
             topic: partition.topic,
             settings,
         });

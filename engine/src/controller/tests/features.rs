@@ -1,0 +1,84 @@
+//! The feature level in a cluster that mixes this build with a newer one.
+
+use alloc::string::ToString;
+
+use super::three_brokers;
+use super::world::World;
+use crate::controller::AdminCommand;
+use crate::ids::BrokerId;
+use crate::metadata::{ApplyError, DetailedRejection, FeatureLevel, FeatureRange, MetadataRecord};
+use crate::rejection::Rejection;
+
+const OLD: FeatureRange = FeatureRange::SUPPORTED;
+const NEW: FeatureRange = FeatureRange {
+    max: FeatureLevel(OLD.max.0 + 1),
+    ..OLD
+};
+
+/// Restarts a broker with another build and returns the level that the cluster settles on.
+fn install(
+    world: &mut World,
+    broker: u32,
+    build: FeatureRange,
+) -> Result<FeatureLevel, DetailedRejection> {
+    world.kill(broker, true);
+    world.start_build(
+        BrokerId(broker),
+        ["a", "b", "c"][broker as usize - 1],
+        build,
+    )?;
+    world.run(5_000);
+    Ok(world.image.feature_level())
+}
+
+fn too_old(broker: u32) -> ApplyError {
+    OLD.check(BrokerId(broker), NEW.max).unwrap_err()
+}
+
+#[test]
+fn level_rises_only_after_the_last_broker_is_upgraded() {
+    let (mut world, partition) = three_brokers();
+    let is_registration = |it: &&MetadataRecord| matches!(it, MetadataRecord::BrokerRegistered(_));
+    let stale_registration = world.records.iter().find(is_registration).cloned().unwrap();
+    // A broker that is down may return with its old build, so a rollback is still possible.
+    world.kill(3, true);
+    for (broker, build) in [(1, NEW), (2, NEW), (1, OLD), (3, NEW)] {
+        assert_eq!(install(&mut world, broker, build), Ok(OLD.max));
+    }
+    let set_level = |level| MetadataRecord::FeatureLevel { level };
+    assert_eq!(world.image.apply(&set_level(NEW.max)), Err(too_old(1)));
+    let early = world
+        .image
+        .apply(&MetadataRecord::Unsupported { level: NEW.max });
+    assert!(matches!(early, Err(ApplyError::FeatureLevelTooLow { .. })));
+
+    assert_eq!(install(&mut world, 1, NEW), Ok(NEW.max));
+    assert_eq!(world.image.require_feature_level(NEW.max), Ok(()));
+    assert!(world.leader(partition).is_some());
+
+    let rejection = DetailedRejection::new(Rejection::UnsupportedVersion, too_old(2).to_string());
+    assert_eq!(install(&mut world, 2, OLD), Err(rejection));
+    assert_eq!(world.image.apply(&stale_registration), Err(too_old(1)));
+    let lowered = world.image.apply(&set_level(OLD.max));
+    assert!(matches!(
+        lowered,
+        Err(ApplyError::FeatureLevelDowngrade { .. })
+    ));
+}
+
+#[test]
+fn decommissioned_broker_does_not_block_an_upgrade() {
+    let mut world = World::new(&["a", "b"]);
+    world.submit(AdminCommand::Decommission(BrokerId(2)));
+    assert_eq!(install(&mut world, 1, NEW), Ok(OLD.max));
+    world.kill(2, true);
+    world.run_until(30_000, |world| world.image.feature_level() == NEW.max);
+    assert!(install(&mut world, 2, OLD).is_err());
+}
+
+#[test]
+fn single_broker_raises_the_level_without_a_controller() {
+    let mut world = World::new(&["a"]);
+    world.set_active(0, false);
+    assert_eq!(install(&mut world, 1, NEW), Ok(NEW.max));
+}

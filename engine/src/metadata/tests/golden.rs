@@ -1,0 +1,182 @@
+//! Pins the stored form of every record and of a snapshot. A changed line of `golden.txt` means that
+//! existing metadata is unreadable, so lines may only be appended.
+
+use alloc::string::String;
+use alloc::vec::Vec;
+use alloc::{format, vec};
+
+use super::{apply_all, config, sequential_ids};
+use crate::ids::*;
+use crate::metadata::recovery::RecoveryRequest;
+use crate::metadata::*;
+use crate::time::Wall;
+
+/// A valid history with every record of the initial feature level. It ends by deleting its topic.
+fn initial_records() -> Vec<MetadataRecord> {
+    use MetadataRecord as Record;
+    let (broker, topic, incarnation) = (BrokerId(1), TopicId([7; 16]), IncarnationId([8; 16]));
+    let (log_id, learner, epoch) = (LogId([1; 16]), LogId([2; 16]), LeaderEpoch(3));
+    let level = FeatureLevel::INITIAL;
+    let partition = PartitionId {
+        topic,
+        partition: PartitionIndex(0),
+    };
+    let register = |id| {
+        Record::BrokerRegistered(BrokerRegistered {
+            broker: BrokerId(id),
+            zone: format!("zone-{id}"),
+            cores: 4,
+            addresses: vec![Address {
+                listener: "kafka".into(),
+                host: "host".into(),
+                port: 9092,
+            }],
+            feature_levels: FeatureRange {
+                min: level,
+                max: FeatureLevel(2),
+            },
+        })
+    };
+    let replica = |broker, log_id| ReplicaAssignment {
+        broker,
+        log_id,
+        core: CoreIndex(3),
+    };
+    let assign = |log_id| PartitionAssignment {
+        leader: broker,
+        replicas: vec![replica(broker, log_id)],
+    };
+    let configs = [config("retention.bytes", "5"), config("flush.ms", "6")];
+    let (settings, _) = TopicSettings::default().with_configs(&configs).unwrap();
+    let tag = |partitions| TopicTag::compute(topic, partitions, &settings);
+    vec![
+        Record::FeatureLevel { level },
+        register(1),
+        register(2),
+        Record::BrokerStarted {
+            broker,
+            incarnation,
+        },
+        Record::TopicCreated(TopicCreated {
+            topic,
+            tenant: "tenant".into(),
+            name: "orders".into(),
+            partitioner: Partitioner::Murmur2,
+            slots: 64,
+            internal: false,
+            settings: settings.clone(),
+            partitions: vec![assign(log_id)],
+        }),
+        Record::TopicChanged {
+            topic,
+            expected: tag(1),
+            settings: settings.clone(),
+            added: vec![assign(LogId([3; 16]))],
+        },
+        Record::CoresChanged {
+            broker,
+            cores: 6,
+            placements: vec![(partition, CoreIndex(5))],
+        },
+        Record::LogInitialized {
+            partition,
+            log_id,
+            creator: incarnation,
+        },
+        Record::ProducerIdBlockGranted {
+            broker,
+            first: ProducerId(0),
+            count: 1_000,
+        },
+        Record::ProducerEpochBumped(Producer {
+            id: ProducerId(4),
+            epoch: ProducerEpoch(5),
+        }),
+        Record::LossAccepted(LossAccepted {
+            partition,
+            epoch: LeaderEpoch(2),
+            voters: vec![log_id],
+            accept_loss_from: Offset(9),
+        }),
+        Record::ElectionsStarted(vec![ElectionStarted {
+            partition,
+            epoch,
+            voters: vec![log_id],
+        }]),
+        Record::LeadersAssigned(vec![LeaderAssigned {
+            partition,
+            epoch,
+            broker,
+            log_id,
+            incarnation,
+            without_promises: false,
+        }]),
+        Record::EpochsEstablished(vec![(partition, epoch)]),
+        Record::ReplicasReassigned {
+            partition,
+            order: vec![broker],
+            retiring: vec![],
+        },
+        Record::ReplicaAdded {
+            partition,
+            replica: replica(BrokerId(2), learner),
+            replaces: Some(log_id),
+        },
+        Record::LogMarkedLost {
+            partition,
+            log_id: learner,
+        },
+        Record::BrokerCordoned {
+            broker,
+            cordoned: true,
+            draining: false,
+        },
+        Record::BrokerFenced {
+            broker,
+            incarnation,
+            fenced: true,
+        },
+        Record::ReplicaRemoved {
+            partition,
+            log_id: learner,
+        },
+        Record::TopicDeleted {
+            topic,
+            expected: Some(tag(2)),
+        },
+    ]
+}
+
+#[test]
+fn stored_form_is_stable() {
+    let records = initial_records();
+    let mut image = Image::new();
+    // The last two records remove state that the snapshots should contain.
+    apply_all(&mut image, &records[..records.len() - 2]);
+    let request = RecoveryRequest {
+        time: Wall(1),
+        operator: "operator".into(),
+        reason: "reason".into(),
+        previous_cluster: ClusterId([2; 16]),
+        cluster: ClusterId([3; 16]),
+        survivors: [BrokerId(2)].into(),
+    };
+    let recovered = image.clone().recover(request, 4, &mut sequential_ids());
+
+    let hex = |bytes: &[u8]| -> String { bytes.iter().map(|byte| format!("{byte:02x}")).collect() };
+    let mut actual = String::new();
+    for image in [image, recovered.unwrap()] {
+        let bytes = image.encode_snapshot();
+        assert_eq!(Image::decode_snapshot(&bytes), Ok(image));
+        actual += &format!("snapshot {}\n", hex(&bytes));
+    }
+    for record in records {
+        let bytes = record.encode();
+        assert_eq!(MetadataRecord::decode(&bytes), Ok(record));
+        actual += &format!("record {}\n", hex(&bytes));
+    }
+    assert!(
+        actual == include_str!("golden.txt"),
+        "the encoding is now:\n{actual}"
+    );
+}
