@@ -8,6 +8,9 @@
 extern crate alloc;
 #[cfg(test)]
 extern crate std;
+// The virtual disk is also compiled into `corelog-tests`, and refers to this crate by name.
+#[cfg(test)]
+extern crate self as corelog_engine;
 
 pub mod limits;
 pub mod encoding;

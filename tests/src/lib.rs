@@ -1,4 +1,4 @@
-//! Test infrastructure: process harnesses, simulators, fault injection, a fuzzer and a model
+//! Test infrastructure: process harnesses, a simulator, fault injection, a fuzzer and a model
 //! checker.
 
 pub mod broker;

@@ -1,47 +1,105 @@
-//! Checks the engine's invariants in the single-broker simulator, and that the simulator is
-//! deterministic and detects mutants.
+//! Seed sweeps, scenarios and mutants of the simulator. `CORELOG_LONG=1` selects the long sweeps.
+#![allow(clippy::unwrap_used)]
 
-use corelog_tests::sim;
-use corelog_tests::sim::known_seeds::KNOWN_SEEDS;
+use std::process::Command;
+
+use clap::ValueEnum;
+use corelog_tests::sim::cluster::plan::Mode;
+use corelog_tests::sim::cluster::scenarios::{self, Scenario};
 use corelog_tests::sim::mutants::Mutant;
-use corelog_tests::sim::plan::Options;
+use corelog_tests::sim::{INVARIANT_NO_PANIC, Run, Workload, search};
 
-#[test]
-fn same_seed_produces_same_trace() {
-    let options = Options {
-        keep_trace: true,
-        ..Options::default()
-    };
-    sim::assert_deterministic(1..=6, |seed| sim::run(seed, &options));
+/// The simulator makes many small, short-lived allocations.
+#[global_allocator]
+static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
+
+const STANDALONE: Workload = Workload::Standalone(None, None);
+
+fn sweep(workloads: &[Workload], seeds: u64, long_seeds: u64) {
+    let is_long = std::env::var("CORELOG_LONG").is_ok_and(|long| long == "1");
+    let seeds = 1..=if is_long { long_seeds } else { seeds };
+    let runs = seeds.flat_map(|seed| workloads.iter().map(move |it| Run::new(*it, seed)));
+    let failure = search(runs, None, |run| {
+        Some(format!("{}\nreplay: {run}", run.execute(false).violation?))
+    });
+    assert!(failure.is_none(), "{}", failure.unwrap_or_default());
 }
 
 #[test]
-fn regression_seeds_pass() {
-    for (seed, description) in KNOWN_SEEDS {
-        sim::run(*seed, &Options::default()).assert_no_violation(*seed, description);
-    }
+fn one_broker_survives_random_faults() {
+    sweep(&[STANDALONE], 2_000, 200_000);
 }
 
 #[test]
-fn first_fifty_seeds_pass() {
-    for seed in 1..=50 {
-        sim::run(seed, &Options::default()).assert_no_violation(seed, "seed sweep");
-    }
+fn three_brokers_survive_random_faults() {
+    sweep(&[Workload::Replicated(3)], 900, 50_000);
+}
+
+#[test]
+fn four_brokers_survive_random_faults() {
+    sweep(&[Workload::Replicated(4)], 900, 50_000);
+}
+
+#[test]
+fn all_scenario_variants_pass() {
+    let workloads: Vec<Workload> = scenarios::all().flat_map(Scenario::workloads).collect();
+    sweep(&workloads, 1, 10);
 }
 
 #[test]
 fn every_mutant_is_detected() {
-    // Leaves a margin: every mutant has been detected within 8 seeds.
-    const SEEDS_MAX: u64 = 24;
-    for mutant in Mutant::ALL {
-        let options = Options {
-            mutant: Some(mutant),
-            ..Options::default()
-        };
-        let is_detected = (1..=SEEDS_MAX).any(|seed| sim::run(seed, &options).violation.is_some());
+    // The subtlest mutants are detected by about one seed in twelve.
+    const SEEDS_MAX: u64 = 120;
+    let mut survivors = Mutant::value_variants().to_vec();
+    survivors.retain(|mutant| {
+        let workload = Workload::Standalone(None, Some(*mutant));
+        let detection = (1..=SEEDS_MAX).find_map(|seed| {
+            let invariant = Run::new(workload, seed).execute(false).violation?.invariant;
+            (invariant != INVARIANT_NO_PANIC).then_some((seed, invariant))
+        });
+        println!("{mutant:?}: {detection:?}");
+        detection.is_none()
+    });
+    assert_eq!(survivors, [], "not detected in {SEEDS_MAX} seeds");
+}
+
+#[test]
+fn same_seed_produces_same_trace() {
+    for workload in [STANDALONE, Workload::Replicated(3), Workload::Replicated(4)] {
+        let mut previous_hash = 0;
+        for seed in 1..=6 {
+            let run = Run::new(workload, seed);
+            let (first, second) = (run.execute(true).trace, run.execute(true).trace);
+            assert_eq!(first.lines(), second.lines(), "{run}");
+            assert_eq!(first.hash(), second.hash(), "{run}");
+            assert!(first.events() > 100, "too few steps: {run}");
+            assert_ne!(first.hash(), previous_hash, "the seed is ignored: {run}");
+            previous_hash = first.hash();
+        }
+    }
+}
+
+#[test]
+fn replay_command_reproduces_the_trace() {
+    for workload in [
+        Workload::Standalone(Some(Mode::Crash), Some(Mutant::LostTick)),
+        Workload::Standalone(Some(Mode::Media), None),
+        Workload::Replicated(4),
+        scenarios::all()
+            .flat_map(Scenario::workloads)
+            .last()
+            .unwrap(),
+    ] {
+        let run = Run::new(workload, 7);
+        let command = run.to_string();
+        let arguments = command.split_once(" -- ").unwrap().1.split(' ');
+        let output = Command::new(env!("CARGO_BIN_EXE_sim"))
+            .args(arguments)
+            .output();
+        let expected = run.execute(true).trace.lines().join("\n");
         assert!(
-            is_detected,
-            "mutant {mutant:?} was not detected in {SEEDS_MAX} seeds"
+            output.unwrap().stdout.starts_with(expected.as_bytes()),
+            "{run}"
         );
     }
 }

@@ -31,9 +31,9 @@ struct Arguments {
     partitions: i32,
     /// How the broker fails.
     #[arg(long, value_enum, default_value_t = FailureMode::Kill)]
-    how: FailureMode,
+    failure: FailureMode,
     /// Measure these clients with default settings instead of the built-in load. CORELOG_CLIENTS names their directory.
-    #[arg(long, value_delimiter = ',', value_parser = ["java", "confluent-kafka", "franz-go"], conflicts_with = "how")]
+    #[arg(long, value_delimiter = ',', value_parser = ["java", "confluent-kafka", "franz-go"], conflicts_with = "failure")]
     clients: Vec<String>,
 }
 
@@ -86,7 +86,7 @@ fn run(arguments: &Arguments) -> io::Result<()> {
         let broker = &mut zones.brokers[victim];
         let failure = Instant::now();
         failures.push((failure, is_controller));
-        match arguments.how {
+        match arguments.failure {
             FailureMode::Kill => broker.kill9()?,
             FailureMode::Stop => broker.signal(libc::SIGSTOP)?,
         }
@@ -98,7 +98,7 @@ fn run(arguments: &Arguments) -> io::Result<()> {
             results.entry((name, is_controller)).or_default().push(time);
         }
         eprintln!();
-        match arguments.how {
+        match arguments.failure {
             FailureMode::Kill => drop(broker.restart()?),
             FailureMode::Stop => broker.signal(libc::SIGCONT)?,
         }

@@ -38,7 +38,7 @@ pub(super) const TARGETS: &[Target] = &[
     codec_target("batch_lz4", || samples(Codec::Lz4)),
     codec_target("batch_zstd", || samples(Codec::Zstd)),
     Target {
-        name: "publish_inspection",
+        name: "batch_validation",
         run: validate,
         samples: all_samples,
         dictionary: &[],

@@ -1,20 +1,16 @@
-//! A log backed by in-memory files.
+//! A log on the virtual disk.
 
-use std::collections::{BTreeMap, VecDeque};
-
-use bytes::Bytes;
 use corelog_batch::BatchHeader;
-use corelog_engine::disk::{
-    DiskError, DiskReply, DiskRequest, DiskResult, FileId, LogFile, OperationId,
-};
+use corelog_engine::disk::DiskRequest;
 use corelog_engine::effect::{Effect, Effects};
 use corelog_engine::ids::{LogId, PartitionId, PartitionIndex, TopicId};
-use corelog_engine::limits::BLOCK_BYTES;
 use corelog_engine::log::{
     BatchChunks, DiskQueue, Log, LogError, LogProgress, LogSettings, OperationIds, ReadId,
     ReadStatus,
 };
 use corelog_engine::time::{Monotonic, Now, Wall};
+
+use crate::sim::disk::{self, Disk};
 
 pub(super) const PARTITION: PartitionId = PartitionId {
     topic: TopicId([7; 16]),
@@ -27,7 +23,7 @@ const REQUESTS_MAX: usize = 20_000;
 const FILE_BYTES_MAX: u64 = 8 << 20;
 
 /// The files of a partition, or `None` if its directory does not exist.
-pub(super) type Files = Option<BTreeMap<LogFile, Vec<u8>>>;
+pub(super) type Files = Option<disk::Files>;
 
 /// Uses small segments and frequent checkpoints so that a short log has every kind of file.
 pub(super) fn settings() -> LogSettings {
@@ -43,11 +39,10 @@ pub(super) fn settings() -> LogSettings {
 
 /// A log, its files and the progress events it has emitted.
 pub(super) struct LogHarness {
-    pub files: Files,
+    pub disk: Disk,
     pub log: Log,
     pub progress: Vec<LogProgress>,
     ids: OperationIds,
-    pending: VecDeque<(OperationId, DiskRequest)>,
     seconds: u64,
 }
 
@@ -62,11 +57,10 @@ impl LogHarness {
         };
         let log = Log::open(PARTITION, LOG_ID, initialized, settings(), &mut queue);
         let mut harness = Self {
-            files,
+            disk: Disk::with_files(files),
             log,
             progress: Vec::new(),
             ids,
-            pending: VecDeque::new(),
             seconds: 1_000,
         };
         harness.enqueue(effects);
@@ -100,7 +94,7 @@ impl LogHarness {
             match effect {
                 Effect::Disk {
                     operation, request, ..
-                } => self.pending.push_back((operation, request)),
+                } => self.disk.enqueue(operation, request),
                 other => unreachable!("the log emitted a non-disk effect: {other:?}"),
             }
         }
@@ -118,10 +112,11 @@ impl LogHarness {
     /// Executes up to `requests_max` disk requests and returns their number.
     pub fn run_at_most(&mut self, requests_max: usize) -> usize {
         for performed in 0..requests_max {
-            let Some((operation, request)) = self.pending.pop_front() else {
+            let Some((_, request)) = self.disk.pending.first() else {
                 return performed;
             };
-            let result = perform(&mut self.files, &request);
+            assert_bounded(request);
+            let (operation, result) = self.disk.complete(0);
             assert_eq!(self.ids.finish(operation), Some(PARTITION));
             let mut progress = Vec::new();
             self.seconds += 1;
@@ -167,86 +162,16 @@ impl LogHarness {
     }
 }
 
-fn perform(files: &mut Files, request: &DiskRequest) -> DiskResult {
-    match request {
-        DiskRequest::List { .. } => {
-            let list = files.as_ref().map(|files| {
-                let sizes = files
-                    .iter()
-                    .map(|(name, bytes)| (*name, bytes.len() as u64));
-                sizes.collect()
-            });
-            return Ok(DiskReply::Files(list));
-        }
-        DiskRequest::Create { file, zeroed_bytes } => {
-            let existing = files.get_or_insert_default();
-            if existing.contains_key(&file.file) {
-                return Err(DiskError::Failed("exists".to_owned()));
-            }
-            existing.insert(file.file, vec![0; bounded(*zeroed_bytes)]);
-        }
-        DiskRequest::Read {
-            file,
-            position,
-            length_bytes,
-        } => {
-            let bytes = open(files, file)?;
-            let start = usize::try_from(position.get())
-                .unwrap_or(usize::MAX)
-                .min(bytes.len());
-            let end = start.saturating_add(*length_bytes).min(bytes.len());
-            return Ok(DiskReply::Bytes(Bytes::copy_from_slice(&bytes[start..end])));
-        }
-        DiskRequest::Write {
-            file,
-            position,
-            parts,
-        } => {
-            let mut content = parts.concat();
-            content.resize(content.len().next_multiple_of(BLOCK_BYTES), 0);
-            let start = bounded(position.get());
-            write(open(files, file)?, start, &content);
-        }
-        DiskRequest::Extend { file, from, to, .. } => {
-            let (from, to) = (bounded(from.get()), bounded(to.get()));
-            write(open(files, file)?, from, &vec![0; to - from]);
-        }
-        DiskRequest::Sync { file } => drop(open(files, file)?),
-        DiskRequest::Truncate { file, length_bytes } => {
-            open(files, file)?.resize(bounded(*length_bytes), 0);
-        }
-        DiskRequest::Replace { file, content } => {
-            let existing = files.as_mut().ok_or(DiskError::Missing)?;
-            existing.insert(file.file, content.to_vec());
-        }
-        DiskRequest::Remove { files: removed, .. } => {
-            if let Some(existing) = files {
-                existing.retain(|name, _| !removed.contains(name));
-            }
-        }
-        DiskRequest::RemoveDirectory { .. } => *files = None,
-        DiskRequest::Yield { .. } => {}
-    }
-    Ok(DiskReply::Done)
-}
-
-fn open<'f>(files: &'f mut Files, file: &FileId) -> Result<&'f mut Vec<u8>, DiskError> {
-    let existing = files.as_mut().and_then(|files| files.get_mut(&file.file));
-    existing.ok_or(DiskError::Missing)
-}
-
-fn bounded(bytes: u64) -> usize {
+fn assert_bounded(request: &DiskRequest) {
+    let bytes = match request {
+        DiskRequest::Create { zeroed_bytes, .. } => *zeroed_bytes,
+        DiskRequest::Write { position, .. } => position.get(),
+        DiskRequest::Extend { to, .. } => to.get(),
+        DiskRequest::Truncate { length_bytes, .. } => *length_bytes,
+        _ => 0,
+    };
     assert!(
         bytes <= FILE_BYTES_MAX,
         "file position {bytes} is too large for a small log"
     );
-    bytes as usize
-}
-
-fn write(bytes: &mut Vec<u8>, start: usize, content: &[u8]) {
-    let end = start + content.len();
-    if bytes.len() < end {
-        bytes.resize(end, 0);
-    }
-    bytes[start..end].copy_from_slice(content);
 }

@@ -57,7 +57,7 @@ fn initialized_log() -> LogHarness {
 fn killed_early() -> Files {
     let mut log = initialized_log();
     append(&mut log, 5);
-    log.files
+    log.disk.files
 }
 
 /// Several segments and epochs, stopped cleanly.
@@ -69,7 +69,7 @@ fn stopped() -> Files {
     log.call(|log, _, queue| log.stop(producers_snapshot(), queue));
     log.run();
     assert_eq!(log.log.phase(), LogPhase::Stopped);
-    log.files
+    log.disk.files
 }
 
 /// Reopened after a clean stop, appended to and killed.
@@ -77,7 +77,7 @@ fn killed_after_checkpoint() -> Files {
     let mut log = LogHarness::open(stopped(), true);
     begin_epoch(&mut log, 4);
     append(&mut log, 8);
-    log.files
+    log.disk.files
 }
 
 /// The oldest records have been deleted.
@@ -87,7 +87,7 @@ fn start_offset_advanced() -> Files {
     append(&mut log, 4);
     log.call(|log, _, queue| log.delete_before(Offset(200), queue));
     log.run();
-    log.files
+    log.disk.files
 }
 
 fn killed_during_truncation() -> Files {
@@ -95,7 +95,7 @@ fn killed_during_truncation() -> Files {
     let to = Offset(log.log.end().get() - 30);
     log.call(|log, _, queue| log.truncate(to, queue));
     log.run_at_most(4);
-    log.files
+    log.disk.files
 }
 
 #[cfg(test)]

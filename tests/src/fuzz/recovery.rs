@@ -15,6 +15,7 @@ use super::batches::{batch, repair_one};
 use super::log_disk::{Files, LogHarness};
 use super::log_scenarios::scenarios;
 use super::{MemoryLimits, Target, record_coverage};
+use crate::sim::disk::File;
 
 const CORRUPTIONS_MAX: usize = 16;
 const CORRUPTION_KINDS: u8 = 14;
@@ -113,8 +114,8 @@ fn recover(input: &[u8]) {
     }
     let appended = append(&mut log, is_forged);
     let end = log.log.durable_end();
-    let initialized = initialized || log.files.is_some();
-    let mut reopened = LogHarness::open(log.files, initialized);
+    let initialized = initialized || log.disk.files.is_some();
+    let mut reopened = LogHarness::open(log.disk.files, initialized);
     if is_forged {
         return record_coverage("forged metadata file: the second recovery may differ");
     }
@@ -238,7 +239,7 @@ fn apply(corruption: &Corruption, files: &mut Files) {
     else {
         return;
     };
-    let Some(bytes) = existing.get_mut(&name) else {
+    let Some(File { bytes, .. }) = existing.get_mut(&name) else {
         return;
     };
     let position = corruption.position % bytes.len().max(1);
@@ -273,13 +274,13 @@ fn apply(corruption: &Corruption, files: &mut Files) {
             repair_one(batch);
         }),
         11 => {
-            let copy = bytes.clone();
+            let copy = File::new(bytes.clone());
             existing.insert(renamed(name, corruption.value as u64), copy);
         }
         12 => {
             let other = scenarios()[corruption.value % scenarios().len()].as_ref();
             if let Some(other) = other.and_then(|files| files.get(&name)) {
-                bytes.clone_from(other);
+                bytes.clone_from(&other.bytes);
             }
         }
         _ => bytes.rotate_left(position),

@@ -64,7 +64,7 @@ pub struct Stats {
     /// Injected failures of syncs and durable writes.
     pub failed_syncs: u64,
     /// Operations rejected because of a power cut.
-    pub refused: u64,
+    pub rejected: u64,
     /// Power cuts.
     pub cuts: u64,
     /// Durable writes interrupted by a power cut.
@@ -139,7 +139,7 @@ impl Disk {
         if self.powered {
             return Ok(());
         }
-        self.stats.refused += 1;
+        self.stats.rejected += 1;
         Err(os_error(libc::EIO))
     }
 
@@ -152,7 +152,7 @@ impl Disk {
         if generation == self.generation {
             return Ok(());
         }
-        self.stats.refused += 1;
+        self.stats.rejected += 1;
         Err(os_error(libc::EIO))
     }
 

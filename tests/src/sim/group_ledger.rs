@@ -195,9 +195,4 @@ impl GroupLedger {
         }
         Ok(())
     }
-
-    /// Discards the history of a group whose coordinator partition was corrupted.
-    pub fn remove(&mut self, name: &str) {
-        self.groups.remove(name);
-    }
 }

@@ -11,77 +11,55 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use clap::ValueEnum;
 use corelog_engine::disk::{DiskReply, DiskRequest, DiskResult, FileId, LogFile};
+use corelog_engine::ids::PartitionId;
 use corelog_engine::limits::BLOCK_BYTES;
-use corelog_engine::producer::ProducerTable;
+use corelog_engine::producer::{ProducerTable, SnapshotFormat};
 
+use super::disk::Disk;
 use super::rng::Rng;
+use super::volume::is_segment;
 
 /// A deliberate defect that the checkers must detect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
 pub enum Mutant {
     /// One in 8 segment writes is lost.
-    LosesWrites,
+    LostSegmentWrite,
     /// One in 3 state file writes is lost.
-    LosesStateWrites,
+    LostStateWrite,
     /// Segment writes go to a volatile cache, from which a crash may lose any sector.
-    CachesWrites,
+    UnsyncedWrite,
     /// A crash loses one in 2 new files, as if the directory had not been synced.
-    ForgetsNewFiles,
+    UnsyncedDirectory,
     /// A crash tears one in 2 atomically replaced files.
-    TearsSmallFiles,
+    TornReplace,
     /// Truncation has no effect.
-    CutsNothing,
+    SkippedTruncation,
     /// One in 30 requests is applied partially but reported successful.
-    HidesFailures,
+    IgnoredIoError,
     /// One in 2 removals also deletes the oldest remaining segment.
-    RemovesTooMuch,
+    ExtraSegmentRemoval,
     /// Producer snapshots are empty.
-    ForgetsProducers,
+    EmptyProducerSnapshot,
     /// One in 20 reads returns a flipped bit.
-    FlipsReads,
+    CorruptRead,
     /// One in 8 writes is misdirected within its directory.
-    MisdirectsWrites,
+    MisdirectedWrite,
     /// Preallocation starts zeroing one block too early.
-    ZerosTooMuch,
+    OverlappingPreallocation,
     /// One in 4 directory listings omits a segment.
-    ListsTooLittle,
+    IncompleteListing,
     /// One request in 150 never completes.
-    LosesCompletions,
+    LostCompletion,
     /// Timer ticks are dropped.
-    LosesTicks,
+    LostTick,
     /// Publishes are acknowledged as soon as they are in memory.
-    AcknowledgesEarly,
+    EarlyAcknowledgment,
     /// The core's monotonic clock steps with the wall clock.
-    StepsBack,
+    NonMonotonicClock,
     /// Fetch responses omit their second-to-last batch.
-    ServesTooLittle,
+    FetchGap,
     /// A restart does not bump the leader epoch.
-    KeepsEpochs,
-}
-
-impl Mutant {
-    /// All mutants.
-    pub const ALL: [Self; 19] = [
-        Self::LosesWrites,
-        Self::LosesStateWrites,
-        Self::CachesWrites,
-        Self::ForgetsNewFiles,
-        Self::TearsSmallFiles,
-        Self::CutsNothing,
-        Self::HidesFailures,
-        Self::RemovesTooMuch,
-        Self::ForgetsProducers,
-        Self::FlipsReads,
-        Self::MisdirectsWrites,
-        Self::ZerosTooMuch,
-        Self::ListsTooLittle,
-        Self::LosesCompletions,
-        Self::LosesTicks,
-        Self::AcknowledgesEarly,
-        Self::StepsBack,
-        Self::ServesTooLittle,
-        Self::KeepsEpochs,
-    ];
+    ReusedEpoch,
 }
 
 /// Applies a mutant to disk requests.
@@ -90,116 +68,105 @@ pub(super) struct DiskMutator {
     /// The active mutant.
     pub mutant: Option<Mutant>,
     /// Files that the next crash may lose or tear.
-    pub unsynced_files: BTreeSet<FileId>,
-}
-
-/// The way in which the disk handles a request.
-pub(super) enum DiskAction {
-    /// Perform it correctly.
-    Perform,
-    /// Skip it and report success.
-    Skip,
-    /// Apply part of it and report success.
-    Partial,
-    /// Write to the wrong location and report success.
-    Misdirect,
-    /// Perform this request instead.
-    Substitute(DiskRequest),
-    /// Perform it without durability until the next sync.
-    Unsynced,
-}
-
-fn is_write_of(request: &DiskRequest, is_file: impl Fn(&LogFile) -> bool) -> bool {
-    matches!(request, DiskRequest::Write { file, .. } if is_file(&file.file))
-}
-
-fn is_segment(file: &LogFile) -> bool {
-    matches!(file, LogFile::Segment(_))
+    unsynced_files: BTreeSet<FileId>,
 }
 
 impl DiskMutator {
-    /// Whether a request's completion never arrives.
-    pub fn loses_completion(&self, rng: &mut Rng) -> bool {
-        self.mutant == Some(Mutant::LosesCompletions) && rng.one_in(150)
-    }
-
-    /// Chooses the action for a request that does not fail.
-    pub fn action(&mut self, request: &DiskRequest, rng: &mut Rng) -> DiskAction {
+    /// Performs a request as altered by the mutant.
+    pub fn perform(&mut self, disk: &mut Disk, request: DiskRequest, rng: &mut Rng) -> DiskResult {
+        use DiskRequest::{Create, Extend, Remove, Replace, Truncate, Write};
         let Some(mutant) = self.mutant else {
-            return DiskAction::Perform;
+            return disk.perform(&request);
         };
-        match (mutant, request) {
-            (Mutant::LosesWrites, _) if is_write_of(request, is_segment) && rng.one_in(8) => {
-                DiskAction::Skip
-            }
-            (Mutant::LosesStateWrites, _)
-                if is_write_of(request, |file| *file == LogFile::State) && rng.one_in(3) =>
-            {
-                DiskAction::Skip
-            }
-            (Mutant::CachesWrites, _) if is_write_of(request, is_segment) => DiskAction::Unsynced,
-            (Mutant::ForgetsNewFiles, DiskRequest::Create { file, .. })
-            | (Mutant::TearsSmallFiles, DiskRequest::Replace { file, .. }) => {
-                self.unsynced_files.insert(*file);
-                DiskAction::Perform
-            }
-            (Mutant::CutsNothing, DiskRequest::Truncate { .. }) => DiskAction::Skip,
+        match (mutant, &request) {
+            (Mutant::LostSegmentWrite, Write { file, .. })
+                if is_segment(&file.file) && rng.one_in(8) => {}
+            (Mutant::LostStateWrite, Write { file, .. })
+                if file.file == LogFile::State && rng.one_in(3) => {}
+            (Mutant::SkippedTruncation, Truncate { .. }) => {}
             (
-                Mutant::HidesFailures,
-                DiskRequest::Write { .. }
-                | DiskRequest::Create { .. }
-                | DiskRequest::Replace { .. }
-                | DiskRequest::Truncate { .. },
-            ) if rng.one_in(30) => DiskAction::Partial,
-            (Mutant::ForgetsProducers, DiskRequest::Replace { file, .. })
+                Mutant::UnsyncedWrite,
+                Write {
+                    file,
+                    position,
+                    parts,
+                },
+            ) if is_segment(&file.file) => {
+                let mut content = parts.concat();
+                content.resize(content.len().next_multiple_of(BLOCK_BYTES), 0);
+                disk.open(file.file)?
+                    .write_unsynced(position.get() as usize, &content);
+            }
+            (Mutant::UnsyncedDirectory, Create { file, .. })
+            | (Mutant::TornReplace, Replace { file, .. }) => {
+                self.unsynced_files.insert(*file);
+                disk.perform(&request)?;
+            }
+            (
+                Mutant::IgnoredIoError,
+                Write { .. } | Create { .. } | Replace { .. } | Truncate { .. },
+            ) if rng.one_in(30) => disk.perform_partially(&request, rng),
+            (Mutant::EmptyProducerSnapshot, &Replace { file, .. })
                 if matches!(file.file, LogFile::Producers(_)) =>
             {
-                DiskAction::Substitute(DiskRequest::Replace {
-                    file: *file,
-                    content: ProducerTable::default()
-                        .snapshot(corelog_engine::producer::SnapshotFormat::Unreplicated),
-                })
+                let content = ProducerTable::default().snapshot(SnapshotFormat::Unreplicated);
+                disk.perform(&Replace { file, content })?;
             }
-            (Mutant::MisdirectsWrites, DiskRequest::Write { .. }) if rng.one_in(8) => {
-                DiskAction::Misdirect
+            (Mutant::MisdirectedWrite, Write { parts, .. }) if rng.one_in(8) => {
+                disk.misdirect(parts, rng)
             }
-            _ => DiskAction::Perform,
+            (Mutant::OverlappingPreallocation, Extend { file, from, .. }) => {
+                let from = (from.get() as usize).saturating_sub(BLOCK_BYTES);
+                disk.open(file.file)?
+                    .write_unsynced(from, &[0; BLOCK_BYTES]);
+                disk.perform(&request)?;
+            }
+            (Mutant::ExtraSegmentRemoval, Remove { .. }) if rng.one_in(2) => {
+                disk.perform(&request)?;
+                let mut is_oldest = true;
+                disk.remove_files(|file| is_segment(file) && std::mem::take(&mut is_oldest));
+            }
+            _ => return disk.perform(&request),
         }
+        Ok(DiskReply::Done)
     }
 
-    /// Applies the mutant to the result of a completed request.
-    pub fn mutate_result(&self, result: DiskResult, rng: &mut Rng) -> DiskResult {
-        match (self.mutant, result) {
-            (Some(Mutant::FlipsReads), Ok(DiskReply::Bytes(bytes)))
+    /// Applies the mutant to the result of a request. Returns `None` if the completion is lost.
+    pub fn mutate_result(&self, mut result: DiskResult, rng: &mut Rng) -> Option<DiskResult> {
+        match (self.mutant, &mut result) {
+            (Some(Mutant::LostCompletion), _) if rng.one_in(150) => return None,
+            (Some(Mutant::CorruptRead), Ok(DiskReply::Bytes(bytes)))
                 if !bytes.is_empty() && rng.one_in(20) =>
             {
-                let mut bytes = bytes.to_vec();
-                let index = rng.below(bytes.len() as u64) as usize;
-                bytes[index] ^= 1 << rng.below(8);
-                Ok(DiskReply::Bytes(Bytes::from(bytes)))
+                let mut flipped = bytes.to_vec();
+                flipped[rng.below(bytes.len() as u64) as usize] ^= 1 << rng.below(8);
+                *bytes = Bytes::from(flipped);
             }
-            (Some(Mutant::ListsTooLittle), Ok(DiskReply::Files(Some(mut files))))
+            (Some(Mutant::IncompleteListing), Ok(DiskReply::Files(Some(files))))
                 if rng.one_in(4) =>
             {
                 if let Some(index) = files.iter().position(|(file, _)| is_segment(file)) {
                     files.remove(index);
                 }
-                Ok(DiskReply::Files(Some(files)))
             }
-            (_, result) => result,
+            _ => {}
         }
+        Some(result)
     }
 
-    /// Returns the actual start position for zeroing that was requested at `from`.
-    pub fn zeros_from(&self, from: usize) -> usize {
-        match self.mutant {
-            Some(Mutant::ZerosTooMuch) => from.saturating_sub(BLOCK_BYTES),
-            _ => from,
-        }
-    }
-
-    /// Whether a removal deletes an additional segment.
-    pub fn removes_extra_segment(&self, rng: &mut Rng) -> bool {
-        self.mutant == Some(Mutant::RemovesTooMuch) && rng.one_in(2)
+    /// Randomly removes or tears the partition's files that were falsely reported durable.
+    pub fn crash(&mut self, partition: PartitionId, disk: &mut Disk, rng: &mut Rng) {
+        self.unsynced_files.retain(|id| {
+            if id.partition == partition && rng.one_in(2) {
+                match disk.open(id.file) {
+                    Ok(file) if self.mutant == Some(Mutant::TornReplace) => {
+                        let kept = rng.below(file.bytes.len() as u64);
+                        file.bytes.truncate(kept as usize);
+                    }
+                    _ => disk.remove_files(|file| *file == id.file),
+                }
+            }
+            id.partition != partition
+        });
     }
 }

@@ -30,6 +30,8 @@ pub(crate) struct Producer {
     id: Option<i64>,
     epoch: i16,
     sequence: i32,
+    /// The sequence that would have come next in the previous epoch.
+    fenced_sequence: i32,
     /// The target partition. Changes when the topic is recreated.
     target: Option<PartitionId>,
     window: VecDeque<(BatchIndex, BatchState)>,
@@ -45,6 +47,7 @@ impl Producer {
             id,
             epoch: 0,
             sequence,
+            fenced_sequence: 0,
             target: None,
             window: VecDeque::new(),
             has_acknowledgement: false,
@@ -78,7 +81,7 @@ impl Producer {
     pub fn bump_epoch(&mut self) {
         if self.window.is_empty() && self.has_acknowledgement {
             self.epoch += 1;
-            self.sequence = 0;
+            self.fenced_sequence = std::mem::take(&mut self.sequence);
             self.has_acknowledgement = false;
         }
     }
@@ -97,7 +100,7 @@ impl Producer {
         self.id.map(|id| ProducerSequence {
             id,
             epoch: self.epoch - 1,
-            sequence: 7,
+            sequence: self.fenced_sequence,
         })
     }
 

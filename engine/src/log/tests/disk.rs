@@ -1,319 +1,429 @@
-//! An in-memory disk that loses non-durable data in a crash.
+//! The virtual disk of the unit tests, the simulator and the fuzzer: one partition directory in
+//! memory that tracks durability per sector.
 //!
-//! Requests stay pending until the test completes them, in any order. A crash applies each pending
-//! request fully, partially or not at all, and may drop unsynced file extensions.
+//! A request takes effect when the caller completes it, in any order. At a crash, each pending
+//! request independently takes effect fully, partially or not at all, and any subset of a write's
+//! sectors may persist. Preallocated zeros are not durable until a sync.
+//!
+//! The disk asserts these invariants of the log:
+//! 1. Requests are aligned for direct I/O, and reads are not empty.
+//! 2. Pending writes and extensions do not overlap.
+//! 3. A file is not truncated while it is extended, because its length would be unknown.
+//! 4. An extension does not overwrite data, unless the files were corrupted.
+//!
+//! `corelog-tests` includes this file by path. Unlike a Cargo feature, that neither compiles the
+//! engine twice nor reaches a release build through feature unification.
 
 use std::collections::BTreeMap;
-use std::string::String;
+use std::ops::Range;
 use std::vec::Vec;
 
 use bytes::Bytes;
+use corelog_engine::disk::{DiskError, DiskReply, DiskRequest, DiskResult, LogFile, OperationId};
+use corelog_engine::effect::Effect;
+use corelog_engine::limits::BLOCK_BYTES;
 
 use super::rng::Rng;
-use crate::disk::{DiskError, DiskReply, DiskRequest, DiskResult, LogFile, OperationId};
-use crate::effect::Effect;
-use crate::limits::BLOCK_BYTES;
 
+/// The unit of atomic writes.
 const SECTOR_BYTES: usize = 512;
 
+/// The contents of a file and their durability state.
 #[derive(Clone, Debug, Default)]
 pub struct File {
+    /// The contents that a read returns.
     pub bytes: Vec<u8>,
-    /// The durable file length.
+    /// The file is at least this long after a crash.
     durable_bytes: usize,
     /// End of the written data, excluding preallocated zeros.
     written_bytes: usize,
+    /// Previous contents of the sectors that a crash may revert, by position.
+    unsynced: BTreeMap<usize, Vec<u8>>,
 }
+
+impl File {
+    /// Creates a file with durable contents.
+    pub fn new(bytes: Vec<u8>) -> Self {
+        Self {
+            durable_bytes: bytes.len(),
+            bytes,
+            ..Self::default()
+        }
+    }
+
+    fn grow(&mut self, bytes: usize) {
+        if self.bytes.len() < bytes {
+            // Much faster than `resize` at low optimization levels.
+            self.bytes
+                .append(&mut std::vec![0; bytes - self.bytes.len()]);
+        }
+    }
+
+    /// Writes the sectors for which `persists` returns `true`, and returns the padded end position.
+    fn write_sectors(
+        &mut self,
+        at: usize,
+        parts: &[Bytes],
+        mut persists: impl FnMut() -> bool,
+    ) -> usize {
+        let mut content = Self::new(parts.concat());
+        self.written_bytes = self.written_bytes.max(at + content.bytes.len());
+        content.grow(content.bytes.len().next_multiple_of(BLOCK_BYTES));
+        let end = at + content.bytes.len();
+        self.grow(end);
+        for (index, sector) in content.bytes.chunks(SECTOR_BYTES).enumerate() {
+            if persists() {
+                let from = at + index * SECTOR_BYTES;
+                self.bytes[from..from + SECTOR_BYTES].copy_from_slice(sector);
+                self.unsynced.remove(&from);
+            }
+        }
+        end
+    }
+
+    fn write(&mut self, at: usize, parts: &[Bytes]) {
+        let end = self.write_sectors(at, parts, || true);
+        self.durable_bytes = self.durable_bytes.max(end);
+    }
+
+    /// Writes to a volatile cache, from which a crash may lose any sector.
+    pub fn write_unsynced(&mut self, at: usize, content: &[u8]) {
+        self.grow(at + content.len());
+        for (index, sector) in content.chunks(SECTOR_BYTES).enumerate() {
+            let from = at + index * SECTOR_BYTES;
+            let current = &mut self.bytes[from..from + sector.len()];
+            if current != sector {
+                self.unsynced
+                    .entry(from)
+                    .or_insert_with(|| current.to_vec());
+                current.copy_from_slice(sector);
+            }
+        }
+    }
+
+    fn zero(&mut self, from: usize, to: usize) {
+        let existing = to.min(self.bytes.len()).saturating_sub(from);
+        self.grow(to);
+        self.write_unsynced(from, &std::vec![0; existing]);
+    }
+
+    fn truncate(&mut self, bytes: usize) {
+        self.bytes.truncate(bytes);
+        self.durable_bytes = self.durable_bytes.min(bytes);
+        self.written_bytes = self.written_bytes.min(bytes);
+        self.unsynced.retain(|position, _| *position < bytes);
+    }
+
+    /// Keeps the first `bytes` and a random prefix of the rest.
+    fn lose_suffix(&mut self, bytes: usize, rng: &mut Rng) {
+        if self.bytes.len() > bytes {
+            let any = rng.between(bytes as u64, self.bytes.len() as u64) as usize;
+            let aligned = any.next_multiple_of(SECTOR_BYTES).min(self.bytes.len());
+            self.truncate(rng.pick(&[bytes, any, aligned, self.bytes.len()]));
+        }
+    }
+
+    fn crash(&mut self, rng: &mut Rng) {
+        for (from, before) in std::mem::take(&mut self.unsynced) {
+            if rng.one_in(2)
+                && let Some(current) = self.bytes.get_mut(from..from + before.len())
+            {
+                current.copy_from_slice(&before);
+            }
+        }
+        self.lose_suffix(self.durable_bytes, rng);
+        // Surviving data is on the medium. A later crash may still lose preallocated zeros.
+        let written = self.written_bytes.next_multiple_of(BLOCK_BYTES);
+        self.durable_bytes = self.durable_bytes.max(written).min(self.bytes.len());
+    }
+
+    /// Flips a random bit or zeroes a random sector. The file must not be empty.
+    pub fn corrupt(&mut self, rng: &mut Rng) {
+        let at = rng.below(self.bytes.len() as u64) as usize;
+        if rng.one_in(8) {
+            let sector = at / SECTOR_BYTES * SECTOR_BYTES;
+            let end = (sector + SECTOR_BYTES).min(self.bytes.len());
+            self.bytes[sector..end].fill(0);
+        } else {
+            self.bytes[at] ^= 1 << rng.below(8);
+        }
+    }
+}
+
+/// The files of a partition directory.
+pub type Files = BTreeMap<LogFile, File>;
 
 /// A filter on disk requests.
 pub type RequestPredicate = fn(&DiskRequest) -> bool;
 
+/// A partition directory and its pending requests.
 #[derive(Debug, Default)]
 pub struct Disk {
     /// `None` if the directory does not exist.
-    pub files: Option<BTreeMap<LogFile, File>>,
+    pub files: Option<Files>,
+    /// Requests that have not completed, in submission order.
     pub pending: Vec<(OperationId, DiskRequest)>,
     /// Fails the next matching request with this error.
     pub fail_next: Option<(RequestPredicate, DiskError)>,
     /// Simulates a full disk: files cannot be created or grown.
     pub is_full: bool,
+    /// All requests passed to [`Disk::submit`].
     pub requests: Vec<DiskRequest>,
 }
 
-fn file_of(request: &DiskRequest) -> Option<LogFile> {
+/// The block-aligned range that a write or extension covers.
+fn written_range(request: &DiskRequest) -> Option<(LogFile, Range<u64>)> {
     match request {
-        DiskRequest::Create { file, .. }
-        | DiskRequest::Read { file, .. }
-        | DiskRequest::Write { file, .. }
-        | DiskRequest::Extend { file, .. }
-        | DiskRequest::Sync { file }
-        | DiskRequest::Truncate { file, .. }
-        | DiskRequest::Replace { file, .. } => Some(file.file),
+        DiskRequest::Write { file, position, .. } => {
+            let bytes = request.write_bytes().next_multiple_of(BLOCK_BYTES) as u64;
+            Some((file.file, position.get()..position.get() + bytes))
+        }
+        DiskRequest::Extend { file, from, to, .. } => Some((file.file, from.get()..to.get())),
         _ => None,
     }
 }
 
-/// The blocks that a write or extension covers.
-fn blocks(request: &DiskRequest) -> Option<(LogFile, u64, u64)> {
-    match request {
-        DiskRequest::Write { file, position, .. } => {
-            let end = position.get() + request.write_bytes() as u64;
-            Some((
-                file.file,
-                position.get(),
-                end.next_multiple_of(BLOCK_BYTES as u64),
-            ))
+/// Whether two concurrent requests violate invariant 2 or 3.
+fn conflict(first: &DiskRequest, second: &DiskRequest) -> bool {
+    match (first, second) {
+        (DiskRequest::Truncate { file, .. }, DiskRequest::Extend { file: other, .. })
+        | (DiskRequest::Extend { file, .. }, DiskRequest::Truncate { file: other, .. }) => {
+            file == other
         }
-        DiskRequest::Extend { file, from, to, .. } => Some((file.file, from.get(), to.get())),
-        _ => None,
+        _ => match (written_range(first), written_range(second)) {
+            (Some((file, a)), Some((other, b))) => {
+                file == other && a.start < b.end && b.start < a.end
+            }
+            _ => false,
+        },
     }
 }
 
 impl Disk {
-    /// Takes the disk requests out of `effects`.
+    /// Creates an idle disk with these files.
+    pub fn with_files(files: Option<Files>) -> Self {
+        Self {
+            files,
+            ..Self::default()
+        }
+    }
+
+    /// Drains `effects`, which must all be disk requests, and records them in `requests`.
     pub fn submit(&mut self, effects: &mut Vec<Effect>) {
         for effect in effects.drain(..) {
             let Effect::Disk {
                 operation, request, ..
             } = effect
             else {
-                panic!("unexpected non-disk effect: {effect:?}");
+                unreachable!("unexpected non-disk effect: {effect:?}");
             };
-            request.assert_aligned();
-            self.assert_disjoint(&request);
-            self.assert_no_zeros_over_data(&request);
+            self.assert_preserves_data(&request);
             self.requests.push(request.clone());
-            self.pending.push((operation, request));
+            self.enqueue(operation, request);
         }
     }
 
-    fn assert_disjoint(&self, new: &DiskRequest) {
-        let Some((file, from, to)) = blocks(new) else {
-            return;
-        };
+    /// Adds a pending request and asserts invariants 1 to 3.
+    pub fn enqueue(&mut self, operation: OperationId, request: DiskRequest) {
+        request.assert_aligned();
+        if let DiskRequest::Read { length_bytes, .. } = request {
+            assert!(length_bytes > 0, "zero-length read: {request:?}");
+        }
         for (_, other) in &self.pending {
-            if let Some((other_file, other_from, other_to)) = blocks(other) {
-                assert!(
-                    file != other_file || to <= other_from || other_to <= from,
-                    "{new:?} overlaps {other:?}"
-                );
-            }
+            assert!(
+                !conflict(&request, other),
+                "{request:?} conflicts with {other:?}"
+            );
         }
+        self.pending.push((operation, request));
     }
 
-    fn assert_no_zeros_over_data(&self, new: &DiskRequest) {
-        if let DiskRequest::Extend { file, from, .. } = new {
+    /// Asserts invariant 4.
+    pub fn assert_preserves_data(&self, request: &DiskRequest) {
+        if let DiskRequest::Extend { file, from, .. } = request {
             let written = self.file(file.file).map_or(0, |file| file.written_bytes) as u64;
-            assert!(from.get() >= written, "extension overwrites data: {new:?}");
+            assert!(
+                from.get() >= written,
+                "extension overwrites data: {request:?}"
+            );
         }
     }
 
+    /// Returns a file if it exists.
     pub fn file(&self, file: LogFile) -> Option<&File> {
         self.files.as_ref()?.get(&file)
     }
 
+    /// Returns a file, which must exist.
     pub fn file_mut(&mut self, file: LogFile) -> &mut File {
-        self.files.as_mut().unwrap().get_mut(&file).unwrap()
+        self.open(file).expect("the file should exist")
+    }
+
+    /// Returns a file or [`DiskError::Missing`].
+    pub fn open(&mut self, file: LogFile) -> Result<&mut File, DiskError> {
+        let file = self.files.as_mut().and_then(|files| files.get_mut(&file));
+        file.ok_or(DiskError::Missing)
+    }
+
+    /// Removes the files that match `predicate`.
+    pub fn remove_files(&mut self, mut predicate: impl FnMut(&LogFile) -> bool) {
+        if let Some(files) = &mut self.files {
+            files.retain(|name, _| !predicate(name));
+        }
     }
 
     /// Completes the pending request at `index`.
     pub fn complete(&mut self, index: usize) -> (OperationId, DiskResult) {
         let (operation, request) = self.pending.remove(index);
-        if let Some((predicate, error)) = &self.fail_next
-            && predicate(&request)
-        {
-            let error = error.clone();
-            self.fail_next = None;
-            return (operation, Err(error));
-        }
-        if self.is_full && self.needs_space(&request) {
-            return (operation, Err(DiskError::Full));
-        }
-        (operation, self.perform(&request))
+        let result = match self.fail_next.take_if(|(matches, _)| matches(&request)) {
+            Some((_, error)) => Err(error),
+            None if self.lacks_space_for(&request) => Err(DiskError::Full),
+            None => self.perform(&request),
+        };
+        (operation, result)
     }
 
-    fn needs_space(&self, request: &DiskRequest) -> bool {
-        match request {
-            DiskRequest::Create { .. } | DiskRequest::Replace { .. } => true,
-            DiskRequest::Write { file, .. } | DiskRequest::Extend { file, .. } => {
-                let end = blocks(request).map_or(0, |(_, _, end)| end);
-                let bytes = self.file(file.file).map_or(0, |file| file.bytes.len());
-                end > bytes as u64
-            }
-            _ => false,
-        }
+    /// Whether the disk is full and the request allocates space.
+    pub fn lacks_space_for(&self, request: &DiskRequest) -> bool {
+        let creates = matches!(
+            request,
+            DiskRequest::Create { .. } | DiskRequest::Replace { .. }
+        );
+        let length = |file| self.file(file).map_or(0, |file| file.bytes.len()) as u64;
+        let grows = written_range(request).is_some_and(|(file, range)| range.end > length(file));
+        self.is_full && (creates || grows)
     }
 
-    fn perform(&mut self, request: &DiskRequest) -> DiskResult {
-        let missing = || Err(DiskError::Missing);
-        if let Some(file) = file_of(request)
-            && !matches!(
-                request,
-                DiskRequest::Create { .. } | DiskRequest::Replace { .. }
-            )
-            && self.file(file).is_none()
-        {
-            return missing();
-        }
+    /// Executes a request without faults.
+    pub fn perform(&mut self, request: &DiskRequest) -> DiskResult {
         match request {
             DiskRequest::List { .. } => {
-                let files = self.files.as_ref().map(|files| {
-                    files
-                        .iter()
-                        .map(|(name, file)| (*name, file.bytes.len() as u64))
-                        .collect()
-                });
-                return Ok(DiskReply::Files(files));
-            }
-            DiskRequest::Create { file, zeroed_bytes } => {
-                let files = self.files.get_or_insert_default();
-                if files.contains_key(&file.file) {
-                    return Err(DiskError::Failed(String::from("exists")));
-                }
-                let bytes = *zeroed_bytes as usize;
-                files.insert(
-                    file.file,
-                    File {
-                        bytes: std::vec![0; bytes],
-                        durable_bytes: bytes,
-                        written_bytes: 0,
-                    },
-                );
+                let size = |(name, file): (&LogFile, &File)| (*name, file.bytes.len() as u64);
+                let sizes = |files: &Files| files.iter().map(size).collect();
+                return Ok(DiskReply::Files(self.files.as_ref().map(sizes)));
             }
             DiskRequest::Read {
                 file,
                 position,
                 length_bytes,
             } => {
-                assert!(*length_bytes > 0, "zero-length read: {request:?}");
-                let bytes = &self.file(file.file).unwrap().bytes;
-                let start = (position.get() as usize).min(bytes.len());
-                let end = (start + length_bytes).min(bytes.len());
-                return Ok(DiskReply::Bytes(Bytes::copy_from_slice(&bytes[start..end])));
+                let bytes = &self.open(file.file)?.bytes;
+                let from = (position.get() as usize).min(bytes.len());
+                let to = from.saturating_add(*length_bytes).min(bytes.len());
+                return Ok(DiskReply::Bytes(Bytes::copy_from_slice(&bytes[from..to])));
+            }
+            DiskRequest::Create { file, zeroed_bytes } => {
+                let files = self.files.get_or_insert_default();
+                if files.contains_key(&file.file) {
+                    return Err(DiskError::Failed("the file exists".into()));
+                }
+                files.insert(file.file, File::new(std::vec![0; *zeroed_bytes as usize]));
             }
             DiskRequest::Write {
                 file,
                 position,
                 parts,
-            } => self.write(file.file, position.get() as usize, parts, |_| true),
-            DiskRequest::Extend { file, from, to, .. } => {
-                self.extend(file.file, from.get() as usize, to.get() as usize)
-            }
+            } => self.open(file.file)?.write(position.get() as usize, parts),
+            DiskRequest::Extend { file, from, to, .. } => self
+                .open(file.file)?
+                .zero(from.get() as usize, to.get() as usize),
             DiskRequest::Sync { file } => {
-                let file = self.file_mut(file.file);
+                let file = self.open(file.file)?;
                 file.durable_bytes = file.bytes.len();
+                file.unsynced.clear();
             }
             DiskRequest::Truncate { file, length_bytes } => {
-                let file = self.file_mut(file.file);
-                file.bytes.resize(*length_bytes as usize, 0);
+                let file = self.open(file.file)?;
+                file.grow(*length_bytes as usize);
+                file.truncate(*length_bytes as usize);
                 file.durable_bytes = file.bytes.len();
-                file.written_bytes = file.written_bytes.min(file.bytes.len());
             }
             DiskRequest::Replace { file, content } => {
-                let new = File {
-                    bytes: content.to_vec(),
-                    durable_bytes: content.len(),
-                    written_bytes: content.len(),
-                };
-                match &mut self.files {
-                    Some(files) => files.insert(file.file, new),
-                    None => return missing(),
-                };
+                let files = self.files.as_mut().ok_or(DiskError::Missing)?;
+                let mut new = File::new(content.to_vec());
+                new.written_bytes = content.len();
+                files.insert(file.file, new);
             }
-            DiskRequest::Remove { files, .. } => {
-                if let Some(existing) = &mut self.files {
-                    existing.retain(|name, _| !files.contains(name));
-                }
-            }
+            DiskRequest::Remove { files, .. } => self.remove_files(|name| files.contains(name)),
             DiskRequest::RemoveDirectory { .. } => self.files = None,
             DiskRequest::Yield { .. } => {}
         }
         Ok(DiskReply::Done)
     }
 
-    fn write(
-        &mut self,
-        file: LogFile,
-        position: usize,
-        parts: &[Bytes],
-        mut is_kept: impl FnMut(usize) -> bool,
-    ) {
-        let mut content: Vec<u8> = parts.concat();
-        let data_end = position + content.len();
-        content.resize(content.len().next_multiple_of(BLOCK_BYTES), 0);
-        let file = self.file_mut(file);
-        let end = position + content.len();
-        if file.bytes.len() < end {
-            file.bytes.resize(end, 0);
-        }
-        for (index, sector) in content.chunks(SECTOR_BYTES).enumerate() {
-            if is_kept(index) {
-                let at = position + index * SECTOR_BYTES;
-                file.bytes[at..at + sector.len()].copy_from_slice(sector);
-            }
-        }
-        file.durable_bytes = file.durable_bytes.max(end);
-        file.written_bytes = file.written_bytes.max(data_end);
-    }
-
-    fn extend(&mut self, file: LogFile, from: usize, to: usize) {
-        let file = self.file_mut(file);
-        if file.bytes.len() < to {
-            file.bytes.resize(to, 0);
-        }
-        file.bytes[from..to].fill(0);
-    }
-
-    /// Simulates a power loss. Pending requests are applied, torn or dropped, in random order.
-    pub fn crash(&mut self, rng: &mut Rng) {
-        let mut pending = std::mem::take(&mut self.pending);
-        while !pending.is_empty() {
-            let index = rng.below(pending.len() as u64) as usize;
-            let (_, request) = pending.swap_remove(index);
-            match rng.below(3) {
-                0 => {}
-                1 => {
-                    let _ = self.perform(&request);
-                }
-                _ => self.perform_partially(&request, rng),
-            }
-        }
-        for file in self.files.iter_mut().flat_map(|files| files.values_mut()) {
-            let lost = file.bytes.len().saturating_sub(file.durable_bytes) as u64;
-            let kept = file.bytes.len() - rng.below(lost + 1) as usize;
-            file.bytes.truncate(kept);
-            file.durable_bytes = file.durable_bytes.min(kept);
-        }
-        self.fail_next = None;
-    }
-
-    fn perform_partially(&mut self, request: &DiskRequest, rng: &mut Rng) {
+    /// Applies part of a request, as after an I/O error or power loss.
+    pub fn perform_partially(&mut self, request: &DiskRequest, rng: &mut Rng) {
         match request {
             DiskRequest::Write {
                 file,
                 position,
                 parts,
-            } if self.file(file.file).is_some() => {
-                let file = file.file;
-                self.write(file, position.get() as usize, parts, |_| rng.below(2) == 0);
+            } => {
+                if let Ok(file) = self.open(file.file) {
+                    let before = file.bytes.len();
+                    file.write_sectors(position.get() as usize, parts, || rng.one_in(2));
+                    // Data and file size persist independently.
+                    if rng.one_in(2) {
+                        file.lose_suffix(before, rng);
+                    }
+                }
             }
-            DiskRequest::Create { file, .. } => {
+            DiskRequest::Extend { file, from, to, .. } => {
+                let blocks = rng.between(0, (to.get() - from.get()) / BLOCK_BYTES as u64);
+                let from = from.get() as usize;
+                if let Ok(file) = self.open(file.file) {
+                    file.zero(from, from + blocks as usize * BLOCK_BYTES);
+                }
+            }
+            DiskRequest::Create { file, zeroed_bytes } if !rng.one_in(3) => {
                 let files = self.files.get_or_insert_default();
-                if rng.below(2) == 0 {
-                    files.entry(file.file).or_default();
+                if rng.one_in(2) {
+                    let mut new = File::default();
+                    new.grow(*zeroed_bytes as usize);
+                    new.lose_suffix(0, rng);
+                    files.entry(file.file).or_insert(new);
                 }
             }
             DiskRequest::Remove { files, .. } => {
-                if let Some(existing) = &mut self.files {
-                    existing.retain(|name, _| !files.contains(name) || rng.below(2) == 0);
-                }
+                self.remove_files(|name| files.contains(name) && rng.one_in(2))
             }
             DiskRequest::RemoveDirectory { .. } => {
-                if let Some(existing) = &mut self.files {
-                    existing.retain(|_, _| rng.below(2) == 0);
-                }
+                self.remove_files(|_| rng.one_in(2));
+                self.files
+                    .take_if(|files| files.is_empty() && rng.one_in(2));
+            }
+            DiskRequest::Truncate { .. } | DiskRequest::Replace { .. } if rng.one_in(2) => {
+                let _ = self.perform(request);
             }
             _ => {}
         }
+    }
+
+    /// Writes `parts` at a random block of a random file.
+    pub fn misdirect(&mut self, parts: &[Bytes], rng: &mut Rng) {
+        let files = self.files.get_or_insert_default();
+        let index = rng.below(files.len() as u64) as usize;
+        if let Some(file) = files.values_mut().nth(index) {
+            let block = rng.between(0, (file.bytes.len() / BLOCK_BYTES) as u64);
+            file.write(block as usize * BLOCK_BYTES, parts);
+        }
+    }
+
+    /// Simulates a power loss. Pending requests are applied, torn or dropped, in random order.
+    pub fn crash(&mut self, rng: &mut Rng) {
+        while !self.pending.is_empty() {
+            let index = rng.below(self.pending.len() as u64) as usize;
+            let (_, request) = self.pending.swap_remove(index);
+            match rng.below(3) {
+                _ if self.lacks_space_for(&request) => {}
+                0 => {}
+                1 => drop(self.perform(&request)),
+                _ => self.perform_partially(&request, rng),
+            }
+        }
+        for file in self.files.iter_mut().flat_map(Files::values_mut) {
+            file.crash(rng);
+        }
+        self.fail_next = None;
     }
 }

@@ -3,12 +3,14 @@
 
 mod crashes;
 mod truncation;
+#[allow(dead_code, reason = "shared with the simulator")]
 pub(crate) mod disk;
 mod faults;
 mod follower;
 mod formats;
 mod harness;
 mod preallocation;
+#[allow(dead_code, reason = "shared with the simulator")]
 pub(crate) mod rng;
 mod reads;
 mod replica_lifecycle;

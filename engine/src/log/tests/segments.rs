@@ -160,6 +160,31 @@ fn recovery_reads_only_above_the_checkpoint() {
 }
 
 #[test]
+fn shutdown_does_not_take_a_superseded_snapshot_for_its_own() {
+    let is_snapshot = |request: &DiskRequest, offset| match request {
+        DiskRequest::Replace { file, .. } => file.file == LogFile::Producers(Offset(offset)),
+        _ => false,
+    };
+    let run_except_snapshot = |harness: &mut Harness, offset| {
+        let is_other = |(_, request): &(_, DiskRequest)| !is_snapshot(request, offset);
+        while let Some(index) = harness.disk.pending.iter().position(is_other) {
+            harness.complete(index);
+        }
+        assert_eq!(harness.disk.pending.len(), 1);
+    };
+    let mut harness = Harness::new(settings());
+    fill(&mut harness, 1);
+    harness.call(|log, _, queue| log.checkpoint(Bytes::from_static(b"first"), queue));
+    harness.append(&[batch(100, 1)]);
+    run_except_snapshot(&mut harness, 1);
+    harness.call(|log, _, queue| log.stop(Bytes::from_static(b"second"), queue));
+    run_except_snapshot(&mut harness, 2);
+    // The process crashes before the second snapshot is written.
+    harness.disk.pending.clear();
+    assert!(harness.reopen_and_run().recovered().snapshot_lost.is_none());
+}
+
+#[test]
 fn checkpoint_never_exceeds_durable_end() {
     let mut harness = Harness::new(settings());
     fill(&mut harness, 1);

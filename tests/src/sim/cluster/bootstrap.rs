@@ -1,4 +1,4 @@
-//! Cluster bootstrap: registers brokers and creates topics and clients.
+//! Cluster bootstrap and topic administration.
 
 use corelog_engine::ids::{BrokerId, CoreIndex, LogId, TopicId};
 use corelog_engine::metadata::{
@@ -23,8 +23,8 @@ impl World {
         for topic in self.plan.topics.clone() {
             self.create_topic(&topic);
         }
-        if self.plan.clients.3 > 0 {
-            self.create_topic(&TopicPlan::offsets());
+        if let Some(topic) = self.plan.offsets_topic.clone() {
+            self.create_topic(&topic);
         }
         self.add_clients();
         self.schedule(100_000, SimEvent::CheckController);
@@ -48,6 +48,34 @@ impl World {
             partitions,
         });
         self.commit(record);
+    }
+
+    /// Deletes, recreates, expands or reconfigures a random topic.
+    pub(super) fn alter_random_topic(&mut self) {
+        let index = self.rng.below(self.plan.topics.len() as u64) as usize;
+        let plan = self.plan.topics[index].clone();
+        let Some(existing) = self.consensus.image.topic_named(DEFAULT_TENANT, plan.name) else {
+            return self.create_topic(&plan);
+        };
+        let (topic, expected) = (existing.id, existing.tag());
+        let (mut settings, mut added) = (existing.settings.clone(), Vec::new());
+        if self.rng.one_in(2) {
+            settings.retention_bytes = self.rng.pick(&[None, Some(16 << 10)]);
+            settings.segment_bytes = self.rng.pick(&[8 << 10, 128 << 10]);
+        } else if existing.partition_count() < 4 && self.rng.one_in(3) {
+            added.push(self.assign_replicas(plan.replicas));
+        } else {
+            return self.commit(MetadataRecord::TopicDeleted {
+                topic,
+                expected: None,
+            });
+        }
+        self.commit(MetadataRecord::TopicChanged {
+            topic,
+            expected,
+            settings,
+            added,
+        });
     }
 
     fn assign_replicas(&mut self, replicas: usize) -> PartitionAssignment {

@@ -7,8 +7,9 @@ use corelog_engine::ids::{BrokerId, IncarnationId, LogId, PartitionId};
 use corelog_engine::partition::Replica;
 use corelog_engine::time::{Monotonic, Now, Wall};
 
+use super::shutdown::Shutdown;
 use super::world::SimEvent;
-use crate::sim::disk::Disk;
+use crate::sim::volume::Volume;
 
 /// Initial wall-clock time, in milliseconds since the Unix epoch.
 const WALL_BASE_MS: i64 = 1_700_000_000_000;
@@ -68,6 +69,8 @@ pub struct Core {
     pub listener: Listener,
     /// Number of consecutive ticks that produced no effects.
     pub idle_ticks: u32,
+    /// Simulation time at which the core first became ready.
+    pub ready_at_us: Option<u64>,
 }
 
 /// The active or standby controller of a process.
@@ -94,8 +97,10 @@ pub struct Incarnation {
     pub cores: Vec<Core>,
     /// The controller.
     pub controller: ControllerDriver,
-    /// Core steps remaining until the process is killed between two effects.
+    /// Core steps remaining until the process crashes or begins to shut down.
     pub steps_left: u64,
+    /// The clean shutdown in progress, if any.
+    pub shutdown: Option<Shutdown>,
 }
 
 /// A simulated broker.
@@ -107,14 +112,16 @@ pub struct Broker {
     pub zone: &'static str,
     /// Core count of the next incarnation.
     pub cores: u16,
-    /// The data directory, split into one virtual disk per core.
-    pub disks: Vec<Disk>,
+    /// The data directory, split into one volume per core.
+    pub disks: Vec<Volume>,
     /// Unmounted disks that may be mounted again.
-    pub unmounted_disks: Option<Vec<Disk>>,
+    pub unmounted_disks: Option<Vec<Volume>>,
     /// The running process, if any.
     pub incarnation: Option<Incarnation>,
     /// Number of process starts.
     pub start_count: u64,
+    /// Whether the previous incarnation stopped all its logs cleanly.
+    pub stopped_cleanly: bool,
     /// Wall-clock offset from simulation time, in milliseconds.
     pub wall_offset_ms: i64,
     /// Whether the process is paused, which defers its events.
@@ -138,10 +145,11 @@ impl Broker {
             id,
             zone,
             cores,
-            disks: (0..cores).map(|_| Disk::default()).collect(),
+            disks: (0..cores).map(|_| Volume::default()).collect(),
             unmounted_disks: None,
             incarnation: None,
             start_count: 0,
+            stopped_cleanly: false,
             wall_offset_ms: 0,
             is_paused: false,
             is_stalled: false,
@@ -181,7 +189,7 @@ impl Broker {
         let (faults, is_full) = (self.disks[0].faults, self.disks[0].is_full);
         self.disks.truncate(cores);
         while self.disks.len() < cores {
-            let mut disk = Disk::default();
+            let mut disk = Volume::default();
             (disk.faults, disk.is_full) = (faults, is_full);
             self.disks.push(disk);
         }
@@ -200,7 +208,12 @@ impl Broker {
     /// Whether another core of this broker also has a directory for the partition.
     pub fn shares_directory(&self, core: usize, partition: PartitionId) -> bool {
         let mut disks = self.disks.iter().enumerate();
-        disks.any(|(other, disk)| other != core && disk.directories.contains_key(&partition))
+        disks.any(|(other, disk)| other != core && disk.files(partition).is_some())
+    }
+
+    /// Returns the running cores.
+    pub fn running_cores(&self) -> &[Core] {
+        self.incarnation.as_ref().map_or(&[], |it| &it.cores)
     }
 
     /// Whether the process is running and not paused.
@@ -216,7 +229,7 @@ impl Broker {
 
     /// Returns the owning core, replica and disk of a partition. While an old replica is being
     /// removed there may be two; this returns the first.
-    pub fn replica(&self, partition: PartitionId) -> Option<(usize, &Replica, &Disk)> {
+    pub fn replica(&self, partition: PartitionId) -> Option<(usize, &Replica, &Volume)> {
         self.find_replica(partition, |_| true)
     }
 
@@ -230,7 +243,7 @@ impl Broker {
         &self,
         partition: PartitionId,
         predicate: impl Fn(&Replica) -> bool,
-    ) -> Option<(usize, &Replica, &Disk)> {
+    ) -> Option<(usize, &Replica, &Volume)> {
         let cores = &self.incarnation.as_ref()?.cores;
         cores.iter().enumerate().find_map(|(core, owner)| {
             let mut replicas = owner.state.replicas();

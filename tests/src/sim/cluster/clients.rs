@@ -8,6 +8,7 @@ use corelog_engine::request::RequestId;
 
 use super::consumers::Consumer;
 use super::groups::Member;
+use super::readers::Reader;
 use super::requests::{Outcome, PendingRequest};
 use super::world::{SimEvent, World};
 use crate::sim::ledger::BatchIndex;
@@ -22,6 +23,7 @@ pub const SCENARIO_CLIENT: usize = usize::MAX;
 pub(super) enum Client {
     Producer(Producer),
     Consumer(Consumer),
+    Reader(Reader),
     Member(Member),
 }
 
@@ -35,6 +37,8 @@ pub(super) struct Clients {
     pub outcomes: BTreeMap<RequestId, Outcome>,
     /// Non-idempotent batches whose rejection guarantees that they were not stored.
     pub rejected: BTreeSet<BatchIndex>,
+    /// Batches that deliberately use a fenced producer epoch.
+    pub fenced: BTreeSet<BatchIndex>,
     /// Results of admin commands, by command ID.
     pub command_results: BTreeMap<u64, Result<(), DetailedRejection>>,
 }
@@ -61,20 +65,11 @@ impl Clients {
         }
     }
 
-    /// Whether every group member has received a successful response since `since_us`.
-    pub(super) fn members_served_since(&self, since_us: u64) -> bool {
-        self.all.iter().all(|client| match client {
-            Client::Member(member) => member.served_at_us >= since_us,
-            _ => true,
-        })
-    }
-
-    /// Returns a partition whose producer still has unacknowledged batches.
-    pub(super) fn unfinished_partition(&self) -> Option<PartitionId> {
-        self.all.iter().find_map(|client| match client {
-            Client::Producer(producer) if !producer.is_done() => producer.target(),
+    pub(super) fn reader(&mut self, client: usize) -> Option<&mut Reader> {
+        match self.all.get_mut(client) {
+            Some(Client::Reader(reader)) => Some(reader),
             _ => None,
-        })
+        }
     }
 }
 
@@ -104,7 +99,11 @@ impl World {
             self.clients.all.push(Client::Consumer(consumer));
         }
         for number in 0..members {
-            self.clients.all.push(Client::Member(Member::new(number)));
+            let member = Member::new(number, self.rng.pick(self.plan.groups), &mut self.rng);
+            self.clients.all.push(Client::Member(member));
+        }
+        for _ in 0..self.plan.readers {
+            self.clients.all.push(Client::Reader(Reader::default()));
         }
         for client in 0..self.clients.all.len() {
             self.schedule(1_000 + client as u64, SimEvent::ClientAction(client));
@@ -116,6 +115,12 @@ impl World {
         let topic = &self.plan.topics[index];
         let partition = self.rng.below(u64::from(topic.partitions)) as u32;
         (topic.name, partition)
+    }
+
+    /// Returns the partitions of all topics except internal ones.
+    pub(super) fn user_partitions(&self) -> Vec<PartitionId> {
+        let topics = self.consensus.image.topics().filter(|it| !it.internal);
+        topics.flat_map(|it| it.iter().map(|(id, _)| id)).collect()
     }
 
     /// Resolves a topic name and partition index in the current metadata.
@@ -144,16 +149,21 @@ impl World {
     }
 
     /// Runs one client action and schedules the next.
-    pub(super) fn run_client(&mut self, client: usize) {
+    pub(super) fn run_client(&mut self, client: usize) -> CheckResult {
         let pause = 1 + self.rng.skewed(self.plan.client_pause_us);
         self.schedule(pause, SimEvent::ClientAction(client));
+        if self.brokers.iter().all(|it| it.running_cores().is_empty()) {
+            return Ok(());
+        }
         self.clients.delay_us = self.rng.skewed(self.plan.conditions.latency_us);
         match self.clients.all.get(client) {
             Some(Client::Producer(_)) => self.produce(client),
             Some(Client::Consumer(_)) => self.run_consumer(client),
-            Some(Client::Member(_)) => self.run_member(client),
+            Some(Client::Reader(_)) => self.run_reader(client)?,
+            Some(Client::Member(_)) => self.run_member(client)?,
             None => {}
         }
+        Ok(())
     }
 
     /// Delivers the outcome of a request to its client.
@@ -180,6 +190,10 @@ impl World {
         match self.clients.all.get(pending.client) {
             Some(Client::Producer(_)) => self.on_produced(id, pending, outcome),
             Some(Client::Consumer(_)) => self.on_read(id, pending, outcome),
+            Some(Client::Reader(_)) => {
+                self.on_reader_outcome(id, pending, outcome);
+                Ok(())
+            }
             Some(Client::Member(_)) => {
                 self.on_group_response(id, pending, outcome);
                 Ok(())

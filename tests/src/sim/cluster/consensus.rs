@@ -1,7 +1,9 @@
 //! A model of metadata consensus: a totally ordered, append-only log that is available while a
 //! majority of its members can communicate.
 
-use corelog_engine::ids::BrokerId;
+use std::collections::BTreeMap;
+
+use corelog_engine::ids::{BrokerId, TopicId};
 use corelog_engine::metadata::{Image, MetadataRecord};
 
 /// The metadata log and its leader.
@@ -10,6 +12,8 @@ pub struct Consensus {
     /// The result of applying all records.
     pub image: Image,
     records: Vec<MetadataRecord>,
+    /// The index of the record that deleted each topic.
+    deletions: BTreeMap<TopicId, usize>,
     /// The current leader of the consensus group.
     pub leader: Option<BrokerId>,
     /// The previous leader, which some brokers may still contact.
@@ -21,8 +25,16 @@ impl Consensus {
     /// has no effect.
     pub fn commit(&mut self, record: MetadataRecord) -> bool {
         let applied = self.image.apply(&record).is_ok();
+        if applied && let MetadataRecord::TopicDeleted { topic, .. } = record {
+            self.deletions.insert(topic, self.records.len());
+        }
         self.records.push(record);
         applied
+    }
+
+    /// Whether one of the first `records` records deleted the topic.
+    pub fn is_deleted_within(&self, topic: TopicId, records: usize) -> bool {
+        self.deletions.get(&topic).is_some_and(|at| *at < records)
     }
 
     /// Returns the record at `index`.

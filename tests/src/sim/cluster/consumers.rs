@@ -4,15 +4,26 @@
 use corelog_engine::ids::{LeaderEpoch, Offset, PartitionId};
 use corelog_engine::rejection::Rejection;
 use corelog_engine::request::{
-    Fetch, FetchPartition, Fetched, FindOffset, OffsetQuery, Request, RequestId, Response,
+    Fetch, FetchPartition, FetchRejection, Fetched, FetchedPartition, FindOffset, OffsetQuery,
+    Request, RequestId, Response,
 };
 use corelog_engine::time::Monotonic;
 
 use super::clients::Route;
 use super::log_inspection;
-use super::requests::{Outcome, PendingRequest, RequestKind, check_rejection};
+use super::requests::{Outcome, PendingRequest, RequestKind};
 use super::world::World;
+use crate::sim::mutants::Mutant;
 use crate::sim::violation::{CheckResult, ensure};
+
+/// The data needed to check a fetch response.
+#[derive(Clone, Debug)]
+pub struct PendingFetch {
+    /// The requested partitions.
+    pub partitions: Vec<FetchPartition>,
+    /// Number of metadata records that the core had applied when the fetch arrived, if it has.
+    pub applied_records: Option<usize>,
+}
 
 /// A consumer of one partition.
 #[derive(Debug)]
@@ -47,7 +58,8 @@ impl World {
         let Some(consumer) = self.clients.consumer(client) else {
             return;
         };
-        if consumer.in_flight.is_some() {
+        // The final checks of a standalone broker need idle cores.
+        if consumer.in_flight.is_some() || self.must_be_available {
             return;
         }
         let (topic, partition_index) = (consumer.topic, consumer.partition_index);
@@ -89,15 +101,8 @@ impl World {
         route: Route,
         epoch: LeaderEpoch,
     ) -> RequestId {
-        let pending = PendingRequest {
-            client,
-            broker: route.broker,
-            core: route.core,
-            partition,
-            epoch: Some(epoch),
-            timeout_ms: 1_000,
-            kind: RequestKind::Latest,
-        };
+        let mut pending = PendingRequest::new(client, route, partition, 1_000, RequestKind::Latest);
+        pending.epoch = Some(epoch);
         let find = FindOffset {
             partition,
             query: OffsetQuery::Latest,
@@ -129,15 +134,6 @@ impl World {
         epoch: Option<LeaderEpoch>,
         timeout_ms: u64,
     ) -> RequestId {
-        let pending = PendingRequest {
-            client,
-            broker: route.broker,
-            core: route.core,
-            partition,
-            epoch,
-            timeout_ms,
-            kind: RequestKind::Fetch(offset),
-        };
         let bytes_max = self.rng.pick(&[1, 4 << 10, 64 << 10]);
         let part = FetchPartition {
             partition,
@@ -155,57 +151,111 @@ impl World {
             wait_until: Monotonic::default(),
             client_zone: reader_zone.filter(|_| epoch.is_none()),
         };
+        self.send_fetch(client, route, fetch, timeout_ms)
+    }
+
+    pub(super) fn send_fetch(
+        &mut self,
+        client: usize,
+        route: Route,
+        fetch: Fetch,
+        timeout_ms: u64,
+    ) -> RequestId {
+        let first = fetch.partitions[0];
+        let kind = RequestKind::Fetch(PendingFetch {
+            partitions: fetch.partitions.clone(),
+            applied_records: None,
+        });
+        let mut pending = PendingRequest::new(client, route, first.partition, timeout_ms, kind);
+        pending.epoch = first.leader_epoch;
         self.send_request(pending, Request::Fetch(fetch))
     }
 
-    /// Checks that fetched batches are committed and identical for all consumers.
-    pub(super) fn check_fetched(
+    pub(super) fn check_fetch_response(
         &mut self,
         pending: &PendingRequest,
-        offset: u64,
+        fetch: &PendingFetch,
+        parts: &[FetchedPartition],
+    ) -> CheckResult {
+        ensure(
+            parts.len() == fetch.partitions.len(),
+            "a fetch response has a result for each partition",
+            || format!("{} results for {pending:?}", parts.len()),
+        )?;
+        // Data read before a deletion may be returned after it, so only earlier deletions count.
+        let applied = fetch.applied_records.unwrap_or(0);
+        for (part, requested) in parts.iter().zip(&fetch.partitions) {
+            let topic = requested.partition.topic;
+            ensure(
+                part.result.is_err() || !self.consensus.is_deleted_within(topic, applied),
+                "a deleted topic serves no fetches",
+                || format!("{pending:?}"),
+            )?;
+            match &part.result {
+                Ok(fetched) => self.check_fetched(pending, requested, fetched)?,
+                Err(error) => self.check_fetch_error(pending, requested, error)?,
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks that fetched batches are committed and identical for all consumers.
+    fn check_fetched(
+        &mut self,
+        pending: &PendingRequest,
+        requested: &FetchPartition,
         fetched: &Fetched,
     ) -> CheckResult {
-        let (partition, high_watermark) = (pending.partition, fetched.high_watermark.get());
-        self.ledger
-            .check_read(partition, offset, high_watermark, &fetched.batches)?;
-        let broker = pending.broker;
-        let epoch = self.consensus.image.partition(partition);
-        let epoch = epoch.map_or(LeaderEpoch::ZERO, |metadata| metadata.leader_epoch);
-        for batch in fetched
-            .batches
-            .iter()
-            .flat_map(log_inspection::parse_batches)
-        {
-            self.invariants
-                .record_committed(partition, &batch, epoch, broker)?;
+        let (partition, offset) = (requested.partition, requested.offset.get());
+        let (start, end) = (fetched.log_start_offset.get(), fetched.high_watermark.get());
+        // The partitions of one response may have been read at different times.
+        self.ledger.observe_stale_offsets(partition, start, end)?;
+        let mut chunks = fetched.batches.clone();
+        if self.has_mutant(Mutant::FetchGap) && chunks.len() > 1 {
+            chunks.remove(chunks.len() - 2);
+        }
+        self.ledger.check_read(partition, offset, end, &chunks)?;
+        if self.ledger.is_intact(partition) {
+            let epoch = self.consensus.image.partition(partition);
+            let epoch = epoch.map_or(LeaderEpoch(u32::MAX), |metadata| metadata.leader_epoch);
+            for batch in chunks.iter().flat_map(log_inspection::parse_batches) {
+                self.invariants
+                    .record_committed(partition, &batch, epoch, pending.broker)?;
+            }
         }
         Ok(())
     }
 
     /// Checks a fetch error. A fetch with a leader epoch must not get `OffsetOutOfRange` for a
     /// retained offset.
-    pub(super) fn check_fetch_error(
+    fn check_fetch_error(
         &mut self,
         pending: &PendingRequest,
-        offset: u64,
-        rejection: Rejection,
+        requested: &FetchPartition,
+        error: &FetchRejection,
     ) -> CheckResult {
-        if !matches!(rejection, Rejection::OffsetOutOfRange(_)) {
-            return check_rejection(pending, rejection);
+        let (partition, offset) = (requested.partition, requested.offset.get());
+        if !matches!(error.rejection, Rejection::OffsetOutOfRange(_)) {
+            return self.check_rejection(pending, partition, error.rejection);
         }
-        let start = self.ledger.history(pending.partition);
-        let start = start.map_or(0, |history| history.log_start_offset);
-        let may_be_deleted = offset < start || self.has_retention(pending.partition);
+        let start = error.log_start_offset.map_or(0, Offset::get);
+        let end = error.high_watermark.map_or(0, Offset::get);
+        self.ledger.observe_stale_offsets(partition, start, end)?;
+        if !self.ledger.is_intact(partition) {
+            return Ok(());
+        }
+        let details = || format!("{pending:?}: {error:?}");
         ensure(
-            pending.epoch.is_none() || may_be_deleted,
-            "a previously readable, retained offset is never out of range",
-            || format!("{pending:?}"),
-        )
-    }
-
-    fn has_retention(&self, partition: PartitionId) -> bool {
+            offset < start || offset > end,
+            "an offset between the log start offset and the high watermark is in range",
+            details,
+        )?;
         let history = self.ledger.history(partition);
-        history.is_some_and(|history| history.has_retention)
+        ensure(
+            pending.epoch.is_none() || history.is_some_and(|history| history.has_retention),
+            "a previously readable, retained offset is never out of range",
+            details,
+        )
     }
 
     /// Updates a consumer with the outcome of its request.
@@ -234,23 +284,16 @@ impl World {
                 let previous = consumer.latest.max(consumer.position);
                 consumer.latest = consumer.latest.max(latest);
                 ensure(
-                    latest >= previous,
+                    latest >= previous || !self.ledger.is_intact(pending.partition),
                     "the latest offset never decreases for a client that sends its leader epoch",
                     || format!("{pending:?}: {latest} after {previous}"),
                 )
             }
             Ok(Response::Fetched(parts)) => {
-                for part in parts {
-                    match part.result {
-                        Ok(fetched) => consumer.advance(pending, &fetched),
-                        Err(rejection)
-                            if matches!(rejection.rejection, Rejection::OffsetOutOfRange(_)) =>
-                        {
-                            let start = rejection.log_start_offset.map_or(0, Offset::get);
-                            consumer.position = consumer.position.max(start);
-                        }
-                        Err(_) => {}
-                    }
+                if pending.epoch.is_some()
+                    && let Some(next) = parts.first().and_then(next_position)
+                {
+                    consumer.position = consumer.position.max(next);
                 }
                 Ok(())
             }
@@ -259,12 +302,17 @@ impl World {
     }
 }
 
-impl Consumer {
-    fn advance(&mut self, pending: &PendingRequest, fetched: &Fetched) {
-        let last = fetched.batches.last();
-        let last = last.and_then(|chunk| corelog_batch::batches(chunk.clone()).last()?.ok());
-        if let (Some((header, _)), true) = (last, pending.epoch.is_some()) {
-            self.position = self.position.max(header.next_offset() as u64);
+/// Returns the offset after the last fetched batch, or the log start offset if the fetch offset was
+/// out of range.
+pub(super) fn next_position(part: &FetchedPartition) -> Option<u64> {
+    match &part.result {
+        Ok(fetched) => {
+            let last = corelog_batch::batches(fetched.batches.last()?.clone()).last()?;
+            Some(last.ok()?.0.next_offset() as u64)
         }
+        Err(error) if matches!(error.rejection, Rejection::OffsetOutOfRange(_)) => {
+            error.log_start_offset.map(Offset::get)
+        }
+        Err(_) => None,
     }
 }

@@ -56,9 +56,10 @@ impl World {
 
     /// Whether a broker can read and write the metadata log.
     pub(super) fn can_reach_metadata_log(&self, id: BrokerId) -> bool {
-        self.consensus.leader.is_some_and(|leader| {
-            self.has_majority(leader) && self.network.is_connected_both_ways(id, leader)
-        })
+        self.plan.is_standalone()
+            || self.consensus.leader.is_some_and(|leader| {
+                self.has_majority(leader) && self.network.is_connected_both_ways(id, leader)
+            })
     }
 
     /// Returns the controller that a broker contacts, which is occasionally the previous one.
@@ -95,6 +96,10 @@ impl World {
 
     /// Makes `next` the consensus leader. The previous leader is notified after a delay.
     pub fn set_controller(&mut self, next: BrokerId) {
+        // As in production, a standalone broker writes its own metadata and runs no controller.
+        if self.plan.is_standalone() {
+            return;
+        }
         let previous = self.consensus.leader.replace(next);
         if previous == Some(next) {
             return;

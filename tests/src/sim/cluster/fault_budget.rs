@@ -2,6 +2,9 @@
 //! will consult.
 //!
 //! A corrupted replica counts as lost, and toward no quorum, until its log is replaced.
+//!
+//! A standalone broker has no second copy. Its corrupted partitions may lose data, reject requests
+//! or stop, but must never serve data that was not published to them.
 
 use std::collections::BTreeSet;
 
@@ -12,7 +15,7 @@ use corelog_engine::metadata::{
 };
 
 use super::world::World;
-use crate::sim::disk::Disk;
+use crate::sim::volume::Volume;
 
 /// Tracks the logs that injected faults have corrupted or destroyed.
 #[derive(Debug, Default)]
@@ -63,6 +66,15 @@ impl FaultBudget {
 }
 
 impl World {
+    /// Permits data loss in the corrupted partitions of a standalone broker.
+    pub(super) fn track_unrecoverable_corruption(&mut self) {
+        if let [broker] = &self.brokers[..] {
+            for partition in broker.disks.iter().flat_map(|disk| &disk.corrupted) {
+                self.ledger.mark_corrupted(*partition);
+            }
+        }
+    }
+
     /// Whether the cluster tolerates the permanent loss of all data on these brokers.
     pub fn may_lose(&self, lost: &[BrokerId]) -> bool {
         let mut partitions = self.consensus.image.partitions();
@@ -87,7 +99,7 @@ impl World {
     pub fn wipe_disks(&mut self, id: BrokerId) {
         self.record_trace(&[17, id.0.into()], || format!("broker {id}: disks wiped"));
         for disk in &mut self.broker_mut(id).disks {
-            *disk = Disk::default();
+            *disk = Volume::default();
         }
         self.mark_lost(id);
     }
@@ -98,7 +110,7 @@ impl World {
             format!("broker {id}: disks unmounted")
         });
         let broker = self.broker_mut(id);
-        let empty = broker.disks.iter().map(|_| Disk::default()).collect();
+        let empty = broker.disks.iter().map(|_| Volume::default()).collect();
         broker.unmounted_disks = Some(std::mem::replace(&mut broker.disks, empty));
         self.mark_lost(id);
     }
@@ -132,7 +144,7 @@ impl World {
     }
 
     /// Silently rolls a broker's disks back to a snapshot. The process must be stopped.
-    pub fn roll_back_disks(&mut self, id: BrokerId, disks: Vec<Disk>) {
+    pub fn roll_back_disks(&mut self, id: BrokerId, disks: Vec<Volume>) {
         self.record_trace(&[25, id.0.into()], || {
             format!("broker {id}: disks rolled back")
         });

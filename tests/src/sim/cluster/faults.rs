@@ -6,7 +6,7 @@ use corelog_engine::effect::Event;
 use corelog_engine::ids::{BrokerId, PartitionId};
 
 use super::world::{SimEvent, World};
-use crate::sim::faults::DiskFaults;
+use crate::sim::mutants::Mutant;
 use crate::sim::violation::CheckResult;
 
 /// An injected fault or disruptive admin operation.
@@ -58,11 +58,15 @@ pub enum Fault {
     CoreCountChange,
     /// All brokers in a zone are down temporarily.
     ZoneLoss,
+    /// The only copy of some data is corrupted.
+    UnrecoverableCorruption,
+    /// A topic is deleted, recreated, expanded or reconfigured.
+    AlterTopic,
 }
 
 impl Fault {
-    /// All fault types.
-    pub const ALL: [Self; 23] = [
+    /// The fault types of a cluster with several brokers.
+    pub const REPLICATED: [Self; 23] = [
         Self::Kill,
         Self::PowerLoss,
         Self::Pause,
@@ -112,11 +116,16 @@ impl World {
         }
         let delay_us = self.rng.skewed(self.plan.fault_interval_us);
         self.schedule(1_000 + delay_us, SimEvent::Fault);
+        let fault = self.rng.pick(&self.plan.faults);
+        self.inject(fault)
+    }
+
+    /// Injects a fault into a random broker for a random duration.
+    pub(super) fn inject(&mut self, fault: Fault) -> CheckResult {
         let brokers = self.broker_ids();
         let id = self.rng.pick(&brokers);
         let other = self.rng.pick(&brokers);
         let duration_us = 1 + self.rng.skewed(self.plan.fault_duration_us);
-        let fault = self.rng.pick(&self.plan.faults);
         self.record_trace(&[21, fault as u64, id.0.into()], || {
             format!("fault: {fault:?}, broker {id}, {duration_us} us")
         });
@@ -147,6 +156,7 @@ impl World {
                     SimEvent::Recovery(Recovery::ClearDiskFaults(id)),
                 );
             }
+            Fault::FullDisk if self.broker(id).disks[0].is_full => {}
             Fault::FullDisk => {
                 self.broker_mut(id)
                     .disks
@@ -182,9 +192,24 @@ impl World {
                 self.schedule(duration_us, SimEvent::Recovery(Recovery::Mount(id)));
             }
             Fault::ClockStep => {
-                let step = self.rng.skewed(400 * 24 * 3_600_000) as i64;
-                self.broker_mut(id).wall_offset_ms = if self.rng.one_in(2) { step } else { -step };
+                let offset_ms =
+                    self.rng.skewed(self.plan.clock_step_ms) as i64 * self.rng.pick(&[1, -1]);
+                let previous_ms =
+                    std::mem::replace(&mut self.broker_mut(id).wall_offset_ms, offset_ms);
+                if self.has_mutant(Mutant::NonMonotonicClock)
+                    && let Some(incarnation) = &mut self.broker_mut(id).incarnation
+                {
+                    let base_us = &mut incarnation.clock.base_us;
+                    *base_us = base_us.saturating_add_signed((offset_ms - previous_ms) * 1_000);
+                }
             }
+            Fault::UnrecoverableCorruption => {
+                let disks = &mut self.brokers[id.0 as usize - 1].disks;
+                let core = self.rng.below(disks.len() as u64) as usize;
+                disks[core].corrupt_matching(&mut self.rng, |_| true);
+                self.track_unrecoverable_corruption();
+            }
+            Fault::AlterTopic => self.alter_random_topic(),
             Fault::ControllerFailover => self.fail_over_controller(),
             Fault::MoveLeader => self.request_leader_move(id)?,
             Fault::MoveReplica => self.request_replica_move(id)?,
@@ -239,12 +264,12 @@ impl World {
     }
 
     fn report_disk_level(&mut self, id: BrokerId, level: DiskLevel) -> CheckResult {
-        let cores = self
-            .broker(id)
-            .incarnation
-            .as_ref()
-            .map_or(0, |incarnation| incarnation.cores.len());
-        (0..cores).try_for_each(|core| self.step(id, core, Event::DiskLevel(level)))
+        let limit_bytes = match level {
+            DiskLevel::Full => 0,
+            _ => self.plan.core.preallocation.limit_bytes,
+        };
+        self.step_cores(id, || Event::PreallocationLimit(limit_bytes))?;
+        self.step_cores(id, || Event::DiskLevel(level))
     }
 
     pub(super) fn recover(&mut self, recovery: Recovery) -> CheckResult {
@@ -273,11 +298,12 @@ impl World {
 
     /// Clears the broker's slow, full and failing disk conditions.
     pub(super) fn clear_disk_faults(&mut self, id: BrokerId) -> CheckResult {
+        let faults = self.plan.disk_faults;
         let broker = self.broker_mut(id);
         broker.disk_slowdown = 1;
         for disk in &mut broker.disks {
             disk.is_full = false;
-            disk.faults = DiskFaults::default();
+            disk.faults = faults;
         }
         self.report_disk_level(id, DiskLevel::Normal)
     }

@@ -1,8 +1,9 @@
-//! Members of a consumer group whose coordinator moves between brokers. They join, sync and commit
-//! offsets. Some sleep past their session timeout and then commit, which must be rejected.
+//! Simulated group members. They join, sync, commit offsets, sleep past their session timeouts,
+//! leave and rejoin, while their coordinator restarts or moves between brokers.
 //!
-//! The single-broker simulator covers the group protocol itself. This module checks that
-//! generations with delivered assignments, and acknowledged commits, survive coordinator failover.
+//! The invariants are listed in [`crate::sim::group_ledger`]. A failover preserves only acknowledged
+//! commits and generations with delivered assignments, so join responses, session expiry and the
+//! replacement of static members are checked only on a standalone broker.
 
 use std::collections::BTreeMap;
 
@@ -10,20 +11,22 @@ use bytes::Bytes;
 use corelog_engine::ids::{Generation, Offset, PartitionId};
 use corelog_engine::rejection::Rejection;
 use corelog_engine::request::{
-    Commit, GroupAction, GroupRequest, GroupResponse, Join, MemberFence, OffsetFetch,
-    OffsetToCommit, Request, RequestId, RequestResult, Response, Sync,
+    Commit, GroupAction, GroupRequest, GroupResponse, Join, LeavingMember, MemberFence,
+    OffsetFetch, OffsetToCommit, Request, RequestId, Response, Sync,
 };
 
 use super::requests::{Outcome, PendingRequest, RequestKind};
 use super::world::World;
 use crate::sim::group_ledger::RejectReason;
-use crate::sim::violation::{CheckResult, Violation, ensure};
+use crate::sim::rng::Rng;
+use crate::sim::violation::{CheckResult, ensure};
 
-/// The ID of the only group.
-const GROUP: &str = "billing";
-
-/// Session timeout, in milliseconds.
-const SESSION_TIMEOUT_MS: u32 = 2_000;
+/// A group whose members have no instance IDs.
+pub(super) const DYNAMIC_GROUP: &str = "billing";
+/// The group whose members have instance IDs (KIP-345), which survive client restarts.
+pub(super) const STATIC_GROUP: &str = "static";
+/// The group of simple consumers, which commit without joining.
+pub(super) const SIMPLE_GROUP: &str = "simple";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum MemberState {
@@ -35,46 +38,70 @@ enum MemberState {
     Stable,
 }
 
-/// A member of the group.
+/// A group member or simple consumer.
 #[derive(Debug)]
 pub(super) struct Member {
+    pub group: &'static str,
     number: u64,
+    requires_member_id: bool,
+    /// Whether it rejoins after any error, instead of keeping its generation across a failover.
+    rejoins_eagerly: bool,
+    session_ms: u32,
+    rebalance_ms: u32,
     join_count: u64,
     state: MemberState,
     fence: MemberFence,
-    is_leader: bool,
+    /// A previously valid generation and member ID.
+    stale_fence: Option<MemberFence>,
+    /// The members to assign partitions to. Empty unless this member is the leader.
     member_ids: Vec<String>,
+    /// The pending join or sync. Other requests are pipelined.
     in_flight: Option<RequestId>,
+    /// The last time at which the coordinator may have renewed the session.
+    last_contact_us: u64,
     sleeps_until_us: u64,
-    /// Time of the last successful response in the stable state.
+    /// Time of the last successful offset fetch in the stable state.
     pub served_at_us: u64,
 }
 
-/// An offset commit in flight.
-#[derive(Clone, Copy, Debug)]
-pub struct PendingCommit {
-    /// The partition whose offset is committed.
-    pub partition: PartitionId,
-    /// Sequence number, in order of arrival at a coordinator.
-    pub number: u64,
-    /// The reason why the commit must be rejected, if any.
-    pub reject_reason: RejectReason,
+/// The expectations for a group request, captured when it reaches a broker.
+#[derive(Clone, Debug)]
+pub enum PendingGroupRequest {
+    /// A commit for a partition, numbered in order of arrival, and the reason why it must fail.
+    Commit(PartitionId, u64, RejectReason),
+    /// An offset fetch, with the newest commit per partition that clients had observed.
+    OffsetFetch(BTreeMap<PartitionId, u64>),
+    /// A sync in this generation.
+    Sync(Generation),
+    /// A join or sync whose client has disconnected.
+    Abandoned,
+    /// A join, heartbeat or leave request, or a request in transit.
+    Other,
 }
 
 impl Member {
-    pub(super) fn new(number: u64) -> Self {
+    pub(super) fn new(number: u64, group: &'static str, rng: &mut Rng) -> Self {
         Self {
+            group,
             number,
+            requires_member_id: rng.one_in(2),
+            rejoins_eagerly: rng.one_in(2),
+            session_ms: rng.pick(&[500, 2_000, 10_000]),
+            rebalance_ms: rng.pick(&[1_000, 3_000]),
             join_count: 0,
-            state: MemberState::Unjoined,
+            state: match group {
+                SIMPLE_GROUP => MemberState::Stable,
+                _ => MemberState::Unjoined,
+            },
             fence: MemberFence {
                 generation: Generation::ZERO,
                 member_id: String::new(),
-                instance_id: None,
+                instance_id: (group == STATIC_GROUP).then(|| format!("static-{number}")),
             },
-            is_leader: false,
+            stale_fence: None,
             member_ids: Vec::new(),
             in_flight: None,
+            last_contact_us: 0,
             sleeps_until_us: 0,
             served_at_us: 0,
         }
@@ -85,10 +112,10 @@ impl Member {
         GroupAction::Join(Join {
             member_id: self.fence.member_id.clone(),
             new_member_id: format!("member-{}-{}", self.number, self.join_count),
-            instance_id: None,
-            member_id_required: false,
-            session_timeout_ms: SESSION_TIMEOUT_MS,
-            rebalance_timeout_ms: 1_000,
+            instance_id: self.fence.instance_id.clone(),
+            member_id_required: self.requires_member_id,
+            session_timeout_ms: self.session_ms,
+            rebalance_timeout_ms: self.rebalance_ms,
             protocol_type: String::from("consumer"),
             protocols: vec![(String::from("range"), Bytes::from_static(b"all"))],
             client_id: String::from("simulated"),
@@ -96,88 +123,120 @@ impl Member {
         })
     }
 
-    fn sync(&mut self) -> GroupAction {
-        let member_ids = std::mem::take(&mut self.member_ids);
-        let assignment = |id: String| (id, Bytes::from_static(b"some"));
-        let assignments = member_ids
-            .into_iter()
-            .filter(|_| self.is_leader)
-            .map(assignment);
+    fn sync(&self) -> GroupAction {
+        let assignment = |id: &String| (id.clone(), Bytes::from_static(b"some"));
         GroupAction::Sync(Sync {
             fence: self.fence.clone(),
             protocol_type: None,
             protocol: None,
-            assignments: assignments.collect(),
+            assignments: self.member_ids.iter().map(assignment).collect(),
         })
     }
+
+    /// Discards the member ID and returns the identity that the member had.
+    fn reset(&mut self) -> LeavingMember {
+        self.state = MemberState::Unjoined;
+        self.stale_fence = Some(self.fence.clone());
+        LeavingMember {
+            member_id: std::mem::take(&mut self.fence.member_id),
+            instance_id: self.fence.instance_id.clone(),
+        }
+    }
+
+    fn on_error(&mut self, rejection: Rejection) {
+        match rejection {
+            _ if self.group == SIMPLE_GROUP => return,
+            Rejection::UnknownMember | Rejection::FencedInstanceId => self.fence.member_id.clear(),
+            Rejection::IllegalGeneration(_) | Rejection::RebalanceInProgress => {}
+            _ if self.rejoins_eagerly => {}
+            _ => return,
+        }
+        self.state = MemberState::Unjoined;
+    }
+}
+
+/// Builds a commit. Its offset is set to the commit's number on arrival at the coordinator.
+fn commit(fence: Option<MemberFence>, partition: PartitionId) -> GroupAction {
+    let offset = OffsetToCommit {
+        partition,
+        offset: Offset::ZERO,
+        leader_epoch: None,
+        metadata: String::new(),
+    };
+    GroupAction::Commit(Commit {
+        fence,
+        offsets: vec![offset],
+    })
 }
 
 impl World {
     /// Runs one action of a group member.
-    pub(super) fn run_member(&mut self, client: usize) {
-        let now_us = self.now_us;
-        let choice = self.rng.below(12);
-        let sleep_us = self.rng.below(5_000_000);
-        let partitions = self
-            .consensus
-            .image
-            .topics()
-            .filter(|topic| !topic.internal);
-        let partitions = partitions.flat_map(|topic| topic.iter().map(|(id, _)| id));
-        let partition = partitions.min();
-        let in_liveness_phase = self.in_liveness_phase;
+    pub(super) fn run_member(&mut self, client: usize) -> CheckResult {
+        let partitions = self.user_partitions();
         let Some(member) = self.clients.member(client) else {
-            return;
+            return Ok(());
         };
-        if member.in_flight.is_some() || member.sleeps_until_us > now_us {
-            return;
+        match member.in_flight {
+            Some(id) if !self.in_liveness_phase && self.rng.one_in(20) => {
+                // The client disconnects and abandons its request.
+                member.in_flight = None;
+                member.state = MemberState::Unjoined;
+                if let Some(pending) = self.requests.get_mut(&id) {
+                    pending.kind = RequestKind::Group(PendingGroupRequest::Abandoned);
+                }
+                return self.complete_early(id);
+            }
+            None if member.sleeps_until_us <= self.now_us => {}
+            _ => return Ok(()),
         }
-        let action = match (member.state, choice, partition) {
-            (MemberState::Unjoined, ..) => member.join(),
-            (MemberState::Joined, ..) => member.sync(),
-            (MemberState::Stable, 0..6, Some(partition)) if !in_liveness_phase => {
-                // The offset is set to the commit's sequence number on arrival at the coordinator.
-                GroupAction::Commit(Commit {
-                    fence: Some(member.fence.clone()),
-                    offsets: vec![OffsetToCommit {
-                        partition,
-                        offset: Offset::ZERO,
-                        leader_epoch: None,
-                        metadata: String::new(),
-                    }],
-                })
-            }
-            (MemberState::Stable, 6, _) if !in_liveness_phase => {
-                member.sleeps_until_us = now_us + sleep_us;
-                return;
-            }
-            (MemberState::Stable, 7 | 8, _) => GroupAction::FetchOffsets(OffsetFetch {
+        let is_read_only = self.in_liveness_phase || partitions.is_empty();
+        let choice = self.rng.below(if is_read_only { 9 } else { 20 });
+        let action = match (member.state, choice) {
+            (MemberState::Unjoined, _) => member.join(),
+            (MemberState::Joined, _) => member.sync(),
+            (_, 0..3) => GroupAction::FetchOffsets(OffsetFetch {
                 fence: None,
                 partitions: None,
             }),
-            (MemberState::Stable, ..) => GroupAction::Heartbeat(member.fence.clone()),
+            (_, 3..9) if member.group == SIMPLE_GROUP => return Ok(()),
+            _ if member.group == SIMPLE_GROUP => commit(None, self.rng.pick(&partitions)),
+            (_, 3..9) => GroupAction::Heartbeat(member.fence.clone()),
+            (_, 9) => {
+                member.sleeps_until_us = self.now_us + self.rng.below(5_000_000);
+                if member.group == STATIC_GROUP {
+                    // A client restart loses the member ID.
+                    member.reset();
+                }
+                return Ok(());
+            }
+            (_, 10) => GroupAction::Leave(vec![member.reset()]),
+            (_, 11 | 12) if member.stale_fence.is_some() => {
+                commit(member.stale_fence.clone(), self.rng.pick(&partitions))
+            }
+            _ => commit(Some(member.fence.clone()), self.rng.pick(&partitions)),
         };
-        let id = self.send_group_request(client, action);
-        if let Some(member) = self.clients.member(client) {
+        let group = member.group;
+        let must_wait = matches!(action, GroupAction::Join(_) | GroupAction::Sync(_));
+        let id = self.send_group_request(client, group, action);
+        if must_wait && let Some(member) = self.clients.member(client) {
             member.in_flight = id;
         }
+        Ok(())
     }
 
-    fn send_group_request(&mut self, client: usize, action: GroupAction) -> Option<RequestId> {
-        let coordinator = self.consensus.image.group_coordinator(GROUP)?;
+    fn send_group_request(
+        &mut self,
+        client: usize,
+        group: &str,
+        action: GroupAction,
+    ) -> Option<RequestId> {
+        let coordinator = self.consensus.image.group_coordinator(group)?;
         let route = self.route(coordinator)?;
-        let pending = PendingRequest {
-            client,
-            broker: route.broker,
-            core: route.core,
-            partition: coordinator,
-            epoch: None,
-            timeout_ms: 4_000,
-            kind: RequestKind::Group(None, BTreeMap::new()),
-        };
+        let kind = RequestKind::Group(PendingGroupRequest::Other);
+        let pending = PendingRequest::new(client, route, coordinator, 4_000, kind);
         let request = GroupRequest {
             coordinator,
-            group: GROUP.to_string(),
+            group: group.to_string(),
             action,
         };
         Some(self.send_request(pending, Request::Group(request)))
@@ -185,88 +244,175 @@ impl World {
 
     /// Captures the expectations for a group request when it reaches a broker, which need not be
     /// the coordinator.
-    pub(super) fn on_group_request(&mut self, request: &mut GroupRequest) -> RequestKind {
-        let floors = self.groups.floors(GROUP);
-        let GroupAction::Commit(commit) = &mut request.action else {
-            return RequestKind::Group(None, floors);
+    pub(super) fn on_group_request(
+        &mut self,
+        pending: &PendingRequest,
+        request: &mut GroupRequest,
+    ) -> RequestKind {
+        let expected = match &mut request.action {
+            GroupAction::FetchOffsets(_) => {
+                let floors = self.groups.floors(&request.group);
+                return RequestKind::Group(PendingGroupRequest::OffsetFetch(floors));
+            }
+            GroupAction::Commit(commit) => {
+                let number = self.groups.next_commit_number();
+                let reason = self.required_rejection(pending, commit.fence.as_ref());
+                let offset = &mut commit.offsets[0];
+                (offset.offset, offset.metadata) = (Offset(number), number.to_string());
+                PendingGroupRequest::Commit(offset.partition, number, reason)
+            }
+            GroupAction::Sync(sync) => PendingGroupRequest::Sync(sync.fence.generation),
+            _ => PendingGroupRequest::Other,
         };
-        let newest = self.groups.generation(GROUP);
-        let generation = commit.fence.as_ref().map(|fence| fence.generation.0);
-        let is_stale = generation.is_some_and(|generation| generation < newest);
-        let number = self.groups.next_commit_number();
-        let mut pending_commit = None;
-        for offset in &mut commit.offsets {
-            offset.offset = Offset(number);
-            offset.metadata = number.to_string();
-            pending_commit = Some(PendingCommit {
-                partition: offset.partition,
-                number,
-                reject_reason: match is_stale {
-                    true => RejectReason::StaleGeneration,
-                    false => RejectReason::NotRequired,
-                },
-            });
+        if let Some(member) = self.clients.member(pending.client) {
+            member.last_contact_us = self.now_us;
         }
-        RequestKind::Group(pending_commit, floors)
+        RequestKind::Group(expected)
+    }
+
+    /// Returns the reason why a commit arriving now must be rejected.
+    fn required_rejection(
+        &mut self,
+        pending: &PendingRequest,
+        fence: Option<&MemberFence>,
+    ) -> RejectReason {
+        let ready_us = self.broker(pending.broker).running_cores()[pending.core].ready_at_us;
+        let (Some(fence), Some(member)) = (fence, self.clients.member(pending.client)) else {
+            return RejectReason::NotRequired;
+        };
+        let is_own = member.fence.member_id == fence.member_id;
+        // After a broker restart, every member gets a full session timeout once the log is loaded.
+        let session_us = u64::from(member.session_ms) * 1_000;
+        let expiry_us = ready_us.map(|ready_us| ready_us.max(member.last_contact_us) + session_us);
+        if self.groups.generation(member.group) > fence.generation.0 {
+            RejectReason::StaleGeneration
+        } else if !self.plan.is_standalone() {
+            RejectReason::NotRequired
+        } else if is_own && expiry_us.is_some_and(|expiry_us| self.now_us > expiry_us) {
+            RejectReason::SessionExpired
+        } else if !is_own && member.group == STATIC_GROUP && member.state != MemberState::Unjoined {
+            RejectReason::Replaced
+        } else {
+            RejectReason::NotRequired
+        }
     }
 
     /// Checks a group response against the responses of this and all earlier coordinators.
     pub(super) fn check_group_response(
         &mut self,
         pending: &PendingRequest,
-        pending_commit: Option<PendingCommit>,
-        floors: &BTreeMap<PartitionId, u64>,
-        result: &RequestResult,
+        expected: &PendingGroupRequest,
+        result: Result<&GroupResponse, Rejection>,
     ) -> CheckResult {
-        match result {
-            Ok(Response::Group(GroupResponse::Committed(parts))) => {
-                let outcome = parts.first().map(|(_, outcome)| *outcome);
-                match (outcome, pending_commit) {
-                    (Some(Ok(())), Some(commit)) => self.groups.record_commit(
-                        GROUP,
-                        commit.partition,
-                        commit.number,
-                        commit.reject_reason,
-                    ),
-                    _ => Ok(()),
+        use PendingGroupRequest::{Abandoned, Commit, OffsetFetch, Other, Sync};
+        let Some(member) = self.clients.member(pending.client) else {
+            return Ok(());
+        };
+        if !matches!(expected, OffsetFetch(_)) {
+            member.last_contact_us = self.now_us;
+        }
+        let group = member.group;
+        let is_intact = self.ledger.is_intact(pending.partition);
+        let details = || format!("{group}: {result:?}");
+        match (expected, result) {
+            (Abandoned, _) => Ok(()),
+            (_, Err(rejection)) => self.check_group_error(group, expected, rejection, is_intact),
+            (&Commit(partition, number, reason), Ok(GroupResponse::Committed(parts))) => {
+                ensure(
+                    parts.len() == 1 && parts[0].0 == partition,
+                    "a commit response has a result for each partition",
+                    details,
+                )?;
+                match parts[0].1 {
+                    Ok(()) if !is_intact => Ok(()),
+                    Ok(()) => self.groups.record_commit(group, partition, number, reason),
+                    Err(rejection) => self.check_group_error(group, expected, rejection, is_intact),
                 }
             }
-            // A deposed coordinator may serve stale offsets until its lease expires.
-            Ok(Response::Group(GroupResponse::Offsets(_))) if self.is_recently_deposed(pending) => {
+            (OffsetFetch(floors), Ok(GroupResponse::Offsets(offsets))) => {
+                // A deposed coordinator may serve stale offsets until its lease expires.
+                if !is_intact || self.is_recently_deposed(pending) {
+                    return Ok(());
+                }
+                let mut all = offsets.iter();
+                ensure(
+                    all.all(|it| it.metadata == it.offset.get().to_string()),
+                    "an offset is stored with its metadata",
+                    details,
+                )?;
+                let seen = offsets.iter().map(|it| (it.partition, it.offset.get()));
+                let is_deleted = |partition| self.consensus.image.partition(partition).is_none();
+                self.groups
+                    .check_offsets(group, floors, &seen.collect(), is_deleted)
+            }
+            (Sync(generation), Ok(GroupResponse::Synced { .. })) => {
+                self.groups.record_assignment(group, generation.0);
                 Ok(())
             }
-            Ok(Response::Group(GroupResponse::Offsets(offsets))) => {
-                let seen = offsets
-                    .iter()
-                    .map(|offset| (offset.partition, offset.offset.get()));
-                let image = &self.consensus.image;
-                let is_deleted = |partition| image.partition(partition).is_none();
-                self.groups
-                    .check_offsets(GROUP, floors, &seen.collect(), is_deleted)
-            }
-            Ok(Response::Group(_)) => Ok(()),
-            Ok(response) => Err(Violation::new(
-                "the response type matches the request type",
-                format!("{response:?}"),
-            )),
-            Err(rejection) => {
-                let is_expected = matches!(
-                    rejection,
-                    Rejection::RebalanceInProgress
-                        | Rejection::IllegalGeneration(_)
-                        | Rejection::UnknownMember
-                        | Rejection::CoordinatorLoading
-                        | Rejection::CoordinatorUnavailable
-                        | Rejection::NotCoordinator
-                        | Rejection::Overloaded
-                );
-                ensure(
-                    is_expected,
-                    "a group request succeeds or fails with a retriable error",
-                    || format!("{rejection:?}"),
+            (Other, Ok(GroupResponse::Joined(joined)))
+                if is_intact && self.plan.is_standalone() =>
+            {
+                self.groups.record_join(
+                    group,
+                    joined.generation.0,
+                    &joined.leader,
+                    group == STATIC_GROUP,
                 )
             }
+            (
+                Other,
+                Ok(
+                    GroupResponse::Joined(_)
+                    | GroupResponse::MemberIdRequired(_)
+                    | GroupResponse::Heartbeat
+                    | GroupResponse::Left(_),
+                ),
+            ) => Ok(()),
+            _ => ensure(false, "the response type matches the request type", details),
         }
+    }
+
+    fn check_group_error(
+        &mut self,
+        group: &str,
+        expected: &PendingGroupRequest,
+        rejection: Rejection,
+        is_intact: bool,
+    ) -> CheckResult {
+        let details = || format!("{group}: {rejection:?}");
+        let is_definitive = match rejection {
+            Rejection::RebalanceInProgress
+            | Rejection::IllegalGeneration(_)
+            | Rejection::UnknownMember => true,
+            Rejection::FencedInstanceId => group == STATIC_GROUP,
+            Rejection::UnknownTopicOrPartition => {
+                matches!(expected, PendingGroupRequest::Commit(..))
+            }
+            _ => false,
+        };
+        match *expected {
+            PendingGroupRequest::Commit(partition, number, _) if is_definitive => {
+                self.groups.record_rejection(group, partition, number)
+            }
+            PendingGroupRequest::OffsetFetch(_) => ensure(
+                !self.must_be_available || !is_intact,
+                "a coordinator with an intact partition serves its groups",
+                details,
+            )?,
+            _ => {}
+        }
+        let is_transient = matches!(
+            rejection,
+            Rejection::CoordinatorLoading
+                | Rejection::CoordinatorUnavailable
+                | Rejection::NotCoordinator
+                | Rejection::Overloaded
+        );
+        ensure(
+            is_definitive || is_transient,
+            "a group request succeeds or fails with a retriable error",
+            details,
+        )
     }
 
     /// Updates a member with the outcome of its request.
@@ -276,41 +422,34 @@ impl World {
         pending: &PendingRequest,
         outcome: Outcome,
     ) {
-        let now_us = self.now_us;
         let Some(member) = self.clients.member(pending.client) else {
             return;
         };
-        if member.in_flight != Some(id) {
+        let is_awaited = member.in_flight.take_if(|it| *it == id).is_some();
+        if !is_awaited && member.state != MemberState::Stable {
             return;
         }
-        member.in_flight = None;
-        if member.state == MemberState::Stable && matches!(outcome, Outcome::Completed(Ok(_))) {
-            member.served_at_us = now_us;
-        }
-        let Outcome::Completed(response) = outcome else {
-            return;
+        let response = match outcome {
+            Outcome::Completed(Ok(Response::Group(response))) => response,
+            Outcome::Completed(Err(rejection)) => return member.on_error(rejection),
+            _ => return member.on_error(Rejection::RequestTimedOut),
         };
         match response {
-            Ok(Response::Group(GroupResponse::Joined(joined))) => {
-                member.is_leader = joined.leader == joined.member_id;
+            GroupResponse::Joined(joined) if is_awaited => {
+                if member.fence.generation != Generation::ZERO && !member.fence.member_id.is_empty()
+                {
+                    member.stale_fence = Some(member.fence.clone());
+                }
+                let is_leader = joined.leader == joined.member_id;
+                let members = joined.members.into_iter().filter(|_| is_leader);
+                member.member_ids = members.map(|peer| peer.member_id).collect();
                 member.fence.member_id = joined.member_id;
                 member.fence.generation = joined.generation;
-                let member_ids = joined.members.into_iter();
-                member.member_ids = member_ids.map(|peer| peer.member_id).collect();
                 member.state = MemberState::Joined;
             }
-            Ok(Response::Group(GroupResponse::Synced { .. })) => {
-                member.state = MemberState::Stable;
-                let generation = member.fence.generation.0;
-                self.groups.record_assignment(GROUP, generation);
-            }
-            Err(Rejection::UnknownMember) => {
-                member.fence.member_id = String::new();
-                member.state = MemberState::Unjoined;
-            }
-            Err(Rejection::IllegalGeneration(_) | Rejection::RebalanceInProgress) => {
-                member.state = MemberState::Unjoined;
-            }
+            GroupResponse::MemberIdRequired(id) if is_awaited => member.fence.member_id = id,
+            GroupResponse::Synced { .. } => member.state = MemberState::Stable,
+            GroupResponse::Offsets(_) => member.served_at_us = self.now_us,
             _ => {}
         }
     }

@@ -158,7 +158,7 @@ impl World {
             let partition = replica.partition();
             let log_id = replica.log.log_id();
             // Reopening a log after a failure resets its volatile state, as a restart does.
-            if replica.log.phase() == LogPhase::Recovering {
+            if replica.log.phase() == LogPhase::Recovering || !self.ledger.is_intact(partition) {
                 self.invariants.observed.remove(&(id, partition));
                 continue;
             }
@@ -375,9 +375,19 @@ impl World {
             );
         }
         let leader = (id, incarnation_id, self.now_us);
+        if self.plan.is_standalone() {
+            let mut leaders = self.invariants.leaders.iter();
+            let previous = leaders.rfind(|((other, _), _)| *other == partition);
+            ensure(
+                previous.is_none_or(|((_, old), (_, by, _))| *old < epoch && *by != incarnation_id),
+                "each incarnation of a standalone broker appends in one new leader epoch",
+                || format!("{partition}: epoch {epoch} after {previous:?}"),
+            )?;
+        }
         self.invariants.leaders.insert((partition, epoch), leader);
         let is_older = |committed: &CommittedBatch| committed.commit_epoch < epoch;
         match self.has_corruption(id, partition) {
+            _ if !self.ledger.is_intact(partition) => Ok(()),
             true => self.check_extent(id, partition, is_older),
             false => self.check_completeness(id, partition, is_older),
         }

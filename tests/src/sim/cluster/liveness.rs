@@ -1,22 +1,27 @@
 //! The liveness phase. Faults stop and a healthy majority remains. Within bounded time, every
 //! partition must accept publishes, every running replica must have all committed records, and no
 //! acknowledged record may be missing.
+//!
+//! A standalone broker holds no elections. Once it is ready, its intact partitions must serve
+//! requests without retries, and when idle it must release read buffers and preallocated space.
 
+use bytes::Bytes;
+use corelog_engine::disk::LogFile;
 use corelog_engine::ids::{BrokerId, PartitionId};
-use corelog_engine::metadata::{MetadataRecord, Replica, Topic};
-use corelog_engine::rejection::Rejection;
-use corelog_engine::request::Response;
+use corelog_engine::limits::BLOCK_BYTES;
+use corelog_engine::log::LogPhase;
+use corelog_engine::metadata::{MetadataRecord, Replica};
+use corelog_engine::request::{RequestId, Response};
 
-use super::clients::SCENARIO_CLIENT;
-use super::log_inspection::parse_batches;
+use super::clients::{Client, SCENARIO_CLIENT};
+use super::consumers::next_position;
 use super::network::NetworkConditions;
 use super::requests::{Outcome, RequestKind};
-use super::world::World;
+use super::world::{INVARIANT_LIVENESS, World};
+use crate::sim::disk::Files;
 use crate::sim::ledger::BatchIndex;
-use crate::sim::violation::{CheckResult, ensure};
-
-/// Timeout for each liveness check, in microseconds.
-const LIVENESS_TIMEOUT_US: u64 = 60_000_000;
+use crate::sim::violation::{CheckResult, Violation, ensure};
+use crate::sim::volume::{DiskFaults, is_segment};
 
 /// Delay before a failed publish or fetch is retried, in microseconds.
 const PROBE_RETRY_US: u64 = 300_000;
@@ -30,13 +35,24 @@ impl World {
         self.record_trace(&[24], || "liveness phase begins".to_string());
         self.in_liveness_phase = true;
         self.clear_faults()?;
+        if self.plan.is_standalone() && self.rng.one_in(2) {
+            self.kill(BrokerId(1));
+        }
         let removed = self.maybe_remove_broker();
         self.await_convergence()?;
-        // Repeat after a failover: batches that are uncommitted now must not appear later.
+        // Repeat after a restart: batches that are uncommitted now must not appear later.
         let uncommitted = self.uncommitted_batches();
         if removed.is_none() {
-            self.kill_random_leader();
+            self.restart_random_leader()?;
             self.await_convergence()?;
+        }
+        if self.plan.is_standalone() {
+            // The wait is long, and frequent heartbeats would only cost time.
+            self.plan.client_pause_us = 400_000;
+            self.eventually("idle logs release preallocated space", |world| {
+                let mut partitions = world.user_partitions().into_iter();
+                partitions.all(|id| !world.ledger.is_intact(id) || world.has_released_space(id))
+            })?;
         }
         self.check_still_uncommitted(&uncommitted)
     }
@@ -53,6 +69,7 @@ impl World {
 
     /// Clears network and disk faults, and starts and uncordons every broker.
     pub fn clear_faults(&mut self) -> CheckResult {
+        self.plan.disk_faults = DiskFaults::default();
         self.network.reconnect_all();
         self.release_messages();
         self.network.conditions = NetworkConditions {
@@ -71,6 +88,7 @@ impl World {
             let broker = self.broker_mut(id);
             broker.stays_down = false;
             match &mut broker.incarnation {
+                Some(incarnation) if incarnation.shutdown.is_some() => self.kill(id),
                 Some(incarnation) => incarnation.steps_left = u64::MAX,
                 None => self.schedule(1, super::world::SimEvent::Start(id)),
             }
@@ -90,112 +108,206 @@ impl World {
         })
     }
 
-    fn kill_random_leader(&mut self) {
+    fn restart_random_leader(&mut self) -> CheckResult {
         let partitions = self.consensus.image.partitions();
         let leaders: Vec<BrokerId> = partitions.map(|(_, partition)| partition.leader).collect();
         let id = self.rng.pick(&leaders);
+        self.must_be_available = false;
+        if self.plan.is_standalone() && self.rng.one_in(2) {
+            self.shut_down(id, u64::MAX)?;
+            return self.eventually("the process exits", |world| !world.broker(id).is_up());
+        }
         self.kill(id);
+        Ok(())
+    }
+
+    fn eventually(
+        &mut self,
+        description: &'static str,
+        is_done: impl FnMut(&mut Self) -> bool,
+    ) -> CheckResult {
+        self.wait(description, self.plan.liveness_timeout_us, is_done)
     }
 
     /// Waits until every partition is available and its replicas are in sync, then verifies their
     /// contents.
     fn await_convergence(&mut self) -> CheckResult {
-        let partitions = self.consensus.image.partitions();
-        let partitions: Vec<PartitionId> = partitions.map(|(id, _)| id).collect();
+        if self.plan.is_standalone() {
+            self.await_ready()?;
+        }
         let since_us = self.now_us;
-        for partition in &partitions {
-            let is_internal = |topic: &Topic| topic.internal;
-            let topic = self.consensus.image.topic(partition.topic);
-            if !topic.is_some_and(is_internal) {
-                self.probe(*partition)?;
+        for partition in self.user_partitions() {
+            if self.ledger.is_intact(partition) {
+                self.probe(partition)?;
             }
         }
-        self.wait(
-            "every group member gets a successful response",
-            LIVENESS_TIMEOUT_US,
-            |world| world.clients.members_served_since(since_us),
-        )?;
-        self.wait("all publishes complete", LIVENESS_TIMEOUT_US, |world| {
-            world.clients.unfinished_partition().is_none() && !world.has_publish_in_flight()
+        self.eventually("every group member is served", |world| {
+            world.members_served_since(since_us)
         })?;
-        for partition in &partitions {
-            self.wait("all replicas are in sync", LIVENESS_TIMEOUT_US, |world| {
-                world.replicas_in_sync(*partition)
+        self.eventually("all publishes complete", |world| world.publishes_complete())?;
+        let partitions = self.consensus.image.partitions();
+        let partitions: Vec<PartitionId> = partitions.map(|(id, _)| id).collect();
+        for partition in partitions {
+            if !self.ledger.is_intact(partition) {
+                self.read_to_end(partition)?;
+                continue;
+            }
+            self.eventually("all replicas are in sync", |world| {
+                world.replicas_in_sync(partition)
             })?;
-            self.check_replicas(*partition)?;
-            self.read_to_end(*partition)?;
-            self.check_records(*partition)?;
+            self.check_replicas(partition)?;
+            self.read_to_end(partition)?;
+            self.check_records(partition)?;
+        }
+        if self.plan.is_standalone() {
+            self.check_read_buffers()?;
         }
         Ok(())
     }
 
-    /// Whether a batch may still be appended, even if its producer has timed out.
-    fn has_publish_in_flight(&self) -> bool {
-        let mut pending = self.requests.values();
-        pending.any(|pending| matches!(pending.kind, RequestKind::Publish(_)))
+    /// Waits until a standalone broker has opened its logs and completed its backlog of requests.
+    fn await_ready(&mut self) -> CheckResult {
+        // Logs that stopped after a disk fault reopen automatically.
+        self.eventually("the broker is ready", |world| {
+            let cores = world.brokers[0].running_cores();
+            !cores.is_empty()
+                && cores.iter().all(|core| {
+                    core.listener.applied_records == world.consensus.len()
+                        && core.state.is_ready()
+                        && core.state.has_reopened()
+                })
+        })?;
+        let cores = self.brokers[0].running_cores().iter();
+        for replica in cores.flat_map(|core| core.state.replicas()) {
+            let (partition, phase) = (replica.partition(), replica.log.phase());
+            ensure(
+                phase == LogPhase::Ready || !self.ledger.is_intact(partition),
+                "an intact partition is available after a restart",
+                || format!("{partition} is {phase:?}"),
+            )?;
+        }
+        self.must_be_available = true;
+        self.plan.publish_timeouts_ms = vec![3_600_000];
+        self.eventually("all publishes and fetches complete", |world| {
+            let mut pending = world.requests.values();
+            world.publishes_complete()
+                && !pending.any(|it| matches!(it.kind, RequestKind::Fetch(_)))
+        })
+    }
+
+    /// Whether every member with an intact coordinator has fetched its offsets since `since_us`.
+    fn members_served_since(&self, since_us: u64) -> bool {
+        self.clients.all.iter().all(|client| match client {
+            Client::Member(member) if member.served_at_us < since_us => {
+                let coordinator = self.consensus.image.group_coordinator(member.group);
+                coordinator.is_some_and(|id| !self.ledger.is_intact(id))
+            }
+            _ => true,
+        })
+    }
+
+    /// Whether no batch may still be appended to an intact partition, even if its producer has
+    /// timed out.
+    fn publishes_complete(&self) -> bool {
+        let unacknowledged = self.clients.all.iter().filter_map(|client| match client {
+            Client::Producer(producer) if !producer.is_done() => producer.target(),
+            _ => None,
+        });
+        let pending = self.requests.values();
+        let pending = pending.filter(|pending| matches!(pending.kind, RequestKind::Publish(_)));
+        let mut partitions = unacknowledged.chain(pending.map(|pending| pending.partition));
+        !partitions.any(|partition| self.ledger.is_intact(partition))
+    }
+
+    /// Waits until the broker has completed a request. Returns the response if it succeeded.
+    fn await_response(&mut self, id: RequestId) -> Result<Option<Response>, Violation> {
+        self.eventually("a request completes", |world| {
+            !world.requests.contains_key(&id)
+        })?;
+        Ok(match self.clients.outcomes.remove(&id) {
+            Some(Outcome::Completed(result)) => result.ok(),
+            _ => None,
+        })
+    }
+
+    /// Waits before retrying a request that has failed since `since_us`, if a retry is permitted.
+    fn back_off(&mut self, since_us: u64, failure: &str) -> CheckResult {
+        ensure(
+            !self.must_be_available && self.now_us < since_us + self.plan.liveness_timeout_us,
+            INVARIANT_LIVENESS,
+            || format!("{failure}; {}", self.describe_state()),
+        )?;
+        let retry_at_us = self.now_us + PROBE_RETRY_US;
+        while self.now_us < retry_at_us && self.run_next_event()? {}
+        Ok(())
     }
 
     /// Publishes new batches until one is acknowledged.
     fn probe(&mut self, partition: PartitionId) -> CheckResult {
-        let deadline = self.now_us + LIVENESS_TIMEOUT_US;
+        let since_us = self.now_us;
         loop {
             let sent = self.build_batch(partition, None);
             if let Some(route) = self.route(partition) {
                 let id = self.publish(SCENARIO_CLIENT, partition, route, &[sent]);
-                self.wait("a publish completes", LIVENESS_TIMEOUT_US, |world| {
-                    world.clients.outcomes.contains_key(&id)
-                })?;
-                let outcome = self.clients.outcomes.remove(&id);
-                if let Some(Outcome::Completed(Ok(Response::Published(_)))) = outcome {
+                if self.await_response(id)?.is_some() {
                     return Ok(());
                 }
             }
-            ensure(
-                self.now_us < deadline,
-                super::world::INVARIANT_LIVENESS,
-                || {
-                    format!(
-                        "{partition} accepts no publishes; {}",
-                        self.describe_state()
-                    )
-                },
-            )?;
-            let retry_at_us = self.now_us + PROBE_RETRY_US;
-            while self.now_us < retry_at_us && self.run_next_event()? {}
+            self.back_off(since_us, &format!("{partition} accepts no publishes"))?;
         }
     }
 
-    /// Checks that a consumer can read the entire partition, even if a replica was corrupted.
+    /// Checks that a consumer can read the entire partition, even if a replica was corrupted. If the
+    /// only replica was corrupted, reads up to the first error.
     fn read_to_end(&mut self, partition: PartitionId) -> CheckResult {
-        let mut deadline = self.now_us + LIVENESS_TIMEOUT_US;
-        let mut position = 0;
-        while position < self.invariants.committed_end(partition) {
+        let is_intact = self.ledger.is_intact(partition);
+        let (mut position, mut since_us) = (0, self.now_us);
+        while position < self.invariants.committed_end(partition) || !is_intact {
             if let Some(route) = self.route(partition) {
                 let id = self.fetch(SCENARIO_CLIENT, partition, route, position, None, 0);
-                self.wait("a fetch completes", LIVENESS_TIMEOUT_US, |world| {
-                    world.clients.outcomes.contains_key(&id)
-                })?;
-                let outcome = self.clients.outcomes.remove(&id);
-                if let Some(next) = outcome.and_then(|outcome| next_position(&outcome, position)) {
-                    position = next;
-                    deadline = self.now_us + LIVENESS_TIMEOUT_US;
+                if let Some(Response::Fetched(parts)) = self.await_response(id)?
+                    && let Some(next) = next_position(&parts[0])
+                    && next > position
+                {
+                    (position, since_us) = (next, self.now_us);
                     continue;
                 }
             }
-            ensure(
-                self.now_us < deadline,
-                super::world::INVARIANT_LIVENESS,
-                || {
-                    format!(
-                        "{partition} cannot be read at {position}; {}",
-                        self.describe_state()
-                    )
-                },
+            if !is_intact {
+                break;
+            }
+            self.back_off(
+                since_us,
+                &format!("{partition} cannot be read at {position}"),
             )?;
-            let retry_at_us = self.now_us + PROBE_RETRY_US;
-            while self.now_us < retry_at_us && self.run_next_event()? {}
         }
         Ok(())
+    }
+
+    /// Checks that reads have released their memory reservations.
+    fn check_read_buffers(&mut self) -> CheckResult {
+        let incarnation = self.brokers[0].incarnation.iter_mut();
+        for core in incarnation.flat_map(|incarnation| &mut incarnation.cores) {
+            let used = core.state.budget().used_bytes();
+            let cached = core.state.tail_cache_bytes() + core.state.readahead_bytes();
+            ensure(
+                used == cached,
+                "memory reserved for reads is released",
+                || format!("{used} bytes reserved, {cached} bytes cached or read ahead"),
+            )?;
+        }
+        Ok(())
+    }
+
+    /// Whether the segment files are no larger than their data plus the minimum preallocation.
+    fn has_released_space(&self, partition: PartitionId) -> bool {
+        let Some((_, replica, disk)) = self.brokers[0].replica(partition) else {
+            return false;
+        };
+        let files = disk.files(partition).into_iter().flatten();
+        let segments = files.filter(|(name, _)| is_segment(name));
+        let file_bytes: u64 = segments.map(|(_, file)| file.bytes.len() as u64).sum();
+        file_bytes <= replica.log.bytes() + self.plan.core.log.extend_bytes.0 + BLOCK_BYTES as u64
     }
 
     /// Whether all replicas on running brokers have the leader's entire log and know that it is
@@ -242,10 +354,18 @@ impl World {
             })
     }
 
-    fn check_replicas(&self, partition: PartitionId) -> CheckResult {
+    fn check_replicas(&mut self, partition: PartitionId) -> CheckResult {
         for id in self.broker_ids() {
-            if !self.is_corrupted(id, partition) {
+            if !self.is_corrupted(id, partition)
+                && let Some((_, replica, disk)) = self.broker(id).replica(partition)
+            {
                 self.check_completeness(id, partition, |_| true)?;
+                if !disk.corrupted.contains(&partition)
+                    && let Some(files) = disk.files(partition)
+                {
+                    check_sealed_segments(partition, files)?;
+                }
+                self.check_description(partition, &replica.describe())?;
             }
         }
         Ok(())
@@ -264,7 +384,8 @@ impl World {
             "acknowledged records are not lost",
             || format!("{partition}: acknowledged up to {acknowledged}, committed up to {end}"),
         )?;
-        if !history.has_retention {
+        // With replication, retention may delete a batch before the checker can read it.
+        if !history.has_retention || self.plan.is_standalone() {
             self.ledger.check_complete(partition, start, end)?;
         }
         let mut rejected = self.clients.rejected.iter();
@@ -281,6 +402,7 @@ impl World {
     fn uncommitted_batches(&self) -> Vec<BatchIndex> {
         let all = 0..self.ledger.next_tag() as usize;
         all.filter(|index| self.ledger.sent(*index).offset.is_none())
+            .filter(|index| self.ledger.is_intact(self.ledger.sent(*index).partition))
             .collect()
     }
 
@@ -316,22 +438,19 @@ impl World {
     }
 }
 
-/// Returns the next fetch offset, or `None` if the fetch made no progress.
-fn next_position(outcome: &Outcome, position: u64) -> Option<u64> {
-    let Outcome::Completed(Ok(Response::Fetched(parts))) = outcome else {
-        return None;
-    };
-    match &parts.first()?.result {
-        Ok(fetched) => {
-            let last = fetched.batches.last()?;
-            let last = parse_batches(last).last()?.end;
-            (last > position).then_some(last)
-        }
-        // Skip records that were deleted below the log start offset.
-        Err(rejection) => {
-            let start = rejection.log_start_offset?.get();
-            (matches!(rejection.rejection, Rejection::OffsetOutOfRange(_)) && start > position)
-                .then_some(start)
+/// Checks that sealed segments are plain Kafka segments: complete batches with no trailing bytes.
+fn check_sealed_segments(partition: PartitionId, files: &Files) -> CheckResult {
+    for (name, file) in files {
+        if let LogFile::Segment(base) = name
+            && files.contains_key(&LogFile::Seal(*base))
+        {
+            let mut batches = corelog_batch::batches(Bytes::copy_from_slice(&file.bytes));
+            ensure(
+                batches.all(|batch| batch.is_ok()),
+                "a sealed segment contains only complete batches",
+                || format!("{partition}, segment {base}"),
+            )?;
         }
     }
+    Ok(())
 }

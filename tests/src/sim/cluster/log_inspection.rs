@@ -7,7 +7,7 @@ use corelog_engine::disk::LogFile;
 use corelog_engine::ids::{Offset, PartitionId};
 use corelog_engine::partition::Replica;
 
-use crate::sim::disk::Disk;
+use crate::sim::volume::Volume;
 
 /// A batch as stored in a log.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -22,45 +22,41 @@ pub struct StoredBatch {
     pub bytes: Bytes,
 }
 
-fn parse_batch(bytes: &Bytes, position: usize) -> Option<StoredBatch> {
-    let rest = bytes.get(position..)?;
-    let header = BatchHeader::parse(rest).ok()?;
-    let length = header.batch_bytes();
-    (length <= rest.len()).then(|| StoredBatch {
-        base: header.base_offset as u64,
-        end: header.next_offset() as u64,
-        epoch: header.leader_epoch,
-        bytes: bytes.slice(position..position + length),
-    })
-}
-
 /// Parses the contiguous batches at the start of `chunk`.
 pub fn parse_batches(chunk: &Bytes) -> Vec<StoredBatch> {
     let mut batches = Vec::new();
-    if let Some(first) = parse_batch(chunk, 0) {
-        collect_contiguous(chunk, &mut { first.base }, &mut batches);
+    if let Ok(first) = BatchHeader::parse(chunk) {
+        collect_contiguous(chunk, 0, &mut (first.base_offset as u64), &mut batches);
     }
     batches
 }
 
-/// Collects batches with contiguous offsets starting at `next`, and advances `next`.
-fn collect_contiguous(bytes: &Bytes, next: &mut u64, batches: &mut Vec<StoredBatch>) {
-    let mut position = 0;
-    while let Some(batch) = parse_batch(bytes, position) {
-        if batch.base != *next || batch.end <= batch.base {
+/// Advances `next` over batches with contiguous offsets, and collects those from offset `from`.
+fn collect_contiguous(mut bytes: &[u8], from: u64, next: &mut u64, batches: &mut Vec<StoredBatch>) {
+    while let Ok(header) = BatchHeader::parse(bytes)
+        && let Some((batch, rest)) = bytes.split_at_checked(header.batch_bytes())
+    {
+        let (base, end) = (header.base_offset as u64, header.next_offset() as u64);
+        if base != *next || end <= base {
             return;
         }
-        *next = batch.end;
-        position += batch.bytes.len();
-        batches.push(batch);
+        (*next, bytes) = (end, rest);
+        if base >= from {
+            batches.push(StoredBatch {
+                base,
+                end,
+                epoch: header.leader_epoch,
+                bytes: Bytes::copy_from_slice(batch),
+            });
+        }
     }
 }
 
 /// Returns the batches in a partition's segment files from offset `from`, which must be a batch
 /// boundary.
-pub fn on_disk(disk: &Disk, partition: PartitionId, from: u64) -> Vec<StoredBatch> {
+pub fn on_disk(disk: &Volume, partition: PartitionId, from: u64) -> Vec<StoredBatch> {
     let mut batches = Vec::new();
-    let Some(files) = disk.directories.get(&partition) else {
+    let Some(files) = disk.files(partition) else {
         return batches;
     };
     let segments = files.iter().filter_map(|(file, contents)| match file {
@@ -72,11 +68,9 @@ pub fn on_disk(disk: &Disk, partition: PartitionId, from: u64) -> Vec<StoredBatc
     let mut next = None;
     for (base, contents) in &segments[first.unwrap_or(0)..] {
         if next.is_none_or(|next| next == *base) {
-            let bytes = Bytes::copy_from_slice(&contents.bytes);
-            collect_contiguous(&bytes, next.insert(*base), &mut batches);
+            collect_contiguous(&contents.bytes, from, next.insert(*base), &mut batches);
         }
     }
-    batches.retain(|batch| batch.base >= from);
     batches
 }
 
@@ -86,14 +80,19 @@ pub fn in_memory(replica: &Replica, from: u64, to: u64) -> Option<Vec<StoredBatc
     let mut batches = Vec::new();
     let mut next = from;
     for chunk in &tail {
-        collect_contiguous(chunk, &mut next, &mut batches);
+        collect_contiguous(chunk, from, &mut next, &mut batches);
     }
     (next == to).then_some(batches)
 }
 
 /// Returns the batches in `from..to` from memory or disk. Both offsets must be batch boundaries.
 /// Returns `None` if part of the range is unavailable, as when a batch is only partially written.
-pub fn read_range(replica: &Replica, disk: &Disk, from: u64, to: u64) -> Option<Vec<StoredBatch>> {
+pub fn read_range(
+    replica: &Replica,
+    disk: &Volume,
+    from: u64,
+    to: u64,
+) -> Option<Vec<StoredBatch>> {
     in_memory(replica, from, to).or_else(|| {
         if replica.log.durable_end().get() < to {
             return None;

@@ -2,22 +2,27 @@
 
 use corelog_engine::controller::ControllerSettings;
 use corelog_engine::core_state::CoreSettings;
+use corelog_engine::group;
 use corelog_engine::ids::{BrokerId, CoreIndex};
-use corelog_engine::metadata::{OFFSETS_TOPIC, TopicSettings};
+use corelog_engine::metadata::{OFFSETS_TOPIC, TimestampType, TopicSettings};
 use corelog_engine::request::Durability;
 
 use super::faults::Fault;
+use super::groups::{DYNAMIC_GROUP, SIMPLE_GROUP, STATIC_GROUP};
 use super::network::NetworkConditions;
 use crate::sim::batches::BatchSizes;
+use crate::sim::mutants::Mutant;
 use crate::sim::rng::Rng;
+use crate::sim::volume::DiskFaults;
 
-/// Run options that are independent of the seed.
-#[derive(Clone, Copy, Debug, Default)]
-pub struct Options {
-    /// Keep the lines of the trace.
-    pub keep_trace: bool,
-    /// Run ten times as many events.
-    pub is_long: bool,
+/// The class of faults to inject into a standalone broker.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+pub enum Mode {
+    /// Crashes, torn and reordered writes, I/O errors and a full disk. No acknowledged data may be
+    /// lost.
+    Crash,
+    /// Crash faults plus silent media faults: bit flips and lost or misdirected writes.
+    Media,
 }
 
 /// A topic to create.
@@ -33,13 +38,6 @@ pub struct TopicPlan {
     pub settings: TopicSettings,
 }
 
-impl TopicPlan {
-    /// The internal topic that stores consumer group state.
-    pub fn offsets() -> Self {
-        topic(OFFSETS_TOPIC, 1, 3)
-    }
-}
-
 /// The topology, workload and fault rates of a run.
 #[derive(Clone, Debug)]
 pub struct Plan {
@@ -49,6 +47,8 @@ pub struct Plan {
     pub cores: u16,
     /// User topics.
     pub topics: Vec<TopicPlan>,
+    /// The internal topic that stores consumer group state, if the run has one.
+    pub offsets_topic: Option<TopicPlan>,
     /// Length of the safety phase, in core steps.
     pub steps: u64,
     /// Settings of every core.
@@ -57,7 +57,13 @@ pub struct Plan {
     pub controller: ControllerSettings,
     /// Network latency and fault rates.
     pub conditions: NetworkConditions,
-    /// The fault types to inject.
+    /// The mutant, which stays active in both phases.
+    pub mutant: Option<Mutant>,
+    /// Disk fault rates throughout the safety phase.
+    pub disk_faults: DiskFaults,
+    /// Faults that follow one in N events, so that their rate grows with the load.
+    pub event_faults: Vec<(Fault, u64)>,
+    /// The fault types to inject at random intervals.
     pub faults: Vec<Fault>,
     /// Maximum interval between faults, in microseconds.
     pub fault_interval_us: u64,
@@ -65,8 +71,14 @@ pub struct Plan {
     pub fault_duration_us: u64,
     /// Maximum delay before a process restarts, in microseconds.
     pub restart_delay_us: u64,
-    /// Mean number of core steps between crashes of a process. Zero disables these crashes.
+    /// Mean number of core steps between exits of a process. Zero disables these exits.
     pub incarnation_steps: u64,
+    /// One in N of these exits is a clean shutdown instead of a crash.
+    pub shutdown_one_in: u64,
+    /// Maximum wall-clock error after a step, in milliseconds.
+    pub clock_step_ms: u64,
+    /// Timeout for each liveness check, in microseconds.
+    pub liveness_timeout_us: u64,
     /// Maximum disk latency, in microseconds.
     pub disk_latency_us: u64,
     /// Maximum delivery delay of a metadata record, in microseconds.
@@ -95,9 +107,15 @@ pub struct Plan {
     pub sizes: BatchSizes,
     /// Numbers of idempotent producers, non-idempotent producers, consumers and group members.
     pub clients: (u64, u64, u64, u64),
+    /// Number of random-access readers.
+    pub readers: u64,
+    /// The groups that members choose from.
+    pub groups: &'static [&'static str],
+    /// Batch counts of a non-idempotent publish to choose from.
+    pub batches_per_publish: &'static [u64],
 }
 
-const TOPIC_NAMES: [&str; 2] = ["orders", "events"];
+const TOPIC_NAMES: [&str; 3] = ["orders", "events", "clicks"];
 
 impl Plan {
     /// The base plan for scenarios: three brokers in three zones, one partition and no random
@@ -107,6 +125,7 @@ impl Plan {
             zones: vec!["a", "b", "c"],
             cores: 1,
             topics: vec![topic(TOPIC_NAMES[0], 1, 3)],
+            offsets_topic: None,
             steps: 0,
             core: core_settings(),
             controller: controller_settings(),
@@ -114,11 +133,17 @@ impl Plan {
                 latency_us: 500,
                 ..NetworkConditions::default()
             },
+            mutant: None,
+            disk_faults: DiskFaults::default(),
+            event_faults: Vec::new(),
             faults: Vec::new(),
             fault_interval_us: 0,
             fault_duration_us: 0,
             restart_delay_us: 500_000,
             incarnation_steps: 0,
+            shutdown_one_in: 0,
+            clock_step_ms: 400 * 24 * 3_600_000,
+            liveness_timeout_us: 60_000_000,
             disk_latency_us: 500,
             metadata_delay_us: 2_000,
             tick_delay_us: 500,
@@ -137,11 +162,87 @@ impl Plan {
                 is_compressed: false,
             },
             clients: (0, 0, 0, 0),
+            readers: 0,
+            groups: &[DYNAMIC_GROUP],
+            batches_per_publish: &[1, 1, 2],
         }
     }
 
-    /// Generates a random plan.
-    pub fn new(options: &Options, rng: &mut Rng) -> Self {
+    /// Whether the cluster is a single broker, which has no active controller and no replication.
+    pub fn is_standalone(&self) -> bool {
+        self.zones.len() == 1
+    }
+
+    /// Generates a random plan for one broker. It stresses storage, with frequent crashes, large
+    /// batches and many partitions. `mode` overrides the random mode.
+    pub fn standalone(mode: Option<Mode>, rng: &mut Rng) -> Self {
+        let random_mode = rng.pick(&[Mode::Crash, Mode::Crash, Mode::Media]);
+        let is_media = mode.unwrap_or(random_mode) == Mode::Media;
+        let pick_if = |rng: &mut Rng, enabled: bool, choices: &[u64]| {
+            if enabled { rng.pick(choices) } else { 0 }
+        };
+        let has_failures = rng.one_in(3);
+        let disk_faults = DiskFaults {
+            failed_one_in: pick_if(rng, has_failures, &[30, 100, 300]),
+            failed_read_one_in: pick_if(rng, is_media, &[0, 50, 200]),
+            lost_one_in: pick_if(rng, is_media, &[0, 20, 100]),
+            misdirected_one_in: pick_if(rng, is_media, &[0, 20, 100]),
+        };
+        let has_full = rng.one_in(4);
+        let has_admin = rng.one_in(3);
+        let topics = TOPIC_NAMES[..rng.between(1, 3) as usize].iter();
+        let mut offsets_topic = topic(OFFSETS_TOPIC, rng.pick(&[1, 2]), 1);
+        offsets_topic.settings.segment_bytes = rng.pick(&[16 << 10, 64 << 10]);
+        Self {
+            zones: vec!["a"],
+            cores: rng.pick(&[1, 1, 1, 2]),
+            topics: topics.map(|name| standalone_topic(name, rng)).collect(),
+            offsets_topic: Some(offsets_topic),
+            steps: rng.between(150, 700),
+            core: standalone_core_settings(rng),
+            conditions: NetworkConditions::default(),
+            disk_faults,
+            event_faults: vec![
+                (
+                    Fault::UnrecoverableCorruption,
+                    pick_if(rng, is_media, &[0, 60, 200]),
+                ),
+                (Fault::FullDisk, pick_if(rng, has_full, &[60, 200])),
+                (Fault::ClockStep, rng.pick(&[0, 50, 200])),
+                (Fault::AlterTopic, pick_if(rng, has_admin, &[30, 100])),
+            ],
+            fault_duration_us: 3_000_000,
+            restart_delay_us: 2_000_000,
+            // Shorter than the expiry times of producers and committed offsets.
+            clock_step_ms: 36 * 3_600_000,
+            liveness_timeout_us: 120_000_000,
+            tick_delay_us: 20_000,
+            publish_timeouts_ms: vec![60, 500, 30_000],
+            client_pause_us: rng.pick(&[4_000, 20_000, 100_000, 400_000]),
+            disk_latency_us: rng.pick(&[500, 5_000, 30_000, 100_000]),
+            metadata_delay_us: rng.pick(&[1_000, 30_000, 500_000]),
+            incarnation_steps: rng.pick(&[25, 60, 150, 400]),
+            shutdown_one_in: rng.pick(&[2, 4, 0]),
+            sizes: BatchSizes {
+                large_one_in: rng.pick(&[0, 6, 30]),
+                block_one_in: 4,
+                is_compressed: true,
+            },
+            clients: (
+                rng.between(1, 4),
+                rng.between(0, 2),
+                rng.pick(&[0, 0, 1]),
+                rng.pick(&[0, 2, 4]),
+            ),
+            readers: rng.between(1, 3),
+            groups: &[DYNAMIC_GROUP, "search", STATIC_GROUP, SIMPLE_GROUP],
+            batches_per_publish: &[1, 1, 2, 3, 8],
+            ..Self::fault_free()
+        }
+    }
+
+    /// Generates a random plan for three or four brokers in three zones. It stresses replication.
+    pub fn replicated(brokers: usize, rng: &mut Rng) -> Self {
         let defaults = Self::fault_free();
         let names = &TOPIC_NAMES[..rng.between(1, 2) as usize];
         let topics: Vec<TopicPlan> = names.iter().map(|name| random_topic(name, rng)).collect();
@@ -150,20 +251,15 @@ impl Plan {
             true => rng.pick(choices),
             false => 0,
         };
-        let faults: Vec<Fault> = (0..kinds).map(|_| rng.pick(&Fault::ALL)).collect();
+        let faults: Vec<Fault> = (0..kinds).map(|_| rng.pick(&Fault::REPLICATED)).collect();
         let core = random_core_settings(rng);
+        let members = rng.pick(&[0, 0, 2, 3]);
         Self {
-            zones: rng
-                .pick(&[
-                    &["a", "b", "c"][..],
-                    &["a", "b", "c"],
-                    &["a", "b", "c", "c"],
-                    &["a", "b", "c", "a"],
-                ])
-                .to_vec(),
+            zones: ["a", "b", "c", rng.pick(&["a", "c"])][..brokers].to_vec(),
             cores: rng.pick(&[1, 1, 1, 2]),
             topics,
-            steps: rng.between(300, 1_500) * if options.is_long { 10 } else { 1 },
+            offsets_topic: (members > 0).then(|| topic(OFFSETS_TOPIC, 1, 3)),
+            steps: rng.between(300, 1_500),
             core,
             conditions: NetworkConditions {
                 latency_us: rng.pick(&[300, 3_000, 50_000]),
@@ -177,6 +273,7 @@ impl Plan {
             fault_duration_us: rng.pick(&[500_000, 4_000_000, 15_000_000]),
             restart_delay_us: rng.pick(&[50_000, 1_000_000, 6_000_000]),
             incarnation_steps: pick_or_zero(rng, &[100, 300, 1_000]),
+            shutdown_one_in: pick_or_zero(rng, &[4]),
             disk_latency_us: rng.pick(&[200, 3_000, 30_000]),
             metadata_delay_us: rng.pick(&[1_000, 30_000, 300_000]),
             tick_delay_us: rng.pick(&[500, 20_000]),
@@ -203,14 +300,21 @@ impl Plan {
                 rng.between(1, 3),
                 rng.between(0, 2),
                 rng.between(1, 2),
-                rng.pick(&[0, 0, 2, 3]),
+                members,
             ),
+            readers: rng.pick(&[0, 0, 0, 1]),
+            groups: rng.pick(&[
+                &[DYNAMIC_GROUP][..],
+                &[DYNAMIC_GROUP, SIMPLE_GROUP],
+                &[STATIC_GROUP],
+            ]),
             ..defaults
         }
     }
 }
 
-fn topic(name: &'static str, partitions: u32, replicas: usize) -> TopicPlan {
+/// A topic with small segments and no retention limit.
+pub(super) fn topic(name: &'static str, partitions: u32, replicas: usize) -> TopicPlan {
     TopicPlan {
         name,
         partitions,
@@ -218,7 +322,10 @@ fn topic(name: &'static str, partitions: u32, replicas: usize) -> TopicPlan {
         settings: TopicSettings {
             retention_ms: None,
             segment_bytes: 64 << 10,
-            durability: Durability::TwoZones,
+            durability: match replicas {
+                1 => TopicSettings::default().durability,
+                _ => Durability::TwoZones,
+            },
             ..TopicSettings::default()
         },
     }
@@ -237,6 +344,27 @@ fn random_topic(name: &'static str, rng: &mut Rng) -> TopicPlan {
     topic
 }
 
+fn standalone_topic(name: &'static str, rng: &mut Rng) -> TopicPlan {
+    let uses_append_time = rng.one_in(6);
+    TopicPlan {
+        name,
+        partitions: rng.between(1, 3) as u32,
+        replicas: 1,
+        settings: TopicSettings {
+            retention_ms: rng.pick(&[None, None, Some(2_000), Some(3_600_000)]),
+            retention_bytes: rng.pick(&[None, None, Some(32 << 10), Some(256 << 10)]),
+            segment_bytes: rng.pick(&[8 << 10, 64 << 10, 256 << 10]),
+            segment_ms: rng.pick(&[1_000, 3_600_000, 7 * 24 * 3_600_000]),
+            timestamp_type: if uses_append_time {
+                TimestampType::LogAppendTime
+            } else {
+                TimestampType::CreateTime
+            },
+            ..TopicSettings::default()
+        },
+    }
+}
+
 fn controller_settings() -> ControllerSettings {
     ControllerSettings {
         session_ms: 1_500,
@@ -248,7 +376,9 @@ fn core_settings() -> CoreSettings {
     let mut core = CoreSettings::new(BrokerId(0), CoreIndex(0));
     core.memory_bytes = 16 << 20;
     core.tail_cache_bytes = 1 << 20;
-    // Producer state must not expire after a clock step or during minutes of retries.
+    // Producer state and offsets must not expire after a clock step or during minutes of retries.
+    core.group.offsets_retention_ms = 100 * 365 * 24 * 3_600_000;
+    core.group.empty_group_retention_ms = core.group.offsets_retention_ms;
     core.producer_expiry_ms = u64::MAX;
     core.log.extend_bytes = (4 << 10, 16 << 10);
     core.log.reserve_bytes = core.log.extend_bytes;
@@ -263,5 +393,24 @@ fn random_core_settings(rng: &mut Rng) -> CoreSettings {
     core.log.write_bytes_max = rng.pick(&[4 << 10, 16 << 10, 8 << 20]);
     core.log.parallel_bytes_min = rng.pick(&[1, 4 << 10, 64 << 10]);
     core.log.extend_below_bytes = rng.pick(&[0, 512 << 10]);
+    core
+}
+
+fn standalone_core_settings(rng: &mut Rng) -> CoreSettings {
+    let mut core = random_core_settings(rng);
+    core.producer_expiry_ms = 7 * 24 * 3_600_000;
+    core.memory_bytes = rng.pick(&[1 << 20, 16 << 20]);
+    core.tail_cache_bytes = rng.pick(&[0, 8 << 10, 256 << 10]);
+    core.log.extend_below_bytes = rng.pick(&[0, 16 << 10, 512 << 10]);
+    core.log.extend_bytes = rng.pick(&[(4 << 10, 16 << 10), (64 << 10, 1 << 20)]);
+    core.log.reserve_bytes = core.log.extend_bytes;
+    core.preallocation.limit_bytes = rng.pick(&[0, 256 << 10, 1 << 30]);
+    core.preallocation.window_ms = rng.pick(&[1, 2_000]);
+    core.group = group::Settings {
+        snapshot_interval_bytes: rng.pick(&[1 << 10, 8 << 10, 16 << 20]),
+        snapshot_part_bytes: rng.pick(&[200, 4 << 10]),
+        initial_rebalance_delay_ms: rng.pick(&[0, 100]),
+        ..group::Settings::default()
+    };
     core
 }

@@ -10,6 +10,7 @@ use super::broker::{Clock, Component, Core, Incarnation, Listener};
 use super::network::Payload;
 use super::trace_format;
 use super::world::{ProcessEvent, SimEvent, World};
+use crate::sim::mutants::Mutant;
 use crate::sim::violation::CheckResult;
 
 /// Retry interval while the control plane is unreachable, in microseconds.
@@ -52,6 +53,7 @@ impl World {
             cores: Vec::new(),
             controller,
             steps_left,
+            shutdown: None,
         });
         self.arm_timer(id, Component::Controller);
     }
@@ -63,7 +65,7 @@ impl World {
             return Ok(());
         }
         let broker = self.broker(id);
-        let Some(incarnation_id) = broker
+        let Some(mut incarnation_id) = broker
             .incarnation
             .as_ref()
             .map(|incarnation| incarnation.id)
@@ -79,8 +81,14 @@ impl World {
         };
         let records = start_broker(&self.consensus.image, &start);
         assert!(records.is_ok(), "broker registration rejected: {records:?}");
-        for record in records.unwrap_or_default() {
-            self.commit(record);
+        match self
+            .consensus
+            .image
+            .broker(id)
+            .and_then(|it| it.incarnation)
+        {
+            Some(previous) if self.has_mutant(Mutant::ReusedEpoch) => incarnation_id = previous,
+            _ => records.into_iter().flatten().for_each(|it| self.commit(it)),
         }
         self.reassign_directories(id);
         let cores = self.broker(id).cores;
@@ -118,6 +126,7 @@ impl World {
                 state,
                 listener,
                 idle_ticks: 0,
+                ready_at_us: None,
             });
         }
         self.apply_effects(id, core.into(), effects)?;
@@ -166,15 +175,7 @@ impl World {
     }
 
     fn schedule_metadata_for_broker(&mut self, id: BrokerId) {
-        let cores = self
-            .broker(id)
-            .incarnation
-            .as_ref()
-            .map(|incarnation| incarnation.cores.len());
-        let Some(cores) = cores else {
-            return;
-        };
-        for core in 0..cores {
+        for core in 0..self.broker(id).running_cores().len() {
             self.schedule_metadata(id, Component::Core(core));
         }
         self.schedule_metadata(id, Component::Controller);
@@ -291,6 +292,8 @@ impl World {
         for disk in &mut broker.disks {
             disk.crash(&mut self.rng);
         }
+        broker.stopped_cleanly = false;
+        self.groups.restart();
         broker.is_paused = false;
         // Deferred messages are lost with the process.
         broker.deferred.clear();

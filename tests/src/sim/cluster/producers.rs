@@ -8,7 +8,7 @@ use corelog_engine::request::{Publish, Request, RequestId};
 use corelog_engine::time::Monotonic;
 
 use super::clients::{Route, SCENARIO_CLIENT};
-use super::requests::{Outcome, PendingRequest, RequestKind, check_rejection};
+use super::requests::{Outcome, PendingRequest, RequestKind};
 use super::world::World;
 use crate::sim::batches;
 use crate::sim::ledger::BatchIndex;
@@ -32,6 +32,16 @@ impl World {
         };
         if is_non_idempotent {
             return self.produce_non_idempotent(client, target);
+        }
+        if producer.has_fenced_epoch() && !self.in_liveness_phase && self.rng.one_in(20) {
+            // Publish as a zombie producer with the previous epoch.
+            let sequence = producer.fenced_sequence();
+            let batch = self.build_batch(target, sequence);
+            self.clients.fenced.insert(batch);
+            if let Some(route) = self.route(target) {
+                self.publish(client, target, route, &[batch]);
+            }
+            return;
         }
         self.fill_window(client, target);
         for _ in 0..WINDOW {
@@ -79,7 +89,7 @@ impl World {
     fn produce_non_idempotent(&mut self, client: usize, target: PartitionId) {
         let route = self.route(target);
         if let Some(route) = route.filter(|_| !self.in_liveness_phase) {
-            let count = self.rng.pick(&[1, 1, 2]);
+            let count = self.rng.pick(self.plan.batches_per_publish);
             let sent: Vec<BatchIndex> =
                 (0..count).map(|_| self.build_batch(target, None)).collect();
             self.publish(client, target, route, &sent);
@@ -93,7 +103,7 @@ impl World {
         producer_sequence: Option<batches::ProducerSequence>,
     ) -> BatchIndex {
         let tag = self.ledger.next_tag();
-        let wall_ms = 1_700_000_000_000 + self.now_us / 1_000;
+        let wall_ms = self.brokers[0].now(self.now_us).wall.0;
         let sizes = self.plan.sizes;
         let built = batches::build(tag, producer_sequence, wall_ms, sizes, &mut self.rng);
         self.ledger.register_batch(target, built)
@@ -161,23 +171,30 @@ impl World {
             Outcome::Completed(Err(rejection)) => rejection,
         };
         let window_index = producer.retry(id);
-        let is_sequence_error = matches!(
-            rejection,
-            Rejection::OutOfOrderSequence(_)
-                | Rejection::DuplicateSequence
-                | Rejection::InvalidProducerEpoch(_)
-        );
-        if !is_sequence_error {
-            return check_rejection(pending, rejection);
+        if !is_sequence_error(rejection) {
+            return Ok(());
         }
         // A sequence error is expected if earlier batches may not have arrived, or if a retry has
         // superseded this request.
         let is_expected = window_index != Some(0)
             && (window_index.is_none() || matches!(rejection, Rejection::OutOfOrderSequence(_)));
+        if !is_expected && !self.ledger.is_intact(pending.partition) {
+            producer.reset();
+            return Ok(());
+        }
         ensure(
             is_expected,
             "a correct producer gets no sequence or epoch error",
             || format!("{pending:?}: {rejection:?} at window index {window_index:?}"),
         )
     }
+}
+
+pub(super) fn is_sequence_error(rejection: Rejection) -> bool {
+    matches!(
+        rejection,
+        Rejection::OutOfOrderSequence(_)
+            | Rejection::DuplicateSequence
+            | Rejection::InvalidProducerEpoch(_)
+    )
 }

@@ -3,18 +3,22 @@
 //! A response is checked when it leaves the broker, because its guarantees apply even if the client
 //! has stopped waiting. A client that times out does not know the outcome of its request.
 
-use std::collections::BTreeMap;
-
 use corelog_engine::effect::Event;
 use corelog_engine::ids::{BrokerId, LeaderEpoch, PartitionId};
 use corelog_engine::rejection::Rejection;
-use corelog_engine::request::{Durability, Published, Request, RequestId, RequestResult, Response};
-use corelog_engine::time::Monotonic;
+use corelog_engine::request::{
+    PartitionDescription, Published, Request, RequestId, RequestResult, Response,
+};
 
-use super::groups::PendingCommit;
+use super::clients::{Route, SCENARIO_CLIENT};
+use super::consumers::PendingFetch;
+use super::groups::PendingGroupRequest;
+use super::producers::is_sequence_error;
+use super::readers::ReferenceScan;
 use super::trace_format;
 use super::world::{SimEvent, World};
 use crate::sim::ledger::BatchIndex;
+use crate::sim::mutants::Mutant;
 use crate::sim::violation::{CheckResult, Violation, ensure};
 
 /// The type of a request and the data needed to check its response.
@@ -22,13 +26,16 @@ use crate::sim::violation::{CheckResult, Violation, ensure};
 pub enum RequestKind {
     /// A publish.
     Publish(Vec<BatchIndex>),
-    /// A fetch from this offset.
-    Fetch(u64),
+    /// A fetch.
+    Fetch(PendingFetch),
     /// A query for the latest offset.
     Latest,
-    /// A group request: the offset commit, if any, and the newest commit per partition that clients
-    /// had observed.
-    Group(Option<PendingCommit>, BTreeMap<PartitionId, u64>),
+    /// A timestamp lookup, with the expected result if it is known.
+    TimestampLookup(Option<ReferenceScan>),
+    /// A query for a partition's offsets.
+    Describe,
+    /// A group request.
+    Group(PendingGroupRequest),
 }
 
 /// A request that awaits its response.
@@ -48,6 +55,27 @@ pub struct PendingRequest {
     pub timeout_ms: u64,
     /// Request type.
     pub kind: RequestKind,
+}
+
+impl PendingRequest {
+    /// Describes a request without a leader epoch.
+    pub(super) fn new(
+        client: usize,
+        route: Route,
+        partition: PartitionId,
+        timeout_ms: u64,
+        kind: RequestKind,
+    ) -> Self {
+        Self {
+            client,
+            broker: route.broker,
+            core: route.core,
+            partition,
+            epoch: None,
+            timeout_ms,
+            kind,
+        }
+    }
 }
 
 /// The outcome of a request as seen by its client.
@@ -80,7 +108,7 @@ impl World {
 
     /// Delivers a request to its broker.
     pub(super) fn on_request(&mut self, id: RequestId, mut request: Request) -> CheckResult {
-        let Some(pending) = self.requests.get(&id) else {
+        let Some(mut pending) = self.requests.get(&id).cloned() else {
             return Ok(());
         };
         let (broker, core, timeout_ms) = (pending.broker, pending.core, pending.timeout_ms);
@@ -90,31 +118,63 @@ impl World {
             target.deferred.push(SimEvent::Request(id, request));
             return Ok(());
         }
-        let has_core = target
-            .incarnation
-            .as_ref()
-            .is_some_and(|incarnation| core < incarnation.cores.len());
-        if !has_core {
+        if core >= target.running_cores().len() {
             // The core is not running, so the connection fails immediately.
             self.complete_request(id, Outcome::Unknown)?;
             self.requests.remove(&id);
             return Ok(());
         }
         let deadline = target.now(now_us).monotonic.plus_ms(timeout_ms);
-        let request_deadline: &mut Monotonic = match &mut request {
-            Request::Publish(publish) => &mut publish.deadline,
-            Request::Fetch(fetch) => &mut fetch.wait_until,
-            Request::Group(group) => {
-                let kind = self.on_group_request(group);
-                if let Some(pending) = self.requests.get_mut(&id) {
-                    pending.kind = kind;
-                }
-                return self.step(broker, core, Event::Request { id, request });
+        let applied_records = self.applied_records(&pending);
+        let offsets = self.describe(&pending);
+        match (&mut request, &mut pending.kind) {
+            (Request::Publish(publish), _) => publish.deadline = deadline,
+            (Request::Fetch(fetch), RequestKind::Fetch(expected)) => {
+                fetch.wait_until = deadline;
+                expected.applied_records = Some(applied_records);
             }
-            _ => return self.step(broker, core, Event::Request { id, request }),
-        };
-        *request_deadline = deadline;
-        self.step(broker, core, Event::Request { id, request })
+            (Request::FindOffset(find), RequestKind::TimestampLookup(expected)) => {
+                *expected = offsets
+                    .as_ref()
+                    .and_then(|it| self.reference_scan(find, it));
+            }
+            (Request::Group(group), _) => pending.kind = self.on_group_request(&pending, group),
+            _ => {}
+        }
+        self.requests.insert(id, pending.clone());
+        self.step(broker, core, Event::Request { id, request })?;
+        if self.has_mutant(Mutant::EarlyAcknowledgment)
+            && let RequestKind::Publish(sent) = &pending.kind
+            && let Some((before, after)) = offsets.zip(self.describe(&pending))
+            && before.log_end_offset < after.log_end_offset
+        {
+            self.ledger
+                .acknowledge(sent, before.log_end_offset.get(), 0)?;
+        }
+        Ok(())
+    }
+
+    /// Returns the offsets of the replica that a request addresses.
+    pub(super) fn describe(&self, pending: &PendingRequest) -> Option<PartitionDescription> {
+        let cores = self.broker(pending.broker).running_cores();
+        cores.get(pending.core)?.state.describe(pending.partition)
+    }
+
+    /// Returns the number of metadata records that the core serving a request has applied.
+    fn applied_records(&self, pending: &PendingRequest) -> usize {
+        let cores = self.broker(pending.broker).running_cores();
+        cores[pending.core].listener.applied_records
+    }
+
+    /// Makes the core respond without further waiting, as when the client disconnects.
+    pub(super) fn complete_early(&mut self, id: RequestId) -> CheckResult {
+        match self.requests.get(&id) {
+            Some(&PendingRequest { broker, core, .. }) if self.broker(broker).is_up() => {
+                self.record_trace(&[31, id.0], || format!("request {} completes early", id.0));
+                self.step(broker, core, Event::CompleteEarly(id))
+            }
+            _ => Ok(()),
+        }
     }
 
     /// Times out a request on the client. It may still be in transit or in progress on the broker.
@@ -178,19 +238,34 @@ impl World {
             }
             (RequestKind::Publish(sent), Err(rejection)) => {
                 self.record_rejection(sent, *rejection);
-                Ok(())
+                // Only the sender knows whether these errors are justified.
+                if pending.client == SCENARIO_CLIENT || is_sequence_error(*rejection) {
+                    return Ok(());
+                }
+                self.check_rejection(pending, pending.partition, *rejection)
             }
-            (RequestKind::Fetch(offset), Ok(Response::Fetched(parts))) => {
-                parts.iter().try_for_each(|part| match &part.result {
-                    Ok(fetched) => self.check_fetched(pending, *offset, fetched),
-                    Err(rejection) => self.check_fetch_error(pending, *offset, rejection.rejection),
-                })
+            (RequestKind::Fetch(fetch), Ok(Response::Fetched(parts))) => {
+                self.check_fetch_response(pending, fetch, parts)
             }
-            (RequestKind::Latest, Ok(Response::OffsetFound(_))) => Ok(()),
-            (RequestKind::Group(commit, floors), result) => {
-                self.check_group_response(pending, *commit, floors, result)
+            (
+                RequestKind::Latest | RequestKind::TimestampLookup(None),
+                Ok(Response::OffsetFound(_)),
+            ) => Ok(()),
+            (RequestKind::TimestampLookup(Some(expected)), Ok(Response::OffsetFound(found))) => {
+                let found = found.offset.zip(found.timestamp_ms);
+                let found = found.map(|(offset, timestamp)| (offset.get(), timestamp as i64));
+                self.check_timestamp_lookup(pending, expected, found)
             }
-            (_, Err(rejection)) => check_rejection(pending, *rejection),
+            (RequestKind::Describe, Ok(Response::Partition(offsets))) => {
+                self.check_description(pending.partition, offsets)
+            }
+            (RequestKind::Group(expected), Ok(Response::Group(response))) => {
+                self.check_group_response(pending, expected, Ok(response))
+            }
+            (RequestKind::Group(expected), Err(rejection)) => {
+                self.check_group_response(pending, expected, Err(*rejection))
+            }
+            (_, Err(rejection)) => self.check_rejection(pending, pending.partition, *rejection),
             (_, Ok(response)) => Err(Violation::new(
                 "the response type matches the request type",
                 format!("{response:?}"),
@@ -210,13 +285,36 @@ impl World {
         let first = published.first_offset.get();
         self.ledger
             .acknowledge(sent, first, published.log_start_offset.get())?;
+        if let Some(time_ms) = published.append_time_ms {
+            self.ledger.set_append_time(sent, time_ms as i64);
+        }
+        let is_intact = self.ledger.is_intact(partition);
+        let details = || format!("{pending:?}: {published:?}");
+        let is_fenced = sent.iter().any(|batch| self.clients.fenced.contains(batch));
+        ensure(
+            !is_fenced || !is_intact,
+            "a fenced producer cannot publish",
+            details,
+        )?;
+        let applied = self.applied_records(pending);
+        ensure(
+            !self.consensus.is_deleted_within(partition.topic, applied),
+            "a deleted topic acknowledges no publishes",
+            details,
+        )?;
+        let metadata = self.consensus.image.partition(partition);
+        ensure(
+            metadata.is_none_or(|metadata| published.leader_epoch <= metadata.leader_epoch),
+            "an acknowledged leader epoch does not exceed the epoch in the metadata",
+            details,
+        )?;
         let records = sent
             .iter()
             .map(|index| self.ledger.sent(*index).batch.timestamps.len() as u64);
         let end = first + records.sum::<u64>();
         let committed = self.invariants.high_watermark(broker, partition);
         ensure(
-            end <= committed,
+            end <= committed || !is_intact,
             "acknowledged records are committed",
             || {
                 format!(
@@ -225,7 +323,7 @@ impl World {
             },
         )?;
         ensure(
-            published.durability == Durability::TwoZones,
+            published.durability == self.plan.topics[0].settings.durability,
             "an acknowledgement has the topic's durability level",
             || format!("{pending:?}"),
         )?;
@@ -252,28 +350,42 @@ impl World {
             self.clients.rejected.extend(sent);
         }
     }
-}
 
-/// Checks that a valid request failed with an error that a client may retry.
-pub(super) fn check_rejection(pending: &PendingRequest, rejection: Rejection) -> CheckResult {
-    let is_expected = matches!(
-        rejection,
-        Rejection::NotLeader
-            | Rejection::NotEnoughReplicasAfterAppend
-            | Rejection::RequestTimedOut
+    /// Checks that a valid request failed with an error that a client may retry.
+    pub(super) fn check_rejection(
+        &self,
+        pending: &PendingRequest,
+        partition: PartitionId,
+        rejection: Rejection,
+    ) -> CheckResult {
+        let is_replicated = !self.plan.is_standalone();
+        let is_publish = matches!(pending.kind, RequestKind::Publish(_));
+        let details = || format!("{partition}: {rejection:?} for {pending:?}");
+        let is_expected = match rejection {
+            Rejection::StorageError if !is_publish && !is_replicated => {
+                return ensure(
+                    self.had_disk_fault(pending.broker, pending.core, partition),
+                    "a read returns a storage error only after a disk fault",
+                    details,
+                );
+            }
+            Rejection::NotLeader
             | Rejection::UnknownTopicOrPartition
             | Rejection::StorageError
-            | Rejection::StorageFull
-            | Rejection::Overloaded
-            | Rejection::FencedLeaderEpoch
-            | Rejection::UnknownLeaderEpoch
-            | Rejection::OffsetNotAvailable
+            | Rejection::Overloaded => true,
+            Rejection::FencedLeaderEpoch | Rejection::UnknownLeaderEpoch => pending.epoch.is_some(),
+            Rejection::NotEnoughReplicasAfterAppend
+            | Rejection::RequestTimedOut
+            | Rejection::StorageFull => is_publish,
+            Rejection::OffsetNotAvailable
             | Rejection::PolicyViolation
-            | Rejection::NotEnoughReplicas(_)
-    );
-    ensure(
-        is_expected,
-        "a valid request succeeds or fails with a retriable error",
-        || format!("{pending:?}: {rejection:?}"),
-    )
+            | Rejection::NotEnoughReplicas(_) => is_replicated,
+            _ => false,
+        };
+        ensure(
+            is_expected,
+            "a valid request succeeds or fails with a retriable error",
+            details,
+        )
+    }
 }

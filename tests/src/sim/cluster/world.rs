@@ -1,4 +1,4 @@
-//! The state and event loop of the cluster simulator.
+//! The state and event loop of the simulator.
 //!
 //! All events are in one queue, ordered by time and then by insertion, which makes runs
 //! deterministic.
@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use corelog_engine::disk::OperationId;
 use corelog_engine::effect::{Effect, Effects, Event, Report};
-use corelog_engine::ids::{BrokerId, IncarnationId};
+use corelog_engine::ids::{BrokerId, IncarnationId, PartitionId};
 use corelog_engine::metadata::MetadataRecord;
 use corelog_engine::request::{Request, RequestId};
 
@@ -23,6 +23,7 @@ use super::requests::PendingRequest;
 use super::trace_format;
 use crate::sim::group_ledger::GroupLedger;
 use crate::sim::ledger::Ledger;
+use crate::sim::mutants::Mutant;
 use crate::sim::rng::Rng;
 use crate::sim::trace::Trace;
 use crate::sim::violation::{CheckResult, Violation, ensure};
@@ -98,6 +99,8 @@ pub struct World {
     pub(super) last_request: u64,
     /// Set when fault injection has stopped.
     pub(super) in_liveness_phase: bool,
+    /// Set while a standalone broker is ready and free of faults, so that requests need no retry.
+    pub(super) must_be_available: bool,
     /// Reused across steps to avoid allocation.
     effects: Effects,
 }
@@ -105,15 +108,18 @@ pub struct World {
 /// A core is considered to be spinning after this many consecutive ticks without effects.
 const IDLE_TICKS_MAX: u32 = 2_000;
 
-const INVARIANT_LOG_FAILURE: &str = "a log stops only after a disk fault";
-
 impl World {
     /// Creates a stopped cluster. Start it with [`World::boot`].
     pub fn new(plan: Plan, rng: Rng, trace: Trace) -> Self {
         let brokers = (1..).zip(&plan.zones);
         let brokers = brokers.map(|(id, zone)| Broker::new(BrokerId(id), zone, plan.cores));
+        let mut brokers: Vec<Broker> = brokers.collect();
+        for disk in brokers.iter_mut().flat_map(|broker| &mut broker.disks) {
+            disk.faults = plan.disk_faults;
+            disk.mutator.mutant = plan.mutant;
+        }
         Self {
-            brokers: brokers.collect(),
+            brokers,
             rng,
             trace,
             now_us: 1_000_000,
@@ -129,6 +135,7 @@ impl World {
             requests: BTreeMap::new(),
             last_request: 0,
             in_liveness_phase: false,
+            must_be_available: false,
             effects: Effects::new(),
             plan,
         }
@@ -156,6 +163,10 @@ impl World {
             .record(at_us, hash_inputs, || format!("{at_us:>9} us: {}", line()));
     }
 
+    pub(super) fn has_mutant(&self, mutant: Mutant) -> bool {
+        self.plan.mutant == Some(mutant)
+    }
+
     /// Returns the broker with this ID.
     pub fn broker(&self, id: BrokerId) -> &Broker {
         &self.brokers[id.0 as usize - 1]
@@ -176,7 +187,14 @@ impl World {
     /// # Errors
     /// Returns the first invariant violation.
     pub fn run(&mut self) -> CheckResult {
-        while self.trace.events() < self.plan.steps && self.run_next_event()? {}
+        while self.trace.events() < self.plan.steps && self.run_next_event()? {
+            for index in 0..self.plan.event_faults.len() {
+                let (fault, one_in) = self.plan.event_faults[index];
+                if self.rng.one_in(one_in) {
+                    self.inject(fault)?;
+                }
+            }
+        }
         Ok(())
     }
 
@@ -193,6 +211,13 @@ impl World {
             SimEvent::Process(id, incarnation, process_event) => {
                 let broker = self.broker_mut(id);
                 if broker.start_count != incarnation || broker.incarnation.is_none() {
+                    // A proposal may commit after its process has exited.
+                    if let ProcessEvent::CoreProposal(record) = process_event
+                        && self.can_reach_metadata_log(id)
+                        && self.rng.one_in(2)
+                    {
+                        self.on_core_proposal(id, record);
+                    }
                     return Ok(true);
                 }
                 let is_stalled = matches!(process_event, ProcessEvent::Disk(core, operation) if broker.is_operation_stalled(core, operation));
@@ -207,7 +232,7 @@ impl World {
             SimEvent::Message(envelope) => self.deliver_message(envelope)?,
             SimEvent::Request(id, request) => self.on_request(id, request)?,
             SimEvent::ClientTimeout(id) => self.on_client_timeout(id)?,
-            SimEvent::ClientAction(client) => self.run_client(client),
+            SimEvent::ClientAction(client) => self.run_client(client)?,
             SimEvent::Start(id) => self.start(id),
             SimEvent::LateProposal(records) => self.commit_late(records),
             SimEvent::CheckController => self.check_controller(),
@@ -230,9 +255,11 @@ impl World {
                     let description = trace_format::result(operation, &result);
                     format!("broker {id}.{core}: {description}")
                 });
+                self.track_unrecoverable_corruption();
                 self.step(id, core, Event::Disk { operation, result })
             }
             ProcessEvent::Metadata(component) => self.deliver_metadata(id, component),
+            ProcessEvent::Tick(_) if self.has_mutant(Mutant::LostTick) => Ok(()),
             ProcessEvent::Tick(component) => self.tick(id, component),
             ProcessEvent::Register => self.register(id),
             ProcessEvent::Heartbeat => {
@@ -322,19 +349,43 @@ impl World {
             "an idle core does not spin",
             || format!("broker {id}.{core}"),
         )?;
+        let budget = *current.state.budget();
+        let cached = current.state.tail_cache_bytes();
+        ensure(
+            budget.used_bytes() <= budget.limit_bytes()
+                && cached <= self.plan.core.tail_cache_bytes,
+            "a core stays within its memory budget",
+            || format!("broker {id}.{core}: {budget:?}, {cached} bytes in the tail cache"),
+        )?;
+        if current.ready_at_us.is_none() && current.state.is_ready() {
+            current.ready_at_us = Some(self.now_us);
+        }
         self.trace.count_step();
         incarnation.steps_left = incarnation.steps_left.saturating_sub(1);
-        let should_crash = incarnation.steps_left == 0;
+        let should_exit = incarnation.steps_left == 0;
+        let can_shut_down =
+            incarnation.shutdown.is_none() && incarnation.cores.len() == broker.disks.len();
         self.check_core(id, core)?;
-        if should_crash {
-            let applied = self.rng.below(effects.len() as u64 + 1) as usize;
-            effects.truncate(applied);
-        }
-        self.apply_effects(id, core, effects)?;
-        if should_crash {
+        if !should_exit {
+            self.apply_effects(id, core, effects)?;
+            self.poll_shutdown(id)
+        } else if can_shut_down && self.rng.one_in(self.plan.shutdown_one_in) {
+            self.apply_effects(id, core, effects)?;
+            let crash_after = self.rng.between(1, 30);
+            let steps = self.rng.pick(&[crash_after, u64::MAX, u64::MAX]);
+            self.shut_down(id, steps)
+        } else {
+            effects.truncate(self.rng.below(effects.len() as u64 + 1) as usize);
+            self.apply_effects(id, core, effects)?;
             self.kill(id);
+            Ok(())
         }
-        Ok(())
+    }
+
+    /// Delivers an event to every core of a broker.
+    pub(super) fn step_cores(&mut self, id: BrokerId, event: impl Fn() -> Event) -> CheckResult {
+        let cores = self.broker(id).running_cores().len();
+        (0..cores).try_for_each(|core| self.step(id, core, event()))
     }
 
     /// Applies a core's effects and arms its timer.
@@ -370,6 +421,11 @@ impl World {
                     "cores of a broker never share a partition directory",
                     || format!("{partition} on broker {id}, core {core}"),
                 )?;
+                ensure(
+                    self.ledger.history(partition).is_some(),
+                    "a core accesses only its own partitions",
+                    || trace_format::request(operation, &request),
+                )?;
                 broker.disks[core].submit(operation, request, &mut self.rng);
                 let slowdown = broker.disk_slowdown * if background { 4 } else { 1 };
                 let delay_us = self.rng.skewed(self.plan.disk_latency_us * slowdown);
@@ -384,6 +440,14 @@ impl World {
                 let delay_us = self.rng.skewed(self.plan.metadata_delay_us);
                 self.schedule_in_process(id, delay_us, ProcessEvent::CoreProposal(record));
                 Ok(())
+            }
+            Effect::Send { .. }
+            | Effect::ReportToController(..)
+            | Effect::Report(Report::BatchRepaired(..) | Report::PeerMessageRejected(..))
+                if self.plan.is_standalone() =>
+            {
+                let invariant = "a standalone broker neither replicates nor repairs from peers";
+                Err(Violation::new(invariant, format!("{effect:?}")))
             }
             Effect::Send {
                 broker,
@@ -409,24 +473,39 @@ impl World {
         self.record_trace(&[4, id.0.into()], || {
             format!("broker {id}.{core} reports {report:?}")
         });
-        let disk = &self.broker(id).disks[core];
-        match report {
-            Report::LogStopped(partition, description) => {
-                // A discarded log is reported missing at every start until the metadata marks it
-                // lost.
-                let had_disk_fault = disk.failed_partitions.contains(partition)
-                    || disk.corrupted.contains(partition)
-                    || self.is_corrupted(id, *partition);
-                ensure(had_disk_fault, INVARIANT_LOG_FAILURE, || {
-                    format!("{partition} on broker {id}: {description}")
-                })
+        // A follower also rebuilds producer state and scans its log after a truncation or reset.
+        let is_standalone = self.plan.is_standalone();
+        let (partition, invariant) = match *report {
+            // A discarded log is reported missing at every start until the metadata marks it lost.
+            Report::LogStopped(partition, _)
+                if is_standalone || !self.is_corrupted(id, partition) =>
+            {
+                (partition, "a log stops only after a disk fault")
             }
-            Report::BatchRepaired(..)
-            | Report::PeerMessageRejected(..)
-            | Report::Rebalance(_)
-            | Report::ProducersRebuilt(..)
-            | Report::Recovered { .. } => Ok(()),
-        }
+            Report::ProducersRebuilt(partition, _) if is_standalone => (
+                partition,
+                "producer state is rebuilt only after a disk fault",
+            ),
+            Report::Recovered {
+                partition,
+                scanned_bytes: 1..,
+                ..
+            } if is_standalone && self.broker(id).stopped_cleanly => {
+                (partition, "recovery scans no data after a clean shutdown")
+            }
+            _ => return Ok(()),
+        };
+        ensure(self.had_disk_fault(id, core, partition), invariant, || {
+            format!("broker {id}: {report:?}")
+        })
+    }
+
+    /// Whether a replica's files are corrupted, or one of its requests failed in this incarnation.
+    pub(super) fn had_disk_fault(&self, id: BrokerId, core: usize, partition: PartitionId) -> bool {
+        let disk = &self.broker(id).disks[core];
+        disk.failed_partitions.contains(&partition)
+            || disk.corrupted.contains(&partition)
+            || !self.ledger.is_intact(partition)
     }
 
     /// Sends a message, unless the network holds it.

@@ -409,7 +409,7 @@ fn election_ignores_replacement_log(world: &mut World, _: u64) -> CheckResult {
     world.publish_batches(2)
 }
 
-fn two_voters() -> Plan {
+pub(super) fn two_voters() -> Plan {
     let mut plan = Plan {
         zones: vec!["a", "b", "a", "b"],
         ..Plan::fault_free()

@@ -8,8 +8,8 @@ use super::Scenario;
 use crate::sim::cluster::log_inspection::StoredBatch;
 use crate::sim::cluster::plan::Plan;
 use crate::sim::cluster::world::World;
-use crate::sim::disk::Disk;
 use crate::sim::violation::CheckResult;
+use crate::sim::volume::Volume;
 
 /// The scenarios of this module.
 pub const SCENARIOS: &[Scenario] = &[
@@ -68,14 +68,14 @@ fn frequent_checkpoints() -> Plan {
 }
 
 /// The broker's only disk.
-fn disk(world: &mut World, id: BrokerId) -> &mut Disk {
+fn disk(world: &mut World, id: BrokerId) -> &mut Volume {
     &mut world.broker_mut(id).disks[0]
 }
 
 /// Returns the base offset of the second segment once the first is sealed.
 fn second_segment(world: &World, id: BrokerId) -> Option<u64> {
     let partition = world.first_partition();
-    let files = &world.broker(id).disks[0].directories.get(&partition)?;
+    let files = world.broker(id).disks[0].files(partition)?;
     let bases = files.keys().filter_map(|file| match file {
         LogFile::Segment(base) if base.get() > 0 => Some(base.get()),
         _ => None,
@@ -87,7 +87,7 @@ fn second_segment(world: &World, id: BrokerId) -> Option<u64> {
 
 fn first_segment_bytes(world: &World, id: BrokerId) -> usize {
     let partition = world.first_partition();
-    let files = world.broker(id).disks[0].directories.get(&partition);
+    let files = world.broker(id).disks[0].files(partition);
     let first = files.and_then(|files| files.get(&LogFile::Segment(Offset::ZERO)));
     first.map_or(0, |file| file.bytes.len())
 }
@@ -119,7 +119,7 @@ fn crash_during_repair(world: &mut World, variant: u64) -> CheckResult {
     world.expect(has_corruption, "the last batch is on disk")?;
     world.long_poll(leader, last.base);
     world.run_until("the batch is repaired", |world| {
-        let files = world.broker(leader).disks[0].directories.get(&partition);
+        let files = world.broker(leader).disks[0].files(partition);
         let first = files.and_then(|files| files.get(&LogFile::Segment(Offset::ZERO)));
         first.is_some_and(|file| {
             let mut windows = file.bytes.windows(last.bytes.len());

@@ -9,6 +9,7 @@ pub mod disks;
 pub mod faults;
 pub mod operators;
 pub mod producers;
+pub mod regressions;
 pub mod rules;
 pub mod schedules;
 mod script;
@@ -17,9 +18,7 @@ pub use script::PublishHandle;
 
 use super::plan::Plan;
 use super::world::World;
-use crate::sim::Outcome;
-use crate::sim::rng::Rng;
-use crate::sim::trace::Trace;
+use crate::sim::Workload;
 use crate::sim::violation::CheckResult;
 
 /// A scripted run.
@@ -38,7 +37,7 @@ pub struct Scenario {
 }
 
 /// All scenarios, grouped by module.
-pub const SCENARIOS: &[&[Scenario]] = &[
+const SCENARIOS: &[&[Scenario]] = &[
     faults::SCENARIOS,
     schedules::SCENARIOS,
     rules::SCENARIOS,
@@ -46,23 +45,17 @@ pub const SCENARIOS: &[&[Scenario]] = &[
     operators::SCENARIOS,
     disks::SCENARIOS,
     producers::SCENARIOS,
+    regressions::SCENARIOS,
 ];
 
-/// Runs one variant of a scenario. `seed` determines unscripted choices such as latencies.
-///
-/// # Panics
-/// If an engine assertion fails.
-pub fn run(scenario: &Scenario, variant: u64, seed: u64, keep_trace: bool) -> Outcome {
-    let plan = (scenario.plan)();
-    let mut world = World::new(plan, Rng::new(seed), Trace::new(keep_trace));
-    let result = world
-        .boot()
-        .and_then(|()| (scenario.run)(&mut world, variant))
-        .and_then(|()| world.finish_scenario());
-    Outcome {
-        events: world.trace.events(),
-        trace_hash: world.trace.hash(),
-        violation: result.err(),
-        trace: world.trace.lines().to_vec(),
+/// Returns all scenarios.
+pub fn all() -> impl Iterator<Item = &'static Scenario> {
+    SCENARIOS.iter().copied().flatten()
+}
+
+impl Scenario {
+    /// Returns a workload for each variant.
+    pub fn workloads(&'static self) -> impl Iterator<Item = Workload> {
+        (0..self.variants).map(move |variant| Workload::Scenario(self, variant))
     }
 }

@@ -11,8 +11,8 @@ use super::script::{is_append, long_client_timeout};
 use crate::sim::cluster::network::{Envelope, Payload};
 use crate::sim::cluster::plan::Plan;
 use crate::sim::cluster::world::World;
-use crate::sim::disk::Disk;
 use crate::sim::violation::{CheckResult, Violation};
+use crate::sim::volume::Volume;
 
 /// The scenarios of this module, in rule order.
 pub const SCENARIOS: &[Scenario] = &[
@@ -208,9 +208,9 @@ fn disk_silently_loses_promise(world: &mut World, _: u64) -> CheckResult {
     world.move_controller(voters[2])?;
     world.await_in_sync(&voters)?;
     world.run_for_ms(100)?;
-    let snapshot_disks = |world: &World, id| -> Vec<Disk> {
+    let snapshot_disks = |world: &World, id| -> Vec<Volume> {
         let disks = world.broker(id).disks.iter();
-        disks.map(Disk::snapshot).collect()
+        disks.map(Volume::snapshot).collect()
     };
     let snapshots = [
         snapshot_disks(world, voters[1]),

@@ -154,8 +154,21 @@ fn stalled_writes_complete_late(world: &mut World, variant: u64) -> CheckResult 
     world.resume(leader);
     world.reconnect(leader);
     world.release_messages();
-    world.publish_batches(2)?;
-    let _ = waiting;
+    let next_offset = world.publish_one()?;
+    world.publish_batches(1)?;
+    for handle in waiting {
+        // A majority may have stored the batch, so either response is valid. The checkers verify
+        // that a batch rejected as not stored never appears.
+        world.run_until("the deposed leader responds", |world| {
+            world.acknowledged_offset(handle).is_some() || world.rejection(handle).is_some()
+        })?;
+        if let Some(offset) = world.acknowledged_offset(handle) {
+            world.expect(
+                offset < next_offset,
+                "an acknowledged batch precedes the new leader's batches",
+            )?;
+        }
+    }
     Ok(())
 }
 
@@ -323,7 +336,7 @@ fn disk_wiped_during_election(world: &mut World, variant: u64) -> CheckResult {
     Ok(())
 }
 
-fn one_spare_broker() -> Plan {
+pub(super) fn one_spare_broker() -> Plan {
     Plan {
         zones: vec!["a", "b", "c", "c"],
         ..Plan::fault_free()
@@ -409,7 +422,7 @@ fn cluster_wide_power_loss(world: &mut World, variant: u64) -> CheckResult {
     world.publish_batches(2)
 }
 
-fn small_retention() -> Plan {
+pub(super) fn small_retention() -> Plan {
     let mut plan = Plan::fault_free();
     plan.topics[0].settings.segment_bytes = 8 << 10;
     plan.topics[0].settings.retention_bytes = Some(8 << 10);
