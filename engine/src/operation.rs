@@ -13,9 +13,9 @@ use crate::admission::TopicAccess;
 use crate::ids::{Generation, LogId, Offset, PartitionId};
 use crate::rejection::Rejection;
 use crate::request::{
-    ActiveProducer, Commit, CommittedOffset, EpochEnd, FindEpochEnd, FindOffset, FoundOffset,
-    GroupAction, GroupDescription, GroupResponse, Join, Joined, LeavingMember, MemberFence,
-    OffsetFetch, PartitionDescription, Request, Response, Sync,
+    Commit, CommittedOffset, EpochEnd, FindEpochEnd, FindOffset, FoundOffset, GroupAction,
+    GroupDescription, GroupResponse, Join, Joined, LeavingMember, MemberFence, OffsetFetch,
+    PartitionDescription, Request, Response, Sync,
 };
 
 /// An idempotent request to the leader of one partition.
@@ -52,10 +52,6 @@ pub struct DescribePartition(pub PartitionId);
 #[derive(Debug)]
 pub struct DescribeReplicas(pub PartitionId);
 
-/// Returns the active producers of a partition.
-#[derive(Debug)]
-pub struct DescribeProducers(pub PartitionId);
-
 /// Deletes the records before an offset (`None`: the high watermark). Returns the log start offset.
 #[derive(Debug)]
 pub struct DeleteRecords(pub PartitionId, pub Option<Offset>);
@@ -90,8 +86,6 @@ partition_operations! {
         |it| (it.0, Request::DescribePartition(it.0));
     DescribeReplicas => Replicas(Vec<(LogId, Option<Offset>)>), Describe,
         |it| (it.0, Request::DescribeReplicas(it.0));
-    DescribeProducers => Producers(Vec<ActiveProducer>), Read,
-        |it| (it.0, Request::DescribeProducers(it.0));
     DeleteRecords => RecordsDeleted(Offset), Alter,
         |it| (it.0, Request::DeleteRecords(it.0, it.1));
 }

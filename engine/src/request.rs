@@ -12,9 +12,8 @@ use minicbor::{Decode, Encode};
 
 use crate::batch_validation::VerifiedBatches;
 use crate::encoding::byte_strings;
-use crate::ids::{
-    BrokerId, Generation, LeaderEpoch, LogId, Offset, PartitionId, Producer, Sequence,
-};
+use crate::ids::{BrokerId, Generation, LeaderEpoch, LogId, Offset, PartitionId};
+use crate::partition::query::{Query, QueryResponse};
 use crate::rejection::Rejection;
 use crate::time::Monotonic;
 
@@ -50,9 +49,9 @@ pub enum Request {
     /// Delete the records before this offset, or all committed records if it is `None`.
     #[n(7)]
     DeleteRecords(#[n(0)] PartitionId, #[n(1)] Option<Offset>),
-    /// List the active producers of a partition.
+    /// Read state from the memory of a partition's leader.
     #[n(8)]
-    DescribeProducers(#[n(0)] PartitionId),
+    Query(#[n(0)] PartitionId, #[n(1)] Query),
 }
 
 /// A response, or an error that applies to the entire request.
@@ -86,9 +85,9 @@ pub enum Response {
     /// Response to [`Request::DeleteRecords`]: the new log start offset.
     #[n(7)]
     RecordsDeleted(#[n(0)] Offset),
-    /// Response to [`Request::DescribeProducers`]: all tracked producers, ordered by id.
+    /// Response to [`Request::Query`].
     #[n(8)]
-    Producers(#[n(0)] Vec<ActiveProducer>),
+    Query(#[n(0)] QueryResponse),
 }
 
 /// One partition's part of a publish.
@@ -344,20 +343,6 @@ pub struct PartitionDescription {
     /// The size of the retained log in bytes, excluding preallocated space.
     #[n(4)]
     pub log_bytes: u64,
-}
-
-/// The state of a producer in one partition.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
-pub struct ActiveProducer {
-    /// The producer id and its latest epoch.
-    #[n(0)]
-    pub producer: Producer,
-    /// The sequence of the last record, if known.
-    #[n(1)]
-    pub last_sequence: Option<Sequence>,
-    /// The time of the last append, in milliseconds since the Unix epoch.
-    #[n(2)]
-    pub appended_ms: u64,
 }
 
 /// A group request, sent to the core that owns the group's partition of the offsets topic.

@@ -130,9 +130,9 @@ impl Subsystems {
                 leader.check_high_watermark()?;
                 return Ok(Some(Response::Partition(leader.describe())));
             }
-            Request::DescribeProducers(partition) => {
+            Request::Query(partition, query) => {
                 let leader = partitions.readable_leader(partition, None, env)?;
-                return Ok(Some(Response::Producers(leader.active_producers())));
+                return Ok(Some(Response::Query(query.evaluate(leader))));
             }
             Request::DescribeReplicas(partition) => {
                 let replica = partitions.resolve(partition, env)?;

@@ -21,6 +21,7 @@ mod lifecycle;
 mod peer_reads;
 mod produce;
 pub mod protocol;
+pub mod query;
 mod reads;
 mod reopen;
 mod repair;
@@ -42,7 +43,7 @@ use crate::log::{BatchChunks, Log, LogError, LogPhase, LogSettings, ReadId};
 use crate::metadata::{Partition, Setting, TimestampType, Topic, TopicSettings};
 use crate::producer::{ProducerTable, SnapshotFormat};
 use crate::rejection::Rejection;
-use crate::request::{ActiveProducer, Durability, PartitionDescription};
+use crate::request::{Durability, PartitionDescription};
 use crate::time::Monotonic;
 use delete_records::PendingDeletion;
 use election::{LeadershipEpochs, TargetRole};
@@ -351,11 +352,6 @@ impl Replica {
             false => SnapshotFormat::Replicated,
         };
         encode_producers(&self.producers, form)
-    }
-
-    /// The active producers, ordered by ID.
-    pub fn active_producers(&self) -> Vec<ActiveProducer> {
-        self.producers.active().collect()
     }
 
     /// Returns the replica's epoch, offsets and size.

@@ -28,7 +28,6 @@ use corelog_batch::BatchHeader;
 use crate::ids::{LeaderEpoch, Offset, Producer, ProducerEpoch, ProducerId, Sequence};
 use crate::limits::PRODUCER_BATCHES;
 use crate::rejection::{Rejection, StaleEpoch};
-use crate::request::ActiveProducer;
 
 /// Maximum length of the tracked contiguous sequence range: a quarter of the sequence space, which
 /// wraps.
@@ -78,6 +77,20 @@ struct OlderBatches {
     next_sequence: Sequence,
     /// All of these batches are below this offset.
     end_offset: Offset,
+}
+
+/// The state of a producer in one partition.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, minicbor::Encode, minicbor::Decode)]
+pub struct ActiveProducer {
+    /// The producer id and its latest epoch.
+    #[n(0)]
+    pub producer: Producer,
+    /// The sequence of the last record, if known.
+    #[n(1)]
+    pub last_sequence: Option<Sequence>,
+    /// The time of the last append, in milliseconds since the Unix epoch.
+    #[n(2)]
+    pub appended_ms: u64,
 }
 
 /// The result of checking a batch's producer id, epoch and sequence.

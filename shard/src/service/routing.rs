@@ -188,7 +188,7 @@ fn is_read_only(request: &Request) -> bool {
         | Request::FindEpochEnd(_)
         | Request::DescribePartition(_)
         | Request::DescribeReplicas(_)
-        | Request::DescribeProducers(_) => true,
+        | Request::Query(..) => true,
         Request::Group(group) => matches!(
             group.action,
             GroupAction::Describe | GroupAction::List | GroupAction::FetchOffsets(_)

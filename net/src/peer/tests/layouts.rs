@@ -6,11 +6,13 @@ use corelog_engine::ids::{
     Generation, LeaderEpoch, Offset, PartitionId, PartitionIndex, Producer, ProducerEpoch,
     ProducerId, Sequence, TopicId,
 };
+use corelog_engine::partition::query::{Query, QueryResponse};
+use corelog_engine::producer::ActiveProducer;
 use corelog_engine::rejection::Rejection;
 use corelog_engine::request::{
-    ActiveProducer, Commit, Durability, Fetch, FetchPartition, Fetched, FetchedPartition,
-    FindOffset, GroupAction, GroupRequest, GroupResponse, MemberFence, OffsetQuery, OffsetToCommit,
-    Published, Request, RequestId, Response, Sync,
+    Commit, Durability, Fetch, FetchPartition, Fetched, FetchedPartition, FindOffset, GroupAction,
+    GroupRequest, GroupResponse, MemberFence, OffsetQuery, OffsetToCommit, Published, Request,
+    RequestId, Response, Sync,
 };
 use corelog_engine::time::Monotonic;
 
@@ -73,7 +75,7 @@ fn requests() -> Vec<Request> {
         })
     }));
     requests.push(Request::DeleteRecords(PARTITION, Some(Offset(7))));
-    requests.push(Request::DescribeProducers(PARTITION));
+    requests.push(Request::Query(PARTITION, Query::DescribeProducers));
     requests.push(Request::Group(GroupRequest {
         coordinator: PARTITION,
         group: "group".into(),
@@ -118,14 +120,14 @@ fn responses() -> Vec<Response> {
             Err(Rejection::out_of_range(Offset(9), Offset(2), Offset(5))),
         )])),
         Response::RecordsDeleted(Offset(8)),
-        Response::Producers(vec![ActiveProducer {
+        Response::Query(QueryResponse::DescribeProducers(vec![ActiveProducer {
             producer: Producer {
                 id: ProducerId(9),
                 epoch: ProducerEpoch(10),
             },
             last_sequence: Some(Sequence(11)),
             appended_ms: 12,
-        }]),
+        }])),
     ]
 }
 

@@ -1,0 +1,75 @@
+//! Read-only operations that a partition's leader evaluates from memory.
+//!
+//! One row of the table at the end of this file defines a query completely: its
+//! [`PartitionOperation`], its encoding between brokers and its evaluation. The core checks
+//! leadership and the leases first.
+
+use alloc::vec::Vec;
+
+use minicbor::{Decode, Encode};
+
+use super::Replica;
+use crate::admission::TopicAccess;
+use crate::ids::PartitionId;
+use crate::operation::PartitionOperation;
+use crate::producer::ActiveProducer;
+use crate::request::{Request, Response};
+
+macro_rules! queries {
+    ($(
+        $(#[$doc:meta])*
+        $name:ident = $number:tt => $response:ty, $access:ident, |$leader:ident| $body:expr;
+    )*) => {
+        /// The kind of a [`Request::Query`].
+        #[derive(Clone, Copy, Debug, Encode, Decode)]
+        pub enum Query {
+            $($(#[$doc])* #[n($number)] $name,)*
+        }
+
+        /// The response to the [`Query`] of the same name.
+        #[derive(Clone, Debug, Encode, Decode)]
+        pub enum QueryResponse {
+            $($(#[$doc])* #[n($number)] $name(#[n(0)] $response),)*
+        }
+
+        impl Query {
+            pub(crate) fn evaluate(self, leader: &Replica) -> QueryResponse {
+                match self {
+                    $(Self::$name => {
+                        let $leader = leader;
+                        QueryResponse::$name($body)
+                    })*
+                }
+            }
+        }
+
+        $(
+            $(#[$doc])*
+            #[derive(Debug)]
+            pub struct $name(pub PartitionId);
+
+            impl PartitionOperation for $name {
+                type Response = $response;
+                const ACCESS: TopicAccess = TopicAccess::$access;
+
+                fn into_request(self) -> (PartitionId, Request) {
+                    (self.0, Request::Query(self.0, Query::$name))
+                }
+
+                fn response(response: Response) -> Option<$response> {
+                    match response {
+                        Response::Query(QueryResponse::$name(response)) => Some(response),
+                        _ => None,
+                    }
+                }
+            }
+        )*
+    };
+}
+
+// The numbers are part of the peer protocol, and are never changed or reused.
+queries! {
+    /// All tracked producers, ordered by id (KIP-664).
+    DescribeProducers = 0 => Vec<ActiveProducer>, Read,
+        |leader| leader.producers.active().collect();
+}
