@@ -1,7 +1,7 @@
 //! Benchmarks the choices behind the on-disk layout: one file per partition versus one journal per
 //! core, file growth strategies, and O_DSYNC versus `fdatasync`.
 //!
-//! `cargo run --release -p corelog-shard --example layout -- --folder <directory on the target disk>`
+//! `cargo run --release -p corelog-shard --example layout -- --directory <directory on the target disk>`
 //!
 //! Each round runs every row once, so a machine that slows down over time affects all rows equally.
 //! Each result is the median of the rounds, followed by the minimum and maximum.
@@ -57,7 +57,7 @@ fn parse_settings(mut arguments: impl Iterator<Item = String>) -> io::Result<Set
     while let Some(name) = arguments.next() {
         let value = arguments.next().ok_or_else(|| bad_argument(&name))?;
         match name.as_str() {
-            "--folder" => settings.directory = PathBuf::from(value),
+            "--directory" => settings.directory = PathBuf::from(value),
             "--row-ms" => settings.row_ms = value.parse().map_err(|_| bad_argument(&value))?,
             "--rounds" => settings.rounds = value.parse().map_err(|_| bad_argument(&value))?,
             "--only" => settings.only = Some(value),
@@ -70,7 +70,9 @@ fn parse_settings(mut arguments: impl Iterator<Item = String>) -> io::Result<Set
 fn bad_argument(argument: &str) -> io::Error {
     io::Error::new(
         io::ErrorKind::InvalidInput,
-        format!("{argument}: expected --folder, --row-ms, --rounds or --only layout|growth|sync"),
+        format!(
+            "{argument}: expected --directory, --row-ms, --rounds or --only layout|growth|sync"
+        ),
     )
 }
 

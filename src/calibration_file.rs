@@ -4,7 +4,7 @@ use std::fs::{self, File};
 use std::io::{self, Read, Write};
 use std::path::Path;
 
-use corelog_tuning::calibration::{CALIBRATION_FORMAT, Calibration, Cell};
+use corelog_tuning::calibration::{CALIBRATION_FORMAT, Calibration};
 
 use crate::failure::Failure;
 
@@ -97,41 +97,8 @@ fn parse(text: &str) -> Result<Calibration, String> {
             );
         }
     };
-    if calibration.brokers.count == 0 || calibration.brokers.cores == 0 {
-        return Err(
-            "invalid calibration file: brokers.count and brokers.cores must be at least 1"
-                .to_owned(),
-        );
-    }
-    match calibration.cells.iter().position(|cell| !is_valid(cell)) {
-        Some(index) => Err(format!(
-            "calibration cell {} contains invalid values",
-            index + 1
-        )),
-        None => Ok(calibration),
-    }
-}
-
-/// Whether all values are finite and non-negative, divisors are nonzero, and the interval bounds
-/// are ordered.
-fn is_valid(cell: &Cell) -> bool {
-    let rate = cell.records_per_s;
-    let is_ordered = 0.0 < rate.low && rate.low <= rate.median && rate.median <= rate.high;
-    let runs = cell.runs.iter();
-    let run_values = runs.flat_map(|run| {
-        [
-            run.scheduled_records_per_s,
-            run.records_per_s,
-            run.broker_cpu_s_per_gb,
-        ]
-    });
-    let mut numbers = run_values.chain([rate.high, cell.broker_cpu_s_per_gb]);
-    is_ordered
-        && cell.workload.record_bytes > 0
-        && cell.workload.batch_bytes > 0
-        && cell.workload.producers > 0
-        && cell.workload.partitions > 0
-        && numbers.all(|number| number.is_finite() && number >= 0.0)
+    calibration.validate()?;
+    Ok(calibration)
 }
 
 #[cfg(test)]
@@ -139,7 +106,7 @@ mod tests {
     #![allow(clippy::unwrap_used, clippy::panic)]
 
     use corelog_tuning::calibration::{
-        Brokers, Interval, Machine, Run, ServeSettings, Trial, Utilization, Workload,
+        Brokers, Cell, Interval, Machine, Run, ServeSettings, Trial, Utilization, Workload,
     };
 
     use super::*;
@@ -149,7 +116,7 @@ mod tests {
             repetition: 1,
             scheduled_records_per_s: 1_000.0,
             records_per_s: 998.5,
-            busy: Utilization {
+            utilization: Utilization {
                 cores: 0.25,
                 ..Utilization::default()
             },
@@ -157,7 +124,7 @@ mod tests {
         };
         Calibration {
             format: CALIBRATION_FORMAT,
-            made_at: String::from("2026-12-19T08:30:00Z"),
+            created_at: String::from("2026-12-19T08:30:00Z"),
             corelog_version: String::from("0.1.0"),
             target_ack_p99_us: 50_000,
             machine: Machine::default(),
@@ -228,7 +195,11 @@ mod tests {
         let mut calibration = calibration();
         calibration.cells[0].records_per_s.low = 0.0;
         let text = toml::to_string(&calibration).unwrap();
-        assert!(parse(&text).unwrap_err().contains("cell 1"));
+        assert!(
+            parse(&text)
+                .unwrap_err()
+                .contains("cell 1 contains invalid values: records_per_s.low is 0")
+        );
         let newer = text.replace("format = 1", "format = 9");
         assert!(parse(&newer).unwrap_err().contains("format 9"));
         assert!(parse("x = 1").unwrap_err().contains("tune calibrate"));

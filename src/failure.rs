@@ -43,6 +43,11 @@ impl Failure {
         }
     }
 
+    /// Whether the reader of standard output has closed it.
+    pub fn is_broken_pipe(&self) -> bool {
+        self.code == 0
+    }
+
     /// An I/O error, prefixed with `context`.
     pub fn io(context: impl fmt::Display, error: &io::Error) -> Self {
         Self::new(format!("{context}: {error}"))

@@ -9,6 +9,7 @@ mod output;
 mod settings;
 mod signals;
 mod table;
+mod units;
 
 use std::process::ExitCode;
 
@@ -41,7 +42,8 @@ enum Command {
     /// Create, list, describe and delete topics.
     #[command(subcommand)]
     Topic(command::topic::TopicCommand),
-    /// Publish each line of a file or standard input as a record.
+    /// Publish arguments, or the lines of a file or standard input, as records.
+    #[command(visible_alias = "produce")]
     Publish(command::publish::PublishArguments),
     /// Print records of a topic.
     Consume(command::consume::ConsumeArguments),
@@ -157,6 +159,10 @@ mod tests {
             "corelog tune report f.toml --compare g.toml --html page.html",
             "corelog topic list --output json",
             "corelog --output table topic list",
+            "corelog serve --memory-bytes-per-core 1GiB --control-lease-ms 7d --preallocation-bytes auto",
+            "corelog bench publish -t t -p 2 --record-bytes 1KiB --seconds 1m --linger-ms 1s",
+            "corelog bench consume -t t --fetch-bytes 1MiB",
+            "corelog tune calibrate --restart --minutes 1h --target-p99-ms 1s",
             "corelog completion bash",
             "corelog man pages",
         ] {
@@ -172,6 +178,11 @@ mod tests {
             "corelog publish",
             "corelog publish t --key K --key-field 1",
             "corelog publish t --key-field 0",
+            "corelog consume t -t u",
+            "corelog consume t -f %z",
+            "corelog consume t --from 12:00:00",
+            "corelog topic create t -c retention.ms=1GiB",
+            "corelog tune disk --seconds 2h",
             "corelog consume t --from yesterday",
             "corelog bench publish --topic t --rate fast",
             "corelog bench publish --topic t --record-bytes 99999999999",

@@ -8,11 +8,14 @@ mod auto;
 mod listeners;
 pub mod reference;
 
+use std::fmt::Display;
 use std::fs;
 use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
+use std::str::FromStr;
 
 use clap::Args;
+use clap::builder::ValueParser;
 use serde::Deserialize;
 
 use corelog_shard::{
@@ -25,6 +28,7 @@ use self::auto::AutoOr;
 use self::reference::SettingRow;
 use crate::calibration_file;
 use crate::failure::Failure;
+use crate::units::{BaseUnit, normalize_setting};
 
 /// Minimum length of the cluster secret.
 const SECRET_BYTES_MIN: usize = 16;
@@ -40,6 +44,7 @@ macro_rules! settings {
             $(
                 $(#[doc = $doc])+
                 #[arg(long, env = $variable)]
+                #[arg(value_parser = flag_parser::<$ty>(stringify!($key), clap::value_parser!($ty).into()))]
                 pub $key: Option<$ty>,
             )*
         }
@@ -90,7 +95,7 @@ macro_rules! settings {
                         .map(|value| value.to_string())
                         .unwrap_or_default(),
                     applies: $applies,
-                    meaning: [$($doc),+].map(str::trim).join(" "),
+                    description: [$($doc),+].map(str::trim).join(" "),
                 }
             },)*]
         }
@@ -279,7 +284,7 @@ impl Settings {
     }
 
     /// The configured limits on in-flight I/O.
-    pub fn flow(&self) -> IoLimits {
+    pub fn io_limits(&self) -> IoLimits {
         IoLimits {
             writes_in_flight_per_partition: self.writes_in_flight_per_partition,
             write_bytes_max: self.write_bytes_max,
@@ -335,7 +340,7 @@ impl Settings {
     }
 
     fn check_ranges(&self) -> Result<(), Failure> {
-        let flow = self.flow();
+        let io_limits = self.io_limits();
         let bounds = [
             (
                 "partitions_per_topic_max",
@@ -349,28 +354,28 @@ impl Settings {
             ),
             (
                 "writes_in_flight_per_partition",
-                flow.writes_in_flight_per_partition,
+                io_limits.writes_in_flight_per_partition,
                 IoLimits::WRITES_IN_FLIGHT,
             ),
             (
                 "write_bytes_max",
-                flow.write_bytes_max,
+                io_limits.write_bytes_max,
                 IoLimits::WRITE_BYTES,
             ),
             (
                 "write_coalesce_bytes",
-                flow.write_coalesce_bytes,
+                io_limits.write_coalesce_bytes,
                 IoLimits::WRITE_COALESCE_BYTES,
             ),
             (
                 "request_bytes_per_connection",
-                flow.request_bytes_per_connection,
+                io_limits.request_bytes_per_connection,
                 IoLimits::REQUEST_BYTES,
             ),
             (
                 "busy_poll_us",
                 usize::try_from(self.busy_poll_us).unwrap_or(usize::MAX),
-                SPIN_US_RANGE,
+                BUSY_POLL_US_RANGE,
             ),
         ];
         match bounds
@@ -398,7 +403,7 @@ impl Settings {
 }
 
 /// Valid values of `busy_poll_us`. A core that has polled for a full second is idle.
-const SPIN_US_RANGE: RangeInclusive<usize> = 0..=1_000_000;
+const BUSY_POLL_US_RANGE: RangeInclusive<usize> = 0..=1_000_000;
 
 /// Extracts the settings chosen by a calibration.
 fn calibrated(serve: &ServeSettings) -> SettingsFile {
@@ -414,8 +419,32 @@ fn calibrated(serve: &ServeSettings) -> SettingsFile {
     }
 }
 
+/// Returns a parser that accepts units if `key` is a size or a duration, and otherwise `default`.
+fn flag_parser<T>(key: &'static str, default: ValueParser) -> ValueParser
+where
+    T: FromStr<Err: Display> + Clone + Send + Sync + 'static,
+{
+    if BaseUnit::of_setting(key).is_none() {
+        return default;
+    }
+    ValueParser::new(move |text: &str| {
+        let number = normalize_setting(key, text)?;
+        number.parse::<T>().map_err(|error| error.to_string())
+    })
+}
+
 fn parse(text: &str) -> Result<SettingsFile, String> {
-    toml::from_str(text).map_err(|error| {
+    let table = text.parse::<toml::Table>();
+    let mut table = table.map_err(|error| error.to_string().trim().to_owned())?;
+    for (key, value) in &mut table {
+        if BaseUnit::of_setting(key).is_some()
+            && let Some(text) = value.as_str()
+            && let Ok(number) = normalize_setting(key, text)?.parse()
+        {
+            *value = toml::Value::Integer(number);
+        }
+    }
+    table.try_into().map_err(|error: toml::de::Error| {
         format!(
             "{}; `corelog serve --print-settings` lists the keys",
             error.to_string().trim()
@@ -472,7 +501,7 @@ mod tests {
     #[test]
     fn defaults_match_broker_and_calibration_defaults() {
         let settings = merged(SettingFlags::default(), "").unwrap();
-        assert_eq!(settings.flow(), IoLimits::default());
+        assert_eq!(settings.io_limits(), IoLimits::default());
         assert_eq!(settings.capacity(), Capacity::default());
         for tunable in corelog_tuning::search::settings::TUNABLES {
             let rows = rows();
@@ -496,6 +525,18 @@ mod tests {
         assert_eq!(settings.cores, 7);
         assert_eq!(settings.zone, "b");
         assert_eq!(settings.default_partitions, 1);
+    }
+
+    #[test]
+    fn file_accepts_units_and_errors_name_the_key() {
+        let text = "control_lease_ms = '7d'\nmemory_bytes_per_core = '1GiB'\nzone = '1'";
+        let settings = merged(SettingFlags::default(), text).unwrap();
+        assert_eq!(settings.control_lease_ms, 604_800_000);
+        assert_eq!(settings.memory_bytes_per_core, AutoOr::Value(1 << 30));
+        for value in ["'1GiB'", "'soon'", "-1"] {
+            let error = parse(&format!("control_lease_ms = {value}")).unwrap_err();
+            assert!(error.contains("control_lease_ms"), "{error}");
+        }
     }
 
     #[test]

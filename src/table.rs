@@ -3,9 +3,10 @@
 use std::fmt;
 
 use anstyle::{AnsiColor, Style};
+use comfy_table::{CellAlignment, presets};
 
 /// Spaces between columns.
-const GAP: usize = 2;
+const GAP: u16 = 2;
 /// The text of an empty cell.
 const PLACEHOLDER: &str = "-";
 
@@ -39,19 +40,20 @@ impl Severity {
 #[derive(Clone, Debug)]
 pub struct Cell {
     text: String,
-    severity: Severity,
+    style: Style,
 }
 
 /// Creates a cell. Empty text is shown as `-`.
 pub fn cell(text: impl ToString) -> Cell {
-    let text = text.to_string();
+    // Each row must be one line.
+    let text = text.to_string().replace(char::is_control, " ");
     Cell {
         text: if text.is_empty() {
             PLACEHOLDER.to_owned()
         } else {
             text
         },
-        severity: Severity::Plain,
+        style: Style::new(),
     }
 }
 
@@ -69,25 +71,21 @@ pub fn comma_separated(values: &[impl ToString]) -> String {
 impl Cell {
     /// Sets the severity of the cell.
     pub fn with_severity(self, severity: Severity) -> Self {
-        Self { severity, ..self }
+        Self {
+            style: severity.style(),
+            ..self
+        }
     }
 
     fn is_number(&self) -> bool {
         self.text == PLACEHOLDER || self.text.parse::<f64>().is_ok()
-    }
-
-    fn width(&self) -> usize {
-        self.text.chars().count()
     }
 }
 
 /// A table with a header row. `Display` always emits ANSI colors; the output stream strips them if
 /// necessary.
 #[derive(Clone, Debug)]
-pub struct Table {
-    header: Vec<Cell>,
-    rows: Vec<Vec<Cell>>,
-}
+pub struct Table(Vec<Vec<Cell>>);
 
 impl Table {
     /// Creates a table from column names and rows.
@@ -95,40 +93,37 @@ impl Table {
         header: [&str; COLUMNS],
         rows: impl IntoIterator<Item = [Cell; COLUMNS]>,
     ) -> Self {
-        Self {
-            header: header.into_iter().map(cell).collect(),
-            rows: rows.into_iter().map(Vec::from).collect(),
-        }
+        let header = header.map(|name| Cell {
+            style: Style::new().bold(),
+            ..cell(name)
+        });
+        Self([header].into_iter().chain(rows).map(Vec::from).collect())
     }
 }
 
 impl fmt::Display for Table {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let columns = self.header.iter().enumerate().map(|(index, header)| {
-            let cells = || self.rows.iter().filter_map(move |row| row.get(index));
-            let width = cells().map(Cell::width).max().unwrap_or(0);
-            let is_number = !self.rows.is_empty() && cells().all(Cell::is_number);
-            (width.max(header.width()), is_number)
-        });
-        let columns: Vec<(usize, bool)> = columns.collect();
-        let bold = Style::new().bold();
-        for (index, row) in std::iter::once(&self.header).chain(&self.rows).enumerate() {
+        let mut table = comfy_table::Table::new();
+        table.load_style(presets::NOTHING);
+        for row in &self.0 {
+            table.add_row(row.iter().map(|cell| &cell.text));
+        }
+        for (index, column) in table.column_iter_mut().enumerate() {
+            column.set_padding((0, GAP));
+            if self.0.iter().skip(1).all(|row| row[index].is_number()) {
+                column.set_cell_alignment(CellAlignment::Right);
+            }
+        }
+        // Colors are added after the layout, because comfy-table needs a terminal library for them.
+        for (index, (line, row)) in table.lines().zip(&self.0).enumerate() {
             if index > 0 {
                 writeln!(formatter)?;
             }
-            let mut pending_spaces = 0;
-            for (cell, (width, is_number)) in row.iter().zip(&columns) {
-                let style = if index == 0 {
-                    bold
-                } else {
-                    cell.severity.style()
-                };
-                let padding = width - cell.width();
-                let left_padding = if *is_number { padding } else { 0 };
-                // Defer padding until the next cell to avoid trailing whitespace.
-                write!(formatter, "{:1$}", "", pending_spaces + left_padding)?;
-                write!(formatter, "{style}{}{style:#}", cell.text)?;
-                pending_spaces = GAP + padding - left_padding;
+            let mut rest = line.as_str();
+            for Cell { text, style } in row {
+                let (padding, after) = rest.split_once(text).unwrap_or((" ", rest));
+                write!(formatter, "{padding}{style}{text}{style:#}")?;
+                rest = after;
             }
         }
         Ok(())

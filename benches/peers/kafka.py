@@ -152,7 +152,7 @@ def sasl_settings(users, kinds):
 def main():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--one", action="store_true", help="start one broker instead of three")
-    parser.add_argument("--folder", type=pathlib.Path, help="parent of the temporary data directory")
+    parser.add_argument("--directory", type=pathlib.Path, help="parent of the temporary data directory")
     parser.add_argument("--user", action="append", default=[], metavar="NAME:PASSWORD", help="add a SASL user (repeatable)")
     parser.add_argument("--tls", action="store_true", help="add TLS listeners with a self-signed certificate")
     parser.add_argument("--port", type=int, help="port of the first listener (default: a free port)")
@@ -160,9 +160,9 @@ def main():
     arguments = parser.parse_args()
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(0))
     install()
-    if arguments.folder:
-        arguments.folder.mkdir(parents=True, exist_ok=True)
-    directory = pathlib.Path(tempfile.mkdtemp(prefix="kafka-", dir=arguments.folder))
+    if arguments.directory:
+        arguments.directory.mkdir(parents=True, exist_ok=True)
+    directory = pathlib.Path(tempfile.mkdtemp(prefix="kafka-", dir=arguments.directory))
     kafka = None
     try:
         kafka = Kafka(

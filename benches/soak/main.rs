@@ -1,6 +1,6 @@
 //! Runs two cores under concurrent disk, network and cross-core load and detects stalls.
 //!
-//! `cargo run --release -p corelog-shard --example soak -- --seconds 600 --folder <on a real disk>`
+//! `cargo run --release -p corelog-shard --example soak -- --seconds 600 --directory <on a real disk>`
 //!
 //! A stall is a timer or cross-core message that a reactor handles more than 50 ms late. Each core
 //! has a monitor thread, pinned to the same CPU, that wakes periodically and samples the kernel's
@@ -180,12 +180,12 @@ fn parse_settings(mut arguments: impl Iterator<Item = String>) -> io::Result<Set
         let value = arguments.next().unwrap_or_default();
         match (name.as_str(), value.as_str()) {
             ("--seconds", _) => settings.seconds = value.parse().map_err(io::Error::other)?,
-            ("--folder", _) => settings.directory = PathBuf::from(value),
+            ("--directory", _) => settings.directory = PathBuf::from(value),
             ("--durable", "synced-writes") => settings.order = SyncMode::SyncedWrites,
             ("--durable", "write-then-sync") => settings.order = SyncMode::WriteThenSync,
             _ => {
                 let expected =
-                    "expected --seconds, --folder or --durable synced-writes|write-then-sync";
+                    "expected --seconds, --directory or --durable synced-writes|write-then-sync";
                 return Err(io::Error::other(format!("{name} {value}: {expected}")));
             }
         }

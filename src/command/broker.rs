@@ -93,7 +93,7 @@ pub struct ServeArguments {
     print_settings: Option<ReferenceFormat>,
     /// Stop when standard input closes. For brokers that run as child processes.
     #[arg(long, hide = true)]
-    ends_with_input: bool,
+    stop_on_stdin_close: bool,
     /// This broker's share of the machine's CPUs, such as "1/3" for the first of three local
     /// brokers.
     #[arg(long, hide = true, value_parser = parse_machine_share)]
@@ -159,7 +159,7 @@ pub fn dev(arguments: &DevArguments, output: &Output) -> Result<(), Failure> {
             nodes: arguments.nodes(0),
             resources: settings.resources(),
             busy_poll_us: settings.busy_poll_us,
-            io_limits: settings.flow(),
+            io_limits: settings.io_limits(),
             producer_horizon_ms: settings.producer_horizon_ms,
             io_backend: arguments.io_backend,
             ..BrokerOptions::new(&arguments.data_dir)
@@ -175,7 +175,7 @@ pub fn serve(arguments: ServeArguments, output: &Output) -> Result<(), Failure> 
     }
     let settings = Settings::load(arguments.flags, arguments.config.as_deref())?;
     report_calibrated_settings(&settings, output);
-    if arguments.ends_with_input {
+    if arguments.stop_on_stdin_close {
         stop_on_stdin_close();
     }
     run(
@@ -192,7 +192,7 @@ pub fn serve(arguments: ServeArguments, output: &Output) -> Result<(), Failure> 
             auto_create_topics: settings.auto_create_topics,
             default_partitions: settings.default_partitions,
             busy_poll_us: settings.busy_poll_us,
-            io_limits: settings.flow(),
+            io_limits: settings.io_limits(),
             producer_horizon_ms: settings.producer_horizon_ms,
             cluster: settings.cluster()?,
             io_backend: settings.io_backend,

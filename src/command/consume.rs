@@ -3,26 +3,23 @@
 use std::io::{self, BufWriter, IsTerminal, StdoutLock, Write};
 use std::time::{Duration, Instant};
 
-use base64::Engine;
-use base64::prelude::BASE64_STANDARD;
 use clap::Args;
 use clap::builder::NonEmptyStringValueParser;
 use corelog_bench::StopRequest;
-use corelog_client::batch::Record;
 use corelog_client::core::{
     ConsumedRecords, ConsumerSettings, FetchError, GroupError, GroupSettings, StartAt,
 };
 use corelog_client::tokio::{Client, Consumer};
 use corelog_client::transport::{ClientError, wall_ms};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
-use serde_json::{Map, Value, json};
 use tokio::time::timeout;
 
+use super::record_format::{RecordFormat, unescape};
 use super::{Bootstrap, check_partition};
-use crate::command::time::parse_time_ms;
 use crate::failure::Failure;
 use crate::output::{Output, Unit};
 use crate::signals::{runtime, stop_on_signal};
+use crate::units::{parse_duration, parse_time_ms};
 
 /// Timeout of one poll for records. Signals are checked between polls.
 const POLL_TIMEOUT_MS: u64 = 250;
@@ -43,42 +40,93 @@ const FINAL_COMMIT_TIMEOUT: Duration = Duration::from_secs(5);
 #[derive(Args, Debug)]
 pub struct ConsumeArguments {
     /// Topic name.
-    topic: String,
+    #[arg(required_unless_present = "topic_flag", conflicts_with = "topic_flag")]
+    topic: Option<String>,
+    /// Topic name, instead of the positional argument.
+    #[arg(short, long = "topic", value_name = "TOPIC")]
+    topic_flag: Option<String>,
     /// Join this consumer group and commit offsets.
-    #[arg(long, value_parser = NonEmptyStringValueParser::new())]
+    #[arg(short, long, value_parser = NonEmptyStringValueParser::new())]
     group: Option<String>,
-    /// Start position: earliest, latest (the default), an offset, or a time such as
-    /// 2026-01-31T12:00:00Z. With --group, applies only to partitions without a committed offset.
-    #[arg(long, value_parser = parse_start)]
-    from: Option<StartAt>,
+    /// Start position: earliest, latest (the default), an offset, -N for the last N records of each
+    /// partition, an age such as 1h, or a time such as 2026-01-31T12:00:00Z. With --group, applies
+    /// only to partitions without a committed offset.
+    #[arg(short = 'o', long, visible_alias = "offset", allow_hyphen_values = true, value_parser = parse_position)]
+    from: Option<Position>,
     /// Exit after this many records.
-    #[arg(long)]
+    #[arg(short = 'n', visible_short_alias = 'c', alias = "num", long)]
     max_records: Option<u64>,
     /// Exit after reaching the end of all partitions.
-    #[arg(long)]
+    #[arg(short, long)]
     exit_at_end: bool,
     /// Print the key and a tab before each value.
     #[arg(long)]
     print_key: bool,
+    /// Print the key and this delimiter before each value.
+    #[arg(short = 'K', long, conflicts_with = "print_key", value_parser = unescape)]
+    key_delimiter: Option<String>,
+    /// Print records with a template such as '%t %p %o %k %v\n': %t topic, %p partition, %o offset,
+    /// %k key, %v or %s value, %K key size, %V or %S value size, %T or %d timestamp, %h headers.
+    #[arg(short, long, value_name = "TEMPLATE", conflicts_with_all = ["print_key", "key_delimiter", "json"])]
+    format: Option<RecordFormat>,
     /// Read only this partition.
-    #[arg(long, conflicts_with = "group")]
+    #[arg(short, long, conflicts_with = "group")]
     partition: Option<i32>,
     #[command(flatten)]
     bootstrap: Bootstrap,
 }
 
-/// Parses a start position: `earliest`, `latest`, an offset, or a time.
+impl ConsumeArguments {
+    fn topic(&self) -> &str {
+        let topic = self.topic_flag.as_deref().or(self.topic.as_deref());
+        topic.unwrap_or_default()
+    }
+
+    fn record_format(&self, output: &Output) -> RecordFormat {
+        let tab = self.print_key.then_some("\t");
+        match &self.format {
+            _ if output.is_json() => RecordFormat::json(),
+            Some(format) => format.clone(),
+            None => RecordFormat::lines(self.key_delimiter.as_deref().or(tab)),
+        }
+    }
+}
+
+/// The value of `--from`.
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Position {
+    At(StartAt),
+    /// This many offsets before the end of each partition.
+    BeforeEnd(u64),
+}
+
+fn parse_position(text: &str) -> Result<Position, String> {
+    match text.strip_prefix('-').map(str::parse) {
+        Some(Ok(records)) => Ok(Position::BeforeEnd(records)),
+        _ => parse_start(text).map(Position::At),
+    }
+}
+
+/// Parses a position that is the same for all partitions: a keyword, an offset, an age or a time.
 pub fn parse_start(text: &str) -> Result<StartAt, String> {
-    match text {
-        "earliest" => Ok(StartAt::Earliest),
-        "latest" => Ok(StartAt::Latest),
-        _ => match text.parse::<i64>() {
-            Ok(offset) if offset >= 0 => Ok(StartAt::Offset(offset)),
-            _ => parse_time_ms(text).map(StartAt::Time).ok_or_else(|| {
-                "expected earliest, latest, an offset, or a time such as 2026-01-31T12:00:00Z"
+    let from_age = || {
+        let age = parse_duration(text.trim_start_matches(['@', '-'])).ok()?;
+        // Negative timestamps have special meanings in ListOffsets.
+        Some((wall_ms() - i64::try_from(age.as_millis()).ok()?).max(0))
+    };
+    match (text, text.parse()) {
+        ("earliest" | "beginning" | "start", _) => Ok(StartAt::Earliest),
+        ("latest" | "end", _) => Ok(StartAt::Latest),
+        (_, Ok(offset @ 0..)) => Ok(StartAt::Offset(offset)),
+        // jiff would read a time of day such as 12:00:00 as a duration.
+        _ => parse_time_ms(text)
+            .or_else(|| from_age().filter(|_| !text.contains(':')))
+            .map(StartAt::Time)
+            .ok_or_else(|| {
+                "expected earliest, latest, an offset, an age such as 1h, or a time such as \
+             2026-01-31T12:00:00Z"
                     .to_owned()
             }),
-        },
     }
 }
 
@@ -90,16 +138,38 @@ pub fn run(arguments: &ConsumeArguments, output: &Output) -> Result<(), Failure>
 async fn consume(arguments: &ConsumeArguments, output: &Output) -> Result<(), Failure> {
     let stop = stop_on_signal()?;
     let mut client = arguments.bootstrap.connect().await?;
-    let metadata = client.topic(&arguments.topic).await?;
+    let metadata = client.topic(arguments.topic()).await?;
     if let Some(partition) = arguments.partition {
-        check_partition(&arguments.topic, metadata, partition)?;
+        check_partition(arguments.topic(), metadata, partition)?;
     }
     if io::stderr().is_terminal()
         && let Some(hint) = start_hint(arguments, &mut client).await
     {
         output.note(hint);
     }
-    let from = arguments.from.unwrap_or(StartAt::Latest);
+    let mut starts = Vec::new();
+    let from = match arguments.from {
+        None => StartAt::Latest,
+        Some(Position::At(start)) => start,
+        Some(Position::BeforeEnd(records)) if arguments.group.is_some() => {
+            return Err(Failure::usage(format!(
+                "--from -{records} cannot be used with --group; use an offset, an age or a time"
+            )));
+        }
+        Some(Position::BeforeEnd(records)) => {
+            for offsets in client.partition_offsets(arguments.topic()).await? {
+                let start = offsets.latest.saturating_sub_unsigned(records);
+                if start > offsets.earliest
+                    && arguments
+                        .partition
+                        .is_none_or(|only| only == offsets.partition)
+                {
+                    starts.push((offsets.partition, StartAt::Offset(start)));
+                }
+            }
+            StartAt::Earliest
+        }
+    };
     let settings = ConsumerSettings {
         metadata_max_age_ms: METADATA_MAX_AGE_MS,
         ..ConsumerSettings::default()
@@ -111,24 +181,26 @@ async fn consume(arguments: &ConsumeArguments, output: &Output) -> Result<(), Fa
                 // Safe because each batch is printed before the next poll.
                 commit_before_rebalance: true,
                 metadata_max_age_ms: METADATA_MAX_AGE_MS,
-                ..GroupSettings::new(group, &[&arguments.topic])
+                ..GroupSettings::new(group, &[arguments.topic()])
             };
             consumer.join(settings, from);
         }
         (None, Some(partition)) => {
-            consumer.assign(&arguments.topic, partition, from).await?;
+            consumer.assign(arguments.topic(), partition, from).await?;
         }
         (None, None) => {
-            consumer.assign_topic(&arguments.topic, from).await?;
+            consumer.assign_topic(arguments.topic(), from).await?;
         }
+    }
+    for (partition, start) in starts {
+        consumer.assign(arguments.topic(), partition, start).await?;
     }
     let mut printer = RecordPrinter {
         out: BufWriter::with_capacity(256 << 10, io::stdout().lock()),
-        json: output.is_json(),
-        print_key: arguments.print_key,
+        format: arguments.record_format(output),
         remaining: arguments.max_records.unwrap_or(u64::MAX),
     };
-    let read_result = read_result(arguments, &mut consumer, &mut printer, &stop, output).await;
+    let read_result = print_records(arguments, &mut consumer, &mut printer, &stop, output).await;
     let flushed = printer.out.flush().map_err(Failure::from);
     let result = match read_result.and(flushed) {
         Ok(()) if arguments.max_records.is_none() || printer.remaining > 0 => {
@@ -150,7 +222,9 @@ async fn consume(arguments: &ConsumeArguments, output: &Output) -> Result<(), Fa
 
 /// Returns a hint for interactive users if the start position may be unexpected.
 async fn start_hint(arguments: &ConsumeArguments, client: &mut Client) -> Option<&'static str> {
-    let starts_at_end = arguments.from.is_none_or(|from| from == StartAt::Latest);
+    let starts_at_end = arguments
+        .from
+        .is_none_or(|from| from == Position::At(StartAt::Latest));
     let Some(group) = &arguments.group else {
         let hint = "showing new records only; use `--from earliest` to include existing records";
         return starts_at_end.then_some(hint);
@@ -159,8 +233,8 @@ async fn start_hint(arguments: &ConsumeArguments, client: &mut Client) -> Option
     let described = timeout(HINT_TIMEOUT, client.describe_group(group)).await;
     let (_, positions) = described.ok()?.ok()?;
     let mut positions = positions.iter();
-    let has_committed_offset =
-        positions.any(|position| position.topic == arguments.topic && position.committed.is_some());
+    let has_committed_offset = positions
+        .any(|position| position.topic == arguments.topic() && position.committed.is_some());
     match has_committed_offset {
         true if arguments.from.is_some() => Some(
             "resuming from the group's committed offsets; --from applies only to partitions \
@@ -187,7 +261,7 @@ fn with_reset_hint(arguments: &ConsumeArguments, error: ClientError) -> Failure 
     }
 }
 
-async fn read_result(
+async fn print_records(
     arguments: &ConsumeArguments,
     consumer: &mut Consumer,
     printer: &mut RecordPrinter<'_>,
@@ -278,8 +352,7 @@ fn is_stdout_closed() -> bool {
 
 struct RecordPrinter<'a> {
     out: BufWriter<StdoutLock<'a>>,
-    json: bool,
-    print_key: bool,
+    format: RecordFormat,
     remaining: u64,
 }
 
@@ -291,63 +364,12 @@ impl RecordPrinter<'_> {
             if self.remaining == 0 {
                 break;
             }
-            self.print_record(batch, record)?;
+            self.format.write(&mut self.out, batch, record)?;
             self.remaining -= 1;
             printed += 1;
         }
         Ok(printed)
     }
-
-    fn print_record(&mut self, batch: &ConsumedRecords, record: &Record) -> io::Result<()> {
-        if self.json {
-            serde_json::to_writer(&mut self.out, &record_to_json(batch, record))?;
-            return self.out.write_all(b"\n");
-        }
-        if self.print_key {
-            self.out
-                .write_all(record.key.as_deref().unwrap_or_default())?;
-            self.out.write_all(b"\t")?;
-        }
-        self.out
-            .write_all(record.value.as_deref().unwrap_or_default())?;
-        self.out.write_all(b"\n")
-    }
-}
-
-fn record_to_json(batch: &ConsumedRecords, record: &Record) -> Value {
-    let mut object = Map::new();
-    object.insert("topic".into(), json!(batch.topic.as_str()));
-    object.insert("partition".into(), json!(batch.partition));
-    object.insert("offset".into(), json!(record.offset(&batch.header)));
-    object.insert(
-        "timestamp_ms".into(),
-        json!(record.timestamp_ms(&batch.header)),
-    );
-    insert_bytes(&mut object, "key", record.key.as_deref());
-    insert_bytes(&mut object, "value", record.value.as_deref());
-    if !record.headers.is_empty() {
-        let headers = record.headers.refs().map(|header| {
-            let mut fields = Map::new();
-            insert_bytes(&mut fields, "name", Some(header.key));
-            insert_bytes(&mut fields, "value", header.value);
-            Value::Object(fields)
-        });
-        object.insert("headers".into(), headers.collect());
-    }
-    Value::Object(object)
-}
-
-/// Inserts valid UTF-8 under `name`, and other bytes as base64 under `name_base64`.
-fn insert_bytes(object: &mut Map<String, Value>, name: &str, bytes: Option<&[u8]>) {
-    let text = bytes.map(std::str::from_utf8);
-    match (text, bytes) {
-        (Some(Ok(text)), _) => object.insert(name.to_owned(), json!(text)),
-        (_, Some(bytes)) => object.insert(
-            format!("{name}_base64"),
-            json!(BASE64_STANDARD.encode(bytes)),
-        ),
-        (_, None) => object.insert(name.to_owned(), Value::Null),
-    };
 }
 
 #[cfg(test)]
@@ -367,16 +389,5 @@ mod tests {
         );
         assert!(parse_start("-1").is_err());
         assert!(parse_start("soon").is_err());
-    }
-
-    #[test]
-    fn non_utf8_bytes_are_printed_as_base64() {
-        let mut object = Map::new();
-        insert_bytes(&mut object, "value", Some(&[0xff, 0x00]));
-        insert_bytes(&mut object, "key", None);
-        assert_eq!(
-            Value::Object(object),
-            json!({ "value_base64": "/wA=", "key": null })
-        );
     }
 }

@@ -20,12 +20,14 @@ use crate::table::{Severity, Table, cell, optional_cell};
 #[derive(Debug, Subcommand)]
 pub enum GroupCommand {
     /// List the groups.
+    #[command(visible_alias = "ls")]
     List(ListArguments),
     /// Show the members, committed offsets and lag of a group.
     Describe(DescribeArguments),
     /// Reset the committed offsets of a group that has no members.
     Reset(ResetArguments),
     /// Delete a group that has no members, including its committed offsets.
+    #[command(visible_alias = "rm")]
     Delete(DeleteArguments),
 }
 
@@ -51,13 +53,13 @@ pub struct ResetArguments {
     /// Group id.
     group: String,
     /// Topic whose offsets are reset.
-    #[arg(long)]
+    #[arg(short, long)]
     topic: String,
-    /// New position: earliest, latest, an offset, or a time such as 2026-01-31T12:00:00Z.
+    /// New position: earliest, latest, an offset, an age such as 1h, or a time such as 2026-01-31T12:00:00Z.
     #[arg(long, value_parser = parse_start)]
     to: StartAt,
     /// Reset only these partitions, separated by commas.
-    #[arg(long, value_delimiter = ',')]
+    #[arg(short, long, value_delimiter = ',')]
     partitions: Option<Vec<u32>>,
     /// Show the current and new offsets without changing them.
     #[arg(long)]

@@ -44,7 +44,7 @@ impl HttpAddress {
     /// Returns the configured addresses, or discovers them over the Kafka protocol.
     pub async fn discover(&self, bootstrap: &Bootstrap) -> Result<HttpBrokers, Failure> {
         if let Some(configured) = &self.http {
-            return super::parse_addresses("--http", configured).map(HttpBrokers);
+            return super::parse_addresses("--http", configured, 8080).map(HttpBrokers);
         }
         let client = bootstrap.connect().await?;
         let brokers = client.metadata().brokers().iter();

@@ -109,6 +109,7 @@ pub fn run(command: &LogCommand, output: &Output) -> Result<(), Failure> {
         let mut report = match read_segment(path, &mut on_batch) {
             // Retention deleted the segment after the directory was listed.
             Err(_) if !path.exists() => continue,
+            Err(failure) if failure.is_broken_pipe() => break,
             report => report?,
         };
         // An empty segment starts and ends at the offset in its file name.
@@ -128,7 +129,11 @@ pub fn run(command: &LogCommand, output: &Output) -> Result<(), Failure> {
         previous = Some((directory, report.next_offset.or(name_offset)));
         corrupt_count += u64::from(report.problem.is_some());
         if !is_inspecting || report.problem.is_some() {
-            bar.suspend(|| output.result(&report, format_report))?;
+            match bar.suspend(|| output.result(&report, format_report)) {
+                // The exit code reports the result even if standard output is closed.
+                Err(failure) if failure.is_broken_pipe() => {}
+                printed => printed?,
+            }
         }
     }
     bar.finish_and_clear();
@@ -146,7 +151,7 @@ pub fn run(command: &LogCommand, output: &Output) -> Result<(), Failure> {
 /// Collects the segments at or below `path` with their sizes, sorted by path.
 fn find_segments(path: &Path, found: &mut Vec<(PathBuf, u64)>) -> Result<(), Failure> {
     let io_error = |error| Failure::io(path.display(), &error);
-    let metadata = fs::symlink_metadata(path).map_err(io_error)?;
+    let metadata = fs::metadata(path).map_err(io_error)?;
     if metadata.is_file() {
         found.push((path.to_path_buf(), metadata.len()));
         return Ok(());
@@ -247,7 +252,10 @@ fn count_trailing_zeros(buffer: &[u8], file: &mut fs::File) -> std::io::Result<R
     let mut count = 0;
     let mut chunk = buffer.to_vec();
     loop {
-        if let Some(index) = chunk.iter().position(|byte| *byte != 0) {
+        // The comparison uses `memcmp`, which is fast although this crate is not optimized.
+        if chunk != vec![0; chunk.len()]
+            && let Some(index) = chunk.iter().position(|byte| *byte != 0)
+        {
             return Ok(Err(count + index as u64));
         }
         count += chunk.len() as u64;

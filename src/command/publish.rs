@@ -1,4 +1,4 @@
-//! `publish`: publishes each input line as a record.
+//! `publish`: publishes each argument or input line as a record.
 
 use std::collections::VecDeque;
 use std::path::PathBuf;
@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use clap::Args;
 use corelog_bench::StopRequest;
+use corelog_client::batch::HeaderRef;
 use corelog_client::core::{ProducerRecord, ProducerSettings, PublishError, Receipt};
 use corelog_client::tokio::{Delivery, Producer};
 use indicatif::ProgressBar;
@@ -15,9 +16,11 @@ use tokio::io::{AsyncBufRead, AsyncBufReadExt, BufReader, stdin};
 use tokio::time::timeout;
 
 use super::Bootstrap;
+use super::record_format::unescape;
 use crate::failure::Failure;
 use crate::output::{Output, Unit};
 use crate::signals::{runtime, stop_on_signal};
+use crate::units::{BYTES, MILLISECONDS};
 
 const READ_BYTES: usize = 256 << 10;
 /// Interval between signal checks while waiting for acknowledgments.
@@ -35,9 +38,16 @@ const LINE_BYTES_MAX: usize = 32 << 20;
 #[derive(Args, Debug)]
 pub struct PublishArguments {
     /// Topic name.
-    topic: String,
+    #[arg(required_unless_present = "topic_flag")]
+    topic: Option<String>,
+    /// Topic name, instead of the positional argument.
+    #[arg(short, long = "topic", value_name = "TOPIC")]
+    topic_flag: Option<String>,
+    /// Values to publish, one record each. Without any, each line of the input is a record.
+    #[arg(value_name = "MESSAGE")]
+    messages: Vec<String>,
     /// Input file. Defaults to standard input.
-    #[arg(long)]
+    #[arg(short = 'l', long)]
     file: Option<PathBuf>,
     /// Use this field of each line as the key, numbered from 1. The value is the whole line.
     #[arg(long, conflicts_with = "key", value_parser = clap::value_parser!(u32).range(1..))]
@@ -46,19 +56,48 @@ pub struct PublishArguments {
     #[arg(long, default_value = "\t", requires = "key_field")]
     field_separator: String,
     /// Use this key for all records.
-    #[arg(long)]
+    #[arg(short, long)]
     key: Option<String>,
+    /// Split each line into key and value at the first occurrence of this delimiter. A line without
+    /// it has no key.
+    #[arg(short = 'K', long, conflicts_with_all = ["key", "key_field"], value_parser = unescape)]
+    key_delimiter: Option<String>,
+    /// Add a header to all records, as NAME=VALUE or NAME:VALUE. May be repeated.
+    #[arg(short = 'H', long = "header", value_name = "NAME=VALUE")]
+    headers: Vec<String>,
     /// Target partition. By default the key selects it; records without a key go to any partition.
-    #[arg(long)]
+    #[arg(short, long)]
     partition: Option<i32>,
     /// Maximum batch size in bytes. A longer line is sent in its own batch.
-    #[arg(long, default_value_t = 256 << 10)]
+    #[arg(long, default_value_t = 256 << 10, value_parser = BYTES.range(0..=usize::MAX))]
     batch_bytes: usize,
     /// How long a batch waits for more lines, in milliseconds.
-    #[arg(long, default_value_t = 5)]
+    #[arg(long, default_value_t = 5, value_parser = MILLISECONDS.range(0..=u64::MAX))]
     linger_ms: u64,
     #[command(flatten)]
     bootstrap: Bootstrap,
+}
+
+impl PublishArguments {
+    fn topic(&self) -> &str {
+        let topic = self.topic_flag.as_deref().or(self.topic.as_deref());
+        topic.unwrap_or_default()
+    }
+
+    /// With `--topic`, the first positional argument is also a message.
+    fn messages(&self) -> Vec<&String> {
+        let first = self.topic.iter().filter(|_| self.topic_flag.is_some());
+        first.chain(&self.messages).collect()
+    }
+}
+
+/// A header without a separator has a null value, as in kcat.
+fn parse_header(text: &str) -> HeaderRef<'_> {
+    let (key, value) = text.split_once(['=', ':']).unzip();
+    HeaderRef {
+        key: key.unwrap_or(text).as_bytes(),
+        value: value.map(str::as_bytes),
+    }
 }
 
 /// Totals printed on exit.
@@ -88,10 +127,14 @@ pub fn run(arguments: &PublishArguments, output: &Output) -> Result<(), Failure>
 }
 
 async fn publish(arguments: &PublishArguments, output: &Output) -> Result<(), Failure> {
+    let messages = arguments.messages();
+    if !messages.is_empty() && arguments.file.is_some() {
+        return Err(Failure::usage("pass either messages or --file, not both"));
+    }
     let stop = stop_on_signal()?;
     let (mut source, total) = open(arguments).await?;
     let mut client = arguments.bootstrap.connect().await?;
-    client.topic(&arguments.topic).await?;
+    client.topic(arguments.topic()).await?;
     let producer = Producer::start(
         client,
         ProducerSettings {
@@ -101,7 +144,17 @@ async fn publish(arguments: &PublishArguments, output: &Output) -> Result<(), Fa
         },
     );
     let bar = output.progress(total, Unit::Bytes);
+    let headers: Vec<_> = arguments
+        .headers
+        .iter()
+        .map(|text| parse_header(text))
+        .collect();
     let mut publisher = Publisher {
+        template: ProducerRecord {
+            partition: arguments.partition,
+            headers: &headers,
+            ..ProducerRecord::to(arguments.topic())
+        },
         arguments,
         producer,
         deliveries: VecDeque::new(),
@@ -109,11 +162,20 @@ async fn publish(arguments: &PublishArguments, output: &Output) -> Result<(), Fa
         first_failure: None,
         bar,
     };
+    let read = async {
+        if messages.is_empty() {
+            return publisher.read_lines(&mut source).await;
+        }
+        for message in &messages {
+            publisher.publish_line(message.as_bytes()).await?;
+        }
+        Ok(())
+    };
     let read = tokio::select! {
         biased;
         // A partially read line is discarded.
         () = stop.until_requested() => Ok(false),
-        read = publisher.read_lines(&mut source) => read.map(|()| true),
+        read = read => read.map(|()| true),
     };
     // Wait for the enqueued records even if reading failed.
     publisher.drain(&stop, output).await?;
@@ -124,17 +186,17 @@ async fn publish(arguments: &PublishArguments, output: &Output) -> Result<(), Fa
             failure.message, publisher.summary.records, publisher.summary.acknowledged
         ))
     })?;
-    output.result(&publisher.summary, |summary| {
+    let printed = output.result(&publisher.summary, |summary| {
         format!(
             "{} records acknowledged of {} ({} bytes)",
             summary.acknowledged, summary.records, summary.bytes
         )
-    })?;
+    });
     match publisher.first_failure {
         // Ctrl-C is a normal way to end interactive input.
-        None if reached_eof || arguments.file.is_none() => Ok(()),
+        None if reached_eof || arguments.file.is_none() && messages.is_empty() => printed,
         None => Err(Failure::interrupted(format!(
-            "interrupted after line {}: the rest of the file was not published",
+            "interrupted after line {}: the rest of the input was not published",
             publisher.summary.records
         ))),
         Some(first) => Err(Failure::new(format!(
@@ -164,6 +226,8 @@ async fn open(arguments: &PublishArguments) -> Result<(Source, Option<u64>), Fai
 
 struct Publisher<'a> {
     arguments: &'a PublishArguments,
+    /// The fields that all records share.
+    template: ProducerRecord<'a>,
     producer: Producer,
     /// Outstanding deliveries, in input order.
     deliveries: VecDeque<Delivery>,
@@ -184,7 +248,7 @@ impl Publisher<'_> {
             }
             let chunk_bytes = chunk.len();
             let mut rest = chunk;
-            while let Some(end) = rest.iter().position(|byte| *byte == b'\n') {
+            while let Some(end) = find(rest, b"\n") {
                 let (line, after) = rest.split_at(end);
                 rest = after.get(1..).unwrap_or_default();
                 if partial_line.is_empty() {
@@ -228,11 +292,17 @@ impl Publisher<'_> {
             }
             (None, None) => None,
         };
+        let (key, value) = match &arguments.key_delimiter {
+            Some(delimiter) => match find(line, delimiter.as_bytes()) {
+                Some(end) => (Some(&line[..end]), &line[end + delimiter.len()..]),
+                None => (None, line),
+            },
+            None => (key, line),
+        };
         let record = ProducerRecord {
-            partition: arguments.partition,
             key,
-            value: Some(line),
-            ..ProducerRecord::to(&arguments.topic)
+            value: Some(value),
+            ..self.template
         };
         let enqueued = self.producer.enqueue(&record).await;
         let delivery = enqueued
@@ -319,13 +389,17 @@ fn nth_field<'a>(line: &'a [u8], separator: &[u8], number: u32) -> Option<&'a [u
     rest.get(..find(rest, separator).unwrap_or(rest.len()))
 }
 
+/// Returns the position of `needle`. This crate is not optimized, so the bytes are scanned by the
+/// standard library's `memchr` and not by an iterator.
 fn find(bytes: &[u8], needle: &[u8]) -> Option<usize> {
-    if needle.is_empty() {
-        return None;
+    let (last, mut end) = (*needle.last()?, 0);
+    while end < bytes.len() {
+        end += std::io::BufRead::skip_until(&mut &bytes[end..], last).ok()?;
+        if bytes[..end].ends_with(needle) {
+            return Some(end - needle.len());
+        }
     }
-    bytes
-        .windows(needle.len())
-        .position(|window| window == needle)
+    None
 }
 
 #[cfg(test)]

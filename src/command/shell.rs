@@ -37,7 +37,7 @@ pub struct ManArguments {
 
 #[derive(Serialize)]
 struct ManSummary {
-    folder: String,
+    directory: String,
     pages: usize,
 }
 
@@ -66,13 +66,9 @@ pub fn man(command: Command, arguments: &ManArguments, output: &Output) -> Resul
     fs::create_dir_all(&arguments.directory).map_err(io_error)?;
     let pages = pages(&command);
     clap_mangen::generate_to(command, &arguments.directory).map_err(io_error)?;
-    output.result(
-        &ManSummary {
-            folder: directory,
-            pages,
-        },
-        |summary| format!("wrote {} pages to {}", summary.pages, summary.folder),
-    )
+    output.result(&ManSummary { directory, pages }, |summary| {
+        format!("wrote {} pages to {}", summary.pages, summary.directory)
+    })
 }
 
 /// Counts a command and its visible subcommands recursively.

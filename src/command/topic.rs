@@ -4,13 +4,14 @@ use clap::{Args, Subcommand};
 use corelog_client::transport::{ClientError, ClientSettings, NewTopic};
 use serde::{Deserialize, Serialize};
 
-use super::Bootstrap;
 use super::http_client::{HttpAddress, encode_path_segment};
 use super::topic_changes::{AlterArguments, DeleteRecordsArguments, alter, delete_records};
+use super::{Bootstrap, consume, publish};
 use crate::failure::Failure;
 use crate::output::Output;
 use crate::signals::runtime;
 use crate::table::{Severity, Table, cell, comma_separated, optional_cell};
+use crate::units::parse_setting;
 
 /// Exceeds the duration of a normal leader election. A partition that remains leaderless is still
 /// described.
@@ -22,6 +23,7 @@ pub enum TopicCommand {
     /// Create a topic.
     Create(CreateArguments),
     /// List the topics.
+    #[command(visible_alias = "ls")]
     List(ListArguments),
     /// Show partitions, leaders, in-sync replicas, offsets and settings of a topic.
     Describe(DescribeArguments),
@@ -30,7 +32,12 @@ pub enum TopicCommand {
     /// Delete the oldest records of a topic, regardless of its retention.
     DeleteRecords(DeleteRecordsArguments),
     /// Delete a topic and all its records.
+    #[command(visible_alias = "rm")]
     Delete(NameArguments),
+    /// Publish records, like `corelog publish`.
+    Produce(publish::PublishArguments),
+    /// Print records, like `corelog consume`.
+    Consume(consume::ConsumeArguments),
 }
 
 /// Arguments of `create`.
@@ -39,13 +46,13 @@ pub struct CreateArguments {
     /// Topic name.
     topic: String,
     /// Number of partitions. Defaults to the broker's setting.
-    #[arg(long, value_parser = clap::value_parser!(i32).range(1..))]
+    #[arg(short, long, value_parser = clap::value_parser!(i32).range(1..))]
     partitions: Option<i32>,
     /// Number of replicas per partition. Defaults to the broker's choice.
-    #[arg(long, value_parser = clap::value_parser!(i16).range(1..))]
+    #[arg(short, visible_alias = "replicas", long, value_parser = clap::value_parser!(i16).range(1..))]
     replication_factor: Option<i16>,
-    /// Topic setting by its Kafka name, such as retention.ms=86400000. May be repeated.
-    #[arg(long = "config", value_name = "NAME=VALUE", value_parser = parse_config)]
+    /// Topic setting by its Kafka name, such as retention.ms=7d. May be repeated.
+    #[arg(short, long = "config", value_name = "NAME=VALUE", value_parser = parse_setting)]
     configs: Vec<(String, String)>,
     #[command(flatten)]
     bootstrap: Bootstrap,
@@ -145,26 +152,20 @@ struct SettingDescription {
     value: Option<String>,
 }
 
-/// Parses `NAME=VALUE`.
-pub(super) fn parse_config(text: &str) -> Result<(String, String), String> {
-    let (name, value) = text
-        .split_once('=')
-        .ok_or("expected NAME=VALUE, such as retention.ms=86400000")?;
-    Ok((name.to_owned(), value.to_owned()))
-}
-
 /// Runs the command.
 pub fn run(command: &TopicCommand, output: &Output) -> Result<(), Failure> {
-    runtime()?.block_on(async {
-        match command {
-            TopicCommand::Create(arguments) => create(arguments, output).await,
-            TopicCommand::List(arguments) => list(arguments, output).await,
-            TopicCommand::Describe(arguments) => describe(arguments, output).await,
-            TopicCommand::Alter(arguments) => alter(arguments, output).await,
-            TopicCommand::DeleteRecords(arguments) => delete_records(arguments, output).await,
-            TopicCommand::Delete(arguments) => delete(arguments, output).await,
+    match command {
+        TopicCommand::Create(arguments) => runtime()?.block_on(create(arguments, output)),
+        TopicCommand::List(arguments) => runtime()?.block_on(list(arguments, output)),
+        TopicCommand::Describe(arguments) => runtime()?.block_on(describe(arguments, output)),
+        TopicCommand::Alter(arguments) => runtime()?.block_on(alter(arguments, output)),
+        TopicCommand::DeleteRecords(arguments) => {
+            runtime()?.block_on(delete_records(arguments, output))
         }
-    })
+        TopicCommand::Delete(arguments) => runtime()?.block_on(delete(arguments, output)),
+        TopicCommand::Produce(arguments) => publish::run(arguments, output),
+        TopicCommand::Consume(arguments) => consume::run(arguments, output),
+    }
 }
 
 async fn create(arguments: &CreateArguments, output: &Output) -> Result<(), Failure> {

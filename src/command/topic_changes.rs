@@ -5,11 +5,11 @@ use serde::Serialize;
 use serde_json::{Map, Value, json};
 
 use super::http_client::{HttpAddress, encode_path_segment};
-use super::topic::parse_config;
 use super::{Bootstrap, check_partition};
 use crate::failure::Failure;
 use crate::output::Output;
 use crate::table::{Table, cell};
+use crate::units::parse_setting;
 
 /// Arguments of `alter`.
 #[derive(Args, Debug)]
@@ -19,10 +19,10 @@ pub struct AlterArguments {
     topic: String,
     /// New number of partitions, which must exceed the current one. Keys may then map to different
     /// partitions.
-    #[arg(long, value_parser = clap::value_parser!(i32).range(1..))]
+    #[arg(short, long, value_parser = clap::value_parser!(i32).range(1..))]
     partitions: Option<i32>,
-    /// Topic setting by its Kafka name, such as retention.ms=86400000. May be repeated.
-    #[arg(long = "config", value_name = "NAME=VALUE", value_parser = parse_config)]
+    /// Topic setting by its Kafka name, such as retention.ms=7d. May be repeated.
+    #[arg(short, long = "config", value_name = "NAME=VALUE", value_parser = parse_setting)]
     configs: Vec<(String, String)>,
     /// Reset this setting to its default. May be repeated.
     #[arg(long = "delete-config", value_name = "NAME")]
@@ -42,7 +42,7 @@ pub struct DeleteRecordsArguments {
     /// Topic name.
     topic: String,
     /// Partition number. Omit it with `--before latest` to select all partitions.
-    #[arg(long, value_parser = clap::value_parser!(i32).range(0..))]
+    #[arg(short, long, value_parser = clap::value_parser!(i32).range(0..))]
     partition: Option<i32>,
     /// First offset to keep, or `latest` to delete all records.
     #[arg(long, value_name = "OFFSET|latest", value_parser = parse_before)]

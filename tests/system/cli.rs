@@ -116,6 +116,81 @@ fn interrupt(mut child: Child) -> Output {
 }
 
 #[test]
+fn topic_commands_accept_short_flags_aliases_and_units() {
+    let shell = Shell::start();
+    shell.run("topic create t -p 3 -r 1 -c retention.ms=7d", "");
+    shell.run("topic alter t -c retention.bytes=1GiB", "");
+    assert_eq!(shell.partition_count("t"), 3);
+    assert_eq!(shell.setting("t", "retention.ms"), "604800000");
+    assert_eq!(shell.setting("t", "retention.bytes"), "1073741824");
+    for flag in ["-b", "--brokers"] {
+        let list = format!("topic ls {flag} {},127.9.9.9", shell.broker.kafka_address());
+        assert_eq!(
+            shell.run(&list, ""),
+            "TOPIC  PARTITIONS\nt               3\n"
+        );
+    }
+    shell.run("topic rm t", "");
+    assert!(shell.run_json("topic ls").is_empty());
+}
+
+#[test]
+fn produce_and_consume_accept_rpk_and_kcat_arguments() {
+    let shell = Shell::start();
+    shell.run("topic create t -p 2", "");
+    shell.run("produce t -p 1 -k k -H a=1:2 -H b:3 \"one\"", "");
+    shell.run("produce -t t -p 1 two three", "");
+    shell.run(r"topic produce t -p 1 -K \t", "x\ty\tz\nlast\n");
+    for (arguments, expected) in [
+        (
+            r"t -o start -n 1 -f %t/%p/%o/%k/%v%%\n",
+            "t/1/0/k/\"one\"%\n",
+        ),
+        (
+            "-t t -o beginning -c 2 -f %K,%S,%s;",
+            "1,5,\"one\";-1,3,two;",
+        ),
+        ("t --from -2 -e -K:", "x:y\tz\n:last\n"),
+        ("t -o -10 -e -f %o", "01234"),
+        ("t -o -1 -p 0 -e", ""),
+        ("t -o -1 -p 1 -e", "last\n"),
+        ("t --from 1h -e -f %o", "01234"),
+        ("t --from 0s -e", ""),
+        ("t -g g -o start -n 2 -f %o", "01"),
+        ("t -g g -n 1", "three\n"),
+    ] {
+        let printed = shell.run(&format!("topic consume {arguments}"), "");
+        assert_eq!(printed, expected, "{arguments}");
+    }
+    let record = &shell.run_json("consume t -o start -n 1")[0];
+    assert_eq!(record["value"], "\"one\"");
+    let printed = shell.run("consume t -o start -n 1 -f %T,%h", "");
+    assert!(printed.starts_with(&format!("{},", record["timestamp_ms"])));
+    assert!(printed.contains("a=1:2,b=3"), "{printed}");
+    assert!(
+        shell
+            .run_failing("consume t -g g -o -1")
+            .contains("--group")
+    );
+    shell.run("group rm g", "");
+    assert!(shell.run_json("group ls").is_empty());
+}
+
+#[test]
+fn log_verify_follows_a_symlink_and_reports_corruption_despite_a_broken_pipe() {
+    let scratch = Scratch::new("log-verify").unwrap();
+    let [segment, link] = ["0.log", "link"].map(|name| scratch.path().join(name));
+    std::os::unix::fs::symlink(&segment, &link).unwrap();
+    for (content, code) in [("", 0), ("corrupt", 1)] {
+        std::fs::write(&segment, content).unwrap();
+        let closed = std::io::pipe().unwrap().1;
+        let mut command = offline_command("log verify");
+        let output = command.arg(&link).stdout(closed).output().unwrap();
+        assert_eq!(output.status.code(), Some(code), "{output:?}");
+    }
+}
+
+#[test]
 fn topic_alter_is_atomic() {
     let shell = Shell::start();
     shell.run("topic create orders --partitions 2", "");
@@ -346,7 +421,7 @@ fn tune_core_reports_stages_and_baselines() {
         "the command must remove the directory that it created"
     );
     let report: Value = serde_json::from_slice(&measured.stdout).unwrap();
-    for result in report["figures"].as_array().unwrap() {
+    for result in report["measurements"].as_array().unwrap() {
         let costs = result["costs"].as_array().unwrap();
         let stages: Vec<&str> = costs
             .iter()
@@ -400,7 +475,7 @@ fn tune_net_client_and_server_measure_and_exit() {
     assert!(measured.status.success(), "{measured:?}");
     let report: Value = serde_json::from_slice(&measured.stdout).unwrap();
     assert_eq!(report["peer"], address);
-    let results = report["figures"].as_array().unwrap();
+    let results = report["measurements"].as_array().unwrap();
     assert!(!results.is_empty());
     for result in results {
         assert!(result["messages_per_s"].as_f64().unwrap() > 0.0, "{result}");

@@ -38,7 +38,7 @@ fn stderr(arguments: &[&str]) -> String {
 /// or 8 partitions. Returns its path.
 fn write_calibration(directory: &Scratch, name: &str, cpu_model: &str, scale: f64) -> String {
     let mut text = format!(
-        "format = 1\nmade_at = \"2026-12-19T08:30:00Z\"\ncorelog_version = \"0.1.0\"\ntarget_ack_p99_us = 50000\n\
+        "format = 1\ncreated_at = \"2026-12-19T08:30:00Z\"\ncorelog_version = \"0.1.0\"\ntarget_ack_p99_us = 50000\n\
          [machine]\ncpus = 4\ncpu_model = \"{cpu_model}\"\nmemory_bytes = 16000000000\nkernel = \"6.1.0\"\n\
          [brokers]\ncount = 3\ncores = 1\ndurability = \"two zones of three\"\n[serve]\n"
     );
@@ -192,7 +192,7 @@ fn report_embeds_inputs_and_never_overwrites_them() {
     ] {
         assert!(page.contains(fragment), "{fragment}");
     }
-    assert!(page.contains("made_at = &quot;2026-12-19T08:30:00Z&quot;"));
+    assert!(page.contains("created_at = &quot;2026-12-19T08:30:00Z&quot;"));
 
     let before = fs::read(&other).unwrap();
     let stderr = stderr(&[

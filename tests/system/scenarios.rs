@@ -95,7 +95,7 @@ fn run(name: &str, time_scale: f64, records_per_s: u32) -> Value {
     assert_eq!(result, serde_json::from_str::<Value>(&printed).unwrap());
     println!("{name}: {:.1} s", started_at.elapsed().as_secs_f64());
 
-    assert_eq!(result["faults"], Value::Array(Vec::new()), "{printed}");
+    assert_eq!(result["violations"], Value::Array(Vec::new()), "{printed}");
     let acknowledged = result["acknowledged"].as_u64().unwrap();
     assert!(acknowledged > 0);
     for group in result["groups"].as_array().unwrap() {
@@ -254,7 +254,7 @@ fn count_processes_using(directory: &Path) -> usize {
 
 #[test]
 fn invalid_scenario_error_names_the_field() {
-    let directory = TestDirectory::new("refused");
+    let directory = TestDirectory::new("rejected");
     let print = bench_run("steady --print", &directory).output().unwrap();
     let file = String::from_utf8(print.stdout).unwrap();
     let path = directory.0.join("own.toml");

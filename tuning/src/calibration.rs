@@ -7,6 +7,8 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use crate::bounds::{require_non_negative, require_positive, require_range};
+
 /// The file format version. Files with a newer version are rejected.
 pub const CALIBRATION_FORMAT: u32 = 1;
 
@@ -16,7 +18,7 @@ pub struct Calibration {
     /// [`CALIBRATION_FORMAT`] at the time of writing.
     pub format: u32,
     /// Creation time in UTC, such as `2026-12-19T08:30:00Z`.
-    pub made_at: String,
+    pub created_at: String,
     /// Version of the broker that was measured.
     pub corelog_version: String,
     /// The highest p99 ack latency at which a rate counts as sustained, in microseconds.
@@ -178,7 +180,7 @@ pub struct Run {
     pub errors: u64,
     /// Resource utilization during the run.
     #[serde(default)]
-    pub busy: Utilization,
+    pub utilization: Utilization,
 }
 
 /// The fraction of a run, from 0 to 1, during which each resource was busy.
@@ -192,4 +194,37 @@ pub struct Utilization {
     pub generator: f64,
     /// CPU time used by unrelated processes or stolen by the hypervisor, across all CPUs.
     pub others: f64,
+}
+
+impl Calibration {
+    /// Checks that all values are finite and non-negative, divisors are nonzero, and interval bounds
+    /// are ordered.
+    ///
+    /// # Errors
+    /// Returns a message with the first invalid field and its value.
+    pub fn validate(&self) -> Result<(), String> {
+        require_positive("brokers.count", self.brokers.count.into())?;
+        require_positive("brokers.cores", self.brokers.cores.into())?;
+        self.cells.iter().zip(1..).try_for_each(|(cell, number)| {
+            validate_cell(cell)
+                .map_err(|error| format!("cell {number} contains invalid values: {error}"))
+        })
+    }
+}
+
+fn validate_cell(cell: &Cell) -> Result<(), String> {
+    let Interval { median, low, high } = cell.records_per_s;
+    require_positive("records_per_s.low", low)?;
+    require_positive("records_per_s.high", high)?;
+    require_range("records_per_s.median", median, low..=high)?;
+    require_positive("record_bytes", cell.workload.record_bytes as f64)?;
+    require_positive("batch_bytes", cell.workload.batch_bytes as f64)?;
+    require_positive("producers", cell.workload.producers.into())?;
+    require_positive("partitions", cell.workload.partitions.into())?;
+    for run in &cell.runs {
+        require_non_negative("runs.scheduled_records_per_s", run.scheduled_records_per_s)?;
+        require_non_negative("runs.records_per_s", run.records_per_s)?;
+        require_non_negative("runs.broker_cpu_s_per_gb", run.broker_cpu_s_per_gb)?;
+    }
+    require_non_negative("broker_cpu_s_per_gb", cell.broker_cpu_s_per_gb)
 }

@@ -161,7 +161,7 @@ impl CoreMeasurement {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct CoreReport {
     /// One measurement per combination, in plan order. Incomplete if the benchmark was interrupted.
-    pub figures: Vec<CoreMeasurement>,
+    pub measurements: Vec<CoreMeasurement>,
 }
 
 #[cfg(test)]

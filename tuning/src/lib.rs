@@ -3,6 +3,7 @@
 //! This crate selects the measurements and interprets their results. The measurements run in
 //! `corelog-bench`, where they exercise the same code as a broker.
 
+mod bounds;
 pub mod calibration;
 pub mod validation;
 pub mod core_cost;

@@ -206,7 +206,7 @@ pub struct NetReport {
     /// The peer address, or `loopback`.
     pub peer: String,
     /// The measurements, in plan order. Incomplete if the benchmark was interrupted.
-    pub figures: Vec<NetMeasurement>,
+    pub measurements: Vec<NetMeasurement>,
 }
 
 #[cfg(test)]

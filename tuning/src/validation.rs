@@ -43,13 +43,13 @@ pub struct ValidationResult {
     pub predicted: Interval,
     /// Ratio of current throughput to throughput at calibration time. It is 1 unless the drift is
     /// significant.
-    pub pace: f64,
+    pub speed_factor: f64,
     /// The highest rate that each search found, in records per second.
     pub measured: Vec<f64>,
     /// The median of the measured rates.
     pub median: f64,
     /// Relative error of the median against the drift-adjusted prediction.
-    pub off: f64,
+    pub relative_error: f64,
     /// Whether the median is within the drift-adjusted prediction interval.
     pub is_in_interval: bool,
     /// Whether the relative error is at most [`RELATIVE_ERROR_MAX`].
@@ -113,10 +113,10 @@ impl ValidationResult {
         Self {
             workload: case.workload,
             predicted,
-            pace: drift,
+            speed_factor: drift,
             measured,
             median,
-            off: relative_error,
+            relative_error,
             is_in_interval: interval.contains(&median),
             is_close: relative_error.abs() <= RELATIVE_ERROR_MAX,
         }

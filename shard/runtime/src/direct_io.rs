@@ -17,14 +17,14 @@ pub fn probe_direct_io(directory: &Path) -> DirectIo {
     };
     match file {
         Ok(file) => alignment(&file),
-        Err(error) if error.raw_os_error() == Some(libc::EINVAL) => DirectIo::Refused {
-            says: error.to_string(),
+        Err(error) if error.raw_os_error() == Some(libc::EINVAL) => DirectIo::Unavailable {
+            reason: error.to_string(),
         },
         Err(error) if error.kind() == io::ErrorKind::PermissionDenied => DirectIo::Forbidden {
-            says: error.to_string(),
+            reason: error.to_string(),
         },
         Err(error) => DirectIo::Unknown {
-            says: error.to_string(),
+            reason: error.to_string(),
         },
     }
 }
@@ -61,7 +61,7 @@ fn open_named(directory: &Path) -> io::Result<File> {
 /// Queries the direct I/O alignment with `statx`, which reports it since Linux 6.1.
 #[allow(unsafe_code)]
 fn alignment(file: &File) -> DirectIo {
-    let unknown = DirectIo::Works {
+    let unknown = DirectIo::Available {
         offset_align_bytes: None,
         memory_align_bytes: None,
     };
@@ -82,11 +82,11 @@ fn alignment(file: &File) -> DirectIo {
         return unknown;
     }
     if stat.stx_dio_offset_align == 0 {
-        return DirectIo::Refused {
-            says: String::from("statx reports no direct I/O support"),
+        return DirectIo::Unavailable {
+            reason: String::from("statx reports no direct I/O support"),
         };
     }
-    DirectIo::Works {
+    DirectIo::Available {
         offset_align_bytes: Some(stat.stx_dio_offset_align),
         memory_align_bytes: Some(stat.stx_dio_mem_align),
     }

@@ -9,6 +9,7 @@ use serde::Serialize;
 use crate::failure::Failure;
 use crate::output::Output;
 use crate::table::{Table, cell};
+use crate::units::normalize_setting;
 
 macro_rules! built_in {
     ($($name:literal),* $(,)?) => {
@@ -32,19 +33,21 @@ const BUILT_IN: &[(&str, &str)] = built_in![
 #[derive(Debug, Serialize)]
 struct Row {
     name: &'static str,
-    about: String,
+    description: String,
 }
 
 /// Lists the built-in scenarios.
 pub fn list(output: &Output) -> Result<(), Failure> {
     let rows = BUILT_IN.iter().map(|(name, file)| {
         let scenario = parse(file).map_err(Failure::new)?;
-        let about = scenario.about;
-        Ok::<_, Failure>(Row { name, about })
+        let description = scenario.description;
+        Ok::<_, Failure>(Row { name, description })
     });
     let rows: Vec<Row> = rows.collect::<Result<_, _>>()?;
     output.list(&rows, |rows| {
-        let rows = rows.iter().map(|row| [cell(row.name), cell(&row.about)]);
+        let rows = rows
+            .iter()
+            .map(|row| [cell(row.name), cell(&row.description)]);
         Table::new(["NAME", "DESCRIPTION"], rows)
     })
 }
@@ -66,7 +69,10 @@ pub fn find(name_or_path: &str) -> Result<(String, String), Failure> {
 
 /// Parses and validates a scenario.
 pub fn parse(file: &str) -> Result<Scenario, String> {
-    let scenario: Scenario = toml::from_str(file).map_err(|error| error.to_string())?;
+    let mut scenario: Scenario = toml::from_str(file).map_err(|error| error.to_string())?;
+    for (name, value) in &mut scenario.topic.settings {
+        *value = normalize_setting(name, value)?;
+    }
     scenario.validate()?;
     Ok(scenario)
 }

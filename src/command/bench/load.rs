@@ -1,7 +1,6 @@
 //! `bench publish|consume|round-trip`.
 
 use clap::Args;
-use clap::builder::RangedU64ValueParser;
 use corelog_bench::consume::{self, ConsumeOptions};
 use corelog_bench::publish::{self, PublishOptions, Rate};
 use corelog_bench::report::{ConsumeReport, PublishReport, RoundTripReport};
@@ -12,9 +11,10 @@ use crate::command::Bootstrap;
 use crate::failure::Failure;
 use crate::output::{Output, Unit};
 use crate::signals::stop_on_signal;
+use crate::units::{BYTES, MILLISECONDS, SECONDS};
 
 /// Maximum record and batch size, which exceeds the limits of brokers.
-const BYTES_MAX: u64 = 64 << 20;
+const BYTES_MAX: usize = 64 << 20;
 /// Maximum distinct keys, all of which are held in memory.
 const KEYS_MAX: u64 = 10_000_000;
 /// Maximum benchmark duration: one year.
@@ -24,20 +24,20 @@ const SECONDS_MAX: u64 = 365 * 24 * 3_600;
 #[derive(Args, Debug)]
 pub struct PublishArguments {
     /// The topic. It is created if it does not exist.
-    #[arg(long)]
+    #[arg(short, long)]
     topic: String,
     /// Partition count if the topic is created. All partitions of an existing topic are used.
-    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(i32).range(1..))]
+    #[arg(short, long, default_value_t = 1, value_parser = clap::value_parser!(i32).range(1..))]
     partitions: i32,
     /// Number of producers, each with its own connection. Defaults to one per broker that leads a
     /// partition of the topic.
     #[arg(long, value_parser = clap::value_parser!(u16).range(1..))]
     producers: Option<u16>,
     /// Size of each record value, in bytes.
-    #[arg(long, default_value_t = 1_000, value_parser = bytes_parser())]
+    #[arg(long, default_value_t = 1_000, value_parser = BYTES.range(0..=BYTES_MAX))]
     record_bytes: usize,
     /// Maximum batch size in bytes, including the header.
-    #[arg(long, default_value_t = 1_000_000, value_parser = bytes_parser())]
+    #[arg(long, default_value_t = 1_000_000, value_parser = BYTES.range(0..=BYTES_MAX))]
     batch_bytes: usize,
     /// Batches per request, each for a different partition.
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..))]
@@ -47,7 +47,7 @@ pub struct PublishArguments {
     in_flight: u16,
     /// How long a partial batch waits for more records, in milliseconds. Applies only with a fixed
     /// rate.
-    #[arg(long, default_value_t = 0)]
+    #[arg(long, default_value_t = 0, value_parser = MILLISECONDS.range(0..=SECONDS_MAX * 1_000))]
     linger_ms: u64,
     /// Number of distinct record keys, or 0 for no keys.
     #[arg(long, default_value_t = 0, value_parser = clap::value_parser!(u64).range(..=KEYS_MAX))]
@@ -56,10 +56,10 @@ pub struct PublishArguments {
     #[arg(long, default_value = "max", value_parser = parse_rate)]
     rate: Rate,
     /// How long to measure, in seconds.
-    #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u64).range(1..=SECONDS_MAX))]
+    #[arg(long, default_value_t = 10, value_parser = SECONDS.range(1..=SECONDS_MAX))]
     seconds: u64,
     /// How long to publish before measuring, in seconds.
-    #[arg(long, default_value_t = 2, value_parser = clap::value_parser!(u64).range(..=SECONDS_MAX))]
+    #[arg(long, default_value_t = 2, value_parser = SECONDS.range(0..=SECONDS_MAX))]
     warm_up_seconds: u64,
     /// Publish as idempotent producers.
     #[arg(long)]
@@ -101,20 +101,20 @@ impl PublishArguments {
 #[derive(Args, Debug)]
 pub struct ConsumeArguments {
     /// The topic.
-    #[arg(long)]
+    #[arg(short, long)]
     topic: String,
     /// Start at the latest offset instead of the earliest.
     #[arg(long)]
     tail: bool,
     /// Maximum duration, in seconds. Without --tail, the benchmark also stops at the end of the
     /// topic.
-    #[arg(long, default_value_t = 30, value_parser = clap::value_parser!(u64).range(1..=SECONDS_MAX))]
+    #[arg(long, default_value_t = 30, value_parser = SECONDS.range(1..=SECONDS_MAX))]
     seconds: u64,
     /// Maximum bytes per partition in a fetch response.
-    #[arg(long, default_value_t = 4 << 20, value_parser = clap::value_parser!(i32).range(1..))]
+    #[arg(long, default_value_t = 4 << 20, value_parser = BYTES.range(1..=i32::MAX))]
     partition_bytes: i32,
     /// Maximum bytes in a fetch response.
-    #[arg(long, default_value_t = 16 << 20, value_parser = clap::value_parser!(i32).range(1..))]
+    #[arg(long, default_value_t = 16 << 20, value_parser = BYTES.range(1..=i32::MAX))]
     fetch_bytes: i32,
     /// Verify the checksum of every batch.
     #[arg(long)]
@@ -139,10 +139,6 @@ impl ConsumeArguments {
             bootstrap: self.bootstrap.addresses()?,
         })
     }
-}
-
-fn bytes_parser() -> RangedU64ValueParser<usize> {
-    RangedU64ValueParser::new().range(..=BYTES_MAX)
 }
 
 /// An upper bound that no machine reaches, in records per second.

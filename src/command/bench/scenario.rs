@@ -13,6 +13,7 @@ use crate::command::Bootstrap;
 use crate::failure::Failure;
 use crate::output::{Output, Unit};
 use crate::signals::stop_on_signal;
+use crate::units::parse_setting;
 
 /// Arguments of `bench run`.
 #[derive(Args, Debug)]
@@ -37,7 +38,7 @@ pub struct RunArguments {
     save: Option<PathBuf>,
     /// Use running Kafka-compatible brokers, given as a comma-separated list of HOST:PORT. The
     /// scenario must not inject broker failures.
-    #[arg(long, value_name = "BROKERS", conflicts_with_all = ["data_dir", "cores", "settings", "broker_cpus"])]
+    #[arg(short, visible_alias = "brokers", long, value_name = "BROKERS", conflicts_with_all = ["data_dir", "cores", "settings", "broker_cpus"])]
     bootstrap: Option<String>,
     /// Comma-separated process IDs of local brokers, for reporting their CPU and memory usage.
     #[arg(long, value_delimiter = ',', requires = "bootstrap")]
@@ -56,15 +57,6 @@ pub struct RunArguments {
     /// CPUs that a broker may use, such as 0-3,8. Repeat to give each broker its own list.
     #[arg(long, value_name = "CPUS")]
     broker_cpus: Vec<String>,
-}
-
-fn parse_setting(text: &str) -> Result<(String, String), String> {
-    match text.split_once('=') {
-        Some((key, value)) if !key.trim().is_empty() => {
-            Ok((key.trim().to_owned(), value.trim().to_owned()))
-        }
-        _ => Err("expected KEY=VALUE, such as busy_poll_us=50".to_owned()),
-    }
 }
 
 fn parse_positive(text: &str) -> Result<f64, String> {
@@ -121,7 +113,7 @@ pub fn run(arguments: &RunArguments, output: &Output) -> Result<(), Failure> {
             .map_err(|error| Failure::new(format!("failed to serialize the result: {error}")))?;
         fs::write(path, text + "\n").map_err(|error| Failure::io(path.display(), &error))?;
     }
-    match result.faults.first() {
+    match result.violations.first() {
         Some(violation) => Err(Failure::new(violation.clone())),
         None => printed,
     }

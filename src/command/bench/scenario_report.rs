@@ -6,7 +6,7 @@ use crate::table::{Cell, Table, cell, optional_cell};
 
 /// Formats the result of a scenario.
 pub fn result_text(result: &ScenarioResult) -> String {
-    let mut text = format!("{}: {}\n", result.name, result.scenario.about);
+    let mut text = format!("{}: {}\n", result.name, result.scenario.description);
     text += &match &result.bootstrap {
         Some(bootstrap) => format!("on the brokers at {bootstrap}"),
         None => match result.scenario.brokers {
@@ -48,7 +48,7 @@ pub fn result_text(result: &ScenarioResult) -> String {
 
 fn phases_table(phases: &[PhaseResult]) -> Table {
     let rows = phases.iter().map(|phase| {
-        let [p50, p99, p999, max] = latency_cells(&phase.acknowledged_after);
+        let [p50, p99, p999, max] = latency_cells(&phase.ack_latency);
         [
             cell(&phase.name),
             cell(format!("{:.0}", phase.seconds)),
@@ -84,7 +84,7 @@ fn phases_table(phases: &[PhaseResult]) -> Table {
 fn groups_table(phases: &[PhaseResult]) -> Table {
     let rows = phases.iter().flat_map(|phase| {
         phase.groups.iter().map(|(group, stats)| {
-            let [p50, p99, p999, max] = latency_cells(&stats.read_after);
+            let [p50, p99, p999, max] = latency_cells(&stats.end_to_end_latency);
             [
                 cell(&phase.name),
                 cell(group),
@@ -133,10 +133,10 @@ fn verification_summary(result: &ScenarioResult) -> String {
         );
     }
     for group in &result.groups {
-        let stats = &group.reading;
+        let stats = &group.delivery;
         text += &format!("\ngroup {} read {}", group.name, stats.records);
-        if stats.read_again > 0 {
-            text += &format!(", plus {} redelivered", stats.read_again);
+        if stats.redelivered > 0 {
+            text += &format!(", plus {} redelivered", stats.redelivered);
         }
         if stats.expired > 0 {
             text += &format!("; {} expired before it read them", stats.expired);
@@ -145,14 +145,14 @@ fn verification_summary(result: &ScenarioResult) -> String {
             text += &format!("; {} missing", stats.unread);
         }
     }
-    text += match (result.faults.is_empty(), result.is_cut_short) {
+    text += match (result.violations.is_empty(), result.is_interrupted) {
         (true, true) => "\ninterrupted; all consumed records were in order and unchanged",
         (true, false) => {
             "\nevery acknowledged record that had not expired was read, in order and unchanged"
         }
         (false, _) => "\nDATA VERIFICATION FAILED:",
     };
-    for violation in &result.faults {
+    for violation in &result.violations {
         text += &format!("\n  {violation}");
     }
     text

@@ -7,9 +7,9 @@ use clap::Args;
 use corelog_shard::data_directory::recovery::{RecoveryOptions, RecoveryRecord, Survivor};
 use serde_json::json;
 
-use crate::command::time::format_time;
 use crate::failure::Failure;
 use crate::output::Output;
+use crate::units::format_time;
 
 /// Arguments of `recover`.
 #[derive(Args, Debug)]

@@ -22,6 +22,7 @@ use crate::failure::Failure;
 use crate::output::{Output, Unit};
 use crate::signals::stop_on_signal;
 use crate::table::{Table, cell};
+use crate::units::{MILLISECONDS, MINUTES};
 
 /// Approximate duration of one run including setup, in seconds.
 const RUN_DURATION_S: f64 = 2.5;
@@ -38,21 +39,21 @@ pub struct CalibrateArguments {
     #[arg(long, default_value_t = 1, value_parser = parse_zones)]
     zones: u16,
     /// Target p99 acknowledgment latency, in milliseconds.
-    #[arg(long, default_value_t = 50, value_parser = clap::value_parser!(u64).range(1..=60_000))]
+    #[arg(long, default_value_t = 50, value_parser = MILLISECONDS.range::<u64>(1..=60_000))]
     target_p99_ms: u64,
     /// Measure fewer workloads with fewer repetitions, in about five minutes. A later full run
     /// reuses the results.
     #[arg(long)]
     quick: bool,
     /// Stop after this many minutes and keep the partial results.
-    #[arg(long, value_name = "MINUTES", value_parser = clap::value_parser!(u64).range(1..=10_000))]
+    #[arg(long, value_name = "MINUTES", value_parser = MINUTES.range::<u64>(1..=10_000))]
     minutes: Option<u64>,
     /// Measure throughput only, without tuning broker settings.
     #[arg(long)]
     keep_settings: bool,
     /// Discard the existing results and start over.
     #[arg(long)]
-    anew: bool,
+    restart: bool,
     #[command(flatten)]
     placement: PlacementArguments,
 }
@@ -135,7 +136,7 @@ pub fn run(arguments: &CalibrateArguments, output: &Output) -> Result<(), Failur
 fn load_or_create(arguments: &CalibrateArguments) -> Result<Calibration, Failure> {
     let new = Calibration {
         format: CALIBRATION_FORMAT,
-        made_at: utc_now(),
+        created_at: utc_now(),
         corelog_version: env!("CARGO_PKG_VERSION").to_owned(),
         target_ack_p99_us: arguments.target_p99_ms * 1_000,
         machine: current_machine(),
@@ -147,7 +148,7 @@ fn load_or_create(arguments: &CalibrateArguments) -> Result<Calibration, Failure
         serve: ServeSettings::default(),
         cells: Vec::new(),
     };
-    if arguments.anew || !arguments.file.exists() {
+    if arguments.restart || !arguments.file.exists() {
         return Ok(new);
     }
     let (existing, _) = calibration_file::read_partial(&arguments.file)?;
@@ -169,7 +170,7 @@ fn load_or_create(arguments: &CalibrateArguments) -> Result<Calibration, Failure
     ];
     match differs.iter().find(|(_, differs)| *differs) {
         Some((property, _)) => Err(Failure::usage(format!(
-            "{} was calibrated for {property}; choose another --file, or start over with --anew",
+            "{} was calibrated for {property}; choose another --file, or start over with --restart",
             arguments.file.display()
         ))),
         None => Ok(existing),

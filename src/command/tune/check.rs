@@ -44,7 +44,7 @@ pub fn run(arguments: &CheckArguments, output: &Output) -> Result<(), Failure> {
             "{failed} of {} predictions failed: the median of {REPETITIONS} searches must be \
              inside the interval and within {:.0}% of the prediction, both scaled to the \
              machine's current speed. Check for background load, or run `corelog tune calibrate \
-             --anew`",
+             --restart`",
             results.len(),
             RELATIVE_ERROR_MAX * 100.0
         )));
@@ -69,10 +69,10 @@ fn table(results: &[ValidationResult]) -> Table {
                 "{:.0}..{:.0}",
                 result.predicted.low, result.predicted.high
             )),
-            cell(format!("{:.2}", result.pace)),
+            cell(format!("{:.2}", result.speed_factor)),
             cell(format!("{:.0}", result.median)),
             verdict(result.is_in_interval),
-            cell(format!("{:+.0}%", result.off * 100.0)),
+            cell(format!("{:+.0}%", result.relative_error * 100.0)),
             verdict(result.is_close),
         ]
     });

@@ -10,6 +10,7 @@ use super::progress::{measure_in, no_results_error};
 use crate::failure::Failure;
 use crate::output::Output;
 use crate::table::{Cell, Table, cell, optional_cell};
+use crate::units::SECONDS;
 
 /// Arguments of `tune core`.
 #[derive(Args, Debug)]
@@ -18,7 +19,7 @@ pub struct CoreArguments {
     #[arg(long, default_value = "corelog-data")]
     data_dir: PathBuf,
     /// How long to measure, in seconds.
-    #[arg(long, default_value_t = 27, value_parser = clap::value_parser!(u64).range(1..=3_600))]
+    #[arg(long, default_value_t = 27, value_parser = SECONDS.range::<u64>(1..=3_600))]
     seconds: u64,
 }
 
@@ -31,12 +32,9 @@ pub fn run(arguments: &CoreArguments, output: &Output) -> Result<(), Failure> {
     if measurements.is_empty() {
         return Err(no_results_error());
     }
-    output.result(
-        &CoreReport {
-            figures: measurements,
-        },
-        |report| format_report(&report.figures),
-    )
+    output.result(&CoreReport { measurements }, |report| {
+        format_report(&report.measurements)
+    })
 }
 
 fn format_report(measurements: &[CoreMeasurement]) -> String {

@@ -4,11 +4,13 @@ use std::path::PathBuf;
 
 use clap::Args;
 use corelog_bench::hardware;
-use corelog_tuning::{DiskMeasurement, DiskPlan};
+use corelog_tuning::DiskPlan;
 
 use super::progress::{measure_in, no_results_error};
 use crate::failure::Failure;
 use crate::output::Output;
+use crate::table::{Table, cell};
+use crate::units::SECONDS;
 
 /// Arguments of `tune disk`.
 #[derive(Args, Debug)]
@@ -17,7 +19,7 @@ pub struct DiskArguments {
     #[arg(long, default_value = "corelog-data")]
     data_dir: PathBuf,
     /// How long to measure, in seconds.
-    #[arg(long, default_value_t = 24, value_parser = clap::value_parser!(u64).range(1..=3_600))]
+    #[arg(long, default_value_t = 24, value_parser = SECONDS.range::<u64>(1..=3_600))]
     seconds: u64,
 }
 
@@ -31,25 +33,19 @@ pub fn run(arguments: &DiskArguments, output: &Output) -> Result<(), Failure> {
         return Err(no_results_error());
     }
     output.result(&report, |report| {
-        let append = report
-            .append
-            .iter()
-            .map(|measurement| format_line("append", measurement));
-        let read = report
-            .read
-            .iter()
-            .map(|measurement| format_line("read", measurement));
-        append.chain(read).collect::<Vec<_>>().join("\n")
+        let appends = report.append.iter().map(|result| ("append", result));
+        let reads = report.read.iter().map(|result| ("read", result));
+        let rows = appends.chain(reads).map(|(operation, result)| {
+            [
+                cell(operation),
+                cell(result.block_bytes),
+                cell(result.in_flight),
+                cell(format!("{:.1}", result.mb_per_s)),
+                cell(result.p50_us),
+                cell(result.p99_us),
+            ]
+        });
+        let header = ["TEST", "BYTES", "IN FLIGHT", "MB/S", "P50 US", "P99 US"];
+        Table::new(header, rows).to_string()
     })
-}
-
-fn format_line(operation: &str, measurement: &DiskMeasurement) -> String {
-    format!(
-        "{operation:<6} {:>8} bytes, {} in flight: {:>8.1} MB/s, p50 {} us, p99 {} us",
-        measurement.block_bytes,
-        measurement.in_flight,
-        measurement.mb_per_s,
-        measurement.p50_us,
-        measurement.p99_us
-    )
 }

@@ -12,6 +12,7 @@ use crate::failure::Failure;
 use crate::output::Output;
 use crate::signals::stop_on_signal;
 use crate::table::{Table, cell};
+use crate::units::SECONDS;
 
 /// Arguments of `tune net`.
 #[derive(Args, Debug)]
@@ -28,7 +29,7 @@ pub struct NetArguments {
     #[arg(long, default_value_t = 8, value_parser = clap::value_parser!(u16).range(1..=CONNECTIONS_MAX as i64))]
     connections: u16,
     /// How long to measure, in seconds.
-    #[arg(long, default_value_t = 15, value_parser = clap::value_parser!(u64).range(1..=3_600))]
+    #[arg(long, default_value_t = 15, value_parser = SECONDS.range::<u64>(1..=3_600))]
     seconds: u64,
 }
 
@@ -55,9 +56,9 @@ pub fn run(arguments: &NetArguments, output: &Output) -> Result<(), Failure> {
     }
     let report = NetReport {
         peer: peer.to_owned(),
-        figures: measurements,
+        measurements,
     };
-    output.result(&report, |report| table(&report.figures).to_string())
+    output.result(&report, |report| table(&report.measurements).to_string())
 }
 
 /// The address printed once the server is listening.

@@ -4,14 +4,13 @@ use std::path::PathBuf;
 
 use anstyle::{AnsiColor, Style};
 use clap::Args;
-use corelog_tuning::plan::quantity::{
-    Unit, format_number, parse_bytes, parse_count, parse_fraction, parse_seconds,
-};
+use corelog_tuning::plan::quantity::{Unit, format_number, parse_count, parse_fraction};
 use corelog_tuning::plan::{Bound, Capacity, Demand, Hardware, Plan, PlanItem, ProducerProfile};
 
 use crate::calibration_file;
 use crate::failure::Failure;
 use crate::output::Output;
+use crate::units::{parse_bytes, parse_seconds};
 
 /// Flags that replace a calibration. They carry no information about the measurement conditions.
 const MANUAL_CAPACITY_FLAGS: [&str; 2] = ["partition_mb_per_s", "partition_records_per_s"];
@@ -142,7 +141,7 @@ fn format_plan(plan: &Plan) -> String {
         format_number(demand.ack_p99_s * 1e3),
         format_number(demand.headroom * 100.0),
     );
-    let estimates = || plan.sections.iter().flat_map(|section| &section.figures);
+    let estimates = || plan.sections.iter().flat_map(|section| &section.items);
     let width = estimates()
         .map(|estimate| estimate.name.len())
         .max()
@@ -150,7 +149,7 @@ fn format_plan(plan: &Plan) -> String {
     let bold = Style::new().bold();
     for section in &plan.sections {
         text += &format!("\n{bold}{}{bold:#}\n", section.title);
-        for estimate in &section.figures {
+        for estimate in &section.items {
             text += &format_estimate(estimate, width);
         }
     }

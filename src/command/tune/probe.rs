@@ -66,24 +66,24 @@ fn format_report(report: &Report) -> String {
 }
 
 fn format_finding(finding: &Finding) -> String {
-    let color = match finding.grade {
-        Severity::Stops => AnsiColor::Red,
-        Severity::Slows => AnsiColor::Yellow,
+    let color = match finding.severity {
+        Severity::Critical => AnsiColor::Red,
+        Severity::Warning => AnsiColor::Yellow,
         Severity::Hint => AnsiColor::Cyan,
     };
     let style = color.on_default().bold();
     let Finding {
-        about,
-        found,
-        costs,
+        id,
+        condition,
+        impact,
         remedy,
         ..
     } = finding;
-    let grade = finding.grade.name();
-    let found = wrap(&format!("{found} ({about})"));
-    let costs = wrap(costs);
+    let severity = finding.severity.name();
+    let condition = wrap(&format!("{condition} ({id})"));
+    let impact = wrap(impact);
     format!(
-        "{style}{grade:<INDENT$}{style:#}{found}\n{:<INDENT$}{costs}\n{:<INDENT$}{remedy}",
+        "{style}{severity:<INDENT$}{style:#}{condition}\n{:<INDENT$}{impact}\n{:<INDENT$}{remedy}",
         "  impact", "  remedy"
     )
 }

@@ -53,7 +53,7 @@ impl Kafka {
         let scratch = Scratch::new("corelog-kafka").unwrap();
         let mut process = Command::new(launcher)
             .args(["--one", "--tls", "--user", &format!("{USER}:{PASSWORD}")])
-            .arg("--folder")
+            .arg("--directory")
             .arg(scratch.path().join("kafka"))
             .stdout(Stdio::piped())
             .spawn()

@@ -344,7 +344,7 @@ impl BrokerProcess {
             }
         }
         let mut process = command
-            .args(["--json", "--ends-with-input"])
+            .args(["--json", "--stop-on-stdin-close"])
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .stderr(log.map_err(io_error)?)

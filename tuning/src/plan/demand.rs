@@ -3,6 +3,7 @@
 use serde::Serialize;
 
 use super::quantity::{Unit, format_number};
+use crate::bounds::{require, require_range};
 
 /// The largest record that the capacity model covers.
 const RECORD_BYTES_MAX: f64 = 262_144.0;
@@ -105,29 +106,32 @@ impl Demand {
                 Unit::Bytes.format(self.record_bytes)
             ));
         }
-        if !(1.0..=SECONDS_MAX).contains(&self.retention_s) {
-            return Err("retention must be between 1 second and 100 years".to_owned());
-        }
-        if !(0.0..=DAY_S).contains(&self.peak_s) {
-            return Err(
-                "peak duration must be at most one day, because the peak recurs daily".to_owned(),
-            );
-        }
-        if !(1..=9).contains(&self.replicas) || self.consumer_groups > 1_000_000 {
-            return Err("the number of replicas must be 1 to 9, and the number of consumer groups at most 1,000,000".to_owned());
-        }
-        if !(0.0..=HEADROOM_MAX).contains(&self.headroom) {
-            return Err(
-                "headroom must be between 0% and 1000% of the peak rate, such as 50%".to_owned(),
-            );
-        }
-        if !(f64::MIN_POSITIVE..=ACK_P99_S_MAX).contains(&self.ack_p99_s) {
-            return Err(
-                "p99 ack latency target must be greater than 0 and at most 5 seconds, such as 50ms"
-                    .to_owned(),
-            );
-        }
-        Ok(())
+        require(
+            (1.0..=SECONDS_MAX).contains(&self.retention_s),
+            "retention",
+            Unit::Seconds.format(self.retention_s),
+            "between 1 second and 100 years",
+        )?;
+        require(
+            (0.0..=DAY_S).contains(&self.peak_s),
+            "peak duration",
+            Unit::Seconds.format(self.peak_s),
+            "at most one day, because the peak recurs daily",
+        )?;
+        require_range("the number of replicas", self.replicas, 1..=9)?;
+        require_range("the number of groups", self.consumer_groups, 0..=1_000_000)?;
+        require(
+            (0.0..=HEADROOM_MAX).contains(&self.headroom),
+            "headroom",
+            format_number(self.headroom * 100.0) + "%",
+            "between 0% and 1000% of the peak rate, such as 50%",
+        )?;
+        require(
+            (f64::MIN_POSITIVE..=ACK_P99_S_MAX).contains(&self.ack_p99_s),
+            "p99 ack latency target",
+            Unit::Seconds.format(self.ack_p99_s),
+            "greater than 0 and at most 5 seconds, such as 50ms",
+        )
     }
 
     /// Bytes published per second outside the peak.

@@ -18,7 +18,7 @@ pub enum Bound {
     /// An upper bound: less may suffice.
     AtMost,
     /// An approximation that may err in either direction.
-    About,
+    Approximate,
 }
 
 impl Bound {
@@ -27,7 +27,7 @@ impl Bound {
         match (self, other) {
             (Self::Exact, bound) | (bound, Self::Exact) => bound,
             (left, other) if left == other => left,
-            _ => Self::About,
+            _ => Self::Approximate,
         }
     }
 }
@@ -165,7 +165,7 @@ impl PlanItem {
             Bound::Exact => "",
             Bound::AtLeast => "at least ",
             Bound::AtMost => "at most ",
-            Bound::About => "about ",
+            Bound::Approximate => "about ",
         };
         let text = format!("{bound}{}", self.unit.format(value.0));
         match self.range {

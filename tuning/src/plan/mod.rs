@@ -20,6 +20,7 @@ pub use self::capacity::{Capacity, ClusterCapacity, PartitionCapacity, ProducerP
 pub use self::demand::Demand;
 pub use self::item::{Bound, Estimate, Input, PlanItem};
 use self::quantity::Amount;
+use crate::bounds::require_positive;
 
 /// The known hardware parameters of the planned cluster.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -38,7 +39,7 @@ pub struct Section {
     /// The section heading.
     pub title: &'static str,
     /// The items, in display order.
-    pub figures: Vec<PlanItem>,
+    pub items: Vec<PlanItem>,
 }
 
 /// A capacity plan. It serializes as an object with one key per item, plus the workload and the
@@ -61,21 +62,16 @@ impl Plan {
     /// Fails if the demand, the partition capacity or the hardware parameters are invalid.
     pub fn new(demand: Demand, capacity: &Capacity, hardware: &Hardware) -> Result<Self, String> {
         demand.validate()?;
-        let disk_values = [hardware.disk_bytes, hardware.disk_bytes_per_s];
+        let disk_values = [
+            ("disk size", hardware.disk_bytes),
+            ("disk throughput", hardware.disk_bytes_per_s),
+        ];
         let partition_rates = capacity.partition.iter().flat_map(|partition| {
             let rates = [partition.bytes_per_s, partition.records_per_s];
-            rates.map(|rate| rate.map(|rate| rate.low))
+            rates.map(|rate| ("partition throughput", rate.map(|rate| rate.low)))
         });
-        if disk_values
-            .into_iter()
-            .chain(partition_rates)
-            .flatten()
-            .any(|value| !value.is_finite() || value <= 0.0)
-        {
-            return Err(
-                "partition throughput, disk size and disk throughput must be greater than 0"
-                    .to_owned(),
-            );
+        for (name, value) in disk_values.into_iter().chain(partition_rates) {
+            value.map_or(Ok(()), |value| require_positive(name, value))?;
         }
         let sections = vec![
             sizing::partitions(&demand, capacity),
@@ -85,7 +81,7 @@ impl Plan {
             sizing::peak(&demand),
             sizing::object_storage(&demand),
         ];
-        let items = sections.iter().flat_map(|section| &section.figures);
+        let items = sections.iter().flat_map(|section| &section.items);
         Ok(Self {
             values: items.map(|item| (item.name, item.value)).collect(),
             workload: demand,

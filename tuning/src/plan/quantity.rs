@@ -1,11 +1,11 @@
-//! Parsing and formatting of quantities such as `24h`, `7.68TB` and `1M`.
+//! Parsing and formatting of quantities such as `250k`, `50%` and `40 MB/s`.
 
 use serde::{Serialize, Serializer};
 
 /// 2^53, above which `f64` cannot represent every integer.
 const EXACT_INTEGER_MAX: f64 = 9_007_199_254_740_992.0;
 
-const COUNT_UNITS: &[(&str, f64)] = &[("", 1.0), ("k", 1e3), ("M", 1e6), ("G", 1e9)];
+const COUNT_UNITS: &[(&str, f64)] = &[("", 1.0), ("k", 1e3), ("m", 1e6), ("g", 1e9)];
 const BYTE_UNITS: &[(&str, f64)] = &[
     ("", 1.0),
     ("B", 1.0),
@@ -14,20 +14,6 @@ const BYTE_UNITS: &[(&str, f64)] = &[
     ("GB", 1e9),
     ("TB", 1e12),
     ("PB", 1e15),
-    ("KiB", 1_024.0),
-    ("MiB", 1_048_576.0),
-    ("GiB", 1_073_741_824.0),
-    ("TiB", 1_099_511_627_776.0),
-];
-const TIME_UNITS: &[(&str, f64)] = &[
-    ("", 1.0),
-    ("us", 1e-6),
-    ("ms", 1e-3),
-    ("s", 1.0),
-    ("min", 60.0),
-    ("m", 60.0),
-    ("h", 3_600.0),
-    ("d", 86_400.0),
 ];
 
 /// The unit of a quantity.
@@ -112,30 +98,6 @@ pub fn parse_count(text: &str) -> Result<f64, String> {
     parse(text, COUNT_UNITS, "a number such as 250k or 1M")
 }
 
-/// Parses a size such as `1000`, `64kB`, `1GiB` or `7.68TB` into bytes.
-///
-/// # Errors
-/// Returns a message with valid examples if `text` is malformed.
-pub fn parse_bytes(text: &str) -> Result<f64, String> {
-    parse(
-        text,
-        BYTE_UNITS,
-        "a size such as 1000, 64kB, 1GiB or 7.68TB",
-    )
-}
-
-/// Parses a duration such as `900`, `50ms`, `15min`, `24h` or `7d` into seconds.
-///
-/// # Errors
-/// Returns a message with valid examples if `text` is malformed.
-pub fn parse_seconds(text: &str) -> Result<f64, String> {
-    parse(
-        text,
-        TIME_UNITS,
-        "a duration such as 900s, 50ms, 15min, 24h or 7d",
-    )
-}
-
 /// Parses a fraction such as `50%` or `0.5`.
 ///
 /// # Errors
@@ -148,36 +110,18 @@ pub fn parse_fraction(text: &str) -> Result<f64, String> {
     )
 }
 
+/// Parses a finite, non-negative number such as `1e6` or `1,000`.
+pub fn parse_number(text: &str) -> Option<f64> {
+    let number: f64 = text.trim().replace([',', '_'], "").parse().ok()?;
+    (number.is_finite() && number >= 0.0).then_some(number)
+}
+
 fn parse(text: &str, units: &[(&str, f64)], expected: &str) -> Result<f64, String> {
-    let text = text.trim();
-    let starts_unit = |character: char| character.is_ascii_alphabetic() || character == '%';
-    let (number, unit) = match text.find(starts_unit) {
-        // The `e` in `1e6` does not start a unit.
-        Some(_) if text.parse::<f64>().is_ok() => (text, ""),
-        Some(index) => text.split_at(index),
-        None => (text, ""),
-    };
-    let digits: String = number
-        .chars()
-        .filter(|character| !matches!(character, ',' | '_'))
-        .collect();
-    let value = digits
-        .trim()
-        .parse::<f64>()
-        .ok()
-        .filter(|value| value.is_finite() && *value >= 0.0);
-    let exact = units.iter().find(|(name, _)| *name == unit);
-    // Accept an unambiguous case-insensitive match, so that `mb` means `MB`.
-    let scale = exact.or_else(|| {
-        let mut candidates = units
-            .iter()
-            .filter(|(name, _)| name.eq_ignore_ascii_case(unit));
-        candidates.next().filter(|_| candidates.next().is_none())
-    });
-    match (value, scale) {
-        (Some(value), Some((_, scale))) => Ok(value * scale),
-        _ => Err(format!("expected {expected}")),
-    }
+    let text = text.trim().to_ascii_lowercase();
+    let value = units
+        .iter()
+        .find_map(|(unit, scale)| Some(parse_number(text.strip_suffix(unit)?)? * scale));
+    value.ok_or_else(|| format!("expected {expected}"))
 }
 
 /// A number that serializes as an integer if it has no fractional part.
@@ -203,27 +147,10 @@ mod tests {
             (parse_count("1,000,000"), 1e6),
             (parse_count("1e6"), 1e6),
             (parse_count("2.5M"), 2.5e6),
-            (parse_bytes("1000"), 1e3),
-            (parse_bytes("64 KiB"), 65_536.0),
-            (parse_bytes("7.68TB"), 7.68e12),
-            (parse_bytes("1gb"), 1e9),
-            (parse_seconds("24h"), 86_400.0),
-            (parse_seconds("15min"), 900.0),
-            (parse_seconds("50ms"), 0.05),
             (parse_fraction("50%"), 0.5),
             (parse_fraction("0.25"), 0.25),
         ] {
             assert_eq!(parsed, Ok(expected));
-        }
-    }
-
-    #[test]
-    fn invalid_quantity_is_rejected_with_example() {
-        for text in [
-            "", "-1", "24x", "h", "NaN", "inf", "1e999", "1 2", "--", "1.5.2",
-        ] {
-            let result = parse_seconds(text);
-            assert!(result.is_err_and(|reason| reason.contains("24h")), "{text}");
         }
     }
 

@@ -20,7 +20,7 @@ fn plan(change: impl FnOnce(&mut Demand)) -> Plan {
 }
 
 fn item<'a>(plan: &'a Plan, name: &str) -> &'a PlanItem {
-    let mut items = plan.sections.iter().flat_map(|section| &section.figures);
+    let mut items = plan.sections.iter().flat_map(|section| &section.items);
     items.find(|item| item.name == name).unwrap()
 }
 
@@ -39,7 +39,7 @@ fn default_workload_matches_reference_values() {
         ("network_in_bytes_per_s", 3e9),
         ("network_replication_bytes_per_s", 6e9),
         ("network_consumers_bytes_per_s", 1.5e9),
-        ("kept_bytes", 88.2e12),
+        ("retained_bytes", 88.2e12),
     ] {
         assert_eq!(plan.value(name), Some(value), "{name}");
     }
@@ -155,7 +155,7 @@ fn formula_names_match_inputs() {
         Capacity::from_calibration(&calibration, &Demand::default(), ProducerProfile::default());
     for capacity in [manual_capacity(), measured] {
         let plan = Plan::new(Demand::default(), &capacity, &hardware).unwrap();
-        for item in plan.sections.iter().flat_map(|section| &section.figures) {
+        for item in plan.sections.iter().flat_map(|section| &section.items) {
             if item.value.is_none() {
                 continue;
             }
@@ -171,7 +171,7 @@ fn formula_names_match_inputs() {
 /// Builds a four-cell calibration from TOML, so that new optional fields do not affect these tests.
 fn calibration(brokers: u32) -> Calibration {
     let mut text = format!(
-        "format = 1\nmade_at = '2026-12-19T08:30:00Z'\ncorelog_version = '0.1.0'\ntarget_ack_p99_us = 50000\n\
+        "format = 1\ncreated_at = '2026-12-19T08:30:00Z'\ncorelog_version = '0.1.0'\ntarget_ack_p99_us = 50000\n\
          machine = {{ cpus = 4, cpu_model = 'A', memory_bytes = 16000000000, kernel = '6.1.0' }}\n\
          brokers = {{ count = {brokers}, cores = 1, durability = 'acks=all' }}\nserve = {{}}\n"
     );
@@ -286,7 +286,7 @@ fn extreme_workloads_yield_finite_values() {
             demand.consumer_groups = 0;
         }),
     ] {
-        for item in plan.sections.iter().flat_map(|section| &section.figures) {
+        for item in plan.sections.iter().flat_map(|section| &section.items) {
             assert!(
                 item.value.is_none_or(|value| value.0.is_finite()),
                 "{}",

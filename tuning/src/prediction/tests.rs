@@ -47,7 +47,7 @@ fn cell(workload: Workload, records_per_s: f64) -> Cell {
 pub(crate) fn calibration(cells: Vec<Cell>) -> Calibration {
     Calibration {
         format: CALIBRATION_FORMAT,
-        made_at: String::from("2026-12-19T08:30:00Z"),
+        created_at: String::from("2026-12-19T08:30:00Z"),
         corelog_version: String::from("0.1.0"),
         target_ack_p99_us: 50_000,
         machine: Machine::default(),

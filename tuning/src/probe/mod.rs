@@ -64,20 +64,20 @@ pub enum DirectIo {
     /// The check could not be performed.
     Unknown {
         /// The error message.
-        says: String,
+        reason: String,
     },
     /// The current user cannot create files in the directory.
     Forbidden {
         /// The error message.
-        says: String,
+        reason: String,
     },
     /// The file system does not support direct I/O.
-    Refused {
+    Unavailable {
         /// The error message.
-        says: String,
+        reason: String,
     },
     /// Direct I/O is supported. Linux 6.1 and later also report the alignment.
-    Works {
+    Available {
         /// Required alignment of file offsets and lengths, in bytes.
         offset_align_bytes: Option<u32>,
         /// Required alignment of buffers, in bytes.
@@ -125,7 +125,7 @@ pub struct Report {
     /// Limits of the process.
     pub limits: Limits,
     /// The data directory.
-    pub folder: DataDirectory,
+    pub directory: DataDirectory,
     /// The storage stack of the data directory.
     pub storage: Storage,
     /// Network interfaces.
@@ -143,7 +143,7 @@ impl Report {
             io_uring: RingSupport::from_probe(readings, checks.io_uring),
             limits: checks.limits,
             storage: Storage::from_readings(readings, &checks.directory.path, checks.device),
-            folder: checks.directory,
+            directory: checks.directory,
             interfaces: Interface::all(readings),
         };
         report.findings = findings::check(&report);

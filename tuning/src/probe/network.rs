@@ -27,7 +27,7 @@ pub struct Interface {
     /// Number of transmit queues.
     pub send_queues: usize,
     /// Whether receive packet steering (RPS) is enabled.
-    pub is_spread: Option<bool>,
+    pub has_rps: Option<bool>,
     /// The interrupts of the device.
     pub interrupts: Interrupts,
 }
@@ -88,7 +88,7 @@ impl Interface {
             mtu_bytes: readings.number(&path("mtu")),
             receive_queues: count("rx-"),
             send_queues: count("tx-"),
-            is_spread: has_rps,
+            has_rps,
             interrupts: readings
                 .link(&format!("{NET}/{name}"))
                 .map(|device_path| interrupts(readings, device_path))

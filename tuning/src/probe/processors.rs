@@ -36,9 +36,9 @@ pub struct Processors {
     /// The cgroup CPU quota, in CPUs. `None` if no limit was found.
     pub quota_cpus: Option<f64>,
     /// Steal time since boot, in percent.
-    pub stolen_percent_since_start: Option<f64>,
+    pub steal_percent_since_boot: Option<f64>,
     /// Steal time during the probe, in percent.
-    pub stolen_percent_now: Option<f64>,
+    pub steal_percent_now: Option<f64>,
 }
 
 /// One kind of cache.
@@ -102,12 +102,12 @@ impl Processors {
             energy_preference: first("cpufreq/energy_performance_preference"),
             has_crc32c: has_crc32c(readings),
             quota_cpus: quota_cpus(readings),
-            stolen_percent_since_start: stat
+            steal_percent_since_boot: stat
                 .as_ref()
-                .and_then(|stat| stat.stolen_percent(&CpuTimes::default())),
-            stolen_percent_now: later
+                .and_then(|stat| stat.steal_percent(&CpuTimes::default())),
+            steal_percent_now: later
                 .zip(stat)
-                .and_then(|(later, stat)| later.stolen_percent(&stat)),
+                .and_then(|(later, stat)| later.steal_percent(&stat)),
         }
     }
 }
@@ -213,7 +213,7 @@ impl CpuTimes {
         })
     }
 
-    fn stolen_percent(&self, before: &Self) -> Option<f64> {
+    fn steal_percent(&self, before: &Self) -> Option<f64> {
         let total = self.total.checked_sub(before.total)?;
         let stolen = self.stolen.checked_sub(before.stolen)?;
         let percent = 100.0 * stolen as f64 / total as f64;

@@ -28,9 +28,9 @@ pub enum RingProbe {
 #[serde(tag = "state", rename_all = "lowercase")]
 pub enum RingSupport {
     /// io_uring is unavailable.
-    Refused {
+    Unavailable {
         /// The error message.
-        says: String,
+        reason: String,
         /// Whether setup failed with a permission error.
         is_forbidden: bool,
         /// The sysctl `kernel.io_uring_disabled`, where it exists.
@@ -39,7 +39,7 @@ pub enum RingSupport {
         has_seccomp: Option<bool>,
     },
     /// io_uring is available.
-    Works {
+    Available {
         /// The features that the kernel reports.
         features: Vec<&'static str>,
         /// Number of supported operations.
@@ -89,8 +89,8 @@ impl RingSupport {
             RingProbe::Unavailable {
                 error,
                 is_forbidden,
-            } => Self::Refused {
-                says: error,
+            } => Self::Unavailable {
+                reason: error,
                 is_forbidden,
                 disabled: readings.number("/proc/sys/kernel/io_uring_disabled"),
                 has_seccomp: readings
@@ -100,7 +100,7 @@ impl RingSupport {
             RingProbe::Available {
                 features,
                 operations,
-            } => Self::Works {
+            } => Self::Available {
                 features: feature_names(features),
                 operations: operations.len(),
                 missing: missing(&operations),

@@ -16,7 +16,7 @@ const LAYERS_MAX: usize = 16;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct Mount {
     /// The mount point.
-    pub at: String,
+    pub mount_point: String,
     /// The file system type.
     pub kind: String,
     /// The mount source, such as a device path.
@@ -31,7 +31,7 @@ pub struct Storage {
     /// The mount.
     pub mount: Option<Mount>,
     /// The block devices between the file system and the disks, from top to bottom.
-    pub between: Vec<Layer>,
+    pub layers: Vec<Layer>,
     /// The underlying disks. Empty if unknown.
     pub disks: Vec<Disk>,
 }
@@ -140,7 +140,7 @@ impl Storage {
 
     fn descend(&mut self, readings: &Readings, name: &str, depth: usize) {
         let is_visited = self.disks.iter().any(|disk| disk.name == name)
-            || self.between.iter().any(|layer| layer.name == name);
+            || self.layers.iter().any(|layer| layer.name == name);
         if is_visited || depth == LAYERS_MAX {
             return;
         }
@@ -153,7 +153,7 @@ impl Storage {
             _ => readings.names(&format!("{BLOCK}/{name}/slaves")),
         };
         let children: Vec<String> = children.into_iter().map(str::to_owned).collect();
-        self.between.push(layer);
+        self.layers.push(layer);
         for name in children {
             self.descend(readings, &name, depth + 1);
         }
@@ -185,7 +185,7 @@ fn mounts(mountinfo: &str) -> Vec<MountEntry> {
         Some(MountEntry {
             device_number: device_number.to_owned(),
             mount: Mount {
-                at: unescape(mount_point),
+                mount_point: unescape(mount_point),
                 kind: kind.to_owned(),
                 source: unescape(source),
                 options: merged,
@@ -219,9 +219,14 @@ fn find_mount(mounts: Vec<MountEntry>, path: &str, device_number: &str) -> Optio
     };
     let ancestors = mounts
         .into_iter()
-        .filter(|entry| contains_path(&entry.mount.at));
+        .filter(|entry| contains_path(&entry.mount.mount_point));
     // `max_by_key` returns the last element on ties.
-    ancestors.max_by_key(|entry| (entry.device_number == device_number, entry.mount.at.len()))
+    ancestors.max_by_key(|entry| {
+        (
+            entry.device_number == device_number,
+            entry.mount.mount_point.len(),
+        )
+    })
 }
 
 /// Finds the block device of a file system. Falls back to the mount source, because some file

@@ -67,7 +67,7 @@ pub struct System {
     /// The DMI vendor and product name.
     pub machine: Option<String>,
     /// The maximum listen backlog (`net.core.somaxconn`).
-    pub connections_waiting_max: Option<u64>,
+    pub listen_backlog_max: Option<u64>,
 }
 
 impl System {
@@ -89,7 +89,7 @@ impl System {
             clocks: clocks.split_whitespace().map(str::to_owned).collect(),
             is_virtual: hypervisor.or(is_guest),
             machine: (!parts.is_empty()).then(|| parts.join(" ")),
-            connections_waiting_max: readings.number("/proc/sys/net/core/somaxconn"),
+            listen_backlog_max: readings.number("/proc/sys/net/core/somaxconn"),
         }
     }
 

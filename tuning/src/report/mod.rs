@@ -99,7 +99,7 @@ fn subtitle(calibration: &Calibration) -> String {
         pluralize(brokers.count.into(), "broker", "brokers"),
         pluralize(brokers.cores.into(), "core", "cores"),
         calibration.corelog_version,
-        calibration.made_at
+        calibration.created_at
     )
 }
 

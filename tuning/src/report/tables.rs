@@ -176,7 +176,7 @@ fn settings(calibration: &Calibration) -> Vec<(String, String)> {
     } = calibration;
     let target_ms = calibration.target_ack_p99_us as f64 / 1e3;
     let facts = [
-        ("Created at", calibration.made_at.clone()),
+        ("Created at", calibration.created_at.clone()),
         ("corelog", calibration.corelog_version.clone()),
         ("Processor", machine.cpu_model.clone()),
         ("Processors", machine.cpus.to_string()),

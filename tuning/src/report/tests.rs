@@ -27,7 +27,7 @@ fn cell(record_bytes: u64, batch_bytes: u64, partitions: u32, mb_per_s: f64) -> 
 /// Builds a calibration from TOML, so that new optional fields do not affect these tests.
 fn calibration(factor: f64) -> Calibration {
     let mut text = String::from(
-        "format = 1\nmade_at = '2026-12-19T08:30:00Z'\ncorelog_version = '0.1.0'\ntarget_ack_p99_us = 50000\n\
+        "format = 1\ncreated_at = '2026-12-19T08:30:00Z'\ncorelog_version = '0.1.0'\ntarget_ack_p99_us = 50000\n\
          machine = { cpus = 4, cpu_model = 'A', memory_bytes = 16000000000, kernel = '6.1.0' }\n\
          brokers = { count = 1, cores = 2, durability = 'on one disk' }\nserve = {}\n",
     );
@@ -57,7 +57,7 @@ fn file_contents_are_escaped() {
     let mut calibration = calibration(1.0);
     calibration.machine.cpu_model = HOSTILE.to_owned();
     calibration.machine.kernel = HOSTILE.to_owned();
-    calibration.made_at = HOSTILE.to_owned();
+    calibration.created_at = HOSTILE.to_owned();
     calibration.corelog_version = HOSTILE.to_owned();
     calibration.brokers.durability = HOSTILE.to_owned();
     for cell in &mut calibration.cells {
@@ -148,7 +148,7 @@ fn disturbed_runs_are_not_plotted() {
     for cell in &mut calibration.cells {
         let disturbed = Run {
             ack_p99_us: 9_000_000,
-            busy: Utilization {
+            utilization: Utilization {
                 others: 0.5,
                 ..Utilization::default()
             },

@@ -11,6 +11,8 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use crate::bounds::{require, require_non_negative, require_positive, require_range};
+
 pub use result::{
     DeliveryResult, GroupPhaseResult, GroupResult, LatencySummary, PhaseResult, SCENARIO_FORMAT,
     ScenarioResult,
@@ -34,7 +36,7 @@ const TIME_SETTINGS: [&str; 2] = ["retention.ms", "segment.ms"];
 #[serde(deny_unknown_fields)]
 pub struct Scenario {
     /// A one-line description.
-    pub about: String,
+    pub description: String,
     /// Number of brokers to start: 1, or 3 in separate zones.
     pub brokers: u16,
     /// The topic to create.
@@ -92,7 +94,7 @@ pub struct GroupSpec {
     /// The name by which phases refer to the group.
     pub name: String,
     /// Number of consumers.
-    pub readers: u32,
+    pub consumers: u32,
 }
 
 /// A period of constant load.
@@ -161,36 +163,23 @@ impl Scenario {
     /// Returns a message that names the invalid field and its valid values.
     pub fn validate(&self) -> Result<(), String> {
         let load = &self.load;
-        if ![1, 3].contains(&self.brokers) {
-            return Err("brokers must be 1 or 3 (one per zone)".to_owned());
+        let brokers = self.brokers;
+        require(matches!(brokers, 1 | 3), "brokers", brokers, "1 or 3")?;
+        require_positive("topic.partitions", self.topic.partitions.into())?;
+        if let Some(rate) = load.records_per_s {
+            require_positive("load.records_per_s", rate)?;
         }
-        if self.topic.partitions == 0 {
-            return Err("topic.partitions must be at least 1".to_owned());
-        }
-        if load
-            .records_per_s
-            .is_some_and(|rate| !is_positive_finite(rate))
-        {
-            return Err("load.records_per_s must be greater than 0 or omitted".to_owned());
-        }
-        if !(1..=PRODUCERS_MAX).contains(&load.producers) {
-            return Err(format!(
-                "load.producers must be between 1 and {PRODUCERS_MAX}"
-            ));
-        }
+        require_range("load.producers", load.producers, 1..=PRODUCERS_MAX)?;
         let bytes = RECORD_BYTES_MIN..=BYTES_MAX;
-        if !bytes.contains(&load.record_bytes) || !bytes.contains(&load.batch_bytes) {
-            return Err(format!(
-                "load.record_bytes and load.batch_bytes must be between {} and {BYTES_MAX}",
-                bytes.start()
-            ));
-        }
-        if !(0.0..=1.0).contains(&load.hot_key_share) || (load.hot_key_share > 0.0 && load.keys < 2)
-        {
-            return Err(
-                "load.hot_key_share must be between 0 and 1, and a hot key requires load.keys to be at least 2".to_owned(),
-            );
-        }
+        require_range("load.record_bytes", load.record_bytes, bytes.clone())?;
+        require_range("load.batch_bytes", load.batch_bytes, bytes)?;
+        require_range("load.hot_key_share", load.hot_key_share, 0.0..=1.0)?;
+        require(
+            load.hot_key_share == 0.0 || load.keys >= 2,
+            "load.keys",
+            load.keys,
+            "at least 2 if load.hot_key_share is set",
+        )?;
         self.validate_groups()?;
         self.validate_phases()?;
         self.validate_events()
@@ -198,12 +187,8 @@ impl Scenario {
 
     fn validate_groups(&self) -> Result<(), String> {
         for (index, group) in self.groups.iter().enumerate() {
-            if !(1..=CONSUMERS_MAX).contains(&group.readers) {
-                return Err(format!(
-                    "group {}: readers must be between 1 and {CONSUMERS_MAX}",
-                    group.name
-                ));
-            }
+            let name = format!("group {}: consumers", group.name);
+            require_range(&name, group.consumers, 1..=CONSUMERS_MAX)?;
             let others = self.groups.iter().skip(index + 1);
             if others.into_iter().any(|other| other.name == group.name) {
                 return Err(format!("duplicate group name {}", group.name));
@@ -218,33 +203,18 @@ impl Scenario {
         }
         for phase in &self.phases {
             let name = &phase.name;
-            if !is_positive_finite(phase.seconds) || phase.seconds > SECONDS_MAX {
-                return Err(format!(
-                    "phase {name}: seconds must be greater than 0 and at most one year"
-                ));
-            }
-            if phase.publish != 0.0 && !is_positive_finite(phase.publish) {
-                return Err(format!(
-                    "phase {name}: publish must be a non-negative multiple of the steady rate"
-                ));
-            }
-            if phase
-                .producers
-                .is_some_and(|count| !(1..=self.load.producers).contains(&count))
-            {
-                return Err(format!(
-                    "phase {name}: producers must be between 1 and load.producers"
-                ));
+            let field = |field: &str| format!("phase {name}: {field}");
+            require_positive(&field("seconds"), phase.seconds)?;
+            require_range(&field("seconds"), phase.seconds, 0.0..=SECONDS_MAX)?;
+            require_non_negative(&field("publish"), phase.publish)?;
+            if let Some(producers) = phase.producers {
+                require_range(&field("producers"), producers, 1..=self.load.producers)?;
             }
             for (group, rate) in &phase.read {
                 if !self.groups.iter().any(|known| known.name == *group) {
                     return Err(format!("phase {name}: unknown group {group}"));
                 }
-                if !is_positive_finite(*rate) {
-                    return Err(format!(
-                        "phase {name}: read rate of group {group} must be greater than 0, got {rate}"
-                    ));
-                }
+                require_positive(&field(&format!("read.{group}")), *rate)?;
             }
         }
         Ok(())
@@ -263,12 +233,13 @@ impl Scenario {
                 ));
             }
         }
-        if self
-            .events
-            .windows(2)
-            .any(|pair| pair[0].at_s > pair[1].at_s)
-        {
-            return Err("events must be sorted by at_s".to_owned());
+        for pair in self.events.windows(2) {
+            let (first, second) = (pair[0].at_s, pair[1].at_s);
+            if first > second {
+                return Err(format!(
+                    "events must be sorted by at_s, but {second} follows {first}"
+                ));
+            }
         }
         Ok(())
     }
@@ -297,10 +268,6 @@ impl Scenario {
         }
         self
     }
-}
-
-fn is_positive_finite(number: f64) -> bool {
-    number.is_finite() && number > 0.0
 }
 
 #[cfg(test)]

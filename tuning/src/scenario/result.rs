@@ -19,7 +19,7 @@ pub struct ScenarioResult {
     /// Name of the scenario.
     pub name: String,
     /// Start time in UTC, such as `2026-12-19T08:30:00Z`.
-    pub made_at: String,
+    pub created_at: String,
     /// Version of the load generator and, unless `bootstrap` is set, of the brokers.
     pub corelog_version: String,
     /// The machine that ran the scenario.
@@ -54,9 +54,9 @@ pub struct ScenarioResult {
     /// The broker events, as seconds since the start and a description.
     pub events: Vec<(f64, String)>,
     /// Whether the run was interrupted.
-    pub is_cut_short: bool,
+    pub is_interrupted: bool,
     /// The correctness violations. Empty if the run passed.
-    pub faults: Vec<String>,
+    pub violations: Vec<String>,
 }
 
 /// The result of one phase.
@@ -73,7 +73,7 @@ pub struct PhaseResult {
     /// The acknowledged rate, in 10^6 bytes of record values per second.
     pub mb_per_s: f64,
     /// Latency from scheduled send time to acknowledgment, for the records of this phase.
-    pub acknowledged_after: LatencySummary,
+    pub ack_latency: LatencySummary,
     /// The result of each consumer group, by name.
     pub groups: BTreeMap<String, GroupPhaseResult>,
     /// Total broker CPU seconds per 10^9 bytes of record values. `None` if the broker processes are
@@ -95,7 +95,7 @@ pub struct GroupPhaseResult {
     pub records_per_s: f64,
     /// Latency from scheduled send time to consumption for the records of this phase, including
     /// those consumed in a later phase.
-    pub read_after: LatencySummary,
+    pub end_to_end_latency: LatencySummary,
     /// The maximum lag, in records.
     pub backlog_max: u64,
     /// The lag at the end of the phase, in records.
@@ -109,7 +109,7 @@ pub struct GroupResult {
     pub name: String,
     /// The delivery counts.
     #[serde(flatten)]
-    pub reading: DeliveryResult,
+    pub delivery: DeliveryResult,
 }
 
 /// A comparison of the consumed records with the published records.
@@ -119,18 +119,18 @@ pub struct DeliveryResult {
     pub records: u64,
     /// Records redelivered at the same offset, which happens when a group resumes from its last
     /// commit.
-    pub read_again: u64,
+    pub redelivered: u64,
     /// Acknowledged records that the group did not read and that had not expired.
     pub unread: u64,
     /// Acknowledged records that retention deleted before the group read them.
     #[serde(default)]
     pub expired: u64,
     /// Records that appeared again at a different offset.
-    pub stored_twice: u64,
+    pub duplicates: u64,
     /// Records that arrived after a later record from the same producer and partition.
     pub out_of_order: u64,
     /// Records that do not match any published record.
-    pub changed: u64,
+    pub corrupt: u64,
 }
 
 /// Per-record latency percentiles, in microseconds.
@@ -177,13 +177,17 @@ impl ScenarioResult {
                 violations.push(format!("{records} {description}"));
             }
         }
-        for GroupResult { name, reading } in &self.groups {
-            let unread = if self.is_cut_short { 0 } else { reading.unread };
+        for GroupResult { name, delivery } in &self.groups {
+            let unread = if self.is_interrupted {
+                0
+            } else {
+                delivery.unread
+            };
             for (records, description) in [
                 (unread, "acknowledged records were never delivered"),
-                (reading.stored_twice, "records were stored twice"),
-                (reading.out_of_order, "records were delivered out of order"),
-                (reading.changed, "records were corrupt"),
+                (delivery.duplicates, "records were stored twice"),
+                (delivery.out_of_order, "records were delivered out of order"),
+                (delivery.corrupt, "records were corrupt"),
             ] {
                 if records > 0 {
                     violations.push(format!("group {name}: {records} {description}"));

@@ -4,7 +4,7 @@ use super::*;
 
 fn scenario() -> Scenario {
     Scenario {
-        about: "a test".to_owned(),
+        description: "a test".to_owned(),
         brokers: 3,
         topic: TopicSpec {
             partitions: 4,
@@ -24,7 +24,7 @@ fn scenario() -> Scenario {
         },
         groups: vec![GroupSpec {
             name: "orders".to_owned(),
-            readers: 1,
+            consumers: 1,
         }],
         phases: vec![Phase {
             name: "steady".to_owned(),
@@ -52,11 +52,13 @@ fn validation_error_names_invalid_field() {
     };
     for (expected, change) in [
         (
-            "brokers",
+            "brokers is 2",
             (|scenario| scenario.brokers = 2) as fn(&mut Scenario),
         ),
         ("producers", |scenario| scenario.load.producers = 0),
-        ("record_bytes", |scenario| scenario.load.record_bytes = 3),
+        ("record_bytes is 3", |scenario| {
+            scenario.load.record_bytes = 3
+        }),
         ("hot_key_share", |scenario| scenario.load.keys = 0),
         ("phases", |scenario| scenario.phases.clear()),
         ("seconds", |scenario| scenario.phases[0].seconds = f64::NAN),

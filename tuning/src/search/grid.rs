@@ -137,7 +137,7 @@ impl Cell {
 
 /// Identifies the resource that limited a run.
 fn bottleneck(run: &Run) -> &'static str {
-    let busy = &run.busy;
+    let busy = &run.utilization;
     match () {
         () if busy.generator > 0.9 => "generator",
         () if busy.cores > 0.9 => "cores",

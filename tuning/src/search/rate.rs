@@ -88,7 +88,7 @@ fn meets_target(run: &Run, target_ack_p99_us: u64) -> bool {
 
 /// Whether other processes used enough CPU time to make the run unreliable.
 pub fn is_disturbed(run: &Run) -> bool {
-    run.busy.others > FOREIGN_CPU_MAX
+    run.utilization.others > FOREIGN_CPU_MAX
 }
 
 impl Calibration {

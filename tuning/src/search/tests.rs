@@ -138,7 +138,7 @@ fn search_terminates_when_no_rate_meets_target() {
 fn disturbed_runs_count_after_retry_limit() {
     let mut disturbed = SimulatedBrokers::new(1_000.0).run(900.0, 1);
     disturbed.ack_p99_us = 90_000;
-    disturbed.busy = Utilization {
+    disturbed.utilization = Utilization {
         others: 0.5,
         ..Utilization::default()
     };

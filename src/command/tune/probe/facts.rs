@@ -2,9 +2,9 @@
 
 use std::fmt::Display;
 
+use bytesize::ByteSize;
 use corelog_tuning::probe::storage::{Layer, Mount};
 use corelog_tuning::probe::{DirectIo, Disk, Interface, Interrupts, Limits, Report, RingSupport};
-use indicatif::BinaryBytes;
 
 const UNKNOWN: &str = "unknown";
 
@@ -23,7 +23,7 @@ pub fn lines(report: &Report) -> Vec<(&'static str, String)> {
     lines.extend(
         report
             .storage
-            .between
+            .layers
             .iter()
             .map(|device| ("  on", layer(device))),
     );
@@ -63,7 +63,7 @@ fn count_or_unknown(number: Option<usize>, name: &str) -> String {
 }
 
 fn bytes(bytes: Option<u64>) -> String {
-    or_unknown(bytes.map(BinaryBytes))
+    or_unknown(bytes.map(ByteSize))
 }
 
 fn processors(report: &Report) -> String {
@@ -88,7 +88,7 @@ fn processors(report: &Report) -> String {
     if let Some(quota) = processors.quota_cpus {
         parts.push(format!("quota of {quota:.1} CPUs"));
     }
-    if let Some(percent) = processors.stolen_percent_now {
+    if let Some(percent) = processors.steal_percent_now {
         parts.push(format!("{percent}% steal time"));
     }
     parts.join(", ")
@@ -101,7 +101,7 @@ fn caches(report: &Report) -> String {
             "Instruction" => "i",
             _ => "",
         };
-        let (level, size) = (cache.level, BinaryBytes(cache.bytes));
+        let (level, size) = (cache.level, ByteSize(cache.bytes));
         format!("L{level}{kind} {} x {size}", cache.count)
     });
     let caches: Vec<String> = caches.collect();
@@ -130,7 +130,7 @@ fn memory(report: &Report) -> String {
         format!("{} available", bytes(memory.available_bytes)),
     ];
     if let Some(limit) = memory.limit_bytes {
-        parts.push(format!("limited to {}", BinaryBytes(limit)));
+        parts.push(format!("limited to {}", ByteSize(limit)));
     }
     parts.push(match memory.swap_bytes {
         Some(0) => String::from("no swap"),
@@ -158,8 +158,8 @@ fn system(report: &Report) -> String {
 
 fn ring(ring: &RingSupport) -> String {
     match ring {
-        RingSupport::Refused { says: reason, .. } => format!("unavailable: {reason}"),
-        RingSupport::Works {
+        RingSupport::Unavailable { reason, .. } => format!("unavailable: {reason}"),
+        RingSupport::Available {
             features,
             operations,
             missing,
@@ -194,17 +194,17 @@ fn limits(limits: &Limits) -> String {
 }
 
 fn directory(report: &Report) -> String {
-    let directory = &report.folder;
+    let directory = &report.directory;
     let direct = match &directory.direct_io {
-        DirectIo::Unknown { says: reason } | DirectIo::Forbidden { says: reason } => {
+        DirectIo::Unknown { reason } | DirectIo::Forbidden { reason } => {
             format!("direct I/O not tested ({reason})")
         }
-        DirectIo::Refused { says: reason } => format!("no direct I/O ({reason})"),
-        DirectIo::Works {
+        DirectIo::Unavailable { reason } => format!("no direct I/O ({reason})"),
+        DirectIo::Available {
             offset_align_bytes: Some(align),
             ..
         } => format!("direct I/O with {align}-byte alignment"),
-        DirectIo::Works { .. } => String::from("direct I/O, alignment unknown"),
+        DirectIo::Available { .. } => String::from("direct I/O, alignment unknown"),
     };
     let space = format!(
         "{} free of {}",
@@ -218,7 +218,7 @@ fn directory(report: &Report) -> String {
 
 fn format_mount(mount: &Mount) -> String {
     let Mount {
-        at: mount_point,
+        mount_point,
         kind,
         source,
         options,

@@ -133,7 +133,7 @@ impl Measurement {
             ack_p999_us: report.ack_us.p999,
             broker_cpu_s_per_gb: cpu_s_per_gb,
             errors: report.errors,
-            busy: Utilization {
+            utilization: Utilization {
                 cores: cpu_s_per_gb * report.mb_per_s / 1e3 / cores as f64,
                 generator: report.generator_cpu_s / report.seconds,
                 ..utilization

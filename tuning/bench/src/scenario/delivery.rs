@@ -233,12 +233,12 @@ impl DeliveryTracker {
             unread.map(|(published, seen)| published.acknowledged.count_missing_from(seen));
         DeliveryResult {
             records: state.new,
-            read_again: state.redelivered,
+            redelivered: state.redelivered,
             unread: unread.sum(),
             expired: 0,
-            stored_twice: state.duplicates,
+            duplicates: state.duplicates,
             out_of_order: state.out_of_order,
-            changed: state.corrupt,
+            corrupt: state.corrupt,
         }
     }
 }

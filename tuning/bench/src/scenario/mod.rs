@@ -142,7 +142,7 @@ async fn measure(
     let mut result = ScenarioResult {
         format: SCENARIO_FORMAT,
         name: name.to_owned(),
-        made_at: created_at,
+        created_at,
         corelog_version: env!("CARGO_PKG_VERSION").to_owned(),
         machine: current_machine(),
         bootstrap: options.bootstrap.clone(),
@@ -155,7 +155,7 @@ async fn measure(
         groups: groups
             .map(|(index, group)| GroupResult {
                 name: group.name.clone(),
-                reading: load.group_result(index),
+                delivery: load.group_result(index),
             })
             .collect(),
         acknowledged: load.delivery.acknowledged(),
@@ -170,10 +170,10 @@ async fn measure(
         },
         deleted_early: load.retention.as_ref().map_or(0, Retention::deleted_early),
         events: std::mem::take(&mut runner.events),
-        is_cut_short: stop.is_requested(),
-        faults: Vec::new(),
+        is_interrupted: stop.is_requested(),
+        violations: Vec::new(),
     };
-    result.faults = result.find_violations();
+    result.violations = result.find_violations();
     Ok(result)
 }
 
@@ -195,7 +195,7 @@ fn start_consumers(
     let groups = scenario.groups.iter().enumerate();
     let consumers = groups.flat_map(|(index, group)| {
         let name = format!("{topic}-{}", group.name);
-        (0..group.readers).map(move |_| (index, name.clone()))
+        (0..group.consumers).map(move |_| (index, name.clone()))
     });
     consumers
         .map(|(index, name)| {

@@ -250,7 +250,7 @@ impl Runner<'_> {
     fn all_consumers_active(&self) -> bool {
         let partitions = self.scenario.topic.partitions;
         let groups = self.scenario.groups.iter();
-        let consumers: u32 = groups.map(|group| group.readers.min(partitions)).sum();
+        let consumers: u32 = groups.map(|group| group.consumers.min(partitions)).sum();
         self.stop.is_requested() || self.load.borrow().active_consumers >= consumers
     }
 
@@ -329,15 +329,15 @@ impl Runner<'_> {
                 let groups = groups
                     .zip(summary.backlogs)
                     .map(|((group, group_stats), backlog)| {
-                        let reading = GroupPhaseResult {
+                        let delivery = GroupPhaseResult {
                             records_per_s: group_stats.records as f64 / summary.seconds,
-                            read_after: LatencySummary::from_latencies(
+                            end_to_end_latency: LatencySummary::from_latencies(
                                 &group_stats.end_to_end_latency,
                             ),
                             backlog_max: group_stats.backlog_max.max(backlog),
                             backlog_at_end: backlog,
                         };
-                        (group.name.clone(), reading)
+                        (group.name.clone(), delivery)
                     });
                 PhaseResult {
                     name: summary.name,
@@ -345,7 +345,7 @@ impl Runner<'_> {
                     scheduled_records_per_s: summary.scheduled_records_per_s,
                     records_per_s: stats.acknowledged as f64 / summary.seconds,
                     mb_per_s: bytes / summary.seconds / MB,
-                    acknowledged_after: LatencySummary::from_latencies(&stats.ack_latency),
+                    ack_latency: LatencySummary::from_latencies(&stats.ack_latency),
                     groups: groups.collect(),
                     broker_cpu_s_per_gb: summary
                         .broker_cpu_s

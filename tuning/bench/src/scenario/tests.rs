@@ -77,11 +77,11 @@ fn tracker_classifies_lost_duplicate_reordered_and_corrupt_records() {
         DeliveryResult {
             expired: 0,
             records: 198,
-            read_again: 1,
+            redelivered: 1,
             unread: 1,
-            stored_twice: 1,
+            duplicates: 1,
             out_of_order: 1,
-            changed: 4,
+            corrupt: 4,
         }
     );
 }

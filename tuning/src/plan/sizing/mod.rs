@@ -38,7 +38,7 @@ fn phases(demand: &Demand) -> [(&'static str, f64, f64); 2] {
         .peak_consumed_records_per_s
         .min(demand.peak_records_per_s);
     let falls_behind = demand.peak_consumed_records_per_s < demand.peak_records_per_s;
-    let read_after = if falls_behind {
+    let end_to_end_latency = if falls_behind {
         demand.catch_up_records_per_s
     } else {
         demand.steady_records_per_s
@@ -48,7 +48,7 @@ fn phases(demand: &Demand) -> [(&'static str, f64, f64); 2] {
         (
             "catching up after the peak",
             demand.steady_bytes_per_s(),
-            read_after * groups,
+            end_to_end_latency * groups,
         ),
     ]
 }

@@ -35,10 +35,10 @@ pub fn network(demand: &Demand) -> Section {
         "network_consumers_bytes_per_s",
         Unit::BytesPerS,
         Estimate::exact(read),
-        "read_by_each_group * consumer_groups",
+        "group_read_bytes_per_s * consumer_groups",
     )
     .with_input(
-        "read_by_each_group",
+        "group_read_bytes_per_s",
         read / groups.max(1.0),
         Unit::BytesPerS,
     )
@@ -78,7 +78,7 @@ pub fn network(demand: &Demand) -> Section {
     });
     Section {
         title: "Network",
-        figures: vec![
+        items: vec![
             from_producers,
             between_zones,
             to_consumers,

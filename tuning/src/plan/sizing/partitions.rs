@@ -9,7 +9,7 @@ use crate::plan::{Demand, Section};
 /// Computes the number of partitions needed at the peak rate.
 pub fn partitions(demand: &Demand, capacity: &Capacity) -> Section {
     const MINIMUM: &str = "max(partitions_by_bytes, partitions_by_records)";
-    const WITH_HEADROOM: &str = "ceil(partitions_exactly * (1 + headroom))";
+    const WITH_HEADROOM: &str = "ceil(partitions_unrounded * (1 + headroom))";
     const POWER_OF_TWO: &str = "next power of two from partitions_with_headroom";
     let title = "Partitions";
     let capacity = match &capacity.partition {
@@ -21,10 +21,7 @@ pub fn partitions(demand: &Demand, capacity: &Capacity) -> Section {
                 unknown("partitions_with_headroom", WITH_HEADROOM),
                 unknown("partitions", POWER_OF_TWO),
             ];
-            return Section {
-                title,
-                figures: items,
-            };
+            return Section { title, items };
         }
     };
     let (by_bytes, by_records, unrounded) = unrounded_partitions(demand, capacity);
@@ -101,7 +98,7 @@ pub fn partitions(demand: &Demand, capacity: &Capacity) -> Section {
             with_headroom,
             WITH_HEADROOM,
         )
-        .with_input("partitions_exactly", unrounded.median, Unit::Count)
+        .with_input("partitions_unrounded", unrounded.median, Unit::Count)
         .with_input("headroom", demand.headroom, Unit::Count)
         .limited_by(&limited_by),
     );
@@ -124,7 +121,7 @@ pub fn partitions(demand: &Demand, capacity: &Capacity) -> Section {
         .map(|item| item.with_bound(capacity.bound));
     Section {
         title,
-        figures: items.collect(),
+        items: items.collect(),
     }
 }
 

@@ -45,7 +45,7 @@ pub fn peak(demand: &Demand) -> Section {
         ];
         return Section {
             title: "Peak",
-            figures: items,
+            items,
         };
     } else {
         // The last record of the peak waits longest, because the entire backlog precedes it.
@@ -90,6 +90,6 @@ pub fn peak(demand: &Demand) -> Section {
         }));
     Section {
         title: "Peak",
-        figures: vec![bytes, drain, oldest],
+        items: vec![bytes, drain, oldest],
     }
 }

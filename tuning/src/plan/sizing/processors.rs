@@ -96,7 +96,7 @@ pub fn processors(demand: &Demand, capacity: &Capacity, hardware: &Hardware) -> 
     };
     Section {
         title,
-        figures: vec![per_zone, cores, memory],
+        items: vec![per_zone, cores, memory],
     }
 }
 

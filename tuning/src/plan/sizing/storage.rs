@@ -11,7 +11,7 @@ const DELETION_OVERHEAD_FACTOR: f64 = 1.2;
 
 /// Computes the required disk capacity, throughput and count.
 pub fn disks(demand: &Demand, hardware: &Hardware) -> Section {
-    const DISKS: &str = "zones * ceil(max(disk_bytes / one_disk_bytes, disk_bytes_per_s / one_disk_bytes_per_s) / zones)";
+    const DISKS: &str = "zones * ceil(max(disk_bytes / disk_capacity_bytes, disk_bytes_per_s / disk_throughput_bytes_per_s) / zones)";
     let replicas = f64::from(demand.replicas);
     let bytes_per_day = demand.steady_bytes_per_s() * DAY_S;
     let logical = PlanItem::new(
@@ -34,18 +34,18 @@ pub fn disks(demand: &Demand, hardware: &Hardware) -> Section {
     )
     .with_input("logical_bytes_per_day", bytes_per_day, Unit::Bytes)
     .with_input("replicas", replicas, Unit::Count);
-    let retained = retained("kept_bytes", demand);
+    let retained = retained("retained_bytes", demand);
     let retained_bytes = retained.value.map_or(0.0, |value| value.0);
     let bytes = retained_bytes * replicas * DELETION_OVERHEAD_FACTOR;
     let size = PlanItem::new(
         "disk_bytes",
         Unit::Bytes,
         Estimate::exact(bytes),
-        "kept_bytes * replicas * until_deleted",
+        "retained_bytes * replicas * deletion_overhead",
     )
-    .with_input("kept_bytes", retained_bytes, Unit::Bytes)
+    .with_input("retained_bytes", retained_bytes, Unit::Bytes)
     .with_input("replicas", replicas, Unit::Count)
-    .with_input("until_deleted", DELETION_OVERHEAD_FACTOR, Unit::Count);
+    .with_input("deletion_overhead", DELETION_OVERHEAD_FACTOR, Unit::Count);
     let (phase, published, read) =
         busiest_phase(demand, |published, read| published * replicas + read);
     let bytes_per_s = published * replicas + read;
@@ -77,24 +77,24 @@ pub fn disks(demand: &Demand, hardware: &Hardware) -> Section {
                 .with_input("zones", replicas, Unit::Count)
                 .with_input("disk_bytes", bytes, Unit::Bytes)
                 .with_input("disk_bytes_per_s", bytes_per_s, Unit::BytesPerS)
-                .limited_by(if size > speed { "bytes" } else { "speed" })
+                .limited_by(if size > speed { "bytes" } else { "throughput" })
                 .with_bound(if is_known {
                     Bound::Exact
                 } else {
                     Bound::AtLeast
                 });
             if let Some(per_disk) = hardware.disk_bytes {
-                item = item.with_input("one_disk_bytes", per_disk, Unit::Bytes);
+                item = item.with_input("disk_capacity_bytes", per_disk, Unit::Bytes);
             }
             if let Some(per_disk) = hardware.disk_bytes_per_s {
-                item = item.with_input("one_disk_bytes_per_s", per_disk, Unit::BytesPerS);
+                item = item.with_input("disk_throughput_bytes_per_s", per_disk, Unit::BytesPerS);
             }
             item
         }
     };
     Section {
         title: "Disks",
-        figures: vec![logical, replicated, retained, size, speed, disks],
+        items: vec![logical, replicated, retained, size, speed, disks],
     }
 }
 
@@ -146,6 +146,6 @@ pub fn object_storage(demand: &Demand) -> Section {
     .with_input("record_bytes", demand.record_bytes, Unit::Bytes);
     Section {
         title: "Object storage",
-        figures: vec![retained, upload],
+        items: vec![retained, upload],
     }
 }

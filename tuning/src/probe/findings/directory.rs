@@ -12,7 +12,7 @@ const USE_LOCAL_DISK: &str = "set `data_dir` to a directory on a local ext4 or x
 pub(super) fn check(report: &Report, findings: &mut Vec<Finding>) {
     let kind = report.storage.mount.as_ref().map(|mount| &mount.kind[..]);
     let is_memory = matches!(kind, Some("tmpfs" | "ramfs"));
-    if !is_memory || matches!(report.folder.direct_io, DirectIo::Forbidden { .. }) {
+    if !is_memory || matches!(report.directory.direct_io, DirectIo::Forbidden { .. }) {
         check_direct_io(report, findings);
     }
     if let Some(mount) = &report.storage.mount {
@@ -23,14 +23,14 @@ pub(super) fn check(report: &Report, findings: &mut Vec<Finding>) {
 }
 
 fn check_direct_io(report: &Report, findings: &mut Vec<Finding>) {
-    let condition = match &report.folder.direct_io {
-        DirectIo::Forbidden { says: error } => {
+    let condition = match &report.directory.direct_io {
+        DirectIo::Forbidden { reason: error } => {
             findings.push(finding(
-                Severity::Stops,
-                "folder.access",
+                Severity::Critical,
+                "directory.access",
                 format!(
                     "the current user cannot create files in {}: {error}",
-                    report.folder.path
+                    report.directory.path
                 ),
                 "a broker cannot start as this user",
                 "run the probe as the broker's user, or change the directory's owner: `install \
@@ -38,10 +38,10 @@ fn check_direct_io(report: &Report, findings: &mut Vec<Finding>) {
             ));
             return;
         }
-        DirectIo::Refused { says: error } => {
+        DirectIo::Unavailable { reason: error } => {
             format!("the file system does not support direct I/O: {error}")
         }
-        DirectIo::Works {
+        DirectIo::Available {
             offset_align_bytes: Some(align),
             ..
         } if *align > BLOCK_BYTES => {
@@ -50,8 +50,8 @@ fn check_direct_io(report: &Report, findings: &mut Vec<Finding>) {
         _ => return,
     };
     findings.push(finding(
-        Severity::Stops,
-        "folder.direct_io",
+        Severity::Critical,
+        "directory.direct_io",
         condition,
         "a broker requires direct I/O in 4096-byte blocks and cannot store logs here",
         USE_LOCAL_DISK,
@@ -61,28 +61,28 @@ fn check_direct_io(report: &Report, findings: &mut Vec<Finding>) {
 fn check_file_system(mount: &Mount, findings: &mut Vec<Finding>) {
     let (severity, impact, remedy) = match mount.kind.as_str() {
         "tmpfs" | "ramfs" => (
-            Severity::Stops,
+            Severity::Critical,
             "all records, including acknowledged ones, are lost on reboot",
             USE_LOCAL_DISK,
         ),
         "overlay" | "aufs" => (
-            Severity::Slows,
+            Severity::Warning,
             "the directory is in the container's writable layer, so removing the container \
              deletes all records",
             "mount a volume (Docker: `--volume /srv/corelog:/var/lib/corelog`)",
         ),
         "btrfs" | "zfs" | "bcachefs" => (
-            Severity::Slows,
+            Severity::Warning,
             "copy-on-write amplifies each durable write into several data and metadata writes",
             USE_LOCAL_DISK,
         ),
         "nfs" | "nfs4" | "cifs" | "smb3" | "ceph" | "9p" | "virtiofs" | "glusterfs" => (
-            Severity::Slows,
+            Severity::Warning,
             "each durable write waits for a remote server or the hypervisor host",
             USE_LOCAL_DISK,
         ),
         kind if kind.starts_with("fuse") => (
-            Severity::Slows,
+            Severity::Warning,
             "each disk operation passes through a user-space process",
             USE_LOCAL_DISK,
         ),
@@ -90,8 +90,8 @@ fn check_file_system(mount: &Mount, findings: &mut Vec<Finding>) {
     };
     findings.push(finding(
         severity,
-        "folder.file_system",
-        format!("the file system at {} is {}", mount.at, mount.kind),
+        "directory.file_system",
+        format!("the file system at {} is {}", mount.mount_point, mount.kind),
         impact,
         remedy,
     ));
@@ -99,15 +99,15 @@ fn check_file_system(mount: &Mount, findings: &mut Vec<Finding>) {
 
 fn check_mount_options(mount: &Mount, findings: &mut Vec<Finding>) {
     let has = |name: &str| mount.options.iter().any(|option| option == name);
-    let mount_point = if mount.at.contains(' ') {
-        format!("'{}'", mount.at)
+    let mount_point = if mount.mount_point.contains(' ') {
+        format!("'{}'", mount.mount_point)
     } else {
-        mount.at.clone()
+        mount.mount_point.clone()
     };
     let mut add = |severity, option: &str, impact: &str, remedy: String| {
         findings.push(finding(
             severity,
-            "folder.mount_options",
+            "directory.mount_options",
             format!("{mount_point} is mounted with `{option}`"),
             impact,
             remedy,
@@ -116,7 +116,7 @@ fn check_mount_options(mount: &Mount, findings: &mut Vec<Finding>) {
     if has("ro") {
         let remedy = format!("mount -o remount,rw {mount_point}");
         add(
-            Severity::Stops,
+            Severity::Critical,
             "ro",
             "the broker cannot write to a read-only file system",
             remedy,
@@ -125,7 +125,7 @@ fn check_mount_options(mount: &Mount, findings: &mut Vec<Finding>) {
     for option in ["nobarrier", "barrier=0"] {
         if has(option) {
             add(
-                Severity::Stops,
+                Severity::Critical,
                 option,
                 "the disk cache is never flushed, so a power failure can lose acknowledged records",
                 format!("mount -o remount,barrier=1 {mount_point}"),
@@ -134,7 +134,7 @@ fn check_mount_options(mount: &Mount, findings: &mut Vec<Finding>) {
     }
     if has("data=journal") {
         add(
-            Severity::Slows,
+            Severity::Warning,
             "data=journal",
             "direct I/O is disabled, so each record is copied in memory and written twice",
             format!(
@@ -145,7 +145,7 @@ fn check_mount_options(mount: &Mount, findings: &mut Vec<Finding>) {
     }
     if has("sync") {
         add(
-            Severity::Slows,
+            Severity::Warning,
             "sync",
             "all writes wait for the disk, even those that do not need to be durable yet",
             format!("mount -o remount,async {mount_point}"),
@@ -164,20 +164,20 @@ fn check_mount_options(mount: &Mount, findings: &mut Vec<Finding>) {
 }
 
 fn check_free_space(report: &Report, findings: &mut Vec<Finding>) {
-    let directory = &report.folder;
+    let directory = &report.directory;
     let Some(free_bytes) = directory.available_bytes else {
         return;
     };
     let (severity, impact) = if free_bytes < directory.full_bytes {
-        (Severity::Stops, "publishes are rejected")
+        (Severity::Critical, "publishes are rejected")
     } else if free_bytes < directory.low_bytes {
-        (Severity::Slows, "topic creation is rejected")
+        (Severity::Warning, "topic creation is rejected")
     } else {
         return;
     };
     findings.push(finding(
         severity,
-        "folder.room",
+        "directory.free_space",
         format!("only {} MiB of disk space is free", free_bytes >> 20),
         impact,
         "free disk space or reduce retention (`retention.ms`, `retention.bytes`)",

@@ -5,7 +5,7 @@ use crate::probe::Report;
 use crate::probe::storage::{Disk, Layer, LayerKind};
 
 pub(super) fn check(report: &Report, findings: &mut Vec<Finding>) {
-    for layer in &report.storage.between {
+    for layer in &report.storage.layers {
         check_layer(layer, findings);
     }
     let is_virtual = report.system.is_virtual == Some(true);
@@ -14,7 +14,7 @@ pub(super) fn check(report: &Report, findings: &mut Vec<Finding>) {
         let is_rotational = disk.rotational == Some(true) && !is_virtual;
         if is_rotational {
             findings.push(finding(
-                Severity::Slows,
+                Severity::Warning,
                 "disk.rotational",
                 format!("{} is a rotational disk", disk.name),
                 "each durable write incurs about 4 to 8 ms of rotational latency",
@@ -34,7 +34,7 @@ fn check_layer(layer: &Layer, findings: &mut Vec<Finding>) {
     let detail = detail.as_deref().unwrap_or_default();
     match layer.kind {
         LayerKind::Loop => findings.push(finding(
-            Severity::Slows,
+            Severity::Warning,
             "disk.loop",
             format!("{name} is a loop device backed by {detail}"),
             "each write passes through two file systems",
@@ -50,7 +50,7 @@ fn check_layer(layer: &Layer, findings: &mut Vec<Finding>) {
             ),
         )),
         LayerKind::Raid if matches!(detail, "raid4" | "raid5" | "raid6") => findings.push(finding(
-            Severity::Slows,
+            Severity::Warning,
             "disk.raid_level",
             format!("{name} is a {detail} array"),
             "small durable writes require a read-modify-write cycle across several disks",
@@ -60,7 +60,7 @@ fn check_layer(layer: &Layer, findings: &mut Vec<Finding>) {
     }
     if layer.missing > 0 {
         findings.push(finding(
-            Severity::Slows,
+            Severity::Warning,
             "disk.raid_degraded",
             format!("{name} is degraded: {} of its disks missing", layer.missing),
             "another disk failure may destroy all records on this broker",
@@ -83,7 +83,7 @@ fn check_write_cache(disk: &Disk, findings: &mut Vec<Finding>) {
         "use a disk with power-loss protection that reports `write through` or supports FUA"
     };
     findings.push(finding(
-        Severity::Slows,
+        Severity::Warning,
         "disk.flush",
         format!("{} has a volatile write cache and no FUA", disk.name),
         "each durable write requires an additional flush of the entire cache",
@@ -102,7 +102,7 @@ fn check_scheduler(disk: &Disk, findings: &mut Vec<Finding>) {
     };
     let (name, scheduler) = (&disk.name, disk.scheduler.as_deref().unwrap_or_default());
     findings.push(finding(
-        Severity::Slows,
+        Severity::Warning,
         "disk.scheduler",
         format!("{name} uses the `{scheduler}` I/O scheduler"),
         impact,
@@ -127,7 +127,7 @@ fn check_interrupts(report: &Report, findings: &mut Vec<Finding>) {
         };
         let irqs = interface.interrupts.numbers.iter().map(u32::to_string);
         findings.push(finding(
-            Severity::Slows,
+            Severity::Warning,
             "processors.interrupts",
             format!(
                 "CPU {cpu} handles the interrupts of both {} and {}",

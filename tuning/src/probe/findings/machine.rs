@@ -36,8 +36,8 @@ fn check_io_uring(report: &Report, findings: &mut Vec<Finding>) {
         "a broker falls back to epoll and a thread pool, which takes more CPU per request";
     const UPGRADE_KERNEL: &str = "upgrade to Linux 5.11 or later";
     match &report.io_uring {
-        RingSupport::Refused {
-            says: error,
+        RingSupport::Unavailable {
+            reason: error,
             is_forbidden,
             disabled,
             has_seccomp,
@@ -57,25 +57,25 @@ fn check_io_uring(report: &Report, findings: &mut Vec<Finding>) {
                 _ => UPGRADE_KERNEL,
             };
             findings.push(finding(
-                Severity::Slows,
+                Severity::Warning,
                 "io_uring",
                 format!("io_uring is unavailable: {error}"),
                 FALLBACK,
                 remedy,
             ));
         }
-        RingSupport::Works { missing, .. } if !missing.is_empty() => findings.push(finding(
-            Severity::Slows,
+        RingSupport::Available { missing, .. } if !missing.is_empty() => findings.push(finding(
+            Severity::Warning,
             "io_uring",
             format!("the kernel's io_uring lacks {}", missing.join(", ")),
             FALLBACK,
             UPGRADE_KERNEL,
         )),
-        RingSupport::Works { .. } => {
+        RingSupport::Available { .. } => {
             let version = report.system.kernel_version();
             if let Some(version) = version.filter(|version| *version < KERNEL_MIN) {
                 findings.push(finding(
-                    Severity::Slows,
+                    Severity::Warning,
                     "kernel",
                     format!("the kernel version is {}.{}", version.0, version.1),
                     "brokers are tested only on Linux 5.11 and later",
@@ -91,7 +91,7 @@ fn check_limits(report: &Report, findings: &mut Vec<Finding>) {
     if let Some(shortfall) = &limits.locked_memory_shortfall {
         let needed_kib = shortfall.needed_bytes.div_ceil(1024);
         findings.push(finding(
-            Severity::Slows,
+            Severity::Warning,
             "limits.locked_memory",
             format!(
                 "the locked memory limit is {} KiB, but {} cores require {needed_kib} KiB",
@@ -108,7 +108,7 @@ fn check_limits(report: &Report, findings: &mut Vec<Finding>) {
     let (files, connections) = (limits.log_files_per_core, limits.connections_per_core);
     if files.min(connections) < DESCRIPTORS_MIN {
         findings.push(finding(
-            Severity::Slows,
+            Severity::Warning,
             "limits.open_files",
             format!("each core is limited to {files} open log files and {connections} connections"),
             "additional connections are rejected, and log files are reopened on each use",
@@ -135,7 +135,7 @@ fn check_clock_source(report: &Report, findings: &mut Vec<Finding>) {
         |better| format!("echo {better} > {PATH}"),
     );
     findings.push(finding(
-        Severity::Slows,
+        Severity::Warning,
         "clock",
         format!("the clock source is {clock}"),
         "each clock read is a system call that can take a microsecond, and a core reads the \
@@ -162,7 +162,7 @@ fn check_frequency_scaling(report: &Report, findings: &mut Vec<Finding>) {
     }
     let (severity, impact) = match governor.as_str() {
         "powersave" if !is_hardware_managed => (
-            Severity::Slows,
+            Severity::Warning,
             "the CPU stays at its minimum frequency, which may be a third of the maximum",
         ),
         _ => (
@@ -181,18 +181,18 @@ fn check_frequency_scaling(report: &Report, findings: &mut Vec<Finding>) {
 
 fn check_processors(report: &Report, findings: &mut Vec<Finding>) {
     let processors = &report.processors;
-    let since_boot = processors.stolen_percent_since_start.unwrap_or(0.0);
-    let now = processors.stolen_percent_now.unwrap_or(0.0);
+    let since_boot = processors.steal_percent_since_boot.unwrap_or(0.0);
+    let now = processors.steal_percent_now.unwrap_or(0.0);
     let stolen = since_boot.max(now);
     if stolen >= STOLEN_PERCENT {
         let severity = if stolen >= STOLEN_PERCENT_HIGH {
-            Severity::Slows
+            Severity::Warning
         } else {
             Severity::Hint
         };
         findings.push(finding(
             severity,
-            "processors.stolen",
+            "processors.steal_time",
             format!("CPU steal time is {now}% now and {since_boot}% since boot"),
             "cores stall for milliseconds at a time, which increases p99 latency",
             "use dedicated or pinned CPUs, or reduce the load from other guests",
@@ -202,7 +202,7 @@ fn check_processors(report: &Report, findings: &mut Vec<Finding>) {
     let cores = report.limits.cores;
     if usable > 0 && cores > usable {
         findings.push(finding(
-            Severity::Slows,
+            Severity::Warning,
             "processors.too_few",
             format!("{cores} cores are configured, but only {usable} CPUs are usable"),
             "cores share CPUs, so requests wait for their core to be scheduled",
@@ -211,7 +211,7 @@ fn check_processors(report: &Report, findings: &mut Vec<Finding>) {
     }
     if let Some(quota) = processors.quota_cpus.filter(|quota| *quota < usable as f64) {
         findings.push(finding(
-            Severity::Slows,
+            Severity::Warning,
             "processors.quota",
             format!("{usable} CPUs are usable, but the cgroup quota is {quota:.1} CPUs"),
             "when the quota is exhausted, all cores are throttled until the next period, for up to 100 ms",
@@ -232,7 +232,7 @@ fn check_processors(report: &Report, findings: &mut Vec<Finding>) {
     }
     if processors.has_crc32c == Some(false) {
         findings.push(finding(
-            Severity::Slows,
+            Severity::Warning,
             "processors.crc32c",
             "the processor has no instruction for CRC-32C, or the hypervisor hides it",
             "batch validation is many times slower",
@@ -251,7 +251,7 @@ fn check_memory(report: &Report, findings: &mut Vec<Finding>) {
         // Reserve a quarter for the operating system and untracked allocations.
         let suggested_bytes = limit_bytes / 4 * 3 / limits.cores.max(1) as u64;
         findings.push(finding(
-            Severity::Slows,
+            Severity::Warning,
             "memory.size",
             format!(
                 "memory is limited to {} MiB, but {} cores may use {} MiB",
@@ -277,7 +277,7 @@ fn check_memory(report: &Report, findings: &mut Vec<Finding>) {
     }
     if memory.huge_pages.as_deref() == Some("never") {
         findings.push(finding(
-            Severity::Slows,
+            Severity::Warning,
             "memory.huge_pages",
             "transparent huge pages are disabled",
             "writing large batches takes more kernel CPU time, which reduces throughput by up to a third",

@@ -16,9 +16,9 @@ use super::Report;
 #[serde(rename_all = "lowercase")]
 pub enum Severity {
     /// The broker cannot start or can lose acknowledged records.
-    Stops,
+    Critical,
     /// The broker works, but with reduced or less consistent performance.
-    Slows,
+    Warning,
     /// Informational. The configuration may be intentional.
     Hint,
 }
@@ -27,8 +27,8 @@ impl Severity {
     /// The display name.
     pub fn name(self) -> &'static str {
         match self {
-            Self::Stops => "stops",
-            Self::Slows => "slows",
+            Self::Critical => "critical",
+            Self::Warning => "warning",
             Self::Hint => "hint",
         }
     }
@@ -38,29 +38,29 @@ impl Severity {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Finding {
     /// The severity.
-    pub grade: Severity,
+    pub severity: Severity,
     /// A stable identifier, such as `disk.scheduler`.
-    pub about: &'static str,
+    pub id: &'static str,
     /// The detected condition.
-    pub found: String,
+    pub condition: String,
     /// The impact on a broker.
-    pub costs: String,
+    pub impact: String,
     /// The recommended fix, as a command where possible.
     pub remedy: String,
 }
 
 fn finding(
     severity: Severity,
-    about: &'static str,
-    found: impl Into<String>,
-    costs: impl Into<String>,
+    id: &'static str,
+    condition: impl Into<String>,
+    impact: impl Into<String>,
     remedy: impl Into<String>,
 ) -> Finding {
     Finding {
-        grade: severity,
-        about,
-        found: found.into(),
-        costs: costs.into(),
+        severity,
+        id,
+        condition: condition.into(),
+        impact: impact.into(),
         remedy: remedy.into(),
     }
 }
@@ -72,6 +72,6 @@ pub(super) fn check(report: &Report) -> Vec<Finding> {
     directory::check(report, &mut findings);
     disks::check(report, &mut findings);
     network::check(report, &mut findings);
-    findings.sort_by_key(|finding| finding.grade);
+    findings.sort_by_key(|finding| finding.severity);
     findings
 }

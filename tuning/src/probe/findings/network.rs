@@ -17,7 +17,7 @@ pub(super) fn check(report: &Report, findings: &mut Vec<Finding>) {
         let name = &interface.name;
         if let Some(speed) = interface.mbit_per_s.filter(|mbit| *mbit <= SLOW_MBIT_PER_S) {
             findings.push(finding(
-                Severity::Slows,
+                Severity::Warning,
                 "network.speed",
                 format!("{name} has a link speed of {speed} Mbit/s"),
                 format!(
@@ -30,7 +30,7 @@ pub(super) fn check(report: &Report, findings: &mut Vec<Finding>) {
         }
         if interface.is_full_duplex == Some(false) {
             findings.push(finding(
-                Severity::Slows,
+                Severity::Warning,
                 "network.duplex",
                 format!("{name} is in half-duplex mode"),
                 "collisions cause retransmissions",
@@ -38,7 +38,7 @@ pub(super) fn check(report: &Report, findings: &mut Vec<Finding>) {
             ));
         }
         let online = report.processors.online.unwrap_or(0);
-        let uses_single_cpu = interface.receive_queues == 1 && interface.is_spread == Some(false);
+        let uses_single_cpu = interface.receive_queues == 1 && interface.has_rps == Some(false);
         if uses_single_cpu && interface.driver.is_some() && online >= MULTI_QUEUE_CPUS_MIN {
             // Masks above 32 CPUs have commas; the first 32 are enough.
             let mask = (1_u64 << online.min(32)) - 1;
@@ -55,7 +55,7 @@ pub(super) fn check(report: &Report, findings: &mut Vec<Finding>) {
             ));
         }
     }
-    let backlog = report.system.connections_waiting_max;
+    let backlog = report.system.listen_backlog_max;
     if let Some(backlog) = backlog.filter(|backlog| *backlog < BACKLOG) {
         findings.push(finding(
             Severity::Hint,

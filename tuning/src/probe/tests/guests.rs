@@ -58,14 +58,14 @@ fn misconfigured_guest_reports_findings_with_commands() {
     assert_eq!(
         finding_ids(&report),
         [
-            (Severity::Slows, "clock"),
-            (Severity::Slows, "processors.stolen"),
-            (Severity::Slows, "memory.huge_pages"),
-            (Severity::Slows, "disk.flush"),
-            (Severity::Slows, "disk.scheduler"),
-            (Severity::Slows, "processors.interrupts"),
+            (Severity::Warning, "clock"),
+            (Severity::Warning, "processors.steal_time"),
+            (Severity::Warning, "memory.huge_pages"),
+            (Severity::Warning, "disk.flush"),
+            (Severity::Warning, "disk.scheduler"),
+            (Severity::Warning, "processors.interrupts"),
             (Severity::Hint, "memory.swap"),
-            (Severity::Hint, "folder.mount_options"),
+            (Severity::Hint, "directory.mount_options"),
             (Severity::Hint, "network.queues"),
             (Severity::Hint, "network.backlog"),
         ]
@@ -76,7 +76,7 @@ fn misconfigured_guest_reports_findings_with_commands() {
     // The rotational flag of a virtio disk is unreliable, and a speed of -1 means unknown.
     assert_eq!(report.storage.disks[0].rotational, None);
     assert_eq!(report.interfaces[0].mbit_per_s, None);
-    assert_eq!(report.processors.stolen_percent_now, Some(50.0));
+    assert_eq!(report.processors.steal_percent_now, Some(50.0));
 }
 
 #[test]
@@ -108,11 +108,11 @@ fn container_is_checked_against_cgroup_limits() {
     assert!(
         findings
             .iter()
-            .all(|(severity, _)| *severity != Severity::Stops)
+            .all(|(severity, _)| *severity != Severity::Critical)
     );
     assert!(remedy(&report, "io_uring").contains("seccomp=unconfined"));
     assert!(remedy(&report, "limits.locked_memory").contains("ulimit -l 98304"));
-    assert!(remedy(&report, "folder.file_system").contains("--volume"));
+    assert!(remedy(&report, "directory.file_system").contains("--volume"));
     assert!(remedy(&report, "processors.quota").contains("`cores = 1`"));
     assert_eq!(report.processors.quota_cpus, Some(1.5));
     assert_eq!(report.memory.limit_bytes, Some(1 << 30));
@@ -128,7 +128,7 @@ fn unreadable_values_produce_no_findings() {
     let mut checks = passing_checks((0, 0));
     checks.directory.available_bytes = None;
     checks.directory.direct_io = DirectIo::Unknown {
-        says: String::from("Input/output error (os error 5)"),
+        reason: String::from("Input/output error (os error 5)"),
     };
     let report = Report::new(&Readings::default(), checks);
     assert_eq!(finding_ids(&report), []);
@@ -146,6 +146,6 @@ fn tmpfs_data_directory_is_fatal() {
     let report = Report::new(&guest, passing_checks((0, 28)));
     assert_eq!(
         finding_ids(&report)[0],
-        (Severity::Stops, "folder.file_system")
+        (Severity::Critical, "directory.file_system")
     );
 }

@@ -47,7 +47,7 @@ fn passing_checks(device: (u32, u32)) -> RuntimeChecks {
             available_bytes: Some(1 << 39),
             low_bytes: 2 << 30,
             full_bytes: 1 << 30,
-            direct_io: DirectIo::Works {
+            direct_io: DirectIo::Available {
                 offset_align_bytes: Some(512),
                 memory_align_bytes: Some(4),
             },
@@ -69,12 +69,12 @@ fn passing_checks(device: (u32, u32)) -> RuntimeChecks {
 fn finding_ids(report: &Report) -> Vec<(Severity, &'static str)> {
     let findings = report.findings.iter();
     findings
-        .map(|finding| (finding.grade, finding.about))
+        .map(|finding| (finding.severity, finding.id))
         .collect()
 }
 
 fn remedy<'a>(report: &'a Report, id: &str) -> &'a str {
-    let found = report.findings.iter().find(|finding| finding.about == id);
+    let found = report.findings.iter().find(|finding| finding.id == id);
     let found = found.unwrap_or_else(|| panic!("no finding for {id}: {:?}", report.findings));
     &found.remedy
 }

@@ -69,7 +69,7 @@ fn innermost_mount_is_found_with_escaped_spaces() {
         let mount = Storage::from_readings(&readings, path, number)
             .mount
             .unwrap();
-        (mount.at, mount.options.len())
+        (mount.mount_point, mount.options.len())
     };
     assert_eq!(
         mount_for("/srv/two words/a", (8, 3)),
@@ -90,7 +90,7 @@ fn old_kernel_reports_missing_io_uring_operations() {
         };
         RingSupport::from_probe(&empty, probe)
     };
-    let RingSupport::Works {
+    let RingSupport::Available {
         features, missing, ..
     } = ring((0..22).collect())
     else {
@@ -104,17 +104,17 @@ fn old_kernel_reports_missing_io_uring_operations() {
         operations: Vec::new(),
     };
     let report = Report::new(&empty, checks);
-    assert_eq!(finding_ids(&report), [(Severity::Slows, "io_uring")]);
+    assert_eq!(finding_ids(&report), [(Severity::Warning, "io_uring")]);
     assert!(remedy(&report, "io_uring").contains("5.11"));
 }
 
 #[test]
 fn unusable_direct_io_is_fatal() {
     for direct_io in [
-        DirectIo::Refused {
-            says: String::from("Invalid argument (os error 22)"),
+        DirectIo::Unavailable {
+            reason: String::from("Invalid argument (os error 22)"),
         },
-        DirectIo::Works {
+        DirectIo::Available {
             offset_align_bytes: Some(16_384),
             memory_align_bytes: Some(512),
         },
@@ -124,7 +124,7 @@ fn unusable_direct_io_is_fatal() {
         let report = Report::new(&Readings::default(), checks);
         assert_eq!(
             finding_ids(&report),
-            [(Severity::Stops, "folder.direct_io")]
+            [(Severity::Critical, "directory.direct_io")]
         );
     }
 }
@@ -133,11 +133,14 @@ fn unusable_direct_io_is_fatal() {
 fn unwritable_directory_is_reported_with_remedy() {
     let mut checks = passing_checks((0, 0));
     checks.directory.direct_io = DirectIo::Forbidden {
-        says: String::from("Permission denied (os error 13)"),
+        reason: String::from("Permission denied (os error 13)"),
     };
     let report = Report::new(&Readings::default(), checks);
-    assert_eq!(finding_ids(&report), [(Severity::Stops, "folder.access")]);
-    assert!(remedy(&report, "folder.access").contains("install -d -o"));
+    assert_eq!(
+        finding_ids(&report),
+        [(Severity::Critical, "directory.access")]
+    );
+    assert!(remedy(&report, "directory.access").contains("install -d -o"));
 }
 
 #[test]
@@ -165,8 +168,8 @@ fn json_field_names_are_stable() {
     assert_eq!(
         keys,
         [
+            "directory",
             "findings",
-            "folder",
             "interfaces",
             "io_uring",
             "limits",
@@ -177,8 +180,8 @@ fn json_field_names_are_stable() {
         ]
     );
     let finding = &json["findings"][0];
-    assert_eq!(finding["grade"], "stops");
-    assert_eq!(finding["about"], "folder.room");
+    assert_eq!(finding["severity"], "critical");
+    assert_eq!(finding["id"], "directory.free_space");
     assert!(finding["remedy"].as_str().unwrap().contains("retention.ms"));
-    assert_eq!(json["io_uring"]["state"], "works");
+    assert_eq!(json["io_uring"]["state"], "available");
 }

@@ -124,12 +124,8 @@ fn report_describes_server_hardware() {
     assert_eq!(report.system.kernel_version(), Some((6, 12)));
 
     let storage = &report.storage;
-    assert_eq!(storage.mount.as_ref().unwrap().at, "/srv");
-    let layers: Vec<&str> = storage
-        .between
-        .iter()
-        .map(|layer| &layer.name[..])
-        .collect();
+    assert_eq!(storage.mount.as_ref().unwrap().mount_point, "/srv");
+    let layers: Vec<&str> = storage.layers.iter().map(|layer| &layer.name[..]).collect();
     assert_eq!(layers, ["dm-0", "nvme0n1p1"]);
     let [disk] = &storage.disks[..] else {
         panic!("expected one disk: {:?}", storage.disks);
@@ -186,7 +182,7 @@ fn slow_network_and_rotational_disk_are_reported() {
     let warnings = finding_ids(&report);
     let warnings = warnings
         .iter()
-        .filter(|(severity, _)| *severity == Severity::Slows);
+        .filter(|(severity, _)| *severity == Severity::Warning);
     let warnings: Vec<&str> = warnings.map(|(_, id)| *id).collect();
     assert_eq!(warnings, ["disk.rotational", "disk.flush", "network.speed"]);
 }

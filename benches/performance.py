@@ -1,9 +1,9 @@
 #!/usr/bin/env python3
 """Reproduces the measurements in docs/performance.md on one machine.
 
-    cargo build --release && benches/figures.py --folder /var/tmp/corelog-figures [--only PART]...
+    cargo build --release && benches/performance.py --directory /var/tmp/corelog-performance [--only PART]...
 
-Starts release-build brokers in an empty data directory under --folder and prints Markdown tables. The directory must
+Starts release-build brokers in an empty data directory under --directory and prints Markdown tables. The directory must
 be on the disk under test and have 40 GB free. Requires fio. Each part measures its baseline in the same run, because
 only ratios are meaningful on a shared machine. Each row is the median of --rounds measurements.
 """
@@ -145,7 +145,7 @@ def broker_like_fio_options():
 def run_fio(block, in_flight, direction, options):
     """Runs fio with durable writes or with reads, and returns its statistics."""
     completed = subprocess.run(
-        ["fio", "--name=figures", f"--bs={block}", f"--iodepth={in_flight}", f"--rw={direction}"]
+        ["fio", "--name=corelog", f"--bs={block}", f"--iodepth={in_flight}", f"--rw={direction}"]
         + ["--ioengine=io_uring", "--direct=1", "--output-format=json"]
         + (["--sync=dsync"] if direction == "write" else []) + options,
         capture_output=True, text=True, check=True,
@@ -426,13 +426,13 @@ def restart():
 PARTS = {part.__name__: part for part in (disk, publish, nodes, zones, partitions, idle, catch_up, restart)}
 
 parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-parser.add_argument("--folder", type=pathlib.Path, required=True, help="directory on the disk under test")
+parser.add_argument("--directory", type=pathlib.Path, required=True, help="directory on the disk under test")
 parser.add_argument("--only", action="append", choices=PARTS, help="run only this part (repeatable)")
 parser.add_argument("--rounds", type=int, default=3)
 parser.add_argument("--seconds", type=int, default=5, help="duration of each measurement")
 parser.add_argument("--corelog", default=ROOT / "target/release/corelog", help="the binary to measure")
 arguments = parser.parse_args()
-DIRECTORY, ROUNDS, SECONDS, CORELOG = arguments.folder, arguments.rounds, arguments.seconds, arguments.corelog
+DIRECTORY, ROUNDS, SECONDS, CORELOG = arguments.directory, arguments.rounds, arguments.seconds, arguments.corelog
 DIRECTORY.mkdir(parents=True, exist_ok=True)
 for name, part in PARTS.items():
     if arguments.only is None or name in arguments.only:
