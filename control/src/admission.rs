@@ -13,6 +13,8 @@
 //!    and supports no candidate, itself included, with a shorter log than a voter that still responds had at the check.
 //! 5. A member that joins with an empty log does not campaign until it has caught up. The old memberships that it
 //!    replays may name it as a voter, even as the only one.
+//! 6. Of two processes that start with copies of one store, only one passes the check. A peer that both reach refers the
+//!    later one to the earlier one. If both are still checking, the higher generation wins, then the lower address.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -89,6 +91,8 @@ pub(crate) struct Status {
     is_voter: bool,
     /// Only in a response.
     recipient: Option<Recipient>,
+    /// Only in a response: the address in the previous status of the recipient's broker, if it differs (invariant 6).
+    rival: Option<String>,
 }
 
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
@@ -133,6 +137,10 @@ struct State {
     log_floors: BTreeMap<u64, Option<LogId>>,
     /// Whether a peer has sent a Raft request. A peer that this member cannot connect to is seen only in this way.
     was_contacted: bool,
+    /// Invariant 6: whether the check can still yield to another process with this broker id.
+    may_yield: bool,
+    /// The address of a process to which the current round of the check has yielded.
+    yielded_to: Option<String>,
     has_joined: bool,
     failure: Option<ControlError>,
 }
@@ -242,6 +250,7 @@ impl Admission {
                 && membership.voter_ids().any(|id| id == self.node),
             membership,
             recipient: None,
+            rival: None,
         }
     }
 
@@ -279,6 +288,11 @@ impl Admission {
         if request.broker != from {
             return Err(format!("the status is that of broker {}", request.broker));
         }
+        let previous = self
+            .lock()
+            .peers
+            .get(&from)
+            .map(|(it, _)| it.address.clone());
         if !is_duplicate {
             self.record(request)?;
         }
@@ -286,12 +300,25 @@ impl Admission {
         let recipient = Some(Recipient {
             generation: generation.unwrap_or(0),
             acknowledged: self.network.acknowledged.get(from),
-            is_duplicate,
+            is_duplicate: is_duplicate && !self.try_yield(request),
         });
         Ok(Response::Status(Box::new(Status {
             recipient,
+            rival: previous.filter(|address| *address != request.address),
             ..self.status()
         })))
+    }
+
+    /// Leaves the broker id to `other` if it takes precedence and this process has not passed the check.
+    fn try_yield(&self, other: &Status) -> bool {
+        let mut state = self.lock();
+        let generations = other.generation.cmp(&state.stored.generation);
+        let takes_precedence = generations.then(self.address.cmp(&other.address)).is_gt();
+        let yields = other.broker == self.node && state.may_yield && takes_precedence;
+        if yields {
+            state.yielded_to = Some(other.address.clone());
+        }
+        yields
     }
 
     /// The most recent membership that this member or a peer has.
@@ -362,11 +389,21 @@ impl Admission {
     pub(crate) async fn check(&self) -> Result<(), ControlError> {
         let (stored, position) = (self.stored(), self.position().await?);
         let mut responses = BTreeMap::new();
+        // Addresses of other processes that may have this broker id, by the broker that reported them.
+        let mut rivals = BTreeMap::new();
         let (mut duplicate_since, mut contacted_at) = (None, None);
         let mut logged_at = Instant::now();
         loop {
             let addresses = self.addresses();
-            let round = self.exchange(addresses.clone()).await;
+            self.lock().may_yield = true;
+            let targets = addresses.iter().chain(rivals.values()).cloned().collect();
+            let round = self.exchange(targets).await;
+            let mut has_new_rival = false;
+            for peer in &round {
+                if let Some(rival) = &peer.rival {
+                    has_new_rival |= rivals.insert(peer.broker, rival.clone()) != peer.rival;
+                }
+            }
             if round
                 .iter()
                 .any(|peer| peer.recipient.is_some_and(|own| own.is_duplicate))
@@ -378,6 +415,13 @@ impl Admission {
                 continue;
             }
             duplicate_since = None;
+            self.lock().may_yield = false;
+            let yielded_to = self.lock().yielded_to.take();
+            if has_new_rival || yielded_to.is_some() {
+                rivals.extend(yielded_to.map(|address| (self.node, address)));
+                sleep(RETRY_INTERVAL).await;
+                continue;
+            }
             for peer in round.into_iter().filter(|peer| peer.broker != self.node) {
                 let earlier = || {
                     stored

@@ -313,9 +313,14 @@ fn exactly_one_of_two_racing_processes_survives() {
     let mut racers = [slot.clone_with(&backup), slot.clone_with(&backup)];
     std::mem::swap(slot, &mut racers[1]);
     racers.iter_mut().for_each(Member::start);
-    let loser = cluster.wait("one process to stop", || {
-        racers.iter().position(|it| it.take_failure().is_some())
+    let (loser, failure) = cluster.wait("one process to stop", || {
+        (0..2).find_map(|index| Some((index, racers[index].take_failure()?)))
     });
+    assert!(
+        matches!(failure, ControlError::DuplicateBrokerId(_)),
+        "{failure}"
+    );
+    assert!(racers[loser].control().is_none(), "both processes joined");
     std::mem::swap(&mut cluster.members[leader], &mut racers[1 - loser]);
     cluster.converge();
 }
