@@ -78,7 +78,7 @@ impl Volume {
         let partition = request.partition();
         let disk = self.directories.entry(partition).or_default();
         if !self.corrupted.contains(&partition) && self.mutator.mutant.is_none() {
-            disk.assert_preserves_data(&request);
+            disk.assert_consistent_with_files(&request);
         }
         let reads_early = matches!(request, DiskRequest::Read { .. }) && rng.one_in(2);
         let early_result = reads_early.then(|| disk.perform(&request));

@@ -6,10 +6,10 @@
 //! sectors may persist. Preallocated zeros are not durable until a sync.
 //!
 //! The disk asserts these invariants of the log:
-//! 1. Requests are aligned for direct I/O, and reads are not empty.
+//! 1. Requests are aligned for direct I/O.
 //! 2. Pending writes and extensions do not overlap.
 //! 3. A file is not truncated while it is extended, because its length would be unknown.
-//! 4. An extension does not overwrite data, unless the files were corrupted.
+//! 4. Unless the files were corrupted, no read is empty and no extension overwrites data.
 //!
 //! `corelog-tests` includes this file by path. Unlike a Cargo feature, that neither compiles the
 //! engine twice nor reaches a release build through feature unification.
@@ -217,7 +217,7 @@ impl Disk {
             else {
                 unreachable!("unexpected non-disk effect: {effect:?}");
             };
-            self.assert_preserves_data(&request);
+            self.assert_consistent_with_files(&request);
             self.requests.push(request.clone());
             self.enqueue(operation, request);
         }
@@ -226,9 +226,6 @@ impl Disk {
     /// Adds a pending request and asserts invariants 1 to 3.
     pub fn enqueue(&mut self, operation: OperationId, request: DiskRequest) {
         request.assert_aligned();
-        if let DiskRequest::Read { length_bytes, .. } = request {
-            assert!(length_bytes > 0, "zero-length read: {request:?}");
-        }
         for (_, other) in &self.pending {
             assert!(
                 !conflict(&request, other),
@@ -239,7 +236,10 @@ impl Disk {
     }
 
     /// Asserts invariant 4.
-    pub fn assert_preserves_data(&self, request: &DiskRequest) {
+    pub fn assert_consistent_with_files(&self, request: &DiskRequest) {
+        if let DiskRequest::Read { length_bytes, .. } = request {
+            assert!(*length_bytes > 0, "zero-length read: {request:?}");
+        }
         if let DiskRequest::Extend { file, from, .. } = request {
             let written = self.file(file.file).map_or(0, |file| file.written_bytes) as u64;
             assert!(
