@@ -268,7 +268,8 @@ fn check_record(record: &Record<'_>, context: &PublishContext) -> Option<Message
         return rejection(
             Rejection::InvalidTimestamp,
             format!(
-                "created_at_ms is outside the currently accepted range of {} to {latest_ms}",
+                "created_at_ms {} is outside the currently accepted range of {} to {latest_ms}",
+                record.created_at_ms,
                 earliest_ms.max(0)
             ),
         );

@@ -3,7 +3,7 @@
 
 use std::collections::VecDeque;
 
-use corelog_engine::ids::PartitionId;
+use corelog_engine::ids::{self, PartitionId};
 use corelog_engine::request::RequestId;
 
 use super::batches::{ProducerSequence, sequence_after};
@@ -26,9 +26,9 @@ pub(crate) enum BatchState {
 pub(crate) struct Producer {
     pub topic: &'static str,
     pub partition_index: u32,
-    /// The producer ID, or `None` for a non-idempotent producer.
-    id: Option<i64>,
-    epoch: i16,
+    is_idempotent: bool,
+    /// The id and epoch, once a broker has issued them.
+    identity: Option<ids::Producer>,
     sequence: i32,
     /// The sequence that would have come next in the previous epoch.
     fenced_sequence: i32,
@@ -40,12 +40,17 @@ pub(crate) struct Producer {
 }
 
 impl Producer {
-    pub fn new(topic: &'static str, partition_index: u32, id: Option<i64>, sequence: i32) -> Self {
+    pub fn new(
+        topic: &'static str,
+        partition_index: u32,
+        is_idempotent: bool,
+        sequence: i32,
+    ) -> Self {
         Self {
             topic,
             partition_index,
-            id,
-            epoch: 0,
+            is_idempotent,
+            identity: None,
             sequence,
             fenced_sequence: 0,
             target: None,
@@ -68,19 +73,26 @@ impl Producer {
     }
 
     pub fn is_non_idempotent(&self) -> bool {
-        self.id.is_none()
+        !self.is_idempotent
     }
 
     /// Whether the broker has fenced the previous producer epoch.
     pub fn has_fenced_epoch(&self) -> bool {
-        self.epoch > 0 && self.has_acknowledgement
+        self.identity.is_some_and(|it| it.epoch.0 > 0) && self.has_acknowledgement
     }
 
-    /// Bumps the producer epoch if the current epoch has been used and all its batches are
-    /// acknowledged.
-    pub fn bump_epoch(&mut self) {
-        if self.window.is_empty() && self.has_acknowledgement {
-            self.epoch += 1;
+    /// Whether the current epoch has been used and all its batches are acknowledged.
+    pub fn can_bump_epoch(&self) -> bool {
+        self.window.is_empty() && self.has_acknowledgement
+    }
+
+    pub fn identity(&self) -> Option<ids::Producer> {
+        self.identity
+    }
+
+    /// Continues with the result of InitProducerId.
+    pub fn set_identity(&mut self, identity: ids::Producer) {
+        if self.identity.replace(identity).is_some() {
             self.fenced_sequence = std::mem::take(&mut self.sequence);
             self.has_acknowledgement = false;
         }
@@ -88,18 +100,18 @@ impl Producer {
 
     /// Returns the idempotence fields for the next batch.
     pub fn producer_sequence(&self) -> Option<ProducerSequence> {
-        self.id.map(|id| ProducerSequence {
-            id,
-            epoch: self.epoch,
+        self.identity.map(|it| ProducerSequence {
+            id: it.id.0 as i64,
+            epoch: it.epoch.0 as i16,
             sequence: self.sequence,
         })
     }
 
     /// Returns the idempotence fields of a zombie producer from the previous epoch.
     pub fn fenced_sequence(&self) -> Option<ProducerSequence> {
-        self.id.map(|id| ProducerSequence {
-            id,
-            epoch: self.epoch - 1,
+        self.identity.map(|it| ProducerSequence {
+            id: it.id.0 as i64,
+            epoch: it.epoch.0 as i16 - 1,
             sequence: self.fenced_sequence,
         })
     }
@@ -155,8 +167,7 @@ impl Producer {
 
     /// Switches to a new producer ID, abandoning batches whose outcome is unknown.
     pub fn reset(&mut self) {
-        self.id = self.id.map(|id| id + 1_000);
-        self.epoch = 0;
+        self.identity = None;
         self.sequence = 0;
         self.window.clear();
         self.has_acknowledgement = false;

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use corelog_engine::disk::{
     DiskError, DiskReply, DiskRequest, DiskResult, FileId, LogFile, OperationId,
 };
-use corelog_engine::ids::PartitionId;
+use corelog_engine::ids::{PartitionId, TopicId};
 
 use super::disk::{Disk, Files};
 use super::mutants::DiskMutator;
@@ -42,6 +42,10 @@ pub struct Volume {
     pub(super) directories: BTreeMap<PartitionId, Disk>,
     /// The partition of each pending request, and the result of a read that executed at submission.
     in_flight: BTreeMap<OperationId, (PartitionId, Option<DiskResult>)>,
+    /// The deletion markers of the data directory. Only a broker's first volume has any.
+    pub(super) deletion_markers: BTreeSet<TopicId>,
+    /// Deleted topics that a metadata snapshot covers, so that a restart does not replay their records.
+    pub(super) compacted_deletions: BTreeSet<TopicId>,
     /// Fault rates.
     pub faults: DiskFaults,
     /// Whether requests that allocate space fail.

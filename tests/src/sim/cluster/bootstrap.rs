@@ -65,10 +65,7 @@ impl World {
         } else if existing.partition_count() < 4 && self.rng.one_in(3) {
             added.push(self.assign_replicas(plan.replicas));
         } else {
-            return self.commit(MetadataRecord::TopicDeleted {
-                topic,
-                expected: None,
-            });
+            return self.request_deletion(topic);
         }
         self.commit(MetadataRecord::TopicChanged {
             topic,

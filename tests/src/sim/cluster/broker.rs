@@ -8,6 +8,7 @@ use corelog_engine::partition::Replica;
 use corelog_engine::time::{Monotonic, Now, Wall};
 
 use super::shutdown::Shutdown;
+use super::support::Support;
 use super::world::SimEvent;
 use crate::sim::volume::Volume;
 
@@ -97,6 +98,8 @@ pub struct Incarnation {
     pub cores: Vec<Core>,
     /// The controller.
     pub controller: ControllerDriver,
+    /// The state outside the cores and the controller.
+    pub support: Support,
     /// Core steps remaining until the process crashes or begins to shut down.
     pub steps_left: u64,
     /// The clean shutdown in progress, if any.

@@ -39,6 +39,8 @@ pub(super) struct Clients {
     pub rejected: BTreeSet<BatchIndex>,
     /// Batches that deliberately use a fenced producer epoch.
     pub fenced: BTreeSet<BatchIndex>,
+    /// The results of all InitProducerId requests.
+    pub issued_producers: BTreeSet<corelog_engine::ids::Producer>,
     /// Results of admin commands, by command ID.
     pub command_results: BTreeMap<u64, Result<(), DetailedRejection>>,
 }
@@ -87,10 +89,9 @@ impl World {
         let (idempotent, non_idempotent, consumers, members) = self.plan.clients;
         for number in 0..idempotent + non_idempotent {
             let (topic, partition) = self.random_partition();
-            let id = (number < idempotent).then_some(1_000 + number as i64);
             // A new producer may start at any sequence, including just before wraparound.
             let sequence = self.rng.pick(&[0, 0, i32::MAX - 20]);
-            let producer = Producer::new(topic, partition, id, sequence);
+            let producer = Producer::new(topic, partition, number < idempotent, sequence);
             self.clients.all.push(Client::Producer(producer));
         }
         for _ in 0..consumers {
@@ -157,7 +158,11 @@ impl World {
         }
         self.clients.delay_us = self.rng.skewed(self.plan.conditions.latency_us);
         match self.clients.all.get(client) {
-            Some(Client::Producer(_)) => self.produce(client),
+            Some(Client::Producer(_)) => {
+                if self.renew_producer(client)? {
+                    self.produce(client);
+                }
+            }
             Some(Client::Consumer(_)) => self.run_consumer(client),
             Some(Client::Reader(_)) => self.run_reader(client)?,
             Some(Client::Member(_)) => self.run_member(client)?,

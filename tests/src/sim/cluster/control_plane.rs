@@ -133,6 +133,9 @@ impl World {
         id: BrokerId,
         record: MetadataRecord,
     ) -> CheckResult {
+        if let MetadataRecord::TopicDeleted { topic, .. } = record {
+            self.on_topic_deleted(id, topic);
+        }
         self.step_controller(id, ControllerEvent::Metadata(record))
     }
 

@@ -8,6 +8,7 @@
 
 use std::collections::BTreeSet;
 
+use corelog_engine::broker::is_reassigned;
 use corelog_engine::disk::{FileId, LogFile};
 use corelog_engine::ids::{BrokerId, LogId, PartitionId};
 use corelog_engine::metadata::{
@@ -138,7 +139,11 @@ impl World {
     pub(super) fn reassign_directories(&mut self, id: BrokerId) {
         let image = &self.consensus.image;
         let cores = image.broker(id).map_or(1, Broker::cores);
-        let core_of = |partition| Some(usize::from(image.replica(partition, id)?.core.0));
+        let core_of = |partition| {
+            let core = image.partition(partition).and_then(|it| it.core_on(id));
+            let core = core.map_or(0, |core| usize::from(core.0 % cores));
+            (!is_reassigned(image, partition, id)).then_some(core)
+        };
         let broker = &mut self.brokers[id.0 as usize - 1];
         broker.assign_directories(usize::from(cores), core_of);
     }

@@ -6,6 +6,7 @@
 //! requests without retries, and when idle it must release read buffers and preallocated space.
 
 use bytes::Bytes;
+use corelog_engine::controller::missing_replicas;
 use corelog_engine::disk::LogFile;
 use corelog_engine::ids::{BrokerId, PartitionId};
 use corelog_engine::limits::BLOCK_BYTES;
@@ -143,6 +144,12 @@ impl World {
         }
         self.eventually("every group member is served", |world| {
             world.members_served_since(since_us)
+        })?;
+        self.eventually("deleted topics are removed from disk", |world| {
+            world.deletions_complete()
+        })?;
+        self.eventually("internal topics span all zones", |world| {
+            missing_replicas(&world.consensus.image).is_empty()
         })?;
         self.eventually("all publishes complete", |world| world.publishes_complete())?;
         let partitions = self.consensus.image.partitions();

@@ -11,6 +11,7 @@ mod liveness;
 mod groups;
 mod readers;
 mod shutdown;
+mod support;
 pub mod faults;
 pub mod network;
 pub mod plan;

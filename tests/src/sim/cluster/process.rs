@@ -52,6 +52,7 @@ impl World {
             clock,
             cores: Vec::new(),
             controller,
+            support: Default::default(),
             steps_left,
             shutdown: None,
         });
@@ -91,6 +92,7 @@ impl World {
             _ => records.into_iter().flatten().for_each(|it| self.commit(it)),
         }
         self.reassign_directories(id);
+        self.recover_deletions(id);
         let cores = self.broker(id).cores;
         for core in 0..cores {
             // The process may have been killed during an earlier core's first step.
@@ -140,6 +142,11 @@ impl World {
 
     /// Commits a metadata record and schedules its delivery to all brokers.
     pub(super) fn commit(&mut self, record: MetadataRecord) {
+        self.try_commit(record);
+    }
+
+    /// Like [`World::commit`], and returns whether the record applied.
+    pub(super) fn try_commit(&mut self, record: MetadataRecord) -> bool {
         // Drop cordons that were requested before the liveness phase and arrive late.
         if self.in_liveness_phase
             && matches!(
@@ -147,7 +154,7 @@ impl World {
                 MetadataRecord::BrokerCordoned { cordoned: true, .. }
             )
         {
-            return;
+            return false;
         }
         self.record_trace(&[8], || {
             format!("metadata {}", trace_format::record(&record))
@@ -159,6 +166,7 @@ impl World {
         for id in self.broker_ids() {
             self.schedule_metadata_for_broker(id);
         }
+        applied
     }
 
     fn track_new_partitions(&mut self) {

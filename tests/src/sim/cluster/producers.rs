@@ -13,9 +13,28 @@ use super::world::World;
 use crate::sim::batches;
 use crate::sim::ledger::BatchIndex;
 use crate::sim::producer_state::WINDOW;
-use crate::sim::violation::{CheckResult, ensure};
+use crate::sim::violation::{CheckResult, Violation, ensure};
 
 impl World {
+    /// Requests an id for a producer that has none, and occasionally bumps its epoch. Returns
+    /// whether the producer can publish.
+    pub(super) fn renew_producer(&mut self, client: usize) -> Result<bool, Violation> {
+        let may_bump = !self.in_liveness_phase && self.rng.one_in(30);
+        let Some(producer) = self.clients.producer(client) else {
+            return Ok(false);
+        };
+        let previous = producer.identity();
+        let needs_id = previous.is_none() && !producer.is_non_idempotent();
+        if (needs_id || may_bump && producer.can_bump_epoch())
+            && let Some(issued) = self.init_producer(previous)?
+            && let Some(producer) = self.clients.producer(client)
+        {
+            producer.set_identity(issued);
+            return Ok(true);
+        }
+        Ok(!needs_id)
+    }
+
     pub(super) fn produce(&mut self, client: usize) {
         let Some(producer) = self.clients.producer(client) else {
             return;
@@ -69,11 +88,7 @@ impl World {
         if self.in_liveness_phase {
             return;
         }
-        let bump_epoch = self.rng.one_in(30);
         let window_size = self.rng.between(1, WINDOW as u64) as usize;
-        if bump_epoch && let Some(producer) = self.clients.producer(client) {
-            producer.bump_epoch();
-        }
         while let Some(producer) = self.clients.producer(client)
             && producer.window_len() < window_size
         {

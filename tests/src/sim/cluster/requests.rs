@@ -125,6 +125,13 @@ impl World {
             return Ok(());
         }
         let deadline = target.now(now_us).monotonic.plus_ms(timeout_ms);
+        if let Request::Publish(publish) = &mut request
+            && let Some(rejection) = self.receive_publish(&pending, publish)
+        {
+            self.complete_request(id, Outcome::Completed(Err(rejection)))?;
+            self.requests.remove(&id);
+            return Ok(());
+        }
         let applied_records = self.applied_records(&pending);
         let offsets = self.describe(&pending);
         match (&mut request, &mut pending.kind) {

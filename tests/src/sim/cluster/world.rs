@@ -5,9 +5,10 @@
 
 use std::collections::BTreeMap;
 
+use corelog_engine::broker::DeletionStep;
 use corelog_engine::disk::OperationId;
 use corelog_engine::effect::{Effect, Effects, Event, Report};
-use corelog_engine::ids::{BrokerId, IncarnationId, PartitionId};
+use corelog_engine::ids::{BrokerId, IncarnationId, PartitionId, TopicId};
 use corelog_engine::metadata::MetadataRecord;
 use corelog_engine::request::{Request, RequestId};
 
@@ -72,6 +73,8 @@ pub enum ProcessEvent {
     ControllerProposal(Vec<MetadataRecord>),
     /// A core's proposal reaches the log.
     CoreProposal(MetadataRecord),
+    /// A step of a topic deletion executes.
+    Deletion(TopicId, DeletionStep<()>),
     /// The controller learns that it has become active (`true`) or was deposed (`false`).
     LeadershipChange(bool),
 }
@@ -261,6 +264,7 @@ impl World {
             ProcessEvent::Metadata(component) => self.deliver_metadata(id, component),
             ProcessEvent::Tick(_) if self.has_mutant(Mutant::LostTick) => Ok(()),
             ProcessEvent::Tick(component) => self.tick(id, component),
+            ProcessEvent::Deletion(topic, step) => self.perform_deletion(id, topic, step),
             ProcessEvent::Register => self.register(id),
             ProcessEvent::Heartbeat => {
                 self.send_heartbeat(id);

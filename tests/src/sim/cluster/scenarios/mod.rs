@@ -13,6 +13,7 @@ pub mod regressions;
 pub mod rules;
 pub mod schedules;
 mod script;
+pub mod support;
 
 pub use script::PublishHandle;
 
@@ -45,6 +46,7 @@ const SCENARIOS: &[&[Scenario]] = &[
     operators::SCENARIOS,
     disks::SCENARIOS,
     producers::SCENARIOS,
+    support::SCENARIOS,
     regressions::SCENARIOS,
 ];
 
