@@ -258,7 +258,7 @@ impl Plan {
             zones: ["a", "b", "c", rng.pick(&["a", "c"])][..brokers].to_vec(),
             cores: rng.pick(&[1, 1, 1, 2]),
             topics,
-            offsets_topic: (members > 0).then(|| topic(OFFSETS_TOPIC, 1, 3)),
+            offsets_topic: (members > 0).then(|| topic(OFFSETS_TOPIC, 1, rng.pick(&[2, 3, 3]))),
             steps: rng.between(300, 1_500),
             core,
             conditions: NetworkConditions {

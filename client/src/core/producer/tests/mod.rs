@@ -492,6 +492,30 @@ fn expired_batch_is_unknown_if_sent_and_failed_otherwise() {
 }
 
 #[test]
+fn broker_message_is_reported_after_fencing_or_a_timeout() {
+    for code in [
+        ErrorCode::INVALID_PRODUCER_EPOCH,
+        ErrorCode::NOT_ENOUGH_REPLICAS,
+    ] {
+        let mut producer = producer(no_linger());
+        publish_to(&mut producer, 0, 0);
+        let send = producer.next_request(&metadata(), 0).unwrap();
+        let mut response = response_to(&send, |_| code);
+        response.responses[0].partition_responses[0].error_message = Some("t/0: details".into());
+        producer.on_response(send.id, &response, 1);
+        producer.next_request(&metadata(), 3_600_000);
+        let record = outcomes(&mut producer)[0].records().next().unwrap();
+        assert!(
+            record
+                .result
+                .unwrap_err()
+                .to_string()
+                .ends_with("t/0: details")
+        );
+    }
+}
+
+#[test]
 fn fenced_producer_rejects_records() {
     let (mut producer, metadata) = (producer(no_linger()), metadata());
     publish_to(&mut producer, 0, 0);
