@@ -387,9 +387,7 @@ impl Support {
                 )
                 .await;
                 let _ = reply.send(match response {
-                    Some(ControllerResponse::CommandResult(result)) => {
-                        result.map_err(|reason| DetailedRejection::new(Rejection::InvalidRequest, reason))
-                    }
+                    Some(ControllerResponse::CommandResult(result)) => result,
                     _ => Err(DetailedRejection::new(
                         Rejection::NotController,
                         "no response from the controller; the command may or may not have been applied",

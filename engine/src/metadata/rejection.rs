@@ -3,14 +3,18 @@
 use alloc::string::{String, ToString};
 use core::fmt;
 
+use minicbor::{Decode, Encode};
+
 use crate::rejection::Rejection;
 
 /// A [`Rejection`] together with a message for the caller.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct DetailedRejection {
     /// The error kind, which determines the Kafka error code, HTTP status and metric label.
+    #[n(0)]
     pub rejection: Rejection,
     /// The error message, including the offending key, topic or value.
+    #[n(1)]
     pub detail: String,
 }
 

@@ -4,6 +4,7 @@ use corelog_engine::controller::AdminCommand;
 use corelog_engine::encoding;
 use corelog_engine::health::BrokerHealth;
 use corelog_engine::ids::{CoreIndex, LogId, PartitionId};
+use corelog_engine::metadata::DetailedRejection;
 use corelog_engine::partition::protocol::{ControlRequest, ReplicaReport};
 use corelog_engine::time::Wall;
 use minicbor::{Decode, Encode};
@@ -43,9 +44,9 @@ pub enum ControllerResponse {
     /// The recipient is not the controller.
     #[n(1)]
     NotController,
-    /// The admin command was recorded, or was rejected with the given error message.
+    /// The admin command was recorded, or was rejected with the given error.
     #[n(2)]
-    CommandResult(#[n(0)] Result<(), String>),
+    CommandResult(#[n(0)] Result<(), DetailedRejection>),
     /// The health of the responding broker.
     #[n(3)]
     Health(#[n(0)] BrokerHealth),
@@ -165,7 +166,10 @@ pub(super) mod tests {
                 }],
             }),
             ControllerResponse::CommandResult(Ok(())),
-            ControllerResponse::CommandResult(Err("no".into())),
+            ControllerResponse::CommandResult(Err(DetailedRejection::new(
+                corelog_engine::rejection::Rejection::RequestTimedOut,
+                "no",
+            ))),
         ]
     }
 

@@ -147,7 +147,6 @@ impl ControllerDriver {
                 tokio::spawn(send_to_broker(self.control.clone(), broker, message));
             }
             ControllerEffect::Respond { id, result } => {
-                let result = result.map_err(|rejection| rejection.to_string());
                 let reply = self.pending_commands.remove(&id);
                 respond(reply, &ControllerResponse::CommandResult(result));
             }
