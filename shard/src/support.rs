@@ -366,6 +366,7 @@ async fn distribute(
                 return;
             }
         }
+        // The cleanup's queries must follow the record in each core's inbox.
         if let MetadataRecord::TopicDeleted { topic, .. } = record {
             tokio::spawn(Arc::clone(&support).clean_up_topic(topic));
         }

@@ -35,7 +35,8 @@ pub enum DeletionStep<R> {
     Propose(R),
     /// Durably remove the marker of a rejected deletion.
     RemoveMarker,
-    /// Wait until every core has released the topic.
+    /// Wait until every core has applied the deletion record and released the topic. A core that
+    /// lags behind may not have opened the topic yet.
     AwaitRelease,
     /// Durably remove the directory and, if that succeeds, the marker.
     RemoveDirectory,

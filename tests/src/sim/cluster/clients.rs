@@ -158,11 +158,10 @@ impl World {
         }
         self.clients.delay_us = self.rng.skewed(self.plan.conditions.latency_us);
         match self.clients.all.get(client) {
-            Some(Client::Producer(_)) => {
-                if self.renew_producer(client)? {
-                    self.produce(client);
-                }
-            }
+            Some(Client::Producer(_)) => match self.renew_producer(client)? {
+                true => self.produce(client),
+                false => return Ok(()),
+            },
             Some(Client::Consumer(_)) => self.run_consumer(client),
             Some(Client::Reader(_)) => self.run_reader(client)?,
             Some(Client::Member(_)) => self.run_member(client)?,

@@ -204,7 +204,13 @@ impl World {
             DeletionStep::AwaitRelease => {
                 disks[0].compacted_deletions.insert(topic);
                 let mut cores = self.broker(id).running_cores().iter();
-                if !cores.all(|core| core.state.is_topic_removed(topic)) {
+                // In a broker, the query follows the deletion record in each core's inbox.
+                let is_released = cores.all(|core| {
+                    self.consensus
+                        .is_deleted_within(topic, core.listener.applied_records)
+                        && core.state.is_topic_removed(topic)
+                });
+                if !is_released {
                     let event = ProcessEvent::Deletion(topic, step);
                     self.schedule_in_process(id, RELEASE_POLL_US, event);
                     return Ok(());
