@@ -25,8 +25,8 @@ use hyper::{Request, Response, body::Incoming};
 const CONNECTIONS: usize = 16;
 const ROUNDS: usize = 5;
 const ROUND_DURATION: Duration = Duration::from_secs(2);
-const PAYLOAD: &str = "a payload of one hundred bytes, as many a message is that somebody sends to a queue: order 4711, 12 \
-                       EUR";
+const PAYLOAD: &str = "a typical message of about one hundred bytes that describes a business \
+                       event: order 4711, 12.00 EUR.";
 
 fn main() {
     let arguments: Vec<String> = std::env::args().skip(1).collect();

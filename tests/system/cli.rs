@@ -342,7 +342,7 @@ fn sigint_stops_publisher_waiting_for_input() {
 fn interrupted_file_publish_exits_with_130() {
     let shell = Shell::start();
     shell.run("topic create long", "");
-    let file = std::env::current_dir().unwrap().join("long-file");
+    let file = std::path::Path::new(env!("CARGO_TARGET_TMPDIR")).join("long-file");
     std::fs::write(&file, "x\n".repeat(20_000_000)).unwrap();
     let arguments = format!("publish long --file {}", file.display());
     let publisher = shell.command(&arguments).spawn().unwrap();
@@ -409,7 +409,7 @@ fn probe_describes_machine_and_succeeds_despite_findings() {
 
 #[test]
 fn tune_core_reports_stages_and_baselines() {
-    let directory = std::env::current_dir().unwrap().join("tune-core-test");
+    let directory = std::path::Path::new(env!("CARGO_TARGET_TMPDIR")).join("tune-core-test");
     let arguments = format!(
         "tune core --data-dir {} --seconds 1 --json",
         directory.display()
@@ -437,7 +437,7 @@ fn tune_core_reports_stages_and_baselines() {
 
 /// Interrupts a measurement that writes to disk, well before its first result.
 fn interrupt_measurement(kind: &str) {
-    let directory = std::env::current_dir().unwrap();
+    let directory = std::path::Path::new(env!("CARGO_TARGET_TMPDIR"));
     let directory = directory.join(format!("tune-{kind}-signal"));
     let arguments = format!(
         "tune {kind} --data-dir {} --seconds 3600",
@@ -492,7 +492,7 @@ fn tune_net_client_and_server_measure_and_exit() {
 fn broker_creates_no_files_if_port_is_in_use() {
     let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let port = listener.local_addr().unwrap().port();
-    let directory = std::env::current_dir().unwrap().join("taken-port");
+    let directory = std::path::Path::new(env!("CARGO_TARGET_TMPDIR")).join("taken-port");
     let arguments = format!(
         "dev --data-dir {} --kafka-port 0 --http-port {port}",
         directory.display()

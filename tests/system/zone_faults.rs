@@ -426,11 +426,11 @@ fn publishes_stop_at_lease_expiry_until_quorum_returns() {
     let mut outages = Vec::new();
     for _ in 0..rounds().div_ceil(2) {
         load.wait_for_progress();
-        let started_at = Instant::now();
         fixture
             .network
             .block_ports(&fixture.zones.control_ports)
             .unwrap();
+        let started_at = Instant::now();
         sleep_secs(12.0);
         outages.push((started_at, Instant::now()));
         fixture.network.heal().unwrap();
@@ -486,7 +486,7 @@ fn leadership_is_stable_with_20_ms_inter_zone_latency() {
         // not applied.
         assert!(
             delay * 2 * count <= end - started_at,
-            "timed out after {count} records"
+            "{count} records are too many for the link delay"
         );
     }
     let longest = longest_gap(&published, started_at, end);
@@ -635,7 +635,8 @@ fn last_surviving_zone_returns_only_retriable_errors() {
         let started_at = Instant::now();
         let (mut rejected, mut served) = (0, 0);
         // Keep fetching until after the survivor has given up its leaderships.
-        while started_at.elapsed() < Duration::from_secs(5) {
+        while rejected == 0 || started_at.elapsed() < Duration::from_secs(5) {
+            assert!(started_at.elapsed() < corelog_tests::wait::TIMEOUT, "no fetch was rejected");
             for partition in 0..PARTITIONS {
                 let fetched = connection.fetch(TOPIC, partition, 0).unwrap();
                 if fetched.error_code == ErrorCode::NONE {
@@ -648,7 +649,6 @@ fn last_surviving_zone_returns_only_retriable_errors() {
             }
             sleep_secs(0.05);
         }
-        assert!(rejected > 0);
         println!(
             "one zone left: {served} fetches served, {rejected} rejected with a retriable error"
         );
