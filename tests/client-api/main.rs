@@ -38,7 +38,7 @@ fn main() -> Result<ExitCode, Box<dyn Error>> {
         return Ok(ExitCode::SUCCESS);
     }
     println!(
-        "The public API has changed. If this is intended, run `CORELOG_WRITE_API=1 ./test \
+        "The public API has changed. If this is intended, run `CORELOG_UPDATE=1 ./test \
          docs` and list removed items in CHANGELOG.md."
     );
     Ok(ExitCode::FAILURE)
