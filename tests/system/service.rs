@@ -7,10 +7,12 @@ use bytes::Bytes;
 use corelog_batch::{BatchBuilder, BatchOptions};
 use corelog_tests::broker::{Broker, Options};
 use corelog_tests::{http, kafka, message_api, wait};
+use corelog_wire::frame::encode_request;
 use corelog_wire::{
     DescribeGroupsRequest, ErrorCode, FetchPartition, FetchRequest, FetchTopic, JoinGroupRequest,
     JoinGroupRequestProtocol, ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic,
-    OffsetFetchRequest, OffsetFetchRequestTopic, SyncGroupRequest, SyncGroupRequestAssignment,
+    OffsetFetchRequest, OffsetFetchRequestTopic, PartitionProduceData, ProduceRequest,
+    SyncGroupRequest, SyncGroupRequestAssignment, TopicProduceData,
 };
 use serde_json::{Value, json};
 
@@ -254,4 +256,73 @@ fn http_join_that_fails_after_a_retry_leaves_no_member() {
     let problem = joining.join().unwrap().unwrap().json().unwrap();
     assert_eq!(problem["type"], "inconsistent_group_protocol");
     assert_eq!(member_count(kafka), 1);
+}
+
+#[test]
+fn one_busy_partition_can_fill_an_http_fetch() {
+    let mut fixture = Fixture::start();
+    for _ in 0..6 {
+        assert_eq!(
+            fixture.produce("orders", 0, 1, &[b'x'; 100_000]),
+            ErrorCode::NONE
+        );
+    }
+    let request =
+        json!({"topic": "orders", "max_messages": 10, "max_bytes": 450_000, "max_wait_ms": 30_000});
+    let response = fixture.post("/v1/groups/g/messages:fetch", request);
+    assert_eq!(response["messages"].as_array().unwrap().len(), 4);
+}
+
+#[test]
+fn pipelined_list_offsets_sees_exactly_the_earlier_produce_requests() {
+    const ROUNDS: i64 = 20;
+    let fixture = Fixture::start();
+    let mut builder = BatchBuilder::new(BatchOptions::default());
+    builder.append(1, None, Some(b"value"), &[]).unwrap();
+    let produce = ProduceRequest {
+        acks: -1,
+        timeout_ms: 30_000,
+        topic_data: vec![TopicProduceData {
+            name: "orders".into(),
+            partition_data: vec![PartitionProduceData {
+                index: 0,
+                records: builder.build().unwrap().freeze().into(),
+            }],
+            ..Default::default()
+        }],
+        ..Default::default()
+    };
+    let latest = ListOffsetsRequest {
+        topics: vec![ListOffsetsTopic {
+            name: "orders".into(),
+            partitions: vec![ListOffsetsPartition {
+                timestamp: -1,
+                ..Default::default()
+            }],
+        }],
+        ..Default::default()
+    };
+    let frames = [
+        encode_request(1, None, 9, &produce),
+        encode_request(2, None, 1, &latest),
+    ];
+    let round = frames.map(|frame| frame.unwrap().into_bytes()).concat();
+    let mut stream = TcpStream::connect(fixture.broker.kafka_address()).unwrap();
+    stream.set_read_timeout(Some(wait::TIMEOUT)).unwrap();
+    stream.write_all(&round.repeat(ROUNDS as usize)).unwrap();
+    let mut next_response = || {
+        let mut length = [0; 4];
+        stream.read_exact(&mut length).unwrap();
+        let mut response = vec![0; u32::from_be_bytes(length) as usize];
+        stream.read_exact(&mut response).unwrap();
+        response
+    };
+    for expected in 1..=ROUNDS {
+        next_response();
+        // The offset is the last field of a version 1 response.
+        assert_eq!(
+            i64::from_be_bytes(*next_response().last_chunk().unwrap()),
+            expected
+        );
+    }
 }

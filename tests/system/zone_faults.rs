@@ -636,7 +636,10 @@ fn last_surviving_zone_returns_only_retriable_errors() {
         let (mut rejected, mut served) = (0, 0);
         // Keep fetching until after the survivor has given up its leaderships.
         while rejected == 0 || started_at.elapsed() < Duration::from_secs(5) {
-            assert!(started_at.elapsed() < corelog_tests::wait::TIMEOUT, "no fetch was rejected");
+            assert!(
+                started_at.elapsed() < corelog_tests::wait::TIMEOUT,
+                "no fetch was rejected"
+            );
             for partition in 0..PARTITIONS {
                 let fetched = connection.fetch(TOPIC, partition, 0).unwrap();
                 if fetched.error_code == ErrorCode::NONE {

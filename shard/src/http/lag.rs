@@ -1,5 +1,6 @@
 //! Computes a consumer group's lag per partition.
 
+use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -10,6 +11,7 @@ use corelog_net::http::Problem;
 use corelog_net::http::group::{LogStats, PartitionLag, unread_offsets};
 use corelog_runtime::timeout;
 use corelog_wire::consumer_protocol::decode_assignment;
+use futures_lite::future::zip;
 
 use super::context::RequestContext;
 use super::fetch::read_one;
@@ -78,17 +80,20 @@ async fn oldest_unread_timestamps(
             let mut unread = unread_offsets(*committed, log.log_start_offset, log.high_watermark);
             Some((*id, Offset(unread.next()?)))
         });
-    let mut timestamps = BTreeMap::new();
-    // One read at a time, because the size of a batch is unknown until it is in memory.
-    let read_all = async {
-        for (id, offset) in lagging.take(AGE_LOOKUPS_MAX) {
+    let lagging = RefCell::new(lagging.take(AGE_LOOKUPS_MAX));
+    let next = || lagging.borrow_mut().next();
+    let timestamps = RefCell::new(BTreeMap::new());
+    let reader = async || {
+        while let Some((id, offset)) = next() {
             // An unreadable batch only leaves the age unknown.
             let read = read_one(context, "", id, offset).await;
             if let Some(timestamp_ms) = read.messages.first().and_then(|it| it.timestamp_ms) {
-                timestamps.insert(id, timestamp_ms);
+                timestamps.borrow_mut().insert(id, timestamp_ms);
             }
         }
     };
-    timeout(AGE_LOOKUP_TIMEOUT, read_all).await;
-    timestamps
+    // Only four reads at a time, because the size of a batch is unknown until it is in memory.
+    let readers = zip(zip(reader(), reader()), zip(reader(), reader()));
+    timeout(AGE_LOOKUP_TIMEOUT, readers).await;
+    timestamps.into_inner()
 }

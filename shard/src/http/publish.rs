@@ -78,6 +78,8 @@ pub(super) async fn publish(
                     .submit(target.allow_codec_overhead(), bytes, false)
                     .await
             }
+            // The topic was deleted during the wait, and the client knows it by name.
+            Err(Rejection::UnknownTopicId) => Err(Rejection::UnknownTopicOrPartition.into()),
             Err(rejection) => Err(rejection.into()),
         });
     }

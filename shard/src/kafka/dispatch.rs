@@ -26,12 +26,18 @@ const fn is_supported(api: ApiKey) -> bool {
 }
 
 /// Whether later requests of the connection wait until this one completes. Fetch responses can be
-/// large, and a client that does not read them could otherwise accumulate many. Deletions are
-/// deferred, and must not affect the records or offsets of a later request.
+/// large, and a client that does not read them could otherwise accumulate many. The other APIs are
+/// deferred, and must neither see nor delete the effects of a later request.
 pub(super) const fn is_barrier(api: ApiKey) -> bool {
     matches!(
         api,
-        ApiKey::Fetch | ApiKey::DeleteRecords | ApiKey::DeleteGroups
+        ApiKey::Fetch
+            | ApiKey::ListOffsets
+            | ApiKey::OffsetForLeaderEpoch
+            | ApiKey::DescribeGroups
+            | ApiKey::DeleteRecords
+            | ApiKey::DeleteGroups
+            | ApiKey::OffsetDelete
     )
 }
 

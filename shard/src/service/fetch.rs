@@ -23,7 +23,7 @@ use corelog_engine::time::Monotonic;
 use corelog_runtime::{sleep, timeout};
 
 use super::Service;
-use super::routing::{RETRY_DELAY, RETRY_TIMEOUT_MS, is_retriable};
+use super::routing::{RETRY_DELAY, RETRY_TIMEOUT_MS, Routing, is_retriable};
 use crate::forwarding::Owner;
 use crate::reservation::{Pool, Reservation};
 use crate::shard::PendingResponse;
@@ -162,13 +162,18 @@ impl Service {
         let budget_share = self.shard.settings().resources.memory_bytes / 16;
         let bytes_max = parameters.bytes_max.min(budget_share);
         let bytes_min = parameters.bytes_min.min(budget_share / 2);
+        // Cores apply byte limits independently, so each gets an equal share. A fetch that spans the
+        // cluster may read more than it returns, or one busy partition would get a tiny share.
+        let read_limit = match self.routing {
+            Routing::Broker | Routing::VirtualNode(_) => bytes_max,
+            Routing::Cluster | Routing::ClusterWithoutRetries => budget_share,
+        };
         let core_count = cores.len();
         let pending = cores.iter_mut().map(|(owner, partitions, _)| {
-            // Cores apply byte limits independently, so each gets an equal share.
             let fetch = Fetch {
                 partitions: std::mem::take(partitions),
                 bytes_min: bytes_min.div_ceil(core_count),
-                bytes_max: bytes_max.div_ceil(core_count),
+                bytes_max: bytes_max.min(read_limit.div_ceil(core_count)),
                 wait_until,
                 client_zone: parameters.client_zone.map(str::to_owned),
             };

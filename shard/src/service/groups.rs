@@ -179,7 +179,13 @@ impl Service {
 
     /// Changing a committed offset requires read access to its topic.
     fn authorize_offset_changes(&self, action: &GroupAction) -> Result<(), Rejection> {
-        let check = |id: &PartitionId| self.authorize_topic(TopicAccess::Read, id.topic);
+        let check = |id: &PartitionId| {
+            // The coordinator reports a deleted topic per partition, so the others still succeed.
+            if self.shard.image(|image| image.topic(id.topic).is_none()) {
+                return Ok(());
+            }
+            self.authorize_topic(TopicAccess::Read, id.topic)
+        };
         match action {
             GroupAction::Commit(commit) => commit
                 .offsets

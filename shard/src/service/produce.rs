@@ -15,11 +15,15 @@ use corelog_engine::request::{Publish, Published, Request, Response};
 use corelog_engine::time::{Monotonic, Now, Wall};
 use corelog_runtime::{blocking, yield_now};
 
+use super::routing::fan_out;
 use super::{Service, topic_error};
 use crate::counters::AdmissionRejection;
 use crate::mesh::ToSupport;
 use crate::reservation::{Pool, Reservation};
 use crate::shard::PendingResponse;
+
+/// Maximum concurrent requests of a wait for leaders. They share the forwarding queues with publishes.
+const LEADER_PROBES_MAX: usize = 128;
 
 /// Bytes that batch validation decompresses before it yields.
 const VALIDATION_SLICE_BYTES: usize = 256 << 10;
@@ -154,9 +158,10 @@ impl Service {
         partitions: impl Iterator<Item = PartitionIndex>,
     ) {
         if self.retries() {
-            let describe = |partition| Ok(DescribePartition(PartitionId { topic, partition }));
+            let describe =
+                |partition| self.call(DescribePartition(PartitionId { topic, partition }));
             // A non-retriable error also comes from a leader.
-            self.call_each(partitions.map(describe)).await;
+            fan_out(LEADER_PROBES_MAX, partitions, describe).await;
         }
     }
 
