@@ -187,6 +187,7 @@ impl Coordinators {
     pub fn load(&mut self, id: PartitionId, partitions: &mut Partitions, cx: &mut Context) {
         let topic = cx.env.image.topic(id.topic);
         if topic.is_some_and(|topic| topic.internal && topic.name == OFFSETS_TOPIC)
+            && !cx.env.is_stopping
             && !self.states.contains_key(&id)
             && let Some(replica) = partitions.get(id).filter(|it| it.is_ready_leader())
         {

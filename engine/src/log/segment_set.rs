@@ -254,6 +254,25 @@ impl SegmentSet {
         self.evict_indexes();
     }
 
+    /// Discards the index of the segment at `base`, whose file is wrong. A rebuild scans only the
+    /// durable batches, so an open segment continues to index the later ones in memory.
+    pub fn reject_index(&mut self, base: Offset) {
+        let slot = self.count_up_to(base) - 1;
+        let segment = &mut self.segments[slot];
+        // Another reader has rejected the index, and the rebuild depends on the partial one.
+        if segment.partial_index_start().is_some() {
+            return;
+        }
+        segment.reject_index();
+        if let Some(appender) = self.appenders.iter().find(|it| it.base() == base) {
+            segment.start_index(appender.durable_end().position);
+            for batch in appender.staged() {
+                let header = BatchHeader::parse(&batch.bytes).expect("staged batch is invalid");
+                segment.index_batch(batch.start, &header);
+            }
+        }
+    }
+
     /// Evicts the least recently used indexes of closed segments.
     pub fn evict_indexes(&mut self) {
         let first_open = self.segments.len() - self.appenders.len();

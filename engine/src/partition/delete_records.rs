@@ -28,6 +28,13 @@ pub(super) struct PendingDeletion {
     announced_at: Option<Monotonic>,
 }
 
+impl PendingDeletion {
+    fn complete(self, result: Result<Response, Rejection>, cx: &mut Context) {
+        cx.scheduler.on_deletion_completed();
+        cx.reply(self.id, result);
+    }
+}
+
 impl Replica {
     /// Starts deleting the records below `before`, or all committed records if it is `None`.
     pub(super) fn delete_records(
@@ -51,7 +58,7 @@ impl Replica {
             deadline: cx.now.plus_ms(DELETION_WAIT_MS),
             announced_at: None,
         });
-        cx.scheduler.set_waiting(self.partition, true);
+        cx.scheduler.on_deletion_started(self.partition);
         self.advance_deletions(cx);
         Ok(())
     }
@@ -75,9 +82,9 @@ impl Replica {
             }
             let announced_at = deletion.announced_at;
             if announced_at.is_some_and(|since| self.live_voters_responded_since(since, env)) {
-                cx.reply(deletion.id, Ok(Response::RecordsDeleted(start)));
+                deletion.complete(Ok(Response::RecordsDeleted(start)), cx);
             } else if deletion.deadline <= cx.now {
-                cx.reply(deletion.id, Err(Rejection::RequestTimedOut));
+                deletion.complete(Err(Rejection::RequestTimedOut), cx);
             } else {
                 self.deletions.push(deletion);
             }
@@ -102,7 +109,7 @@ impl Replica {
 
     pub(super) fn reject_deletions(&mut self, rejection: Rejection, cx: &mut Context) {
         for deletion in self.deletions.drain(..) {
-            cx.reply(deletion.id, Err(rejection));
+            deletion.complete(Err(rejection), cx);
         }
     }
 }

@@ -203,10 +203,21 @@ impl Replica {
                 Step::Reject => {
                     self.reject_message(message.from, "the append contradicts an earlier one", cx)
                 }
-                Step::Reset => {
-                    self.reset_log(&message, cx.disk(id));
-                    self.requeue(message);
-                }
+                Step::Reset => match self.check_reset(message.log_start_offset.offset, metadata) {
+                    TruncationDecision::Truncate | TruncationDecision::Reset => {
+                        self.tail.truncate(Offset::ZERO, cx.memory);
+                        self.reset_log(&message, cx.disk(id));
+                        self.requeue(message);
+                    }
+                    TruncationDecision::Defer => {
+                        self.requeue(message);
+                        break;
+                    }
+                    TruncationDecision::Forbidden => {
+                        self.refuse_truncation(message.log_start_offset.offset, message.epoch);
+                        break;
+                    }
+                },
                 Step::Truncate(to) => match self.check_truncation(to, metadata) {
                     TruncationDecision::Truncate => {
                         self.log.truncate(to, cx.disk(id));
@@ -223,12 +234,7 @@ impl Replica {
                         break;
                     }
                     TruncationDecision::Forbidden => {
-                        let (epoch, floor) = (message.epoch, self.truncation_floor.end);
-                        let reason = format!(
-                            "epoch {epoch} requires truncation at offset {to}, but offsets below {floor} are committed"
-                        );
-                        self.log.mark_corrupt(to, &reason);
-                        self.is_marked_corrupt = true;
+                        self.refuse_truncation(to, message.epoch);
                         break;
                     }
                 },
@@ -344,6 +350,26 @@ impl Replica {
         }
     }
 
+    /// Decides whether the log may be reset to `start`. The leader has deleted the records below
+    /// `start`, so only those at and above it can be lost.
+    fn check_reset(&self, start: Offset, metadata: &Partition) -> TruncationDecision {
+        match self.follower_state().expect("not a follower").must_reset {
+            // `check_truncation` has already accepted the loss in this epoch.
+            true => TruncationDecision::Reset,
+            false => self.check_truncation(start, metadata),
+        }
+    }
+
+    /// Stops the replica, because the leader of `epoch` requires the removal of committed records.
+    fn refuse_truncation(&mut self, to: Offset, epoch: LeaderEpoch) {
+        let floor = self.truncation_floor.end;
+        let reason = format!(
+            "epoch {epoch} requires truncation at offset {to}, but offsets below {floor} are committed"
+        );
+        self.log.mark_corrupt(to, &reason);
+        self.is_marked_corrupt = true;
+    }
+
     /// Truncates in-memory state to the new log `end`, which may be rounded down to a batch
     /// boundary.
     pub(super) fn truncate_memory_state(&mut self, end: Offset, memory: &mut Memory) {
@@ -372,7 +398,7 @@ impl Replica {
     }
 
     /// Handles a completed reset to an empty log at `start`.
-    pub(super) fn on_reset(&mut self, start: Offset, memory: &mut Memory) {
+    pub(super) fn on_reset(&mut self, start: Offset) {
         self.producers = self.reset_producers.take().unwrap_or_default();
         self.committed = start;
         self.requested_start = start;
@@ -384,7 +410,6 @@ impl Replica {
             follower.must_reset = false;
             follower.match_offset = start;
         }
-        self.tail.truncate(Offset::ZERO, memory);
     }
 
     /// Abandons a reset that ran out of disk space. The old log remains, and the leader retries.

@@ -63,7 +63,7 @@ impl Replica {
                 // producers whose records have all been deleted.
                 self.checkpoint_if_due(cx);
             }
-            LogProgress::Reset(start) => self.on_reset(start, cx.memory),
+            LogProgress::Reset(start) => self.on_reset(start),
             LogProgress::LogStart(_) => self.advance_deletions(cx),
             LogProgress::NoSpace => self.on_disk_full(),
             LogProgress::DurableEnd(_)

@@ -6,8 +6,9 @@
 //! `Partitions` owns the replicas, and opens, replaces and removes them.
 //!
 //! Invariants:
-//! 1. The high watermark never decreases. On a follower it is at most the durable end offset. It
-//!    stays at the log start offset until the metadata marks the log as initialized.
+//! 1. The high watermark decreases only after `unsafe-recover`. On a follower it is at most the
+//!    durable end offset. It stays at the log start offset until the metadata marks the log as
+//!    initialized.
 //! 2. The tail cache is a contiguous suffix of the log.
 //! 3. A replica only sends messages in its newest promised epoch.
 //! 4. The partition of an open replica is in the metadata image.
@@ -254,7 +255,8 @@ impl Replica {
         match self.role {
             Role::Unreplicated if self.is_initialized => self.log.durable_end(),
             Role::Unreplicated => self.log.start(),
-            _ => self.committed.max(self.log.start()),
+            // A reset empties the log before it completes and updates `committed`.
+            _ => self.committed.min(self.log.end()).max(self.log.start()),
         }
     }
 

@@ -50,6 +50,7 @@ pub(crate) struct Scheduler {
     timers: BTreeSet<(Monotonic, PartitionId)>,
     /// Replicas with pending publishes or deletions, which can time out.
     waiting: BTreeSet<PartitionId>,
+    pending_deletions: usize,
 }
 
 impl Scheduler {
@@ -99,6 +100,20 @@ impl Scheduler {
             true => self.waiting.insert(id),
             false => self.waiting.remove(&id),
         };
+    }
+
+    pub(super) fn on_deletion_started(&mut self, id: PartitionId) {
+        self.pending_deletions += 1;
+        self.set_waiting(id, true);
+    }
+
+    pub(super) fn on_deletion_completed(&mut self) {
+        self.pending_deletions -= 1;
+    }
+
+    /// The number of DeleteRecords requests that await a response, across all replicas.
+    pub fn pending_deletions(&self) -> usize {
+        self.pending_deletions
     }
 
     /// The replicas with pending publishes or deletions. All of them are open.

@@ -109,7 +109,7 @@ impl Partitions {
         self.replicas.values()
     }
 
-    /// Starts a DeleteRecords request, unless too many are pending on this core.
+    /// Starts a DeleteRecords request, unless the topic is internal or the core has too many.
     pub fn delete_records(
         &mut self,
         request: RequestId,
@@ -117,9 +117,11 @@ impl Partitions {
         before: Option<Offset>,
         cx: &mut Context,
     ) -> Result<(), Rejection> {
-        let waiting = cx.scheduler.waiting().iter();
-        let pending: usize = waiting.map(|id| self.replicas[id].deletions.len()).sum();
-        if pending >= DELETIONS_WAITING_MAX {
+        // A coordinator manages the log start of its partition, and may be replaying from it.
+        if cx.env.image.topic(id.topic).is_some_and(|it| it.internal) {
+            return Err(Rejection::InvalidTopic);
+        }
+        if cx.scheduler.pending_deletions() >= DELETIONS_WAITING_MAX {
             return Err(Rejection::Overloaded);
         }
         self.resolve(id, cx.env)?
@@ -181,6 +183,9 @@ impl Partitions {
 
     /// Queues this core's replicas of `first` and of the later partitions of its topic.
     fn queue_from(&mut self, first: PartitionId, env: &Environment) {
+        if env.is_stopping {
+            return;
+        }
         let topic = env.image.topic(first.topic).expect("unknown topic");
         let ids = topic.iter().map(|(id, _)| id);
         let local = ids.filter(|id| *id >= first && assigned_log(*id, env).is_some());

@@ -1,7 +1,7 @@
 //! DeleteRecords requests.
 
-use super::cluster::{Cluster, orders};
-use super::harness::{Broker, ORDERS, partition};
+use super::cluster::{Cluster, GROUPS, orders};
+use super::harness::{Broker, OFFSETS, ORDERS, partition};
 use crate::ids::{BrokerId, Offset};
 use crate::metadata::MetadataRecord;
 use crate::rejection::Rejection;
@@ -147,4 +147,32 @@ fn deletion_waits_until_records_are_durable_on_follower() {
     cluster.advance_ms(600);
     cluster.take_response(1, request_id).unwrap().unwrap();
     assert_eq!(log_start_of(&cluster, 3), Offset(2));
+}
+
+#[test]
+fn deletion_from_offsets_topic_is_rejected() {
+    let mut cluster = Cluster::with(3, &[GROUPS], |_| {});
+    let response = cluster.call(1, Request::DeleteRecords(partition(OFFSETS, 0), None));
+    assert_eq!(response.unwrap_err(), Rejection::InvalidTopic);
+}
+
+#[test]
+fn finished_deletions_do_not_count_toward_limit() {
+    let pending = |cluster: &Cluster| cluster.core(1).resources.scheduler.pending_deletions();
+    let outcomes: [fn(&mut Cluster); 3] = [
+        |cluster| cluster.stall(3, false),
+        |cluster| cluster.advance_ms(crate::limits::DELETION_WAIT_MS),
+        |cluster| cluster.elect(orders()),
+    ];
+    for finish in outcomes {
+        let mut cluster = Cluster::new();
+        cluster.publish(1, 0).unwrap();
+        cluster.stall(3, true);
+        let request_id = cluster.send(1, Request::DeleteRecords(orders(), None));
+        assert_eq!(pending(&cluster), 1);
+        finish(&mut cluster);
+        cluster.advance_ms(1_000);
+        assert!(cluster.take_response(1, request_id).is_some());
+        assert_eq!(pending(&cluster), 0);
+    }
 }

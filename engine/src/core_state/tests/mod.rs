@@ -19,4 +19,6 @@ mod random_cluster;
 mod readahead;
 mod cache_eviction;
 mod replication;
+mod resets;
+mod shutdown;
 mod leadership;

@@ -347,7 +347,7 @@ impl PendingRead {
             }
             BatchCheck::Invalid(reason) => {
                 if is_hint(cursor) && (is_incomplete || is_misplaced(&chunk.bytes, cursor.offset)) {
-                    store.segments[self.base].reject_index();
+                    store.segments.reject_index(self.base);
                     return Ok(ChunkOutcome::Retry(Step::AwaitingIndex));
                 }
                 Err(store.io.corrupt_batch(cursor, reason))

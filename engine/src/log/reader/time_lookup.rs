@@ -228,7 +228,7 @@ impl TimeLookup {
                         self.is_suspended = true;
                     }
                     ScanAction::Corrupt { is_misplaced, .. } if is_misplaced && self.is_hint => {
-                        store.segments[base].reject_index();
+                        store.segments.reject_index(base);
                         (self.scan, self.ranges) = (None, None);
                     }
                     ScanAction::Corrupt { at, reason, .. } => {

@@ -205,3 +205,36 @@ fn large_index_range_is_read_in_bounded_chunks() {
         });
     assert_eq!(reads.max(), Some(SCAN_READ_BYTES));
 }
+
+#[test]
+fn batches_appended_during_index_rebuild_are_found() {
+    let (base, value) = (Offset(0), std::vec![1; 20_000]);
+    let mut harness = Harness::new(settings());
+    for _ in 0..100 {
+        harness.append(&[batch_of(Codec::None, &[10], &value)]);
+    }
+    harness.run();
+    harness.stop(b"");
+    // A valid checksum over an entry that points into a batch.
+    let mut index = SparseIndex::new(base);
+    index.add_batch(base, 0, 10);
+    index.add_batch(Offset(50), 500_001, 10);
+    let (offsets, times) = index.encode(1 << 30);
+    harness.disk.file_mut(LogFile::OffsetIndex(base)).bytes = offsets.to_vec();
+    harness.disk.file_mut(LogFile::TimeIndex(base)).bytes = times.to_vec();
+    let mut harness = harness.reopen_and_run();
+    for offset in [50, 51] {
+        let _ = harness.call(|log, _, queue| log.read(Offset(offset), 1, Offset(100), queue));
+    }
+    // Only reads complete, so batches are staged both before and after the index is rejected.
+    let is_read = |request: &DiskRequest| matches!(request, DiskRequest::Read { .. });
+    let mut timestamp = 100;
+    while harness.disk.pending.iter().any(|(_, it)| is_read(it)) {
+        harness.append(&[batch_of(Codec::None, &[timestamp], &value)]);
+        harness.complete_where(is_read);
+        timestamp += 1;
+    }
+    harness.run();
+    assert_equal_to_scan(&mut harness, 100..timestamp);
+    harness.assert_contents_from(0);
+}
