@@ -71,7 +71,7 @@ impl Entry {
     fn evict(self, partitions: &mut Partitions, memory: &mut Memory) {
         // The replica is missing if it was closed and that event is still queued.
         if let Some(replica) = partitions.get_mut(self.partition) {
-            replica.evict_tail(self.end, memory);
+            replica.store.evict_tail(self.end, memory);
         }
     }
 }

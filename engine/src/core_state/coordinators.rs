@@ -65,7 +65,8 @@ impl Coordinators {
         let Some(state) = self.states.get(&partition) else {
             return Err(missing_coordinator_error(partition, partitions, env));
         };
-        if state.has_failed() || partitions.expect_open(partition).check_lease(env).is_err() {
+        let role = partitions.expect_open(partition).role();
+        if state.has_failed() || role.check_lease(env).is_err() {
             return Err(Rejection::CoordinatorUnavailable);
         }
         self.run(partition, partitions, cx, |coordinator, effects| {
@@ -175,7 +176,7 @@ impl Coordinators {
                                 true => offset,
                                 false => offset.min(replica.high_watermark()),
                             };
-                            replica.log.delete_before(offset, cx.disk(partition));
+                            replica.store.delete_before(offset, cx);
                         }
                     }
                 }
@@ -193,7 +194,7 @@ impl Coordinators {
         {
             let state = CoordinatorState {
                 coordinator: Coordinator::new(cx.env.settings.group.clone(), cx.env.now),
-                status: Status::Loading(replica.log.start()),
+                status: Status::Loading(replica.log().start()),
                 read: None,
             };
             self.states.insert(id, state);
@@ -206,7 +207,7 @@ impl Coordinators {
         // Recovered records are durable, and with a single voter they are therefore committed,
         // even before the metadata marks the log as initialized.
         let up_to = match replica.is_unreplicated() {
-            true => replica.log.durable_end(),
+            true => replica.log().durable_end(),
             false => replica.high_watermark(),
         };
         while let (Status::Loading(from), None) = (state.status, state.read) {
@@ -222,7 +223,7 @@ impl Coordinators {
                     }
                 });
             }
-            match replica.log.read(from, SCAN_READ_BYTES, up_to, cx.disk(id)) {
+            match replica.store.read(from..up_to, SCAN_READ_BYTES, cx) {
                 ReadStatus::Pending(read) => state.read = Some(read),
                 ReadStatus::Ready(chunks) => state.on_read(id, Ok(chunks), cx),
             }
@@ -247,7 +248,7 @@ impl Coordinators {
     /// Reloads coordinators whose loading failed with a disk error.
     pub fn retry_loads(&mut self, partitions: &mut Partitions, cx: &mut Context) {
         for id in self.select(|state| state.status == Status::AwaitingReload) {
-            if partitions.expect_open(id).log.phase() == LogPhase::Ready {
+            if partitions.expect_open(id).log().phase() == LogPhase::Ready {
                 self.reload_if_failed(id, partitions, cx);
             }
         }
@@ -392,7 +393,7 @@ fn missing_coordinator_error(
         None if env.image.partition(id).is_none() => Rejection::NotCoordinator,
         Some(replica) if replica.check_leader().is_err() => Rejection::NotCoordinator,
         // The log failed before it could be read, so loading will never finish.
-        Some(replica) if replica.has_failed() => Rejection::CoordinatorUnavailable,
+        Some(replica) if replica.store.has_failed() => Rejection::CoordinatorUnavailable,
         _ => Rejection::CoordinatorLoading,
     }
 }

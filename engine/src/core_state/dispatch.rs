@@ -123,7 +123,7 @@ impl Subsystems {
             }
             Request::FindEpochEnd(find) => {
                 let leader = partitions.readable_leader(find.partition, find.leader_epoch, env)?;
-                return Ok(Some(Response::EpochEnd(leader.epoch_end(find.epoch))));
+                return Ok(Some(Response::EpochEnd(leader.store.epoch_end(find.epoch))));
             }
             Request::DescribePartition(partition) => {
                 let leader = partitions.readable_leader(partition, None, env)?;
@@ -192,7 +192,7 @@ impl Subsystems {
         if let Some(replica) = self.partitions.get_mut(id) {
             self.producers.track(replica);
             let mut progress = Vec::new();
-            replica.log.drain_progress(&mut progress);
+            replica.store.drain_progress(&mut progress);
             self.on_log_progress(id, progress, cx);
         }
     }
@@ -204,7 +204,7 @@ impl Subsystems {
             self.deliver_events(cx);
             // A checkpoint is issued after the responses and appends that the write has unblocked.
             if is_write && let Some(replica) = self.partitions.get_mut(id) {
-                replica.checkpoint_if_due(cx);
+                replica.store.checkpoint_if_due(cx);
             }
         }
     }

@@ -118,17 +118,17 @@ impl Fetches {
         match replica.admit_fetch(&requested, state.fetch.client_zone.as_deref(), cx.env) {
             Ok(None) => {}
             Ok(Some(response)) => return Some(Ok(response)),
-            Err(rejection) => return Some(Err(replica.fetch_error(rejection))),
+            Err(rejection) => return Some(Err(replica.store.fetch_error(rejection))),
         }
         let bytes_max = requested.bytes_max.min(state.spare_bytes);
         let high_watermark = replica.high_watermark();
         if offset >= high_watermark || bytes_max == 0 {
-            return Some(Ok(replica.fetched(BatchChunks::new())));
+            return Some(Ok(replica.store.fetched(BatchChunks::new())));
         }
         if let Some(chunks) = replica.read_tail(offset, bytes_max, high_watermark) {
             cx.counters.cache_hits += 1;
             state.claim(total_bytes(&chunks));
-            return Some(Ok(replica.fetched(chunks)));
+            return Some(Ok(replica.store.fetched(chunks)));
         }
         let bytes_max = bytes_max.min(DISK_READ_BYTES_MAX);
         let readahead = &mut sources.cache.readahead;
@@ -137,7 +137,7 @@ impl Fetches {
         };
         let chunks = self.attach_read(state, index, bytes_max, read, cx)?;
         readahead.start(replica, &chunks, bytes_max, cx);
-        Some(Ok(replica.fetched(chunks)))
+        Some(Ok(replica.store.fetched(chunks)))
     }
 
     fn serve_from_disk(
@@ -154,14 +154,14 @@ impl Fetches {
         let reservation_max = DISK_READ_BYTES_MAX.max(cx.memory.budget.limit_bytes() / 2);
         let reserved_bytes = bytes_max.min(reservation_max);
         cache.evict_for(reserved_bytes, partitions, cx.memory);
-        let replica = partitions.expect_open(requested.partition);
+        let store = &mut partitions.expect_open(requested.partition).store;
         if cx.memory.budget.reserve(reserved_bytes).is_err() {
             // Return the other partitions' data. A later pass retries this one.
-            return Some(Ok(replica.fetched(BatchChunks::new())));
+            return Some(Ok(store.fetched(BatchChunks::new())));
         }
-        let status = replica.read_committed(requested.offset, bytes_max, cx);
+        let status = store.read_committed(requested.offset, bytes_max, cx);
         let chunks = self.attach_read(state, index, bytes_max, (status, reserved_bytes), cx)?;
-        Some(Ok(replica.fetched(chunks)))
+        Some(Ok(store.fetched(chunks)))
     }
 
     /// Assigns a read and its reservation to a slot. Returns the batches if the read is complete.
@@ -222,7 +222,7 @@ impl Fetches {
                     let readahead = &mut sources.cache.readahead;
                     readahead.start(replica, &chunks, reserved_bytes, cx);
                 }
-                Some(Ok(replica.fetched(chunks)))
+                Some(Ok(replica.store.fetched(chunks)))
             }
             // Repeat the read if the response has space for the batch or contains no earlier one
             // (KIP-74).
@@ -230,14 +230,14 @@ impl Fetches {
                 let fits =
                     state.is_empty_before(index) || bytes <= state.spare_bytes + reserved_bytes;
                 // Retention or truncation may have removed the offset during the first read.
-                if fits && replica.check_range(&requested) == Ok(None) {
+                if fits && replica.store.check_range(&requested) == Ok(None) {
                     state.spare_bytes += reserved_bytes;
                     self.serve_from_disk(&mut state, index, bytes, sources, cx)
                 } else {
-                    Some(Ok(replica.fetched(BatchChunks::new())))
+                    Some(Ok(replica.store.fetched(BatchChunks::new())))
                 }
             }
-            (Ok(replica), Err(error)) => Some(Err(replica.fetch_error(rejection_of(&error)))),
+            (Ok(replica), Err(error)) => Some(Err(replica.store.fetch_error(rejection_of(&error)))),
         };
         self.complete_or_wait(state, sources.partitions, cx);
     }

@@ -71,14 +71,14 @@ impl Lookups {
         };
         // Followers may have committed records that the local disk is still writing.
         let high_watermark = replica.high_watermark();
-        let up_to = high_watermark.min(replica.log.durable_end());
+        let up_to = high_watermark.min(replica.log().durable_end());
         let is_partial = up_to < high_watermark;
         // The largest timestamp may be among the skipped records.
         if is_partial && query == TimeQuery::Largest {
             return Err(Rejection::OffsetNotAvailable);
         }
         let (lookup, disk) = (Lookup { id, is_partial }, cx.disk(partition));
-        match replica.log.find_by_timestamp(query, up_to, disk) {
+        match replica.store.find_by_timestamp(query, up_to, disk) {
             ReadStatus::Ready(found) => lookup.result(found).map(Some),
             ReadStatus::Pending(read) => {
                 self.in_flight.insert((partition, read), lookup);
@@ -141,14 +141,14 @@ impl Lookup {
 }
 
 fn earliest_offset(replica: &Replica) -> FoundOffset {
-    let start = replica.log.start();
-    if start == replica.log.end() {
+    let start = replica.log().start();
+    if start == replica.log().end() {
         return latest_offset(replica);
     }
     FoundOffset {
         offset: Some(start),
         timestamp_ms: None,
-        leader_epoch: replica.log.epoch_of(start),
+        leader_epoch: replica.log().epoch_of(start),
     }
 }
 
@@ -156,6 +156,6 @@ fn latest_offset(replica: &Replica) -> FoundOffset {
     FoundOffset {
         offset: Some(replica.high_watermark()),
         timestamp_ms: None,
-        leader_epoch: replica.log.last_record_epoch().or(Some(replica.epoch())),
+        leader_epoch: replica.log().last_record_epoch().or(Some(replica.epoch())),
     }
 }

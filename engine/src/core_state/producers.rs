@@ -88,7 +88,7 @@ impl ProducerAdmission {
         replica_count: usize,
         cx: &mut Context,
     ) -> Result<(), Rejection> {
-        let table = replica.producers_mut();
+        let table = replica.store.producers_mut();
         if table.len() >= PRODUCERS_PER_PARTITION_MAX
             && table.evict_idle(self.idle_before_ms(cx.env.now))
         {
@@ -119,7 +119,7 @@ impl ProducerAdmission {
         while let Some(id) = self.budget.eviction_candidate(idle_before_ms) {
             // Tracking the table again also refreshes its age, which may have been stale.
             self.budget.release(id);
-            let table = partitions.expect_open(id).producers_mut();
+            let table = partitions.expect_open(id).store.producers_mut();
             cx.counters.producers_evicted += u64::from(table.evict_idle(idle_before_ms));
             self.budget.track(id, table);
         }

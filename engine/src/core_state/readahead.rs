@@ -72,7 +72,7 @@ impl Readahead {
             return;
         };
         let (key, high_watermark) = ((replica.partition(), next), replica.high_watermark());
-        let is_useful = replica.can_read_committed(next)
+        let is_useful = replica.store.can_read_committed(next)
             && replica.read_tail(next, 1, high_watermark).is_none()
             && !self.entries.contains_key(&key);
         if is_useful
@@ -80,7 +80,7 @@ impl Readahead {
             && cx.memory.budget.reserve(bytes_max).is_ok()
         {
             let entry = Entry {
-                status: replica.read_committed(next, bytes_max, cx),
+                status: replica.store.read_committed(next, bytes_max, cx),
                 bytes_max,
                 created_at: cx.now,
             };

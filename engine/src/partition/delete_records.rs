@@ -7,19 +7,21 @@
 //!    was down learns the offset from the first message it receives. If it is elected before that,
 //!    it serves the records again (`docs/limits.md`).
 
-use super::Replica;
+use alloc::vec::Vec;
+
+use super::Role;
 use super::protocol::progress::FollowerProgress;
-use crate::context::{Context, Environment};
+use super::store::Store;
+use crate::context::Context;
 use crate::ids::Offset;
 use crate::limits::DELETION_WAIT_MS;
-use crate::log::LogPhase;
 use crate::rejection::Rejection;
 use crate::request::{RequestId, Response};
 use crate::time::Monotonic;
 
 /// A request that waits for the replicas' log start offsets to reach `start`.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct PendingDeletion {
+struct PendingDeletion {
     id: RequestId,
     start: Offset,
     deadline: Monotonic,
@@ -29,86 +31,73 @@ pub(super) struct PendingDeletion {
 }
 
 impl PendingDeletion {
-    fn complete(self, result: Result<Response, Rejection>, cx: &mut Context) {
+    pub fn complete(self, result: Result<Response, Rejection>, cx: &mut Context) {
         cx.scheduler.on_deletion_completed();
         cx.reply(self.id, result);
     }
 }
 
-impl Replica {
-    /// Starts deleting the records below `before`, or all committed records if it is `None`.
-    pub(super) fn delete_records(
-        &mut self,
-        id: RequestId,
-        before: Option<Offset>,
-        cx: &mut Context,
-    ) -> Result<(), Rejection> {
-        self.check_leader_read(None, cx.env)?;
-        self.check_high_watermark()?;
-        if self.log.phase() != LogPhase::Ready {
-            return Err(Rejection::NotLeader);
-        }
-        let start = before.unwrap_or(self.high_watermark());
-        if start > self.high_watermark() {
-            return Err(self.out_of_range(start));
-        }
-        self.deletions.push(PendingDeletion {
+/// The pending DeleteRecords requests of a replica.
+#[derive(Debug, Default)]
+pub(super) struct Deletions {
+    pending: Vec<PendingDeletion>,
+}
+
+impl Deletions {
+    pub fn is_empty(&self) -> bool {
+        self.pending.is_empty()
+    }
+
+    pub fn push(&mut self, id: RequestId, start: Offset, now: Monotonic) {
+        self.pending.push(PendingDeletion {
             id,
             start,
-            deadline: cx.now.plus_ms(DELETION_WAIT_MS),
+            deadline: now.plus_ms(DELETION_WAIT_MS),
             announced_at: None,
         });
-        cx.scheduler.on_deletion_started(self.partition);
-        self.advance_deletions(cx);
-        Ok(())
     }
 
     /// Advances the log start offset to the highest requested value, and responds to completed and
     /// expired requests.
-    pub(super) fn advance_deletions(&mut self, cx: &mut Context) {
-        let Some(target) = self.deletions.iter().map(|it| it.start).max() else {
+    pub fn advance(&mut self, store: &mut Store, role: &mut Role, cx: &mut Context) {
+        let Some(target) = self.pending.iter().map(|it| it.start).max() else {
             return;
         };
-        self.advance_log_start(target, cx.disk(self.partition));
-        let (start, env) = (self.log.start(), cx.env);
-        for mut deletion in core::mem::take(&mut self.deletions) {
+        store.advance_log_start(target, cx);
+        let (start, env) = (store.log.start(), cx.env);
+        let is_exempt =
+            |it: &FollowerProgress| !it.is_voter || store.live_broker_of(it.log_id, env).is_none();
+        for mut deletion in core::mem::take(&mut self.pending) {
+            let mut followers = role.followers().iter();
             // A follower does not advance its log start offset past its own high watermark.
             if deletion.start <= start
                 && deletion.announced_at.is_none()
-                && self.all_live_voters(env, |it| it.match_offset() >= Some(deletion.start))
+                && followers.all(|it| it.match_offset() >= Some(deletion.start) || is_exempt(it))
             {
-                deletion.announced_at = Some(self.heartbeat_followers(cx.now));
-                cx.scheduler.mark_dirty(self.partition);
+                let leader = role.leader_mut();
+                deletion.announced_at = Some(leader.map_or(cx.now, |it| it.heartbeat_all(cx.now)));
+                cx.scheduler.mark_dirty(store.partition);
             }
-            let announced_at = deletion.announced_at;
-            if announced_at.is_some_and(|since| self.live_voters_responded_since(since, env)) {
+            let mut followers = role.followers().iter();
+            let voters_responded = |since| match role.leader() {
+                Some(leader) => {
+                    leader.has_quorum_contact_since(since)
+                        && followers.all(|it| it.has_responded_since(since) || is_exempt(it))
+                }
+                None => matches!(role, Role::Unreplicated),
+            };
+            if deletion.announced_at.is_some_and(voters_responded) {
                 deletion.complete(Ok(Response::RecordsDeleted(start)), cx);
             } else if deletion.deadline <= cx.now {
                 deletion.complete(Err(Rejection::RequestTimedOut), cx);
             } else {
-                self.deletions.push(deletion);
+                self.pending.push(deletion);
             }
         }
-        self.clear_waiting_if_idle(cx);
     }
 
-    /// Whether every live voter, and at least a quorum, has responded to a message sent at or after
-    /// `since`.
-    fn live_voters_responded_since(&self, since: Monotonic, env: &Environment) -> bool {
-        let Some(leader) = self.leader_state() else {
-            return self.is_unreplicated();
-        };
-        leader.has_quorum_contact_since(since)
-            && self.all_live_voters(env, |it| it.has_responded_since(since))
-    }
-
-    fn all_live_voters(&self, env: &Environment, test: impl Fn(&FollowerProgress) -> bool) -> bool {
-        let mut voters = self.followers().iter().filter(|it| it.is_voter);
-        voters.all(|it| test(it) || self.live_broker_of(it.log_id, env).is_none())
-    }
-
-    pub(super) fn reject_deletions(&mut self, rejection: Rejection, cx: &mut Context) {
-        for deletion in self.deletions.drain(..) {
+    pub fn reject_all(&mut self, rejection: Rejection, cx: &mut Context) {
+        for deletion in self.pending.drain(..) {
             deletion.complete(Err(rejection), cx);
         }
     }

@@ -5,13 +5,13 @@
 
 use alloc::boxed::Box;
 
+use super::follower::FollowerState;
+use super::leader::LeaderState;
 use super::protocol::Promised;
-use super::protocol::follower::FollowerState;
-use super::protocol::leader::LeaderState;
 use super::protocol::mutations::{Rule, holds};
 use super::{PartitionEvent, Replica, Role};
 use crate::context::{Context, Environment};
-use crate::ids::{IncarnationId, LeaderEpoch, LogId, Offset};
+use crate::ids::{LeaderEpoch, LogId, Offset};
 use crate::log::{DiskQueue, LogPhase};
 use crate::metadata::{Leadership, Partition};
 use crate::rejection::Rejection;
@@ -77,66 +77,63 @@ impl Replica {
     /// Schedules [`Replica::reconcile_role`] after the partition's metadata changed.
     pub(super) fn invalidate_role(&mut self, cx: &mut Context) {
         self.is_role_stale = true;
-        cx.scheduler.mark_dirty(self.partition);
+        cx.scheduler.mark_dirty(self.store.partition);
     }
 
     /// Handles the metadata record that marks the current epoch entry as committed.
     pub(super) fn on_established(&mut self, cx: &mut Context) {
-        if let Some(leader) = self.leader_of(self.metadata(cx.env).leader_epoch) {
-            leader.is_established = true;
+        let epoch = self.store.metadata(cx.env).leader_epoch;
+        if let Some(leader) = self.role.leader_of(epoch) {
+            leader.set_established(true);
         }
         self.invalidate_role(cx);
     }
 
     /// Moves the replica to its target role, as far as the state of its log allows.
     pub(super) fn reconcile_role(&mut self, cx: &mut Context) {
-        if !self.is_role_stale || self.log.phase() == LogPhase::Recovering {
+        if !self.is_role_stale || self.store.log.phase() == LogPhase::Recovering {
             return;
         }
         self.is_role_stale = false;
-        let partition = self.metadata(cx.env);
-        let (epoch, log_id, end) = (partition.leader_epoch, self.log.log_id(), self.log.end());
+        let partition = self.store.metadata(cx.env);
+        let (epoch, log_id) = (partition.leader_epoch, self.store.log.log_id());
         let target = TargetRole::new(partition, log_id, self.leadership_epochs, cx.env);
-        match (target, self.leader_of(epoch)) {
+        match (target, self.role.leader_of(epoch)) {
             (None, _) => {}
             (Some(TargetRole::Promise), _) => {
                 if holds(Rule::FencedLeader) {
                     self.step_down(cx);
                 }
-                self.begin_promise(epoch);
+                // From here on, the replica stops accepting older appends, acknowledging and committing.
+                if self.election_epoch < Some(epoch) {
+                    self.election_epoch = Some(epoch);
+                    self.store.epoch = self.store.epoch.max(epoch);
+                }
+                if let Role::Follower(follower) = &mut self.role {
+                    follower.clear_queue();
+                }
             }
             (Some(TargetRole::Follow), _) => {
-                self.end_election(epoch);
-                self.drop_stale_appends(epoch);
-                if self.epoch < epoch || self.is_unreplicated() {
+                self.election_epoch.take_if(|election| *election <= epoch);
+                // Queued appends from older epochs are dropped, just as new ones are rejected.
+                let stale = self.role.follower_mut().filter(|it| it.epoch() < epoch);
+                if let Some(follower) = stale.filter(|_| holds(Rule::RecordedPromise)) {
+                    follower.clear_queue();
+                }
+                if self.store.epoch < epoch || self.is_unreplicated() {
                     self.step_down(cx);
                 }
             }
             (Some(TargetRole::Lead | TargetRole::LeadUnreplicated), Some(leader)) => {
-                leader.sync_followers(log_id, partition, end);
+                leader.sync_followers(&self.store, partition);
             }
             (Some(TargetRole::Lead), None) => self.is_role_stale = !self.try_become_leader(cx),
             (Some(TargetRole::LeadUnreplicated), None) => {
                 self.election_epoch = None;
-                self.epoch = epoch;
-                self.role = Role::Unreplicated;
-                self.notify(PartitionEvent::LeaderReady, cx);
+                self.store.epoch = epoch;
+                self.set_role(Role::Unreplicated);
+                self.store.notify(PartitionEvent::LeaderReady, cx);
             }
-        }
-    }
-
-    /// Joins the election for `epoch`. The replica stops accepting older appends, acknowledging and
-    /// committing.
-    fn begin_promise(&mut self, epoch: LeaderEpoch) {
-        if self
-            .election_epoch
-            .is_none_or(|election_epoch| election_epoch < epoch)
-        {
-            self.election_epoch = Some(epoch);
-            self.epoch = self.epoch.max(epoch);
-        }
-        if let Role::Follower(follower) = &mut self.role {
-            follower.queue.clear();
         }
     }
 
@@ -145,112 +142,80 @@ impl Replica {
         self.election_epoch
     }
 
-    /// Ends an election for `epoch` or an older one, because `epoch` has started.
-    pub(super) fn end_election(&mut self, epoch: LeaderEpoch) {
-        self.election_epoch.take_if(|election| *election <= epoch);
-    }
-
-    /// Drops queued appends from epochs below `metadata_epoch`, just as new ones are rejected.
-    fn drop_stale_appends(&mut self, metadata_epoch: LeaderEpoch) {
-        if let Role::Follower(follower) = &mut self.role
-            && follower.epoch < metadata_epoch
-            && holds(Rule::RecordedPromise)
-        {
-            follower.queue.clear();
-        }
-    }
-
     /// Advances the promise, and returns the report for the controller once it is durable.
     ///
-    /// `must_initialize` means that other replicas are initialized, so this log must create its
-    /// files before it can promise. The report stays accurate because the log does not change until
-    /// the epoch has a leader.
-    pub(super) fn poll_promise(
-        &mut self,
-        incarnation: IncarnationId,
-        must_initialize: bool,
-        queue: &mut DiskQueue<'_>,
-    ) -> Option<Promised> {
+    /// If other replicas are initialized, this log must create its files before it can promise. The
+    /// report stays accurate because the log does not change until the epoch has a leader.
+    pub(super) fn poll_promise(&mut self, cx: &mut Context) -> Option<Promised> {
+        let (env, queue) = (cx.env, cx.disk(self.store.partition));
         let epoch = self.election_epoch?;
-        if self.log.phase() != LogPhase::Ready {
+        if self.store.log.phase() != LogPhase::Ready {
             return None;
         }
-        if !self.is_initialized {
-            self.make_promise(epoch, queue);
-            if must_initialize {
-                self.log.initialize(queue);
+        if !self.store.is_initialized() {
+            self.store.make_promise(epoch, queue);
+            let replicas = &self.store.metadata(env).replicas;
+            if replicas.iter().any(|it| it.initialized) {
+                self.store.log.initialize(queue);
             }
             return None;
         }
         // A submitted write cannot be canceled.
-        let writes_completed = self.log.is_settled() || !holds(Rule::CompletedWrites);
-        if !writes_completed {
+        if !self.store.log.is_settled() && holds(Rule::CompletedWrites) {
             return None;
         }
-        self.make_promise(epoch, queue);
-        let promised = match holds(Rule::DurablePromise) {
-            true => self.log.durable_promise(),
-            false => self.log.promised(),
-        };
+        self.store.make_promise(epoch, queue);
+        let (promised, _) = self.store.durable_state();
         let history_epoch = match holds(Rule::EntryInResponse) {
-            true => self.log.durable_epoch(),
-            false => self.log.last_record_epoch(),
+            true => self.store.log.durable_epoch(),
+            false => self.store.log.last_record_epoch(),
         };
         let durable_end = match holds(Rule::EndInResponse) {
-            true => self.log.durable_end(),
+            true => self.store.log.durable_end(),
             false => Offset::ZERO,
         };
         // Report a newer promise too, because only an election above it can succeed.
         (promised >= epoch).then_some(Promised {
             epoch: promised,
-            incarnation,
+            incarnation: env.settings.incarnation,
             history_epoch,
             durable_end,
         })
     }
 
-    /// Returns whether the replica can lead `epoch`, which the metadata assigns to this log and
-    /// incarnation. An uninitialized log has not reported any promise, so it promises here.
-    fn prepare_leadership(
-        &mut self,
-        epoch: LeaderEpoch,
-        is_only_voter: bool,
-        queue: &mut DiskQueue<'_>,
-    ) -> bool {
-        let has_led = self.leadership_epochs.last_led >= Some(epoch) && holds(Rule::LeadershipOnce);
-        if self.log.phase() != LogPhase::Ready || has_led {
-            return false;
-        }
-        if is_only_voter {
-            return self.log.promised() <= epoch;
-        }
-        if !self.is_initialized {
-            self.make_promise(epoch, queue);
-            return self.log.promised() == epoch && self.log.end() == self.log.durable_end();
-        }
-        self.log.promised() == epoch && self.log.durable_promise() == epoch && self.log.is_settled()
-    }
-
     /// Becomes the leader of a replicated partition, writes the epoch entry and starts probing the
     /// followers. Returns `false` if the replica cannot lead yet.
     fn try_become_leader(&mut self, cx: &mut Context) -> bool {
-        let partition = self.metadata(cx.env);
+        let partition = self.store.metadata(cx.env);
         let (epoch, now) = (partition.leader_epoch, cx.now);
         let is_only_voter = partition.has_sole_voter_on(cx.env.settings.broker);
-        let queue = cx.disk(self.partition);
-        if !self.prepare_leadership(epoch, is_only_voter, queue) {
+        let queue = cx.disk(self.store.partition);
+        let has_led = self.leadership_epochs.last_led >= Some(epoch) && holds(Rule::LeadershipOnce);
+        let (promised, log) = (self.store.log.promised(), &self.store.log);
+        let can_lead = if log.phase() != LogPhase::Ready || has_led {
+            false
+        } else if is_only_voter {
+            promised <= epoch
+        } else if self.store.is_initialized() {
+            promised == epoch && log.durable_promise() == epoch && log.is_settled()
+        } else {
+            // An uninitialized log has not reported any promise, so it promises here.
+            self.store.make_promise(epoch, queue);
+            self.log().promised() == epoch && self.log().end() == self.log().durable_end()
+        };
+        if !can_lead {
             return false;
         }
-        self.preserve_high_watermark();
+        self.store.preserve_high_watermark();
         self.election_epoch = None;
         self.leadership_epochs.last_led = Some(epoch);
-        self.epoch = epoch;
-        self.log.begin_epoch(epoch, queue);
-        self.log.initialize(queue);
-        let mut leader = LeaderState::new(self.log.log_id(), partition, epoch, self.log.end(), now);
+        self.store.epoch = epoch;
+        self.store.log.begin_epoch(epoch, queue);
+        self.store.log.initialize(queue);
+        let mut leader = LeaderState::new(&self.store, partition, now);
         let was_elected = self.leadership_epochs.elected == Some(epoch);
-        leader.is_established = epoch == LeaderEpoch::ZERO || (is_only_voter && !was_elected);
-        self.role = Role::Leader(Box::new(leader));
+        leader.set_established(epoch == LeaderEpoch::ZERO || (is_only_voter && !was_elected));
+        self.set_role(Role::Leader(Box::new(leader)));
         cx.counters.leaderships_acquired += 1;
         true
     }
@@ -260,18 +225,29 @@ impl Replica {
         if matches!(self.role, Role::Follower(_)) {
             return;
         }
-        self.preserve_high_watermark();
-        self.role = Role::Follower(Box::new(FollowerState::new(self.log.promised())));
+        self.store.preserve_high_watermark();
+        let follower = FollowerState::new(self.store.log.promised());
+        self.set_role(Role::Follower(Box::new(follower)));
         cx.counters.leaderships_lost += 1;
         if holds(Rule::OwnBatch) {
             self.reject_pending(Rejection::NotLeader, cx);
         }
-        self.notify(PartitionEvent::SteppedDown, cx);
+        self.store.notify(PartitionEvent::SteppedDown, cx);
     }
 
-    /// Carries the high watermark over a role change.
-    fn preserve_high_watermark(&mut self) {
-        self.committed = self.high_watermark();
-        self.truncation_floor.advance(self.committed, self.epoch);
+    /// Promises and follows `epoch`. The match offset is zero in a new epoch.
+    pub(super) fn follow_epoch(&mut self, epoch: LeaderEpoch, queue: &mut DiskQueue<'_>) {
+        self.election_epoch.take_if(|election| *election <= epoch);
+        if self.role.follower().is_none_or(|it| it.epoch() < epoch) {
+            self.set_role(Role::Follower(Box::new(FollowerState::new(epoch))));
+        }
+        self.store.epoch = self.store.epoch.max(epoch);
+        self.store.make_promise(epoch, queue);
+        self.store.log.initialize(queue);
+    }
+
+    fn set_role(&mut self, role: Role) {
+        self.role = role;
+        self.store.set_unreplicated(self.is_unreplicated());
     }
 }

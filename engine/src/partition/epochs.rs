@@ -4,7 +4,7 @@
 //! 1. No record of an epoch, or of an older one, follows the end offset reported for it.
 //! 2. An end offset that the epoch history does not determine is reported as unknown.
 
-use super::Replica;
+use super::store::Store;
 use crate::ids::{LeaderEpoch, Offset};
 use crate::rejection::Rejection;
 use crate::request::EpochEnd;
@@ -26,13 +26,13 @@ pub(super) struct EpochHistory {
 
 impl EpochHistory {
     /// Looks up `epoch` in the leader's log.
-    pub(super) fn new(replica: &Replica, epoch: LeaderEpoch) -> Self {
-        let log = &replica.log;
+    pub(super) fn new(store: &Store, epoch: LeaderEpoch) -> Self {
+        let log = &store.log;
         let start = log.start();
         let before_start = start.get().checked_sub(1).map(Offset);
         Self {
             // The leader's own epoch may be missing from the history until its first append.
-            newest: replica.epoch().max(log.epoch().unwrap_or_default()),
+            newest: store.epoch.max(log.epoch().unwrap_or_default()),
             found: log
                 .end_of_epoch(epoch)
                 .map(|(epoch, end)| EpochEnd { epoch, end }),

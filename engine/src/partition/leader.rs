@@ -1,47 +1,317 @@
-//! The leader role: advances the high watermark and sends messages to followers.
+//! The leader's state for one epoch: follower progress, the commit quorum and the lease.
 //!
 //! Leases bound how long an isolated leader serves stale reads. Safety does not depend on them,
 //! because a record is only reported as committed once a quorum stores it.
+//!
+//! Invariants:
+//! 1. An acknowledgment counts only if it is for this epoch and comes from a log that is in the
+//!    metadata and has the epoch entry.
+//! 2. An offset is committed when all records below it are durable on a quorum of the epoch's
+//!    voters.
 
 use alloc::vec::Vec;
 
-use super::protocol::leader::{Handover, LeaderState};
+use super::Role;
+use super::peer_reads::PeerReads;
 use super::protocol::mutations::{Rule, holds};
-use super::protocol::progress::{FollowerProgress, LeaderOffsets, NextMessage};
-use super::protocol::{
-    Acknowledge, Append, Diverge, EpochStart, PeerBody, ReplicationSettings, Reset,
-};
-use super::{PartitionEvent, Replica, Role};
+use super::protocol::progress::{FollowerProgress, LeaderOffsets};
+use super::protocol::{Acknowledge, Diverge, ReplicaReport, ReplicationSettings};
+use super::reports::Reporter;
+use super::sender::Sender;
+use super::store::Store;
 use crate::context::{Context, Environment};
+use crate::disk::DiskLevel;
 use crate::ids::{LeaderEpoch, LogId, Offset};
-use crate::log::{BatchChunks, DiskQueue};
-use crate::producer::SnapshotFormat;
+use crate::limits::REPLICA_LAG_MS_MAX;
+use crate::metadata::{Partition, VoterSet, commit_quorum};
 use crate::rejection::Rejection;
-use crate::time::{Monotonic, Now, Wall};
+use crate::time::Monotonic;
 
-impl Replica {
+/// A planned leadership transfer. The leader rejects publishes while it is in progress.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Handover {
+    /// The next leader.
+    to: LogId,
+    /// The time at which the handover is canceled and publishes resume.
+    deadline: Monotonic,
+}
+
+/// The volatile state of a leader in one epoch.
+#[derive(Debug, Default)]
+pub struct LeaderState {
+    /// The epoch.
+    epoch: LeaderEpoch,
+    /// When this replica became the leader.
+    elected_at: Monotonic,
+    /// The number of voters required for a commit.
+    quorum: usize,
+    /// The number of voters, including the leader and lost replicas.
+    voters: usize,
+    /// All other replicas that are not marked lost, including learners.
+    followers: Vec<FollowerProgress>,
+    /// Whether a quorum has the epoch entry. Only then is the high watermark current.
+    is_entry_committed: bool,
+    /// Whether the metadata records that the epoch entry is committed.
+    is_established: bool,
+    /// The last time that the high watermark advanced or no records were uncommitted.
+    committed_at: Monotonic,
+    /// The handover in progress, if any.
+    handover: Option<Handover>,
+}
+
+impl LeaderState {
+    /// Creates the state of a new leader. All followers start in the probing state.
+    pub(super) fn new(store: &Store, partition: &Partition, now: Monotonic) -> Self {
+        let mut leader = Self {
+            epoch: store.epoch,
+            elected_at: now,
+            committed_at: now,
+            ..Self::default()
+        };
+        leader.sync_followers(store, partition);
+        leader
+    }
+
+    /// Updates the followers from the metadata. Within an epoch the voter set is fixed, but
+    /// learners can change and logs can be marked lost.
+    pub(super) fn sync_followers(&mut self, store: &Store, partition: &Partition) {
+        let (log_id, end) = (store.log.log_id(), store.log.end());
+        self.voters = partition.voters(VoterSet::Elected).count();
+        self.quorum = commit_quorum(self.voters);
+        let replicas = || partition.replicas.iter().filter(|it| !it.marked_lost);
+        let is_listed = |log_id| replicas().any(|it| it.log_id == log_id);
+        self.followers.retain(|it| is_listed(it.log_id));
+        for replica in replicas().filter(|it| it.log_id != log_id) {
+            let (id, is_voter) = (replica.log_id, replica.votes.elected);
+            match self.follower_mut(id) {
+                Some(follower) => follower.is_voter = is_voter,
+                None => self
+                    .followers
+                    .push(FollowerProgress::new(id, is_voter, end)),
+            }
+        }
+    }
+
+    /// The progress of the follower with this log ID.
+    pub fn follower_mut(&mut self, log_id: LogId) -> Option<&mut FollowerProgress> {
+        self.followers.iter_mut().find(|it| it.log_id == log_id)
+    }
+
+    /// The number of voters that `min_insync` requires, if that is more than a quorum. As in Kafka, the setting is capped
+    /// at the replication factor.
+    pub fn required_above_quorum(&self, min_insync: usize) -> Option<usize> {
+        Some(min_insync.min(self.voters)).filter(|required| *required > self.quorum)
+    }
+
+    fn voting(&self) -> impl Iterator<Item = &FollowerProgress> + Clone {
+        self.followers.iter().filter(|it| it.is_voter)
+    }
+
+    /// The voting followers that lag by at most [`REPLICA_LAG_MS_MAX`]. A new leader assumes that none lags.
+    pub fn in_sync_followers(&self, now: Monotonic) -> impl Iterator<Item = &FollowerProgress> {
+        let is_new = self.is_new(now);
+        self.voting().filter(move |it| is_new || it.is_in_sync(now))
+    }
+
+    /// The offset up to which the log is durable on this many voters, or `None` until they have the
+    /// epoch entry. `local_end` is the leader's durable end offset, once its own entry is durable.
+    pub fn end_replicated_to(&self, voters: usize, local_end: Option<Offset>) -> Option<Offset> {
+        let matched = self.voting().filter_map(FollowerProgress::match_offset);
+        let ends = local_end.into_iter().chain(matched);
+        let is_replicated =
+            |end: &Offset| ends.clone().filter(|other| other >= end).count() >= voters;
+        ends.clone().filter(is_replicated).max()
+    }
+
+    /// Whether there are other voters. Leases only apply if there are.
+    pub fn has_other_voters(&self) -> bool {
+        self.quorum > 1
+    }
+
+    /// Whether a quorum, including the leader, responded to a message sent at or after `earliest`.
+    pub fn has_quorum_contact_since(&self, earliest: Monotonic) -> bool {
+        let responded = self.voting().filter(|it| it.has_responded_since(earliest));
+        responded.count() + 1 >= self.quorum
+    }
+
+    /// Schedules an immediate message to every follower. Only messages sent after this call have a
+    /// timestamp at or after the returned one.
+    pub fn heartbeat_all(&mut self, now: Monotonic) -> Monotonic {
+        let timestamps = self.followers.iter().map(FollowerProgress::last_timestamp);
+        let last = timestamps.fold(now, Monotonic::max);
+        for follower in &mut self.followers {
+            follower.schedule_heartbeat(last);
+        }
+        Monotonic(last.0 + 1)
+    }
+
+    /// Whether a handover currently blocks publishes.
+    pub fn is_handing_over(&self, now: Monotonic) -> bool {
+        self.handover.is_some_and(|it| now < it.deadline)
+    }
+
+    pub(super) fn is_entry_committed(&self) -> bool {
+        self.is_entry_committed
+    }
+
+    pub(super) fn is_new(&self, now: Monotonic) -> bool {
+        now.ms_since(self.elected_at) <= REPLICA_LAG_MS_MAX
+    }
+
+    pub(super) fn set_established(&mut self, is_established: bool) {
+        self.is_established = is_established;
+    }
+
+    /// Handles an acknowledgment from the follower with log ID `from`.
+    pub(super) fn on_ack(&mut self, store: &Store, from: LogId, ack: &Acknowledge, now: Monotonic) {
+        let epoch = self.epoch;
+        let is_current_epoch = ack.epoch == epoch || !holds(Rule::AcknowledgementOfEpoch);
+        // A follower cannot match beyond the leader's log end.
+        if !is_current_epoch || ack.end > store.log.end() {
+            return;
+        }
+        if let Some(follower) = self.follower_mut(from) {
+            follower.on_acknowledge(ack, epoch, now);
+            follower.track_lag(store.high_watermark(), now);
+        }
+    }
+
+    /// Handles a follower's report that it lacks the record preceding an append.
+    pub(super) fn on_diverge(
+        &mut self,
+        store: &Store,
+        from: LogId,
+        reply: &Diverge,
+        now: Monotonic,
+    ) {
+        let local_epoch_end = reply.last_epoch.and_then(|it| store.log.end_of_epoch(it));
+        if let Some(follower) = self.follower_mut(from) {
+            follower.on_diverge(reply, local_epoch_end, store.log.start(), now);
+        }
+    }
+
+    /// Advances the high watermark to the offset that is durable on a quorum. Returns whether it
+    /// advanced or the epoch entry became committed. Also cancels an expired handover.
+    pub(super) fn advance_high_watermark(&mut self, store: &mut Store, now: Monotonic) -> bool {
+        self.handover.take_if(|it| it.deadline <= now);
+        let quorum_end = self.end_replicated_to(self.quorum, store.local_match_offset());
+        let is_fenced = store.log.promised() > store.epoch && holds(Rule::FencedLeader);
+        let (committed, end) = (store.committed(), store.log.end());
+        let Some(quorum_end) = quorum_end.filter(|_| !is_fenced) else {
+            return false;
+        };
+        let has_advanced = quorum_end > committed || !self.is_entry_committed;
+        if has_advanced || committed == end {
+            self.committed_at = now;
+        }
+        self.is_entry_committed = true;
+        store.commit(quorum_end);
+        has_advanced
+    }
+
+    /// Starts a leadership handover to `to`, rejecting publishes for at most `handover_ms`. Does
+    /// nothing unless that replica is within one append of the log end.
+    pub(super) fn start_handover(&mut self, store: &Store, to: LogId, env: &Environment) {
+        let (now, settings) = (env.now.monotonic, &env.settings.replication);
+        let log = store.leader_offsets();
+        let next = self.follower_mut(to);
+        if next.is_some_and(|it| it.is_nearly_caught_up(&log, settings)) && self.handover.is_none()
+        {
+            let deadline = now.plus_ms(settings.handover_ms);
+            self.handover = Some(Handover { to, deadline });
+        }
+    }
+
+    /// Sends each follower the messages that are due and fit in its window.
+    pub(super) fn replicate(&mut self, store: &mut Store, reads: &mut PeerReads, cx: &mut Context) {
+        for follower in &mut self.followers {
+            while Sender::new(follower, store).send_next(reads, cx) {}
+        }
+    }
+
+    /// The reports that the leader's current state calls for.
+    pub(super) fn current_reports(&self, store: &Store, env: &Environment) -> Vec<ReplicaReport> {
+        let (now, settings) = (env.now.monotonic, &env.settings.replication);
+        let partition = store.metadata(env);
+        let (epoch, mut reports) = (self.epoch, Vec::new());
+        let target = self.promotion_target(store);
+        if self.is_entry_committed && !self.is_established {
+            reports.push(ReplicaReport::Established { epoch });
+        }
+        let is_overdue = now >= self.committed_at.plus_ms(settings.commit_timeout_ms);
+        // A full disk blocks publishes, so leadership should move to another replica.
+        let is_full = env.disk_level == DiskLevel::Full && self.has_other_voters();
+        if is_full || (self.waits_for_commit(store) && is_overdue) {
+            reports.push(ReplicaReport::Stuck { epoch });
+        }
+        for follower in &self.followers {
+            let learner = follower.log_id;
+            let votes = partition.replica_of(learner).map(|replica| replica.votes);
+            if follower.is_lost() {
+                reports.push(ReplicaReport::LogLost { log_id: learner });
+            } else if votes.is_some_and(|votes| !votes.any()) && follower.is_caught_up(&target) {
+                reports.push(ReplicaReport::CaughtUp { epoch, learner });
+            }
+        }
+        if let Some(Handover { to, .. }) = self.handover.filter(|it| now < it.deadline) {
+            let mut followers = self.followers.iter();
+            let successor = followers.find(|follower| follower.log_id == to);
+            if successor.is_some_and(|successor| successor.match_offset() == Some(target.end)) {
+                reports.push(ReplicaReport::HandoverReady { epoch, to });
+            }
+        }
+        reports
+    }
+
+    /// The offsets that a learner must reach to become a voter: all committed records.
+    ///
+    /// Until its epoch entry is committed, the leader only knows that those records precede the
+    /// entry, so it uses the entry's offset. Otherwise a two-replica partition that lost one log
+    /// would deadlock, because its leader cannot commit until the learner votes.
+    fn promotion_target(&self, store: &Store) -> LeaderOffsets {
+        let mut target = store.leader_offsets();
+        if !self.is_entry_committed
+            && let Some(entry) = store.log.history().last()
+        {
+            target.high_watermark = target.high_watermark.max(entry.first_offset);
+        }
+        target
+    }
+
+    fn waits_for_commit(&self, store: &Store) -> bool {
+        !self.is_entry_committed || store.committed() < store.log.end()
+    }
+
+    /// The time of the next heartbeat or timeout, if any.
+    pub(super) fn next_deadline(
+        &self,
+        store: &Store,
+        reporter: &Reporter,
+        settings: &ReplicationSettings,
+    ) -> Option<Monotonic> {
+        let log = store.leader_offsets();
+        let followers = self.followers.iter();
+        let stuck = self.committed_at.plus_ms(settings.commit_timeout_ms);
+        let waits = self.waits_for_commit(store) && !reporter.has_reported_stuck();
+        followers
+            .filter_map(|follower| follower.next_deadline(&log, settings))
+            .chain(waits.then_some(stuck))
+            .chain(self.handover.map(|handover| handover.deadline))
+            .min()
+    }
+}
+
+impl Role {
     /// The leader state, if the replica leads a replicated partition.
-    pub fn leader_state(&self) -> Option<&LeaderState> {
-        match &self.role {
+    pub fn leader(&self) -> Option<&LeaderState> {
+        match self {
             Role::Leader(leader) => Some(leader),
             _ => None,
         }
     }
 
-    /// The number of committed records that the slowest follower has not acknowledged, or 0 if this
-    /// replica is not the leader.
-    pub fn follower_lag(&self) -> u64 {
-        let (start, end) = (self.log.start(), self.high_watermark());
-        let followers = self.followers().iter();
-        let matched = followers.map(|it| it.match_offset().unwrap_or(start).max(start));
-        matched
-            .min()
-            .map_or(0, |matched| end.get().saturating_sub(matched.get()))
-    }
-
-    /// Mutable version of [`Replica::leader_state`].
-    fn leader_state_mut(&mut self) -> Option<&mut LeaderState> {
-        match &mut self.role {
+    pub(super) fn leader_mut(&mut self) -> Option<&mut LeaderState> {
+        match self {
             Role::Leader(leader) => Some(leader),
             _ => None,
         }
@@ -49,25 +319,25 @@ impl Replica {
 
     /// The leader state, if the replica leads `epoch`.
     pub(super) fn leader_of(&mut self, epoch: LeaderEpoch) -> Option<&mut LeaderState> {
-        self.leader_state_mut().filter(|it| it.epoch == epoch)
+        self.leader_mut().filter(|it| it.epoch == epoch)
     }
 
     /// The progress of the other replicas. Empty unless this replica is the leader.
     pub(super) fn followers(&self) -> &[FollowerProgress] {
-        self.leader_state().map_or(&[], |leader| &leader.followers)
+        self.leader().map_or(&[], |leader| &leader.followers)
     }
 
     /// Checks that a quorum has responded to the leader within the lease. A sole voter always
     /// passes.
     pub(crate) fn check_lease(&self, env: &Environment) -> Result<(), Rejection> {
         let earliest = env.lease_window_start();
-        match self.leader_state() {
+        match self.leader() {
             Some(leader) if !leader.has_quorum_contact_since(earliest) => Err(Rejection::NotLeader),
             _ => Ok(()),
         }
     }
 
-    /// Like [`Replica::check_lease`], but also requires a recent controller response. Used for
+    /// Like [`Role::check_lease`], but also requires a recent controller response. Used for
     /// publishes.
     pub(super) fn check_control_lease(&self, env: &Environment) -> Result<(), Rejection> {
         self.check_lease(env)?;
@@ -79,315 +349,6 @@ impl Replica {
     }
 
     pub(super) fn leads_other_voters(&self) -> bool {
-        self.leader_state().is_some_and(|it| it.has_other_voters())
+        self.leader().is_some_and(|it| it.has_other_voters())
     }
-
-    /// Commits the records that a quorum has acknowledged, and completes their publishes.
-    pub(super) fn advance_leader(&mut self, cx: &mut Context) {
-        let leader = self.leader_state_mut().expect("not the leader");
-        leader.handover.take_if(|it| it.deadline <= cx.now);
-        let was_current = leader.is_entry_committed;
-        let awaits_min_insync = self.has_committed_waiting();
-        if self.advance_high_watermark(cx.now) {
-            self.on_high_watermark(cx);
-            if !was_current {
-                self.notify(PartitionEvent::LeaderReady, cx);
-            }
-        }
-        if awaits_min_insync {
-            self.resolve_min_insync_waiters(cx);
-        }
-    }
-
-    /// Handles an acknowledgment from the follower with log ID `from`.
-    pub(super) fn on_acknowledge(&mut self, from: LogId, ack: &Acknowledge, now: Monotonic) {
-        let end = self.log.end();
-        let high_watermark = self.high_watermark();
-        let Some(leader) = self.leader_state_mut() else {
-            return;
-        };
-        let epoch = leader.epoch;
-        let is_current_epoch = ack.epoch == epoch || !holds(Rule::AcknowledgementOfEpoch);
-        // A follower cannot match beyond the leader's log end.
-        if !is_current_epoch || ack.end > end {
-            return;
-        }
-        if let Some(follower) = leader.follower_mut(from) {
-            follower.on_acknowledge(ack, epoch, now);
-            follower.track_lag(high_watermark, now);
-        }
-    }
-
-    /// Schedules an immediate message to every follower. A follower that responds to a message sent
-    /// at or after the returned time has seen the current state of the log.
-    pub(super) fn heartbeat_followers(&mut self, now: Monotonic) -> Monotonic {
-        self.leader_state_mut()
-            .map_or(now, |state| state.heartbeat_all(now))
-    }
-
-    /// Handles a follower's report that it lacks the record preceding an append.
-    pub(super) fn on_diverge(&mut self, from: LogId, divergence: &Diverge, now: Monotonic) {
-        let local_epoch_end = divergence
-            .last_epoch
-            .and_then(|last| self.log.end_of_epoch(last));
-        let start = self.log.start();
-        if let Some(leader) = self.leader_of(divergence.epoch)
-            && let Some(follower) = leader.follower_mut(from)
-        {
-            follower.on_diverge(divergence, local_epoch_end, start, now);
-        }
-    }
-
-    /// Advances the high watermark to the offset that is durable on a quorum. Returns whether it
-    /// advanced or the epoch entry became committed.
-    fn advance_high_watermark(&mut self, now: Monotonic) -> bool {
-        let local_end = self.local_match_offset();
-        let is_fenced = self.log.promised() > self.epoch && holds(Rule::FencedLeader);
-        let (committed, end) = (self.committed, self.log.end());
-        let Some(leader) = self.leader_state_mut().filter(|_| !is_fenced) else {
-            return false;
-        };
-        let Some(quorum_end) = leader.committed_end(local_end) else {
-            return false;
-        };
-        let has_advanced = quorum_end > committed || !leader.is_entry_committed;
-        if has_advanced || committed == end {
-            leader.committed_at = now;
-        }
-        leader.is_entry_committed = true;
-        self.committed = committed.max(quorum_end);
-        self.truncation_floor.advance(self.committed, self.epoch);
-        has_advanced
-    }
-
-    /// Starts a leadership handover to `to`, rejecting publishes for at most `handover_ms`. Does
-    /// nothing unless that replica is within one append of the log end.
-    pub(super) fn start_handover(
-        &mut self,
-        epoch: LeaderEpoch,
-        to: LogId,
-        now: Monotonic,
-        settings: &ReplicationSettings,
-    ) {
-        let log = self.leader_offsets();
-        let Some(leader) = self.leader_of(epoch) else {
-            return;
-        };
-        let is_nearly_caught_up = leader
-            .follower_mut(to)
-            .is_some_and(|next| next.is_nearly_caught_up(&log, settings));
-        if is_nearly_caught_up && leader.handover.is_none() {
-            let deadline = now.plus_ms(settings.handover_ms);
-            leader.handover = Some(Handover { to, deadline });
-        }
-    }
-
-    /// Applies retention on the leader, never past the high watermark. Time-based retention uses
-    /// the earlier of the local clock and the controller's.
-    pub(super) fn apply_retention(
-        &mut self,
-        now: Now,
-        controller_time: Option<Wall>,
-        queue: &mut DiskQueue<'_>,
-    ) {
-        let high_watermark = self.high_watermark();
-        let wall = match (&self.role, controller_time) {
-            (Role::Follower(_), _) => return,
-            (_, Some(controller_time)) => now.wall.min(controller_time),
-            (Role::Unreplicated, None) => now.wall,
-            // Size-based retention still applies.
-            (Role::Leader(_), None) => Wall::default(),
-        };
-        let now = Now { wall, ..now };
-        match self.role {
-            Role::Unreplicated => self.log.apply_retention(now, queue),
-            _ => self.log.apply_retention_below(high_watermark, now, queue),
-        }
-    }
-
-    /// The leader's own contribution to the quorum. `None` until the epoch entry is durable and the
-    /// metadata marks the log as initialized, because losing the log before that would go
-    /// undetected.
-    pub(super) fn local_match_offset(&self) -> Option<Offset> {
-        let has_entry =
-            self.log.durable_epoch() == Some(self.epoch) || !holds(Rule::EntryBeforeCommit);
-        (self.is_initialized && has_entry).then(|| self.log.durable_end())
-    }
-
-    /// Sends each follower the messages that are due and fit in its window.
-    pub(super) fn send_to_followers(&mut self, cx: &mut Context) {
-        for index in 0..self.followers().len() {
-            let to = self.followers()[index].log_id;
-            while self.send_next(to, cx) {}
-        }
-    }
-
-    /// Sends the next message to a follower. Returns whether there may be more to send.
-    fn send_next(&mut self, to: LogId, cx: &mut Context) -> bool {
-        let (now, settings) = (cx.now, &cx.env.settings.replication);
-        let log = self.leader_offsets();
-        let follower = self.expect_progress(to);
-        follower.reset_if_below(log.start);
-        if follower.needs_reset_base(log.start) && log.start == log.end {
-            follower.set_reset_base(log.start, log.start);
-        }
-        let next = follower.next_offset();
-        // The log start is about to pass this offset. The follower is reset once that is durable.
-        if next > log.start && self.preceding(next).epoch.is_none() {
-            return false;
-        }
-        let window_bytes = match self.tail.covers(next) {
-            true => settings.window_bytes,
-            false => cx.peer_reads.catch_up_window_bytes(now, settings),
-        };
-        let follower = self.expect_progress(to);
-        let body = match follower.next_message(&log, now, window_bytes, settings) {
-            NextMessage::Nothing => return false,
-            NextMessage::Heartbeat => {
-                PeerBody::Append(self.build_append(to, next, BatchChunks::new(), now))
-            }
-            NextMessage::Reset => self.build_reset(to, next, now),
-            NextMessage::Batches => {
-                let from = next.max(log.start);
-                return match self.tail.read(from, settings.append_bytes, log.end) {
-                    Some(chunks) => self.send_batches(to, chunks, cx),
-                    None => self.read_for_follower(to, from, cx),
-                };
-            }
-        };
-        self.send(to, body, cx);
-        true
-    }
-
-    /// Sends batches that were read for a follower. Returns `false` if it no longer needs them.
-    pub(super) fn send_batches(
-        &mut self,
-        to: LogId,
-        chunks: BatchChunks,
-        cx: &mut Context,
-    ) -> bool {
-        let start = self.log.start();
-        let Some((first, end, bytes)) = span_of(&chunks) else {
-            return false;
-        };
-        let follower = self.expect_progress(to);
-        if follower.needs_reset_base(start) {
-            // The log start may have advanced past these batches.
-            if !first_batch_contains(&chunks, start) {
-                return false;
-            }
-            follower.set_reset_base(start, first);
-            let next = follower.next_offset();
-            let reset = self.build_reset(to, next, cx.now);
-            self.send(to, reset, cx);
-            return true;
-        }
-        let is_needed = first <= follower.next_offset() && follower.next_offset() < end;
-        if !is_needed {
-            return false;
-        }
-        follower.record_sent(end, bytes);
-        let mut append = self.build_append(to, first, chunks, cx.now);
-        // With the time of the log's last append, a follower that catches up would treat all past producers as active.
-        if let Some(bound_ms) = self.producers.append_time_bound_ms(end) {
-            append.append_time_ms = append.append_time_ms.min(bound_ms);
-        }
-        self.send(to, PeerBody::Append(append), cx);
-        true
-    }
-
-    pub(super) fn progress_mut(&mut self, log_id: LogId) -> Option<&mut FollowerProgress> {
-        self.leader_state_mut()?.follower_mut(log_id)
-    }
-
-    pub(super) fn expect_progress(&mut self, log_id: LogId) -> &mut FollowerProgress {
-        self.progress_mut(log_id).expect("unknown follower")
-    }
-
-    /// The offsets that follower progress is compared against.
-    pub(super) fn leader_offsets(&self) -> LeaderOffsets {
-        LeaderOffsets {
-            start: self.log.start(),
-            end: self.log.end(),
-            high_watermark: self.high_watermark(),
-        }
-    }
-
-    fn build_append(
-        &mut self,
-        to: LogId,
-        from: Offset,
-        batches: BatchChunks,
-        now: Monotonic,
-    ) -> Append {
-        let preceding = self.preceding(from);
-        let high_watermark = self.high_watermark();
-        let epoch = self.epoch;
-        let follower = self.expect_progress(to);
-        let sent_at = follower.next_timestamp(high_watermark, now);
-        // A follower that has the current epoch entry also has all earlier entries.
-        let history_start = follower.match_offset().and(preceding.epoch);
-        Append {
-            epoch,
-            preceding,
-            history: self.history_from(history_start),
-            append_time_ms: self.log.last_append_ms(),
-            log_start_offset: self.log.log_start_offset(),
-            high_watermark,
-            sent_at,
-            batches,
-        }
-    }
-
-    fn history_from(&self, epoch: Option<LeaderEpoch>) -> Vec<EpochStart> {
-        let entries = self.log.history();
-        entries.filter(|entry| Some(entry.epoch) >= epoch).collect()
-    }
-
-    fn build_reset(&mut self, to: LogId, offset: Offset, now: Monotonic) -> PeerBody {
-        let high_watermark = self.high_watermark();
-        let sent_at = self.expect_progress(to).next_timestamp(high_watermark, now);
-        let below = self
-            .log
-            .history()
-            .filter(|entry| entry.first_offset <= offset);
-        PeerBody::Reset(Reset {
-            epoch: self.epoch,
-            log_start_offset: self.preceding(offset),
-            history: below.last().into_iter().collect(),
-            producers: super::encode_producers(
-                &self.producers.as_of(offset),
-                SnapshotFormat::Replicated,
-            ),
-            append_time_ms: self.log.last_append_ms(),
-            sent_at,
-        })
-    }
-}
-
-/// Whether the first batch is the one that contains `offset`.
-fn first_batch_contains(chunks: &BatchChunks, offset: Offset) -> bool {
-    let first = chunks.first().and_then(|chunk| {
-        let mut batches = corelog_batch::batches(chunk.clone());
-        batches.next()?.ok()
-    });
-    first.is_some_and(|(header, _)| {
-        (header.base_offset..header.next_offset()).contains(&offset.to_wire())
-    })
-}
-
-/// The first offset, end offset and byte size of consecutive batches, or `None` if there are none.
-fn span_of(chunks: &BatchChunks) -> Option<(Offset, Offset, usize)> {
-    let mut first = None;
-    let mut end = None;
-    let mut bytes = 0;
-    for chunk in chunks {
-        for batch in corelog_batch::batches(chunk.clone()) {
-            let (header, encoded) = batch.ok()?;
-            first = first.or(Offset::from_wire(header.base_offset));
-            end = Offset::from_wire(header.next_offset());
-            bytes += encoded.len();
-        }
-    }
-    Some((first?, end?, bytes))
 }

@@ -1,71 +1,62 @@
 //! The lifecycle of a replica's log: recovery, I/O completions, maintenance, failure and shutdown.
 
-use alloc::string::ToString;
-use alloc::vec::Vec;
-
-use corelog_batch::BatchHeader;
-
-use super::{PartitionEvent, Replica, Role, rejection_of};
 use crate::context::{Context, Environment};
-use crate::disk::{DiskResult, OperationId};
-use crate::effect::Report;
-use crate::ids::{IncarnationId, LeaderEpoch, Offset};
-use crate::log::{LogError, LogPhase, LogProgress, Recovered};
-use crate::producer::{ProducerTable, SnapshotError};
+use crate::ids::IncarnationId;
+use crate::log::{BatchChunks, LogError, LogPhase, LogProgress, ReadId, Recovered};
 use crate::rejection::Rejection;
+use alloc::string::ToString;
+
+use super::peer_reads::PeerRead;
+use super::repair::send_repair;
+use super::sender::Sender;
+use super::{PartitionEvent, Replica, Role, rejection_of};
+use crate::effect::Report;
+use crate::time::{Now, Wall};
 
 impl Replica {
-    /// Passes an I/O completion to the log and returns the resulting progress.
-    pub(super) fn on_disk(
-        &mut self,
-        operation: OperationId,
-        result: DiskResult,
-        cx: &mut Context,
-    ) -> Vec<LogProgress> {
-        let (now, scanned) = (cx.env.now, &mut self.scanned_producers);
-        // The append time of a scanned batch is unknown. Overestimate it so that the producer does
-        // not expire early.
-        let last_append_ms = self.log.last_append_ms().max(now.wall.0);
-        let mut on_scanned = |header: &BatchHeader| {
-            if let Some(first) = Offset::from_wire(header.base_offset) {
-                let epoch = LeaderEpoch::from_wire(header.leader_epoch).unwrap_or(self.epoch);
-                scanned.replay(header, first, epoch, last_append_ms);
-            }
-        };
-        let (disk, mut progress) = (cx.disk_without_poll(), Vec::new());
-        self.log
-            .on_disk(operation, result, now, &mut on_scanned, disk, &mut progress);
-        progress
-    }
-
     /// Handles the progress that concerns only this replica.
     pub(super) fn on_progress(&mut self, progress: LogProgress, cx: &mut Context) {
         match progress {
             LogProgress::DurableEnd(_) if self.is_unreplicated() => self.on_high_watermark(cx),
             LogProgress::Read(read, result) => self.on_read(read, result, cx),
             LogProgress::Found(read, result) => {
-                self.notify(PartitionEvent::Found(read, result), cx)
+                self.store.notify(PartitionEvent::Found(read, result), cx)
             }
             // A repair needs another replica.
             LogProgress::CorruptSegment(segment) if !self.is_unreplicated() => {
-                self.log.start_repair(segment, cx.disk(self.partition));
+                let disk = cx.disk(self.store.partition);
+                self.store.log.start_repair(segment, disk);
             }
-            LogProgress::Repaired(_) => self.notify(PartitionEvent::Repaired, cx),
+            LogProgress::Repaired(_) => self.store.notify(PartitionEvent::Repaired, cx),
             // Other replicas may still commit the pending records.
             LogProgress::Stopped => self.reject_pending(Rejection::NotLeader, cx),
-            LogProgress::Initialized => self.propose_log_initialized(cx),
+            LogProgress::Initialized => self.reporter.propose_log_initialized(&self.store, cx),
             LogProgress::Truncated(end) => {
                 // `end` is below the requested offset if that was inside a batch.
-                if self.log.end() == end {
-                    self.truncate_memory_state(end, cx.memory);
+                if self.store.log.end() == end {
+                    self.store.truncate_memory_state(end, cx.memory);
+                    if let Some(follower) = self.role.follower_mut() {
+                        follower.on_truncated(end);
+                    }
                 }
                 // The log now has no producer snapshot. Until one is written, a crash loses the
                 // producers whose records have all been deleted.
-                self.checkpoint_if_due(cx);
+                self.store.checkpoint_if_due(cx);
             }
-            LogProgress::Reset(start) => self.on_reset(start),
+            LogProgress::Reset(start) => {
+                self.store.on_reset(start);
+                if let Some(follower) = self.role.follower_mut() {
+                    follower.on_reset(start);
+                }
+            }
             LogProgress::LogStart(_) => self.advance_deletions(cx),
-            LogProgress::NoSpace => self.on_disk_full(),
+            LogProgress::NoSpace => {
+                if self.store.on_disk_full()
+                    && let Some(follower) = self.role.follower_mut()
+                {
+                    follower.clear_queue();
+                }
+            }
             LogProgress::DurableEnd(_)
             | LogProgress::CorruptSegment(_)
             | LogProgress::RepairNeeded(_)
@@ -78,55 +69,30 @@ impl Replica {
         }
     }
 
-    /// Builds the producer table from the recovered snapshot and the batches scanned above it.
-    ///
-    /// # Errors
-    /// If the snapshot has a valid checksum but this build cannot decode it. The log then stops,
-    /// reports the cause and rejects requests.
-    pub(super) fn finish_recovery(&mut self, recovered: &Recovered) -> Result<(), SnapshotError> {
-        let snapshot = recovered.producers_snapshot.clone().unwrap_or_default();
-        let restored = if snapshot.is_empty() {
-            Ok(ProducerTable::default())
-        } else {
-            ProducerTable::restore(&snapshot)
-        };
-        let mut table = match restored {
-            Ok(table) => table,
-            Err(error) => {
-                self.log.reject_snapshot(recovered.snapshot_offset, &error);
-                return Err(error);
-            }
-        };
-        table.merge(core::mem::take(&mut self.scanned_producers));
-        table.truncate(recovered.end);
-        self.producers = table;
-        if let Role::Follower(follower) = &mut self.role {
-            follower.epoch = recovered.promised;
-        }
-        Ok(())
-    }
-
     /// Reports a successful recovery and starts serving.
     pub(super) fn start(&mut self, recovered: &Recovered, cx: &mut Context) {
+        if let Some(follower) = self.role.follower_mut() {
+            *follower = super::FollowerState::new(recovered.promised);
+        }
+        let partition = self.store.partition;
         if let Some(error) = &recovered.snapshot_lost {
             cx.counters.producer_tables_rebuilt += 1;
-            cx.report(Report::ProducersRebuilt(self.partition, error.to_string()));
+            cx.report(Report::ProducersRebuilt(partition, error.to_string()));
         }
         cx.report(Report::Recovered {
-            partition: self.partition,
+            partition,
             scanned_bytes: recovered.scanned_bytes,
             truncated_bytes: recovered.truncated_bytes,
         });
-        self.propose_log_initialized(cx);
+        self.reporter.propose_log_initialized(&self.store, cx);
         if self.is_ready_leader() {
-            self.notify(PartitionEvent::LeaderReady, cx);
+            self.store.notify(PartitionEvent::LeaderReady, cx);
         }
     }
 
     /// Handles the metadata record that marks one of the partition's logs as initialized.
     pub(super) fn on_log_initialized(&mut self, cx: &mut Context) {
-        let assigned = self.metadata(cx.env).replica_of(self.log.log_id());
-        self.is_initialized |= assigned.is_some_and(|it| it.initialized);
+        self.store.refresh_initialized(cx.env);
         match self.is_unreplicated() {
             true => self.on_high_watermark(cx),
             false => self.invalidate_role(cx),
@@ -136,73 +102,66 @@ impl Replica {
     /// Whether the metadata names a different creator for this log ID. This happens when a disk is
     /// swapped during initialization and two logs are created. Unreplicated logs are exempt.
     pub(super) fn has_creator_mismatch(&self, env: &Environment) -> bool {
-        let log = &self.log;
+        let log = &self.store.log;
         if log.phase() == LogPhase::Recovering || self.is_unreplicated() {
             return false;
         }
-        let assigned = self.metadata(env).replica_of(log.log_id());
-        assigned.is_some_and(|assigned| {
-            let is_known = assigned.initialized
-                && ![assigned.creator, log.creator()].contains(&IncarnationId::ZERO);
-            is_known && assigned.creator != log.creator()
-        })
+        let assigned = self.store.metadata(env).replica_of(log.log_id());
+        let creator = assigned.filter(|it| it.initialized).map(|it| it.creator);
+        let is_known = |creator| creator != IncarnationId::ZERO;
+        is_known(log.creator()) && creator.is_some_and(|it| is_known(it) && it != log.creator())
     }
 
     /// Whether the log is corrupt and other replicas have its data. An I/O error does not qualify,
     /// because it may not recur.
     pub(super) fn is_replaceable(&self, error: &LogError, env: &Environment) -> bool {
-        matches!(error, LogError::Corruption(_))
-            && !self.metadata(env).has_sole_voter_on(env.settings.broker)
+        let metadata = self.store.metadata(env);
+        matches!(error, LogError::Corruption(_)) && !metadata.has_sole_voter_on(env.settings.broker)
     }
 
     /// Handles a log failure, which lasts until the log is reopened. Pending requests fail, and
     /// reads continue where possible.
     pub(super) fn on_log_failed(&mut self, error: &LogError, cx: &mut Context) {
         self.reject_pending(rejection_of(error), cx);
-        self.notify(PartitionEvent::LogFailed, cx);
+        self.store.notify(PartitionEvent::LogFailed, cx);
         if !self.is_unreplicated() {
             self.step_down(cx);
-        }
-    }
-
-    pub(crate) fn checkpoint_if_due(&mut self, cx: &mut Context) {
-        let has_new_producers = self.producers.is_snapshot_due() && self.log.can_checkpoint();
-        if self.log.checkpoint_due() || has_new_producers {
-            let snapshot = self.producers_snapshot();
-            self.log.checkpoint(snapshot, cx.disk(self.partition));
         }
     }
 
     /// Runs time-based rolling, retention, producer expiry and checkpoints. Only producers whose
     /// last append precedes `idle_before_ms` can expire.
     pub(super) fn maintain(&mut self, idle_before_ms: u64, cx: &mut Context) {
-        if self.log.phase() != LogPhase::Ready {
+        if self.store.log.phase() != LogPhase::Ready {
             return;
         }
         let (env, settings) = (cx.env, &cx.env.settings);
-        let disk = cx.disk(self.partition);
-        self.log.tick(env.now, disk);
-        self.apply_retention(env.now, env.controller_time, disk);
-        let (producers, log_time_ms) = (&mut self.producers, self.log.last_append_ms());
-        let expired_before_ms = log_time_ms.saturating_sub(settings.producer_expiry_ms);
-        producers.tick(self.log.end(), cx.now, settings.producers.horizon_ms);
-        cx.counters.producers_evicted += producers.expire(expired_before_ms.min(idle_before_ms));
-        self.checkpoint_if_due(cx);
-        self.propose_log_initialized(cx);
-    }
-
-    /// Starts a clean shutdown of the log.
-    pub(super) fn stop(&mut self, cx: &mut Context) {
-        // Include a recovering log, which would otherwise become ready later and never be stopped.
-        if let LogPhase::Ready | LogPhase::Truncating | LogPhase::Recovering = self.log.phase() {
-            let snapshot = self.producers_snapshot();
-            self.log.stop(snapshot, cx.disk(self.partition));
+        let disk = cx.disk(self.store.partition);
+        self.store.log.tick(env.now, disk);
+        // Time-based retention uses the earlier of the local clock and the controller's. Without the
+        // latter, a replicated log applies only size-based retention.
+        let until = |time: Wall| Now {
+            wall: env.now.wall.min(time),
+            ..env.now
+        };
+        let (end, log) = (self.store.high_watermark(), &mut self.store.log);
+        match (&self.role, env.controller_time) {
+            (Role::Follower(_), _) => {}
+            (Role::Unreplicated, time) => log.apply_retention(time.map_or(env.now, until), disk),
+            (_, time) => log.apply_retention_below(end, until(time.unwrap_or_default()), disk),
         }
+        let (end, log_time_ms) = (self.store.log.end(), self.store.log.last_append_ms());
+        let producers = self.store.producers_mut();
+        let expired_before_ms = log_time_ms.saturating_sub(settings.producer_expiry_ms);
+        producers.tick(end, cx.now, settings.producers.horizon_ms);
+        cx.counters.producers_evicted += producers.expire(expired_before_ms.min(idle_before_ms));
+        self.store.checkpoint_if_due(cx);
+        self.reporter.propose_log_initialized(&self.store, cx);
     }
 
     /// Whether the replica has no work left that a shutdown must wait for.
     pub(crate) fn is_stopped(&self) -> bool {
-        match self.log.phase() {
+        match self.store.log.phase() {
             LogPhase::Ready | LogPhase::Truncating | LogPhase::Stopping => false,
             _ => self.peer_reads.is_empty(),
         }
@@ -211,10 +170,34 @@ impl Replica {
     /// Rejects the pending requests and releases the replica's share of the core's resources.
     pub(super) fn close(&mut self, rejection: Rejection, cx: &mut Context) {
         self.reject_pending(rejection, cx);
-        self.tail.truncate(Offset::ZERO, cx.memory);
+        self.store.clear_tail(cx.memory);
         cx.memory.budget.release(self.reserved_bytes);
         self.cancel_timer(cx);
-        self.abort_peer_reads(cx);
-        self.notify(PartitionEvent::Closed, cx);
+        self.peer_reads.abort(cx);
+        self.store.notify(PartitionEvent::Closed, cx);
+    }
+
+    /// Handles a completed read, or forwards it if another subsystem started it.
+    fn on_read(&mut self, read: ReadId, result: Result<BatchChunks, LogError>, cx: &mut Context) {
+        let Some(purpose) = self.peer_reads.finish(read, cx) else {
+            return self.store.notify(PartitionEvent::Read(read, result), cx);
+        };
+        let store = &mut self.store;
+        match purpose {
+            PeerRead::CatchUp { to, epoch } => {
+                // The leadership or the replica set may have changed during the read.
+                let leader = self.role.leader_of(epoch);
+                if let Some(follower) = leader.and_then(|it| it.follower_mut(to)) {
+                    follower.is_reading = false;
+                    match result {
+                        Ok(chunks) => _ = Sender::new(follower, store).send_batches(chunks, cx),
+                        // The read is retried after the next heartbeat.
+                        Err(_) => follower.set_paused(true),
+                    }
+                }
+            }
+            // On failure nothing is sent, and the requester tries another peer.
+            PeerRead::Repair { to } => send_repair(store, to, &result.unwrap_or_default(), cx),
+        }
     }
 }

@@ -5,14 +5,15 @@
 //! 2. Each is charged to the memory budget, even above its limit, because the budget may be held by
 //!    publishes that wait for the follower. Invariant 1 bounds the excess.
 
-use alloc::collections::BTreeSet;
+use alloc::collections::{BTreeMap, BTreeSet};
 
+use super::PartitionEvent;
 use super::protocol::ReplicationSettings;
-use super::{PartitionEvent, Replica};
+use super::store::Store;
 use crate::context::{Context, Environment};
-use crate::ids::{LeaderEpoch, LogId, Offset, PartitionId};
+use crate::ids::{LeaderEpoch, LogId, PartitionId};
 use crate::limits::CONCURRENT_CATCH_UP_READS_MAX;
-use crate::log::{BatchChunks, LogError, ReadId, ReadStatus};
+use crate::log::ReadId;
 use crate::time::Monotonic;
 
 /// Catch-up is throttled for this long after a publish on the core, in milliseconds.
@@ -56,74 +57,44 @@ impl PeerReadThrottle {
         !env.is_stopping && self.in_flight < CONCURRENT_CATCH_UP_READS_MAX
     }
 
+    pub(super) fn enqueue(&mut self, partition: PartitionId, follower: LogId) {
+        self.waiting.insert((partition, follower));
+    }
+
     /// Removes a paused follower from the queue, if a read can start.
     pub(super) fn next_resumable(&mut self, env: &Environment) -> Option<(PartitionId, LogId)> {
         self.admits(env).then(|| self.waiting.pop_first())?
     }
 }
 
-impl Replica {
-    /// Reads uncached batches for a follower. Returns whether there may be more to send immediately.
-    pub(super) fn read_for_follower(&mut self, to: LogId, from: Offset, cx: &mut Context) -> bool {
-        if !cx.peer_reads.admits(cx.env) {
-            cx.peer_reads.waiting.insert((self.partition, to));
-            self.expect_progress(to).set_paused(true);
-            // A heartbeat may still be due.
-            return true;
-        }
-        let bytes = cx.env.settings.replication.append_bytes;
-        let (end, epoch) = (self.log.end(), self.epoch);
-        match self.log.read(from, bytes, end, cx.disk(self.partition)) {
-            ReadStatus::Ready(chunks) => self.send_batches(to, chunks, cx),
-            ReadStatus::Pending(read) => {
-                self.expect_progress(to).is_reading = true;
-                cx.counters.catch_up_reads += 1;
-                self.track_peer_read(read, PeerRead::CatchUp { to, epoch }, cx);
-                false
-            }
-        }
+/// The in-flight peer reads of one replica.
+#[derive(Debug, Default)]
+pub(super) struct PeerReads {
+    in_flight: BTreeMap<ReadId, PeerRead>,
+}
+
+impl PeerReads {
+    pub(super) fn is_empty(&self) -> bool {
+        self.in_flight.is_empty()
     }
 
-    pub(super) fn track_peer_read(&mut self, read: ReadId, purpose: PeerRead, cx: &mut Context) {
+    pub fn track(&mut self, store: &Store, read: ReadId, purpose: PeerRead, cx: &mut Context) {
         assert!(cx.peer_reads.admits(cx.env), "too many peer reads");
-        self.peer_reads.insert(read, purpose);
+        self.in_flight.insert(read, purpose);
         cx.peer_reads.in_flight += 1;
-        cx.memory
-            .budget
-            .charge(cx.env.settings.replication.append_bytes);
-        self.notify(PartitionEvent::MemoryNeeded(0), cx);
+        let bytes = cx.env.settings.replication.append_bytes;
+        cx.memory.budget.charge(bytes);
+        store.notify(PartitionEvent::MemoryNeeded(0), cx);
     }
 
-    /// Handles a completed read, or forwards it if another subsystem started it.
-    pub(super) fn on_read(
-        &mut self,
-        read: ReadId,
-        result: Result<BatchChunks, LogError>,
-        cx: &mut Context,
-    ) {
-        let Some(purpose) = self.peer_reads.remove(&read) else {
-            return self.notify(PartitionEvent::Read(read, result), cx);
-        };
-        release_reads(1, cx);
-        match purpose {
-            PeerRead::CatchUp { to, epoch } => {
-                // The leadership or the replica set may have changed during the read.
-                if let Some(follower) = self.leader_of(epoch).and_then(|it| it.follower_mut(to)) {
-                    follower.is_reading = false;
-                    match result {
-                        Ok(chunks) => _ = self.send_batches(to, chunks, cx),
-                        // The read is retried after the next heartbeat.
-                        Err(_) => follower.set_paused(true),
-                    }
-                }
-            }
-            // On failure nothing is sent, and the requester tries another peer.
-            PeerRead::Repair { to } => self.send_repair_batch(to, &result.unwrap_or_default(), cx),
-        }
+    /// Returns the purpose of a completed read, or `None` if it is not a peer read.
+    pub(super) fn finish(&mut self, read: ReadId, cx: &mut Context) -> Option<PeerRead> {
+        let purpose = self.in_flight.remove(&read);
+        purpose.inspect(|_| release_reads(1, cx))
     }
 
-    pub(super) fn abort_peer_reads(&mut self, cx: &mut Context) {
-        release_reads(core::mem::take(&mut self.peer_reads).len(), cx);
+    pub(super) fn abort(&mut self, cx: &mut Context) {
+        release_reads(core::mem::take(&mut self.in_flight).len(), cx);
     }
 }
 

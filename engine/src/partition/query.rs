@@ -71,5 +71,5 @@ macro_rules! queries {
 queries! {
     /// All tracked producers, ordered by id (KIP-664).
     DescribeProducers = 0 => Vec<ActiveProducer>, Read,
-        |leader| leader.producers.active().collect();
+        |leader| leader.producers().active().collect();
 }

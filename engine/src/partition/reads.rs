@@ -7,105 +7,61 @@
 //!    the leader.
 
 use alloc::vec::Vec;
+use core::ops::Range;
 
 use super::Replica;
 use super::epochs::{EpochHistory, divergence};
+use super::store::Store;
 use crate::context::{Context, Environment};
+use crate::health::DegradedPartition;
 use crate::ids::{BrokerId, LeaderEpoch, LogId, Offset};
-use crate::log::{BatchChunks, ReadStatus};
+use crate::log::{BatchChunks, DiskQueue, FoundRecord, LogPhase, ReadStatus, TimeQuery};
 use crate::rejection::Rejection;
 use crate::request::{EpochEnd, FetchPartition, FetchRejection, Fetched};
 
 /// A partition counts as having consumers for this long after a read, in milliseconds.
 const READER_IDLE_TIMEOUT_MS: u64 = 60_000;
 
-impl Replica {
-    /// Checks that the replica may serve a read that requires the leader.
-    pub(super) fn check_leader_read(
-        &self,
-        client_epoch: Option<LeaderEpoch>,
-        env: &Environment,
-    ) -> Result<(), Rejection> {
-        self.check_leader()?;
-        self.check_lease(env)?;
-        self.check_epoch(client_epoch)?;
-        self.check_readable()
-    }
-
-    /// Admits a fetch. Returns a response without records if the client must truncate its log or
-    /// fetch from another replica, and `None` if the read can proceed.
-    pub(crate) fn admit_fetch(
-        &mut self,
-        requested: &FetchPartition,
-        client_zone: Option<&str>,
-        env: &Environment,
-    ) -> Result<Option<Fetched>, Rejection> {
-        self.check_can_serve_fetch(client_zone, env)?;
-        let mut response = self.fetched(BatchChunks::new());
-        if let Some(diverging) = self.check_range(requested)? {
-            response.diverging = Some(diverging);
-        } else if let Some(broker) = self.preferred_replica(requested.offset, client_zone, env) {
-            response.preferred_replica = Some(broker);
-        } else {
-            self.last_read_at = Some(env.now.monotonic);
-            return Ok(None);
-        }
-        Ok(Some(response))
-    }
-
-    /// Checks that the replica is the leader, or a follower in the client's zone.
-    fn check_can_serve_fetch(
-        &self,
-        client_zone: Option<&str>,
-        env: &Environment,
-    ) -> Result<(), Rejection> {
-        let Some(follower) = self.follower_state() else {
-            self.check_leader()?;
-            return self.check_lease(env);
-        };
-        let is_same_zone = client_zone.is_some() && client_zone == env.zone_of(env.settings.broker);
-        let has_leader_contact =
-            follower.last_message.is_some() && follower.last_message_at >= env.lease_window_start();
-        match is_same_zone && has_leader_contact && self.election_epoch.is_none() {
-            true => Ok(()),
-            false => Err(Rejection::NotLeader),
+impl Store {
+    /// Checks the client's leader epoch against the replica's (KIP-320).
+    ///
+    /// # Errors
+    /// [`Rejection::FencedLeaderEpoch`] if it is older, and [`Rejection::UnknownLeaderEpoch`] if it
+    /// is newer.
+    pub fn check_epoch(&self, client_epoch: Option<LeaderEpoch>) -> Result<(), Rejection> {
+        match client_epoch {
+            Some(epoch) if epoch < self.epoch => Err(Rejection::FencedLeaderEpoch),
+            Some(epoch) if epoch > self.epoch => Err(Rejection::UnknownLeaderEpoch),
+            _ => Ok(()),
         }
     }
 
-    /// Returns a broker with a caught-up follower in the client's zone, if this leader is in a
-    /// different zone.
-    fn preferred_replica(
-        &self,
-        offset: Offset,
-        client_zone: Option<&str>,
-        env: &Environment,
-    ) -> Option<BrokerId> {
-        let zone = client_zone.filter(|zone| env.zone_of(env.settings.broker) != Some(zone))?;
-        let log = self.leader_offsets();
-        let caught_up = self.followers().iter().filter(|follower| {
-            follower.match_offset() >= Some(offset)
-                && follower.has_responded_since(env.lease_window_start())
-                && follower.is_nearly_caught_up(&log, &env.settings.replication)
-        });
-        let mut brokers = caught_up.filter_map(|it| self.live_broker_of(it.log_id, env));
-        brokers.find(|broker| env.zone_of(*broker) == Some(zone))
+    /// Checks that the log is readable.
+    ///
+    /// # Errors
+    /// If the log is recovering, stopped, corrupt or removed.
+    pub fn check_readable(&self) -> Result<(), Rejection> {
+        match self.log.phase() {
+            LogPhase::Ready | LogPhase::Truncating | LogPhase::Stopping | LogPhase::Failed => {
+                Ok(())
+            }
+            LogPhase::Recovering | LogPhase::Stopped => Err(Rejection::NotLeader),
+            LogPhase::Corrupt => Err(Rejection::StorageError),
+            LogPhase::Removed => Err(Rejection::UnknownTopicOrPartition),
+        }
     }
 
     /// Validates the fetch epoch and offset. Returns the diverging epoch if the caller's log diverges.
-    pub(crate) fn check_range(
-        &self,
-        requested: &FetchPartition,
-    ) -> Result<Option<EpochEnd>, Rejection> {
+    pub fn check_range(&self, requested: &FetchPartition) -> Result<Option<EpochEnd>, Rejection> {
         self.check_epoch(requested.leader_epoch)?;
         self.check_readable()?;
         if requested.offset < self.log.start() {
             return Err(self.out_of_range(requested.offset));
         }
-        if let Some(last) = requested.last_fetched_epoch {
-            let end = self.epoch_end(last);
-            if let Some(diverging) = divergence(end, last, requested.offset)? {
-                return Ok(Some(diverging));
-            }
+        if let Some(last) = requested.last_fetched_epoch
+            && let Some(diverging) = divergence(self.epoch_end(last), last, requested.offset)?
+        {
+            return Ok(Some(diverging));
         }
         // An offset between the high watermark and the log end is not yet readable, but is in range.
         if requested.offset > self.log.end() {
@@ -155,26 +111,142 @@ impl Replica {
         self.log.read_bounded(offset, bytes_max, up_to, disk)
     }
 
-    /// Whether a consumer or follower is likely to read the batches that end at `end`.
-    pub(crate) fn expects_reads(&self, end: Offset, env: &Environment) -> bool {
-        let is_recent = |at| env.now.monotonic.ms_since(at) < READER_IDLE_TIMEOUT_MS;
-        let earliest = env.lease_window_start();
-        let mut followers = self.followers().iter();
-        self.last_read_at.is_some_and(is_recent)
-            || followers.any(|it| it.has_responded_since(earliest) && it.match_offset() < Some(end))
+    pub(crate) fn read(
+        &mut self,
+        range: Range<Offset>,
+        bytes_max: usize,
+        cx: &mut Context,
+    ) -> ReadStatus<BatchChunks> {
+        let disk = cx.disk(self.partition);
+        self.log.read(range.start, bytes_max, range.end, disk)
+    }
+
+    pub(crate) fn find_by_timestamp(
+        &mut self,
+        query: TimeQuery,
+        up_to: Offset,
+        disk: &mut DiskQueue<'_>,
+    ) -> ReadStatus<Option<FoundRecord>> {
+        self.log.find_by_timestamp(query, up_to, disk)
     }
 
     /// The newest epoch at or below `epoch` and its end offset, or `None` if unknown.
     pub(crate) fn epoch_end(&self, epoch: LeaderEpoch) -> Option<EpochEnd> {
         EpochHistory::new(self, epoch).end_of(epoch)
     }
+}
+
+impl Replica {
+    /// The number of committed records that the slowest follower has not acknowledged, or 0 if this
+    /// replica is not the leader.
+    pub fn follower_lag(&self) -> u64 {
+        let (start, end) = (self.store.log.start(), self.store.high_watermark());
+        let followers = self.role.followers().iter();
+        let matched = followers.map(|it| it.match_offset().unwrap_or(start).max(start));
+        end.get().saturating_sub(matched.min().unwrap_or(end).get())
+    }
+
+    /// Checks that the replica may serve a read that requires the leader.
+    pub(super) fn check_leader_read(
+        &self,
+        client_epoch: Option<LeaderEpoch>,
+        env: &Environment,
+    ) -> Result<(), Rejection> {
+        self.check_leader()?;
+        self.role.check_lease(env)?;
+        self.store.check_epoch(client_epoch)?;
+        self.store.check_readable()
+    }
+
+    /// Admits a fetch. Returns a response without records if the client must truncate its log or
+    /// fetch from another replica, and `None` if the read can proceed.
+    pub(crate) fn admit_fetch(
+        &mut self,
+        requested: &FetchPartition,
+        client_zone: Option<&str>,
+        env: &Environment,
+    ) -> Result<Option<Fetched>, Rejection> {
+        if let Some(follower) = self.role.follower() {
+            let is_local = client_zone.is_some() && client_zone == env.zone_of(env.settings.broker);
+            let has_contact = follower.has_leader_contact_since(env.lease_window_start());
+            if !is_local || !has_contact || self.election_epoch.is_some() {
+                return Err(Rejection::NotLeader);
+            }
+        } else {
+            self.check_leader()?;
+            self.role.check_lease(env)?;
+        }
+        let mut response = self.store.fetched(BatchChunks::new());
+        if let Some(diverging) = self.store.check_range(requested)? {
+            response.diverging = Some(diverging);
+        } else if let Some(broker) = self.preferred_replica(requested.offset, client_zone, env) {
+            response.preferred_replica = Some(broker);
+        } else {
+            self.last_read_at = Some(env.now.monotonic);
+            return Ok(None);
+        }
+        Ok(Some(response))
+    }
+
+    /// Returns a broker with a caught-up follower in the client's zone, if this leader is in a
+    /// different zone.
+    fn preferred_replica(
+        &self,
+        offset: Offset,
+        client_zone: Option<&str>,
+        env: &Environment,
+    ) -> Option<BrokerId> {
+        let zone = client_zone.filter(|zone| env.zone_of(env.settings.broker) != Some(zone))?;
+        let log = self.store.leader_offsets();
+        let caught_up = self.role.followers().iter().filter(|follower| {
+            follower.match_offset() >= Some(offset)
+                && follower.has_responded_since(env.lease_window_start())
+                && follower.is_nearly_caught_up(&log, &env.settings.replication)
+        });
+        let mut brokers = caught_up.filter_map(|it| self.store.live_broker_of(it.log_id, env));
+        brokers.find(|broker| env.zone_of(*broker) == Some(zone))
+    }
+
+    /// Whether a consumer or follower is likely to read the batches that end at `end`.
+    pub(crate) fn expects_reads(&self, end: Offset, env: &Environment) -> bool {
+        let is_recent = |at| env.now.monotonic.ms_since(at) < READER_IDLE_TIMEOUT_MS;
+        let earliest = env.lease_window_start();
+        let mut followers = self.role.followers().iter();
+        self.last_read_at.is_some_and(is_recent)
+            || followers.any(|it| it.has_responded_since(earliest) && it.match_offset() < Some(end))
+    }
 
     /// The offset up to which each replica durably matches this leader's log.
     pub(crate) fn match_offsets(&self) -> Result<Vec<(LogId, Option<Offset>)>, Rejection> {
         self.check_leader()?;
-        let local = (self.log.log_id(), Some(self.log.durable_end()));
-        let followers = self.followers().iter();
+        let local = (self.store.log.log_id(), Some(self.store.log.durable_end()));
+        let followers = self.role.followers().iter();
         let ends = followers.map(|it| (it.log_id, it.match_offset()));
         Ok(core::iter::once(local).chain(ends).collect())
+    }
+
+    /// The health report of a partition's leader. `None` on other replicas and for a healthy partition.
+    pub(crate) fn degradation(&self, env: &Environment) -> Option<DegradedPartition> {
+        let (partition, now) = (self.store.metadata(env), env.now.monotonic);
+        if !self.store.is_assigned_leader(env) {
+            return None;
+        }
+        let mut is_available = !self.store.has_failed();
+        let mut lagging = Vec::new();
+        // The followers of a new partition are still creating their logs, and there is nothing to replicate.
+        if let Some(leader) = self.role.leader()
+            && (self.log().end() > Offset::ZERO || !leader.is_new(now))
+        {
+            is_available &= self.role.check_control_lease(env).is_ok();
+            let behind = self.role.followers().iter();
+            let behind = behind.filter(|follower| !follower.is_in_sync(now));
+            lagging.extend(behind.map(|follower| follower.log_id));
+        }
+        (!is_available || !lagging.is_empty()).then(|| DegradedPartition {
+            partition: self.partition(),
+            epoch: partition.leader_epoch,
+            is_available,
+            lagging,
+        })
     }
 }

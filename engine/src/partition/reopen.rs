@@ -57,8 +57,8 @@ impl FailedLogs {
             }
             LogError::Disk { .. } => false,
         };
-        let (id, log_id) = (replica.partition, replica.log.log_id());
-        if is_permanent || replica.is_marked_corrupt {
+        let (id, log_id) = (replica.store.partition, replica.store.log.log_id());
+        if is_permanent || replica.store.is_marked_corrupt() {
             return self.remove(id);
         }
         let previous = self.logs.get(&id).filter(|state| state.log_id == log_id);
@@ -85,12 +85,13 @@ impl FailedLogs {
             if state.due.is_none_or(|due| now < due) {
                 return true;
             }
-            let has_failed = |it: &&Replica| it.log.log_id() == state.log_id && it.has_failed();
+            let has_failed =
+                |it: &&Replica| it.store.log.log_id() == state.log_id && it.store.has_failed();
             let Some(replica) = replicas.get(id).filter(has_failed) else {
                 // The log was discarded or deleted.
                 return false;
             };
-            if !replica.log.is_writing() {
+            if !replica.store.log.is_writing() {
                 state.due = None;
                 // The replica may have been elected since it failed.
                 state.leadership_epochs = replica.leadership_epochs;

@@ -7,13 +7,18 @@
 //!
 //! Every step that may affect a replica ends with [`Replica::STAGES`].
 
+use alloc::vec::Vec;
+
+use super::follower::FollowerState;
 use super::protocol::mutations::{Rule, holds};
-use super::protocol::validation::LeaderMessage;
-use super::protocol::{ControlRequest, PeerBody, PeerMessage};
-use super::{Replica, Role};
+use super::protocol::validation::{LeaderMessage, MalformedMessage};
+use super::protocol::{ControlRequest, PeerBody, PeerMessage, ReplicaReport};
+use super::repair::{apply_repair, serve_repair_request};
+use super::{PartitionEvent, Replica, Role};
 use crate::context::{Context, Environment};
-use crate::effect::Effect;
-use crate::ids::LogId;
+use crate::ids::{LeaderEpoch, LogId};
+use crate::log::LogPhase;
+use crate::metadata::Leadership;
 
 /// Replica timers are rounded up to a multiple of this many milliseconds. This batches the messages
 /// to each peer core and their responses, and bounds the wakeup rate of a core with thousands of
@@ -27,11 +32,103 @@ impl Replica {
     pub(crate) const STAGES: [fn(&mut Self, &mut Context); 3] =
         [Self::reconcile_role, Self::advance, Self::transmit];
 
+    /// Validates and queues an append or a reset from the leader of `epoch`.
+    fn on_leader_message(
+        &mut self,
+        from: LogId,
+        epoch: LeaderEpoch,
+        validate: impl FnOnce() -> Result<LeaderMessage, MalformedMessage>,
+        cx: &mut Context,
+    ) {
+        let phase = self.store.log.phase();
+        if !matches!(phase, LogPhase::Ready | LogPhase::Truncating) {
+            return;
+        }
+        let partition = self.store.metadata(cx.env);
+        let promised = match holds(Rule::RecordedPromise) {
+            true => self.store.log.promised().max(partition.leader_epoch),
+            false => self.store.log.promised(),
+        };
+        if epoch < promised && holds(Rule::KeptPromise) {
+            return self.store.send(from, PeerBody::StaleEpoch { promised }, cx);
+        }
+        let is_wrong_leader = matches!(partition.leadership, Leadership::Held { log_id, .. }
+            if partition.leader_epoch == epoch && log_id != from);
+        let validated = match is_wrong_leader || self.role.leader_of(epoch).is_some() {
+            true => Err(MalformedMessage("the sender does not lead the epoch")),
+            false => validate(),
+        };
+        let message = match validated {
+            Ok(message) => message,
+            Err(error) => return self.reporter.reject(&self.store, from, error.0, cx),
+        };
+        let is_new = self.role.follower().is_none_or(|it| it.epoch() < epoch);
+        if is_new || self.election_epoch.is_some() || !self.store.log.is_initialized() {
+            self.step_down(cx);
+            self.follow_epoch(epoch, cx.disk(self.store.partition));
+        }
+        let follower = self.role.follower_mut().expect("not a follower");
+        if !follower.receive(message) {
+            cx.counters.appends_dropped += 1;
+        }
+    }
+
+    /// Applies the queued appends and acknowledges the durable ones.
+    fn advance_follower(&mut self, cx: &mut Context) {
+        let follower = self.role.follower_mut().expect("not a follower");
+        let high_watermark = self.store.high_watermark();
+        follower.apply(&mut self.store, &mut self.reporter, cx);
+        let needed = follower.queued_bytes().saturating_sub(self.reserved_bytes);
+        if self.election_epoch.is_none() {
+            follower.acknowledge(&self.store, cx);
+        }
+        if !holds(Rule::OwnBatch) {
+            self.on_high_watermark(cx);
+        } else if self.store.high_watermark() > high_watermark {
+            // Consumers in this zone may have fetches parked on this follower.
+            self.store.notify(PartitionEvent::HighWatermark, cx);
+        }
+        if needed > 0 {
+            self.store.notify(PartitionEvent::MemoryNeeded(needed), cx);
+        }
+    }
+
+    /// Adjusts the memory reservation to the queued appends. If it cannot grow, their batches are
+    /// dropped and the leader resends them.
+    fn reserve_queued_appends(&mut self, cx: &mut Context) {
+        let needed = self.role.follower().map_or(0, FollowerState::queued_bytes);
+        let budget = &mut cx.memory.budget;
+        let reserved = core::mem::replace(&mut self.reserved_bytes, needed);
+        if needed <= reserved {
+            budget.release(reserved - needed);
+        } else if budget.reserve(needed - reserved).is_err() {
+            budget.release(reserved);
+            self.reserved_bytes = 0;
+            let follower = self.role.follower_mut().expect("not a follower");
+            follower.drop_queued_batches();
+            cx.counters.appends_dropped += 1;
+        }
+    }
+
+    /// A leader commits the records that a quorum has acknowledged, and completes their publishes.
     fn advance(&mut self, cx: &mut Context) {
-        match self.role {
-            Role::Unreplicated => {}
-            Role::Leader(_) => self.advance_leader(cx),
-            Role::Follower(_) => self.advance_follower(cx),
+        let leader = match &mut self.role {
+            Role::Unreplicated => return,
+            Role::Follower(_) => return self.advance_follower(cx),
+            Role::Leader(leader) => leader,
+        };
+        let was_current = leader.is_entry_committed();
+        let awaits_min_insync = self.publishes.has_committed_waiting(&self.store);
+        if leader.advance_high_watermark(&mut self.store, cx.now) {
+            self.on_high_watermark(cx);
+            if !was_current {
+                self.store.notify(PartitionEvent::LeaderReady, cx);
+            }
+        }
+        if awaits_min_insync {
+            self.complete_committed(cx);
+            self.publishes
+                .enforce_min_insync(&self.store, &self.role, cx);
         }
     }
 
@@ -39,15 +136,15 @@ impl Replica {
     fn transmit(&mut self, cx: &mut Context) {
         match self.role {
             Role::Unreplicated => return,
-            Role::Leader(_) => {
-                self.advance_deletions(cx);
-                self.send_to_followers(cx);
-            }
+            Role::Leader(_) => self.advance_deletions(cx),
             Role::Follower(_) => {}
         }
+        if let Some(leader) = self.role.leader_mut() {
+            leader.replicate(&mut self.store, &mut self.peer_reads, cx);
+        }
         self.reserve_queued_appends(cx);
-        self.propose_log_initialized(cx);
-        self.request_repair_batch(cx);
+        self.reporter.propose_log_initialized(&self.store, cx);
+        self.repair.request_batch(&mut self.store, cx);
         self.report_to_controller(cx);
         self.arm_timer(cx);
     }
@@ -56,7 +153,7 @@ impl Replica {
     /// retries if necessary.
     pub(crate) fn on_peer(&mut self, message: PeerMessage, cx: &mut Context) {
         let PeerMessage { from, to, body, .. } = message;
-        let is_recipient = to == self.log.log_id() || !holds(Rule::AcknowledgementOfLogId);
+        let is_recipient = to == self.store.log.log_id() || !holds(Rule::AcknowledgementOfLogId);
         if !is_recipient || self.is_unreplicated() {
             return;
         }
@@ -69,18 +166,27 @@ impl Replica {
                 self.on_leader_message(from, reset.epoch, || LeaderMessage::reset(from, reset), cx);
             }
             PeerBody::Acknowledge(ack) => {
-                self.on_acknowledge(self.acknowledging_log(from, cx.env), &ack, cx.now);
+                let from = self.acknowledging_log(from, cx.env);
+                if let Some(leader) = self.role.leader_mut() {
+                    leader.on_ack(&self.store, from, &ack, cx.now);
+                }
             }
-            PeerBody::RepairRequest { offset } => self.serve_repair_request(from, offset, cx),
-            PeerBody::RepairResponse { batch } => self.apply_repair(batch, cx),
-            PeerBody::Diverge(response) => self.on_diverge(from, &response, cx.now),
+            PeerBody::RepairRequest { offset } => {
+                serve_repair_request(&mut self.store, &mut self.peer_reads, from, offset, cx)
+            }
+            PeerBody::RepairResponse { batch } => apply_repair(&mut self.store, batch, cx),
+            PeerBody::Diverge(response) => {
+                if let Some(leader) = self.role.leader_of(response.epoch) {
+                    leader.on_diverge(&self.store, from, &response, cx.now);
+                }
+            }
             PeerBody::StaleEpoch { promised } => {
-                if self.epoch < promised && holds(Rule::FencedLeader) {
+                if self.store.epoch < promised && holds(Rule::FencedLeader) {
                     self.step_down(cx);
                 }
             }
         }
-        cx.scheduler.mark_dirty(self.partition);
+        cx.scheduler.mark_dirty(self.store.partition);
     }
 
     /// The log to credit with an acknowledgment. This is the sender unless a test disables the
@@ -89,42 +195,31 @@ impl Replica {
         if holds(Rule::AcknowledgementOfLogId) {
             return from;
         }
-        let voter_on_same_broker = || {
-            let partition = self.metadata(env);
-            let broker = partition.replica_of(from)?.broker;
-            let mut replicas = partition.replicas.iter();
-            replicas.find(|other| other.broker == broker && other.votes.elected)
-        };
-        voter_on_same_broker().map_or(from, |voter| voter.log_id)
+        let partition = self.store.metadata(env);
+        let broker = partition.replica_of(from).map(|it| it.broker);
+        let mut voters = partition.replicas.iter().filter(|it| it.votes.elected);
+        let voter = voters.find(|it| Some(it.broker) == broker);
+        voter.map_or(from, |it| it.log_id)
     }
 
     /// Handles a request from the controller.
     pub(crate) fn on_control(&mut self, request: ControlRequest, cx: &mut Context) {
         let ControlRequest::Handover { epoch, to } = request;
-        self.start_handover(epoch, to, cx.now, &cx.env.settings.replication);
-        cx.scheduler.mark_dirty(self.partition);
-    }
-
-    /// Sends a message to another replica of the partition, if that replica is in the metadata.
-    pub(super) fn send(&self, to: LogId, body: PeerBody, cx: &mut Context) {
-        if let Some(recipient) = self.metadata(cx.env).replica_of(to) {
-            cx.emit(Effect::Send {
-                broker: recipient.broker,
-                core: recipient.core,
-                message: PeerMessage {
-                    partition: self.partition,
-                    from: self.log.log_id(),
-                    to,
-                    body,
-                },
-            });
+        if let Some(leader) = self.role.leader_of(epoch) {
+            leader.start_handover(&self.store, to, cx.env);
         }
+        cx.scheduler.mark_dirty(self.store.partition);
     }
 
     /// Arms the replica's timer for its next heartbeat, retry or deadline.
     fn arm_timer(&mut self, cx: &mut Context) {
         let settings = &cx.env.settings.replication;
-        let due = match self.next_deadline(settings) {
+        let reported_at = self.reporter.oldest_sent_at(&self.store);
+        let sent = reported_at.into_iter().chain(self.repair.requested_at());
+        let retries = sent.map(|sent_at| sent_at.plus_ms(settings.report_retry_ms));
+        let leader = self.role.leader();
+        let due = leader.and_then(|it| it.next_deadline(&self.store, &self.reporter, settings));
+        let due = match retries.chain(due).min() {
             None => return,
             Some(due) if due > cx.now => due,
             // Work that is already due must be blocked, so retry it later.
@@ -134,13 +229,27 @@ impl Replica {
         if self.wake_at.is_none_or(|scheduled| due < scheduled) {
             self.cancel_timer(cx);
             self.wake_at = Some(due);
-            cx.scheduler.arm_timer(self.partition, due);
+            cx.scheduler.arm_timer(self.store.partition, due);
         }
     }
 
     pub(super) fn cancel_timer(&mut self, cx: &mut Context) {
         if let Some(scheduled) = self.wake_at.take() {
-            cx.scheduler.cancel_timer(self.partition, scheduled);
+            cx.scheduler.cancel_timer(self.store.partition, scheduled);
         }
+    }
+
+    fn report_to_controller(&mut self, cx: &mut Context) {
+        let epoch = self.store.metadata(cx.env).leader_epoch;
+        let has_led = self.leadership_epochs.last_led >= Some(epoch);
+        let mut reports = match self.role.leader() {
+            Some(leader) => leader.current_reports(&self.store, cx.env),
+            None if !self.store.is_assigned_leader(cx.env) => Vec::new(),
+            None if self.store.has_failed() => Vec::from([ReplicaReport::Stuck { epoch }]),
+            None if has_led => Vec::from([ReplicaReport::Resigned { epoch }]),
+            None => Vec::new(),
+        };
+        reports.extend(self.poll_promise(cx).map(ReplicaReport::Promised));
+        self.reporter.submit(&self.store, reports, cx);
     }
 }

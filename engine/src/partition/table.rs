@@ -139,7 +139,7 @@ impl Partitions {
             };
             let epochs = self.failed_logs.leadership_epochs(id, assigned.log_id);
             let replica = Replica::open(id, assigned, epochs, cx);
-            assert_eq!(replica.log.phase(), LogPhase::Recovering);
+            assert_eq!(replica.store.log.phase(), LogPhase::Recovering);
             let is_new = self.replicas.insert(id, replica).is_none();
             assert!(is_new, "partition {id} was opened twice");
             self.recovering.insert(id);
@@ -195,14 +195,16 @@ impl Partitions {
     fn apply_topic_settings(&mut self, topic: TopicId, env: &Environment) {
         let topic = env.image.topic(topic).expect("unknown topic");
         for (_, replica) in self.replicas.range_mut(partitions_of(topic.id)) {
-            replica.set_topic(topic, &env.settings.log);
+            let settings = super::log_settings(&topic.settings, topic.internal, &env.settings.log);
+            replica.store.log.set_settings(settings);
+            replica.publishes.configure(&topic.settings);
         }
     }
 
     fn remove_topic(&mut self, topic: TopicId, cx: &mut Context) {
         while let Some((&id, _)) = self.replicas.range(partitions_of(topic)).next() {
             let mut replica = self.close(id, Rejection::UnknownTopicOrPartition, cx);
-            replica.log.remove(cx.disk(id));
+            replica.store.log.remove(cx.disk(id));
             self.removing.insert(id, replica);
         }
         self.to_open.retain(|id| id.topic != topic);
@@ -224,7 +226,7 @@ impl Partitions {
     /// Applies a metadata change that may have added a replica, removed one, or marked one lost.
     fn reconcile(&mut self, id: PartitionId, cx: &mut Context) {
         match self.get_mut(id) {
-            Some(replica) if is_in_metadata(id, replica.log.log_id(), cx.env) => {
+            Some(replica) if is_in_metadata(id, replica.store.log.log_id(), cx.env) => {
                 replica.invalidate_role(cx)
             }
             Some(_) => self.discard(id, cx),
@@ -259,10 +261,10 @@ impl Partitions {
         };
         let Some(replica) = self.replicas.get_mut(&id) else {
             let closed = self.removing.get_mut(&id)?;
-            return Some((id, closed.on_disk(operation, result, cx)));
+            return Some((id, closed.store.on_disk(operation, result, cx)));
         };
-        let progress = replica.on_disk(operation, result, cx);
-        self.preallocation.update(&mut replica.log);
+        let progress = replica.store.on_disk(operation, result, cx);
+        self.preallocation.update(&mut replica.store.log);
         Some((id, progress))
     }
 
@@ -279,7 +281,7 @@ impl Partitions {
             LogProgress::Recovered(recovered) => {
                 self.recovering.remove(&id);
                 cx.scheduler.schedule_poll(id);
-                match replica.finish_recovery(&recovered) {
+                match replica.store.finish_recovery(&recovered) {
                     Ok(()) if replica.has_creator_mismatch(cx.env) => self.discard_lost(id, cx),
                     Ok(()) => replica.start(&recovered, cx),
                     // The log has stopped and reports the error next. The replica remains so that
@@ -317,14 +319,14 @@ impl Partitions {
         let was_recovering = self.recovering.remove(&id);
         let replica = self.expect_open(id);
         let is_replaceable = replica.is_replaceable(error, cx.env);
-        if is_replaceable && was_recovering && !replica.is_initialized {
+        if is_replaceable && was_recovering && !replica.store.is_initialized() {
             // The files belong to a log that was removed while the broker was down, or to an
             // interrupted initialization. The log has not promised or acknowledged anything, so it
             // is safe to recreate it with the same ID.
             return self.discard(id, cx);
         }
         report_failure(id, error, cx);
-        if is_replaceable && !replica.is_marked_corrupt {
+        if is_replaceable && !replica.store.is_marked_corrupt() {
             // Recovery does not detect corruption at a truncation point, so reopening would hit it
             // every time.
             return self.discard_lost(id, cx);
@@ -336,14 +338,14 @@ impl Partitions {
 
     /// Discards a log whose contents do not match its identity in the metadata.
     fn discard_lost(&mut self, id: PartitionId, cx: &mut Context) {
-        self.lost_logs.insert(id, self.replicas[&id].log.log_id());
+        self.lost_logs.insert(id, self.replicas[&id].log().log_id());
         cx.counters.replicas_lost += 1;
         self.discard(id, cx);
     }
 
     fn discard(&mut self, id: PartitionId, cx: &mut Context) {
         let mut replica = self.close(id, Rejection::NotLeader, cx);
-        replica.log.discard(cx.disk(id));
+        replica.store.log.discard(cx.disk(id));
         self.removing.insert(id, replica);
     }
 
@@ -375,7 +377,8 @@ impl Partitions {
     /// Resumes the followers that were waiting for a free read slot.
     fn resume_catch_ups(&mut self, cx: &mut Context) {
         while let Some((id, to)) = cx.peer_reads.next_resumable(cx.env) {
-            if let Some(follower) = self.get_mut(id).and_then(|it| it.progress_mut(to)) {
+            let leader = self.get_mut(id).and_then(|it| it.role.leader_mut());
+            if let Some(follower) = leader.and_then(|it| it.follower_mut(to)) {
                 follower.set_paused(false);
                 cx.scheduler.mark_dirty(id);
             }
@@ -397,7 +400,7 @@ impl Partitions {
     pub fn expire_requests(&mut self, cx: &mut Context) {
         for id in cx.scheduler.waiting().clone() {
             let replica = self.expect_open(id);
-            replica.expire_publishes(cx);
+            replica.publishes.expire(&replica.store, cx);
             replica.advance_deletions(cx);
         }
     }
@@ -406,11 +409,12 @@ impl Partitions {
     /// backoff has elapsed for reopening.
     pub fn maintain_storage(&mut self, cx: &mut Context) {
         for (id, replica) in &mut self.removing {
-            replica.log.tick(cx.env.now, cx.disk(*id));
+            replica.store.log.tick(cx.env.now, cx.disk(*id));
         }
         for id in self.preallocation.start_round(cx.now) {
             if let Some(replica) = self.replicas.get_mut(&id) {
-                self.preallocation.reclaim(&mut replica.log, cx.disk(id));
+                self.preallocation
+                    .reclaim(&mut replica.store.log, cx.disk(id));
             }
         }
         if !cx.env.is_stopping {
@@ -437,7 +441,7 @@ impl Partitions {
     /// Starts a clean shutdown of all logs.
     pub fn stop(&mut self, cx: &mut Context) {
         self.to_open.clear();
-        self.replicas.values_mut().for_each(|it| it.stop(cx));
+        self.replicas.values_mut().for_each(|it| it.store.stop(cx));
     }
 
     pub fn set_preallocation_limit(&mut self, bytes: u64) {
@@ -466,7 +470,7 @@ impl Partitions {
 
     /// Whether no failed log is waiting to be reopened or recovering.
     pub fn has_reopened(&self) -> bool {
-        let is_open = |replica: &Replica| replica.log.phase() != LogPhase::Recovering;
+        let is_open = |replica: &Replica| replica.store.log.phase() != LogPhase::Recovering;
         self.failed_logs
             .all_reopened(|id| self.get(id).is_some_and(is_open))
     }

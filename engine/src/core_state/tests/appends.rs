@@ -228,7 +228,7 @@ fn follower_stops_instead_of_truncating_committed_records() {
     follower.cluster.commit(record);
     follower.receive_append(preceding(2, 0), &[(0, 0), (5, 2)], &[(2, 5)]);
     assert_eq!(follower.cluster.log_failure_reports().len(), 1);
-    assert_eq!(follower.cluster.replica(3, orders()).log.end(), Offset(3));
+    assert_eq!(follower.cluster.replica(3, orders()).log().end(), Offset(3));
 }
 
 #[test]
@@ -322,7 +322,7 @@ fn commit_requires_epoch_entry_on_quorum() {
     // Run until one of the two is the leader, then stall the other's disk.
     let find_leader = |cluster: &Cluster| {
         let mut both = 1..=2;
-        both.find(|broker| cluster.replica(*broker, orders()).leader_state().is_some())
+        both.find(|broker| cluster.replica(*broker, orders()).role().leader().is_some())
     };
     while find_leader(&cluster).is_none() {
         assert!(cluster.complete_one() || cluster.deliver_one());

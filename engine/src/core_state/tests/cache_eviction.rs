@@ -57,5 +57,5 @@ fn tail_cache_keeps_batches_for_lagging_follower() {
     cluster.stall(3, false);
     cluster.advance_ms(1_000);
     cluster.assert_logs_match();
-    assert_eq!(cluster.replica(3, orders()).log.end().get(), 50);
+    assert_eq!(cluster.replica(3, orders()).log().end().get(), 50);
 }

@@ -92,7 +92,7 @@ fn leave_follower_below_log_start(mut cluster: Cluster) -> Cluster {
         cluster.publish(1, sequence).unwrap();
     }
     cluster.advance_ms(5_000);
-    assert!(cluster.replica(1, orders()).log.start() > Offset(1));
+    assert!(cluster.replica(1, orders()).log().start() > Offset(1));
     cluster
 }
 
@@ -100,8 +100,8 @@ fn leave_follower_below_log_start(mut cluster: Cluster) -> Cluster {
 fn followers_adopt_leader_log_start() {
     let mut cluster = cluster_with_follower_below_log_start();
     cluster.advance_ms(5_000);
-    let start = cluster.replica(1, orders()).log.start();
-    assert_eq!(cluster.replica(2, orders()).log.start(), start);
+    let start = cluster.replica(1, orders()).log().start();
+    assert_eq!(cluster.replica(2, orders()).log().start(), start);
 }
 
 #[test]
@@ -110,8 +110,8 @@ fn follower_below_log_start_is_reset() {
     cluster.start(3);
     cluster.advance_ms(5_000);
     let (first, third) = (cluster.replica(1, orders()), cluster.replica(3, orders()));
-    assert_eq!(third.log.end(), first.log.end());
-    assert!(third.log.start() > Offset(1));
+    assert_eq!(third.log().end(), first.log().end());
+    assert!(third.log().start() > Offset(1));
     // The reset replica has the same producer state as the others.
     let leader = elect_without_first_broker(&mut cluster);
     assert!(cluster.publish(leader, 399).unwrap().is_duplicate);
@@ -127,8 +127,8 @@ fn failed_catch_up_read_is_retried() {
     cluster.start(3);
     cluster.advance_ms(5_000);
     assert!(cluster.disk(1, orders()).fail_next.is_none());
-    let end = cluster.replica(1, orders()).log.end();
-    assert_eq!(cluster.replica(3, orders()).log.end(), end);
+    let end = cluster.replica(1, orders()).log().end();
+    assert_eq!(cluster.replica(3, orders()).log().end(), end);
 }
 
 /// An earlier preallocation fails with a full disk while the follower's log is being reset.
@@ -164,7 +164,7 @@ fn reset_keeps_producer_state_when_preallocation_fails() {
     cluster.isolate(3, false);
     cluster.advance_ms(2_000);
     assert_eq!(
-        cluster.replica(3, orders()).log.phase(),
+        cluster.replica(3, orders()).log().phase(),
         LogPhase::Truncating
     );
     cluster.disk(3, orders()).fail_next = Some((is_extension, DiskError::Full));
@@ -214,11 +214,11 @@ fn late_reset_is_ignored() {
         }
     }
     cluster.advance_ms(3_000);
-    let end = cluster.replica(3, orders()).log.end();
-    assert_eq!(end, cluster.replica(1, orders()).log.end());
+    let end = cluster.replica(3, orders()).log().end();
+    assert_eq!(end, cluster.replica(1, orders()).log().end());
     cluster.messages.push_back(late.unwrap());
     cluster.run();
-    assert_eq!(cluster.replica(3, orders()).log.end(), end);
+    assert_eq!(cluster.replica(3, orders()).log().end(), end);
 }
 
 #[test]
@@ -239,12 +239,12 @@ fn wiped_log_is_marked_lost_and_replaced() {
     let new = LogId([99; 16]);
     add_replica(&mut cluster, 3, new);
     cluster.advance_ms(1_000);
-    assert_eq!(cluster.replica(3, orders()).log.log_id(), new);
+    assert_eq!(cluster.replica(3, orders()).log().log_id(), new);
     cluster.assert_logs_match();
     // The replacement survives a restart.
     cluster.restart(3);
     cluster.advance_ms(1_000);
-    assert_eq!(cluster.replica(3, orders()).log.phase(), LogPhase::Ready);
+    assert_eq!(cluster.replica(3, orders()).log().phase(), LogPhase::Ready);
     cluster.assert_logs_match();
 }
 
@@ -262,7 +262,7 @@ fn replacement_log_does_not_reuse_stale_directory() {
     add_replica(&mut cluster, 3, LogId([99; 16]));
     cluster.start(3);
     cluster.advance_ms(1_000);
-    assert_eq!(cluster.replica(3, orders()).log.log_id(), LogId([99; 16]));
+    assert_eq!(cluster.replica(3, orders()).log().log_id(), LogId([99; 16]));
     cluster.assert_logs_match();
 }
 
@@ -307,7 +307,10 @@ fn only_replica_is_never_discarded() {
     cluster.start(1);
     cluster.advance_ms(1_000);
     assert!(cluster.disk(1, orders()).files.is_some());
-    assert_eq!(cluster.replica(1, orders()).log.phase(), LogPhase::Corrupt);
+    assert_eq!(
+        cluster.replica(1, orders()).log().phase(),
+        LogPhase::Corrupt
+    );
 }
 
 #[test]

@@ -620,7 +620,7 @@ impl Cluster {
 
     /// The end offset and epoch history of a broker's log.
     pub fn log(&self, broker: u32) -> (u64, Vec<(u32, u64)>) {
-        let log = &self.replica(broker, orders()).log;
+        let log = self.replica(broker, orders()).log();
         let history = log.history();
         let history = history.map(|entry| (entry.epoch.0, entry.first_offset.0));
         (log.end().0, history.collect())
@@ -632,7 +632,7 @@ impl Cluster {
         let first = self.log(brokers[0]);
         for broker in brokers {
             assert_eq!(self.log(broker), first, "broker {broker}");
-            let log = &self.replica(broker, orders()).log;
+            let log = self.replica(broker, orders()).log();
             assert_eq!(log.durable_end(), log.end(), "broker {broker}");
         }
     }

@@ -196,7 +196,7 @@ fn corrupt_offsets_partition_disables_only_its_coordinator() {
             let phase = |broker: &Broker| {
                 let mut replicas = broker.core.replicas();
                 let found = replicas.find(|replica| replica.partition() == partition(OFFSETS, 0));
-                found.map(|replica| replica.log.phase())
+                found.map(|replica| replica.log().phase())
             };
             assert_eq!(phase(&broker), Some(LogPhase::Corrupt));
             // Undo the corruption.

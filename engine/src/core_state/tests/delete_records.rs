@@ -56,7 +56,7 @@ fn pending_deletion_fails_when_topic_is_deleted() {
 }
 
 fn log_start_of(cluster: &Cluster, broker: u32) -> Offset {
-    cluster.replica(broker, orders()).log.start()
+    cluster.replica(broker, orders()).log().start()
 }
 
 #[test]

@@ -27,7 +27,7 @@ fn promise_is_reported_after_it_and_in_flight_writes_are_durable() {
     cluster.stall(2, true);
     cluster.send_publish(1, orders(), 1);
     while cluster.deliver_one() {}
-    let end = cluster.replica(2, orders()).log.end();
+    let end = cluster.replica(2, orders()).log().end();
     assert_eq!(end, Offset(2), "the append should be in flight to the disk");
     cluster.elect(orders());
     for _ in 0..3 {
@@ -39,7 +39,7 @@ fn promise_is_reported_after_it_and_in_flight_writes_are_durable() {
     while promise_of(&cluster, 2).is_none() {
         assert!(cluster.complete_one());
     }
-    let log = &cluster.replica(2, orders()).log;
+    let log = cluster.replica(2, orders()).log();
     assert_eq!(log.durable_promise(), LeaderEpoch(1));
     let promise = promise_of(&cluster, 2).unwrap();
     assert_eq!(promise.durable_end, Offset(2));

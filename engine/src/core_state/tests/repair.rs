@@ -97,7 +97,7 @@ fn leader_does_not_resume_epoch_after_write_failure() {
     cluster.run();
     assert!(cluster.published(1, id).unwrap().is_err());
     cluster.advance_ms(3_000);
-    assert_eq!(cluster.replica(1, orders()).log.phase(), LogPhase::Ready);
+    assert_eq!(cluster.replica(1, orders()).log().phase(), LogPhase::Ready);
     cluster.publish(1, 4).unwrap_err();
     let has_resigned = |(_, log, report): &(u32, _, ReplicaReport)| {
         *log == log_of(ORDERS, 1) && matches!(report, ReplicaReport::Resigned { .. })

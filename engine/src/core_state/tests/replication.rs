@@ -34,7 +34,7 @@ fn followers_commit_while_leader_disk_is_stalled() {
     cluster.run();
     let published = cluster.published(1, id).unwrap().unwrap();
     assert_eq!(published.first_offset, Offset(0));
-    assert_eq!(cluster.replica(1, orders()).log.durable_end(), Offset(0));
+    assert_eq!(cluster.replica(1, orders()).log().durable_end(), Offset(0));
     let fetched = cluster.fetch(1, 0).unwrap();
     assert_eq!(
         (fetched.batches.len(), fetched.high_watermark),

@@ -11,39 +11,13 @@
 //!    and durable, and before any batch at or above its offset. Entries that the leader lacks are
 //!    removed first.
 
-use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 
 use super::message::{EpochStart, Preceding};
 use super::mutations::{Rule, holds};
 use super::validation::{LeaderMessage, StoredBatch};
-use crate::ids::{LeaderEpoch, LogId, Offset};
-use crate::limits::{APPENDS_WAITING_BYTES_MAX, APPENDS_WAITING_MAX};
+use crate::ids::{LeaderEpoch, Offset};
 use crate::log::{Log, LogPhase};
-use crate::time::Monotonic;
-
-/// The volatile state of a follower in one epoch.
-#[derive(Debug)]
-pub struct FollowerState {
-    /// The promised epoch.
-    pub epoch: LeaderEpoch,
-    /// The offset below which the log is known to match the leader's.
-    pub match_offset: Offset,
-    /// The highest high watermark received from the leader.
-    pub leader_high_watermark: Offset,
-    /// Unfinished appends. The first may be partially applied.
-    pub queue: VecDeque<LeaderMessage>,
-    /// The leader's log ID and the timestamp of its newest applied message.
-    pub last_message: Option<(LogId, Monotonic)>,
-    /// When a message was last applied, on the local clock.
-    pub last_message_at: Monotonic,
-    /// Whether an acknowledgment is required even without progress.
-    pub is_ack_due: bool,
-    /// The history epoch and end offset of the last acknowledgment.
-    pub last_ack: Option<(Option<LeaderEpoch>, Offset)>,
-    /// The log starts above the leader's log end and must be reset.
-    pub must_reset: bool,
-}
 
 /// The next action for an append.
 #[derive(Debug, PartialEq, Eq)]
@@ -66,47 +40,6 @@ pub enum Step {
     Reject,
     /// The append is fully applied.
     Done,
-}
-
-impl FollowerState {
-    /// Creates the state for a new epoch or after a restart, with a match offset of zero.
-    pub fn new(epoch: LeaderEpoch) -> Self {
-        Self {
-            epoch,
-            match_offset: Offset::ZERO,
-            leader_high_watermark: Offset::ZERO,
-            queue: VecDeque::new(),
-            last_message: None,
-            last_message_at: Monotonic::default(),
-            is_ack_due: false,
-            last_ack: None,
-            must_reset: false,
-        }
-    }
-
-    /// The size of the queued appends, in bytes.
-    pub fn queued_bytes(&self) -> usize {
-        self.queue.iter().map(|message| message.bytes).sum()
-    }
-
-    /// Queues a message and returns whether it was accepted in full. Above the byte limit its
-    /// batches are dropped and it acts as a probe. Above the message limit it is dropped entirely,
-    /// as if lost in transit.
-    pub fn receive(&mut self, mut message: LeaderMessage) -> bool {
-        if !holds(Rule::MatchedHighWatermark) {
-            self.leader_high_watermark = self.leader_high_watermark.max(message.high_watermark);
-        }
-        if self.queue.len() >= APPENDS_WAITING_MAX {
-            return false;
-        }
-        let has_capacity =
-            self.queued_bytes().saturating_add(message.bytes) <= APPENDS_WAITING_BYTES_MAX;
-        if !has_capacity {
-            message.drop_batches();
-        }
-        self.queue.push_back(message);
-        has_capacity
-    }
 }
 
 /// Returns the next action for `message`, and removes from it the batches that the log already has.

@@ -1,7 +1,7 @@
 //! The replication protocol of one partition (`docs/replication.md`), as pure state.
 //!
-//! [`message`] defines the messages between replicas and to the controller. [`leader`] holds the
-//! leader's state, including the [`progress`] of each other replica. [`follower`] decides how to
+//! [`message`] defines the messages between replicas and to the controller. [`progress`] tracks
+//! each follower on behalf of the leader. [`follower`] decides how to
 //! apply the leader's appends after [`validation`]. [`mutations`] lets test builds disable safety
 //! rules.
 //!
@@ -10,7 +10,6 @@
 pub mod progress;
 pub mod follower;
 pub mod validation;
-pub mod leader;
 pub mod message;
 pub mod mutations;
 mod settings;

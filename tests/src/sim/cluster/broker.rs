@@ -238,7 +238,7 @@ impl Broker {
 
     /// Returns the replica with this log ID, even if it has been replaced.
     pub fn replica_with_log(&self, partition: PartitionId, log_id: LogId) -> Option<&Replica> {
-        let found = self.find_replica(partition, |replica| replica.log.log_id() == log_id);
+        let found = self.find_replica(partition, |replica| replica.log().log_id() == log_id);
         found.map(|(_, replica, _)| replica)
     }
 

@@ -156,9 +156,9 @@ impl World {
         let disk = &broker.disks[core];
         for replica in incarnation.cores[core].state.replicas() {
             let partition = replica.partition();
-            let log_id = replica.log.log_id();
+            let log_id = replica.log().log_id();
             // Reopening a log after a failure resets its volatile state, as a restart does.
-            if replica.log.phase() == LogPhase::Recovering || !self.ledger.is_intact(partition) {
+            if replica.log().phase() == LogPhase::Recovering || !self.ledger.is_intact(partition) {
                 self.invariants.observed.remove(&(id, partition));
                 continue;
             }
@@ -197,7 +197,7 @@ impl World {
                 },
             )?;
             observed.high_watermark = high_watermark;
-            let from = observed.verified_end.max(replica.log.start().get());
+            let from = observed.verified_end.max(replica.log().start().get());
             if high_watermark <= from {
                 continue;
             }
@@ -211,7 +211,7 @@ impl World {
                 // A leader's disk may lag behind its followers while the batches are no longer
                 // cached.
                 let may_be_unreadable =
-                    is_corrupted || replica.log.durable_end().get() < high_watermark;
+                    is_corrupted || replica.log().durable_end().get() < high_watermark;
                 ensure(
                     may_be_unreadable,
                     "a replica has all batches below its high watermark",
@@ -220,7 +220,7 @@ impl World {
                 continue;
             };
             observed.verified_end = high_watermark;
-            let epoch = replica.log.promised();
+            let epoch = replica.log().promised();
             for batch in &batches {
                 self.invariants
                     .record_committed(partition, batch, epoch, id)?;
@@ -275,7 +275,7 @@ impl World {
         else {
             return Ok(());
         };
-        let durable_promise = replica.log.durable_promise();
+        let durable_promise = replica.log().durable_promise();
         ensure(
             durable_promise >= promised.epoch,
             "a promise is durable before the election response",
@@ -286,7 +286,7 @@ impl World {
                 )
             },
         )?;
-        let (durable, end) = (replica.log.durable_end(), replica.log.end());
+        let (durable, end) = (replica.log().durable_end(), replica.log().end());
         ensure(
             durable == end,
             "in-flight writes complete before the election response",
@@ -308,16 +308,16 @@ impl World {
         let (Some((_, leader, _)), Some(follower)) = (leader, follower) else {
             return Ok(());
         };
-        let oldest = |replica: &Replica| replica.log.history().next().map(|entry| entry.epoch);
+        let oldest = |replica: &Replica| replica.log().history().next().map(|entry| entry.epoch);
         let oldest_common = oldest(leader).max(oldest(follower));
         let entries = |replica: &Replica| -> Vec<EpochStart> {
-            let entries = replica.log.history();
+            let entries = replica.log().history();
             entries
                 .filter(|entry| Some(entry.epoch) > oldest_common)
                 .collect()
         };
         let (expected, actual) = (entries(leader), entries(follower));
-        let epoch_ended = leader.log.epoch() != Some(epoch);
+        let epoch_ended = leader.log().epoch() != Some(epoch);
         ensure(
             epoch_ended || actual == expected,
             "a follower with the epoch entry has the leader's epoch history",
@@ -425,7 +425,7 @@ impl World {
         let Some((_, replica, _)) = self.broker(id).replica(partition) else {
             return Ok(());
         };
-        let log = &replica.log;
+        let log = replica.log();
         let is_covered = |batch: &StoredBatch| {
             let epoch = log.epoch_of(Offset(batch.base));
             let epoch = epoch.and_then(|epoch| i32::try_from(epoch.0).ok());
@@ -452,13 +452,13 @@ impl World {
         let Some((_, replica, disk)) = self.broker(id).replica(partition) else {
             return Ok(());
         };
-        let start = replica.log.start().get();
+        let start = replica.log().start().get();
         let mut committed = self.invariants.committed_from(partition, start);
         // Batches that are not yet on disk may be in memory.
         let mut actual = log_inspection::on_disk(disk, partition, start);
         let next = actual.last().map_or(start, |last| last.end);
         actual.extend(
-            log_inspection::in_memory(replica, next, replica.log.end().get()).unwrap_or_default(),
+            log_inspection::in_memory(replica, next, replica.log().end().get()).unwrap_or_default(),
         );
         let actual: BTreeMap<u64, StoredBatch> = actual
             .into_iter()

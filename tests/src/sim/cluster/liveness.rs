@@ -186,7 +186,7 @@ impl World {
         })?;
         let cores = self.brokers[0].running_cores().iter();
         for replica in cores.flat_map(|core| core.state.replicas()) {
-            let (partition, phase) = (replica.partition(), replica.log.phase());
+            let (partition, phase) = (replica.partition(), replica.log().phase());
             ensure(
                 phase == LogPhase::Ready || !self.ledger.is_intact(partition),
                 "an intact partition is available after a restart",
@@ -314,7 +314,7 @@ impl World {
         let files = disk.files(partition).into_iter().flatten();
         let segments = files.filter(|(name, _)| is_segment(name));
         let file_bytes: u64 = segments.map(|(_, file)| file.bytes.len() as u64).sum();
-        file_bytes <= replica.log.bytes() + self.plan.core.log.extend_bytes.0 + BLOCK_BYTES as u64
+        file_bytes <= replica.log().bytes() + self.plan.core.log.extend_bytes.0 + BLOCK_BYTES as u64
     }
 
     /// Whether all replicas on running brokers have the leader's entire log and know that it is
@@ -329,7 +329,7 @@ impl World {
         let Some((_, leader, _)) = self.broker(leader.broker).replica(partition) else {
             return false;
         };
-        let (end, committed) = (leader.log.end(), leader.high_watermark());
+        let (end, committed) = (leader.log().end(), leader.high_watermark());
         let running = metadata
             .replicas
             .iter()
@@ -354,8 +354,8 @@ impl World {
             && running.all(|replica| {
                 let local = self.broker(replica.broker).replica(partition);
                 local.is_some_and(|(_, local, _)| {
-                    local.log.log_id() == replica.log_id
-                        && local.log.durable_end() == end
+                    local.log().log_id() == replica.log_id
+                        && local.log().durable_end() == end
                         && local.high_watermark() == committed
                 })
             })
@@ -431,7 +431,7 @@ impl World {
             lines.push(format!("{id}: {partition:?}"));
             for broker in &self.brokers {
                 if let Some((_, replica, _)) = broker.replica(id) {
-                    let phase = replica.log.phase();
+                    let phase = replica.log().phase();
                     let offsets = replica.describe();
                     lines.push(format!("  broker {}: {phase:?}, {offsets:?}", broker.id));
                 }

@@ -94,7 +94,7 @@ pub fn read_range(
     to: u64,
 ) -> Option<Vec<StoredBatch>> {
     in_memory(replica, from, to).or_else(|| {
-        if replica.log.durable_end().get() < to {
+        if replica.log().durable_end().get() < to {
             return None;
         }
         let mut batches = on_disk(disk, replica.partition(), from);

@@ -69,7 +69,7 @@ impl World {
             && cores
                 .iter()
                 .flat_map(|core| core.state.replicas())
-                .all(|replica| replica.log.phase() == LogPhase::Stopped);
+                .all(|replica| replica.log().phase() == LogPhase::Stopped);
         // File removals for deleted topics may still be in flight.
         self.kill(id);
         self.broker_mut(id).stopped_cleanly = is_clean;

@@ -25,7 +25,7 @@ impl Cluster {
                 state += &std::format!("\nbroker {broker}: no replica");
                 continue;
             };
-            let log = &replica.log;
+            let log = replica.log();
             state += &std::format!(
                 "\nbroker {broker}: log {:?} {:?}, {} of {} durable, history {:?}, promised {} ({}), promising {:?}, watermark {}, {:?}",
                 log.log_id(),

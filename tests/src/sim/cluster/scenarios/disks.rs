@@ -150,7 +150,7 @@ fn corrupt_batch_expired_on_peers(world: &mut World, _: u64) -> CheckResult {
     let partition = world.first_partition();
     let start = |world: &World, id| {
         let replica = world.broker(id).replica(partition);
-        replica.map_or(0, |(_, replica, _)| replica.log.start().get())
+        replica.map_or(0, |(_, replica, _)| replica.log().start().get())
     };
     world.publish_batches(60)?;
     world.run_for_ms(3_000)?;
@@ -182,7 +182,7 @@ fn corrupt_batch_expired_on_peers(world: &mut World, _: u64) -> CheckResult {
     }
     let bytes = |id| {
         let replica = world.broker(id).replica(partition);
-        replica.map_or(0, |(_, replica, _)| replica.log.bytes())
+        replica.map_or(0, |(_, replica, _)| replica.log().bytes())
     };
     world.expect(
         bytes(old_leader) <= 3 * bytes(leader) + (16 << 10),
@@ -254,7 +254,7 @@ fn log_failure_before_leader_assignment(world: &mut World, variant: u64) -> Chec
     let epoch = world.epoch();
     world.run_until("the survivor's promise is durable", |world| {
         let replica = world.broker(survivor).replica(partition);
-        replica.is_some_and(|(_, replica, _)| replica.log.durable_promise() >= epoch)
+        replica.is_some_and(|(_, replica, _)| replica.log().durable_promise() >= epoch)
     })?;
     if variant == 1 {
         disk(world, survivor).faults.failed_one_in = 1;

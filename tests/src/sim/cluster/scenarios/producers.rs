@@ -111,7 +111,7 @@ fn flood_causes_no_duplicates(world: &mut World, variant: u64) -> CheckResult {
         _ => {
             let (partition, end) = (world.first_partition(), world.committed_end());
             while (world.broker(leader).replica(partition))
-                .is_some_and(|(_, replica, _)| replica.log.start().get() < end)
+                .is_some_and(|(_, replica, _)| replica.log().start().get() < end)
             {
                 world.publish_batches(20)?;
                 world.run_for_ms(200)?;

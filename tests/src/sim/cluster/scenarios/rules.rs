@@ -110,7 +110,7 @@ fn has_batches(envelope: &Envelope) -> bool {
 
 fn log_end_offset(world: &World, id: BrokerId) -> u64 {
     let replica = world.broker(id).replica(world.first_partition());
-    replica.map_or(0, |(_, replica, _)| replica.log.end().get())
+    replica.map_or(0, |(_, replica, _)| replica.log().end().get())
 }
 
 /// Creates two successive leaders with unreplicated tails of `batches[0]` and `batches[1]` batches.
@@ -277,7 +277,7 @@ fn late_append_after_follower_restart(world: &mut World, _: u64) -> CheckResult 
     let partition = world.first_partition();
     world.run_until("the follower's log is open", |world| {
         let replica = world.broker(slow).replica(partition);
-        replica.is_some_and(|(_, replica, _)| replica.log.phase() == LogPhase::Ready)
+        replica.is_some_and(|(_, replica, _)| replica.log().phase() == LogPhase::Ready)
     })?;
     late.into_iter()
         .for_each(|envelope| world.transmit(envelope));

@@ -449,7 +449,7 @@ fn set_one_week_retention(world: &mut World) {
 
 fn log_start_offset(world: &World, id: BrokerId) -> Option<Offset> {
     let (_, replica, _) = world.broker(id).replica(world.first_partition())?;
-    Some(replica.log.start())
+    Some(replica.log().start())
 }
 
 /// A follower falls behind the log start offset and is killed while resetting its log. After the

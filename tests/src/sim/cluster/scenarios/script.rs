@@ -243,7 +243,7 @@ impl World {
         match (leader, replica) {
             (Some((_, leader, _)), Some((_, replica, _))) => {
                 replica.high_watermark() == leader.high_watermark()
-                    && replica.log.end() == leader.log.end()
+                    && replica.log().end() == leader.log().end()
             }
             _ => false,
         }

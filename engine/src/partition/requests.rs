@@ -1,0 +1,122 @@
+//! Admits the requests that modify a partition, and passes them to `Publishes` and `Deletions`.
+
+use super::produce::Waiter;
+use super::protocol::mutations::{Rule, holds};
+use super::{PartitionEvent, Replica};
+use crate::batch_validation::VerifiedBatches;
+use crate::context::{Context, Environment};
+use crate::ids::Offset;
+use crate::log::LogPhase;
+use crate::rejection::Rejection;
+use crate::request::{Publish, RequestId};
+use crate::time::Monotonic;
+
+impl Replica {
+    /// Starts deleting the records below `before`, or all committed records if it is `None`.
+    pub(super) fn delete_records(
+        &mut self,
+        id: RequestId,
+        before: Option<Offset>,
+        cx: &mut Context,
+    ) -> Result<(), Rejection> {
+        self.check_leader_read(None, cx.env)?;
+        self.check_high_watermark()?;
+        if self.store.log.phase() != LogPhase::Ready {
+            return Err(Rejection::NotLeader);
+        }
+        let start = before.unwrap_or(self.store.high_watermark());
+        if start > self.store.high_watermark() {
+            return Err(self.store.out_of_range(start));
+        }
+        self.deletions.push(id, start, cx.now);
+        cx.scheduler.on_deletion_started(self.store.partition);
+        self.advance_deletions(cx);
+        Ok(())
+    }
+
+    /// Checks leadership, the leases and `min.insync.replicas` for a client's publish.
+    pub(crate) fn check_publish(
+        &self,
+        publish: &Publish,
+        env: &Environment,
+    ) -> Result<(), Rejection> {
+        self.check_leader()?;
+        self.store.check_epoch(publish.leader_epoch)?;
+        self.role.check_control_lease(env)?;
+        if publish.ignores_min_insync {
+            return Ok(());
+        }
+        self.publishes
+            .check_min_insync(&self.store, &self.role, env)
+    }
+
+    /// Appends `batches` unless they are a duplicate. `waiter` gets its response once they are
+    /// committed.
+    ///
+    /// # Errors
+    /// If the replica cannot accept writes, is overloaded, or rejects the producer's epoch or
+    /// sequence. The log and the producer table are then unchanged.
+    pub(crate) fn append_as_leader(
+        &mut self,
+        batches: VerifiedBatches,
+        waiter: Waiter,
+        deadline: Monotonic,
+        cx: &mut Context,
+    ) -> Result<(), Rejection> {
+        let (log, epoch) = (&self.store.log, self.store.epoch);
+        // A leader may only append while its epoch is its newest promised epoch.
+        let has_newer_promise = log.promised() > epoch && holds(Rule::FencedLeader);
+        match log.phase() {
+            LogPhase::Ready if !has_newer_promise && log.epoch() <= Some(epoch) => {}
+            LogPhase::Failed | LogPhase::Corrupt => return Err(Rejection::StorageError),
+            LogPhase::Removed => return Err(Rejection::UnknownTopicOrPartition),
+            _ => return Err(Rejection::NotLeader),
+        }
+        self.check_leader()?;
+        self.publishes.check_durability(&self.role)?;
+        let leader = self.role.leader();
+        if leader.is_some_and(|state| state.is_handing_over(cx.now)) {
+            return Err(Rejection::NotLeader);
+        }
+        self.publishes
+            .accept(&mut self.store, batches, waiter, deadline, cx)?;
+        if !self.is_unreplicated() {
+            cx.scheduler.mark_dirty(self.store.partition);
+        }
+        cx.scheduler.set_waiting(self.store.partition, true);
+        cx.peer_reads.on_publish(cx.now);
+        cx.counters.publishes += 1;
+        Ok(())
+    }
+
+    /// Completes committed publishes and wakes parked fetches.
+    pub(super) fn on_high_watermark(&mut self, cx: &mut Context) {
+        self.complete_committed(cx);
+        self.store.notify(PartitionEvent::HighWatermark, cx);
+    }
+
+    pub(crate) fn complete_committed(&mut self, cx: &mut Context) {
+        self.publishes.complete(&self.store, &self.role, cx);
+        self.clear_waiting_if_idle(cx);
+    }
+
+    /// Fails all pending publishes and deletions, because the replica can no longer commit them.
+    pub(super) fn reject_pending(&mut self, rejection: Rejection, cx: &mut Context) {
+        self.deletions.reject_all(rejection, cx);
+        self.publishes.reject(&self.store, |_| true, rejection, cx);
+        self.clear_waiting_if_idle(cx);
+    }
+
+    fn clear_waiting_if_idle(&self, cx: &mut Context) {
+        if self.publishes.is_empty() && self.deletions.is_empty() {
+            cx.scheduler.set_waiting(self.store.partition, false);
+        }
+    }
+
+    pub(super) fn advance_deletions(&mut self, cx: &mut Context) {
+        if !self.deletions.is_empty() {
+            self.deletions.advance(&mut self.store, &mut self.role, cx);
+            self.clear_waiting_if_idle(cx);
+        }
+    }
+}

@@ -1,0 +1,504 @@
+//! A replica's log, and the in-memory state that must change together with it: the producer table,
+//! the tail cache and the high watermark. Appends, truncations and resets update all of them.
+
+use alloc::format;
+use alloc::vec::Vec;
+
+use bytes::Bytes;
+use corelog_batch::BatchHeader;
+
+use super::protocol::mutations::{Rule, holds};
+use super::protocol::progress::LeaderOffsets;
+use super::protocol::validation::{LeaderMessage, StoredBatch};
+use super::protocol::{PeerBody, PeerMessage, Preceding};
+use super::tail_cache::TailCache;
+use super::{NOT_IN_METADATA, PartitionEvent, encode_producers};
+use crate::batch_validation::VerifiedBatches;
+use crate::context::{Context, Environment, Memory};
+use crate::disk::{DiskResult, OperationId};
+use crate::effect::Effect;
+use crate::ids::{BrokerId, LeaderEpoch, LogId, Offset, PartitionId};
+use crate::log::{DiskQueue, Log, LogPhase, LogProgress, Recovered};
+use crate::metadata::{Leadership, Partition, TimestampType};
+use crate::producer::{ProducerTable, SnapshotError, SnapshotFormat};
+
+/// The highest offset below which this log was known to be committed, and the epoch in which that
+/// was learned.
+#[derive(Clone, Copy, Debug, Default)]
+struct TruncationFloor {
+    end: Offset,
+    epoch: LeaderEpoch,
+}
+
+impl TruncationFloor {
+    /// Records that all offsets below `end` are committed as of `epoch`.
+    fn advance(&mut self, end: Offset, epoch: LeaderEpoch) {
+        if end > self.end {
+            *self = Self { end, epoch };
+        }
+    }
+}
+
+/// Whether the log may be truncated at an offset.
+pub(super) enum TruncationDecision {
+    /// Truncation is allowed.
+    Truncate,
+    /// The offset is below the log start, so the whole log must be reset.
+    Reset,
+    /// The decision depends on a metadata record that has not arrived yet.
+    Defer,
+    /// Truncation would remove committed records.
+    Forbidden,
+}
+
+/// The data of a replica, which outlives its roles.
+#[derive(Debug)]
+pub(crate) struct Store {
+    pub(super) partition: PartitionId,
+    pub(super) log: Log,
+    /// The epoch that the replica leads, or the newest one that it has seen.
+    pub(super) epoch: LeaderEpoch,
+    producers: ProducerTable,
+    /// Batches that recovery scans above the producer snapshot, before that snapshot is available.
+    scanned_producers: ProducerTable,
+    /// The producer table to install when the pending log reset completes.
+    reset_producers: Option<ProducerTable>,
+    tail: TailCache,
+    is_initialized: bool,
+    /// All records below this offset are known to be committed. Unused when unreplicated.
+    committed: Offset,
+    /// The log start offset requested by the leader or by DeleteRecords, which may not be durable
+    /// yet.
+    requested_start: Offset,
+    /// The replica stopped permanently because a leader required truncation of committed records.
+    is_marked_corrupt: bool,
+    /// Records below this point must never be truncated.
+    truncation_floor: TruncationFloor,
+    /// Whether records are committed once they are durable locally.
+    is_unreplicated: bool,
+}
+
+impl Store {
+    pub fn new(partition: PartitionId, log: Log, epoch: LeaderEpoch, is_initialized: bool) -> Self {
+        Self {
+            partition,
+            log,
+            epoch,
+            producers: ProducerTable::default(),
+            scanned_producers: ProducerTable::default(),
+            reset_producers: None,
+            tail: TailCache::default(),
+            is_initialized,
+            committed: Offset::ZERO,
+            requested_start: Offset::ZERO,
+            is_marked_corrupt: false,
+            truncation_floor: TruncationFloor::default(),
+            is_unreplicated: false,
+        }
+    }
+
+    pub(super) fn metadata<'a>(&self, env: &'a Environment) -> &'a Partition {
+        env.image.partition(self.partition).expect(NOT_IN_METADATA)
+    }
+
+    /// The broker of another replica of the partition, unless that broker is fenced.
+    pub(super) fn live_broker_of(&self, log_id: LogId, env: &Environment) -> Option<BrokerId> {
+        let broker = self.metadata(env).replica_of(log_id)?.broker;
+        (!env.image.broker(broker)?.fenced).then_some(broker)
+    }
+
+    pub(super) fn notify(&self, event: PartitionEvent, cx: &mut Context) {
+        cx.scheduler.notify(self.partition, event);
+    }
+
+    /// Sends a message to another replica of the partition, if that replica is in the metadata.
+    pub(super) fn send(&self, to: LogId, body: PeerBody, cx: &mut Context) {
+        if let Some(recipient) = self.metadata(cx.env).replica_of(to) {
+            cx.emit(Effect::Send {
+                broker: recipient.broker,
+                core: recipient.core,
+                message: PeerMessage {
+                    partition: self.partition,
+                    from: self.log.log_id(),
+                    to,
+                    body,
+                },
+            });
+        }
+    }
+
+    pub(super) fn is_assigned_leader(&self, env: &Environment) -> bool {
+        let leadership = &self.metadata(env).leadership;
+        matches!(leadership, Leadership::Held { log_id, .. } if *log_id == self.log.log_id())
+    }
+
+    pub(crate) fn has_failed(&self) -> bool {
+        matches!(self.log.phase(), LogPhase::Failed | LogPhase::Corrupt)
+    }
+
+    pub(super) fn is_initialized(&self) -> bool {
+        self.is_initialized
+    }
+
+    pub(super) fn is_marked_corrupt(&self) -> bool {
+        self.is_marked_corrupt
+    }
+
+    pub(super) fn committed(&self) -> Offset {
+        self.committed
+    }
+
+    pub(super) fn has_pending_start(&self) -> bool {
+        self.log.start() < self.requested_start
+    }
+
+    /// The offset below which every record is committed, as far as this replica knows.
+    pub fn high_watermark(&self) -> Offset {
+        match self.is_unreplicated {
+            true if self.is_initialized => self.log.durable_end(),
+            true => self.log.start(),
+            // A reset empties the log before it completes and updates `committed`.
+            false => self.committed.min(self.log.end()).max(self.log.start()),
+        }
+    }
+
+    /// Advances the high watermark of a leader.
+    pub(super) fn commit(&mut self, end: Offset) {
+        self.committed = self.committed.max(end);
+        self.truncation_floor.advance(self.committed, self.epoch);
+    }
+
+    /// Advances the high watermark of a follower to the minimum of the leader's high watermark, the
+    /// durable end offset and the match offset.
+    pub(super) fn commit_matched(&mut self, leader: Offset, matched: Offset, epoch: LeaderEpoch) {
+        let limit = match holds(Rule::MatchedHighWatermark) {
+            true => leader.min(matched),
+            false => leader,
+        };
+        self.committed = self.committed.max(limit.min(self.log.durable_end()));
+        self.truncation_floor.advance(leader.min(matched), epoch);
+    }
+
+    pub(super) fn set_unreplicated(&mut self, is_unreplicated: bool) {
+        self.is_unreplicated = is_unreplicated;
+    }
+
+    /// Carries the high watermark over a role change.
+    pub(super) fn preserve_high_watermark(&mut self) {
+        self.committed = self.high_watermark();
+        self.truncation_floor.advance(self.committed, self.epoch);
+    }
+
+    /// The offsets that follower progress is compared against.
+    pub(super) fn leader_offsets(&self) -> LeaderOffsets {
+        LeaderOffsets {
+            start: self.log.start(),
+            end: self.log.end(),
+            high_watermark: self.high_watermark(),
+        }
+    }
+
+    /// The leader's own contribution to the quorum. `None` until the epoch entry is durable and the
+    /// metadata marks the log as initialized, because losing the log before that would go
+    /// undetected.
+    pub(super) fn local_match_offset(&self) -> Option<Offset> {
+        let has_entry =
+            self.log.durable_epoch() == Some(self.epoch) || !holds(Rule::EntryBeforeCommit);
+        (self.is_initialized && has_entry).then(|| self.log.durable_end())
+    }
+
+    /// The durable promised epoch and the durable end offset.
+    pub(super) fn durable_state(&self) -> (LeaderEpoch, Offset) {
+        let promised = match holds(Rule::DurablePromise) {
+            true => self.log.durable_promise(),
+            false => self.log.promised(),
+        };
+        let end = match holds(Rule::DurableAcknowledgement) {
+            true => self.log.durable_end(),
+            false => self.log.end(),
+        };
+        (promised, end)
+    }
+
+    /// Pairs `offset` with the epoch of the record before it.
+    pub(super) fn preceding(&self, offset: Offset) -> Preceding {
+        let last = offset.get().checked_sub(1).map(Offset);
+        let epoch = last.and_then(|last| self.log.epoch_of(last));
+        Preceding { offset, epoch }
+    }
+
+    /// Promises `epoch`. A log without files keeps the promise in memory, which is safe because it
+    /// reports nothing until it is initialized.
+    pub(super) fn make_promise(&mut self, epoch: LeaderEpoch, queue: &mut DiskQueue<'_>) {
+        self.log.adopt_promise(epoch);
+        if self.log.promised() < epoch {
+            self.log.promise(epoch, queue);
+        }
+    }
+
+    pub(super) fn tail(&self) -> &TailCache {
+        &self.tail
+    }
+
+    /// Evicts cached batches that end at or before `end`.
+    pub(crate) fn evict_tail(&mut self, end: Offset, memory: &mut Memory) {
+        self.tail.evict(end, memory);
+    }
+
+    pub(super) fn clear_tail(&mut self, memory: &mut Memory) {
+        self.tail.truncate(Offset::ZERO, memory);
+    }
+
+    pub fn producers(&self) -> &ProducerTable {
+        &self.producers
+    }
+
+    /// The producer table, for eviction.
+    pub(crate) fn producers_mut(&mut self) -> &mut ProducerTable {
+        &mut self.producers
+    }
+
+    /// Appends as the leader. Returns the first offset, and the append time if the batches carry it.
+    pub(super) fn append(
+        &mut self,
+        mut batches: VerifiedBatches,
+        timestamp_type: TimestampType,
+        cx: &mut Context,
+    ) -> (Offset, Option<u64>) {
+        cx.counters.records_in += batches.record_count();
+        cx.counters.bytes_in += batches.bytes().len() as u64;
+        let (now, queue) = (cx.env.now, cx.disk(self.partition));
+        if self.log.epoch() != Some(self.epoch) {
+            self.log.begin_epoch(self.epoch, queue);
+        }
+        let append_time_ms = self.log.last_append_ms().max(now.wall.0);
+        let uses_append_time = timestamp_type == TimestampType::LogAppendTime;
+        if uses_append_time {
+            batches = batches.with_append_time(append_time_ms);
+        }
+        let mut first = self.log.end();
+        for batch in batches.batches() {
+            self.producers
+                .record(&batch.header, first, self.epoch, append_time_ms);
+            first = first.plus(u64::from(batch.header.last_offset_delta.unsigned_abs()) + 1);
+        }
+        let appended = self.log.append(batches, self.epoch, now, queue);
+        assert_eq!(
+            appended.end_offset, first,
+            "the log and the producer table assigned different offsets"
+        );
+        let (mut first, mut tail_bytes) = (appended.first_offset, 0);
+        for bytes in appended.batches {
+            let header = BatchHeader::parse(&bytes).expect("an appended batch is invalid");
+            let end = first.plus(u64::from(header.last_offset_delta.unsigned_abs()) + 1);
+            tail_bytes += bytes.len();
+            self.tail.push(first, end, bytes, cx.memory);
+            first = end;
+        }
+        assert_eq!(
+            first,
+            self.log.end(),
+            "the tail cache does not end at the log end offset"
+        );
+        self.notify_cached(tail_bytes, cx);
+        let append_time_ms = uses_append_time.then_some(append_time_ms);
+        (appended.first_offset, append_time_ms)
+    }
+
+    /// Announces the batches that were just appended to the tail cache.
+    pub(super) fn notify_cached(&self, bytes: usize, cx: &mut Context) {
+        if bytes > 0 {
+            let end = self.log.end();
+            self.notify(PartitionEvent::Cached { end, bytes }, cx);
+        }
+    }
+
+    pub(super) fn append_as_follower(
+        &mut self,
+        batches: Vec<StoredBatch>,
+        append_time_ms: u64,
+        cx: &mut Context,
+    ) -> usize {
+        let mut tail_bytes = 0;
+        let mut replicated = Vec::with_capacity(batches.len());
+        for batch in batches {
+            self.producers
+                .replay(&batch.header, batch.first, batch.epoch, append_time_ms);
+            tail_bytes += batch.bytes.len();
+            self.tail
+                .push(batch.first, batch.end, batch.bytes.clone(), cx.memory);
+            replicated.push((batch.header, batch.bytes));
+        }
+        let (now, disk) = (cx.env.now, cx.disk(self.partition));
+        self.log
+            .append_replicated(replicated, append_time_ms, now, disk);
+        tail_bytes
+    }
+
+    /// Advances the log start offset to `start`, unless that was already requested. Does nothing if
+    /// `start` is above the durable end offset, so the caller must retry.
+    pub(super) fn advance_log_start(&mut self, start: Offset, cx: &mut Context) {
+        let queue = cx.disk(self.partition);
+        let current = self.log.start().max(self.requested_start);
+        let may_move = self.log.phase() == LogPhase::Ready && start <= self.log.durable_end();
+        if start > current && may_move {
+            self.requested_start = start;
+            self.log.delete_before(start, queue);
+        }
+    }
+
+    /// Decides whether the records at and above `to` may be removed.
+    pub(super) fn check_truncation(
+        &self,
+        to: Offset,
+        match_offset: Offset,
+        epoch: LeaderEpoch,
+        metadata: &Partition,
+    ) -> TruncationDecision {
+        let is_above_start = to >= self.log.start().max(self.requested_start);
+        if is_above_start && !holds(Rule::LateAppendNeverTruncates) {
+            return TruncationDecision::Truncate;
+        }
+        let is_durable = to < self.log.durable_end();
+        let is_matched = is_durable && to < match_offset;
+        if is_above_start && (!is_durable || to >= self.truncation_floor.end.max(match_offset)) {
+            return TruncationDecision::Truncate;
+        }
+        if metadata.leader_epoch < epoch {
+            return TruncationDecision::Defer;
+        }
+        let is_loss_accepted = metadata.loss_epoch > Some(self.truncation_floor.epoch);
+        match is_loss_accepted && !is_matched {
+            true if is_above_start => TruncationDecision::Truncate,
+            true => TruncationDecision::Reset,
+            false => TruncationDecision::Forbidden,
+        }
+    }
+
+    /// Stops the replica, because the leader of `epoch` requires the removal of committed records.
+    pub(super) fn refuse_truncation(&mut self, to: Offset, epoch: LeaderEpoch) {
+        let floor = self.truncation_floor.end;
+        let reason = format!(
+            "epoch {epoch} requires truncation at offset {to}, but offsets below {floor} are committed"
+        );
+        self.log.mark_corrupt(to, &reason);
+        self.is_marked_corrupt = true;
+    }
+
+    /// Truncates in-memory state to the new log `end`, which may be rounded down to a batch
+    /// boundary.
+    pub(super) fn truncate_memory_state(&mut self, end: Offset, memory: &mut Memory) {
+        if holds(Rule::ProducersTruncated) {
+            self.producers.truncate(end);
+        }
+        self.committed = self.committed.min(end);
+        self.truncation_floor.end = self.truncation_floor.end.min(end);
+        self.tail.truncate(end, memory);
+    }
+
+    pub(super) fn reset_log(&mut self, message: &LeaderMessage, queue: &mut DiskQueue<'_>) {
+        let producers = message.reset.clone().unwrap_or_default();
+        let snapshot = encode_producers(&producers, SnapshotFormat::Replicated);
+        self.reset_producers = Some(producers);
+        let (start, time_ms) = (message.log_start_offset, message.append_time_ms);
+        self.log
+            .reset(start, &message.history, snapshot, time_ms, queue);
+    }
+
+    /// Handles a completed reset to an empty log at `start`.
+    pub(super) fn on_reset(&mut self, start: Offset) {
+        self.producers = self.reset_producers.take().unwrap_or_default();
+        self.committed = start;
+        self.requested_start = start;
+        let epoch = self.log.promised();
+        self.truncation_floor = TruncationFloor { end: start, epoch };
+    }
+
+    /// Abandons a reset that ran out of disk space. The old log remains, and the leader retries.
+    /// Returns whether there was such a reset.
+    pub(super) fn on_disk_full(&mut self) -> bool {
+        // Otherwise a different operation ran out of space, and the reset is still in progress.
+        self.log.phase() == LogPhase::Ready && self.reset_producers.take().is_some()
+    }
+
+    /// Passes an I/O completion to the log and returns the resulting progress.
+    pub(super) fn on_disk(
+        &mut self,
+        operation: OperationId,
+        result: DiskResult,
+        cx: &mut Context,
+    ) -> Vec<LogProgress> {
+        let (now, scanned) = (cx.env.now, &mut self.scanned_producers);
+        // The append time of a scanned batch is unknown. Overestimate it so that the producer does
+        // not expire early.
+        let last_append_ms = self.log.last_append_ms().max(now.wall.0);
+        let mut on_scanned = |header: &BatchHeader| {
+            if let Some(first) = Offset::from_wire(header.base_offset) {
+                let epoch = LeaderEpoch::from_wire(header.leader_epoch).unwrap_or(self.epoch);
+                scanned.replay(header, first, epoch, last_append_ms);
+            }
+        };
+        let (disk, mut progress) = (cx.disk_without_poll(), Vec::new());
+        self.log
+            .on_disk(operation, result, now, &mut on_scanned, disk, &mut progress);
+        progress
+    }
+
+    pub(crate) fn drain_progress(&mut self, progress: &mut Vec<LogProgress>) {
+        self.log.drain_progress(progress);
+    }
+
+    pub(crate) fn delete_before(&mut self, offset: Offset, cx: &mut Context) {
+        self.log.delete_before(offset, cx.disk(self.partition));
+    }
+
+    /// Builds the producer table from the recovered snapshot and the batches scanned above it.
+    ///
+    /// # Errors
+    /// If the snapshot has a valid checksum but this build cannot decode it. The log then stops,
+    /// reports the cause and rejects requests.
+    pub(super) fn finish_recovery(&mut self, recovered: &Recovered) -> Result<(), SnapshotError> {
+        let snapshot = recovered.producers_snapshot.clone().unwrap_or_default();
+        let mut table = match snapshot.is_empty() {
+            true => ProducerTable::default(),
+            false => ProducerTable::restore(&snapshot)
+                .inspect_err(|it| self.log.reject_snapshot(recovered.snapshot_offset, it))?,
+        };
+        table.merge(core::mem::take(&mut self.scanned_producers));
+        table.truncate(recovered.end);
+        self.producers = table;
+        Ok(())
+    }
+
+    pub(super) fn refresh_initialized(&mut self, env: &Environment) {
+        let assigned = self.metadata(env).replica_of(self.log.log_id());
+        self.is_initialized |= assigned.is_some_and(|it| it.initialized);
+    }
+
+    /// Encodes the producer table for a checkpoint at the log end. An empty table yields no bytes.
+    fn producers_snapshot(&mut self) -> Bytes {
+        self.producers.mark_checkpointed();
+        let form = match self.is_unreplicated {
+            true => SnapshotFormat::Unreplicated,
+            false => SnapshotFormat::Replicated,
+        };
+        encode_producers(&self.producers, form)
+    }
+
+    pub(crate) fn checkpoint_if_due(&mut self, cx: &mut Context) {
+        let has_new_producers = self.producers.is_snapshot_due() && self.log.can_checkpoint();
+        if self.log.checkpoint_due() || has_new_producers {
+            let snapshot = self.producers_snapshot();
+            self.log.checkpoint(snapshot, cx.disk(self.partition));
+        }
+    }
+
+    /// Starts a clean shutdown of the log.
+    pub(super) fn stop(&mut self, cx: &mut Context) {
+        // Include a recovering log, which would otherwise become ready later and never be stopped.
+        if let LogPhase::Ready | LogPhase::Truncating | LogPhase::Recovering = self.log.phase() {
+            let snapshot = self.producers_snapshot();
+            self.log.stop(snapshot, cx.disk(self.partition));
+        }
+    }
+}
