@@ -95,13 +95,13 @@ impl Reservation {
         reservation
     }
 
-    /// Reserves `bytes` if the pool has room for them now.
+    /// Reserves `bytes` if the pool has capacity for them now.
     pub fn try_new(shard: &Rc<Shard>, pool: Pool, bytes: usize) -> Option<Self> {
         let fits = shard.pools.get(pool).fits(bytes);
         fits.then(|| Self::charged(shard, pool, bytes))
     }
 
-    /// Adds `bytes` if the core's budget as a whole has room for them now.
+    /// Adds `bytes` if the core's budget as a whole has capacity for them now.
     pub fn try_grow(&mut self, bytes: usize) -> bool {
         let has_grown = self.shard.try_charge_budget(bytes);
         if has_grown {

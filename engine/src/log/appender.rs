@@ -1,4 +1,5 @@
 //! Stages the batches of an active segment and schedules their block writes.
+//! A batch is *staged* while it is held in memory, from its append until it is durable.
 //!
 //! Adjacent batches share blocks, so unwritten data is tracked as byte ranges. A write covers whole
 //! blocks of the first range whose first block is not being written. A batch that starts in such a

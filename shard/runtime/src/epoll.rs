@@ -1,7 +1,7 @@
 //! One-shot socket readiness through epoll, reported as completions in the format of io_uring's `POLL_ADD`.
 //!
 //! Invariants:
-//! 1. Every wait produces exactly one completion, including a wait that is cancelled or cannot be registered.
+//! 1. Every wait produces exactly one completion, including a wait that is canceled or cannot be registered.
 //! 2. A socket is armed only while it has a waiter, and its waiters keep it open. An event therefore never refers to a
 //!    reused descriptor.
 

@@ -1,6 +1,6 @@
 //! Readiness, metrics, alerts, exit codes and logs of real brokers during real outages.
 //!
-//! Run with `./test --only health`. Tests named `privileged_*` need root.
+//! Each test lists its requirements (promtool, root, FUSE) in its `#[ignore]` attribute.
 
 mod alerts;
 

@@ -1,4 +1,5 @@
-//! Reads complete batches from staged data, or from a segment through its index.
+//! Reads complete batches from memory if they are staged (not yet durable), or else from a segment
+//! through its index.
 
 use alloc::format;
 use alloc::string::String;
