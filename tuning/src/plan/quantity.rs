@@ -1,20 +1,12 @@
 //! Parsing and formatting of quantities such as `250k`, `50%` and `40 MB/s`.
 
+use bytesize::ByteSize;
 use serde::{Serialize, Serializer};
 
 /// 2^53, above which `f64` cannot represent every integer.
 const EXACT_INTEGER_MAX: f64 = 9_007_199_254_740_992.0;
 
 const COUNT_UNITS: &[(&str, f64)] = &[("", 1.0), ("k", 1e3), ("m", 1e6), ("g", 1e9)];
-const BYTE_UNITS: &[(&str, f64)] = &[
-    ("", 1.0),
-    ("B", 1.0),
-    ("kB", 1e3),
-    ("MB", 1e6),
-    ("GB", 1e9),
-    ("TB", 1e12),
-    ("PB", 1e15),
-];
 
 /// The unit of a quantity.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
@@ -46,12 +38,14 @@ impl Unit {
 }
 
 fn format_bytes(value: f64) -> String {
-    let decimal = BYTE_UNITS.iter().skip(1).take(6);
-    let (name, size) = decimal
-        .rev()
-        .find(|(_, size)| value >= *size)
-        .unwrap_or(&("B", 1.0));
-    format!("{} {name}", format_number(value / size))
+    let text = format!("{:.6}", ByteSize(value as u64).display().si());
+    let scaled = text
+        .split_once(' ')
+        .and_then(|(number, unit)| Some((number.parse().ok()?, unit)));
+    // `ByteSize` holds neither fractions nor values above 2^64.
+    let is_in_range = (1e3..u64::MAX as f64).contains(&value);
+    let (number, unit) = scaled.filter(|_| is_in_range).unwrap_or((value, "B"));
+    format!("{} {unit}", format_number(number))
 }
 
 /// Formats a number with thousands separators. Keeps all integer digits and adds decimals up to a

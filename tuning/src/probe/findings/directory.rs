@@ -1,5 +1,7 @@
 //! Checks of the data directory's file system, mount options and free space.
 
+use bytesize::ByteSize;
+
 use super::{Finding, Severity, finding};
 use crate::probe::storage::Mount;
 use crate::probe::{DirectIo, Report};
@@ -178,7 +180,7 @@ fn check_free_space(report: &Report, findings: &mut Vec<Finding>) {
     findings.push(finding(
         severity,
         "directory.free_space",
-        format!("only {} MiB of disk space is free", free_bytes >> 20),
+        format!("only {} of disk space is free", ByteSize(free_bytes)),
         impact,
         "free disk space or reduce retention (`retention.ms`, `retention.bytes`)",
     ));

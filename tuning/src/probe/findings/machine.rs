@@ -1,5 +1,7 @@
 //! Checks of the processors, memory, kernel and resource limits.
 
+use bytesize::ByteSize;
+
 use super::{Finding, Severity, finding};
 use crate::probe::{Report, RingSupport};
 
@@ -254,10 +256,10 @@ fn check_memory(report: &Report, findings: &mut Vec<Finding>) {
             Severity::Warning,
             "memory.size",
             format!(
-                "memory is limited to {} MiB, but {} cores may use {} MiB",
-                limit_bytes >> 20,
+                "memory is limited to {}, but {} cores may use {}",
+                ByteSize(limit_bytes),
                 limits.cores,
-                needed_bytes >> 20
+                ByteSize(needed_bytes)
             ),
             "the OOM killer may terminate the broker under load",
             format!(
