@@ -12,7 +12,7 @@
 //! | [`coordinators`] | The group coordinators of the offsets partitions that this core leads. |
 //!
 //! Invariants:
-//! 1. Every request gets exactly one response ([`Effect::Reply`]), including canceled fetches.
+//! 1. Every request gets exactly one response (`Effect::Reply`), including canceled fetches.
 //! 2. Steps never run concurrently and never block.
 //! 3. The tail cache and in-flight reads stay within the core's memory budget. Only a few timestamp
 //!    lookups, of at most one batch each, are outside the budget.

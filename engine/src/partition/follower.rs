@@ -131,7 +131,7 @@ impl FollowerState {
             };
             match (step, check) {
                 (_, Some(TruncationDecision::Forbidden)) => {
-                    store.refuse_truncation(to, message.epoch);
+                    store.reject_truncation(to, message.epoch);
                     break;
                 }
                 (Step::Wait, _) | (_, Some(TruncationDecision::Defer)) => {

@@ -376,7 +376,7 @@ impl Store {
     }
 
     /// Stops the replica, because the leader of `epoch` requires the removal of committed records.
-    pub(super) fn refuse_truncation(&mut self, to: Offset, epoch: LeaderEpoch) {
+    pub(super) fn reject_truncation(&mut self, to: Offset, epoch: LeaderEpoch) {
         let floor = self.truncation_floor.end;
         let reason = format!(
             "epoch {epoch} requires truncation at offset {to}, but offsets below {floor} are committed"
