@@ -28,10 +28,10 @@ fn main() -> Result<ExitCode, Box<dyn Error>> {
     let current = BTreeSet::from_iter(api.lines());
     let recorded = BTreeSet::from_iter(listing.lines());
     for removed in recorded.difference(&current) {
-        println!("removed (breaking change): {gone}");
+        println!("removed (breaking change): {removed}");
     }
     for added in current.difference(&recorded) {
-        println!("added: {new}");
+        println!("added: {added}");
     }
     if current == recorded {
         println!("{} items match {path}", current.len());
