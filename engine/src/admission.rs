@@ -1,32 +1,10 @@
 //! The rules for authorization and admission control. The shard's service layer applies them to
 //! every client operation.
 
-use alloc::string::String;
-
 use crate::disk::DiskLevel;
 use crate::rejection::Rejection;
 
-/// The tenant of unauthenticated requests.
-pub const DEFAULT_TENANT: &str = "default";
-
-/// The identity on whose behalf a request is made.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Principal {
-    /// The tenant. It is derived from the credential, never from a request body.
-    pub tenant: String,
-    /// The user or service name within the tenant.
-    pub name: String,
-}
-
-impl Principal {
-    /// The principal of a client that connects without credentials.
-    pub fn anonymous() -> Self {
-        Self {
-            tenant: String::from(DEFAULT_TENANT),
-            name: String::from("anonymous"),
-        }
-    }
-}
+pub use crate::tenant::{DEFAULT_TENANT, Principal};
 
 /// The kind of access that an operation needs to a topic.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -225,8 +203,8 @@ mod tests {
             .is_ok()
         );
         let other_tenant = Principal {
-            tenant: String::from("other"),
-            name: String::new(),
+            tenant: "other".into(),
+            ..Principal::anonymous()
         };
         assert_eq!(
             authorize(&other_tenant, Action::UseGroup("g")),

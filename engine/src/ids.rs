@@ -80,6 +80,15 @@ macro_rules! random_id {
 }
 
 number!(
+    /// Identifies a tenant. Ids are never reused, and the tenant `default` has id zero.
+    TenantId(u32)
+);
+number!(
+    /// Identifies a user together with its current credentials. It is unique in the cluster, and
+    /// changes when a credential is replaced or removed, which ends the user's sessions.
+    CredentialVersion(u64)
+);
+number!(
     /// A record offset in a partition's log, at most `i64::MAX`. End offsets are exclusive.
     Offset(u64), max = i64::MAX
 );

@@ -19,6 +19,7 @@ pub mod time;
 pub mod disk;
 pub mod corruption;
 pub mod rejection;
+pub mod tenant;
 pub mod admission;
 pub mod batch_validation;
 pub mod metadata;

@@ -24,6 +24,7 @@ use crate::ids::{
     ProducerEpoch, ProducerId, TopicId,
 };
 use crate::limits::OFFSETS_TOPIC_PARTITIONS;
+use crate::tenant::Registry;
 
 /// The cluster metadata after a prefix of the metadata log has been applied.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
@@ -45,6 +46,8 @@ pub struct Image {
     /// Bounded because each recovery consumes part of the leader epoch range.
     #[n(4)]
     pub(super) recoveries: Vec<Recovery>,
+    #[cbor(skip)]
+    pub(super) registry: Registry,
 }
 
 /// A tenant's topics by name.
@@ -327,6 +330,11 @@ impl Partition {
 }
 
 impl Image {
+    /// The tenants with their users, ACLs and quotas.
+    pub fn registry(&self) -> &Registry {
+        &self.registry
+    }
+
     /// Creates an empty image.
     pub fn new() -> Self {
         Self::default()

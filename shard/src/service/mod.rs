@@ -49,13 +49,18 @@ pub struct Service {
 }
 
 impl Service {
-    /// The service for a client that connects without credentials.
-    pub fn anonymous(shard: &Rc<Shard>, routing: Routing) -> Self {
+    /// The service for an authenticated client.
+    pub fn new(shard: &Rc<Shard>, principal: Principal, routing: Routing) -> Self {
         Self {
             shard: Rc::clone(shard),
-            principal: Rc::new(Principal::anonymous()),
+            principal: Rc::new(principal),
             routing,
         }
+    }
+
+    /// The service for a client that connects without credentials.
+    pub fn anonymous(shard: &Rc<Shard>, routing: Routing) -> Self {
+        Self::new(shard, Principal::anonymous(), routing)
     }
 
     /// The service for the same principal with another routing policy.

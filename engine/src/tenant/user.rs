@@ -1,0 +1,113 @@
+//! Users, their credentials, and the identity of a client.
+
+use alloc::string::String;
+use alloc::vec::Vec;
+use core::fmt;
+
+use minicbor::{Decode, Encode};
+
+use super::DEFAULT_TENANT;
+use crate::ids::{CredentialVersion, TenantId};
+
+/// The rights that a user has without any ACL.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
+#[cbor(index_only)]
+pub enum Role {
+    /// None: every operation needs an ACL.
+    #[n(0)]
+    User = 0,
+    /// Everything within the user's tenant, except changing its quotas and placement.
+    #[n(1)]
+    Admin = 1,
+    /// Administers the cluster and every tenant. Operators belong to the tenant `default`.
+    #[n(2)]
+    Operator = 2,
+}
+
+/// The hash of a SCRAM credential. The discriminants are those of KIP-554.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
+#[cbor(index_only)]
+pub enum ScramMechanism {
+    /// SCRAM-SHA-256.
+    #[n(1)]
+    Sha256 = 1,
+    /// SCRAM-SHA-512.
+    #[n(2)]
+    Sha512 = 2,
+}
+
+/// A salted and hashed password (RFC 5802, section 3). It also verifies plain passwords.
+#[derive(Clone, PartialEq, Eq, Encode, Decode)]
+pub struct ScramCredential {
+    /// The hash function.
+    #[n(0)]
+    pub mechanism: ScramMechanism,
+    /// The PBKDF2 iteration count.
+    #[n(1)]
+    pub iterations: u32,
+    /// The random salt.
+    #[n(2)]
+    pub salt: Vec<u8>,
+    /// `H(ClientKey)`.
+    #[n(3)]
+    pub stored_key: Vec<u8>,
+    /// `HMAC(SaltedPassword, "Server Key")`.
+    #[n(4)]
+    pub server_key: Vec<u8>,
+}
+
+impl fmt::Debug for ScramCredential {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "ScramCredential({:?}, redacted)", self.mechanism)
+    }
+}
+
+/// A user. User names are unique in the cluster.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct User {
+    /// The user's tenant.
+    #[n(0)]
+    pub tenant: TenantId,
+    /// The user's role.
+    #[n(1)]
+    pub role: Role,
+    /// The version of the credentials.
+    #[n(2)]
+    pub version: CredentialVersion,
+    /// At most one per mechanism. Empty if the user has only tokens or certificates.
+    #[n(3)]
+    pub credentials: Vec<ScramCredential>,
+}
+
+/// The identity on whose behalf a request is made.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct Principal {
+    /// The tenant's name. It is derived from the credential, never from a request.
+    #[n(0)]
+    pub tenant: String,
+    /// The tenant's id.
+    #[n(1)]
+    pub tenant_id: TenantId,
+    /// The user's name.
+    #[n(2)]
+    pub name: String,
+    /// The user's credential version at authentication, or `None` for an anonymous client.
+    #[n(3)]
+    pub version: Option<CredentialVersion>,
+    /// The client's IP address in canonical form, for ACLs and the audit log.
+    #[n(4)]
+    pub host: String,
+}
+
+impl Principal {
+    /// The principal of a client that connects without credentials.
+    pub fn anonymous() -> Self {
+        Self {
+            tenant: String::from(DEFAULT_TENANT),
+            tenant_id: TenantId::ZERO,
+            name: String::from("anonymous"),
+            version: None,
+            host: String::new(),
+        }
+    }
+}
