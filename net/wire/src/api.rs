@@ -90,7 +90,32 @@ pub trait Request: Message {
 }
 
 /// A response body.
-pub trait Response: Message {}
+pub trait Response: Message {
+    /// How long the broker stops reading from the connection because of a quota, in milliseconds
+    /// (KIP-219). Zero if the response has no such field.
+    fn throttle_time_ms(&self) -> i32 {
+        0
+    }
+
+    /// Sets the throttle time, if the response has such a field.
+    fn set_throttle_time_ms(&mut self, _throttle_time_ms: i32) {}
+}
+
+/// Implements the throttle time accessors of [`Response`] for the APIs that have the field.
+macro_rules! throttle_accessors {
+    (SaslHandshake) => {};
+    (SaslAuthenticate) => {};
+    (DescribeQuorum) => {};
+    ($api:ident) => {
+        fn throttle_time_ms(&self) -> i32 {
+            self.throttle_time_ms
+        }
+
+        fn set_throttle_time_ms(&mut self, throttle_time_ms: i32) {
+            self.throttle_time_ms = throttle_time_ms;
+        }
+    };
+}
 
 macro_rules! apis {
     ($(
@@ -162,7 +187,9 @@ macro_rules! apis {
                 const API: ApiKey = ApiKey::$name;
             }
 
-            impl Response for $response {}
+            impl Response for $response {
+                throttle_accessors!($name);
+            }
 
             impl From<$response> for AnyResponse {
                 fn from(response: $response) -> Self {
@@ -366,6 +393,15 @@ apis! {
     /// Lists quotas.
     DescribeClientQuotas = 48, advertised 0 to 1, supported from 0, flexible from 1:
         DescribeClientQuotasRequest => DescribeClientQuotasResponse;
+    /// Changes quotas.
+    AlterClientQuotas = 49, advertised 0 to 1, supported from 0, flexible from 1:
+        AlterClientQuotasRequest => AlterClientQuotasResponse;
+    /// Lists the SCRAM mechanisms and iteration counts of users.
+    DescribeUserScramCredentials = 50, advertised 0 to 0, supported from 0, flexible from 0:
+        DescribeUserScramCredentialsRequest => DescribeUserScramCredentialsResponse;
+    /// Sets and deletes SCRAM credentials.
+    AlterUserScramCredentials = 51, advertised 0 to 0, supported from 0, flexible from 0:
+        AlterUserScramCredentialsRequest => AlterUserScramCredentialsResponse;
     /// Describes the metadata quorum.
     DescribeQuorum = 55, advertised 0 to 2, supported from 0, flexible from 0:
         DescribeQuorumRequest => DescribeQuorumResponse;

@@ -108,6 +108,9 @@ pub(super) async fn handle_request(
         }
         ApiKey::CreateAcls => call.ready(&access::create_acls_response(&decode(body, version)?)),
         ApiKey::DeleteAcls => call.ready(&access::delete_acls_response(&decode(body, version)?)),
+        ApiKey::AlterClientQuotas
+        | ApiKey::DescribeUserScramCredentials
+        | ApiKey::AlterUserScramCredentials => return Err(Disconnect::UnsupportedApi(api)),
         ApiKey::DescribeClientQuotas => {
             let _: DescribeClientQuotasRequest = decode(body, version)?;
             call.ready(&access::describe_quotas_response())

@@ -1,4 +1,7 @@
-//! ACLs and quotas: DescribeAcls, CreateAcls, DeleteAcls, DescribeClientQuotas.
+//! ACLs, quotas and credentials: DescribeAcls, CreateAcls, DeleteAcls, DescribeClientQuotas,
+//! AlterClientQuotas, DescribeUserScramCredentials, AlterUserScramCredentials.
+
+use bytes::Bytes;
 
 use crate::definition::structures;
 use crate::error_code::ErrorCode;
@@ -158,5 +161,108 @@ structures! {
         /// The bits of an `f64`. Stored as an integer so that every value, including NaN, equals
         /// itself.
         value_bits: i64 [0..];
+    }
+
+    /// Changes client quotas (KIP-546).
+    AlterClientQuotasRequest {
+        entries: Vec<QuotaAlteration> [0..];
+        validate_only: bool [0..];
+    }
+
+    /// The changes to the quotas of one entity.
+    QuotaAlteration {
+        entity: Vec<QuotaEntity> [0..];
+        ops: Vec<QuotaOperation> [0..];
+    }
+
+    /// Sets or removes one quota.
+    QuotaOperation {
+        key: WireString [0..];
+        /// The bits of an `f64`, as in [`QuotaValue`]. Ignored if `remove` is set.
+        value_bits: i64 [0..];
+        remove: bool [0..];
+    }
+
+    /// The result for each entity.
+    AlterClientQuotasResponse {
+        throttle_time_ms: i32 [0..];
+        entries: Vec<QuotaAlterationResult> [0..];
+    }
+
+    /// The result for one entity.
+    QuotaAlterationResult {
+        error_code: ErrorCode [0..];
+        error_message: Option<WireString> [0..] null [0..];
+        entity: Vec<QuotaEntity> [0..];
+    }
+
+    /// Requests the SCRAM parameters of users (KIP-554).
+    DescribeUserScramCredentialsRequest {
+        /// `None` or an empty list selects all users that have credentials.
+        users: Option<Vec<ScramUserName>> [0..] null [0..];
+    }
+
+    /// A user to describe.
+    ScramUserName {
+        name: WireString [0..];
+    }
+
+    /// The result for each user.
+    DescribeUserScramCredentialsResponse {
+        throttle_time_ms: i32 [0..];
+        error_code: ErrorCode [0..];
+        error_message: Option<WireString> [0..] null [0..];
+        results: Vec<DescribeUserScramCredentialsResult> [0..];
+    }
+
+    /// The credentials of one user.
+    DescribeUserScramCredentialsResult {
+        user: WireString [0..];
+        error_code: ErrorCode [0..];
+        error_message: Option<WireString> [0..] null [0..];
+        credential_infos: Vec<ScramCredentialInfo> [0..];
+    }
+
+    /// The public parameters of a credential.
+    ScramCredentialInfo {
+        /// 1 = SCRAM-SHA-256, 2 = SCRAM-SHA-512.
+        mechanism: i8 [0..];
+        iterations: i32 [0..];
+    }
+
+    /// Sets and deletes SCRAM credentials (KIP-554).
+    AlterUserScramCredentialsRequest {
+        deletions: Vec<ScramCredentialDeletion> [0..];
+        upsertions: Vec<ScramCredentialUpsertion> [0..];
+    }
+
+    /// A credential to delete.
+    ScramCredentialDeletion {
+        name: WireString [0..];
+        mechanism: i8 [0..];
+    }
+
+    /// A credential to create or replace.
+    ScramCredentialUpsertion {
+        name: WireString [0..];
+        mechanism: i8 [0..];
+        iterations: i32 [0..];
+        salt: Bytes [0..];
+        /// `Hi(password, salt, iterations)` of RFC 5802. It suffices to authenticate, so it must not
+        /// be logged.
+        salted_password: Bytes [0..];
+    }
+
+    /// The result for each user.
+    AlterUserScramCredentialsResponse {
+        throttle_time_ms: i32 [0..];
+        results: Vec<AlterUserScramCredentialsResult> [0..];
+    }
+
+    /// The result for one user.
+    AlterUserScramCredentialsResult {
+        user: WireString [0..];
+        error_code: ErrorCode [0..];
+        error_message: Option<WireString> [0..] null [0..];
     }
 }
