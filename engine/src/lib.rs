@@ -30,6 +30,7 @@ pub mod controller;
 pub mod broker;
 pub mod failover;
 pub mod health;
+pub mod quota;
 pub mod request;
 pub mod operation;
 pub mod group;

@@ -13,7 +13,7 @@ use core::fmt;
 use minicbor::{Decode, Decoder, Encode, Encoder, decode, encode};
 
 pub use values::{
-    CommitBound, OffsetRange, ReplicaCount, SequenceGap, StaleEpoch, StaleGeneration,
+    CommitBound, OffsetRange, QuotaUse, ReplicaCount, SequenceGap, StaleEpoch, StaleGeneration,
 };
 
 /// Whether, and when, the same request may succeed.
@@ -168,7 +168,7 @@ rejections! {
     InvalidRequest, 42, 400, "invalid_request", Never, "the request is inconsistent or violates the protocol";
     /// The message format is not supported.
     UnsupportedForMessageFormat, 43, 400, "unsupported_for_message_format", Never, "only record batch format v2 is supported";
-    /// A disk space or quota policy forbids the request.
+    /// Low disk space forbids the request.
     PolicyViolation, 44, 507, "policy_violation", Later, "the broker is low on disk space; free space or lower the retention limits";
     /// A gap in a producer's sequence.
     OutOfOrderSequence(SequenceGap), 45, 409, "out_of_order_sequence_number", Never, "the producer's sequence number is out of order";
@@ -213,6 +213,11 @@ rejections! {
     /// The memory for producer state is full of active producers. Kafka producers retry NOT_ENOUGH_REPLICAS, whereas
     /// some fail on THROTTLING_QUOTA_EXCEEDED.
     TooManyProducers, 19, 429, "too_many_producers", Later, "too many active producers to admit a new one; retry later, reuse producers, or raise producer_state_bytes_per_core";
+    /// The tenant has reached its quota of stored bytes, partitions or groups. Kafka clients report
+    /// POLICY_VIOLATION to the application, whereas a retriable code would end in a timeout.
+    QuotaExceeded(QuotaUse), 44, 409, "quota_exceeded", Never, "the request would exceed a quota of the tenant; reduce the usage or raise the quota";
+    /// The tenant has reached a rate quota, or its quota of connections or in-flight requests.
+    Throttled(QuotaUse), 89, 429, "throttled", Later, "the tenant has reached a quota; retry after a backoff";
     /// A newer incarnation of the producer exists.
     ProducerFenced, 90, 409, "producer_fenced", Never, "a newer incarnation of this producer exists";
     /// No topic has this id.

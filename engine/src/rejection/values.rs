@@ -6,6 +6,7 @@ use minicbor::{Decode, Encode};
 
 use super::Rejection;
 use crate::ids::{Generation, Offset, Producer, ProducerEpoch, Sequence};
+use crate::tenant::Quota;
 
 impl Rejection {
     /// The error for an `offset` outside `log_start_offset..=high_watermark`.
@@ -14,6 +15,16 @@ impl Rejection {
             offset,
             log_start_offset,
             high_watermark,
+        }))
+    }
+
+    /// The error for a request that would raise an amount from `used` to more than `limit`.
+    pub fn quota_exceeded(quota: Quota, limit: u64, used: u64) -> Self {
+        Self::QuotaExceeded(Some(QuotaUse {
+            quota,
+            limit,
+            used,
+            retry_after_ms: 0,
         }))
     }
 
@@ -166,5 +177,36 @@ impl fmt::Display for StaleGeneration {
              rejoin the group",
             self.actual, self.current
         )
+    }
+}
+
+/// A quota that a tenant has reached.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct QuotaUse {
+    /// The quota.
+    #[n(0)]
+    pub quota: Quota,
+    /// The limit, in the unit of the quota.
+    #[n(1)]
+    pub limit: u64,
+    /// The rate or amount in use across the cluster.
+    #[n(2)]
+    pub used: u64,
+    /// The time until a rate quota admits requests again, or zero for an amount.
+    #[n(3)]
+    pub retry_after_ms: u32,
+}
+
+impl fmt::Display for QuotaUse {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (name, limit, used) = (self.quota.name(), self.limit, self.used);
+        write!(
+            f,
+            "tenant quota {name} exceeded: the limit is {limit} and the usage is {used}; "
+        )?;
+        match self.retry_after_ms {
+            0 => f.write_str("reduce the usage or raise the quota"),
+            ms => write!(f, "retry in {ms} ms or raise the quota"),
+        }
     }
 }

@@ -17,6 +17,7 @@
 mod routing;
 mod produce;
 mod fetch;
+mod quotas;
 mod groups;
 mod topics;
 mod cluster;
