@@ -4,6 +4,7 @@
 //! Precedence, highest first: flag, environment variable, configuration file, calibration file,
 //! default.
 
+mod authentication;
 mod auto;
 mod listeners;
 pub mod reference;
@@ -19,8 +20,8 @@ use clap::builder::ValueParser;
 use serde::Deserialize;
 
 use corelog_shard::{
-    Capacity, ClusterOptions, IoBackend, IoLimits, ProducerLimits, ResourceOptions, Secret,
-    TOPIC_PARTITIONS_MAX, TopicLimits,
+    AuthenticationMode, Capacity, ClusterOptions, IoBackend, IoLimits, ProducerLimits,
+    ResourceOptions, Secret, TOPIC_PARTITIONS_MAX, TopicLimits,
 };
 use corelog_tuning::calibration::ServeSettings;
 
@@ -149,7 +150,31 @@ settings! {
     /// How long a leader accepts publishes without contact with the control plane, in milliseconds.
     /// Has no effect on a standalone broker.
     control_lease_ms: u64 = 600_000, "CORELOG_CONTROL_LEASE_MS", "start";
-    /// Allow client listeners on non-loopback addresses even though clients are not authenticated.
+    /// `required`: clients must authenticate. `optional`: a client without credentials is an operator, and credentials
+    /// are verified if presented.
+    authentication: AuthenticationMode = AuthenticationMode::Optional, "CORELOG_AUTHENTICATION", "start";
+    /// File with the password of the operator `admin`, which is created if the cluster has no operator; empty for none.
+    initial_operator_password_file: PathBuf = PathBuf::new(), "CORELOG_INITIAL_OPERATOR_PASSWORD_FILE", "start";
+    /// Apply `initial_operator_password_file` even if the cluster has an operator. For recovery from a lost password.
+    reset_operator_password: bool = false, "CORELOG_RESET_OPERATOR_PASSWORD", "start";
+    /// Accept passwords, SCRAM and tokens from other machines without TLS, for example behind a proxy that terminates TLS.
+    allow_plaintext_credentials: bool = false, "CORELOG_ALLOW_PLAINTEXT_CREDENTIALS", "start";
+    /// Path or https URL of the JSON Web Key Set that verifies bearer tokens; empty to reject all tokens.
+    oauth_jwks: String = String::new(), "CORELOG_OAUTH_JWKS", "start";
+    /// PEM file with the CA certificates for the `oauth_jwks` URL; empty for those of the operating system.
+    oauth_jwks_ca_file: PathBuf = PathBuf::new(), "CORELOG_OAUTH_JWKS_CA_FILE", "start";
+    /// Interval between reloads of `oauth_jwks`, in milliseconds. A token with an unknown key id causes an earlier reload.
+    oauth_jwks_refresh_ms: u64 = 300_000, "CORELOG_OAUTH_JWKS_REFRESH_MS", "start";
+    /// The `iss` claim that tokens must have.
+    oauth_issuer: String = String::new(), "CORELOG_OAUTH_ISSUER", "start";
+    /// The `aud` claim that tokens must have.
+    oauth_audience: String = String::new(), "CORELOG_OAUTH_AUDIENCE", "start";
+    /// The token claim that holds the user name.
+    oauth_subject_claim: String = String::from("sub"), "CORELOG_OAUTH_SUBJECT_CLAIM", "start";
+    /// Comma-separated host names that anonymous HTTP clients may use on loopback, besides `localhost`, IP addresses and
+    /// the advertised host. If set, the restriction applies on all addresses. It prevents DNS rebinding.
+    http_allowed_hosts: String = String::new(), "CORELOG_HTTP_ALLOWED_HOSTS", "start";
+    /// Allow client listeners on non-loopback addresses even though `authentication` is `optional`.
     allow_unauthenticated: bool = false, "CORELOG_ALLOW_UNAUTHENTICATED", "start";
     /// Memory budget of each core for requests, responses and the cache of recent batches, in bytes.
     /// `auto`: a quarter of the process's memory limit divided by `cores`, from 16 MiB to 1 GiB.
@@ -335,6 +360,7 @@ impl Settings {
         self.http_listener()?;
         self.nodes()?;
         self.seeds()?;
+        self.authentication_options()?;
         self.resources().check().map_err(Failure::usage)?;
         self.check_ranges()
     }

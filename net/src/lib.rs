@@ -4,6 +4,7 @@
 //! This crate only converts between bytes, requests and responses. It uses no tasks, clocks or
 //! randomness: the shard performs the I/O, and the engine makes the decisions.
 
+pub mod auth;
 pub mod endpoint;
 pub mod http;
 pub mod kafka;

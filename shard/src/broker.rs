@@ -24,6 +24,7 @@ use corelog_runtime::{
 };
 
 use crate::acceptor::accept;
+use crate::authentication::{AuthenticationMode, AuthenticationOptions};
 use crate::counters::AdmissionRejection;
 use crate::data_directory::DataDirectory;
 use crate::disk::Disk;
@@ -67,6 +68,8 @@ pub struct BrokerOptions {
     pub resources: ResourceOptions,
     /// Caps on topics, partitions, groups and fetches.
     pub capacity: Capacity,
+    /// How clients are authenticated.
+    pub authentication: AuthenticationOptions,
     /// Whether an unknown topic is created when a client first uses it.
     pub auto_create_topics: bool,
     /// The default partition count of new topics.
@@ -125,6 +128,7 @@ impl BrokerOptions {
             nodes: None,
             resources: ResourceOptions::default(),
             capacity: Capacity::default(),
+            authentication: AuthenticationOptions::default(),
             auto_create_topics: true,
             default_partitions: 1,
             busy_poll_us: 0,
@@ -618,6 +622,7 @@ fn build_api_settings(
         external_port: options.external_kafka.as_ref().map(|it| it.bind.port()),
         data_dir: std::path::absolute(&options.data_dir).unwrap_or(options.data_dir.clone()),
         auto_create_topics: options.auto_create_topics,
+        requires_authentication: options.authentication.mode == AuthenticationMode::Required,
         defaults,
         cores: u16::try_from(options.cores).unwrap_or(u16::MAX),
         virtual_nodes: options.nodes.map_or(0, |nodes| nodes.count),

@@ -22,12 +22,14 @@ mod semaphore;
 pub mod forwarding;
 mod acceptor;
 mod links;
+pub mod authentication;
 pub mod shard;
 mod service;
 pub mod kafka;
 pub mod http;
 pub mod broker;
 
+pub use authentication::{AuthenticationMode, AuthenticationOptions, OauthOptions};
 pub use broker::{Broker, BrokerError, BrokerOptions, ClusterOptions, VirtualNodeOptions};
 pub use corelog_control::handshake::Secret;
 pub use corelog_engine::controller::TopicLimits;

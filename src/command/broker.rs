@@ -189,6 +189,7 @@ pub fn serve(arguments: ServeArguments, output: &Output) -> Result<(), Failure> 
             nodes: settings.nodes()?,
             resources: settings.resources(),
             capacity: settings.capacity(),
+            authentication: settings.authentication_options()?,
             auto_create_topics: settings.auto_create_topics,
             default_partitions: settings.default_partitions,
             busy_poll_us: settings.busy_poll_us,

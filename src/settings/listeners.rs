@@ -2,7 +2,7 @@
 
 use std::net::{SocketAddr, ToSocketAddrs};
 
-use corelog_shard::{Endpoint, ListenerAddress, VirtualNodeOptions};
+use corelog_shard::{AuthenticationMode, Endpoint, ListenerAddress, VirtualNodeOptions};
 
 use super::Settings;
 use crate::failure::Failure;
@@ -91,10 +91,11 @@ impl Settings {
 
     fn resolve_for_clients(&self, (key, value): Setting<'_>) -> Result<SocketAddr, Failure> {
         let address = resolve((key, value))?;
-        if !address.ip().to_canonical().is_loopback() && !self.allow_unauthenticated {
+        let is_open = self.authentication == AuthenticationMode::Optional;
+        if is_open && !address.ip().to_canonical().is_loopback() && !self.allow_unauthenticated {
             return Err(Failure::usage(format!(
                 "{key} = {value} is reachable from other machines without authentication; listen on \
-                 127.0.0.1, or set allow_unauthenticated = true"
+                 127.0.0.1, set authentication = \"required\", or set allow_unauthenticated = true"
             )));
         }
         Ok(address)

@@ -25,6 +25,8 @@ pub struct ApiSettings {
     pub data_dir: PathBuf,
     /// Whether an unknown topic is created when a client first uses it.
     pub auto_create_topics: bool,
+    /// Whether clients must authenticate. Otherwise an anonymous client is an operator.
+    pub requires_authentication: bool,
     /// Default settings for new topics.
     pub defaults: TopicDefaults,
     /// The number of cores of this broker.

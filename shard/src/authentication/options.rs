@@ -1,0 +1,63 @@
+//! The authentication settings of a broker.
+
+use std::path::PathBuf;
+use std::str::FromStr;
+
+use serde::{Deserialize, Serialize};
+
+/// Whether clients must authenticate.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum AuthenticationMode {
+    /// A client without credentials is an operator. Credentials are verified if presented.
+    #[default]
+    Optional,
+    /// A client without credentials can only use the health checks.
+    Required,
+}
+
+impl FromStr for AuthenticationMode {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        match text {
+            "optional" => Ok(Self::Optional),
+            "required" => Ok(Self::Required),
+            _ => Err("expected optional or required"),
+        }
+    }
+}
+
+/// How a broker authenticates clients.
+#[derive(Clone, Debug, Default)]
+pub struct AuthenticationOptions {
+    /// Whether clients must authenticate.
+    pub mode: AuthenticationMode,
+    /// Whether other machines may authenticate without TLS.
+    pub allow_plaintext_credentials: bool,
+    /// The file with the password of the first operator.
+    pub initial_operator_password_file: Option<PathBuf>,
+    /// Whether that password is applied even if the cluster has an operator.
+    pub reset_operator_password: bool,
+    /// Token validation, or `None` to reject all tokens.
+    pub oauth: Option<OauthOptions>,
+    /// Additional host names that anonymous HTTP clients may use on loopback.
+    pub http_allowed_hosts: Vec<String>,
+}
+
+/// How bearer tokens are validated.
+#[derive(Clone, Debug)]
+pub struct OauthOptions {
+    /// The path or `https` URL of the JSON Web Key Set.
+    pub jwks: String,
+    /// The CA certificates for the URL, or `None` for those of the operating system.
+    pub jwks_ca_file: Option<PathBuf>,
+    /// The interval between reloads of the key set.
+    pub jwks_refresh_ms: u64,
+    /// The required `iss` claim.
+    pub issuer: String,
+    /// The required `aud` claim.
+    pub audience: String,
+    /// The claim that holds the user name.
+    pub subject_claim: String,
+}
