@@ -146,6 +146,8 @@ rejections! {
     TopicAuthorizationFailed, 29, 403, "topic_authorization_failed", Never, "the principal is not authorized for this topic operation";
     /// The principal is not authorized to access this group.
     GroupAuthorizationFailed, 30, 403, "group_authorization_failed", Never, "the principal is not authorized to access the group";
+    /// The principal is not authorized for this cluster or tenant operation.
+    ClusterAuthorizationFailed, 31, 403, "cluster_authorization_failed", Never, "the principal is not authorized for this cluster or tenant operation";
     /// A record timestamp is outside the allowed range.
     InvalidTimestamp, 32, 400, "invalid_timestamp", Never, "a record's timestamp is outside the topic's message.timestamp.before.max.ms or message.timestamp.after.max.ms";
     /// The SASL mechanism is not supported.
@@ -220,6 +222,22 @@ rejections! {
     Throttled(QuotaUse), 89, 429, "throttled", Later, "the tenant has reached a quota; retry after a backoff";
     /// A newer incarnation of the producer exists.
     ProducerFenced, 90, 409, "producer_fenced", Never, "a newer incarnation of this producer exists";
+    /// No such tenant.
+    UnknownTenant, 91, 404, "unknown_tenant", Never, "no such tenant";
+    /// No such user or credential.
+    UnknownUser, 91, 404, "unknown_user", Never, "no such user or credential";
+    /// The tenant already exists.
+    TenantAlreadyExists, 92, 409, "tenant_already_exists", Never, "a tenant with this name already exists";
+    /// The user already exists, possibly in another tenant.
+    UserAlreadyExists, 92, 409, "user_already_exists", Never, "a user with this name already exists; user names are unique in the cluster";
+    /// A user name or a credential is invalid.
+    UnacceptableCredential, 93, 400, "unacceptable_credential", Never, "the user name or the credential is invalid";
+    /// The tenant to delete has topics.
+    TenantNotEmpty, 44, 409, "tenant_not_empty", Never, "the tenant has topics; delete them first";
+    /// The change would leave no operator who can authenticate.
+    LastOperator, 44, 409, "last_operator", Never, "the change would lock out the last operator; create another operator first";
+    /// The number of tenants, users or ACLs is at its limit.
+    MetadataLimitReached, 44, 409, "metadata_limit_reached", Never, "the number of tenants, users or ACLs is at its limit; delete unused ones";
     /// No topic has this id.
     UnknownTopicId, 100, 404, "unknown_topic_id", AfterRefresh, "no topic has that id; refresh metadata";
     /// The topic name and topic id do not match.

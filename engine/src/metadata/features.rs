@@ -22,6 +22,9 @@ pub struct FeatureLevel(pub u32);
 impl FeatureLevel {
     /// Brokers, topics, elections and producer ids. The level of an empty image.
     pub const INITIAL: Self = Self(1);
+
+    /// Tenants, users, ACLs, quotas and broker pools.
+    pub const TENANTS: Self = Self(2);
 }
 
 impl Default for FeatureLevel {
@@ -51,7 +54,7 @@ impl FeatureRange {
     /// The range of this build.
     pub const SUPPORTED: Self = Self {
         min: FeatureLevel::INITIAL,
-        max: FeatureLevel::INITIAL,
+        max: FeatureLevel::TENANTS,
     };
 
     /// Checks that `broker`, which supports this range, can run at `level`.
