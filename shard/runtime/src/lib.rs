@@ -43,6 +43,7 @@ pub mod tcp;
 #[cfg(test)]
 mod tests;
 mod timers;
+mod worker;
 
 pub use affinity::{CorePlacement, MachineShare, check_locked_memory, place_cores};
 pub use allocator::IoAllocator;
@@ -59,3 +60,4 @@ pub use probe::{check_io_uring, probe_io_uring};
 pub use ring::active_backend;
 pub use stream::Stream;
 pub use tcp::{Accepted, BoundAddress, Connector, Listener, SocketOptions};
+pub use worker::{Worker, WorkerBusy};

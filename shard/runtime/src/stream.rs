@@ -132,6 +132,16 @@ impl Stream {
         self.peer
     }
 
+    /// Whether the connection uses TLS.
+    pub fn is_tls(&self) -> bool {
+        false
+    }
+
+    /// The peer's verified leaf certificate in DER, if it presented one.
+    pub fn peer_certificate(&self) -> Option<Vec<u8>> {
+        None
+    }
+
     /// The local address.
     ///
     /// # Errors
