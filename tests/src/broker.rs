@@ -10,10 +10,11 @@ use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
+use crate::access::Access;
 use crate::container::Sandbox;
-use crate::http::Connection;
 use crate::scratch::Scratch;
 use crate::zones::network::Host;
+use crate::{http, kafka};
 
 /// Environment variable with the path of the binary under test. Defaults to
 /// the one built with the tests.
@@ -60,6 +61,8 @@ pub struct Broker {
     child: Option<Child>,
     /// Restrictions for the next process.
     pub sandbox: Option<Sandbox>,
+    /// How the harness connects for readiness, status and metrics.
+    pub access: Access,
 }
 
 impl Broker {
@@ -87,6 +90,7 @@ impl Broker {
             http_port,
             child: None,
             sandbox: Sandbox::from_environment(),
+            access: Access::default(),
         })
     }
 
@@ -214,7 +218,12 @@ impl Broker {
 
     /// Whether `/health/ready` currently returns 200.
     pub fn is_ready(&self) -> bool {
-        Connection::open(&self.http_address())
+        // Probes need no credentials, and the user may not exist yet.
+        let anonymous = Access {
+            login: None,
+            ..self.access.clone()
+        };
+        http::Connection::open_as(&self.http_address(), &anonymous)
             .and_then(|mut connection| connection.request("GET", "/health/ready", b""))
             .is_ok_and(|response| response.status == 200)
     }
@@ -224,8 +233,7 @@ impl Broker {
     /// # Errors
     /// Fails if the broker does not respond.
     pub fn counter(&self, name: &str) -> io::Result<u64> {
-        let mut connection = Connection::open(&self.http_address())?;
-        let response = connection.request("GET", "/metrics", b"")?;
+        let response = self.http()?.request("GET", "/metrics", b"")?;
         let text = String::from_utf8_lossy(&response.body).into_owned();
         let values = text.lines().filter_map(|line| {
             let rest = line.strip_prefix(name)?;
@@ -233,6 +241,22 @@ impl Broker {
                 .then(|| rest.rsplit(' ').next())?
         });
         Ok(values.filter_map(|value| value.parse::<u64>().ok()).sum())
+    }
+
+    /// Opens an HTTP connection with [`Broker::access`].
+    ///
+    /// # Errors
+    /// See [`http::Connection::open_as`].
+    pub fn http(&self) -> io::Result<http::Connection> {
+        http::Connection::open_as(&self.http_address(), &self.access)
+    }
+
+    /// Opens a Kafka connection with [`Broker::access`].
+    ///
+    /// # Errors
+    /// See [`kafka::Connection::open_as`].
+    pub fn kafka(&self) -> io::Result<kafka::Connection> {
+        kafka::Connection::open_as(&self.kafka_address(), &self.access)
     }
 
     /// `host:port` of the Kafka listener.

@@ -1,10 +1,11 @@
 //! A minimal blocking HTTP/1.1 client with one request in flight and bounded response sizes.
 
 use std::io::{self, BufRead, BufReader, Read, Write};
-use std::net::TcpStream;
 use std::time::Duration;
 
 use serde_json::Value;
+
+use crate::access::{Access, Stream};
 
 /// Maximum size of a response body.
 const BODY_BYTES_MAX: usize = 64 << 20;
@@ -48,7 +49,9 @@ impl Response {
 #[derive(Debug)]
 pub struct Connection {
     address: String,
-    stream: BufReader<TcpStream>,
+    /// The `Authorization` header line, or an empty string.
+    authorization: String,
+    stream: BufReader<Stream>,
 }
 
 fn invalid(reason: impl Into<String>) -> io::Error {
@@ -61,10 +64,20 @@ impl Connection {
     /// # Errors
     /// Fails if the connection cannot be established.
     pub fn open(address: &str) -> io::Result<Self> {
-        let stream = TcpStream::connect(address)?;
-        stream.set_nodelay(true)?;
-        stream.set_read_timeout(Some(RESPONSE_TIMEOUT))?;
+        Self::open_as(address, &Access::default())
+    }
+
+    /// Connects with the TLS settings of `access`, and sends its credentials with every request.
+    ///
+    /// # Errors
+    /// Fails if the connection cannot be established.
+    pub fn open_as(address: &str, access: &Access) -> io::Result<Self> {
+        let stream = Stream::connect(address, access)?;
+        stream.socket().set_read_timeout(Some(RESPONSE_TIMEOUT))?;
+        let login = access.login.as_ref();
+        let header = login.map(|login| format!("authorization: {}\r\n", login.authorization()));
         Ok(Self {
+            authorization: header.unwrap_or_default(),
             address: address.to_owned(),
             stream: BufReader::new(stream),
         })
@@ -75,7 +88,10 @@ impl Connection {
     /// # Errors
     /// Fails if the socket option cannot be set.
     pub fn set_read_timeout(&self, timeout: Duration) -> io::Result<()> {
-        self.stream.get_ref().set_read_timeout(Some(timeout))
+        self.stream
+            .get_ref()
+            .socket()
+            .set_read_timeout(Some(timeout))
     }
 
     /// Sends a request with a JSON body and waits for the response.
@@ -98,8 +114,9 @@ impl Connection {
         body: &[u8],
     ) -> io::Result<Response> {
         let head = format!(
-            "{method} {path} HTTP/1.1\r\nhost: {}\r\n{header_lines}content-length: {}\r\n\r\n",
+            "{method} {path} HTTP/1.1\r\nhost: {}\r\n{}{header_lines}content-length: {}\r\n\r\n",
             self.address,
+            self.authorization,
             body.len()
         );
         let stream = self.stream.get_mut();

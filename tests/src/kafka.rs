@@ -1,7 +1,7 @@
 //! A minimal blocking Kafka protocol client with one request in flight.
 
 use std::io::{self, Read, Write};
-use std::net::{Shutdown, TcpStream};
+use std::net::Shutdown;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -10,8 +10,11 @@ use corelog_wire::{
     DecodeLimits, ErrorCode, FetchPartition, FetchPartitionData, FetchRequest, FetchTopic,
     InitProducerIdRequest, OffsetCommitRequest, OffsetCommitRequestPartition,
     OffsetCommitRequestTopic, OffsetFetchRequest, OffsetFetchRequestTopic, PartitionProduceData,
-    PartitionProduceResponse, ProduceRequest, Request, TopicProduceData,
+    PartitionProduceResponse, ProduceRequest, Request, SaslAuthenticateRequest,
+    SaslAuthenticateResponse, SaslHandshakeRequest, TopicProduceData,
 };
+
+use crate::access::{Access, Login, Stream};
 
 /// Maximum size of a response frame.
 const FRAME_BYTES_MAX: usize = 128 << 20;
@@ -21,7 +24,7 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 /// An open connection.
 #[derive(Debug)]
 pub struct Connection {
-    stream: TcpStream,
+    stream: Stream,
     correlation_id: i32,
     /// Whether to shut down the write side after sending the next request.
     half_close: bool,
@@ -47,14 +50,53 @@ impl Connection {
     /// # Errors
     /// Fails if the connection cannot be established.
     pub fn open(address: &str) -> io::Result<Self> {
-        let stream = TcpStream::connect(address)?;
-        stream.set_nodelay(true)?;
-        stream.set_read_timeout(Some(RESPONSE_TIMEOUT))?;
-        Ok(Self {
-            stream,
+        Self::open_as(address, &Access::default())
+    }
+
+    /// Connects with the TLS settings of `access` and logs in with its credentials.
+    ///
+    /// # Errors
+    /// Fails on a connection error, and with `PermissionDenied` if the login is rejected.
+    pub fn open_as(address: &str, access: &Access) -> io::Result<Self> {
+        let mut connection = Self {
+            stream: Stream::connect(address, access)?,
             correlation_id: 0,
             half_close: false,
-        })
+        };
+        connection.set_read_timeout(RESPONSE_TIMEOUT)?;
+        if let Some(login) = &access.login {
+            connection.authenticate(login)?;
+        }
+        Ok(connection)
+    }
+
+    /// Authenticates, or re-authenticates (KIP-368).
+    ///
+    /// # Errors
+    /// See [`Connection::open_as`].
+    pub fn authenticate(&mut self, login: &Login) -> io::Result<SaslAuthenticateResponse> {
+        let denied = |reason| io::Error::new(io::ErrorKind::PermissionDenied, reason);
+        let (mechanism, message) = login.sasl();
+        let handshake = self.request(
+            &SaslHandshakeRequest {
+                mechanism: mechanism.into(),
+            },
+            1,
+        )?;
+        if handshake.error_code != ErrorCode::NONE {
+            return Err(denied(format!("{handshake:?}")));
+        }
+        let response = self.request(
+            &SaslAuthenticateRequest {
+                auth_bytes: message.into(),
+            },
+            2,
+        )?;
+        // OAUTHBEARER reports a rejected token in a challenge.
+        if response.error_code != ErrorCode::NONE || !response.auth_bytes.is_empty() {
+            return Err(denied(format!("{response:?}")));
+        }
+        Ok(response)
     }
 
     /// Sets the timeout for reading responses.
@@ -62,7 +104,7 @@ impl Connection {
     /// # Errors
     /// Fails if the socket option cannot be set.
     pub fn set_read_timeout(&self, timeout: Duration) -> io::Result<()> {
-        self.stream.set_read_timeout(Some(timeout))
+        self.stream.socket().set_read_timeout(Some(timeout))
     }
 
     /// Shuts down the write side of the connection after the next request is sent.
@@ -83,7 +125,7 @@ impl Connection {
             .map_err(|error| invalid(error.to_string()))?;
         self.stream.write_all(&frame.into_bytes())?;
         if self.half_close {
-            self.stream.shutdown(Shutdown::Write)?;
+            self.stream.socket().shutdown(Shutdown::Write)?;
         }
         let response_frame = self.read_frame()?;
         let (correlation_id, response) =

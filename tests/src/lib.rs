@@ -1,7 +1,9 @@
 //! Test infrastructure: process harnesses, a simulator, fault injection, a fuzzer and a model
 //! checker.
 
+pub mod access;
 pub mod broker;
+pub mod certificates;
 pub mod clients;
 pub mod container;
 pub mod crash;

@@ -28,6 +28,7 @@ mod power_cut;
 mod readme;
 mod real_clients;
 mod scenarios;
+mod security;
 mod service;
 mod zone_faults;
 mod zones;

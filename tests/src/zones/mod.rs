@@ -17,8 +17,8 @@ use serde_json::Value;
 
 use network::Host;
 
+use crate::access::Access;
 use crate::broker::{Broker, Options, free_ports};
-use crate::http;
 use crate::kafka::Connection;
 use crate::scratch::Scratch;
 
@@ -43,6 +43,8 @@ pub struct BrokerSpec {
     pub cores: usize,
     /// Extra arguments for `corelog serve`.
     pub arguments: Vec<String>,
+    /// See [`Broker::access`].
+    pub access: Access,
 }
 
 /// Maximum number of cores per broker in a test cluster.
@@ -68,7 +70,7 @@ pub struct TestCluster {
     pub brokers: Vec<Broker>,
     /// Each broker's control plane port. Its cores listen on the following ports.
     pub control_ports: Vec<u16>,
-    _scratch: Scratch,
+    _scratch: Option<Scratch>,
 }
 
 impl TestCluster {
@@ -125,7 +127,7 @@ impl TestCluster {
             let share = spec.program.is_none().then_some(("--machine-share", share));
             let arguments = settings.into_iter().chain(share);
             let arguments = arguments.flat_map(|(flag, value)| [flag.to_owned(), value]);
-            brokers.push(Broker::new(Options {
+            let mut broker = Broker::new(Options {
                 cores: spec.cores.max(1),
                 is_cluster_member: true,
                 setup: None,
@@ -133,7 +135,9 @@ impl TestCluster {
                 arguments: arguments.chain(spec.arguments).collect(),
                 data_directory: spec.data_directory,
                 host: spec.host,
-            })?);
+            })?;
+            broker.access = spec.access;
+            brokers.push(broker);
             control_ports.push(control_port);
             if index == 0 {
                 seed_address = listen;
@@ -142,10 +146,19 @@ impl TestCluster {
         let mut cluster = Self {
             brokers,
             control_ports,
-            _scratch: scratch,
+            _scratch: Some(scratch),
         };
         cluster.start_stopped()?;
         Ok(cluster)
+    }
+
+    /// Wraps a standalone broker, for tests that run on both kinds of deployment.
+    pub fn standalone(broker: Broker) -> Self {
+        Self {
+            brokers: vec![broker],
+            control_ports: Vec::new(),
+            _scratch: None,
+        }
     }
 
     /// Starts every broker that is not running, and waits until all are ready.
@@ -203,8 +216,7 @@ impl TestCluster {
             timeout_ms: 30_000,
             ..CreateTopicsRequest::default()
         };
-        let address = self.addresses().swap_remove(0);
-        let created = Connection::open(&address)?.request(&request, 5)?;
+        let created = self.brokers[0].kafka()?.request(&request, 5)?;
         if created
             .topics
             .iter()
@@ -297,9 +309,8 @@ impl TestCluster {
     /// # Errors
     /// Fails on a connection error.
     pub fn request_change(&self, change: &Value) -> io::Result<u16> {
-        let address = self.brokers[0].http_address();
         let body = serde_json::to_vec(change)?;
-        let mut connection = http::Connection::open(&address)?;
+        let mut connection = self.brokers[0].http()?;
         let response = connection.request("POST", "/v1/cluster/changes", &body)?;
         Ok(response.status)
     }
@@ -351,7 +362,7 @@ fn is_replicated_to(state: &Value, end: u64) -> bool {
 /// Sends a GET request and parses the JSON body. Returns `None` on a timeout, connection error or
 /// invalid JSON.
 pub fn get_json(broker: &Broker, path: &str) -> Option<Value> {
-    let mut connection = http::Connection::open(&broker.http_address()).ok()?;
+    let mut connection = broker.http().ok()?;
     connection.set_read_timeout(HTTP_TIMEOUT).ok()?;
     let response = connection.request("GET", path, b"").ok()?;
     serde_json::from_slice(&response.body).ok()
