@@ -37,7 +37,7 @@ pub fn batch(records: usize, value_bytes: usize) -> Bytes {
     for _ in 0..records {
         builder.append(now_ms, None, Some(&value), &[]).unwrap();
     }
-    builder.finish().unwrap().freeze()
+    builder.build().unwrap().freeze()
 }
 
 /// Describes a deployment. By default it requires authentication and does not use TLS.
@@ -342,7 +342,11 @@ impl Secured {
     #[track_caller]
     pub fn leader(&self, user: &str, topic: &str, partition: usize) -> usize {
         let id = wait::for_value("the partition has a leader", || {
-            self.get(user, &format!("/v1/topics/{topic}"))["partition_states"][partition]["leader"]
+            let topic = self.get(user, &format!("/v1/topics/{topic}"));
+            let replicas = topic["partition_states"][partition]["replicas"].as_array()?;
+            replicas
+                .iter()
+                .find(|replica| replica["role"] == "leader")?["broker"]
                 .as_u64()
         });
         id as usize - 1
