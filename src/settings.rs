@@ -238,6 +238,9 @@ settings! {
     /// Maximum bytes of in-flight requests per Kafka connection, from 64 KiB to 1 GiB. At the
     /// limit, the broker pauses reading from the connection.
     request_bytes_per_connection: usize = 32 << 20, "CORELOG_REQUEST_BYTES_PER_CONNECTION", "start";
+    /// Bytes that a core keeps in flight on the disk while several tenants use it, from 64 KiB to
+    /// 64 MiB. A larger window raises their total throughput and the latency of quiet tenants.
+    shared_disk_window_bytes: usize = 256 << 10, "CORELOG_SHARED_DISK_WINDOW_BYTES", "start";
     /// File written by `corelog tune calibrate` on this machine; empty for none. Its values apply
     /// to settings that are not set explicitly.
     calibration_file: PathBuf = PathBuf::new(), "CORELOG_CALIBRATION_FILE", "start";
@@ -315,6 +318,7 @@ impl Settings {
             write_bytes_max: self.write_bytes_max,
             write_coalesce_bytes: self.write_coalesce_bytes,
             request_bytes_per_connection: self.request_bytes_per_connection,
+            shared_disk_window_bytes: self.shared_disk_window_bytes,
         }
     }
 
@@ -397,6 +401,11 @@ impl Settings {
                 "request_bytes_per_connection",
                 io_limits.request_bytes_per_connection,
                 IoLimits::REQUEST_BYTES,
+            ),
+            (
+                "shared_disk_window_bytes",
+                io_limits.shared_disk_window_bytes,
+                IoLimits::SHARED_DISK_WINDOW_BYTES,
             ),
             (
                 "busy_poll_us",

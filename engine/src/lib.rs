@@ -29,6 +29,7 @@ pub mod log;
 pub mod controller;
 pub mod broker;
 pub mod failover;
+pub mod fairness;
 pub mod health;
 pub mod quota;
 pub mod request;

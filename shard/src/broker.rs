@@ -11,6 +11,7 @@ use std::time::Duration;
 use corelog_control::handshake::Secret;
 use corelog_engine::controller::{BrokerStart, TopicDefaults};
 use corelog_engine::core_state::CoreSettings;
+use corelog_engine::fairness::Share;
 use corelog_engine::ids::{BrokerId, CoreIndex, IncarnationId};
 use corelog_engine::metadata::{Address, Image};
 use corelog_engine::partition::protocol::ReplicationSettings;
@@ -20,7 +21,7 @@ use corelog_net::kafka::{EXTERNAL_LISTENER, NODE_LISTENERS, NODE_STRIDE};
 use corelog_runtime::channel::{Reply, Sender, bounded, reply};
 use corelog_runtime::{
     Accepted, BoundAddress, CoreHandle, CoreOptions, IoBackend, MachineShare, SocketOptions,
-    check_io_uring, check_locked_memory, clock, place_cores, run_core, spawn_local,
+    check_io_uring, check_locked_memory, clock, place_cores, run_core, spawn_local, tenants,
 };
 
 use crate::acceptor::accept;
@@ -35,7 +36,7 @@ use crate::mesh::{
 };
 use crate::randomness::random_id;
 use crate::resources::{Capacity, ProcessLimits, ResourceOptions, Resources};
-use crate::shard::{ApiSettings, Shard};
+use crate::shard::{ApiSettings, Shard, TenantInboxes};
 use crate::support::startup::{PROGRESS_INTERVAL, StartupServer};
 use crate::support::{self, PeerSettings, SupportOptions, SupportThread};
 
@@ -628,6 +629,7 @@ fn build_api_settings(
         virtual_nodes: options.nodes.map_or(0, |nodes| nodes.count),
         resources,
         fetch_sessions_max: options.capacity.fetch_sessions_per_connection,
+        shared_disk_window_bytes: options.io_limits.shared_disk_window_bytes,
         request_bytes_per_connection: options.io_limits.request_bytes_per_connection,
         peers: None,
         controller_id: Arc::default(),
@@ -653,11 +655,14 @@ async fn run(setup: CoreSetup) {
         return;
     }
     spawn_local(log_recovery_progress(Rc::clone(&shard))).detach();
+    let tenant_inboxes = TenantInboxes::default();
     while let Ok(message) = setup.inbox.recv().await {
         if matches!(message, ToCore::Finish) {
             break;
         }
-        if let Some((accepted, protocol)) = shard.on_message(message) {
+        if let Some(message) = tenant_inboxes.offer(&shard, message).await
+            && let Some((accepted, protocol)) = shard.on_message(message)
+        {
             serve(&shard, accepted, protocol, None);
         }
     }
@@ -740,6 +745,7 @@ fn serve(shard: &Rc<Shard>, accepted: Accepted, protocol: Protocol, node: Option
     };
     let shard = Rc::clone(shard);
     spawn_local(async move {
+        tenants::assign(Share::UNAUTHENTICATED);
         let evicted = async {
             slot.evicted().await;
             shard.reject_connection();

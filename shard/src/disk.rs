@@ -5,15 +5,19 @@
 use std::cell::RefCell;
 use std::collections::{HashMap, VecDeque};
 use std::io;
+use std::ops::ControlFlow::{self, Break, Continue};
 use std::path::{Path, PathBuf};
 
 use corelog_engine::disk::{
     DiskError, DiskReply, DiskRequest, DiskResult, FileId, LogFile, Preallocation, directory_path,
 };
 use corelog_engine::ids::{PartitionId, Position};
+use corelog_runtime::buffer::BUFFER_BYTES_MAX;
 use corelog_runtime::directory::TEMP_SUFFIX;
 use corelog_runtime::directory_sync::Directories;
-use corelog_runtime::{DirectBuffer, DirectFile, SyncMode, directory, yield_now};
+use corelog_runtime::{BLOCK_BYTES, DirectBuffer, DirectFile, SyncMode, directory, yield_now};
+
+use crate::disk_queue::DiskOperation;
 
 /// Size of each write when preallocating with zeros, in bytes.
 const ZERO_CHUNK_BYTES: u64 = 1 << 20;
@@ -42,6 +46,75 @@ impl Disk {
             open: RefCell::default(),
             directories: Directories::new(root),
             files_open_max,
+        }
+    }
+
+    /// Transfers the next `bytes` of an operation, which are whole blocks unless they are its last.
+    /// Returns its result, or the rest of the operation.
+    pub async fn perform_chunk(
+        &self,
+        mut work: DiskOperation,
+        bytes: usize,
+    ) -> ControlFlow<DiskResult, DiskOperation> {
+        if bytes >= work.remaining_bytes() && work.read_buffer.is_none() {
+            return Break(self.perform(work.request).await);
+        }
+        work.request.assert_aligned();
+        let result = match &mut work.request {
+            DiskRequest::Write {
+                file,
+                position,
+                parts,
+            } => {
+                let start = *position;
+                position.0 += bytes as u64;
+                self.write(*file, start, &split_parts(parts, bytes)).await
+            }
+            DiskRequest::Extend {
+                file, from, mode, ..
+            } => {
+                let start = *from;
+                from.0 += bytes as u64;
+                self.extend(*file, start, *from, *mode).await
+            }
+            &mut DiskRequest::Read {
+                file,
+                position,
+                length_bytes,
+            } if length_bytes <= BUFFER_BYTES_MAX - BLOCK_BYTES => {
+                let skip = position.get() as usize % BLOCK_BYTES;
+                let end = skip + length_bytes;
+                let buffer = work
+                    .read_buffer
+                    .take()
+                    .unwrap_or_else(|| DirectBuffer::with_capacity(end));
+                let (start, expected) = (
+                    position.get() - skip as u64 + buffer.len() as u64,
+                    buffer.len() + bytes,
+                );
+                let blocks = bytes.next_multiple_of(BLOCK_BYTES);
+                let read = async {
+                    self.file(file)
+                        .await?
+                        .read_blocks(buffer, start, blocks)
+                        .await
+                };
+                match read.await {
+                    Ok(buffer) if buffer.len() >= end => {
+                        return Break(Ok(DiskReply::Bytes(buffer.into_bytes(skip..end))));
+                    }
+                    // A whole read distinguishes the end of the file from a failure.
+                    Ok(buffer) if buffer.len() < expected => {
+                        return Break(self.read(file, position, length_bytes).await);
+                    }
+                    read => read.map(|buffer| work.read_buffer = Some(buffer)),
+                }
+            }
+            _ => return Break(self.perform(work.request).await),
+        };
+        match result {
+            Ok(()) => Continue(work),
+            Err(error) => Break(Err(disk_error(&error))),
         }
     }
 
@@ -239,6 +312,17 @@ impl OpenFiles {
     fn evict_partition(&mut self, partition: &PartitionId) {
         self.by_id.retain(|id, _| id.partition != *partition);
     }
+}
+
+/// Removes and returns the first `bytes` of `parts`, which must be longer.
+fn split_parts(parts: &mut Vec<bytes::Bytes>, mut bytes: usize) -> Vec<bytes::Bytes> {
+    let mut whole = 0;
+    while parts[whole].len() <= bytes {
+        bytes -= parts[whole].len();
+        whole += 1;
+    }
+    let last = parts[whole].split_to(bytes);
+    parts.drain(..whole).chain([last]).collect()
 }
 
 async fn write_zeros(file: &DirectFile, from: u64, to: u64) -> io::Result<()> {

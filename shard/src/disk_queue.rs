@@ -10,10 +10,18 @@
 //!    the latency of 100 kB durable writes from 0.5 ms to 26 ms (docs/performance.md).
 //! 4. The engine bounds the queue length: it issues a few operations per partition, plus reads
 //!    within the memory budget.
+//! 5. While several tenants use the disk, foreground operations are split into chunks of at most one
+//!    window (`shared_disk_window_bytes`). A tenant that has used its share starts a chunk only while
+//!    less than a window is in flight. The backlog therefore waits here, where it is ordered by
+//!    weight, and not in the device. The limit of one large read then applies per tenant.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 
-use corelog_engine::disk::{DiskRequest, OperationId};
+use corelog_engine::disk::{DiskRequest, OperationId, Preallocation};
+use corelog_engine::fairness::{Contention, FairQueue, Share};
+use corelog_engine::ids::TenantId;
+use corelog_engine::time::Monotonic;
+use corelog_runtime::{BLOCK_BYTES, DirectBuffer};
 
 /// Maximum operations in flight per core.
 pub const IN_FLIGHT_MAX: usize = 128;
@@ -25,6 +33,17 @@ const REMOVALS_IN_FLIGHT_MAX: usize = 4;
 const LARGE_READS_IN_FLIGHT_MAX: usize = 1;
 /// Minimum size of a large read, in bytes.
 const LARGE_READ_BYTES: usize = 256 << 10;
+/// An operation is charged at least this many bytes.
+const COST_BYTES_MIN: usize = 16 << 10;
+/// A tenant that uses less than its share saves up to this many windows.
+const CREDIT_WINDOWS: usize = 32;
+/// Tenants with credit start chunks while fewer than this many windows are in flight.
+const CREDIT_IN_FLIGHT_WINDOWS: usize = 4;
+/// Under contention, these slots are left for tenants with credit.
+const CREDIT_SLOTS: usize = IN_FLIGHT_MAX / 4;
+/// How often a core reports a tenant that uses the disk to the other cores, in milliseconds. A
+/// different tenant is reported after a tenth of this time.
+const REPORT_INTERVAL_MS: u64 = 1_000;
 
 /// A queued disk operation.
 #[derive(Debug)]
@@ -35,6 +54,22 @@ pub struct DiskOperation {
     pub request: DiskRequest,
     /// Whether the operation has background priority.
     pub background: bool,
+    /// The tenant of the partition.
+    pub share: Share,
+    /// The blocks that earlier chunks of a read have returned.
+    pub read_buffer: Option<DirectBuffer>,
+}
+
+/// The part of an operation that is in flight.
+#[derive(Clone, Copy, Debug)]
+pub struct Chunk {
+    /// The class of the operation.
+    pub class: IoClass,
+    /// The bytes to transfer.
+    pub bytes: usize,
+    tenant: TenantId,
+    /// The part of the window that the chunk occupies.
+    window_bytes: usize,
 }
 
 /// The scheduling class of an operation.
@@ -52,6 +87,27 @@ pub enum IoClass {
 }
 
 impl DiskOperation {
+    /// The bytes that remain to be read or written.
+    pub fn remaining_bytes(&self) -> usize {
+        match self.request {
+            DiskRequest::Read {
+                position,
+                length_bytes,
+                ..
+            } => {
+                let done = self.read_buffer.as_ref().map_or(0, DirectBuffer::len);
+                length_bytes.saturating_add(position.get() as usize % BLOCK_BYTES) - done
+            }
+            DiskRequest::Extend {
+                from,
+                to,
+                mode: Preallocation::ZeroFilled,
+                ..
+            } => (to.get() - from.get()) as usize,
+            _ => self.request.write_bytes(),
+        }
+    }
+
     /// Returns the scheduling class.
     pub fn class(&self) -> IoClass {
         match self.request {
@@ -67,230 +123,216 @@ impl DiskOperation {
     }
 }
 
-/// The operations of one class.
+/// The operations of a class with its own concurrency limit.
 #[derive(Debug, Default)]
 struct ClassQueue {
-    in_flight: usize,
-    waiting: VecDeque<DiskOperation>,
+    started: usize,
+    waiting: FairQueue<DiskOperation>,
 }
 
 /// The disk scheduler of one core.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub struct DiskQueue {
-    foreground: ClassQueue,
+    /// Foreground operations and started large reads.
+    ready: FairQueue<DiskOperation>,
+    /// At most one read per tenant.
     large_reads: ClassQueue,
+    /// The further reads of each tenant that has one in `large_reads`.
+    later_reads: BTreeMap<TenantId, VecDeque<DiskOperation>>,
     removals: ClassQueue,
     background: ClassQueue,
+    in_flight: usize,
+    foreground_in_flight: usize,
     /// Foreground operations that must complete before the next large read starts.
     foreground_remaining: usize,
+    window_bytes: usize,
+    in_flight_bytes: usize,
+    contention: Contention,
+    is_contended: bool,
+    last_report: Option<(Share, Monotonic)>,
 }
 
 impl DiskQueue {
-    /// Queues an operation. The caller must then start the operations that
-    /// [`DiskQueue::start_next`] returns.
-    pub fn push(&mut self, work: DiskOperation) {
-        self.queue(work.class()).waiting.push_back(work);
+    /// Creates an empty queue. See invariant 5 for `window_bytes`.
+    pub fn new(window_bytes: usize) -> Self {
+        Self {
+            ready: FairQueue::new((CREDIT_WINDOWS * window_bytes) as u64),
+            large_reads: ClassQueue::default(),
+            later_reads: BTreeMap::new(),
+            removals: ClassQueue::default(),
+            background: ClassQueue::default(),
+            in_flight: 0,
+            foreground_in_flight: 0,
+            foreground_remaining: 0,
+            window_bytes: window_bytes.max(1).next_multiple_of(BLOCK_BYTES),
+            in_flight_bytes: 0,
+            contention: Contention::default(),
+            is_contended: false,
+            last_report: None,
+        }
     }
 
-    /// Dequeues the next operation that the limits allow, and counts it as in flight.
-    pub fn start_next(&mut self) -> Option<DiskOperation> {
-        if self.in_flight() == IN_FLIGHT_MAX {
+    /// Queues an operation. The caller must then start the operations that
+    /// [`DiskQueue::start_next`] returns. Returns whether to report the operation's tenant to the
+    /// other cores, which use the same device.
+    pub fn push(&mut self, work: DiskOperation, now: Monotonic) -> bool {
+        let (share, background) = (work.share, work.background);
+        let tenant = share.tenant;
+        match work.class() {
+            IoClass::Foreground => self.ready.push_back(tenant, work),
+            IoClass::LargeRead => match self.later_reads.get_mut(&tenant) {
+                Some(later) => later.push_back(work),
+                None => {
+                    self.later_reads.insert(tenant, VecDeque::new());
+                    self.large_reads.waiting.push_back(tenant, work);
+                }
+            },
+            IoClass::Removal => self.removals.waiting.push_back(tenant, work),
+            IoClass::Background => self.background.waiting.push_back(tenant, work),
+        }
+        let share = if background { Share::SYSTEM } else { share };
+        self.record_activity(share, now);
+        let is_report_due = share != Share::SYSTEM
+            && self.last_report.is_none_or(|(last, at)| {
+                now.ms_since(at) >= REPORT_INTERVAL_MS / if last == share { 1 } else { 10 }
+            });
+        if is_report_due {
+            self.last_report = Some((share, now));
+        }
+        is_report_due
+    }
+
+    /// Records that a tenant uses the disk, on this core or another.
+    pub fn record_activity(&mut self, share: Share, now: Monotonic) {
+        self.contention.record(share, now);
+        self.is_contended = self.contention.is_contended(now);
+    }
+
+    /// Dequeues the next operation that the limits allow, and counts a chunk of it as in flight.
+    pub fn start_next(&mut self) -> Option<(DiskOperation, Chunk)> {
+        if self.in_flight == IN_FLIGHT_MAX {
             return None;
         }
-        if let Some(work) = self.foreground.start_next(IN_FLIGHT_MAX) {
-            return Some(work);
-        }
-        if (self.foreground.in_flight == 0 || self.foreground_remaining == 0)
-            && let Some(work) = self.large_reads.start_next(LARGE_READS_IN_FLIGHT_MAX)
+        let large_reads_max = if self.is_contended {
+            IN_FLIGHT_MAX
+        } else {
+            LARGE_READS_IN_FLIGHT_MAX
+        };
+        // Under contention, `ready` may never be empty, and it orders the read by weight anyway.
+        if (self.is_contended || self.ready.is_empty())
+            && (self.foreground_in_flight == 0 || self.foreground_remaining == 0)
+            && let Some(work) = self.large_reads.start_next(large_reads_max)
         {
-            self.foreground_remaining = self.foreground.in_flight;
-            return Some(work);
+            self.foreground_remaining = self.foreground_in_flight;
+            self.ready.push_back(work.share.tenant, work);
         }
-        let removal = self.removals.start_next(REMOVALS_IN_FLIGHT_MAX);
-        removal.or_else(|| self.background.start_next(BACKGROUND_IN_FLIGHT_MAX))
+        let started = self.start_ready().or_else(|| self.start_background())?;
+        self.in_flight += 1;
+        Some(started)
     }
 
-    /// Records the completion of an operation.
+    fn start_ready(&mut self) -> Option<(DiskOperation, Chunk)> {
+        let work = match self.in_flight_bytes / self.window_bytes {
+            _ if !self.is_contended => self.ready.pop(),
+            0 if self.in_flight < IN_FLIGHT_MAX - CREDIT_SLOTS => self.ready.pop(),
+            0..CREDIT_IN_FLIGHT_WINDOWS => self.ready.pop_with_credit(),
+            _ => None,
+        }?;
+        let (class, mut bytes) = (work.class(), work.remaining_bytes());
+        if self.is_contended {
+            bytes = bytes.min(self.window_bytes);
+        }
+        let cost = bytes.max(COST_BYTES_MIN);
+        self.ready.charge(work.share, cost as u64);
+        // File system operations mostly wait for a blocking thread, while the device could be idle.
+        let window_bytes = if bytes == 0 { 0 } else { cost };
+        self.in_flight_bytes += window_bytes;
+        self.foreground_in_flight += usize::from(class == IoClass::Foreground);
+        let chunk = Chunk {
+            class,
+            bytes,
+            tenant: work.share.tenant,
+            window_bytes,
+        };
+        Some((work, chunk))
+    }
+
+    fn start_background(&mut self) -> Option<(DiskOperation, Chunk)> {
+        let removal = self.removals.start_next(REMOVALS_IN_FLIGHT_MAX);
+        let work = removal.or_else(|| self.background.start_next(BACKGROUND_IN_FLIGHT_MAX))?;
+        let chunk = Chunk {
+            class: work.class(),
+            bytes: work.remaining_bytes(),
+            tenant: work.share.tenant,
+            window_bytes: 0,
+        };
+        Some((work, chunk))
+    }
+
+    /// Records the completion of a chunk, and queues the `rest` of its operation.
     ///
     /// # Panics
-    /// If no operation of `class` is in flight.
-    pub fn finish(&mut self, class: IoClass) {
-        let queue = self.queue(class);
+    /// If no chunk is in flight.
+    pub fn finish(&mut self, chunk: Chunk, rest: Option<DiskOperation>) {
         assert!(
-            queue.in_flight > 0,
+            self.in_flight > 0,
             "invariant 1: finished an operation that was not started"
         );
-        queue.in_flight -= 1;
-        if class == IoClass::Foreground {
-            self.foreground_remaining = self.foreground_remaining.saturating_sub(1);
+        self.in_flight -= 1;
+        self.in_flight_bytes -= chunk.window_bytes;
+        match chunk.class {
+            IoClass::Foreground => {
+                self.foreground_in_flight -= 1;
+                self.foreground_remaining = self.foreground_remaining.saturating_sub(1);
+            }
+            IoClass::LargeRead if rest.is_some() => {}
+            IoClass::LargeRead => {
+                self.large_reads.started -= 1;
+                match self
+                    .later_reads
+                    .get_mut(&chunk.tenant)
+                    .and_then(VecDeque::pop_front)
+                {
+                    Some(work) => self.large_reads.waiting.push_back(chunk.tenant, work),
+                    None => drop(self.later_reads.remove(&chunk.tenant)),
+                }
+            }
+            IoClass::Removal => self.removals.started -= 1,
+            IoClass::Background => self.background.started -= 1,
+        }
+        if let Some(work) = rest {
+            self.ready.push_front(work.share.tenant, work);
         }
     }
 
     /// Returns the numbers of in-flight and queued operations.
     pub fn depths(&self) -> (usize, usize) {
-        let queues = [
-            &self.foreground,
-            &self.large_reads,
-            &self.removals,
-            &self.background,
-        ];
-        let waiting = queues.iter().map(|queue| queue.waiting.len()).sum();
-        (self.in_flight(), waiting)
+        let queues = [&self.large_reads, &self.removals, &self.background];
+        let waiting: usize = queues.iter().map(|queue| queue.waiting.len()).sum();
+        let later: usize = self.later_reads.values().map(VecDeque::len).sum();
+        (self.in_flight, self.ready.len() + waiting + later)
     }
 
-    fn in_flight(&self) -> usize {
-        let others = self.removals.in_flight + self.background.in_flight;
-        self.foreground.in_flight + self.large_reads.in_flight + others
-    }
-
-    fn queue(&mut self, class: IoClass) -> &mut ClassQueue {
-        match class {
-            IoClass::Foreground => &mut self.foreground,
-            IoClass::LargeRead => &mut self.large_reads,
-            IoClass::Removal => &mut self.removals,
-            IoClass::Background => &mut self.background,
-        }
+    /// Each tenant with the bytes charged to it and its number of queued foreground operations.
+    pub fn usage(&self) -> Vec<(TenantId, u64, usize)> {
+        self.ready.usage().collect()
     }
 }
 
 impl ClassQueue {
-    fn start_next(&mut self, in_flight_max: usize) -> Option<DiskOperation> {
-        if self.in_flight >= in_flight_max {
+    fn start_next(&mut self, started_max: usize) -> Option<DiskOperation> {
+        if self.started >= started_max {
             return None;
         }
-        let work = self.waiting.pop_front()?;
-        self.in_flight += 1;
+        let work = self.waiting.pop()?;
+        self.waiting.charge(
+            work.share,
+            work.remaining_bytes().max(COST_BYTES_MIN) as u64,
+        );
+        self.started += 1;
         Some(work)
     }
 }
 
 #[cfg(test)]
-mod tests {
-    use corelog_engine::ids::{PartitionId, PartitionIndex, TopicId};
-
-    use super::*;
-
-    fn work(operation: u64, background: bool) -> DiskOperation {
-        let partition = PartitionId {
-            topic: TopicId([1; 16]),
-            partition: PartitionIndex(0),
-        };
-        DiskOperation {
-            operation: OperationId(operation),
-            request: DiskRequest::Yield { partition },
-            background,
-        }
-    }
-
-    fn started(queue: &mut DiskQueue) -> Vec<u64> {
-        std::iter::from_fn(|| queue.start_next())
-            .map(|work| work.operation.0)
-            .collect()
-    }
-
-    #[test]
-    fn in_flight_limit_holds_and_queued_operations_start_in_order() {
-        let mut queue = DiskQueue::default();
-        let max = IN_FLIGHT_MAX as u64;
-        for operation in 0..max + 3 {
-            queue.push(work(operation, false));
-        }
-        assert_eq!(started(&mut queue), (0..max).collect::<Vec<_>>());
-        assert_eq!(queue.depths(), (IN_FLIGHT_MAX, 3));
-        queue.finish(IoClass::Foreground);
-        queue.finish(IoClass::Foreground);
-        assert_eq!(started(&mut queue), [max, max + 1]);
-    }
-
-    #[test]
-    fn background_work_gets_half_the_slots_and_lowest_priority() {
-        let mut queue = DiskQueue::default();
-        for operation in 0..IN_FLIGHT_MAX as u64 {
-            queue.push(work(operation, true));
-        }
-        assert_eq!(started(&mut queue).len(), BACKGROUND_IN_FLIGHT_MAX);
-        queue.push(work(1_000, true));
-        queue.push(work(1_001, false));
-        assert_eq!(started(&mut queue), [1_001]);
-        queue.finish(IoClass::Background);
-        queue.push(work(1_002, false));
-        // A background slot is free again, but the foreground operation still starts first.
-        assert_eq!(
-            started(&mut queue),
-            [1_002, BACKGROUND_IN_FLIGHT_MAX as u64]
-        );
-    }
-
-    #[test]
-    fn large_reads_alternate_with_foreground_operations() {
-        let mut queue = DiskQueue::default();
-        let read = |operation: u64, length_bytes: usize| {
-            let mut work = work(operation, false);
-            let file = corelog_engine::disk::FileId {
-                partition: work.request.partition(),
-                file: corelog_engine::disk::LogFile::State,
-            };
-            work.request = DiskRequest::Read {
-                file,
-                position: corelog_engine::ids::Position(0),
-                length_bytes,
-            };
-            work
-        };
-        for operation in 0..4 {
-            queue.push(read(operation, 1 << 20));
-        }
-        queue.push(read(4, 4_096));
-        queue.push(work(5, false));
-        assert_eq!(started(&mut queue), [4, 5, 0]);
-        queue.finish(IoClass::LargeRead);
-        assert!(
-            started(&mut queue).is_empty(),
-            "two foreground operations are still in flight"
-        );
-        queue.finish(IoClass::Foreground);
-        assert!(
-            started(&mut queue).is_empty(),
-            "one foreground operation is still in flight"
-        );
-        queue.finish(IoClass::Foreground);
-        assert_eq!(started(&mut queue), [1]);
-        queue.finish(IoClass::LargeRead);
-        assert_eq!(
-            started(&mut queue),
-            [2],
-            "no foreground operation is in flight"
-        );
-    }
-
-    #[test]
-    fn topic_deletion_does_not_block_preallocation() {
-        let mut queue = DiskQueue::default();
-        let partition = work(0, true).request.partition();
-        for operation in 0..100 {
-            let mut removal = work(operation, true);
-            removal.request = DiskRequest::RemoveDirectory { partition };
-            queue.push(removal);
-        }
-        assert_eq!(started(&mut queue).len(), REMOVALS_IN_FLIGHT_MAX);
-        let mut growth = work(1_000, true);
-        growth.request = DiskRequest::Extend {
-            file: corelog_engine::disk::FileId {
-                partition,
-                file: corelog_engine::disk::LogFile::State,
-            },
-            from: corelog_engine::ids::Position(0),
-            to: corelog_engine::ids::Position(4_096),
-            mode: corelog_engine::disk::Preallocation::Reserved,
-        };
-        queue.push(growth);
-        queue.push(work(1_001, true));
-        assert_eq!(started(&mut queue), [1_000, 1_001]);
-    }
-
-    #[test]
-    #[should_panic(expected = "invariant 1")]
-    fn finish_without_start_panics() {
-        DiskQueue::default().finish(IoClass::Foreground);
-    }
-}
+mod tests;

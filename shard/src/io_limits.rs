@@ -17,6 +17,8 @@ pub struct IoLimits {
     pub write_coalesce_bytes: usize,
     /// Maximum bytes of in-flight requests per Kafka connection. A single request may exceed it.
     pub request_bytes_per_connection: usize,
+    /// Bytes that a core keeps in flight on the disk while several tenants use it.
+    pub shared_disk_window_bytes: usize,
 }
 
 impl IoLimits {
@@ -29,6 +31,8 @@ impl IoLimits {
     pub const WRITE_COALESCE_BYTES: RangeInclusive<usize> = 1..=WRITE_BYTES_MAX;
     /// Valid range of [`IoLimits::request_bytes_per_connection`].
     pub const REQUEST_BYTES: RangeInclusive<usize> = 64 << 10..=1 << 30;
+    /// Valid range of [`IoLimits::shared_disk_window_bytes`].
+    pub const SHARED_DISK_WINDOW_BYTES: RangeInclusive<usize> = 64 << 10..=64 << 20;
 
     /// Returns the default log settings with these limits applied.
     pub fn log_settings(&self) -> LogSettings {
@@ -49,6 +53,7 @@ impl Default for IoLimits {
             write_bytes_max: log.write_bytes_max,
             write_coalesce_bytes: log.parallel_bytes_min,
             request_bytes_per_connection: 32 << 20,
+            shared_disk_window_bytes: 256 << 10,
         }
     }
 }

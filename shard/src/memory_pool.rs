@@ -1,28 +1,52 @@
-//! A first-come, first-served pool of bytes for reservations that grow while a request arrives.
+//! A pool of bytes for reservations that grow while a request arrives, with one queue per tenant.
 //!
-//! A plain FIFO semaphore deadlocks when partly received requests fill it and all need more. Here the
-//! oldest waiter may overdraw the pool instead, so one request can always complete.
+//! A plain FIFO semaphore deadlocks when partly received requests fill it and all need more. Here a
+//! tenant's oldest waiter may overdraw the pool instead, so one request can always complete. The
+//! limit is a [`SharedLimit`], so a tenant whose requests are stalled leaves memory for the others.
 //!
 //! Invariants:
-//! 1. Waiters are served in ticket order, so small reservations cannot starve a large one.
-//! 2. At most one ticket holds the overdraft. It never waits.
-//! 3. The overdraft is granted only while usage is within the limit. Waiters therefore hold no more than
-//!    the limit together, and the oldest proceeds at the latest when all complete requests are released.
+//! 1. A tenant's waiters are served in ticket order, so small reservations cannot starve a large one.
+//!    They never queue behind the waiters of another tenant.
+//! 2. At most one ticket per tenant, and [`OVERDRAFTS_MAX`] in total, hold an overdraft. They never wait.
+//! 3. An overdraft is granted only while the tenant is within its limit, or has no request left that
+//!    could complete without one. A waiter therefore proceeds at the latest when all complete
+//!    requests are released.
 
 use std::collections::BTreeMap;
 use std::task::{Poll, Waker};
 
-/// Identifies a reservation. Older reservations have lower tickets.
-pub type Ticket = u64;
+use corelog_engine::fairness::SharedLimit;
+use corelog_engine::ids::TenantId;
 
-/// Byte accounting and wait queue of one pool.
+/// Maximum concurrent overdrafts. Each can be as large as one request.
+const OVERDRAFTS_MAX: usize = 3;
+
+/// Identifies a reservation by its tenant and a number. Older reservations have lower numbers.
+pub type Ticket = (TenantId, u64);
+
+#[derive(Debug)]
+struct Waiter {
+    waker: Waker,
+    held_bytes: usize,
+    missing_bytes: usize,
+}
+
+/// The waiters of one tenant, and the bytes that they hold together.
 #[derive(Debug, Default)]
+struct WaitQueue {
+    waiters: BTreeMap<u64, Waiter>,
+    held_bytes: usize,
+}
+
+/// Byte accounting and wait queues of one pool.
+#[derive(Debug)]
 pub struct MemoryPool {
     limit: usize,
-    used: usize,
-    last_ticket: Ticket,
-    overdraft: Option<Ticket>,
-    waiters: BTreeMap<Ticket, Waker>,
+    usage: SharedLimit,
+    last_ticket: u64,
+    overdrafts: Vec<Ticket>,
+    /// Has no empty queues.
+    queues: BTreeMap<TenantId, WaitQueue>,
 }
 
 impl MemoryPool {
@@ -30,62 +54,108 @@ impl MemoryPool {
     pub fn new(limit: usize) -> Self {
         Self {
             limit,
-            ..Self::default()
+            usage: SharedLimit::new(limit),
+            last_ticket: 0,
+            overdrafts: Vec::new(),
+            queues: BTreeMap::new(),
         }
     }
 
     /// Issues the ticket of a new reservation.
-    pub fn ticket(&mut self) -> Ticket {
+    pub fn ticket(&mut self, tenant: TenantId) -> Ticket {
         self.last_ticket += 1;
-        self.last_ticket
+        (tenant, self.last_ticket)
     }
 
-    /// Whether `bytes` more stay within the limit.
-    pub fn fits(&self, bytes: usize) -> bool {
-        self.used.saturating_add(bytes) <= self.limit
+    /// Whether `bytes` more stay within the tenant's limit.
+    pub fn fits(&self, tenant: TenantId, bytes: usize) -> bool {
+        self.usage.fits(tenant, bytes)
     }
 
-    /// Takes `bytes`, or queues the ticket until it succeeds or [`MemoryPool::finish`] is called.
-    pub fn poll_acquire(&mut self, ticket: Ticket, bytes: usize, waker: &Waker) -> Poll<()> {
-        if self.overdraft != Some(ticket) {
-            let is_first = self.waiters.range(..ticket).next().is_none();
-            let may_overdraw = self.overdraft.is_none() && self.fits(0);
-            if !(is_first && (self.fits(bytes) || may_overdraw)) {
-                self.waiters.insert(ticket, waker.clone());
+    /// Adds `bytes` to the `held_bytes` of a ticket, or queues the ticket until it succeeds or
+    /// [`MemoryPool::finish`] is called.
+    pub fn poll_acquire(
+        &mut self,
+        ticket: Ticket,
+        held_bytes: usize,
+        bytes: usize,
+        waker: &Waker,
+    ) -> Poll<()> {
+        let (tenant, number) = ticket;
+        if !self.overdrafts.contains(&ticket) {
+            let queue = self.queues.get(&tenant);
+            let is_first = queue.is_none_or(|it| it.waiters.range(..number).next().is_none());
+            let fits = self.fits(tenant, bytes);
+            if !(is_first && (fits || self.may_overdraw(tenant))) {
+                let waiter = Waiter {
+                    waker: waker.clone(),
+                    held_bytes,
+                    missing_bytes: bytes,
+                };
+                let queue = self.queues.entry(tenant).or_default();
+                queue.held_bytes += held_bytes;
+                match queue.waiters.insert(number, waiter) {
+                    Some(previous) => queue.held_bytes -= previous.held_bytes,
+                    // This may have been the tenant's last request that could complete.
+                    None => self.wake(),
+                }
                 return Poll::Pending;
             }
-            if !self.fits(bytes) {
-                self.overdraft = Some(ticket);
+            if !fits {
+                self.overdrafts.push(ticket);
             }
         }
-        self.charge(bytes);
-        if self.waiters.remove(&ticket).is_some() {
-            self.wake_first();
+        self.charge(tenant, bytes);
+        if self.dequeue(ticket).is_some() {
+            self.wake();
         }
         Poll::Ready(())
     }
 
     /// Takes `bytes` without waiting, even above the limit.
-    pub fn charge(&mut self, bytes: usize) {
-        self.used += bytes;
+    pub fn charge(&mut self, tenant: TenantId, bytes: usize) {
+        self.usage.add(tenant, bytes);
     }
 
-    /// The ticket needs no more bytes: it leaves the queue and gives up the overdraft.
+    /// The ticket needs no more bytes: it leaves the queue and gives up its overdraft.
     pub fn finish(&mut self, ticket: Ticket) {
-        self.waiters.remove(&ticket);
-        self.overdraft.take_if(|holder| *holder == ticket);
-        self.wake_first();
+        self.dequeue(ticket);
+        self.overdrafts.retain(|holder| *holder != ticket);
+        self.wake();
     }
 
     /// Ends a reservation that holds `bytes`.
     pub fn release(&mut self, ticket: Ticket, bytes: usize) {
-        self.used -= bytes;
+        self.usage.release(ticket.0, bytes);
         self.finish(ticket);
     }
 
-    fn wake_first(&self) {
-        if let Some((_, waker)) = self.waiters.first_key_value() {
-            waker.wake_by_ref();
+    fn may_overdraw(&self, tenant: TenantId) -> bool {
+        let held_by_waiters = self.queues.get(&tenant).map_or(0, |queue| queue.held_bytes);
+        let is_blocked = held_by_waiters == self.usage.used(tenant);
+        self.overdrafts.len() < OVERDRAFTS_MAX
+            && self.overdrafts.iter().all(|holder| holder.0 != tenant)
+            && (self.fits(tenant, 0) || (is_blocked && self.usage.capped_total() / 2 <= self.limit))
+    }
+
+    fn dequeue(&mut self, (tenant, number): Ticket) -> Option<Waiter> {
+        let queue = self.queues.get_mut(&tenant)?;
+        let waiter = queue.waiters.remove(&number)?;
+        queue.held_bytes -= waiter.held_bytes;
+        if queue.waiters.is_empty() {
+            self.queues.remove(&tenant);
+        }
+        Some(waiter)
+    }
+
+    /// Wakes each tenant's first waiter if it can proceed. The run queue orders them by their shares.
+    fn wake(&self) {
+        for (&tenant, queue) in &self.queues {
+            if let Some((_, waiter)) = queue.waiters.first_key_value()
+                && (self.fits(tenant, waiter.missing_bytes) || self.may_overdraw(tenant))
+            {
+                waiter.waker.wake_by_ref();
+            }
         }
     }
 }
@@ -94,42 +164,80 @@ impl MemoryPool {
 mod tests {
     use super::*;
 
+    const A: TenantId = TenantId(0);
+    const B: TenantId = TenantId(1);
+
     fn acquire(pool: &mut MemoryPool, ticket: Ticket, bytes: usize) -> bool {
-        pool.poll_acquire(ticket, bytes, Waker::noop()).is_ready()
+        pool.poll_acquire(ticket, 0, bytes, Waker::noop())
+            .is_ready()
     }
 
     #[test]
     fn small_reservations_do_not_overtake_a_large_one() {
         let mut pool = MemoryPool::new(100);
-        pool.charge(110);
-        assert!(!acquire(&mut pool, 1, 90));
-        pool.release(0, 20);
-        assert!(!acquire(&mut pool, 2, 1));
-        assert!(acquire(&mut pool, 1, 90));
-        pool.release(1, 90);
-        assert!(acquire(&mut pool, 2, 1));
+        pool.charge(A, 110);
+        assert!(!acquire(&mut pool, (A, 1), 90));
+        pool.release((A, 0), 20);
+        assert!(!acquire(&mut pool, (A, 2), 1));
+        assert!(acquire(&mut pool, (A, 1), 90));
+        pool.release((A, 1), 90);
+        assert!(acquire(&mut pool, (A, 2), 1));
     }
 
     #[test]
     fn partial_requests_that_fill_the_pool_complete_one_at_a_time() {
         let mut pool = MemoryPool::new(100);
-        assert!(acquire(&mut pool, 1, 50) && acquire(&mut pool, 2, 50));
-        assert!(acquire(&mut pool, 2, 50));
-        assert!(!acquire(&mut pool, 1, 80));
-        assert!(acquire(&mut pool, 2, 50));
-        pool.finish(2);
-        assert!(!acquire(&mut pool, 1, 80));
-        pool.release(2, 150);
-        assert!(acquire(&mut pool, 1, 80));
+        assert!(acquire(&mut pool, (A, 1), 50) && acquire(&mut pool, (A, 2), 50));
+        assert!(acquire(&mut pool, (A, 2), 50));
+        assert!(!acquire(&mut pool, (A, 1), 80));
+        assert!(acquire(&mut pool, (A, 2), 50));
+        pool.finish((A, 2));
+        assert!(!acquire(&mut pool, (A, 1), 80));
+        pool.release((A, 2), 150);
+        assert!(acquire(&mut pool, (A, 1), 80));
     }
 
     #[test]
     fn canceled_waiter_does_not_block_the_queue() {
         let mut pool = MemoryPool::new(100);
-        pool.charge(101);
-        assert!(!acquire(&mut pool, 1, 1) && !acquire(&mut pool, 2, 1));
-        pool.release(0, 101);
-        pool.release(1, 0);
-        assert!(acquire(&mut pool, 2, 1));
+        pool.charge(A, 101);
+        assert!(!acquire(&mut pool, (A, 1), 1) && !acquire(&mut pool, (A, 2), 1));
+        pool.release((A, 0), 101);
+        pool.release((A, 1), 0);
+        assert!(acquire(&mut pool, (A, 2), 1));
+    }
+
+    #[test]
+    fn stalled_tenant_with_an_overdraft_blocks_only_itself() {
+        let mut pool = MemoryPool::new(100);
+        assert!(acquire(&mut pool, (A, 1), 100) && acquire(&mut pool, (A, 2), 500));
+        assert!(!acquire(&mut pool, (A, 3), 1));
+        assert!(acquire(&mut pool, (B, 4), 20) && acquire(&mut pool, (B, 5), 90));
+        assert!(!acquire(&mut pool, (B, 6), 1));
+    }
+
+    #[test]
+    fn partial_requests_complete_although_another_tenant_lowered_their_limit() {
+        let mut pool = MemoryPool::new(100);
+        assert!(acquire(&mut pool, (A, 1), 50) && acquire(&mut pool, (A, 2), 50));
+        assert!(acquire(&mut pool, (B, 3), 20));
+        let mut grow = |number| {
+            pool.poll_acquire((A, number), 50, 10, Waker::noop())
+                .is_ready()
+        };
+        assert_eq!(
+            [grow(1), grow(1), grow(2), grow(1)],
+            [false, false, false, true]
+        );
+    }
+
+    #[test]
+    fn usage_is_bounded_for_any_number_of_tenants() {
+        let mut pool = MemoryPool::new(100);
+        for tenant in (0..100).map(TenantId) {
+            acquire(&mut pool, (tenant, 1), 30);
+            pool.finish((tenant, 1));
+        }
+        assert_eq!(pool.usage.capped_total(), 210);
     }
 }

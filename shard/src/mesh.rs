@@ -9,8 +9,11 @@ use corelog_engine::controller::AdminCommand;
 use corelog_engine::controller::{TopicChange, TopicPlan, TopicRequest};
 use corelog_engine::core_state::Counters;
 use corelog_engine::disk::DiskLevel;
+use corelog_engine::fairness::Share;
 use corelog_engine::health::{BrokerHealth, ClusterView};
-use corelog_engine::ids::{BrokerId, IncarnationId, LogId, PartitionId, Producer, TopicId};
+use corelog_engine::ids::{
+    BrokerId, IncarnationId, LogId, PartitionId, Producer, TenantId, TopicId,
+};
 use corelog_engine::metadata::{DetailedRejection, MetadataRecord, TopicTag};
 use corelog_engine::partition::protocol::{ControlRequest, PeerMessage, ReplicaReport};
 use corelog_engine::request::{PartitionDescription, Request, RequestId, RequestResult};
@@ -46,9 +49,13 @@ pub enum ToCore {
         request: Request,
         /// The channel for the response.
         reply: Reply<RequestResult>,
+        /// The tenant whose share of the core the request uses.
+        share: Share,
     },
     /// Completes a waiting fetch now, because its caller needs the response or was canceled.
-    CompleteEarly(RequestId),
+    CompleteEarly(RequestId, Share),
+    /// A core is using the disk for this tenant.
+    DiskActivity(Share),
     /// A connection to serve.
     Accepted(Accepted, Protocol),
     /// The next record of the metadata log.
@@ -113,6 +120,10 @@ pub struct CoreReport {
     pub partitions: HashMap<PartitionId, PartitionDescription>,
     /// The largest follower lag among the partitions that this core leads, in committed records.
     pub follower_lag: u64,
+    /// Each tenant with its CPU time in nanoseconds and its number of waiting tasks.
+    pub tenant_cpu: Vec<(TenantId, u64, usize)>,
+    /// Each tenant with its disk traffic in bytes and its number of waiting operations.
+    pub tenant_disk: Vec<(TenantId, u64, usize)>,
     /// The numbers of in-flight and queued disk operations.
     pub disk_operations: (usize, usize),
     /// The free space level of the disk.

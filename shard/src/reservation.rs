@@ -7,10 +7,17 @@
 //! Invariants:
 //! 1. Dropping a reservation releases its bytes and its place in the queue.
 //! 2. A task that holds response memory never waits for any pool, so waits cannot form a cycle.
+//! 3. A reservation belongs to the tenant of the task that created it.
+//! 4. With several tenants, reservations take at most five eighths of the engine's budget, however
+//!    large they are. Stalled clients would otherwise stop the reads of all tenants.
 
-use std::cell::{RefCell, RefMut};
+use std::cell::{Cell, RefCell, RefMut};
 use std::future::poll_fn;
 use std::rc::Rc;
+
+use corelog_engine::core_state::CoreState;
+use corelog_engine::fairness::has_several_tenants;
+use corelog_runtime::tenants;
 
 use crate::counters::Counter;
 use crate::memory_pool::{MemoryPool, Ticket};
@@ -50,18 +57,48 @@ impl Pool {
 
 /// The pools of one core, indexed by [`Pool`].
 #[derive(Debug)]
-pub(crate) struct Pools([RefCell<MemoryPool>; 5]);
+pub(crate) struct Pools {
+    pools: [RefCell<MemoryPool>; 5],
+    budget_bytes: usize,
+    reserved_bytes: Cell<usize>,
+    /// The part of `reserved_bytes` that is charged to the engine's budget.
+    charged_bytes: Cell<usize>,
+}
 
 impl Pools {
     /// Divides a budget. The remaining sixteenth is left for replication and disk reads.
     pub fn new(budget_bytes: usize) -> Self {
         let part = budget_bytes / 16;
         let limits = [4 * part, 4 * part, 6 * part, part, usize::MAX];
-        Self(limits.map(|limit| RefCell::new(MemoryPool::new(limit))))
+        Self {
+            pools: limits.map(|limit| RefCell::new(MemoryPool::new(limit))),
+            budget_bytes,
+            reserved_bytes: Cell::new(0),
+            charged_bytes: Cell::new(0),
+        }
+    }
+
+    /// Changes the total of all reservations, and updates the engine's budget.
+    pub fn update_total(&self, state: &mut CoreState, change: impl FnOnce(usize) -> usize) {
+        let mut bytes = change(self.reserved_bytes.get());
+        self.reserved_bytes.set(bytes);
+        let charged_max = self.budget_bytes / 8 * 5;
+        if bytes > charged_max && has_several_tenants(state.image()) {
+            bytes = charged_max;
+        }
+        match self.charged_bytes.replace(bytes) {
+            previous if previous < bytes => state.charge(bytes - previous),
+            previous => state.budget().release(previous - bytes),
+        }
+    }
+
+    /// Reserved bytes that the engine's budget does not include (invariant 4).
+    pub fn uncharged_bytes(&self) -> usize {
+        self.reserved_bytes.get() - self.charged_bytes.get()
     }
 
     fn get(&self, pool: Pool) -> RefMut<'_, MemoryPool> {
-        self.0[pool as usize].borrow_mut()
+        self.pools[pool as usize].borrow_mut()
     }
 }
 
@@ -77,7 +114,7 @@ pub struct Reservation {
 impl Reservation {
     /// An empty reservation. Its position in the pool's queue is fixed now.
     pub fn new(shard: &Rc<Shard>, pool: Pool) -> Self {
-        let ticket = shard.pools.get(pool).ticket();
+        let ticket = shard.pools.get(pool).ticket(tenants::current().tenant);
         Self {
             shard: Rc::clone(shard),
             pool,
@@ -89,7 +126,7 @@ impl Reservation {
     /// Accounts for `bytes` without waiting. While the pool is over its limit, other reservations wait.
     pub fn charged(shard: &Rc<Shard>, pool: Pool, bytes: usize) -> Self {
         let mut reservation = Self::new(shard, pool);
-        reservation.pool().charge(bytes);
+        reservation.pool().charge(reservation.ticket.0, bytes);
         shard.charge_budget(bytes);
         reservation.bytes = bytes;
         reservation
@@ -97,15 +134,21 @@ impl Reservation {
 
     /// Reserves `bytes` if the pool has capacity for them now.
     pub fn try_new(shard: &Rc<Shard>, pool: Pool, bytes: usize) -> Option<Self> {
-        let fits = shard.pools.get(pool).fits(bytes);
+        let fits = shard.pools.get(pool).fits(tenants::current().tenant, bytes);
         fits.then(|| Self::charged(shard, pool, bytes))
     }
 
-    /// Adds `bytes` if the core's budget as a whole has capacity for them now.
+    /// Adds `bytes` if the core's budget as a whole has capacity for them now. With several tenants,
+    /// the tenant's part of the pool is also sufficient.
     pub fn try_grow(&mut self, bytes: usize) -> bool {
-        let has_grown = self.shard.try_charge_budget(bytes);
+        let tenant = self.ticket.0;
+        let has_grown = self.shard.budget_fits(bytes)
+            || (self.pool != Pool::Unqueued
+                && self.shard.image(has_several_tenants)
+                && self.pool().fits(tenant, bytes));
         if has_grown {
-            self.pool().charge(bytes);
+            self.shard.charge_budget(bytes);
+            self.pool().charge(tenant, bytes);
             self.bytes += bytes;
         }
         has_grown
@@ -120,7 +163,9 @@ impl Reservation {
         }
         let mut has_waited = false;
         poll_fn(|context| {
-            let poll = self.pool().poll_acquire(self.ticket, more, context.waker());
+            let poll = self
+                .pool()
+                .poll_acquire(self.ticket, self.bytes, more, context.waker());
             if poll.is_pending() && !std::mem::replace(&mut has_waited, true) {
                 self.shard.counters.increment(Counter::BudgetWait);
             }

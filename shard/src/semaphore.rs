@@ -1,19 +1,20 @@
-//! A FIFO semaphore for the tasks of one core.
+//! A semaphore for the tasks of one core. It serves tenants by weight, and each tenant in FIFO order.
 //!
 //! Invariant: the number of permits is constant, even if a task is dropped while it waits for or
 //! holds one.
 
 use std::cell::{Cell, RefCell};
-use std::collections::VecDeque;
 use std::rc::Rc;
 
+use corelog_engine::fairness::{FairQueue, Share};
 use corelog_runtime::channel::{LocalReply, local_reply};
+use corelog_runtime::tenants;
 
 /// Limits the number of tasks that run an operation concurrently.
 #[derive(Debug)]
 pub struct Semaphore {
     available: Cell<usize>,
-    waiters: RefCell<VecDeque<LocalReply<Permit>>>,
+    waiters: RefCell<FairQueue<(Share, LocalReply<Permit>)>>,
 }
 
 /// A permit, released on drop.
@@ -37,7 +38,10 @@ impl Semaphore {
             return Permit(Some(Rc::clone(self)));
         }
         let (reply, permit) = local_reply();
-        self.waiters.borrow_mut().push_back(reply);
+        let share = tenants::current();
+        self.waiters
+            .borrow_mut()
+            .push_back(share.tenant, (share, reply));
         // The fallback is unreachable: `self` keeps the semaphore alive, and it replies to every
         // waiter.
         permit.await.unwrap_or(Permit(None))
@@ -50,10 +54,11 @@ impl Drop for Permit {
             return;
         };
         loop {
-            let next = semaphore.waiters.borrow_mut().pop_front();
-            let Some(next) = next else {
+            let next = semaphore.waiters.borrow_mut().pop();
+            let Some((share, next)) = next else {
                 return semaphore.available.set(semaphore.available.get() + 1);
             };
+            semaphore.waiters.borrow_mut().charge(share, 1);
             match next.send(Permit(Some(Rc::clone(&semaphore)))) {
                 Ok(()) => return,
                 // The waiter was canceled.

@@ -10,6 +10,7 @@
 
 use std::cell::{Cell, RefCell};
 use std::collections::HashMap;
+use std::ops::ControlFlow;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,6 +19,7 @@ use corelog_engine::core_state::{CoreSettings, CoreState};
 use corelog_engine::disk::DiskLevel;
 use corelog_engine::effect::{Effect, Effects, Event};
 use corelog_engine::failover::FailoverTracker;
+use corelog_engine::fairness::Share;
 use corelog_engine::health::ClusterView;
 use corelog_engine::ids::{BrokerId, CoreIndex};
 use corelog_engine::metadata::{DetailedRejection, Image, MetadataRecord};
@@ -27,7 +29,7 @@ use corelog_engine::rejection::Rejection;
 use corelog_engine::request::{RequestId, RequestResult};
 use corelog_engine::time::{Monotonic, Now};
 use corelog_runtime::channel::{LocalReply, Reply, SendError, Sender, reply};
-use corelog_runtime::{clock, sleep, spawn_background, spawn_local};
+use corelog_runtime::{clock, sleep, spawn_background, spawn_local, tenants};
 
 use crate::connection_limit::ConnectionLimit;
 use crate::counters::{AdmissionRejection, ShardCounters};
@@ -45,9 +47,11 @@ mod pending;
 mod routing;
 mod api_settings;
 mod reports;
+mod tenant_inboxes;
 
 pub use api_settings::ApiSettings;
 pub use pending::PendingResponse;
+pub(crate) use tenant_inboxes::TenantInboxes;
 
 /// Bit position of the sending core's index in a request ID.
 const CORE_SHIFT: u32 = 48;
@@ -136,7 +140,7 @@ impl Shard {
             cores,
             support,
             disk: Rc::new(disk),
-            disk_queue: RefCell::default(),
+            disk_queue: RefCell::new(DiskQueue::new(settings.shared_disk_window_bytes)),
             spare_effects: RefCell::default(),
             barriers: RefCell::default(),
             disk_level: Cell::new(DiskLevel::Normal),
@@ -235,7 +239,9 @@ impl Shard {
                     operation,
                     request,
                     background,
-                } => self.disk_queue.borrow_mut().push(DiskOperation {
+                } => self.queue_disk_operation(DiskOperation {
+                    share: self.image(|image| Share::of_topic(image, request.partition().topic)),
+                    read_buffer: None,
                     operation,
                     request,
                     background,
@@ -270,22 +276,42 @@ impl Shard {
         }
     }
 
+    fn queue_disk_operation(&self, work: DiskOperation) {
+        let share = work.share;
+        if self.disk_queue.borrow_mut().push(work, clock::monotonic()) {
+            for inbox in &self.cores {
+                // The report is repeated for as long as the tenant is active.
+                let _ = inbox.try_send(ToCore::DiskActivity(share));
+            }
+        }
+    }
+
     /// Starts as many queued disk operations as the limits allow. Each completion calls this again.
     fn start_disk_operations(self: &Rc<Self>) {
         loop {
             // `while let` would hold the borrow through the loop body.
-            let Some(work) = self.disk_queue.borrow_mut().start_next() else {
+            let Some((work, chunk)) = self.disk_queue.borrow_mut().start_next() else {
                 return;
             };
             let shard = Rc::clone(self);
-            let class = work.class();
+            // A system task, because it holds a part of the disk window that other tenants wait for.
             let task = async move {
-                let result = shard.disk.perform(work.request).await;
-                shard.disk_queue.borrow_mut().finish(class);
-                let operation = work.operation;
-                shard.step(Event::Disk { operation, result });
+                let (operation, share) = (work.operation, work.share);
+                tenants::charge_to(share);
+                let progress = shard.disk.perform_chunk(work, chunk.bytes).await;
+                tenants::charge_to(share);
+                match progress {
+                    ControlFlow::Continue(rest) => {
+                        shard.disk_queue.borrow_mut().finish(chunk, Some(rest));
+                        shard.start_disk_operations();
+                    }
+                    ControlFlow::Break(result) => {
+                        shard.disk_queue.borrow_mut().finish(chunk, None);
+                        shard.step(Event::Disk { operation, result });
+                    }
+                }
             };
-            match class {
+            match chunk.class {
                 IoClass::Removal | IoClass::Background => spawn_background(task).detach(),
                 IoClass::Foreground | IoClass::LargeRead => spawn_local(task).detach(),
             }
@@ -352,13 +378,19 @@ impl Shard {
         message: ToCore,
     ) -> Option<(corelog_runtime::Accepted, Protocol)> {
         match message {
-            ToCore::Request { id, request, reply } => {
+            ToCore::Request {
+                id, request, reply, ..
+            } => {
                 self.responders
                     .borrow_mut()
                     .insert(id, Responder::Remote(reply));
                 self.step(Event::Request { id, request });
             }
-            ToCore::CompleteEarly(id) => self.step(Event::CompleteEarly(id)),
+            ToCore::DiskActivity(share) => self
+                .disk_queue
+                .borrow_mut()
+                .record_activity(share, clock::monotonic()),
+            ToCore::CompleteEarly(id, _) => self.step(Event::CompleteEarly(id)),
             ToCore::Accepted(accepted, protocol) => return Some((accepted, protocol)),
             ToCore::Metadata(record) => self.step(Event::Metadata(record)),
             ToCore::Peer(message) => self.step(Event::Peer(message)),
@@ -400,7 +432,10 @@ impl Shard {
     /// Returns the status of this core.
     pub fn report(&self) -> CoreReport {
         let mut state = self.state.borrow_mut();
-        let budget = (state.budget().used_bytes(), state.budget().limit_bytes());
+        let budget = (
+            state.budget().used_bytes() + self.pools.uncharged_bytes(),
+            state.budget().limit_bytes(),
+        );
         CoreReport {
             is_ready: state.is_ready() && !self.is_stopping(),
             io_backend: corelog_runtime::active_backend(),
@@ -422,6 +457,8 @@ impl Shard {
                 .map(Replica::follower_lag)
                 .max()
                 .unwrap_or(0),
+            tenant_cpu: tenants::usage(),
+            tenant_disk: self.disk_queue.borrow().usage(),
             disk_operations: self.disk_queue.borrow().depths(),
             disk_level: self.disk_level.get(),
         }
@@ -475,15 +512,23 @@ impl Shard {
     }
 
     pub(crate) fn charge_budget(&self, bytes: usize) {
-        self.state.borrow_mut().charge(bytes);
+        self.pools
+            .update_total(&mut self.state.borrow_mut(), |total| total + bytes);
     }
 
-    pub(crate) fn try_charge_budget(&self, bytes: usize) -> bool {
-        self.state.borrow_mut().reserve(bytes).is_ok()
+    /// Whether `bytes` more fit in the budget, after evicting cached batches if necessary.
+    pub(crate) fn budget_fits(&self, bytes: usize) -> bool {
+        let bytes = bytes.saturating_add(self.pools.uncharged_bytes());
+        let mut state = self.state.borrow_mut();
+        state
+            .reserve(bytes)
+            .map(|()| state.budget().release(bytes))
+            .is_ok()
     }
 
     pub(crate) fn release_budget(&self, bytes: usize) {
-        self.state.borrow_mut().budget().release(bytes);
+        self.pools
+            .update_total(&mut self.state.borrow_mut(), |total| total - bytes);
     }
 
     /// Counts and logs a connection that is closed because of the connection limit.

@@ -116,6 +116,14 @@ impl<R: Runtime> BrokerConnection<R> {
         open(address.to_owned(), settings).await
     }
 
+    /// Like [`Self::open`], with the TLS configuration, credentials and timeout of `settings`.
+    ///
+    /// # Errors
+    /// As [`Self::open`], or a TLS or authentication error.
+    pub async fn open_with(address: &str, settings: ClientSettings) -> Result<Self, ClientError> {
+        open(address.to_owned(), settings).await
+    }
+
     async fn open_without_timeout(
         address: &str,
         settings: ClientSettings,

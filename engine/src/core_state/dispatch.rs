@@ -48,7 +48,7 @@ impl Subsystems {
             producers: ProducerAdmission::new(env.settings.producers),
             cache: Cache::default(),
             coordinators: Coordinators::default(),
-            fetches: Fetches::default(),
+            fetches: Fetches::new(&env.settings),
             lookups: Lookups::default(),
             next_timeout_check: env.now.monotonic.plus_ms(TIMEOUT_CHECK_INTERVAL_MS),
             next_maintenance: env.now.monotonic.plus_ms(MAINTENANCE_INTERVAL_MS),

@@ -8,6 +8,7 @@
 //! 2. A parked fetch has a deadline and is registered with each of its open partitions.
 //! 3. Every in-flight read belongs to an empty slot of a pending fetch and holds a reservation in
 //!    the memory budget.
+//! 4. One tenant cannot take all fetch slots or, with its reads, the whole memory budget.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
@@ -15,8 +16,9 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 
 use super::cache::Cache;
-use crate::context::Context;
-use crate::ids::PartitionId;
+use crate::context::{Context, CoreSettings};
+use crate::fairness::{Share, SharedLimit, has_several_tenants};
+use crate::ids::{PartitionId, TenantId};
 use crate::limits::{DISK_READ_BYTES_MAX, FETCH_BYTES_MAX};
 use crate::log::{BatchChunks, LogError, ReadId, ReadStatus};
 use crate::partition::{Partitions, Replica, rejection_of};
@@ -31,18 +33,22 @@ pub(super) struct Sources<'a> {
 }
 
 /// The pending fetches of one core.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct Fetches {
     pending: BTreeMap<RequestId, PendingFetch>,
     deadlines: BTreeSet<(Monotonic, RequestId)>,
     parked: BTreeMap<PartitionId, BTreeSet<RequestId>>,
     reads: BTreeMap<(PartitionId, ReadId), SlotRead>,
+    pending_limit: SharedLimit,
+    /// The reserved bytes of `reads`.
+    read_limit: SharedLimit,
 }
 
 /// A fetch that is parked or waiting for disk reads.
 #[derive(Debug)]
 struct PendingFetch {
     id: RequestId,
+    tenant: TenantId,
     fetch: Fetch,
     slots: Vec<Slot>,
     pending_reads: usize,
@@ -67,6 +73,17 @@ struct SlotRead {
 }
 
 impl Fetches {
+    pub fn new(settings: &CoreSettings) -> Self {
+        Self {
+            pending: BTreeMap::new(),
+            deadlines: BTreeSet::new(),
+            parked: BTreeMap::new(),
+            reads: BTreeMap::new(),
+            pending_limit: SharedLimit::new(settings.fetches_waiting_max),
+            read_limit: SharedLimit::new(settings.memory_bytes / 4),
+        }
+    }
+
     pub fn start(
         &mut self,
         id: RequestId,
@@ -74,11 +91,16 @@ impl Fetches {
         sources: &mut Sources,
         cx: &mut Context,
     ) -> Result<(), Rejection> {
-        if self.pending.len() >= cx.env.settings.fetches_waiting_max {
+        let topic = fetch.partitions.first().map(|it| it.partition.topic);
+        let share = topic.map(|topic| Share::of_topic(&cx.env.image, topic));
+        let tenant = share.unwrap_or(Share::SYSTEM).tenant;
+        if !self.pending_limit.fits(tenant, 1) {
             return Err(Rejection::Overloaded);
         }
+        self.pending_limit.add(tenant, 1);
         let state = PendingFetch {
             id,
+            tenant,
             fetch,
             slots: Vec::new(),
             pending_reads: 0,
@@ -153,9 +175,14 @@ impl Fetches {
         // A batch must stay readable even if it is larger than the whole budget.
         let reservation_max = DISK_READ_BYTES_MAX.max(cx.memory.budget.limit_bytes() / 2);
         let reserved_bytes = bytes_max.min(reservation_max);
-        cache.evict_for(reserved_bytes, partitions, cx.memory);
+        let is_within_share = self.read_limit.used(state.tenant) == 0
+            || self.read_limit.fits(state.tenant, reserved_bytes)
+            || !has_several_tenants(&cx.env.image);
+        if is_within_share {
+            cache.evict_for(reserved_bytes, partitions, cx.memory);
+        }
         let store = &mut partitions.expect_open(requested.partition).store;
-        if cx.memory.budget.reserve(reserved_bytes).is_err() {
+        if !is_within_share || cx.memory.budget.reserve(reserved_bytes).is_err() {
             // Return the other partitions' data. A later pass retries this one.
             return Some(Ok(store.fetched(BatchChunks::new())));
         }
@@ -183,6 +210,7 @@ impl Fetches {
             ReadStatus::Pending(read) => {
                 state.claim(bytes_max);
                 state.pending_reads += 1;
+                self.read_limit.add(state.tenant, reserved_bytes);
                 let key = (state.fetch.partitions[index].partition, read);
                 let slot = SlotRead {
                     fetch: state.id,
@@ -213,6 +241,7 @@ impl Fetches {
         assert!(state.slots[index].is_none(), "fetch slot completed twice");
         cx.memory.budget.release(reserved_bytes);
         state.pending_reads -= 1;
+        self.read_limit.release(state.tenant, reserved_bytes);
         let requested = state.fetch.partitions[index];
         state.slots[index] = match (sources.partitions.resolve(partition, cx.env), result) {
             (Err(rejection), _) => Some(Err(missing_partition_error(rejection))),
@@ -251,6 +280,7 @@ impl Fetches {
     ) {
         if state.pending_reads == 0 {
             if state.is_complete(cx.now) {
+                self.pending_limit.release(state.tenant, 1);
                 return state.respond(cx);
             }
             self.deadlines.insert((state.fetch.wait_until, state.id));

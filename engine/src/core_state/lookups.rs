@@ -1,11 +1,12 @@
 //! Offset lookups (Kafka's ListOffsets).
 //!
 //! Invariant: at most [`CONCURRENT_LOOKUPS_MAX`] timestamp lookups are in flight, and others are
-//! queued only while that limit is reached.
+//! queued only while that limit is reached. The queue serves tenants by weight.
 
-use alloc::collections::{BTreeMap, VecDeque};
+use alloc::collections::BTreeMap;
 
 use crate::context::Context;
+use crate::fairness::{FairQueue, Share, SharedLimit};
 use crate::ids::PartitionId;
 use crate::limits::{CONCURRENT_LOOKUPS_MAX, LOOKUPS_WAITING_MAX};
 use crate::log::{FoundRecord, ReadId, ReadStatus, TimeQuery};
@@ -14,10 +15,21 @@ use crate::rejection::Rejection;
 use crate::request::{FindOffset, FoundOffset, OffsetQuery, RequestId, Response};
 
 /// The pending timestamp lookups of one core.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct Lookups {
     in_flight: BTreeMap<(PartitionId, ReadId), Lookup>,
-    queued: VecDeque<(RequestId, FindOffset)>,
+    queued: FairQueue<(Share, RequestId, FindOffset)>,
+    queue_limit: SharedLimit,
+}
+
+impl Default for Lookups {
+    fn default() -> Self {
+        Self {
+            in_flight: BTreeMap::new(),
+            queued: FairQueue::default(),
+            queue_limit: SharedLimit::new(LOOKUPS_WAITING_MAX),
+        }
+    }
 }
 
 #[derive(Debug)]
@@ -50,10 +62,12 @@ impl Lookups {
     ) -> Result<Option<FoundOffset>, Rejection> {
         let by_time = !matches!(request.query, OffsetQuery::Earliest | OffsetQuery::Latest);
         if by_time && self.in_flight.len() >= CONCURRENT_LOOKUPS_MAX {
-            if self.queued.len() >= LOOKUPS_WAITING_MAX {
+            let share = Share::of_topic(&cx.env.image, request.partition.topic);
+            if !self.queue_limit.fits(share.tenant, 1) {
                 return Err(Rejection::Overloaded);
             }
-            self.queued.push_back((id, request));
+            self.queue_limit.add(share.tenant, 1);
+            self.queued.push_back(share.tenant, (share, id, request));
             return Ok(None);
         }
         let partition = request.partition;
@@ -103,8 +117,10 @@ impl Lookups {
         let result = result.and_then(|found| lookup.result(found));
         cx.reply(lookup.id, result.map(Response::OffsetFound));
         while self.in_flight.len() < CONCURRENT_LOOKUPS_MAX
-            && let Some((id, request)) = self.queued.pop_front()
+            && let Some((share, id, request)) = self.queued.pop()
         {
+            self.queued.charge(share, 1);
+            self.queue_limit.release(share.tenant, 1);
             self.start(id, request, partitions, cx);
         }
     }

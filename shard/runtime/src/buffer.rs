@@ -75,6 +75,11 @@ impl DirectBuffer {
         Self { memory, length }
     }
 
+    /// The memory, as the destination of a read.
+    pub(super) fn into_memory(self) -> IoMemory {
+        self.memory
+    }
+
     /// The number of initialized bytes.
     pub fn len(&self) -> usize {
         self.length
@@ -153,7 +158,7 @@ impl DirectBuffer {
 
     /// Converts `range` to [`Bytes`] without copying. The memory returns to its core when the last
     /// reference is dropped, on any thread.
-    pub(super) fn into_bytes(self, range: Range<usize>) -> Bytes {
+    pub fn into_bytes(self, range: Range<usize>) -> Bytes {
         if range.is_empty() {
             return Bytes::new();
         }

@@ -10,8 +10,13 @@ static ORIGIN: OnceLock<Instant> = OnceLock::new();
 
 /// Monotonic time in microseconds, comparable across all threads of the process.
 pub fn monotonic() -> Monotonic {
+    Monotonic(monotonic_ns() / 1_000)
+}
+
+/// [`monotonic`] in nanoseconds.
+pub(super) fn monotonic_ns() -> u64 {
     let origin = *ORIGIN.get_or_init(Instant::now);
-    Monotonic(u64::try_from(origin.elapsed().as_micros()).unwrap_or(u64::MAX))
+    u64::try_from(origin.elapsed().as_nanos()).unwrap_or(u64::MAX)
 }
 
 /// Wall-clock time in milliseconds since the Unix epoch, or zero if the clock is set before it.

@@ -14,7 +14,7 @@ use futures_lite::future::{block_on, poll_once};
 use crate::backend::IoBackend;
 use crate::channel::ReplyReceiver;
 use crate::reactor::Reactor;
-use crate::tasks::{self, Priority};
+use crate::tasks::{self, Metadata, Priority};
 use crate::timers::Sleep;
 use crate::{blocking_pool, ring};
 
@@ -142,7 +142,7 @@ pub fn in_flight() -> usize {
 #[derive(Debug)]
 #[must_use = "dropping a task cancels it; call `detach` to keep it running"]
 pub struct Task<T> {
-    task: FallibleTask<T, Priority>,
+    task: FallibleTask<T, Metadata>,
 }
 
 impl<T: 'static> Task<T> {

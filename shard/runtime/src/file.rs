@@ -17,7 +17,6 @@ use crate::backend::IoBackend;
 use crate::blocking_pool::disk_io;
 use crate::buffer::{BLOCK_BYTES, BUFFER_BYTES_MAX, DirectBuffer, FilledBuffer};
 use crate::core::{blocking, sleep};
-use crate::memory::IoMemory;
 use crate::ring::{Operation, Resources, active_backend};
 
 /// Maximum attempts at a read that returns too few bytes before the end of the file.
@@ -133,7 +132,13 @@ impl DirectFile {
         let start = position - position % block;
         let skip = (position - start) as usize;
         for _ in 0..SHORT_READ_ATTEMPTS {
-            let buffer = self.read_blocks(start, skip + length).await?;
+            let buffer = self
+                .read_blocks(
+                    DirectBuffer::with_capacity(skip + length),
+                    start,
+                    usize::MAX,
+                )
+                .await?;
             let end = buffer.len().min(skip + length);
             if end == skip + length || start + buffer.len() as u64 >= self.length_bytes().await? {
                 return Ok(buffer.into_bytes(skip.min(end)..end));
@@ -148,26 +153,42 @@ impl DirectFile {
         ))
     }
 
-    /// Reads `length` bytes, rounded up to whole blocks, at a block-aligned position. May return
-    /// fewer.
+    /// Appends up to `bytes_max` bytes from `position` to `buffer`, within its capacity. May read
+    /// fewer. The position, the buffer's length and any effective limit must be block-aligned.
+    ///
+    /// # Errors
+    /// Any I/O error.
     #[allow(unsafe_code)]
-    async fn read_blocks(&self, start: u64, length: usize) -> io::Result<DirectBuffer> {
+    pub async fn read_blocks(
+        &self,
+        buffer: DirectBuffer,
+        position: u64,
+        bytes_max: usize,
+    ) -> io::Result<DirectBuffer> {
+        let filled = buffer.len();
+        let end = buffer.capacity().min(filled.saturating_add(bytes_max));
+        let mut memory = buffer.into_memory();
         let (read, memory) = if active_backend() == IoBackend::Epoll {
-            let (file, mut memory) = (Arc::clone(&self.file), IoMemory::allocate(length));
+            let file = Arc::clone(&self.file);
             disk_io(move || {
-                let read = retry_on_intr(|| Ok(pread(&file, memory.as_uninit(), start)?.0.len()));
+                let spare = &mut memory.as_uninit()[filled..end];
+                let read = retry_on_intr(|| Ok(pread(&file, &mut *spare, position)?.0.len()));
                 (read.map_err(io::Error::from), memory)
             })
             .await
         } else {
-            let submit = || Operation::read(&self.file, IoMemory::allocate(length), start);
-            let (read, Resources::Read(_, memory)) = retry_if_canceled(submit).await else {
-                unreachable!("a read operation returns its buffer")
+            let into_memory = |resources| match resources {
+                Resources::Read(_, memory) => memory,
+                _ => unreachable!("a read operation returns its buffer"),
             };
-            (read, memory)
+            let submit = |memory| Operation::read(&self.file, memory, filled..end, position);
+            let (read, resources) =
+                retry_if_canceled(submit(memory), |it| submit(into_memory(it))).await;
+            (read, into_memory(resources))
         };
-        // SAFETY: the kernel has initialized the number of bytes that the read returned.
-        Ok(unsafe { DirectBuffer::from_initialized(memory, read?) })
+        // SAFETY: the first `filled` bytes were initialized, and the kernel has initialized the
+        // number of bytes that the read returned after them.
+        Ok(unsafe { DirectBuffer::from_initialized(memory, filled + read?) })
     }
 
     /// Writes whole blocks at a block-aligned position, and returns once they are on stable
@@ -224,7 +245,7 @@ impl DirectFile {
             .await
         } else {
             let submit = || Operation::write(&self.file, content.clone(), position, is_durable);
-            retry_if_canceled(submit).await.0
+            retry_if_canceled(submit(), |_| submit()).await.0
         };
         match written? {
             written if written == expected => Ok(()),
@@ -246,7 +267,7 @@ impl DirectFile {
             return disk_io(move || file.sync_data()).await;
         }
         let submit = || Operation::sync(&self.file);
-        retry_if_canceled(submit).await.0.map(drop)
+        retry_if_canceled(submit(), |_| submit()).await.0.map(drop)
     }
 
     /// Allocates blocks and extends the file to `length` bytes. New blocks read as zeros, and the
@@ -287,16 +308,20 @@ fn write_blocking(file: &File, bytes: &[u8], position: u64, is_durable: bool) ->
 
 /// Resubmits an operation that fails with `ECANCELED`. io_uring returns that error, without
 /// starting the operation, when it cannot create a worker thread.
-async fn retry_if_canceled(submit: impl Fn() -> Operation) -> (io::Result<usize>, Resources) {
+async fn retry_if_canceled(
+    mut operation: Operation,
+    resubmit: impl Fn(Resources) -> Operation,
+) -> (io::Result<usize>, Resources) {
     for _ in 0..CANCELED_RETRIES_MAX {
-        let completion = submit().await;
+        let completion = operation.await;
         let is_canceled = |error: &io::Error| error.raw_os_error() == Some(libc::ECANCELED);
         if !completion.0.as_ref().is_err_and(is_canceled) {
             return completion;
         }
         sleep(CANCELED_BACKOFF).await;
+        operation = resubmit(completion.1);
     }
-    submit().await
+    operation.await
 }
 
 /// Opens a file with `O_DIRECT`, falling back to buffered I/O if the file system does not support

@@ -40,6 +40,7 @@ mod probe;
 pub mod stream;
 mod tasks;
 pub mod tcp;
+pub mod tenants;
 #[cfg(test)]
 mod tests;
 mod timers;

@@ -509,10 +509,20 @@ impl Operation {
         }
     }
 
-    /// Reads up to the capacity of `memory`.
-    pub(super) fn read(file: &Arc<File>, memory: IoMemory, position: u64) -> Self {
+    /// Reads into `range` of `memory`.
+    pub(super) fn read(
+        file: &Arc<File>,
+        memory: IoMemory,
+        range: Range<usize>,
+        position: u64,
+    ) -> Self {
+        assert!(
+            range.end <= memory.capacity(),
+            "read exceeds the buffer capacity"
+        );
         let descriptor = Fd(file.as_raw_fd());
-        let (start, length) = (memory.start().as_ptr(), memory.capacity() as u32);
+        let start = memory.start().as_ptr().wrapping_add(range.start);
+        let length = range.len() as u32;
         Self::new(|ring| {
             let entry = if ring.registered.contains(&(start as usize)) {
                 let read = opcode::ReadFixed::new(descriptor, start, length, 0);

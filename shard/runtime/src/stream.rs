@@ -20,6 +20,7 @@ use socket2::{SockRef, Socket};
 
 use crate::ring::Operation;
 use crate::tcp::{SocketOptions, local_address, peer_address};
+use crate::tenants;
 use crate::timers::Sleep;
 
 /// Bytes that one direction transfers without waiting before it yields, and the limit of one send
@@ -61,7 +62,11 @@ impl Budget {
 
     /// Yields once if the budget is exhausted, then refills it.
     fn poll_proceed(&mut self, context: &mut Context<'_>) -> Poll<()> {
-        if self.bytes_left == 0 || self.calls_left == 0 {
+        if self.bytes_left == 0
+            || self.calls_left == 0
+            || self.has_yielded
+            || tenants::is_yield_due()
+        {
             if !self.has_yielded {
                 self.has_yielded = true;
                 context.waker().wake_by_ref();

@@ -18,15 +18,13 @@ use std::sync::atomic::{AtomicBool, Ordering, fence};
 use std::task::{Context, Poll, Waker};
 
 use async_task::{Builder, FallibleTask, Runnable};
+use corelog_engine::fairness::{RunQueue, Share};
 use crossbeam_queue::SegQueue;
 use pin_project_lite::pin_project;
 use slab::Slab;
 
 use crate::core::ThreadBound;
-use crate::{clock, ring};
-
-/// Maximum number of foreground tasks that run before the reactor checks for completions.
-const TASKS_PER_ITERATION: usize = 64;
+use crate::{clock, ring, tenants};
 
 /// While foreground tasks are ready, background work pauses for this multiple of its last run time.
 const BACKGROUND_PAUSE_FACTOR: u64 = 9;
@@ -38,18 +36,37 @@ pub(super) enum Priority {
     Background,
 }
 
+/// The immutable properties of a task.
+#[derive(Debug)]
+pub(super) struct Metadata {
+    priority: Priority,
+    /// The key in `live_tasks`.
+    key: usize,
+}
+
 /// A task that is ready to run.
-type ReadyTask = Runnable<Priority>;
+type ReadyTask = Runnable<Metadata>;
+
+/// An unfinished task.
+struct LiveTask {
+    /// Used to drop the task at shutdown.
+    waker: Option<Waker>,
+    owner: Share,
+}
+
+fn owner_of(live_tasks: &Slab<LiveTask>, ready: &ReadyTask) -> Share {
+    let task = live_tasks.get(ready.metadata().key);
+    task.map_or(Share::SYSTEM, |task| task.owner)
+}
 
 struct Scheduler {
     remote: Arc<RemoteHandle>,
-    foreground: VecDeque<ReadyTask>,
+    foreground: RunQueue<ReadyTask>,
     background: VecDeque<ReadyTask>,
     /// The monotonic time, in microseconds, from which a background task may run although
     /// foreground tasks are ready.
     background_due_us: u64,
-    /// The waker of each unfinished task, used to drop the tasks at shutdown.
-    live_tasks: Slab<Option<Waker>>,
+    live_tasks: Slab<LiveTask>,
 }
 
 thread_local! {
@@ -120,8 +137,8 @@ impl Scheduler {
 
     fn enqueue(&mut self, ready: Option<ReadyTask>) {
         let Some(ready) = ready else { return };
-        match ready.metadata() {
-            Priority::Foreground => self.foreground.push_back(ready),
+        match ready.metadata().priority {
+            Priority::Foreground => self.foreground.push(ready),
             Priority::Background => self.background.push_back(ready),
         }
     }
@@ -139,7 +156,7 @@ pub(super) fn open(event: Arc<OwnedFd>) -> Arc<RemoteHandle> {
     });
     let previous = SCHEDULER.replace(Some(Scheduler {
         remote: Arc::clone(&remote),
-        foreground: VecDeque::new(),
+        foreground: RunQueue::default(),
         background: VecDeque::new(),
         background_due_us: 0,
         live_tasks: Slab::new(),
@@ -159,7 +176,7 @@ pub(super) fn close(remote: &RemoteHandle) {
             let wakers = scheduler
                 .live_tasks
                 .iter_mut()
-                .filter_map(|(_, waker)| waker.take());
+                .filter_map(|(_, task)| task.waker.take());
             Some(wakers.collect::<Vec<Waker>>())
         });
         let Some(wakers) = live_tasks else { break };
@@ -168,7 +185,7 @@ pub(super) fn close(remote: &RemoteHandle) {
         let next = || {
             SCHEDULER.with_borrow_mut(|scheduler| {
                 let scheduler = scheduler.as_mut()?;
-                let task = scheduler.foreground.pop_front();
+                let task = scheduler.foreground.pop_any();
                 task.or_else(|| scheduler.background.pop_front())
                     .or_else(|| remote.woken.pop())
             })
@@ -213,11 +230,15 @@ pub(super) fn has_ready_tasks(remote: &RemoteHandle) -> bool {
 pub(super) fn spawn<T: 'static>(
     priority: Priority,
     future: impl Future<Output = T> + 'static,
-) -> FallibleTask<T, Priority> {
+) -> FallibleTask<T, Metadata> {
+    let live_task = LiveTask {
+        waker: None,
+        owner: Share::SYSTEM,
+    };
     let (remote, registration) = SCHEDULER.with_borrow_mut(|scheduler| match scheduler {
         Some(scheduler) => (
             Arc::clone(&scheduler.remote),
-            Registration(scheduler.live_tasks.insert(None), PhantomData),
+            Registration(scheduler.live_tasks.insert(live_task), PhantomData),
         ),
         None => unreachable!("task spawned outside a core thread"),
     });
@@ -228,14 +249,14 @@ pub(super) fn spawn<T: 'static>(
     };
     let schedule = move |ready| remote.schedule(ready);
     let (ready, task) = Builder::new()
-        .metadata(priority)
+        .metadata(Metadata { priority, key })
         .spawn_local(|_| tracked, schedule);
     let waker = ready.waker();
     SCHEDULER.with_borrow_mut(|scheduler| {
         let registration = scheduler
             .as_mut()
             .and_then(|scheduler| scheduler.live_tasks.get_mut(key));
-        registration.map(|registration| registration.insert(waker));
+        registration.map(|registration| registration.waker.insert(waker));
     });
     ready.schedule();
     task.fallible()
@@ -280,24 +301,49 @@ pub(super) fn queue_remote_wakeups() {
     SCHEDULER.with_borrow_mut(|scheduler| scheduler.as_mut().map(Scheduler::queue_remote_wakeups));
 }
 
-/// Runs up to [`TASKS_PER_ITERATION`] foreground tasks, and one background task if it is due.
+/// Accesses the queue of foreground tasks. Returns `None` if this thread is not a core.
+pub(super) fn with_run_queue<T>(access: impl FnOnce(&mut RunQueue<ReadyTask>) -> T) -> Option<T> {
+    SCHEDULER.with_borrow_mut(|scheduler| Some(access(&mut scheduler.as_mut()?.foreground)))
+}
+
+/// Runs the next foreground task. Returns `None` at the end of the iteration.
+fn run_foreground() -> Option<()> {
+    let (owner, ready, slice_end_ns) = SCHEDULER.with_borrow_mut(|scheduler| {
+        let scheduler = scheduler.as_mut()?;
+        let (ready, slice_end_ns) = scheduler.foreground.pop()?;
+        Some((owner_of(&scheduler.live_tasks, &ready), ready, slice_end_ns))
+    })?;
+    let key = ready.metadata().key;
+    let (new_owner, payer) = tenants::run_as(owner, slice_end_ns, || ready.run());
+    SCHEDULER.with_borrow_mut(|scheduler| {
+        let scheduler = scheduler.as_mut()?;
+        if new_owner != owner
+            && let Some(task) = scheduler.live_tasks.get_mut(key)
+        {
+            task.owner = new_owner;
+        }
+        let share = payer.unwrap_or(new_owner);
+        scheduler
+            .foreground
+            .finish(share, payer.is_none(), clock::monotonic_ns());
+        Some(())
+    })
+}
+
+/// Runs one iteration of foreground tasks, and one background task if it is due.
 pub(super) fn run_ready() {
-    let (mut remaining, is_background_due) = SCHEDULER.with_borrow_mut(|scheduler| {
+    let is_background_due = SCHEDULER.with_borrow_mut(|scheduler| {
         let Some(scheduler) = scheduler else {
-            return (0, false);
+            return false;
         };
         scheduler.queue_remote_wakeups();
-        let is_due = !scheduler.background.is_empty()
-            && (scheduler.foreground.is_empty()
-                || clock::monotonic().0 >= scheduler.background_due_us);
-        (scheduler.foreground.len().min(TASKS_PER_ITERATION), is_due)
+        let now_ns = clock::monotonic_ns();
+        let owner = |ready: &ReadyTask| owner_of(&scheduler.live_tasks, ready);
+        scheduler.foreground.start_iteration(now_ns, owner);
+        !scheduler.background.is_empty()
+            && (scheduler.foreground.is_empty() || now_ns / 1_000 >= scheduler.background_due_us)
     });
-    let next = || SCHEDULER.with_borrow_mut(|scheduler| scheduler.as_mut()?.foreground.pop_front());
-    while remaining > 0 {
-        let Some(ready) = next() else { break };
-        ready.run();
-        remaining -= 1;
-    }
+    while run_foreground().is_some() {}
     if is_background_due {
         let start_us = clock::monotonic().0;
         let ready =

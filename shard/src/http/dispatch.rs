@@ -46,6 +46,7 @@ pub(super) async fn serve_request(
     slot: &ConnectionSlot,
     request: Request<Incoming>,
 ) -> Response<ResponseBody> {
+    service.assign_task();
     let (parts, body) = request.into_parts();
     let id = request_id(&parts.headers);
     let has_body = has_body(&parts);

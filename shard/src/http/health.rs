@@ -73,6 +73,8 @@ mod tests {
             connections: (0, 0),
             partitions: HashMap::new(),
             follower_lag: 0,
+            tenant_cpu: Vec::new(),
+            tenant_disk: Vec::new(),
             disk_operations: (0, 0),
             disk_level: DiskLevel::Normal,
         }

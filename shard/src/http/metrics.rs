@@ -11,6 +11,7 @@ mod group_lags;
 mod health;
 mod logs;
 mod requests;
+mod scheduling;
 
 use std::fmt;
 
@@ -29,6 +30,7 @@ use self::exposition::{Exposition, Labels};
 use self::group_lags::group_lags;
 use self::health::HealthMetrics;
 use self::logs::{LogMetrics, collect_log_metrics};
+use self::scheduling::SchedulingMetrics;
 use super::context::offload_if_large;
 use crate::mesh::CoreReport;
 use crate::service::Service;
@@ -39,6 +41,7 @@ use crate::shard::Shard;
 struct Snapshot {
     cores: Vec<(CoreIndex, CoreReport)>,
     cores_expected: u16,
+    scheduling: SchedulingMetrics,
     logs: LogMetrics,
     group_lags: Vec<(Labels, u64)>,
     partition_sums: PartitionCounts,
@@ -63,10 +66,13 @@ pub(super) async fn metrics(shard: &Shard, service: &Service) -> Result<HttpResp
             image.recoveries().len() as u64,
         )
     })?;
+    let scheduling = service
+        .catalog(|catalog| SchedulingMetrics::collect(catalog.placement().registry(), &cores));
     let group_lags = group_lags(service, &cores).await;
     let settings = shard.settings();
     let snapshot = Snapshot {
         cores_expected: settings.cores,
+        scheduling,
         logs,
         group_lags,
         partition_sums,
@@ -114,6 +120,7 @@ impl Collector for Snapshot {
         self.publishes(&mut out)?;
         self.reads(&mut out)?;
         self.latencies(&mut out)?;
+        self.scheduling.encode(&mut out)?;
         self.groups(&mut out)?;
         self.faults(&mut out)?;
         self.control_faults(&mut out)?;

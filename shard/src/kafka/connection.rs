@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use corelog_engine::producer::ConnectionOrder;
 use corelog_net::kafka::{Addressing, TopicKey};
-use corelog_runtime::{Stream, spawn_local, timeout};
+use corelog_runtime::{Stream, spawn_local, tenants, timeout};
 use corelog_wire::frame::{HeaderError, decode_request_header, encode_unsupported_api_versions};
 use corelog_wire::{ApiKey, DecodeLimits};
 
@@ -104,6 +104,8 @@ async fn read_request(
     slot: &ConnectionSlot,
 ) -> Result<(), Disconnect> {
     let bytes = reader.next_length(queue).await?;
+    connection.service.assign_task();
+    tenants::yield_if_due().await;
     if connection.shard.is_stopping() {
         return Err(Disconnect::Stopping);
     }
@@ -137,6 +139,7 @@ async fn read_request(
     };
     let pending = start_request(connection, frame, is_oversized).await?;
     queue.push(InFlightRequest {
+        share: tenants::current(),
         pending,
         reservation,
         bytes,
@@ -191,12 +194,14 @@ async fn write_loop(
 ) {
     loop {
         let InFlightRequest {
+            share,
             pending,
             reservation,
             bytes,
             in_flight_guard,
             ..
         } = queue.next().await;
+        tenants::assign(share);
         let action = match pending {
             Pending::Ready(action) => action,
             Pending::Deferred(response) => response.await,

@@ -12,6 +12,8 @@ use std::future::poll_fn;
 use std::rc::Rc;
 use std::task::{Poll, Waker};
 
+use corelog_engine::fairness::Share;
+
 use super::call::Pending;
 use crate::reservation::Reservation;
 use crate::shard::InFlightGuard;
@@ -21,6 +23,8 @@ const REQUESTS_MAX: usize = 64;
 
 /// A request whose response has not been sent yet.
 pub(super) struct InFlightRequest {
+    /// The tenant that the writer task works for.
+    pub share: Share,
     /// The eventual response.
     pub pending: Pending,
     /// Memory reserved for the request until its response is sent.

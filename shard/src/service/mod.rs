@@ -26,6 +26,7 @@ use std::rc::Rc;
 
 use corelog_engine::admission::{Action, Principal, RequestClass, TopicAccess, admit, authorize};
 use corelog_engine::catalog::{Catalog, TopicRef, resolve_partition};
+use corelog_engine::fairness::Share;
 use corelog_engine::ids::{PartitionId, TopicId};
 use corelog_engine::metadata::{DetailedRejection, Topic};
 use corelog_engine::operation::{DescribePartition, PartitionOperation};
@@ -78,6 +79,19 @@ impl Service {
         let authorize = |access, name: &str| self.authorize(Action::Topic(access, name));
         self.shard
             .image(|image| read(Catalog::new(image, &self.principal.tenant, &authorize)))
+    }
+
+    /// Charges the running task's CPU time and reservations to the principal's tenant. Adapters call
+    /// this for each request, so that a changed weight applies to open connections.
+    pub fn assign_task(&self) {
+        let tenant = self.principal.tenant_id;
+        let share = self
+            .shard
+            .image(|image| image.registry().tenant(tenant).map(Share::of));
+        let is_unauthenticated =
+            self.principal.version.is_none() && self.shard.settings().requires_authentication;
+        let share = share.filter(|_| !is_unauthenticated);
+        corelog_runtime::tenants::assign(share.unwrap_or(Share::UNAUTHENTICATED));
     }
 
     /// Reads a topic's metadata. The error names the topic.

@@ -13,7 +13,7 @@ use corelog_engine::operation::DescribePartition;
 use corelog_engine::rejection::Rejection;
 use corelog_engine::request::{Publish, Published, Request, Response};
 use corelog_engine::time::{Monotonic, Now, Wall};
-use corelog_runtime::{blocking, yield_now};
+use corelog_runtime::{blocking, tenants, yield_now};
 
 use super::routing::fan_out;
 use super::{Service, topic_error};
@@ -218,6 +218,7 @@ impl Service {
         bytes: Bytes,
         rules: PublishRules,
     ) -> Result<VerifiedBatches, PublishRejection> {
+        tenants::yield_if_due().await;
         let mut validator = BatchValidator::new(bytes, rules);
         let mut permit = None;
         loop {

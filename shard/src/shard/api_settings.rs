@@ -35,6 +35,8 @@ pub struct ApiSettings {
     pub virtual_nodes: u16,
     /// Maximum bytes of in-flight requests per Kafka connection.
     pub request_bytes_per_connection: usize,
+    /// Bytes that a core keeps in flight on the disk while several tenants use it.
+    pub shared_disk_window_bytes: usize,
     /// Memory, connection and disk limits.
     pub resources: Resources,
     /// Maximum incremental fetch sessions per connection.

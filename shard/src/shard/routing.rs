@@ -7,6 +7,7 @@ use corelog_engine::ids::CoreIndex;
 use corelog_engine::rejection::Rejection;
 use corelog_engine::request::{Request, RequestId};
 use corelog_runtime::channel::{SendError, local_reply, reply};
+use corelog_runtime::tenants;
 
 use super::pending::ResponseState;
 use super::{CORE_SHIFT, PendingResponse, Responder, Shard};
@@ -48,6 +49,7 @@ impl Shard {
             id,
             request,
             reply: reply_to,
+            share: tenants::current(),
         }) {
             Ok(()) => PendingResponse {
                 shard: Some(Rc::clone(self)),
@@ -94,7 +96,7 @@ impl Shard {
             self.step(Event::CompleteEarly(id));
         } else if let Some(inbox) = self.cores.get(usize::from(core.get())) {
             // If the inbox is full, the fetch completes at its own deadline.
-            let _ = inbox.try_send(ToCore::CompleteEarly(id));
+            let _ = inbox.try_send(ToCore::CompleteEarly(id, tenants::current()));
         }
     }
 }

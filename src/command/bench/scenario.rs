@@ -93,6 +93,7 @@ pub fn run(arguments: &RunArguments, output: &Output) -> Result<(), Failure> {
     }
     let bootstrap = arguments.bootstrap.clone();
     let options = RunOptions {
+        client: Default::default(),
         bootstrap: bootstrap
             .map(|bootstrap| Bootstrap { bootstrap }.addresses())
             .transpose()?,

@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 use corelog_client::batch::verify_stored_batch;
 use corelog_client::core::{ConsumerSettings, StartAt};
 use corelog_client::tokio::Consumer;
+use corelog_client::transport::ClientSettings;
 use indicatif::ProgressBar;
 
 use super::broker_process::BrokerProcesses;
@@ -34,6 +35,8 @@ pub struct ConsumeOptions {
     pub broker_pid: Vec<u32>,
     /// Comma-separated `HOST:PORT` addresses of brokers.
     pub bootstrap: String,
+    /// TLS and credentials for all connections.
+    pub client: ClientSettings,
 }
 
 /// Runs the benchmark until it ends or `stop` is requested. `bar` counts records.
@@ -54,7 +57,7 @@ async fn measure(
     stop: &StopRequest,
 ) -> Result<ConsumeReport, Error> {
     let broker = BrokerProcesses::new(&options.broker_pid)?;
-    let client = connect(&options.bootstrap).await?;
+    let client = connect(&options.bootstrap, &options.client).await?;
     let mut consumer = Consumer::new(
         client,
         ConsumerSettings {

@@ -40,6 +40,6 @@ fn block_on<T>(task: impl Future<Output = Result<T, Error>>) -> Result<T, Error>
     runtime.block_on(task)
 }
 
-async fn connect(bootstrap: &str) -> Result<Client, Error> {
-    Ok(Client::connect(bootstrap, ClientSettings::default()).await?)
+async fn connect(bootstrap: &str, settings: &ClientSettings) -> Result<Client, Error> {
+    Ok(Client::connect(bootstrap, settings.clone()).await?)
 }

@@ -3,6 +3,8 @@
 //! With a fixed rate, record `i` is due at `start + i / rate` regardless of the broker's progress.
 //! Latency is measured from that time, which avoids coordinated omission. Without a rate, a request
 //! is sent as soon as the in-flight limit allows, and latency is measured from the send.
+//!
+//! The producer ignores `throttle_time_ms`, so it measures what the broker enforces.
 
 use std::cell::RefCell;
 use std::collections::VecDeque;
@@ -12,7 +14,7 @@ use std::time::{Duration, Instant};
 
 use corelog_client::core::{BatchStamp, ConnectionSettings};
 use corelog_client::tokio::BrokerConnection;
-use corelog_client::transport::wall_ms;
+use corelog_client::transport::{ClientSettings, wall_ms};
 use corelog_client::wire::{
     InitProducerIdRequest, PartitionProduceData, ProduceRequest, ProduceResponse, TopicProduceData,
     WireString,
@@ -37,6 +39,7 @@ const SAMPLES_PER_REQUEST: u64 = 16;
 /// The settings and schedule of a producer.
 #[derive(Clone, Debug)]
 pub struct Plan {
+    pub client: ClientSettings,
     pub topic: WireString,
     /// Records per second per producer, or `None` to send as fast as the in-flight limit allows.
     pub rate: Option<f64>,
@@ -468,14 +471,16 @@ impl LoadProducer {
 
     /// Connects and requests a producer ID, each if necessary.
     async fn prepare(&mut self) -> Result<(), String> {
-        let settings = ConnectionSettings {
+        let mut settings = self.plan.client.clone();
+        settings.connect_timeout_ms = CALL_TIMEOUT_MS;
+        settings.connection = ConnectionSettings {
             client_id: WireString::from_static("corelog-bench"),
             requests_in_flight_max: self.plan.in_flight.max(1),
             ..ConnectionSettings::default()
         };
         let mut connection = match self.connection.take() {
             Some(connection) => connection,
-            None => BrokerConnection::open(&self.address, settings, CALL_TIMEOUT_MS)
+            None => BrokerConnection::open_with(&self.address, settings)
                 .await
                 .map_err(|error| error.to_string())?,
         };

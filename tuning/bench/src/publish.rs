@@ -6,7 +6,7 @@ use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use corelog_client::tokio::Client;
-use corelog_client::transport::{ClientError, NewTopic};
+use corelog_client::transport::{ClientError, ClientSettings, NewTopic};
 use corelog_tuning::Latencies;
 use indicatif::ProgressBar;
 use tokio::task::LocalSet;
@@ -58,6 +58,8 @@ pub struct PublishOptions {
     pub durability: Option<String>,
     /// Comma-separated `HOST:PORT` addresses of brokers.
     pub bootstrap: String,
+    /// TLS and credentials for all connections.
+    pub client: ClientSettings,
 }
 
 /// The target publish rate.
@@ -96,7 +98,7 @@ pub(crate) async fn measure(
     round_trips: Option<&Rc<RefCell<RoundTripTracker>>>,
 ) -> Result<PublishReport, Error> {
     let broker = BrokerProcesses::new(&options.broker_pid)?;
-    let mut client = connect(&options.bootstrap).await?;
+    let mut client = connect(&options.bootstrap, &options.client).await?;
     let partitions = prepare_topic(&mut client, options).await?;
     let durability = match &options.durability {
         Some(durability) => durability.clone(),
@@ -215,6 +217,7 @@ async fn connect_producers(
     }
     let now = Instant::now();
     let plan = Plan {
+        client: options.client.clone(),
         topic: topic.as_str().into(),
         rate: match options.rate {
             Rate::Max => None,

@@ -108,7 +108,7 @@ async fn measure(
     bar: &ProgressBar,
     stop: &StopRequest,
 ) -> Result<RoundTripReport, Error> {
-    let mut client = connect(&options.bootstrap).await?;
+    let mut client = connect(&options.bootstrap, &options.client).await?;
     prepare_topic(&mut client, options).await?;
     let ends = client.partition_offsets(&options.topic).await?;
     let mut consumer = Consumer::new(client, ConsumerSettings::default());

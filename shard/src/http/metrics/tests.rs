@@ -38,6 +38,8 @@ fn snapshot() -> Snapshot {
         connections: (1, 2),
         partitions: HashMap::new(),
         follower_lag: 8,
+        tenant_cpu: Vec::new(),
+        tenant_disk: Vec::new(),
         disk_operations: (128, 6),
         disk_level: DiskLevel::Low,
     };
@@ -62,6 +64,7 @@ fn snapshot() -> Snapshot {
         control_faults: Default::default(),
         cores: vec![(CoreIndex(0), report.clone()), (CoreIndex(1), report)],
         cores_expected: 2,
+        scheduling: SchedulingMetrics(vec![Default::default()]),
         logs: LogMetrics {
             partitions: vec![(vec![topic(), ("partition", String::from("0"))], description)],
             topics: vec![(vec![topic()], TopicTotals::default())],

@@ -117,7 +117,7 @@ impl Measurement {
         let utilization = self.usage.sample().since(&before);
         self.brokers.check()?;
         block_on(async {
-            let mut client = connect(&load.bootstrap).await?;
+            let mut client = connect(&load.bootstrap, &load.client).await?;
             Ok(client.delete_topic(&load.topic).await?)
         })?;
         self.bar.inc(1);
@@ -159,6 +159,7 @@ impl Measurement {
             broker_pid: self.brokers.processes().0,
             durability: None,
             bootstrap: self.brokers.bootstrap(),
+            client: Default::default(),
         }
     }
 }

@@ -21,13 +21,15 @@ const RETRY_DELAY: Duration = Duration::from_millis(100);
 /// committed offsets.
 pub async fn consume(
     bootstrap: String,
+    client: ClientSettings,
     group: usize,
     group_name: String,
     topic: String,
     load: SharedLoad,
 ) {
     while !load.borrow().stop_consumers {
-        let Err(error) = consume_as_member(&bootstrap, group, &group_name, &topic, &load).await
+        let Err(error) =
+            consume_as_member(&bootstrap, &client, group, &group_name, &topic, &load).await
         else {
             return;
         };
@@ -39,12 +41,13 @@ pub async fn consume(
 
 async fn consume_as_member(
     bootstrap: &str,
+    client: &ClientSettings,
     group: usize,
     group_name: &str,
     topic: &str,
     load: &SharedLoad,
 ) -> Result<(), ClientError> {
-    let client = Client::connect(bootstrap, ClientSettings::default()).await?;
+    let client = Client::connect(bootstrap, client.clone()).await?;
     let mut consumer = Consumer::new(client, ConsumerSettings::default());
     let settings = GroupSettings {
         commit_before_rebalance: true,

@@ -21,7 +21,7 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-use corelog_client::transport::NewTopic;
+use corelog_client::transport::{ClientSettings, NewTopic};
 use corelog_tuning::scenario::{GroupResult, SCENARIO_FORMAT, Scenario, ScenarioResult};
 use indicatif::ProgressBar;
 use rustix::process::{Resource, getrlimit, setrlimit};
@@ -40,6 +40,8 @@ use crate::{Error, StopRequest, block_on, connect};
 pub struct RunOptions {
     /// Comma-separated `HOST:PORT` addresses of running brokers. If `None`, the run starts its own.
     pub bootstrap: Option<String>,
+    /// TLS and credentials for all connections.
+    pub client: ClientSettings,
     /// Process IDs of the brokers at `bootstrap`, for reporting their CPU and memory usage.
     pub broker_pid: Vec<u32>,
     /// Options for the brokers that the run starts.
@@ -86,7 +88,7 @@ async fn measure(
         (Some(brokers), _) => brokers.bootstrap(),
         (None, addresses) => addresses.clone().unwrap_or_default(),
     };
-    let mut client = connect(&bootstrap).await?;
+    let mut client = connect(&bootstrap, &options.client).await?;
     let topic = format!("scenario-{}", created_at.replace(':', "-"));
     client.create_topic(&new_topic(&topic, scenario)).await?;
     client.topic(&topic).await?;
@@ -96,12 +98,12 @@ async fn measure(
     let mut producers = Vec::new();
     let settings = producer::producer_settings(scenario);
     for index in 0..scenario.load.producers as usize {
-        let client = connect(&bootstrap).await?;
+        let client = connect(&bootstrap, &options.client).await?;
         let load = Rc::clone(&load);
         let task = producer::publish(client, settings, index, topic.clone(), load);
         producers.push(local.spawn_local(task));
     }
-    let consumers = start_consumers(scenario, &bootstrap, &topic, &load, &local);
+    let consumers = start_consumers(scenario, &bootstrap, &options.client, &topic, &load, &local);
     let mut runner = Runner {
         scenario,
         load: Rc::clone(&load),
@@ -188,6 +190,7 @@ fn new_topic(name: &str, scenario: &Scenario) -> NewTopic {
 fn start_consumers(
     scenario: &Scenario,
     bootstrap: &str,
+    client: &ClientSettings,
     topic: &str,
     load: &SharedLoad,
     local: &LocalSet,
@@ -202,6 +205,7 @@ fn start_consumers(
             let load = Rc::clone(load);
             local.spawn_local(consumer::consume(
                 bootstrap.to_owned(),
+                client.clone(),
                 index,
                 name,
                 topic.to_owned(),

@@ -1,0 +1,69 @@
+//! A capacity limit that one tenant cannot exhaust for the others.
+//!
+//! Held capacity cannot be taken back, so some must stay free. This uses dynamic thresholds
+//! (Choudhury and Hahne, IEEE/ACM Transactions on Networking, 1998): a tenant counts its own usage
+//! fully against the limit, and that of other tenants at four fifths. A single tenant gets the whole
+//! limit, a second one then still gets a fifth, and tenants that keep competing converge to equal parts.
+//!
+//! Invariant: if every addition fits, the total stays below five fourths of the limit.
+
+use alloc::collections::BTreeMap;
+
+use crate::ids::TenantId;
+
+/// The usage of one limit, by tenant.
+#[derive(Debug)]
+pub struct SharedLimit {
+    limit: usize,
+    used: BTreeMap<TenantId, usize>,
+    capped_total: usize,
+}
+
+impl SharedLimit {
+    /// Creates an unused limit.
+    pub fn new(limit: usize) -> Self {
+        Self {
+            limit,
+            used: BTreeMap::new(),
+            capped_total: 0,
+        }
+    }
+
+    /// The amount that a tenant holds.
+    pub fn used(&self, tenant: TenantId) -> usize {
+        self.used.get(&tenant).copied().unwrap_or(0)
+    }
+
+    /// The total usage, counting at most the limit per tenant. A tenant that was charged above the
+    /// limit therefore blocks only itself.
+    pub fn capped_total(&self) -> usize {
+        self.capped_total
+    }
+
+    /// Whether the tenant may take `amount` more.
+    pub fn fits(&self, tenant: TenantId, amount: usize) -> bool {
+        let own = self.used(tenant);
+        let others = self.capped_total - own.min(self.limit);
+        (own + others - others / 5).saturating_add(amount) <= self.limit
+    }
+
+    /// Takes `amount`, whether or not it fits.
+    pub fn add(&mut self, tenant: TenantId, amount: usize) {
+        self.update(tenant, |used| used + amount);
+    }
+
+    /// Returns `amount`, which the tenant must hold.
+    pub fn release(&mut self, tenant: TenantId, amount: usize) {
+        self.update(tenant, |used| used - amount);
+    }
+
+    fn update(&mut self, tenant: TenantId, change: impl FnOnce(usize) -> usize) {
+        let used = self.used.entry(tenant).or_default();
+        self.capped_total -= self.limit.min(*used);
+        *used = change(*used);
+        self.capped_total += self.limit.min(*used);
+        if *used == 0 {
+            self.used.remove(&tenant);
+        }
+    }
+}

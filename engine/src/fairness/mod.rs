@@ -1,0 +1,97 @@
+//! Policies that divide the resources of one core among tenants, below their quotas.
+//!
+//! [`FairQueue`] orders work that waits for a rate-limited resource, such as the CPU or the disk.
+//! [`SharedLimit`] divides a capacity that requests hold for an unknown time, such as memory.
+//! [`Contention`] detects whether more than one tenant uses a resource.
+
+mod limit;
+mod queue;
+mod run_queue;
+#[cfg(test)]
+mod tests;
+
+use crate::ids::{TenantId, TopicId};
+use crate::metadata::Image;
+use crate::tenant::Tenant;
+use crate::time::Monotonic;
+
+pub use self::limit::SharedLimit;
+pub use self::queue::FairQueue;
+pub use self::run_queue::RunQueue;
+
+/// A tenant counts as active for this long after it used a resource, in milliseconds.
+const ACTIVE_MS: u64 = 5_000;
+
+/// The same for connections that are logging in. It is short, because they usually belong to the
+/// tenant that is already active.
+const UNAUTHENTICATED_ACTIVE_MS: u64 = 50;
+
+/// The tenant that work is charged to, and its weight.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Share {
+    /// The tenant.
+    pub tenant: TenantId,
+    /// The tenant's part of a saturated resource, relative to other tenants.
+    pub weight: u32,
+}
+
+impl Share {
+    /// The broker's own work, including internal topics.
+    pub const SYSTEM: Self = Self {
+        tenant: TenantId(u32::MAX),
+        weight: 1_000,
+    };
+
+    /// All connections whose tenant is not known yet.
+    pub const UNAUTHENTICATED: Self = Self {
+        tenant: TenantId(u32::MAX - 1),
+        weight: 1,
+    };
+
+    /// The share of a tenant.
+    pub fn of(tenant: &Tenant) -> Self {
+        Self {
+            tenant: tenant.id,
+            weight: tenant.weight,
+        }
+    }
+
+    /// The share of a topic's tenant, or [`Self::SYSTEM`] if the topic is internal or deleted.
+    pub fn of_topic(image: &Image, topic: TopicId) -> Self {
+        let topic = image.topic(topic).filter(|topic| !topic.internal);
+        let tenant = topic.and_then(|topic| image.registry().tenant_named(&topic.tenant));
+        tenant.map_or(Self::SYSTEM, Self::of)
+    }
+}
+
+/// Detects whether several tenants are using a resource. Isolation costs throughput, so schedulers
+/// apply it only then.
+#[derive(Debug, Default)]
+pub struct Contention {
+    last: Option<(TenantId, Monotonic)>,
+    until: Monotonic,
+}
+
+impl Contention {
+    /// Records a use of the resource.
+    pub fn record(&mut self, share: Share, now: Monotonic) {
+        if share == Share::UNAUTHENTICATED {
+            self.until = self.until.max(now.plus_ms(UNAUTHENTICATED_ACTIVE_MS));
+        } else if share != Share::SYSTEM
+            && let Some((previous, at)) = self.last.replace((share.tenant, now))
+            && previous != share.tenant
+        {
+            self.until = self.until.max(at.plus_ms(ACTIVE_MS));
+        }
+    }
+
+    /// Whether at least two tenants are active.
+    pub fn is_contended(&self, now: Monotonic) -> bool {
+        now < self.until
+    }
+}
+
+/// Whether the cluster has a tenant besides `default`. If not, no capacity needs to stay free.
+pub fn has_several_tenants(image: &Image) -> bool {
+    image.registry().tenants().nth(1).is_some()
+}

@@ -1,0 +1,80 @@
+//! Attributes the CPU time of a core to tenants.
+//!
+//! A task starts as a system task, and [`assign`] moves it to a tenant. The scheduler reads the
+//! monotonic clock once per poll, which needs no system call. The measured time therefore includes
+//! any time for which the kernel preempted the thread.
+
+use std::cell::Cell;
+
+use corelog_engine::fairness::Share;
+use corelog_engine::ids::TenantId;
+
+use crate::{clock, tasks};
+
+thread_local! {
+    /// The owner of the running task.
+    static OWNER: Cell<Share> = const { Cell::new(Share::SYSTEM) };
+    /// The argument of [`charge_to`] during this poll.
+    static PAYER: Cell<Option<Share>> = const { Cell::new(None) };
+    /// The end of the running task's time slice, if it has one.
+    static SLICE_END_NS: Cell<Option<u64>> = const { Cell::new(None) };
+}
+
+/// Moves the running task to a tenant, starting with the current poll. Tasks that it spawns do not
+/// inherit the tenant.
+pub fn assign(share: Share) {
+    OWNER.set(share);
+}
+
+/// The owner of the running task.
+pub fn current() -> Share {
+    OWNER.get()
+}
+
+/// Charges the current poll to a tenant's share of the core, but not to its [`take_cpu_ns`]. The
+/// task keeps its owner.
+pub fn charge_to(share: Share) {
+    PAYER.set(Some(share));
+}
+
+/// The time for which a tenant's tasks ran on this core since the previous call, in nanoseconds.
+pub fn take_cpu_ns(tenant: TenantId) -> u64 {
+    tasks::with_run_queue(|queue| queue.take_cpu_ns(tenant)).unwrap_or(0)
+}
+
+/// Each tenant with the nanoseconds charged to it on this core and its number of waiting tasks.
+pub fn usage() -> Vec<(TenantId, u64, usize)> {
+    tasks::with_run_queue(|queue| queue.usage()).unwrap_or_default()
+}
+
+/// Records that a system task has work for a tenant. Returns whether several tenants use this core.
+pub fn record_activity(share: Share) -> bool {
+    tasks::with_run_queue(|queue| queue.record_activity(share)).unwrap_or(false)
+}
+
+/// Yields if several tenants use this core and the running task has used its time slice.
+pub async fn yield_if_due() {
+    if is_yield_due() {
+        tasks::yield_now().await;
+    }
+}
+
+pub(super) fn is_yield_due() -> bool {
+    SLICE_END_NS
+        .get()
+        .is_some_and(|end_ns| clock::monotonic_ns() >= end_ns)
+}
+
+/// Polls a task of `owner`. Returns its new owner, and the share that it passed to [`charge_to`].
+pub(super) fn run_as(
+    owner: Share,
+    slice_end_ns: Option<u64>,
+    poll: impl FnOnce() -> bool,
+) -> (Share, Option<Share>) {
+    OWNER.set(owner);
+    PAYER.set(None);
+    SLICE_END_NS.set(slice_end_ns);
+    poll();
+    SLICE_END_NS.set(None);
+    (OWNER.replace(Share::SYSTEM), PAYER.get())
+}
