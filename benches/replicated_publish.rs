@@ -114,6 +114,7 @@ impl Cluster {
         cluster.commit(MetadataRecord::TopicCreated(TopicCreated {
             topic: PARTITION.topic,
             tenant: DEFAULT_TENANT.to_owned(),
+            tenant_id: None,
             name: "orders".to_owned(),
             partitioner: Partitioner::Murmur2,
             slots: 64,

@@ -402,6 +402,21 @@ impl Control {
         Box::pin(quorum::describe(&self.raft, &self.network))
     }
 
+    /// Waits until the local image includes every entry that was committed before the call.
+    ///
+    /// # Errors
+    /// [`ControlError::Unreachable`] if no leader has a quorum.
+    pub async fn catch_up(&self) -> Result<(), ControlError> {
+        let last = self
+            .describe_quorum()
+            .await?
+            .high_watermark
+            .saturating_sub(1);
+        let mut applied = self.applied();
+        let reached = applied.wait_for(|index| index.0 >= last).await;
+        reached.map(drop).map_err(stopped)
+    }
+
     /// Calls `read` with the current image.
     pub fn read<T>(&self, read: impl FnOnce(&Image) -> T) -> T {
         self.shared.read(read)

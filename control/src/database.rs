@@ -5,9 +5,10 @@
 //! Calls block, so they must run on the runtime's blocking threads. redb rejects all writes after
 //! one has failed, which makes a failed sync fatal.
 
-use std::fs::{self, File, OpenOptions};
+use std::fs::{self, File, OpenOptions, Permissions};
 use std::io;
 use std::ops::{Bound, RangeBounds};
+use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -42,6 +43,9 @@ const SNAPSHOT: &str = "snapshot";
 const MUST_JOIN: &str = "must_join";
 
 const FORMAT_VERSION: u32 = 2;
+
+/// The file contains password hashes.
+const FILE_MODE: u32 = 0o600;
 
 /// Size of redb's page cache in bytes. It can be small because readers keep the image in memory.
 const CACHE_BYTES: usize = 8 << 20;
@@ -164,7 +168,16 @@ impl Database {
         builder.set_check_integrity_on_open(true);
         let mut options = OpenOptions::new();
         let options = options.read(true).write(true).create(true).truncate(false);
-        let file = options.open(path).map_err(|error| storage(&error))?;
+        let file = options
+            .mode(FILE_MODE)
+            .open(path)
+            .map_err(|error| storage(&error))?;
+        // An earlier version may have created the file. Only its owner can change the mode, and a
+        // container may have access through its group instead.
+        if let Err(error) = file.set_permissions(Permissions::from_mode(FILE_MODE)) {
+            let path = path.display();
+            tracing::warn!(%error, "failed to set mode 0600 on {path}, which stores password hashes");
+        }
         let is_shutting_down = Arc::new(AtomicBool::new(false));
         let redb = RetryingFile::new(file, Arc::clone(&is_shutting_down))
             .and_then(|file| builder.create_with_backend(file))

@@ -33,6 +33,7 @@ mod brokers;
 mod placement;
 mod topic_changes;
 mod topics;
+mod tenants;
 mod decisions;
 mod elections;
 mod internal_topics;
@@ -59,6 +60,7 @@ pub use brokers::{
 pub use reassignment::validate_reassignment;
 pub use settings::ControllerSettings;
 pub use status::{BrokerStatus, ControllerStatus};
+pub use tenants::{change_registry, ensure_initial_operator};
 pub use topic_changes::{TopicChange, change_topic};
 pub use topics::{
     TopicDefaults, TopicLimits, TopicPlan, TopicRequest, create_topic, delete_topic,
@@ -530,6 +532,7 @@ impl Controller {
             Applied::Replicas(id) => self.on_partition_changed(id, now),
             Applied::Nothing
             | Applied::FeatureLevel(_)
+            | Applied::Tenant(_)
             | Applied::Broker(_)
             | Applied::CoresChanged(_)
             | Applied::TopicSettings(_)

@@ -7,8 +7,8 @@ use alloc::vec::Vec;
 use super::RandomId;
 use super::placement::BrokerLoads;
 use super::topics::{
-    Placement, TopicDefaults, TopicPlan, check_brokers, check_disk, check_expected_tag, durability,
-    find_topic, internal_topic_error,
+    Placement, TopicDefaults, TopicPlan, check_brokers, check_disk, check_expected_tag,
+    check_settings_size, durability, find_topic, internal_topic_error,
 };
 use crate::disk::DiskLevel;
 use crate::ids::TopicId;
@@ -49,6 +49,7 @@ pub struct TopicChange {
 /// - [`Rejection::InvalidConfig`], naming the key, for an invalid or read-only setting;
 /// - [`Rejection::InvalidPartitions`] if the count does not increase or exceeds the limit, or the
 ///   key order is strict;
+/// - [`Rejection::QuotaExceeded`] at the tenant's partitions quota;
 /// - [`Rejection::InvalidReplicaAssignment`];
 /// - [`Rejection::PolicyViolation`] for new partitions while disk space is low.
 pub fn change_topic(
@@ -68,6 +69,8 @@ pub fn change_topic(
         Some(total) => {
             check_partition_increase(topic, &settings, total)?;
             defaults.limits.check_partitions(total)?;
+            image
+                .check_partition_quota(&topic.tenant, (total - topic.partition_count()) as usize)?;
             check_disk(disk)?;
             place_new_partitions(
                 image,
@@ -81,6 +84,7 @@ pub fn change_topic(
         None => Vec::new(),
     };
     let partitions = topic.partition_count() + added.len() as u32;
+    check_settings_size(&topic.tenant, &settings, partitions as usize)?;
     let mut records = Vec::new();
     // Also proposed if it appears to change nothing: `image` may be stale, which only applying the record reveals.
     if !change.validate_only {

@@ -8,7 +8,7 @@ use alloc::vec::Vec;
 use super::RandomId;
 use super::placement::BrokerLoads;
 use crate::disk::DiskLevel;
-use crate::ids::{BrokerId, TopicId};
+use crate::ids::{BrokerId, TenantId, TopicId};
 use crate::limits::{
     BROKER_PARTITIONS_MAX, OFFSETS_TOPIC_PARTITIONS, SLOTS_PER_PARTITION, TOPIC_PARTITIONS_MAX,
     TOPICS_MAX,
@@ -17,8 +17,7 @@ use crate::metadata::record::{MetadataRecord, PartitionAssignment, TopicCreated}
 use crate::metadata::settings::{Partitioner, TopicSettings};
 use crate::metadata::topic_name::{check_topic_name, is_reserved};
 use crate::metadata::{
-    DEFAULT_TENANT, DetailedRejection, Image, OFFSETS_TOPIC, REPLICAS_MAX, STRING_BYTES_MAX, Topic,
-    TopicTag,
+    DEFAULT_TENANT, DetailedRejection, Image, OFFSETS_TOPIC, REPLICAS_MAX, Topic, TopicTag,
 };
 use crate::rejection::Rejection;
 use crate::request::Durability;
@@ -95,6 +94,8 @@ impl Default for TopicDefaults {
 pub struct TopicRequest {
     /// The owning tenant.
     pub tenant: String,
+    /// If set, the request fails if the tenant was recreated with another id.
+    pub tenant_id: Option<TenantId>,
     /// The topic name.
     pub name: String,
     /// The partition count, or -1 to use the default or `assignments`.
@@ -140,6 +141,7 @@ impl TopicPlan {
 /// # Errors
 /// - [`Rejection::InvalidTopic`] if the name is invalid, reserved or collides with another in
 ///   metric names;
+/// - [`Rejection::UnknownTenant`], or [`Rejection::QuotaExceeded`] at the tenant's partitions quota;
 /// - [`Rejection::TopicAlreadyExists`];
 /// - [`Rejection::InvalidConfig`], naming the key;
 /// - [`Rejection::PolicyViolation`] while disk space is low, or at [`TopicLimits::topics_max`];
@@ -153,6 +155,7 @@ pub fn create_topic(
     disk: DiskLevel,
     random_id: RandomId<'_>,
 ) -> Result<TopicPlan, DetailedRejection> {
+    let tenant_id = image.resolve_tenant(&request.tenant, request.tenant_id)?;
     check_new_name(image, &request.tenant, &request.name)?;
     let (mut settings, partitioner) = defaults.topic.with_configs(&request.configs)?;
     let partitioner = partitioner.unwrap_or_default();
@@ -171,6 +174,8 @@ pub fn create_topic(
     };
     let replication_factor = placement.replication_factor();
     settings.durability = durability(&settings, replication_factor)?;
+    image.check_partition_quota(&request.tenant, placement.partition_count())?;
+    check_settings_size(&request.tenant, &settings, placement.partition_count())?;
     let topic = TopicId(random_id());
     let partitions = placement.place(&mut loads, random_id)?;
     defaults.limits.check_partitions(partitions.len() as u32)?;
@@ -188,6 +193,7 @@ pub fn create_topic(
     let created = MetadataRecord::TopicCreated(TopicCreated {
         topic,
         tenant: request.tenant.clone(),
+        tenant_id: (tenant_id != TenantId::ZERO).then_some(tenant_id),
         name: request.name.clone(),
         partitioner,
         slots: slots(plan.partitions),
@@ -267,6 +273,7 @@ pub fn ensure_offsets_topic(
     Ok(alloc::vec![MetadataRecord::TopicCreated(TopicCreated {
         topic: TopicId(random_id()),
         tenant: DEFAULT_TENANT.to_string(),
+        tenant_id: None,
         name: OFFSETS_TOPIC.to_string(),
         partitioner: Partitioner::Murmur2,
         slots: slots(OFFSETS_TOPIC_PARTITIONS),
@@ -286,6 +293,13 @@ pub(super) enum Placement {
 }
 
 impl Placement {
+    fn partition_count(&self) -> usize {
+        match self {
+            Self::Counts { partitions, .. } => *partitions as usize,
+            Self::Assignments(partitions) => partitions.len(),
+        }
+    }
+
     fn replication_factor(&self) -> usize {
         match self {
             Self::Counts { replicas, .. } => *replicas,
@@ -322,12 +336,6 @@ impl Placement {
 
 fn check_new_name(image: &Image, tenant: &str, name: &str) -> Result<(), DetailedRejection> {
     check_topic_name(name)?;
-    if tenant.is_empty() || tenant.len() > STRING_BYTES_MAX {
-        return Err(DetailedRejection::new(
-            Rejection::InvalidRequest,
-            "tenant name is empty or too long",
-        ));
-    }
     if image.topic_named(tenant, name).is_some() {
         return Err(DetailedRejection::new(
             Rejection::TopicAlreadyExists,
@@ -347,6 +355,24 @@ fn check_new_name(image: &Image, tenant: &str, name: &str) -> Result<(), Detaile
         ));
     }
     Ok(())
+}
+
+/// Keeps a tenant's topic metadata proportional to its partitions, which a quota can limit. Only the
+/// lists of throttled replicas can be long. The tenant `default` keeps Kafka's limits.
+pub(super) fn check_settings_size(
+    tenant: &str,
+    settings: &TopicSettings,
+    partitions: usize,
+) -> Result<(), DetailedRejection> {
+    let (bytes, max) = (settings.explicit.value_bytes(), 1_024 + 128 * partitions);
+    if bytes <= max || tenant == DEFAULT_TENANT {
+        return Ok(());
+    }
+    let detail = format!(
+        "the setting values have {bytes} bytes, and the limit for this partition count is {max}; \
+         shorten the lists of throttled replicas"
+    );
+    Err(DetailedRejection::new(Rejection::InvalidConfig, detail))
 }
 
 pub(super) fn check_disk(disk: DiskLevel) -> Result<(), DetailedRejection> {

@@ -12,7 +12,7 @@ use super::votes::{Leadership, Votes};
 use super::{ApplyError, BROKERS_MAX, FeatureLevel, REPLICAS_MAX, TopicSettings, TopicTag};
 use crate::ids::{
     BrokerId, CoreIndex, IncarnationId, LeaderEpoch, LogId, PartitionId, PartitionIndex, Producer,
-    ProducerId, TopicId,
+    ProducerId, TenantId, TopicId,
 };
 use crate::limits::{SLOTS_PER_PARTITION, TOPIC_PARTITIONS_MAX};
 
@@ -29,6 +29,8 @@ pub enum Applied {
     BrokerStarted(BrokerId),
     /// A broker's replicas were redistributed over its cores.
     CoresChanged(BrokerId),
+    /// A tenant was created or deleted, or its settings, quotas, users or ACLs changed.
+    Tenant(TenantId),
     /// A topic was created.
     TopicCreated(TopicId),
     /// A topic was deleted. Carries its last state, so that its logs can be removed.
@@ -82,6 +84,9 @@ impl Image {
                 cores,
                 placements,
             } => self.change_cores(*broker, *cores, placements),
+            MetadataRecord::RegistryChanged { author, change } => {
+                self.change_registry(author.as_ref(), change)
+            }
             MetadataRecord::TopicCreated(created) => self.create_topic(created),
             MetadataRecord::TopicDeleted { topic, expected } => {
                 self.topic_with_tag(*topic, *expected)?;
@@ -302,9 +307,15 @@ impl Image {
             return Err(ApplyError::NoSlots(id));
         }
         self.check_assignments(id, &created.partitions, 0)?;
+        if created.tenant_id.is_some() {
+            self.resolve_tenant(&created.tenant, created.tenant_id)
+                .map_err(ApplyError::Tenant)?;
+        }
+        if !created.internal {
+            self.check_partition_quota(&created.tenant, created.partitions.len())
+                .map_err(ApplyError::Tenant)?;
+        }
         self.add_to_broker_counts(&created.partitions);
-        let names = self.tenants.entry(created.tenant.clone()).or_default();
-        names.insert(&created.name, id);
         let topic = Topic {
             id,
             tenant: created.tenant.clone(),
@@ -315,6 +326,8 @@ impl Image {
             settings: created.settings.clone(),
             partitions: self.new_partitions(&created.partitions),
         };
+        let names = self.tenants.entry(created.tenant.clone()).or_default();
+        names.insert(&topic);
         self.topics.insert(id, topic);
         Ok(Applied::TopicCreated(id))
     }
@@ -370,7 +383,7 @@ impl Image {
             }
         }
         if let Some(names) = self.tenants.get_mut(&topic.tenant) {
-            names.remove(&topic.name);
+            names.remove(&topic);
             if names.by_name.is_empty() {
                 self.tenants.remove(&topic.tenant);
             }
@@ -386,6 +399,13 @@ impl Image {
         let topic = self.topics.get(&id).ok_or(ApplyError::UnknownTopic(id))?;
         let existing = topic.partition_count();
         self.check_assignments(id, added, existing)?;
+        if !topic.internal {
+            self.check_partition_quota(&topic.tenant, added.len())
+                .map_err(ApplyError::Tenant)?;
+            if let Some(names) = self.tenants.get_mut(&topic.tenant) {
+                names.partition_count += added.len() as u64;
+            }
+        }
         self.add_to_broker_counts(added);
         let new = self.new_partitions(added);
         if let Some(topic) = self.topics.get_mut(&id) {

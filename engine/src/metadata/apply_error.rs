@@ -4,7 +4,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use core::fmt;
 
-use super::{BROKERS_MAX, FeatureLevel, FeatureRange, REPLICAS_MAX, TopicTag};
+use super::{BROKERS_MAX, DetailedRejection, FeatureLevel, FeatureRange, REPLICAS_MAX, TopicTag};
 use crate::ids::{BrokerId, CoreIndex, LeaderEpoch, LogId, PartitionId, ProducerId, TopicId};
 use crate::limits::TOPIC_PARTITIONS_MAX;
 use crate::rejection::StaleEpoch;
@@ -92,6 +92,8 @@ pub enum ApplyError {
     UnsupportedFeatureLevel(FeatureLevel),
     /// The partition has reached the maximum leader epoch.
     EpochsExhausted(PartitionId),
+    /// A precondition on a tenant, user, ACL or quota failed.
+    Tenant(DetailedRejection),
 }
 
 impl fmt::Display for ApplyError {
@@ -200,6 +202,7 @@ impl fmt::Display for ApplyError {
                  use a newer corelog",
                 FeatureRange::SUPPORTED.max
             ),
+            Self::Tenant(error) => error.fmt(f),
             Self::EpochsExhausted(partition) => {
                 write!(f, "partition {partition} has exhausted its leader epochs")
             }

@@ -46,7 +46,7 @@ pub struct Image {
     /// Bounded because each recovery consumes part of the leader epoch range.
     #[n(4)]
     pub(super) recoveries: Vec<Recovery>,
-    #[cbor(skip)]
+    #[cbor(n(5), skip_if = "Registry::is_initial")]
     pub(super) registry: Registry,
 }
 
@@ -57,6 +57,8 @@ pub(super) struct TopicNames {
     /// Topics whose name contains `.` or `_`, keyed with `.` replaced by `_`. Topics with the same
     /// key would collide in metric names.
     by_normalized: BTreeMap<String, TopicId>,
+    /// The number of partitions, excluding internal topics.
+    pub(super) partition_count: u64,
 }
 
 /// A broker.
@@ -474,14 +476,22 @@ impl Image {
 }
 
 impl TopicNames {
-    pub(super) fn insert(&mut self, name: &str, id: TopicId) {
+    pub(super) fn insert(&mut self, topic: &Topic) {
+        let (name, id) = (topic.name.as_str(), topic.id);
+        if !topic.internal {
+            self.partition_count += u64::from(topic.partition_count());
+        }
         self.by_name.insert(name.into(), id);
         if let Some(normalized) = normalized_name(name) {
             self.by_normalized.insert(normalized, id);
         }
     }
 
-    pub(super) fn remove(&mut self, name: &str) {
+    pub(super) fn remove(&mut self, topic: &Topic) {
+        let name = topic.name.as_str();
+        if !topic.internal {
+            self.partition_count -= u64::from(topic.partition_count());
+        }
         self.by_name.remove(name);
         if let Some(normalized) = normalized_name(name) {
             self.by_normalized.remove(&normalized);

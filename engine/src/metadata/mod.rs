@@ -15,10 +15,12 @@
 //!    changes.
 //! 5. Each replica's core exists on its broker, and only a voter is assigned as leader.
 //! 6. A producer id is granted once.
+//! 7. A topic's tenant exists, and partitions are added only within the tenant's quota.
 
 pub mod apply;
 mod apply_elections;
 mod apply_error;
+mod apply_tenants;
 mod features;
 mod frame;
 pub mod identity_file;
@@ -51,8 +53,7 @@ pub use settings::{
 
 pub use votes::{Leadership, VoterSet, Votes, commit_quorum, fence_quorum};
 
-/// The tenant of every client whose credentials do not specify one.
-pub const DEFAULT_TENANT: &str = "default";
+pub use crate::tenant::DEFAULT_TENANT;
 
 /// The internal topic that stores groups and their offsets. The name is the same as in Kafka.
 pub const OFFSETS_TOPIC: &str = "__consumer_offsets";

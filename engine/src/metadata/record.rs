@@ -18,9 +18,10 @@ use super::{
 use crate::encoding::bounded;
 use crate::ids::{
     BrokerId, CoreIndex, IncarnationId, LeaderEpoch, LogId, Offset, PartitionId, Producer,
-    ProducerId, TopicId,
+    ProducerId, TenantId, TopicId,
 };
 use crate::limits::TOPIC_PARTITIONS_MAX;
+use crate::tenant::{Author, RegistryChange};
 
 pub(super) const PARTITIONS_MAX: usize = TOPIC_PARTITIONS_MAX as usize;
 
@@ -222,6 +223,16 @@ pub enum MetadataRecord {
         #[n(2)]
         fenced: bool,
     },
+    /// Changes a tenant, its users or its ACLs.
+    #[n(40)]
+    RegistryChanged {
+        /// The requesting user, or `None` for the broker itself and for an anonymous operator.
+        #[n(0)]
+        author: Option<Author>,
+        /// The change.
+        #[n(1)]
+        change: RegistryChange,
+    },
 }
 
 /// A broker's registration.
@@ -285,6 +296,9 @@ pub struct TopicCreated {
     /// The partitions, in index order.
     #[cbor(n(7), decode_with = "bounded::<PARTITIONS_MAX, _, _>")]
     pub partitions: Vec<PartitionAssignment>,
+    /// The id that `tenant` must still have. `None` for the tenant `default`, which is never deleted.
+    #[n(8)]
+    pub tenant_id: Option<TenantId>,
 }
 
 /// The replicas of a new partition.

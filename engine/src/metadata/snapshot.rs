@@ -30,6 +30,10 @@ impl Image {
     pub fn decode_snapshot(bytes: &[u8]) -> Result<Self, DecodeError> {
         let (level, mut image): (_, Self) = FORMAT.decode(bytes)?;
         image.feature_level = FeatureLevel(level);
+        image
+            .registry
+            .restore()
+            .map_err(|reason| FORMAT.invalid(reason))?;
         for (id, topic) in core::mem::take(&mut image.topics) {
             image
                 .restore_topic(id, topic)
@@ -59,7 +63,7 @@ impl Image {
         }
         topic.partitions.shrink_to_fit();
         let names = self.tenants.entry(topic.tenant.clone()).or_default();
-        names.insert(&topic.name, id);
+        names.insert(&topic);
         self.topics.insert(id, topic);
         Ok(())
     }

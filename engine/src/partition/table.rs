@@ -173,6 +173,7 @@ impl Partitions {
             }
             Applied::Nothing
             | Applied::FeatureLevel(_)
+            | Applied::Tenant(_)
             | Applied::Broker(_)
             | Applied::BrokerStarted(_)
             | Applied::CoresChanged(_)

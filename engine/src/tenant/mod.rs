@@ -4,11 +4,17 @@ mod acl;
 mod quota;
 mod user;
 mod registry;
+mod acl_filter;
+mod change;
+pub mod limits;
+mod validation;
 
 pub use self::acl::{Acl, AclOperation, PatternType, Permission, ResourceType};
+pub use self::acl_filter::{AclFilter, PatternFilter};
+pub use self::change::{Author, INITIAL_OPERATOR, RegistryChange, TenantPatch, UserPatch};
 pub use self::quota::{Quota, Quotas};
 pub use self::registry::{Priority, Registry, Tenant};
-pub use self::user::{Principal, Role, ScramCredential, ScramMechanism, User};
+pub use self::user::{Principal, Role, ScramCredential, ScramMechanism, User, UserDescription};
 
 /// The tenant of operators and of clients without credentials. It always exists.
 pub const DEFAULT_TENANT: &str = "default";

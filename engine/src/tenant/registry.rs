@@ -1,12 +1,26 @@
 //! The tenants and users of a cluster.
+//!
+//! Invariants:
+//! 1. The tenant `default` exists and has id zero. Every user belongs to an existing tenant, and
+//!    every operator to `default`.
+//! 2. Tenant ids and credential versions are never reused, so a recreated tenant or user shares no
+//!    data and no session with its predecessor.
+//! 3. Every count and length is within [`super::limits`].
+//! 4. Once an operator exists, one always does. The same holds for an operator with a password.
+//! 5. A change is applied only while its author has the right to make it.
+
+mod preconditions;
+mod updates;
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;
 
 use minicbor::{Decode, Encode};
 
-use super::{Acl, DEFAULT_TENANT, Principal, Quotas, Role, User};
-use crate::ids::TenantId;
+use super::limits::{ACLS_PER_TENANT_MAX, TENANTS_MAX, USERS_MAX};
+use super::{Acl, DEFAULT_TENANT, Principal, Quotas, Role, User, UserDescription};
+use crate::encoding::{bounded, bounded_map};
+use crate::ids::{CredentialVersion, TenantId};
 
 /// How early disk pressure restricts a tenant.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
@@ -42,7 +56,7 @@ pub struct Tenant {
     #[n(5)]
     pub quotas: Quotas,
     /// The access rules.
-    #[n(6)]
+    #[cbor(n(6), decode_with = "bounded::<ACLS_PER_TENANT_MAX, _, _>")]
     pub acls: BTreeSet<Acl>,
 }
 
@@ -62,11 +76,23 @@ impl Tenant {
 }
 
 /// All tenants and users.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct Registry {
+    #[cbor(n(0), decode_with = "bounded_map::<TENANTS_MAX, _, _, _>")]
     tenants: BTreeMap<TenantId, Tenant>,
-    by_name: BTreeMap<String, TenantId>,
+    #[cbor(n(1), decode_with = "bounded_map::<USERS_MAX, _, _, _>")]
     users: BTreeMap<String, User>,
+    /// The highest tenant id assigned so far.
+    #[n(2)]
+    last_tenant: TenantId,
+    /// The number of applied changes. Credentials get the number of the change that set them.
+    #[n(3)]
+    last_version: CredentialVersion,
+    #[cbor(skip)]
+    by_name: BTreeMap<String, TenantId>,
+    /// The user names of each tenant that has users.
+    #[cbor(skip)]
+    members: BTreeMap<TenantId, BTreeSet<String>>,
 }
 
 impl Default for Registry {
@@ -76,6 +102,9 @@ impl Default for Registry {
             tenants: [(id, Tenant::new(id, DEFAULT_TENANT))].into(),
             by_name: [(DEFAULT_TENANT.into(), id)].into(),
             users: BTreeMap::new(),
+            last_tenant: id,
+            last_version: CredentialVersion::ZERO,
+            members: BTreeMap::new(),
         }
     }
 }
@@ -104,6 +133,37 @@ impl Registry {
     /// All users, ordered by name.
     pub fn users(&self) -> impl Iterator<Item = (&str, &User)> {
         self.users.iter().map(|(name, user)| (name.as_str(), user))
+    }
+
+    /// A tenant's users, ordered by name.
+    pub fn users_of(&self, tenant: TenantId) -> impl Iterator<Item = (&str, &User)> {
+        let names = self.members.get(&tenant).into_iter().flatten();
+        names.filter_map(|name| Some((name.as_str(), self.user(name)?)))
+    }
+
+    /// Whether any user is an operator.
+    pub fn has_operator(&self) -> bool {
+        self.users_of(TenantId::ZERO)
+            .any(|(_, user)| user.role == Role::Operator)
+    }
+
+    /// Describes a user of this registry.
+    pub fn describe_user(&self, name: &str, user: &User) -> UserDescription {
+        let tenant = self.tenant(user.tenant).map(|tenant| tenant.name.clone());
+        UserDescription {
+            name: name.into(),
+            tenant: tenant.unwrap_or_default(),
+            role: user.role,
+            credentials: user
+                .credentials
+                .iter()
+                .map(|it| (it.mechanism, it.iterations))
+                .collect(),
+        }
+    }
+
+    fn acl_count(&self) -> usize {
+        self.tenants().map(|tenant| tenant.acls.len()).sum()
     }
 
     /// The principal of the named user, with its current credential version.

@@ -7,6 +7,7 @@ use core::fmt;
 use minicbor::{Decode, Encode};
 
 use super::DEFAULT_TENANT;
+use crate::encoding::bounded;
 use crate::ids::{CredentialVersion, TenantId};
 
 /// The rights that a user has without any ACL.
@@ -36,6 +37,16 @@ pub enum ScramMechanism {
     Sha512 = 2,
 }
 
+impl ScramMechanism {
+    /// The name of the SASL mechanism.
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Sha256 => "SCRAM-SHA-256",
+            Self::Sha512 => "SCRAM-SHA-512",
+        }
+    }
+}
+
 /// A salted and hashed password (RFC 5802, section 3). It also verifies plain passwords.
 #[derive(Clone, PartialEq, Eq, Encode, Decode)]
 pub struct ScramCredential {
@@ -46,13 +57,13 @@ pub struct ScramCredential {
     #[n(1)]
     pub iterations: u32,
     /// The random salt.
-    #[n(2)]
+    #[cbor(n(2), with = "minicbor::bytes")]
     pub salt: Vec<u8>,
     /// `H(ClientKey)`.
-    #[n(3)]
+    #[cbor(n(3), with = "minicbor::bytes")]
     pub stored_key: Vec<u8>,
     /// `HMAC(SaltedPassword, "Server Key")`.
-    #[n(4)]
+    #[cbor(n(4), with = "minicbor::bytes")]
     pub server_key: Vec<u8>,
 }
 
@@ -75,8 +86,21 @@ pub struct User {
     #[n(2)]
     pub version: CredentialVersion,
     /// At most one per mechanism. Empty if the user has only tokens or certificates.
-    #[n(3)]
+    #[cbor(n(3), decode_with = "bounded::<2, _, _>")]
     pub credentials: Vec<ScramCredential>,
+}
+
+/// A user without its secrets.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct UserDescription {
+    /// The user's name.
+    pub name: String,
+    /// The tenant's name.
+    pub tenant: String,
+    /// The user's role.
+    pub role: Role,
+    /// The mechanism and iteration count of each credential.
+    pub credentials: Vec<(ScramMechanism, u32)>,
 }
 
 /// The identity on whose behalf a request is made.

@@ -27,6 +27,7 @@ pub fn topic_request(
     };
     TopicRequest {
         tenant: String::new(),
+        tenant_id: None,
         name: topic.name.to_string(),
         partitions: topic.num_partitions,
         replication_factor: topic.replication_factor,

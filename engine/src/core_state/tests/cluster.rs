@@ -144,6 +144,7 @@ impl Cluster {
         self.commit(MetadataRecord::TopicCreated(TopicCreated {
             topic,
             tenant: String::from(DEFAULT_TENANT),
+            tenant_id: None,
             name: name.to_string(),
             partitioner: Partitioner::Murmur2,
             slots: 64,

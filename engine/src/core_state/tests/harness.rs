@@ -122,6 +122,7 @@ impl Broker {
         MetadataRecord::TopicCreated(TopicCreated {
             topic,
             tenant: String::from(DEFAULT_TENANT),
+            tenant_id: None,
             name: name.to_string(),
             partitioner: Partitioner::Murmur2,
             slots: 64,

@@ -166,6 +166,11 @@ impl ExplicitSettings {
         self.flags & flag_of(setting) != 0 || self.values.contains_key(&setting)
     }
 
+    /// The total length of the values that are stored as text, in bytes.
+    pub(crate) fn value_bytes(&self) -> usize {
+        self.values.values().map(String::len).sum()
+    }
+
     fn value(&self, setting: Setting) -> Option<&str> {
         self.values.get(&setting).map(String::as_str)
     }

@@ -81,6 +81,11 @@ fn tenants_have_separate_namespaces() {
     let mut ids = sequential_ids();
     create(&mut image, &request("orders", 1), &mut ids);
     let mut other = request("orders", 1);
+    let tenant = crate::tenant::RegistryChange::CreateTenant {
+        name: "other".into(),
+        settings: Default::default(),
+    };
+    image.apply(&tenant.into()).unwrap();
     other.tenant = "other".to_string();
     create(&mut image, &other, &mut ids);
     assert_eq!(image.topics_of("other").count(), 1);

@@ -38,6 +38,7 @@ fn topic_created(topic: TopicId, name: &str, voters: u32) -> MetadataRecord {
     MetadataRecord::TopicCreated(TopicCreated {
         topic,
         tenant: DEFAULT_TENANT.into(),
+        tenant_id: None,
         name: name.into(),
         partitioner: Partitioner::Murmur2,
         slots: 64,

@@ -64,7 +64,7 @@ proptest! {
             let at = at % body.len();
             body[at] = byte;
         }
-        if let Ok(record) = MetadataRecord::decode(&frame(1, &body)) {
+        if let Ok(record) = MetadataRecord::decode(&frame(record.min_feature_level().0, &body)) {
             prop_assert_eq!(MetadataRecord::decode(&record.encode()), Ok(record));
         }
     }

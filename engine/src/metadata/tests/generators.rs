@@ -9,7 +9,7 @@ use proptest::prelude::*;
 
 use crate::ids::{
     BrokerId, CoreIndex, IncarnationId, LeaderEpoch, LogId, Offset, PartitionId, PartitionIndex,
-    Producer, ProducerEpoch, ProducerId, TopicId,
+    Producer, ProducerEpoch, ProducerId, TenantId, TopicId,
 };
 use crate::metadata::record::{
     Address, BrokerRegistered, MetadataRecord, PartitionAssignment, ReplicaAssignment, TopicCreated,
@@ -19,6 +19,7 @@ use crate::metadata::{
     ElectionStarted, FeatureLevel, FeatureRange, Image, LeaderAssigned, LossAccepted, TopicTag,
 };
 use crate::request::Durability;
+use crate::tenant::{Quota, RegistryChange, Role};
 
 /// Uses few distinct ids, so that records often refer to the same entities.
 fn id() -> impl Strategy<Value = [u8; 16]> {
@@ -85,6 +86,7 @@ fn topic_created() -> impl Strategy<Value = TopicCreated> {
         |((topic, name, tenant), ([routed, internal], slots), settings, partitions)| TopicCreated {
             topic: TopicId(topic),
             tenant,
+            tenant_id: None,
             name,
             partitioner: [Partitioner::Murmur2, Partitioner::Routed][usize::from(routed)],
             slots,
@@ -180,9 +182,36 @@ fn replica_record() -> impl Strategy<Value = MetadataRecord> {
     ]
 }
 
+fn registry_change() -> impl Strategy<Value = RegistryChange> {
+    use super::tenants::*;
+    let role = proptest::sample::select(vec![Role::User, Role::Admin, Role::Operator]);
+    let values = (
+        (0_u32..3).prop_map(TenantId),
+        "[xy]",
+        role,
+        proptest::option::of(0_u64..9),
+    );
+    (0..12, values).prop_map(|(kind, (tenant, name, role, limit))| match kind {
+        0 => create_tenant(&name),
+        1 => set_quota(tenant, Quota::Partitions, limit),
+        2 => RegistryChange::DeleteTenant { tenant },
+        3 => set_role(tenant, &name, role),
+        4 => set_password(tenant, &name),
+        5 => delete_password(tenant, &name),
+        6 => delete_user(tenant, &name),
+        7 => create_acls(tenant, vec![acl(&name, "a")]),
+        8 => RegistryChange::DeleteAcls {
+            tenant,
+            acls: vec![acl(&name, "a")],
+        },
+        9 => initial_operator(),
+        _ => create_user(tenant, &name, role),
+    })
+}
+
 /// Any record.
 pub(super) fn record() -> impl Strategy<Value = MetadataRecord> {
-    prop_oneof![2 => broker_or_topic_record(), 1 => replica_record()]
+    prop_oneof![2 => broker_or_topic_record(), 1 => replica_record(), 1 => registry_change().prop_map(MetadataRecord::from)]
 }
 
 fn broker_or_topic_record() -> impl Strategy<Value = MetadataRecord> {
@@ -222,8 +251,14 @@ pub(super) fn history() -> impl Strategy<Value = Vec<MetadataRecord>> {
             feature_levels: FeatureRange::SUPPORTED,
         })
     };
-    vec(record(), 0..60).prop_map(move |mut records| {
-        records.splice(0..0, (0..3).map(broker));
+    vec(record(), 0..80).prop_map(move |mut records| {
+        let level = FeatureRange::SUPPORTED.max;
+        records.splice(
+            0..0,
+            (0..3)
+                .map(broker)
+                .chain([MetadataRecord::FeatureLevel { level }]),
+        );
         // A random tag would never match.
         let mut image = Image::new();
         for record in &mut records {

@@ -9,6 +9,7 @@ use super::{apply_all, config, sequential_ids};
 use crate::ids::*;
 use crate::metadata::recovery::RecoveryRequest;
 use crate::metadata::*;
+use crate::tenant::{Author, Priority, Quota, RegistryChange, Role, ScramMechanism, TenantPatch};
 use crate::time::Wall;
 
 /// A valid history with every record of the initial feature level. It ends by deleting its topic.
@@ -60,6 +61,7 @@ fn initial_records() -> Vec<MetadataRecord> {
         Record::TopicCreated(TopicCreated {
             topic,
             tenant: "tenant".into(),
+            tenant_id: None,
             name: "orders".into(),
             partitioner: Partitioner::Murmur2,
             slots: 64,
@@ -147,6 +149,60 @@ fn initial_records() -> Vec<MetadataRecord> {
     ]
 }
 
+/// The records of [`FeatureLevel::TENANTS`] and a snapshot that contains their state.
+fn tenant_records() -> (Vec<MetadataRecord>, Image) {
+    use super::tenants::*;
+    let (initial, tenant) = (initial_records(), SHOP);
+    let MetadataRecord::TopicCreated(mut topic) = initial[4].clone() else {
+        panic!("the fifth record must create a topic");
+    };
+    topic.tenant_id = Some(tenant);
+    let mut patch = TenantPatch {
+        weight: Some(3),
+        priority: Some(Priority::Low),
+        pool: None,
+        quotas: Quota::ALL.into_iter().zip((20..31).map(Some)).collect(),
+    };
+    let acls = vec![acl("bob", "orders")];
+    let mut records = vec![
+        MetadataRecord::FeatureLevel {
+            level: FeatureLevel::TENANTS,
+        },
+        initial_operator().into(),
+        MetadataRecord::RegistryChanged {
+            author: Some(Author {
+                name: "admin".into(),
+                version: CredentialVersion(1),
+                host: "::1".into(),
+            }),
+            change: RegistryChange::CreateTenant {
+                name: "tenant".into(),
+                settings: patch.clone(),
+            },
+        },
+        create_user(tenant, "bob", Role::User).into(),
+        create_acls(tenant, acls.clone()).into(),
+        MetadataRecord::TopicCreated(topic),
+    ];
+    let mut image = Image::new();
+    apply_all(&mut image, &initial[..4]);
+    apply_all(&mut image, &records);
+    (patch.pool, patch.quotas) = (Some("pool".into()), [(Quota::Groups, None)].into());
+    let others = [
+        RegistryChange::AlterTenant { tenant, patch },
+        alter_user(tenant, "bob", |patch| {
+            patch.role = Some(Role::Admin);
+            patch.set_credentials.push(credential());
+            patch.delete_credentials.push(ScramMechanism::Sha512);
+        }),
+        RegistryChange::DeleteAcls { tenant, acls },
+        delete_user(tenant, "bob"),
+        RegistryChange::DeleteTenant { tenant },
+    ];
+    records.extend(others.map(MetadataRecord::from));
+    (records, image)
+}
+
 #[test]
 fn stored_form_is_stable() {
     let records = initial_records();
@@ -165,15 +221,21 @@ fn stored_form_is_stable() {
 
     let hex = |bytes: &[u8]| -> String { bytes.iter().map(|byte| format!("{byte:02x}")).collect() };
     let mut actual = String::new();
-    for image in [image, recovered.unwrap()] {
-        let bytes = image.encode_snapshot();
-        assert_eq!(Image::decode_snapshot(&bytes), Ok(image));
-        actual += &format!("snapshot {}\n", hex(&bytes));
-    }
-    for record in records {
-        let bytes = record.encode();
-        assert_eq!(MetadataRecord::decode(&bytes), Ok(record));
-        actual += &format!("record {}\n", hex(&bytes));
+    let (tenant_records, tenant_image) = tenant_records();
+    for (images, records) in [
+        (vec![image, recovered.unwrap()], records),
+        (vec![tenant_image], tenant_records),
+    ] {
+        for image in images {
+            let bytes = image.encode_snapshot();
+            assert_eq!(Image::decode_snapshot(&bytes), Ok(image));
+            actual += &format!("snapshot {}\n", hex(&bytes));
+        }
+        for record in records {
+            let bytes = record.encode();
+            assert_eq!(MetadataRecord::decode(&bytes), Ok(record));
+            actual += &format!("record {}\n", hex(&bytes));
+        }
     }
     assert!(
         actual == include_str!("golden.txt"),

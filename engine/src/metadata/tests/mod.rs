@@ -6,6 +6,7 @@ mod elections;
 mod encoding;
 mod generators;
 mod golden;
+mod tenants;
 mod topic_settings;
 mod recovery;
 

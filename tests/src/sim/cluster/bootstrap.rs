@@ -40,6 +40,7 @@ impl World {
         let record = MetadataRecord::TopicCreated(TopicCreated {
             topic: TopicId(self.rng.id()),
             tenant: String::from(DEFAULT_TENANT),
+            tenant_id: None,
             name: String::from(topic.name),
             partitioner: Partitioner::Murmur2,
             slots: 64,

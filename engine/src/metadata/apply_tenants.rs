@@ -1,0 +1,97 @@
+//! Applies registry changes, and checks the rules that involve both tenants and topics.
+
+use alloc::format;
+use alloc::string::ToString;
+
+use super::{Applied, ApplyError, DetailedRejection, FeatureLevel, Image, MetadataRecord};
+use crate::ids::TenantId;
+use crate::rejection::Rejection;
+use crate::tenant::{Author, Quota, RegistryChange};
+
+/// A change without an author, which has the rights of an operator.
+impl From<RegistryChange> for MetadataRecord {
+    fn from(change: RegistryChange) -> Self {
+        Self::RegistryChanged {
+            author: None,
+            change,
+        }
+    }
+}
+
+impl Image {
+    /// Checks every precondition of a [`MetadataRecord::RegistryChanged`].
+    ///
+    /// # Errors
+    /// The first precondition that fails. [`Rejection::UnsupportedVersion`] until all brokers
+    /// support [`FeatureLevel::TENANTS`].
+    pub fn check_registry_change(
+        &self,
+        author: Option<&Author>,
+        change: &RegistryChange,
+    ) -> Result<(), DetailedRejection> {
+        self.require_feature_level(FeatureLevel::TENANTS)
+            .map_err(|error| {
+                DetailedRejection::new(Rejection::UnsupportedVersion, error.to_string())
+            })?;
+        self.registry.check(author, change)?;
+        if let RegistryChange::DeleteTenant { tenant } = change
+            && let Some(tenant) = self.registry.tenant(*tenant)
+            && let Some(topic) = self.topics_of(&tenant.name).next()
+        {
+            let (tenant, topic) = (&tenant.name, &topic.name);
+            let detail = format!("tenant {tenant} has topics, such as {topic}; delete them first");
+            return Err(DetailedRejection::new(Rejection::TenantNotEmpty, detail));
+        }
+        Ok(())
+    }
+
+    /// The number of partitions of a tenant, excluding internal topics.
+    pub fn tenant_partition_count(&self, tenant: &str) -> u64 {
+        self.tenants.get(tenant).map_or(0, |it| it.partition_count)
+    }
+
+    /// Checks that `added` more partitions fit the tenant's quota.
+    pub(crate) fn check_partition_quota(
+        &self,
+        tenant: &str,
+        added: usize,
+    ) -> Result<(), DetailedRejection> {
+        let used = self.tenant_partition_count(tenant);
+        let tenant = self.registry.tenant_named(tenant);
+        match tenant.and_then(|it| it.quotas.get(&Quota::Partitions)) {
+            Some(&limit) if used + added as u64 > limit => {
+                let rejection = Rejection::quota_exceeded(Quota::Partitions, limit, used);
+                let detail = format!("cannot add {added} partition(s): {rejection}");
+                Err(DetailedRejection::new(rejection, detail))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// The id of the named tenant, which must be `expected` if that is set.
+    pub(crate) fn resolve_tenant(
+        &self,
+        name: &str,
+        expected: Option<TenantId>,
+    ) -> Result<TenantId, DetailedRejection> {
+        let id = self.registry.require_tenant(name)?.id;
+        if expected.is_some_and(|expected| expected != id) {
+            let detail = format!("tenant {name} was deleted");
+            return Err(DetailedRejection::new(Rejection::UnknownTenant, detail));
+        }
+        Ok(id)
+    }
+
+    pub(super) fn change_registry(
+        &mut self,
+        author: Option<&Author>,
+        change: &RegistryChange,
+    ) -> Result<Applied, ApplyError> {
+        self.check_registry_change(author, change)
+            .map_err(ApplyError::Tenant)?;
+        Ok(self
+            .registry
+            .apply(change)
+            .map_or(Applied::Nothing, Applied::Tenant))
+    }
+}
