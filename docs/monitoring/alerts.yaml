@@ -115,9 +115,9 @@ groups:
 
       - alert: CorelogGroupFallsBehind
         expr: >
-          max by (group, topic) (min_over_time(corelog_group_lag_records[30m])) > 0
-          and max by (group, topic) (deriv(corelog_group_lag_records[30m])) > 0
+          max by (tenant, group, topic) (min_over_time(corelog_group_lag_records[30m])) > 0
+          and max by (tenant, group, topic) (deriv(corelog_group_lag_records[30m])) > 0
         for: 30m
         labels: {severity: ticket}
         annotations:
-          summary: "group {{ $labels.group }} reads {{ $labels.topic }} more slowly than it is written"
+          summary: "group {{ $labels.group }} of tenant {{ $labels.tenant }} reads {{ $labels.topic }} more slowly than it is written"

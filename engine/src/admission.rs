@@ -1,64 +1,15 @@
-//! The rules for authorization and admission control. The shard's service layer applies them to
-//! every client operation.
+//! Admission control by disk space and memory. The shard's service layer applies it to every client
+//! operation, together with the [`Authorizer`](crate::tenant::Authorizer).
 
 use crate::disk::DiskLevel;
 use crate::rejection::Rejection;
 
-pub use crate::tenant::{DEFAULT_TENANT, Principal};
-
-/// The kind of access that an operation needs to a topic.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum TopicAccess {
-    /// See the topic's partitions, settings and offsets.
-    Describe,
-    /// Read records and commit offsets.
-    Read,
-    /// Publish records.
-    Write,
-    /// Create, alter or delete the topic, or delete its records.
-    Alter,
-}
-
-/// An operation that requires authorization.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Action<'a> {
-    /// Access the named topic.
-    Topic(TopicAccess, &'a str),
-    /// Join the group, or read or commit its offsets.
-    UseGroup(&'a str),
-    /// Allocate a producer id or bump its epoch.
-    InitProducer,
-    /// See broker settings, replica placement, health and metrics.
-    DescribeCluster,
-    /// Move replicas or leadership, or change the state of a broker.
-    AlterCluster,
-}
+pub use crate::tenant::{
+    Action, DEFAULT_TENANT, GroupAccess, Principal, TenantAccess, TopicAccess,
+};
 
 /// Name prefix of internal topics.
 pub const INTERNAL_PREFIX: &str = "__";
-
-/// Checks whether `principal` may perform `action`. There are no ACLs yet: the default tenant may
-/// do anything except write to or alter internal topics.
-///
-/// # Errors
-/// An authorization failure for any other tenant, or [`Rejection::InvalidTopic`] for a change to an
-/// internal topic.
-pub fn authorize(principal: &Principal, action: Action<'_>) -> Result<(), Rejection> {
-    if principal.tenant != DEFAULT_TENANT {
-        return Err(match action {
-            Action::UseGroup(_) => Rejection::GroupAuthorizationFailed,
-            _ => Rejection::TopicAuthorizationFailed,
-        });
-    }
-    match action {
-        Action::Topic(TopicAccess::Write | TopicAccess::Alter, name)
-            if name.starts_with(INTERNAL_PREFIX) =>
-        {
-            Err(Rejection::InvalidTopic)
-        }
-        _ => Ok(()),
-    }
-}
 
 /// Classifies a request by its use of disk space.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -183,32 +134,5 @@ mod tests {
         budget.release(7);
         assert!(budget.reserve(10).is_ok());
         assert_eq!(budget.rejections(), 2);
-    }
-
-    #[test]
-    fn internal_topic_writes_and_other_tenants_are_rejected() {
-        let anonymous = Principal::anonymous();
-        assert_eq!(
-            authorize(
-                &anonymous,
-                Action::Topic(TopicAccess::Write, "__consumer_offsets")
-            ),
-            Err(Rejection::InvalidTopic)
-        );
-        assert!(
-            authorize(
-                &anonymous,
-                Action::Topic(TopicAccess::Read, "__consumer_offsets")
-            )
-            .is_ok()
-        );
-        let other_tenant = Principal {
-            tenant: "other".into(),
-            ..Principal::anonymous()
-        };
-        assert_eq!(
-            authorize(&other_tenant, Action::UseGroup("g")),
-            Err(Rejection::GroupAuthorizationFailed)
-        );
     }
 }

@@ -1,14 +1,20 @@
 //! The topics of the metadata image that one principal can see.
 //!
 //! Invariants:
-//! 1. A topic of another tenant is indistinguishable from one that does not exist.
+//! 1. A topic of another tenant is indistinguishable from one that does not exist. Only an
+//!    operator finds it, as `tenant/topic` or by id, and never to read or write records.
 //! 2. A name is authorized before it is looked up, so the error does not reveal whether a
 //!    forbidden topic exists.
+//! 3. A catalog gives no access to the unfiltered image.
 
-use crate::admission::TopicAccess;
-use crate::ids::{PartitionId, PartitionIndex, TopicId};
-use crate::metadata::{Image, Topic};
+use alloc::borrow::Cow;
+use alloc::format;
+
+use crate::health::ClusterView;
+use crate::ids::{BrokerId, PartitionId, PartitionIndex, TopicId};
+use crate::metadata::{Broker, Image, Partition, Replica, Topic};
 use crate::rejection::Rejection;
+use crate::tenant::{Action, DEFAULT_TENANT, TopicAccess, operation_bits};
 
 /// A topic as a client identifies it.
 #[derive(Clone, Copy, Debug)]
@@ -40,6 +46,8 @@ pub struct Catalog<'a> {
     image: &'a Image,
     tenant: &'a str,
     authorize: TopicAuthorizer<'a>,
+    on_denial: &'a dyn Fn(Action<'_>, Rejection),
+    has_other_tenants: bool,
 }
 
 impl<'a> Catalog<'a> {
@@ -49,15 +57,68 @@ impl<'a> Catalog<'a> {
             image,
             tenant,
             authorize,
+            on_denial: &|_, _| {},
+            has_other_tenants: false,
         }
     }
 
-    /// The unfiltered image, for brokers and for the replicas of topics found through the catalog.
-    pub fn placement(self) -> &'a Image {
-        self.image
+    /// Reports each denied lookup to `on_denial`. Topics that are omitted from a list are not reported.
+    #[must_use]
+    pub fn on_denial(self, on_denial: &'a dyn Fn(Action<'_>, Rejection)) -> Self {
+        Self { on_denial, ..self }
     }
 
-    /// The topics that the principal may describe, ordered by name.
+    /// Sets whether lookups find the topics of other tenants (invariant 1).
+    #[must_use]
+    pub fn with_other_tenants(self, has_other_tenants: bool) -> Self {
+        Self {
+            has_other_tenants,
+            ..self
+        }
+    }
+
+    /// The same catalog without reports of denials, for topics that the client did not request.
+    #[must_use]
+    pub fn unaudited(self) -> Self {
+        self.on_denial(&|_, _| {})
+    }
+
+    /// The brokers, and the replicas of topics found through the catalog.
+    pub fn placement(self) -> Placement<'a> {
+        Placement(self.image)
+    }
+
+    /// The name by which the principal refers to `topic`.
+    pub fn name(self, topic: &Topic) -> Cow<'_, str> {
+        match topic.tenant == self.tenant {
+            true => topic.name.as_str().into(),
+            false => qualified_name(topic),
+        }
+    }
+
+    /// The operations allowed on `topic`, as a bit set of ACL operation codes (KIP-430).
+    pub fn operations(self, topic: &Topic) -> i32 {
+        let is_allowed =
+            |access: &TopicAccess| self.unaudited().topic_for(*access, topic.id).is_ok();
+        operation_bits(
+            TopicAccess::ALL
+                .into_iter()
+                .filter(is_allowed)
+                .map(TopicAccess::operation),
+        )
+    }
+
+    /// Like [`Self::topics`], followed for an operator by the topics of all other tenants.
+    pub fn administered_topics(self) -> impl Iterator<Item = &'a Topic> {
+        let all = self.has_other_tenants.then(|| self.image.topics());
+        self.topics().chain(
+            all.into_iter()
+                .flatten()
+                .filter(move |topic| topic.tenant != self.tenant),
+        )
+    }
+
+    /// The tenant's topics that the principal may describe, ordered by name.
     pub fn topics(self) -> impl Iterator<Item = &'a Topic> {
         let topics = self.image.topics_of(self.tenant);
         topics.filter(move |topic| (self.authorize)(TopicAccess::Describe, &topic.name).is_ok())
@@ -81,18 +142,91 @@ impl<'a> Catalog<'a> {
         access: TopicAccess,
         topic: impl Into<TopicRef<'t>>,
     ) -> Result<&'a Topic, Rejection> {
+        let check = |name: &str| {
+            (self.authorize)(access, name)
+                .inspect_err(|rejection| (self.on_denial)(Action::Topic(access, name), *rejection))
+        };
+        let spans_tenants =
+            self.has_other_tenants && !matches!(access, TopicAccess::Read | TopicAccess::Write);
         match topic.into() {
             TopicRef::Name(name) => {
-                (self.authorize)(access, name)?;
-                let topic = self.image.topic_named(self.tenant, name);
+                let qualified = spans_tenants.then(|| name.split_once('/')).flatten();
+                let (tenant, name) = qualified
+                    .filter(|(tenant, _)| *tenant != self.tenant)
+                    .unwrap_or((self.tenant, name));
+                check(name)?;
+                let topic = self.image.topic_named(tenant, name);
                 topic.ok_or(Rejection::UnknownTopicOrPartition)
             }
             TopicRef::Id(id) => {
-                let topic = self.image.topic(id).filter(|it| it.tenant == self.tenant);
+                let topic = self
+                    .image
+                    .topic(id)
+                    .filter(|it| spans_tenants || it.tenant == self.tenant);
                 let topic = topic.ok_or(Rejection::UnknownTopicId)?;
-                (self.authorize)(access, &topic.name).map(|()| topic)
+                check(&topic.name).map(|()| topic)
             }
         }
+    }
+}
+
+/// The name by which operators refer to a topic: `tenant/topic`, except in the tenant `default`.
+pub fn qualified_name(topic: &Topic) -> Cow<'_, str> {
+    match topic.tenant.as_str() {
+        DEFAULT_TENANT => topic.name.as_str().into(),
+        tenant => format!("{tenant}/{}", topic.name).into(),
+    }
+}
+
+/// The part of the image that has no names of topics, tenants or users.
+#[derive(Clone, Copy)]
+pub struct Placement<'a>(&'a Image);
+
+impl<'a> Placement<'a> {
+    /// See [`Image::brokers`].
+    pub fn brokers(self) -> impl Iterator<Item = (BrokerId, &'a Broker)> {
+        self.0.brokers()
+    }
+
+    /// See [`Image::broker`].
+    pub fn broker(self, id: BrokerId) -> Option<&'a Broker> {
+        self.0.broker(id)
+    }
+
+    /// See [`Image::partition`].
+    pub fn partition(self, id: PartitionId) -> Option<&'a Partition> {
+        self.0.partition(id)
+    }
+
+    /// See [`Image::replica`].
+    pub fn replica(self, id: PartitionId, broker: BrokerId) -> Option<&'a Replica> {
+        self.0.replica(id, broker)
+    }
+
+    /// See [`Image::active_leader`].
+    pub fn active_leader(self, partition: &'a Partition) -> Option<&'a Replica> {
+        self.0.active_leader(partition)
+    }
+
+    /// See [`Image::group_coordinator`].
+    pub fn group_coordinator(self, group: &str) -> Option<PartitionId> {
+        self.0.group_coordinator(group)
+    }
+
+    /// See [`ClusterView::is_online`].
+    pub fn is_online(self, view: &ClusterView, broker: BrokerId) -> bool {
+        view.is_online(self.0, broker)
+    }
+
+    /// See [`ClusterView::is_in_sync`].
+    pub fn is_in_sync(
+        self,
+        view: &ClusterView,
+        id: PartitionId,
+        partition: &Partition,
+        replica: &Replica,
+    ) -> bool {
+        view.is_in_sync(self.0, id, partition, replica)
     }
 }
 

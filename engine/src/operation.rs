@@ -9,7 +9,6 @@ use alloc::vec::Vec;
 
 use bytes::Bytes;
 
-use crate::admission::TopicAccess;
 use crate::ids::{Generation, LogId, Offset, PartitionId};
 use crate::rejection::Rejection;
 use crate::request::{
@@ -22,8 +21,6 @@ use crate::request::{
 pub trait PartitionOperation {
     /// The result of a successful request.
     type Response;
-    /// The access to the topic that the caller must have.
-    const ACCESS: TopicAccess;
 
     /// The target partition and the request envelope.
     fn into_request(self) -> (PartitionId, Request);
@@ -57,10 +54,9 @@ pub struct DescribeReplicas(pub PartitionId);
 pub struct DeleteRecords(pub PartitionId, pub Option<Offset>);
 
 macro_rules! partition_operations {
-    ($($name:ty => $variant:ident($response:ty), $access:ident, |$it:ident| $request:expr;)*) => {$(
+    ($($name:ty => $variant:ident($response:ty), |$it:ident| $request:expr;)*) => {$(
         impl PartitionOperation for $name {
             type Response = $response;
-            const ACCESS: TopicAccess = TopicAccess::$access;
 
             fn into_request(self) -> (PartitionId, Request) {
                 let $it = self;
@@ -78,15 +74,15 @@ macro_rules! partition_operations {
 }
 
 partition_operations! {
-    FindOffset => OffsetFound(FoundOffset), Describe,
+    FindOffset => OffsetFound(FoundOffset),
         |it| (it.partition, Request::FindOffset(it));
-    FindEpochEnd => EpochEnd(Option<EpochEnd>), Describe,
+    FindEpochEnd => EpochEnd(Option<EpochEnd>),
         |it| (it.partition, Request::FindEpochEnd(it));
-    DescribePartition => Partition(PartitionDescription), Describe,
+    DescribePartition => Partition(PartitionDescription),
         |it| (it.0, Request::DescribePartition(it.0));
-    DescribeReplicas => Replicas(Vec<(LogId, Option<Offset>)>), Describe,
+    DescribeReplicas => Replicas(Vec<(LogId, Option<Offset>)>),
         |it| (it.0, Request::DescribeReplicas(it.0));
-    DeleteRecords => RecordsDeleted(Offset), Alter,
+    DeleteRecords => RecordsDeleted(Offset),
         |it| (it.0, Request::DeleteRecords(it.0, it.1));
 }
 

@@ -12,7 +12,7 @@ use minicbor::{Decode, Encode};
 
 use crate::batch_validation::VerifiedBatches;
 use crate::encoding::byte_strings;
-use crate::ids::{BrokerId, Generation, LeaderEpoch, LogId, Offset, PartitionId};
+use crate::ids::{BrokerId, Generation, LeaderEpoch, LogId, Offset, PartitionId, TenantId};
 use crate::partition::query::{Query, QueryResponse};
 use crate::rejection::Rejection;
 use crate::time::Monotonic;
@@ -351,12 +351,22 @@ pub struct GroupRequest {
     /// The partition of the offsets topic that stores the group.
     #[n(0)]
     pub coordinator: PartitionId,
-    /// The group id. Empty only for [`GroupAction::List`].
+    /// The group id. Empty only for a listing.
     #[n(1)]
     pub group: String,
     /// The operation.
     #[n(2)]
     pub action: GroupAction,
+    /// The group's tenant. `None`, which builds without tenants send, is the tenant `default`.
+    #[n(3)]
+    pub tenant: Option<TenantId>,
+}
+
+impl GroupRequest {
+    /// The group's tenant.
+    pub fn tenant(&self) -> TenantId {
+        self.tenant.unwrap_or_default()
+    }
 }
 
 /// A group operation. Membership uses Kafka's classic protocol (join, sync, heartbeat, leave).
@@ -384,7 +394,7 @@ pub enum GroupAction {
     /// Describe the group's state and members.
     #[n(6)]
     Describe,
-    /// List all groups of this coordinator partition.
+    /// List the tenant's groups in this coordinator partition.
     #[n(7)]
     List,
     /// Remove an empty group and its offsets.
@@ -397,6 +407,9 @@ pub enum GroupAction {
     /// subscribes to their topics.
     #[n(10)]
     DeleteUnsubscribedOffsets(#[n(0)] Generation, #[n(1)] Vec<PartitionId>),
+    /// List the groups of all tenants in this coordinator partition. Never forwarded.
+    #[n(11)]
+    ListAll,
 }
 
 /// A JoinGroup request.
@@ -564,6 +577,9 @@ pub enum GroupResponse {
     /// Response to an offset deletion, with one result per partition.
     #[n(10)]
     OffsetsDeleted(#[n(0)] Vec<(PartitionId, Result<(), Rejection>)>),
+    /// Response to [`GroupAction::ListAll`].
+    #[n(11)]
+    ListedAll(#[n(0)] Vec<(TenantId, String)>),
 }
 
 /// A successful JoinGroup response.

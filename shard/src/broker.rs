@@ -25,6 +25,7 @@ use corelog_runtime::{
 };
 
 use crate::acceptor::accept;
+use crate::audit::{AuditLog, AuditWriters};
 use crate::authentication::{AuthenticationMode, AuthenticationOptions};
 use crate::counters::AdmissionRejection;
 use crate::data_directory::DataDirectory;
@@ -179,6 +180,7 @@ pub struct Broker {
     senders: CoreSenders,
     support: SupportThread,
     to_support: Sender<ToSupport>,
+    _audit_writers: AuditWriters,
     _directory: DataDirectory,
 }
 
@@ -187,6 +189,7 @@ struct CoreSetup {
     settings: CoreSettings,
     image: Image,
     data_dir: PathBuf,
+    audit: AuditLog,
     inbox: Inbox,
     senders: CoreSenders,
     to_support: Sender<ToSupport>,
@@ -269,6 +272,8 @@ impl Broker {
         if let Some(cluster) = &options.cluster {
             replication.control_lease_ms = cluster.control_lease_ms;
         }
+        let (audit, audit_writers) = AuditLog::start(&options.data_dir.join("audit"), broker)
+            .map_err(|error| BrokerError::new("failed to start the audit log", error))?;
         let mut cores = Vec::with_capacity(options.cores);
         let mut listening = Vec::with_capacity(options.cores);
         for (index, (inbox, addresses)) in inboxes.into_iter().zip(core_addresses).enumerate() {
@@ -286,6 +291,7 @@ impl Broker {
                     ..resources.apply(&options.capacity, CoreSettings::new(broker, core))
                 },
                 image: image.clone(),
+                audit: audit.clone(),
                 data_dir: options.data_dir.clone(),
                 inbox,
                 senders: senders.clone(),
@@ -326,6 +332,7 @@ impl Broker {
             senders,
             support,
             to_support,
+            _audit_writers: audit_writers,
             _directory: directory,
         })
     }
@@ -644,6 +651,7 @@ async fn run(setup: CoreSetup) {
         setup.settings,
         setup.image,
         disk,
+        setup.audit,
         setup.senders,
         setup.to_support,
         setup.api_settings,

@@ -64,6 +64,10 @@ impl CloseReason {
 /// The reason why the shard rejected an operation without involving the engine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum AdmissionRejection {
+    /// The authorizer denied the operation.
+    Unauthorized,
+    /// The control lease has ended, so the principal's rights are unknown.
+    StaleCredentials,
     /// The target core's inbox is full.
     CoreQueueFull,
     /// Too many metadata changes are queued.
@@ -87,6 +91,8 @@ impl AdmissionRejection {
     /// The metric label.
     pub const fn label(self) -> &'static str {
         match self {
+            Self::Unauthorized => "unauthorized",
+            Self::StaleCredentials => "credentials_stale",
             Self::CoreQueueFull => "core_queue_full",
             Self::MetadataQueueFull => "metadata_queue_full",
             Self::ExceedsBudget => "above_budget",

@@ -8,6 +8,7 @@
 //!    connection closes. A publish that was sent without a response is reported as having an
 //!    unknown outcome.
 //! 2. The send queue and the number of pending requests are bounded.
+//! 3. A request carries the client's principal, and the receiver's service layer authorizes it again.
 
 use std::cell::RefCell;
 use std::collections::HashMap;
@@ -19,6 +20,7 @@ use corelog_control::handshake::ConnectionKind;
 use corelog_engine::ids::{BrokerId, CoreIndex};
 use corelog_engine::rejection::Rejection;
 use corelog_engine::request::{Request, RequestId, RequestResult};
+use corelog_engine::tenant::Principal;
 use corelog_net::peer::forward::{self, ForwardedRequest, ForwardedResponse};
 use corelog_runtime::channel::{
     LocalReply, LocalReplyReceiver, Receiver, Sender, bounded, local_reply,
@@ -27,6 +29,7 @@ use corelog_runtime::{Stream, spawn_local, timeout};
 
 use crate::counters::AdmissionRejection;
 use crate::links::{CONNECT_TIMEOUT, PeerIdentity, connect, read_frame};
+use crate::service::{Routing, Service};
 use crate::shard::Shard;
 
 /// Maximum pending requests per remote core.
@@ -69,6 +72,7 @@ impl Forwarder {
         identity: &PeerIdentity,
         owner: Owner,
         (id, request): (RequestId, Request),
+        principal: &Principal,
     ) -> Result<LocalReplyReceiver<RequestResult>, Rejection> {
         let mut connections = self.0.borrow_mut();
         let connection = connections.entry(owner).or_insert_with(|| {
@@ -89,7 +93,11 @@ impl Forwarder {
             connection
         });
         let now = shard.now().monotonic;
-        let frame = forward::encode_request(ForwardedRequest::Request(id, Box::new(request)), now);
+        let message = match principal.version {
+            None => ForwardedRequest::Request(id, Box::new(request)),
+            Some(_) => ForwardedRequest::Authenticated(id, Box::new(request), principal.clone()),
+        };
+        let frame = forward::encode_request(message, now);
         let frame = frame.map_err(|_| Rejection::MessageTooLarge)?;
         let is_full = connection.pending.borrow().len() >= REQUESTS_MAX;
         if is_full || connection.frames.try_send(frame).is_err() {
@@ -206,35 +214,42 @@ pub async fn serve(shard: &Rc<Shard>, stream: &Stream) -> io::Result<()> {
     // Maps the remote core's request IDs to local ones.
     let local_ids: Rc<RefCell<HashMap<RequestId, RequestId>>> = Rc::default();
     let mut received = BytesMut::new();
+    let anonymous = Service::new(shard, Principal::anonymous(), Routing::Broker);
     let close_error = loop {
         let frame = match read_frame(shard, stream, &mut received).await {
             Ok(frame) => frame,
             Err(error) => break error,
         };
-        match forward::decode_request(&frame, shard.now().monotonic) {
+        let (id, request, service) = match forward::decode_request(&frame, shard.now().monotonic) {
             Ok(ForwardedRequest::CompleteEarly(id)) => {
                 let local_id = local_ids.borrow().get(&id).copied();
                 local_id
                     .into_iter()
                     .for_each(|local_id| shard.complete_early(shard.core(), local_id));
+                continue;
             }
-            Ok(ForwardedRequest::Request(id, request)) => {
-                let pending = shard.send_to_core(shard.core(), *request);
-                local_ids.borrow_mut().insert(id, pending.id());
-                let (responses, local_ids) = (responses.clone(), Rc::clone(&local_ids));
-                spawn_local(async move {
-                    let result = pending.await;
-                    local_ids.borrow_mut().remove(&id);
-                    let frame = forward::encode_response(&ForwardedResponse { id, result });
-                    match frame {
-                        Ok(frame) => drop(responses.send(frame).await),
-                        Err(error) => tracing::error!(%error, "failed to encode the response to a forwarded request"),
-                    }
-                })
-                .detach();
+            Ok(ForwardedRequest::Request(id, request)) => (id, request, anonymous.clone()),
+            Ok(ForwardedRequest::Authenticated(id, request, principal)) => {
+                (id, request, Service::new(shard, principal, Routing::Broker))
             }
             Err(error) => break io::Error::other(error),
-        }
+        };
+        let (local_id, pending) = service.serve_forwarded(*request);
+        local_ids
+            .borrow_mut()
+            .extend(local_id.map(|local_id| (id, local_id)));
+        let (responses, local_ids) = (responses.clone(), Rc::clone(&local_ids));
+        spawn_local(async move {
+            let result = pending.await;
+            local_ids.borrow_mut().remove(&id);
+            match forward::encode_response(&ForwardedResponse { id, result }) {
+                Ok(frame) => drop(responses.send(frame).await),
+                Err(error) => {
+                    tracing::error!(%error, "failed to encode the response to a forwarded request")
+                }
+            }
+        })
+        .detach();
     };
     write_task.cancel().await;
     Err(close_error)

@@ -11,6 +11,7 @@ pub mod disk;
 pub mod disk_queue;
 pub mod resources;
 pub mod counters;
+pub mod audit;
 pub mod log_limiter;
 pub mod mesh;
 pub mod support;

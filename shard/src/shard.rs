@@ -31,6 +31,7 @@ use corelog_engine::time::{Monotonic, Now};
 use corelog_runtime::channel::{LocalReply, Reply, SendError, Sender, reply};
 use corelog_runtime::{clock, sleep, spawn_background, spawn_local, tenants};
 
+use crate::audit::AuditLog;
 use crate::connection_limit::ConnectionLimit;
 use crate::counters::{AdmissionRejection, ShardCounters};
 use crate::disk::Disk;
@@ -102,6 +103,7 @@ pub struct Shard {
     stopping: Rc<StopSignal>,
     links: Links,
     forwarder: Forwarder,
+    pub(crate) audit: AuditLog,
     pub(crate) failovers: RefCell<FailoverTracker>,
     /// The counters of the Kafka and HTTP APIs.
     pub counters: ShardCounters,
@@ -120,6 +122,7 @@ impl Shard {
         core: CoreSettings,
         image: Image,
         disk: Disk,
+        audit: AuditLog,
         cores: CoreSenders,
         support: Sender<ToSupport>,
         settings: ApiSettings,
@@ -156,6 +159,7 @@ impl Shard {
             stopping: Rc::default(),
             links: Links::default(),
             forwarder: Forwarder::default(),
+            audit,
             failovers: RefCell::default(),
             counters: ShardCounters::default(),
             settings,
@@ -183,6 +187,11 @@ impl Shard {
     /// Reads this core's copy of the metadata image.
     pub fn image<T>(&self, read: impl FnOnce(&Image) -> T) -> T {
         read(self.state.borrow().image())
+    }
+
+    /// Whether the image may be missing revocations, because the control lease has ended.
+    pub(crate) fn has_stale_credentials(&self) -> bool {
+        self.settings.peers.is_some() && self.state.borrow().has_control_lease_ended()
     }
 
     /// The observed state of the cluster, for health reporting.

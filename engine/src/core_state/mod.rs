@@ -106,6 +106,16 @@ impl CoreState {
         &self.env.image
     }
 
+    /// Whether the controller had not responded for `control_lease_ms` at the last step.
+    pub fn has_control_lease_ended(&self) -> bool {
+        let elapsed_ms = self
+            .env
+            .now
+            .monotonic
+            .ms_since(self.env.controller_responded_at);
+        elapsed_ms > self.env.settings.replication.control_lease_ms
+    }
+
     /// Whether every log has opened or failed and every coordinator has loaded. Logs that are being
     /// reopened after a failure do not affect readiness.
     pub fn is_ready(&self) -> bool {

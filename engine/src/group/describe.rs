@@ -22,7 +22,7 @@ impl Group {
     /// The group's entry in a ListGroups response.
     pub(super) fn list(&self) -> GroupListing {
         GroupListing {
-            group: String::from(&*self.id),
+            group: String::from(&*self.id.name),
             protocol_type: self.protocol_type.clone(),
             state: self.state(),
         }

@@ -5,7 +5,7 @@ use alloc::vec::Vec;
 
 use bytes::Bytes;
 
-use crate::ids::{Generation, Offset};
+use crate::ids::{Generation, Offset, TenantId};
 use crate::rejection::Rejection;
 use crate::request::{GroupResponse, RequestId};
 
@@ -56,6 +56,8 @@ pub enum GroupEffect {
 /// The start or the completion of a rebalance.
 #[derive(Clone, Debug)]
 pub struct RebalanceEvent {
+    /// The group's tenant.
+    pub tenant: TenantId,
     /// The group id.
     pub group: String,
     /// The old generation at the start, the new one at completion.

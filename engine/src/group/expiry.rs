@@ -126,7 +126,7 @@ impl Group {
         } else if !expired.is_empty() {
             let records = expired
                 .iter()
-                .map(|partition| Key::Offset(String::from(&*self.id), *partition).without_value())
+                .map(|partition| Key::Offset(self.id.clone(), *partition).without_value())
                 .collect();
             let change = Change::OffsetsRemoved {
                 id: None,

@@ -18,11 +18,13 @@
 //!    after they are committed to the log, so a restart cannot undo them.
 //! 3. No decision depends on a timer firing on time, and only retention depends on the wall clock.
 //! 4. Each request receives exactly one response, unless it is canceled.
+//! 5. A request reaches only the groups of its tenant, except for [`GroupAction::ListAll`].
 
 mod assignment;
 mod describe;
 mod effect;
 mod expiry;
+mod id;
 mod join;
 mod load;
 mod offsets;
@@ -38,7 +40,6 @@ mod state;
 mod tests;
 
 use alloc::collections::{BTreeMap, BTreeSet};
-use alloc::sync::Arc;
 use alloc::vec;
 use alloc::vec::Vec;
 
@@ -50,13 +51,14 @@ pub use replay::ReplayError;
 pub use settings::Settings;
 
 use self::expiry::ExpiryClock;
+use self::id::GroupId;
 use self::pending::{Change, Context, PendingAppend, PendingOperations};
 use self::record::Key;
 use self::replay::ModifiedKeys;
 use self::settings::{NAME_BYTES_MAX, RETRY_MS, WAKES_PER_TICK_MAX};
 use self::snapshot::SnapshotSchedule;
 use self::state::Group;
-use crate::ids::{Offset, TopicId};
+use crate::ids::{Offset, TenantId, TopicId};
 use crate::rejection::Rejection;
 use crate::request::{GroupAction, GroupRequest, GroupResponse, RequestId};
 use crate::time::{Monotonic, Now};
@@ -78,9 +80,9 @@ pub struct Coordinator {
     settings: Settings,
     status: Status,
     clock: ExpiryClock,
-    groups: BTreeMap<Arc<str>, Group>,
+    groups: BTreeMap<GroupId, Group>,
     /// The next timer of each group, ordered by deadline.
-    wakes: BTreeSet<(Monotonic, Arc<str>)>,
+    wakes: BTreeSet<(Monotonic, GroupId)>,
     outstanding: PendingOperations,
     modified: ModifiedKeys,
     snapshots: SnapshotSchedule,
@@ -163,13 +165,10 @@ impl Coordinator {
             return out.push(GroupEffect::Reply { id, response });
         }
         self.outstanding.register(id);
-        let name: Arc<str> = Arc::from(request.group);
+        let name = GroupId::new(request.tenant(), &request.group);
         self.wake_if_due(&name, now, out);
-        if let GroupAction::List = request.action {
-            let listed = self.groups.values().map(Group::list).collect();
-            return self
-                .context(now, out)
-                .reply(id, Ok(GroupResponse::Listed(listed)));
+        if let Some(listing) = self.listing(name.tenant, &request.action) {
+            return self.context(now, out).reply(id, Ok(listing));
         }
         if !self.groups.contains_key(&name) {
             let response = match self.missing_group_response(&request.action) {
@@ -325,6 +324,15 @@ impl Coordinator {
         (self.groups.len(), self.bytes)
     }
 
+    /// The number of groups of each tenant that has any.
+    pub fn groups_by_tenant(&self) -> impl Iterator<Item = (TenantId, usize)> {
+        let mut counts = BTreeMap::new();
+        for id in self.groups.keys() {
+            *counts.entry(id.tenant).or_default() += 1;
+        }
+        counts.into_iter()
+    }
+
     /// The number of pending requests.
     pub fn requests_waiting(&self) -> usize {
         self.outstanding.requests_waiting()
@@ -347,7 +355,7 @@ impl Coordinator {
             Status::Resigned => return Err(Rejection::NotCoordinator),
             Status::Serving => {}
         }
-        let is_listing = matches!(request.action, GroupAction::List);
+        let is_listing = matches!(request.action, GroupAction::List | GroupAction::ListAll);
         if !is_listing && (request.group.is_empty() || request.group.len() > NAME_BYTES_MAX) {
             return Err(Rejection::InvalidGroupId);
         }
@@ -358,6 +366,24 @@ impl Coordinator {
         match &request.action {
             GroupAction::Join(join) => join::validate_join(join, &self.settings),
             _ => Ok(()),
+        }
+    }
+
+    /// The response to `action`, if it is a listing.
+    fn listing(&self, tenant: TenantId, action: &GroupAction) -> Option<GroupResponse> {
+        match action {
+            GroupAction::List => {
+                let groups = self.groups.range(GroupId::new(tenant, "")..);
+                let own = groups.take_while(|(id, _)| id.tenant == tenant);
+                Some(GroupResponse::Listed(
+                    own.map(|(_, group)| group.list()).collect(),
+                ))
+            }
+            GroupAction::ListAll => {
+                let all = self.groups.keys().map(|id| (id.tenant, (*id.name).into()));
+                Some(GroupResponse::ListedAll(all.collect()))
+            }
+            _ => None,
         }
     }
 
@@ -381,7 +407,7 @@ impl Coordinator {
             }
             GroupAction::FetchOffsets(_) => Ok(GroupResponse::Offsets(Vec::new())),
             GroupAction::Describe => Ok(GroupResponse::Described(describe::dead_group())),
-            GroupAction::List => Ok(GroupResponse::Listed(Vec::new())),
+            GroupAction::List | GroupAction::ListAll => unreachable!("a listing has no group"),
             GroupAction::Delete
             | GroupAction::DeleteOffsets(_)
             | GroupAction::DeleteUnsubscribedOffsets(..) => Err(Rejection::GroupIdNotFound),
@@ -392,7 +418,7 @@ impl Coordinator {
     fn dispatch(
         &mut self,
         id: RequestId,
-        name: &Arc<str>,
+        name: &GroupId,
         action: GroupAction,
         now: Now,
         out: &mut GroupEffects,
@@ -415,7 +441,7 @@ impl Coordinator {
             GroupAction::Describe => {
                 ctx.reply(id, Ok(GroupResponse::Described(group.describe())));
             }
-            GroupAction::List => ctx.reply(id, Ok(GroupResponse::Listed(vec![group.list()]))),
+            GroupAction::List | GroupAction::ListAll => unreachable!("a listing has no group"),
             GroupAction::Delete => group.delete(Some(id), ctx),
             GroupAction::DeleteOffsets(partitions) => {
                 group.delete_offsets(id, None, partitions, ctx);
@@ -429,7 +455,7 @@ impl Coordinator {
     /// Applies the result of an append to its group.
     fn complete_group_append(
         &mut self,
-        name: &Arc<str>,
+        name: &GroupId,
         append: PendingAppend,
         result: Result<(), Rejection>,
         now: Now,
@@ -458,7 +484,7 @@ impl Coordinator {
     /// Runs `change` on the group if it exists, then updates its timer and the memory accounting.
     fn with_group(
         &mut self,
-        name: &Arc<str>,
+        name: &GroupId,
         now: Now,
         out: &mut GroupEffects,
         change: impl FnOnce(&mut Group, &mut Context<'_>),
@@ -499,7 +525,7 @@ impl Coordinator {
         }
     }
 
-    fn remove_group(&mut self, name: &Arc<str>) {
+    fn remove_group(&mut self, name: &GroupId) {
         if let Some(group) = self.groups.remove(name) {
             self.bytes -= group.bytes;
             if let Some(scheduled) = group.scheduled_wake {
@@ -509,7 +535,7 @@ impl Coordinator {
     }
 
     /// Runs a group's timer if it has expired.
-    fn wake_if_due(&mut self, name: &Arc<str>, now: Now, out: &mut GroupEffects) {
+    fn wake_if_due(&mut self, name: &GroupId, now: Now, out: &mut GroupEffects) {
         let Some(group) = self.groups.get_mut(name) else {
             return;
         };
@@ -599,7 +625,7 @@ impl Coordinator {
             return;
         }
         self.purging_topics.remove(&topic);
-        let names: Vec<Arc<str>> = self.groups.keys().cloned().collect();
+        let names: Vec<GroupId> = self.groups.keys().cloned().collect();
         for name in names {
             self.with_group(&name, now, &mut Vec::new(), |group, _| {
                 group.purge_topic(topic)

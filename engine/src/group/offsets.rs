@@ -5,7 +5,6 @@
 //!    id has been taken over. A non-member cannot commit while the group has members.
 //! 2. An offset becomes visible only after it is committed to the log.
 
-use alloc::string::String;
 use alloc::vec;
 use alloc::vec::Vec;
 
@@ -114,7 +113,7 @@ impl Group {
             (recorded, emptied) = (Some(value), Some(self.generation));
         }
         for (partition, stored) in &offsets {
-            let key = Key::Offset(String::from(&*self.id), *partition);
+            let key = Key::Offset(self.id.clone(), *partition);
             records.push(key.with_value(stored.encode()));
         }
         let change = Change::Offsets {
@@ -170,7 +169,7 @@ impl Group {
             .collect();
         let records = partitions
             .iter()
-            .map(|partition| Key::Offset(String::from(&*self.id), *partition).without_value())
+            .map(|partition| Key::Offset(self.id.clone(), *partition).without_value())
             .collect::<Vec<_>>();
         if records.is_empty() {
             return ctx.reply(id, Ok(GroupResponse::OffsetsDeleted(results)));
@@ -216,7 +215,7 @@ impl Group {
         let result = match error {
             Some(rejection) => Err(rejection),
             None => {
-                let record = Key::Group(String::from(&*self.id)).without_value();
+                let record = Key::Group(self.id.clone()).without_value();
                 self.append(vec![record], None, Change::Deletion(id), ctx)
             }
         };

@@ -8,12 +8,12 @@
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;
-use alloc::sync::Arc;
 use alloc::vec::Vec;
 
 use bytes::Bytes;
 
 use super::expiry::ExpiryClock;
+use super::id::GroupId;
 use super::record::StoredOffset;
 use super::{AppendToken, GroupEffect, GroupEffects, GroupRecord, Settings};
 use crate::ids::{Generation, PartitionId, TopicId};
@@ -64,7 +64,7 @@ pub(super) enum Change {
 /// An in-flight append.
 #[derive(Debug)]
 pub(super) struct PendingAppend {
-    pub group: Option<Arc<str>>,
+    pub group: Option<GroupId>,
     pub change: Change,
     /// The value of the group record in the append, if any.
     pub recorded: Option<Bytes>,
@@ -75,7 +75,7 @@ pub(super) struct PendingAppend {
 #[derive(Debug, Default)]
 pub(super) struct PendingOperations {
     /// For a parked join or sync, the value is its group.
-    requests: BTreeMap<RequestId, Option<Arc<str>>>,
+    requests: BTreeMap<RequestId, Option<GroupId>>,
     appends: BTreeMap<AppendToken, PendingAppend>,
     append_bytes: usize,
     next_token: u64,
@@ -95,7 +95,7 @@ impl PendingOperations {
     }
 
     /// Records the group in which a request is waiting.
-    pub(super) fn park(&mut self, id: RequestId, group: &Arc<str>) {
+    pub(super) fn park(&mut self, id: RequestId, group: &GroupId) {
         if let Some(entry) = self.requests.get_mut(&id) {
             *entry = Some(group.clone());
         }
@@ -108,7 +108,7 @@ impl PendingOperations {
 
     /// Unregisters a request without responding. Returns `None` if it was not pending, and
     /// otherwise the group in which it was parked, if any.
-    pub(super) fn cancel(&mut self, id: RequestId) -> Option<Option<Arc<str>>> {
+    pub(super) fn cancel(&mut self, id: RequestId) -> Option<Option<GroupId>> {
         self.requests.remove(&id)
     }
 
@@ -186,7 +186,7 @@ impl Context<'_> {
     /// batch.
     pub(super) fn append(
         &mut self,
-        group: Option<&Arc<str>>,
+        group: Option<&GroupId>,
         records: Vec<GroupRecord>,
         recorded: Option<Bytes>,
         change: Change,

@@ -107,7 +107,8 @@ impl Group {
     /// Reports the start of a rebalance with its `reason`, or its completion.
     pub(super) fn report_rebalance(&self, reason: Option<&'static str>, ctx: &mut Context<'_>) {
         ctx.out.push(GroupEffect::Rebalance(RebalanceEvent {
-            group: String::from(&*self.id),
+            tenant: self.id.tenant,
+            group: String::from(&*self.id.name),
             generation: self.generation,
             members: self.members.len(),
             reason,
@@ -194,7 +195,7 @@ impl Group {
                 .saturating_add(GENERATION_BLOCK - 1)
                 .min(i32::MAX as u32),
         );
-        let record = Key::Generation(String::from(&*self.id)).with_value(encode_generation(up_to));
+        let record = Key::Generation(self.id.clone()).with_value(encode_generation(up_to));
         match self.append(vec![record], None, Change::GenerationsReserved(up_to), ctx) {
             Ok(_) => self.reservation_in_flight = true,
             Err(rejection) => self.reject_joins(rejection, ctx),

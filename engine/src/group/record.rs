@@ -13,20 +13,23 @@
 //! | 4 | topic | null: deletes the topic's offsets in every group |
 //! | 5, 6 | | null: marks the beginning and end of a snapshot |
 //!
-//! The high bit of the kind is set for records copied into a snapshot.
+//! The high bit of the kind is set for records copied into a snapshot. The next bit is set if the
+//! group is preceded by the id of its tenant, which is omitted for the tenant `default`.
 
 use alloc::string::String;
 use alloc::vec::Vec;
 
 use bytes::Bytes;
 
+use super::id::GroupId;
 use super::{GroupRecord, ReplayError};
-use crate::ids::{Generation, LeaderEpoch, Offset, PartitionId, PartitionIndex, TopicId};
+use crate::ids::{Generation, LeaderEpoch, Offset, PartitionId, PartitionIndex, TenantId, TopicId};
 
 const KEY_MAGIC: u8 = 0xC7;
 const VALUE_MAGIC: u8 = 0xC8;
 const VERSION: u8 = 1;
 const SNAPSHOT_FLAG: u8 = 0x80;
+const TENANT_FLAG: u8 = 0x40;
 
 /// Minimum encoded size of a member, in bytes. Bounds the member count that a record can declare.
 const MEMBER_BYTES_MIN: usize = 8;
@@ -38,9 +41,9 @@ const RESERVED_ITEMS_MAX: usize = 256;
 /// A decoded record key.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Key {
-    Group(String),
-    Offset(String, PartitionId),
-    Generation(String),
+    Group(GroupId),
+    Offset(GroupId, PartitionId),
+    Generation(GroupId),
     Topic(TopicId),
     SnapshotBegin,
     SnapshotEnd,
@@ -102,9 +105,9 @@ impl Key {
             },
         ]);
         match self {
-            Self::Group(group) | Self::Generation(group) => put_bytes(&mut out, group.as_bytes()),
+            Self::Group(group) | Self::Generation(group) => put_group(&mut out, group),
             Self::Offset(group, partition) => {
-                put_bytes(&mut out, group.as_bytes());
+                put_group(&mut out, group);
                 out.extend_from_slice(partition.topic.bytes());
                 put_varint(&mut out, u64::from(partition.partition.get()));
             }
@@ -119,15 +122,15 @@ impl Key {
         let mut reader = Reader::open(bytes, KEY_MAGIC, "record key")?;
         let kind = reader.byte()?;
         let key = match kind & !SNAPSHOT_FLAG {
-            1 => Self::Group(reader.string()?),
-            2 => Self::Offset(
-                reader.string()?,
+            kind if kind & !TENANT_FLAG == 1 => Self::Group(reader.group(kind)?),
+            kind if kind & !TENANT_FLAG == 2 => Self::Offset(
+                reader.group(kind)?,
                 PartitionId {
                     topic: reader.topic()?,
                     partition: PartitionIndex(reader.varint_u32()?),
                 },
             ),
-            3 => Self::Generation(reader.string()?),
+            kind if kind & !TENANT_FLAG == 3 => Self::Generation(reader.group(kind)?),
             4 => Self::Topic(reader.topic()?),
             5 => Self::SnapshotBegin,
             6 => Self::SnapshotEnd,
@@ -313,6 +316,15 @@ fn put_bytes(out: &mut Vec<u8>, bytes: &[u8]) {
     out.extend_from_slice(bytes);
 }
 
+/// Appends a group to a key that ends with its kind.
+fn put_group(key: &mut Vec<u8>, group: &GroupId) {
+    if group.tenant != TenantId::ZERO {
+        *key.last_mut().expect("the key has no kind") |= TENANT_FLAG;
+        put_varint(key, u64::from(group.tenant.get()));
+    }
+    put_bytes(key, group.name.as_bytes());
+}
+
 fn put_optional_string(out: &mut Vec<u8>, text: Option<&str>) {
     match text {
         None => out.push(0),
@@ -428,6 +440,14 @@ impl<'a> Reader<'a> {
             1 => self.string().map(Some),
             _ => Err(self.malformed()),
         }
+    }
+
+    fn group(&mut self, kind: u8) -> Result<GroupId, ReplayError> {
+        let tenant = match kind & TENANT_FLAG {
+            0 => TenantId::ZERO,
+            _ => TenantId(self.varint_u32()?),
+        };
+        Ok(GroupId::new(tenant, &self.string()?))
     }
 
     fn topic(&mut self) -> Result<TopicId, ReplayError> {

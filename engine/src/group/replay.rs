@@ -1,12 +1,11 @@
 //! Rebuilds a coordinator's groups from the log of its partition.
 
 use alloc::collections::{BTreeMap, BTreeSet};
-use alloc::string::String;
-use alloc::sync::Arc;
 use core::fmt;
 
 use bytes::Bytes;
 
+use super::id::GroupId;
 use super::record::{Key, RecordedGroup, StoredOffset, decode_generation};
 use super::snapshot::SnapshotSchedule;
 use super::state::Group;
@@ -59,7 +58,7 @@ impl fmt::Display for ReplayError {
 pub(super) struct ModifiedKeys {
     in_snapshot: bool,
     keys: BTreeSet<Key>,
-    groups: BTreeSet<String>,
+    groups: BTreeSet<GroupId>,
     topics: BTreeSet<TopicId>,
 }
 
@@ -97,7 +96,7 @@ impl ModifiedKeys {
 
 /// Applies one record of the log.
 pub(super) fn apply(
-    groups: &mut BTreeMap<Arc<str>, Group>,
+    groups: &mut BTreeMap<GroupId, Group>,
     modified: &mut ModifiedKeys,
     schedule: &mut SnapshotSchedule,
     key_bytes: &Bytes,
@@ -119,7 +118,7 @@ pub(super) fn apply(
         _ => modified.insert(&key, value.is_none()),
     }
     let name = match &key {
-        Key::Group(name) | Key::Generation(name) | Key::Offset(name, _) => name.as_str(),
+        Key::Group(name) | Key::Generation(name) | Key::Offset(name, _) => name,
         Key::Topic(topic) => {
             groups
                 .values_mut()
@@ -139,13 +138,9 @@ pub(super) fn apply(
         }
         return Ok(());
     };
-    if !groups.contains_key(name) {
-        let id: Arc<str> = Arc::from(name);
-        groups.insert(id.clone(), Group::new(id));
-    }
-    let Some(group) = groups.get_mut(name) else {
-        return Ok(());
-    };
+    let group = groups
+        .entry(name.clone())
+        .or_insert_with(|| Group::new(name.clone()));
     match key {
         Key::Group(_) => {
             // Copy the value so that it does not keep the entire batch in memory.

@@ -17,12 +17,11 @@
 //!    a restart, the log starts at an earlier snapshot.
 
 use alloc::collections::BTreeMap;
-use alloc::string::String;
-use alloc::sync::Arc;
 use alloc::vec;
 use alloc::vec::Vec;
 use core::ops::Bound;
 
+use super::id::GroupId;
 use super::pending::{Change, Context};
 use super::record::{Key, encode_generation};
 use super::settings::RETRY_MS;
@@ -52,9 +51,9 @@ enum Progress {
 #[derive(Clone, Debug)]
 enum Cursor {
     /// At the group record of the first group within this bound.
-    Group(Bound<Arc<str>>),
+    Group(Bound<GroupId>),
     /// At the offsets of this group that follow this partition.
-    Offsets(Arc<str>, PartitionId),
+    Offsets(GroupId, PartitionId),
     /// All state has been written.
     End,
 }
@@ -137,7 +136,7 @@ impl SnapshotSchedule {
         &mut self,
         result: Result<Offset, Rejection>,
         bytes: usize,
-        groups: &BTreeMap<Arc<str>, Group>,
+        groups: &BTreeMap<GroupId, Group>,
         ctx: &mut Context<'_>,
     ) {
         let Ok(offset) = result else {
@@ -169,7 +168,7 @@ impl SnapshotSchedule {
         &mut self,
         begin_offset: Offset,
         cursor: Cursor,
-        groups: &BTreeMap<Arc<str>, Group>,
+        groups: &BTreeMap<GroupId, Group>,
         ctx: &mut Context<'_>,
     ) {
         let (records, cursor) = next_part(groups, cursor, ctx.settings.snapshot_part_bytes);
@@ -193,7 +192,7 @@ impl SnapshotSchedule {
 /// Builds the next part and returns it with the updated cursor. The part is empty only if no state
 /// remains.
 fn next_part(
-    groups: &BTreeMap<Arc<str>, Group>,
+    groups: &BTreeMap<GroupId, Group>,
     cursor: Cursor,
     bytes_max: usize,
 ) -> (Vec<GroupRecord>, Cursor) {
@@ -216,8 +215,7 @@ fn next_part(
         }
     };
     loop {
-        let from = next.as_ref().map(|id| &**id);
-        let found = groups.range::<str, _>((from, Bound::Unbounded)).next();
+        let found = groups.range((next, Bound::Unbounded)).next();
         let Some((id, group)) = found else {
             return (part.records, Cursor::End);
         };
@@ -249,11 +247,11 @@ impl Part {
     /// whether it did.
     fn add_group(&mut self, group: &Group) -> bool {
         let added_bytes =
-            group.recorded.as_ref().map_or(0, bytes::Bytes::len) + 2 * group.id.len() + 64;
+            group.recorded.as_ref().map_or(0, bytes::Bytes::len) + 2 * group.id.name.len() + 64;
         if !self.records.is_empty() && self.bytes + added_bytes > self.bytes_max {
             return false;
         }
-        let name = String::from(&*group.id);
+        let name = group.id.clone();
         if let Some(recorded) = &group.recorded {
             self.push(Key::Group(name.clone()).snapshot_record(recorded.clone()));
         }
@@ -272,7 +270,7 @@ impl Part {
             if last.is_some() && self.bytes >= self.bytes_max {
                 return last;
             }
-            let key = Key::Offset(String::from(&*group.id), *partition);
+            let key = Key::Offset(group.id.clone(), *partition);
             self.push(key.snapshot_record(stored.encode()));
             last = Some(*partition);
         }

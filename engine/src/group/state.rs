@@ -10,11 +10,11 @@
 
 use alloc::collections::BTreeMap;
 use alloc::string::String;
-use alloc::sync::Arc;
 use alloc::vec::Vec;
 
 use bytes::Bytes;
 
+use super::id::GroupId;
 use super::pending::{Change, Context};
 use super::rebalance::Phase;
 use super::record::{Key, RecordedGroup, RecordedMember, StoredOffset};
@@ -54,7 +54,7 @@ pub(super) struct Member {
 /// A consumer group.
 #[derive(Debug)]
 pub(super) struct Group {
-    pub id: Arc<str>,
+    pub id: GroupId,
     pub phase: Phase,
     pub generation: Generation,
     /// The highest generation that may have been used, including before a restart.
@@ -204,8 +204,8 @@ fn offset_bytes(stored: &StoredOffset) -> usize {
 }
 
 impl Group {
-    pub(super) fn new(id: Arc<str>) -> Self {
-        let bytes = GROUP_BYTES + id.len();
+    pub(super) fn new(id: GroupId) -> Self {
+        let bytes = GROUP_BYTES + id.name.len();
         Self {
             id,
             phase: Phase::Empty,
@@ -488,7 +488,7 @@ impl Group {
             .map(|id| pending_member_bytes(id))
             .sum();
         GROUP_BYTES
-            + self.id.len()
+            + self.id.name.len()
             + members
             + offsets
             + recorded
@@ -520,7 +520,7 @@ impl Group {
 
     /// Builds a group record with `value`.
     pub(super) fn record(&self, value: Bytes) -> GroupRecord {
-        Key::Group(String::from(&*self.id)).with_value(value)
+        Key::Group(self.id.clone()).with_value(value)
     }
 
     /// Restores the group from a replayed group record.

@@ -33,6 +33,13 @@ macro_rules! queries {
         }
 
         impl Query {
+            /// The access to the topic that the caller must have.
+            pub const fn access(self) -> TopicAccess {
+                match self {
+                    $(Self::$name => TopicAccess::$access,)*
+                }
+            }
+
             pub(crate) fn evaluate(self, leader: &Replica) -> QueryResponse {
                 match self {
                     $(Self::$name => {
@@ -50,7 +57,6 @@ macro_rules! queries {
 
             impl PartitionOperation for $name {
                 type Response = $response;
-                const ACCESS: TopicAccess = TopicAccess::$access;
 
                 fn into_request(self) -> (PartitionId, Request) {
                     (self.0, Request::Query(self.0, Query::$name))

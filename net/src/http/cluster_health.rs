@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use corelog_engine::catalog::qualified_name;
 use corelog_engine::disk::DiskLevel;
 use corelog_engine::health::ClusterView;
 use corelog_engine::ids::{BrokerId, PartitionId};
@@ -129,7 +130,7 @@ impl ClusterHealth {
                 let (count, names) = outages.entry(reason).or_default();
                 *count += 1;
                 if names.len() < NAMED_PARTITIONS_MAX {
-                    names.push(format!("{}-{}", topic.name, id.partition));
+                    names.push(format!("{}-{}", qualified_name(topic), id.partition));
                 }
             }
         }

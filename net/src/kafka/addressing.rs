@@ -7,8 +7,9 @@
 //! 2. A broker's first node has the broker's id. In a client's replica assignment, any node of a
 //!    broker refers to that broker.
 
+use corelog_engine::catalog::Placement;
 use corelog_engine::ids::{BrokerId, CoreIndex};
-use corelog_engine::metadata::{Address, Broker, Image, Replica};
+use corelog_engine::metadata::{Address, Broker, Replica};
 use corelog_wire::WireString;
 
 use super::{EXTERNAL_LISTENER, LISTENER, Node, node_id};
@@ -37,8 +38,8 @@ pub enum Addressing {
 impl Addressing {
     /// Returns the node that serves a core, or `None` if the broker has no matching advertised
     /// address.
-    pub fn node(self, image: &Image, id: BrokerId, core: CoreIndex) -> Option<Node> {
-        let broker = image.broker(id)?;
+    pub fn node(self, placement: Placement<'_>, id: BrokerId, core: CoreIndex) -> Option<Node> {
+        let broker = placement.broker(id)?;
         let (index, address, port) = match self.core_nodes(broker) {
             Some((first, count)) => {
                 let index = core.get() % count;
@@ -61,28 +62,30 @@ impl Addressing {
     }
 
     /// The id of the node that serves a core of a broker.
-    pub fn node_id(self, image: &Image, id: BrokerId, core: CoreIndex) -> i32 {
-        let nodes = image.broker(id).and_then(|broker| self.core_nodes(broker));
+    pub fn node_id(self, placement: Placement<'_>, id: BrokerId, core: CoreIndex) -> i32 {
+        let nodes = placement
+            .broker(id)
+            .and_then(|broker| self.core_nodes(broker));
         indexed_node_id(id, nodes.map_or(0, |(_, count)| core.get() % count))
     }
 
     /// Whether the broker has the listener that the client connected to.
-    pub fn has_listener(self, image: &Image, id: BrokerId) -> bool {
+    pub fn has_listener(self, placement: Placement<'_>, id: BrokerId) -> bool {
         let is_external = |broker: &Broker| broker.address(EXTERNAL_LISTENER).is_some();
-        self != Self::External || image.broker(id).is_some_and(is_external)
+        self != Self::External || placement.broker(id).is_some_and(is_external)
     }
 
     /// Returns the id of the node that hosts a replica.
-    pub fn replica_node_id(self, image: &Image, replica: &Replica) -> i32 {
-        self.node_id(image, replica.broker, replica.core)
+    pub fn replica_node_id(self, placement: Placement<'_>, replica: &Replica) -> i32 {
+        self.node_id(placement, replica.broker, replica.core)
     }
 
     /// Returns the nodes of all unfenced brokers.
-    pub fn nodes(self, image: &Image) -> Vec<Node> {
-        let live = image.brokers().filter(|(_, broker)| !broker.fenced);
+    pub fn nodes(self, placement: Placement<'_>) -> Vec<Node> {
+        let live = placement.brokers().filter(|(_, broker)| !broker.fenced);
         let nodes = live.flat_map(|(id, broker)| {
             let count = self.core_nodes(broker).map_or(1, |(_, count)| count);
-            (0..count).filter_map(move |index| self.node(image, id, CoreIndex(index)))
+            (0..count).filter_map(move |index| self.node(placement, id, CoreIndex(index)))
         });
         nodes.collect()
     }

@@ -1,8 +1,10 @@
 //! Cluster discovery: Metadata, DescribeCluster and FindCoordinator.
 
+use corelog_engine::catalog::{Catalog, Placement};
 use corelog_engine::health::ClusterView;
 use corelog_engine::ids::{BrokerId, CoreIndex, PartitionId};
-use corelog_engine::metadata::{Image, Partition, Replica, Topic};
+use corelog_engine::metadata::topic_name::check_topic_name;
+use corelog_engine::metadata::{Partition, Replica, Topic};
 use corelog_engine::rejection::Rejection;
 use corelog_wire::{
     Coordinator, DescribeClusterBroker, DescribeClusterResponse, ErrorCode,
@@ -12,60 +14,65 @@ use corelog_wire::{
 
 use super::{Addressing, Node, error_code};
 
-/// The operations authorized on a topic in the absence of ACLs, as a bit set of Kafka ACL
-/// operations: Read, Write, Create, Delete, Alter, Describe, DescribeConfigs and AlterConfigs.
-pub const TOPIC_OPERATIONS: i32 = 0b1101_1111_1000;
-/// The operations authorized on the cluster: Create, Alter, Describe, DescribeConfigs, AlterConfigs
-/// and IdempotentWrite.
-pub const CLUSTER_OPERATIONS: i32 = 0b1_1101_1010_0000;
-/// The operations authorized on a group: Read, Delete and Describe.
-pub const GROUP_OPERATIONS: i32 = 0b1_0100_1000;
-
 /// Builds the broker list of a Metadata response.
-pub fn metadata_brokers(image: &Image, addressing: Addressing) -> Vec<MetadataResponseBroker> {
+pub fn metadata_brokers(
+    placement: Placement<'_>,
+    addressing: Addressing,
+) -> Vec<MetadataResponseBroker> {
     let broker = |node: Node| MetadataResponseBroker {
         node_id: node.id,
         host: node.host,
         port: node.port,
         rack: Some(node.rack),
     };
-    let nodes = addressing.nodes(image);
+    let nodes = addressing.nodes(placement);
     nodes.into_iter().map(broker).collect()
+}
+
+/// Looks up a topic by name for a metadata response.
+///
+/// # Errors
+/// [`Rejection::InvalidTopic`] if no topic can have the name, or the error of the lookup.
+pub fn find_topic<'a>(catalog: Catalog<'a>, name: &str) -> Result<&'a Topic, Rejection> {
+    catalog.topic(name).map_err(|rejection| {
+        check_topic_name(name).map_or_else(|invalid| invalid.rejection, |()| rejection)
+    })
 }
 
 /// Builds the Metadata entry for a topic.
 pub fn metadata_topic(
-    image: &Image,
+    catalog: Catalog<'_>,
     view: &ClusterView,
     addressing: Addressing,
     topic: &Topic,
     include_authorized_operations: bool,
 ) -> MetadataResponseTopic {
+    let placement = catalog.placement();
     let mut response = MetadataResponseTopic {
-        name: Some(WireString::from(topic.name.as_str())),
+        name: Some(WireString::from(&*catalog.name(topic))),
         topic_id: Uuid(*topic.id.bytes()),
         is_internal: topic.internal,
         partitions: topic
             .iter()
-            .map(|(id, partition)| metadata_partition(image, view, addressing, partition, id))
+            .map(|(id, partition)| metadata_partition(placement, view, addressing, partition, id))
             .collect(),
         ..MetadataResponseTopic::default()
     };
     if include_authorized_operations {
-        response.topic_authorized_operations = TOPIC_OPERATIONS;
+        response.topic_authorized_operations = catalog.operations(topic);
     }
     response
 }
 
 fn metadata_partition(
-    image: &Image,
+    placement: Placement<'_>,
     view: &ClusterView,
     addressing: Addressing,
     partition: &Partition,
     id: PartitionId,
 ) -> MetadataResponsePartition {
     let is_live = |replica: &&Replica| {
-        let broker = image.broker(replica.broker);
+        let broker = placement.broker(replica.broker);
         broker.is_some_and(|broker| !broker.fenced)
     };
     let replicas = || {
@@ -76,26 +83,26 @@ fn metadata_partition(
     };
     let nodes = |replicas: &mut dyn Iterator<Item = &Replica>| -> Vec<i32> {
         replicas
-            .map(|replica| addressing.replica_node_id(image, replica))
+            .map(|replica| addressing.replica_node_id(placement, replica))
             .collect()
     };
     // The view does not affect the leader: a client may reach a leader that this broker cannot.
-    let leader = image.active_leader(partition).filter(is_live);
-    let leader = leader.filter(|leader| addressing.has_listener(image, leader.broker));
+    let leader = placement.active_leader(partition).filter(is_live);
+    let leader = leader.filter(|leader| addressing.has_listener(placement, leader.broker));
     MetadataResponsePartition {
         error_code: match leader {
             Some(_) => ErrorCode::NONE,
             None => ErrorCode::LEADER_NOT_AVAILABLE,
         },
         partition_index: i32::try_from(id.partition.get()).unwrap_or(i32::MAX),
-        leader_id: leader.map_or(-1, |leader| addressing.replica_node_id(image, leader)),
+        leader_id: leader.map_or(-1, |leader| addressing.replica_node_id(placement, leader)),
         leader_epoch: partition.leader_epoch.to_wire(),
         replica_nodes: nodes(&mut replicas()),
         isr_nodes: nodes(
-            &mut replicas().filter(|replica| view.is_in_sync(image, id, partition, replica)),
+            &mut replicas().filter(|replica| placement.is_in_sync(view, id, partition, replica)),
         ),
         offline_replicas: nodes(
-            &mut replicas().filter(|replica| !view.is_online(image, replica.broker)),
+            &mut replicas().filter(|replica| !placement.is_online(view, replica.broker)),
         ),
     }
 }
@@ -116,11 +123,11 @@ pub fn metadata_topic_error(
 
 /// Builds a DescribeCluster response with the nodes and the controller.
 pub fn describe_cluster(
-    image: &Image,
+    placement: Placement<'_>,
     addressing: Addressing,
     cluster: &str,
     controller: BrokerId,
-    include_authorized_operations: bool,
+    authorized_operations: Option<i32>,
 ) -> DescribeClusterResponse {
     let broker = |node: Node| DescribeClusterBroker {
         broker_id: node.id,
@@ -131,12 +138,16 @@ pub fn describe_cluster(
     };
     let mut response = DescribeClusterResponse {
         cluster_id: WireString::from(cluster),
-        controller_id: addressing.node_id(image, controller, CoreIndex::ZERO),
-        brokers: addressing.nodes(image).into_iter().map(broker).collect(),
+        controller_id: addressing.node_id(placement, controller, CoreIndex::ZERO),
+        brokers: addressing
+            .nodes(placement)
+            .into_iter()
+            .map(broker)
+            .collect(),
         ..DescribeClusterResponse::default()
     };
-    if include_authorized_operations {
-        response.cluster_authorized_operations = CLUSTER_OPERATIONS;
+    if let Some(operations) = authorized_operations {
+        response.cluster_authorized_operations = operations;
     }
     response
 }
@@ -170,19 +181,19 @@ impl CoordinatorKind {
 /// partition has no leader; [`Rejection::TransactionalIdAuthorizationFailed`] for transactions,
 /// which are not implemented; [`Rejection::InvalidRequest`] for any other key type.
 pub fn find_coordinator(
-    image: &Image,
+    placement: Placement<'_>,
     addressing: Addressing,
     kind: CoordinatorKind,
     key: &str,
 ) -> Result<Node, Rejection> {
     match kind {
         CoordinatorKind::Group => {
-            let partition = image
+            let partition = placement
                 .group_coordinator(key)
-                .and_then(|id| image.partition(id));
+                .and_then(|id| placement.partition(id));
             partition
-                .and_then(|partition| image.active_leader(partition))
-                .and_then(|leader| addressing.node(image, leader.broker, leader.core))
+                .and_then(|partition| placement.active_leader(partition))
+                .and_then(|leader| addressing.node(placement, leader.broker, leader.core))
                 .ok_or(Rejection::CoordinatorUnavailable)
         }
         CoordinatorKind::Transaction => Err(Rejection::TransactionalIdAuthorizationFailed),

@@ -4,16 +4,14 @@ use std::collections::BTreeSet;
 
 use corelog_engine::catalog::Catalog;
 use corelog_engine::health::ClusterView;
-use corelog_engine::metadata::topic_name::check_topic_name;
-use corelog_engine::metadata::{Image, Topic};
-use corelog_engine::rejection::Rejection;
+use corelog_engine::metadata::Topic;
 use corelog_wire::{
     DescribeTopicPartitionsRequest, DescribeTopicPartitionsResponse,
     DescribeTopicPartitionsResponsePartition, DescribeTopicPartitionsResponseTopic,
     MetadataResponsePartition, TopicPartitionsCursor, WireString,
 };
 
-use super::cluster::metadata_topic;
+use super::cluster::{find_topic, metadata_topic};
 use super::{Addressing, error_code};
 
 /// Maximum number of partitions per response, regardless of the requested limit.
@@ -26,11 +24,6 @@ pub fn describe(
     addressing: Addressing,
     request: &DescribeTopicPartitionsRequest,
 ) -> DescribeTopicPartitionsResponse {
-    let find = |name: &str| -> Result<&Topic, Rejection> {
-        check_topic_name(name).map_err(|rejection| rejection.rejection)?;
-        catalog.topic(name)
-    };
-    let image = catalog.placement();
     let all_topics = request.topics.is_empty();
     let names: BTreeSet<&str> = match all_topics {
         true => catalog.topics().map(|it| it.name.as_str()).collect(),
@@ -51,7 +44,7 @@ pub fn describe(
             response.next_cursor = Some(cursor(name, 0));
             break;
         }
-        let topic = match find(name) {
+        let topic = match find_topic(catalog, name) {
             Ok(topic) => topic,
             Err(_) if all_topics => continue,
             Err(rejection) => {
@@ -64,7 +57,8 @@ pub fn describe(
             }
         };
         let first = if name == start { start_index } else { 0 };
-        let described = describe_partition_range(image, view, addressing, topic, first, remaining);
+        let described =
+            describe_partition_range(catalog, view, addressing, topic, first, remaining);
         let end = first + described.partitions.len();
         remaining -= described.partitions.len();
         response.topics.push(described);
@@ -84,7 +78,7 @@ fn cursor(topic: &str, partition: usize) -> TopicPartitionsCursor {
 }
 
 fn describe_partition_range(
-    image: &Image,
+    catalog: Catalog<'_>,
     view: &ClusterView,
     addressing: Addressing,
     topic: &Topic,
@@ -102,7 +96,7 @@ fn describe_partition_range(
             offline_replicas: metadata.offline_replicas,
             ..DescribeTopicPartitionsResponsePartition::default()
         };
-    let metadata = metadata_topic(image, view, addressing, topic, true);
+    let metadata = metadata_topic(catalog, view, addressing, topic, true);
     let page = metadata.partitions.into_iter().skip(first).take(count_max);
     DescribeTopicPartitionsResponseTopic {
         name: metadata.name,

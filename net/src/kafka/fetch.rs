@@ -154,7 +154,7 @@ pub fn partition_error(index: i32, rejection: Rejection) -> FetchPartitionData {
     // The Java consumer treats unexpected fetch errors as fatal, but retries
     // NOT_LEADER_OR_FOLLOWER.
     let rejection = match rejection {
-        Rejection::Overloaded => Rejection::NotLeader,
+        Rejection::Overloaded | Rejection::CredentialsStale => Rejection::NotLeader,
         other => other,
     };
     // Fetch has no error message, so the offset fields report the valid range (KIP-392).

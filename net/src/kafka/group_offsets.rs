@@ -203,7 +203,7 @@ impl OffsetFetchPlan {
     pub fn partitions(&self, catalog: Catalog<'_>) -> Option<Vec<PartitionId>> {
         let topics = self.topics.as_ref()?;
         let known = topics.iter().filter_map(|(key, indexes)| {
-            let topic = catalog.topic(key).ok()?;
+            let topic = catalog.unaudited().topic(key).ok()?;
             Some(
                 indexes
                     .iter()
@@ -255,7 +255,10 @@ fn requested_offsets(
         let partition = |index: i32| {
             let id = found.and_then(|topic| resolve_partition(topic, index)).ok();
             let mut partition = offset_partition(index, id.and_then(|id| by_partition.remove(&id)));
-            if let (TopicKey::Id(_), Err(rejection)) = (&key, &found) {
+            // An unknown name merely has no offsets.
+            if let Err(rejection) = &found
+                && *rejection != Rejection::UnknownTopicOrPartition
+            {
                 partition.error_code = group_error_code(*rejection);
             }
             partition

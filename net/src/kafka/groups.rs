@@ -13,8 +13,6 @@ use corelog_wire::{
     MemberResponse, SyncGroupRequest, SyncGroupResponse, WireString,
 };
 
-use super::cluster::GROUP_OPERATIONS;
-
 /// First JoinGroup version in which a new member must rejoin with its assigned id (KIP-394).
 const MEMBER_ID_REQUIRED_MIN_VERSION: i16 = 4;
 /// First LeaveGroup version that supports multiple members (KIP-345).
@@ -243,7 +241,7 @@ fn leave_error(rejection: Rejection) -> LeaveGroupResponse {
 /// overload is reported as COORDINATOR_NOT_AVAILABLE, which they retry.
 pub fn group_error_code(rejection: Rejection) -> ErrorCode {
     match rejection {
-        Rejection::Overloaded => ErrorCode::COORDINATOR_NOT_AVAILABLE,
+        Rejection::Overloaded | Rejection::CredentialsStale => ErrorCode::COORDINATOR_NOT_AVAILABLE,
         other => super::error_code(other),
     }
 }
@@ -261,7 +259,7 @@ pub fn describe_result(
     group: WireString,
     version: i16,
     result: Result<GroupDescription, Rejection>,
-    include_authorized_operations: bool,
+    authorized_operations: Option<i32>,
 ) -> DescribedGroup {
     let description = match result {
         Ok(description) => description,
@@ -276,8 +274,8 @@ pub fn describe_result(
         };
     }
     let mut described = described_group(group, description);
-    if include_authorized_operations {
-        described.authorized_operations = GROUP_OPERATIONS;
+    if let Some(operations) = authorized_operations {
+        described.authorized_operations = operations;
     }
     described
 }

@@ -1,5 +1,6 @@
 //! DescribeLogDirs.
 
+use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 
 use corelog_engine::catalog::Catalog;
@@ -26,15 +27,16 @@ pub fn describe_log_dir(
         }
         requested
     });
-    let mut topics: BTreeMap<&str, BTreeMap<i32, DescribeLogDirsPartition>> = BTreeMap::new();
+    let mut topics: BTreeMap<Cow<'_, str>, BTreeMap<i32, DescribeLogDirsPartition>> =
+        BTreeMap::new();
     for (id, log) in logs {
-        let Ok(topic) = catalog.topic(id.topic) else {
+        let Ok(topic) = catalog.unaudited().topic(id.topic) else {
             continue;
         };
-        let name = topic.name.as_str();
+        let name = catalog.name(topic);
         let index = i32::try_from(id.partition.0).unwrap_or(i32::MAX);
         let is_requested = requested.as_ref().is_none_or(|requested| {
-            let partitions = requested.get(name);
+            let partitions = requested.get(&*name);
             partitions.is_some_and(|partitions| partitions.contains(&index))
         });
         if is_requested {
@@ -42,9 +44,9 @@ pub fn describe_log_dir(
             topic_logs.insert(index, describe_log(index, &log));
         }
     }
-    let topic = |(name, logs): (&str, BTreeMap<i32, DescribeLogDirsPartition>)| {
+    let topic = |(name, logs): (Cow<'_, str>, BTreeMap<i32, DescribeLogDirsPartition>)| {
         let partitions = logs.into_values().collect();
-        let name = WireString::from(name);
+        let name = WireString::from(&*name);
         DescribeLogDirsTopic { name, partitions }
     };
     DescribeLogDirsResult {

@@ -128,7 +128,9 @@ fn subscribed_topics(
     let mut subscribed = BTreeSet::new();
     for member in &group.members {
         let names = decode_subscription(&member.metadata).map_err(|_| Rejection::NonEmptyGroup)?;
-        let topics = names.iter().filter_map(|name| catalog.topic(name).ok());
+        let topics = names
+            .iter()
+            .filter_map(|name| catalog.unaudited().topic_for(TopicAccess::Read, name).ok());
         subscribed.extend(topics.map(|topic| topic.id));
     }
     Ok(subscribed)

@@ -8,6 +8,7 @@
 use bytes::Bytes;
 use corelog_engine::encoding;
 use corelog_engine::request::{Request, RequestId, RequestResult};
+use corelog_engine::tenant::Principal;
 use corelog_engine::time::Monotonic;
 use minicbor::{Decode, Encode};
 
@@ -17,12 +18,16 @@ use super::replication::{FRAME_BYTES_MAX, LENGTH_BYTES};
 /// A message to the partition leader.
 #[derive(Debug, Encode, Decode)]
 pub enum ForwardedRequest {
-    /// A request, with an id chosen by the sender.
+    /// The request of an anonymous client, with an id chosen by the sender.
     #[n(0)]
     Request(#[n(0)] RequestId, #[n(1)] Box<Request>),
     /// Completes a waiting fetch immediately.
     #[n(1)]
     CompleteEarly(#[n(0)] RequestId),
+    /// The request of an authenticated client. Users exist only at feature level 2 and above, so a
+    /// build that cannot decode this never receives it.
+    #[n(2)]
+    Authenticated(#[n(0)] RequestId, #[n(1)] Box<Request>, #[n(2)] Principal),
 }
 
 /// A response from the partition leader. Responses may arrive in any order.
@@ -41,14 +46,8 @@ pub struct ForwardedResponse {
 /// # Errors
 /// [`CodecError`] if the frame exceeds the size limit.
 pub fn encode_request(message: ForwardedRequest, now: Monotonic) -> Result<Bytes, CodecError> {
-    let message = match message {
-        ForwardedRequest::Request(id, request) => {
-            let to_relative = |deadline: Monotonic| Monotonic(deadline.0.saturating_sub(now.0));
-            ForwardedRequest::Request(id, map_deadline(request, to_relative))
-        }
-        other @ ForwardedRequest::CompleteEarly(_) => other,
-    };
-    encode(&message)
+    let to_relative = |deadline: Monotonic| Monotonic(deadline.0.saturating_sub(now.0));
+    encode(&map_deadline(message, to_relative))
 }
 
 /// Decodes a request frame without its length prefix. The deadline is computed from `now`, the time
@@ -57,13 +56,8 @@ pub fn encode_request(message: ForwardedRequest, now: Monotonic) -> Result<Bytes
 /// # Errors
 /// [`CodecError`] if the frame is malformed.
 pub fn decode_request(frame: &[u8], now: Monotonic) -> Result<ForwardedRequest, CodecError> {
-    Ok(match decode(frame)? {
-        ForwardedRequest::Request(id, request) => {
-            let to_absolute = |remaining: Monotonic| Monotonic(now.0.saturating_add(remaining.0));
-            ForwardedRequest::Request(id, map_deadline(request, to_absolute))
-        }
-        other @ ForwardedRequest::CompleteEarly(_) => other,
-    })
+    let to_absolute = |remaining: Monotonic| Monotonic(now.0.saturating_add(remaining.0));
+    Ok(map_deadline(decode(frame)?, to_absolute))
 }
 
 /// Encodes a response as a frame.
@@ -83,15 +77,20 @@ pub fn decode_response(frame: &[u8]) -> Result<ForwardedResponse, CodecError> {
 }
 
 fn map_deadline(
-    mut request: Box<Request>,
+    mut message: ForwardedRequest,
     convert: impl Fn(Monotonic) -> Monotonic,
-) -> Box<Request> {
-    match &mut *request {
+) -> ForwardedRequest {
+    let (ForwardedRequest::Request(_, request) | ForwardedRequest::Authenticated(_, request, _)) =
+        &mut message
+    else {
+        return message;
+    };
+    match &mut **request {
         Request::Publish(publish) => publish.deadline = convert(publish.deadline),
         Request::Fetch(fetch) => fetch.wait_until = convert(fetch.wait_until),
         _ => {}
     }
-    request
+    message
 }
 
 fn encode(message: &impl Encode<()>) -> Result<Bytes, CodecError> {

@@ -11,9 +11,9 @@ use super::context::RequestContext;
 pub(super) fn describe(context: &RequestContext) -> Result<HttpResponse, Problem> {
     let settings = context.shard.settings();
     let view = context.shard.cluster_view();
-    Ok(context.service.describe_cluster(|catalog| {
-        cluster_response(catalog.placement(), &settings.cluster, &view)
-    })?)
+    Ok(context
+        .service
+        .describe_cluster(|image| cluster_response(image, &settings.cluster, &view))?)
 }
 
 /// `GET /v1/cluster/health`.
@@ -22,9 +22,9 @@ pub(super) fn health(context: &RequestContext) -> Result<HttpResponse, Problem> 
         context.shard.settings().broker,
         context.shard.cluster_view(),
     );
-    Ok(context.service.describe_cluster(|catalog| {
-        ClusterHealth::evaluate(broker, catalog.placement(), &view).response()
-    })?)
+    Ok(context
+        .service
+        .describe_cluster(|image| ClusterHealth::evaluate(broker, image, &view).response())?)
 }
 
 /// `POST /v1/cluster/changes`. Responds once the change is committed to the metadata. The resulting
@@ -33,13 +33,13 @@ pub(super) async fn change(context: &mut RequestContext) -> Result<HttpResponse,
     let body = context.read_body(1).await?;
     let change: ClusterChange = parse_body(&body)?;
     let service = &context.service;
-    let command = match change.partition() {
+    let command = service.plan_commands(|_, _| match change.partition() {
         Some((name, index)) => {
             service.require_partition(name, index)?;
-            service.topic(name, |topic| change.to_admin_command(Some(topic)))?
+            service.topic(name, |topic| change.to_admin_command(Some(topic)))
         }
-        None => change.to_admin_command(None),
-    };
+        None => Ok(change.to_admin_command(None)),
+    })??;
     let result = service.run_command(command?).await;
     result.map_err(|rejection| with_topic_name(context, rejection))?;
     Ok(HttpResponse::no_content())
@@ -48,11 +48,11 @@ pub(super) async fn change(context: &mut RequestContext) -> Result<HttpResponse,
 /// Replaces the topic id in a controller error with the topic name, which users recognize.
 fn with_topic_name(context: &RequestContext, rejection: DetailedRejection) -> DetailedRejection {
     let rewritten = context.service.catalog(|catalog| {
-        let topics = catalog.topics();
+        let topics = catalog.administered_topics();
         let found = topics
-            .map(|topic| (topic.id.to_string(), &topic.name))
+            .map(|topic| (topic.id.to_string(), catalog.name(topic)))
             .find(|(id, _)| rejection.detail.contains(id));
-        found.map(|(id, name)| rejection.detail.replace(&id, name))
+        found.map(|(id, name)| rejection.detail.replace(&id, &name))
     });
     match rewritten {
         Some(detail) => DetailedRejection::new(rejection.rejection, detail),

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use corelog_engine::admission::TopicAccess;
 use corelog_engine::ids::{Offset, PartitionId, PartitionIndex};
 use corelog_engine::limits::SESSION_TIMEOUT_MS;
 use corelog_engine::metadata::Topic;
@@ -113,7 +114,9 @@ async fn renew_lease(
 
 fn has_new_partitions(context: &RequestContext, counts: &PartitionCounts) -> bool {
     counts.iter().any(|(topic, count)| {
-        let current = context.service.topic(topic, Topic::partition_count);
+        let current = context
+            .service
+            .catalog(|catalog| catalog.unaudited().topic(topic).map(Topic::partition_count));
         current.is_ok_and(|current| current > *count)
     })
 }
@@ -219,7 +222,9 @@ fn all_partitions(
     let mut topic_partitions = BTreeSet::new();
     let mut counts = PartitionCounts::new();
     for name in topics {
-        let count = context.service.topic(name, Topic::partition_count)?;
+        let count = context
+            .service
+            .topic_for(TopicAccess::Read, name, Topic::partition_count)?;
         if topic_partitions.len() + count as usize > PARTITIONS_MAX {
             return Err(
                 Problem::rejected(Rejection::RecordListTooLarge).with_detail(format!(

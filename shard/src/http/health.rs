@@ -21,6 +21,8 @@ pub(super) async fn ready(shard: &Shard, service: &Service) -> HttpResponse {
     let problem = quorum_problem(&shard.cluster_view());
     match problem.or_else(|| not_ready_reason(&reports, cores, shard.is_stopping())) {
         None => health_response(Ok(())),
+        // The reason includes counts over all tenants.
+        Some(_) if !service.is_operator() => health_response(Err("the broker is not ready")),
         Some(reason) => health_response(Err(&reason)),
     }
 }

@@ -4,6 +4,7 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use corelog_engine::admission::{Action, TopicAccess};
 use corelog_engine::ids::{Offset, PartitionId};
 use corelog_engine::rejection::Rejection;
 use corelog_engine::request::{GroupDescription, PartitionDescription};
@@ -35,6 +36,9 @@ pub(super) async fn partition_lags(
     let mut offsets = service.positions(group).await?;
     for assignment in description.members.iter().map(|member| &member.assignment) {
         for (topic, partitions) in decode_assignment(assignment).unwrap_or_default() {
+            if !service.permits(Action::Topic(TopicAccess::Describe, &topic)) {
+                continue;
+            }
             let partitions = partitions.into_iter();
             let known = partitions.filter_map(|index| service.partition(&topic, index).ok());
             for partition in known {
@@ -75,6 +79,7 @@ async fn oldest_unread_timestamps(
     let lagging = positions
         .iter()
         .zip(logs)
+        .filter(|((id, _), _)| context.service.permits_topic(TopicAccess::Read, id.topic))
         .filter_map(|((id, committed), log)| {
             let log = log.ok()?;
             let mut unread = unread_offsets(*committed, log.log_start_offset, log.high_watermark);

@@ -1,5 +1,6 @@
 //! `/v1/topics/{topic}/messages:delete`, and reading a single message by partition and offset.
 
+use corelog_engine::admission::TopicAccess;
 use corelog_engine::ids::{Offset, PartitionIndex};
 use corelog_engine::operation::DeleteRecords;
 use corelog_net::http::deletion::{DeleteMessagesBody, delete_messages_response};
@@ -18,7 +19,7 @@ pub(super) async fn delete(
     let body = context.read_body(1).await?;
     let requested = parse_body::<DeleteMessagesBody>(&body)?.validate()?;
     let service = &context.service;
-    let id = service.topic(topic, |topic| topic.id)?;
+    let id = service.topic_for(TopicAccess::Delete, topic, |topic| topic.id)?;
     let deletions = requested.iter().map(|(index, before)| {
         let partition = service.partition(id, index.get())?;
         Ok(DeleteRecords(partition, Some(*before)))

@@ -56,14 +56,14 @@ struct Snapshot {
 
 /// Collects and encodes the metrics of all cores.
 pub(super) async fn metrics(shard: &Shard, service: &Service) -> Result<HttpResponse, Problem> {
+    // The first call rejects other principals than operators before the cores do any work.
+    let recoveries = service.describe_cluster(|image| image.recoveries().len() as u64)?;
     let cores = service.core_reports().await;
     let health = HealthMetrics::collect(shard, service).await?;
-    let (logs, partition_sums, recoveries) = service.describe_cluster(|catalog| {
-        let image = catalog.placement();
+    let (logs, partition_sums) = service.describe_cluster(|image| {
         (
             collect_log_metrics(image, &cores),
             PartitionCounts::compute(image, &health.view),
-            image.recoveries().len() as u64,
         )
     })?;
     let scheduling = service

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use corelog_engine::admission::TopicAccess;
 use corelog_engine::ids::{Offset, PartitionId, PartitionIndex};
 use corelog_engine::metadata::DetailedRejection;
 use corelog_engine::operation::DescribeGroup;
@@ -31,7 +32,8 @@ pub(super) async fn commit(
     };
     let mut partitions = Vec::with_capacity(request.offsets.len());
     for entry in &request.offsets {
-        let partition = service.partition(&entry.topic, entry.partition.get());
+        let partition =
+            service.partition_for(TopicAccess::Read, &entry.topic, entry.partition.get());
         partitions.push(partition);
         commit
             .offsets
@@ -157,7 +159,7 @@ async fn commit_targets(
         fence: None,
         offsets: targets.iter().map(to_store).collect(),
     };
-    let stored = context.service.call_group(group, commit).await;
+    let stored = context.service.reset_offsets(group, commit).await;
     match stored {
         Ok(stored) => {
             for (_, result) in stored {

@@ -2,11 +2,13 @@
 
 use std::collections::BTreeMap;
 
+use corelog_engine::admission::{Action, TopicAccess};
+use corelog_engine::catalog::Placement;
 use corelog_engine::controller::{TopicChange, TopicPlan, TopicRequest};
 use corelog_engine::health::ClusterView;
 use corelog_engine::ids::{LogId, Offset, PartitionId, PartitionIndex};
 use corelog_engine::metadata::settings::SettingDescription;
-use corelog_engine::metadata::{Image, Replica, Topic, Votes};
+use corelog_engine::metadata::{Replica, Topic, Votes};
 use corelog_engine::operation::DescribeReplicas;
 use corelog_engine::rejection::Rejection;
 use corelog_net::http::topics::{
@@ -39,6 +41,7 @@ pub(super) async fn create(context: &mut RequestContext) -> Result<HttpResponse,
     };
     let plan = context.service.create_topic(request).await?;
     Ok(create_topic_response(&info_from_plan(
+        context,
         &requested.name,
         &plan,
     )))
@@ -51,7 +54,13 @@ pub(super) async fn change(
 ) -> Result<HttpResponse, Problem> {
     let body = context.read_body(1).await?;
     let requested: ChangeTopicBody = parse_body(&body)?;
-    let (id, tag) = context.service.topic(topic, |it| (it.id, it.tag()))?;
+    let access = match requested.partitions {
+        Some(_) => TopicAccess::Alter,
+        None => TopicAccess::AlterConfigs,
+    };
+    let (id, tag) = context
+        .service
+        .topic_for(access, topic, |it| (it.id, it.tag()))?;
     let change = TopicChange {
         topic: id,
         settings: requested.settings.into_iter().collect(),
@@ -61,7 +70,7 @@ pub(super) async fn change(
         ..TopicChange::default()
     };
     let plan = context.service.alter_topic(change).await;
-    let info = info_from_plan(topic, &plan?);
+    let info = info_from_plan(context, topic, &plan?);
     Ok(alter_topic_response(&info, requested.validate_only))
 }
 
@@ -71,7 +80,9 @@ pub(super) fn list(context: &RequestContext, page: &Page) -> Result<HttpResponse
         let is_after = |topic: &&Topic| page.after.as_ref().is_none_or(|name| topic.name > *name);
         let listed = catalog.topics().filter(|topic| !topic.internal);
         let on_page = listed.filter(is_after).take(page.size + 1);
-        on_page.map(topic_info).collect()
+        on_page
+            .map(|topic| topic_info(context, &topic.name, topic))
+            .collect()
     });
     let has_more = topics.len() > page.size;
     topics.truncate(page.size);
@@ -83,7 +94,9 @@ pub(super) async fn describe(
     context: &RequestContext,
     topic: &str,
 ) -> Result<HttpResponse, Problem> {
-    let info = context.service.topic(topic, topic_info)?;
+    let info = context
+        .service
+        .topic(topic, |found| topic_info(context, topic, found))?;
     let partitions: Vec<PartitionId> = (0..info.partitions)
         .map(|partition| PartitionId {
             topic: info.id,
@@ -118,20 +131,22 @@ pub(super) async fn describe(
 /// Returns the placement, role and progress of a partition's replicas, using the match offsets
 /// reported by its leader.
 fn replica_states(
-    image: &Image,
+    placement: Placement<'_>,
     view: &ClusterView,
     id: PartitionId,
     match_offsets: &[(LogId, Option<Offset>)],
 ) -> Vec<ReplicaState> {
-    let Some(partition) = image.partition(id) else {
+    let Some(partition) = placement.partition(id) else {
         return Vec::new();
     };
-    let leader = image.active_leader(partition).map(|replica| replica.log_id);
+    let leader = placement
+        .active_leader(partition)
+        .map(|replica| replica.log_id);
     let state = |replica: &Replica| {
         let match_offset = match_offsets
             .iter()
             .find(|(log_id, _)| *log_id == replica.log_id);
-        let broker = image.broker(replica.broker);
+        let broker = placement.broker(replica.broker);
         ReplicaState {
             broker: replica.broker.get(),
             zone: broker.map(|broker| broker.zone.clone()).unwrap_or_default(),
@@ -145,7 +160,7 @@ fn replica_states(
             match_offset: match_offset
                 .and_then(|(_, match_offset)| *match_offset)
                 .map(Offset::get),
-            in_sync: view.is_in_sync(image, id, partition, replica),
+            in_sync: placement.is_in_sync(view, id, partition, replica),
         }
     };
     partition.replicas.iter().map(state).collect()
@@ -153,36 +168,48 @@ fn replica_states(
 
 /// `DELETE /v1/topics/{topic}`.
 pub(super) async fn delete(context: &RequestContext, topic: &str) -> Result<HttpResponse, Problem> {
-    let (id, tag) = context.service.topic(topic, |it| (it.id, it.tag()))?;
+    let (id, tag) = context
+        .service
+        .topic_for(TopicAccess::Delete, topic, |it| (it.id, it.tag()))?;
     let expected = expected_tag(context.header(IF_MATCH), tag)?;
     context.service.delete_topic(id, expected).await?;
     Ok(HttpResponse::no_content())
 }
 
-fn info_from_plan(name: &str, plan: &TopicPlan) -> TopicInfo {
+fn info_from_plan(context: &RequestContext, name: &str, plan: &TopicPlan) -> TopicInfo {
     TopicInfo {
         name: name.to_owned(),
         id: plan.topic,
         partitions: plan.partitions,
         durability: plan.settings.durability,
-        settings: explicit_settings(plan.settings.describe(plan.partitioner)),
+        settings: explicit_settings(context, name, plan.settings.describe(plan.partitioner)),
         tag: plan.tag(),
     }
 }
 
-fn topic_info(topic: &Topic) -> TopicInfo {
+fn topic_info(context: &RequestContext, name: &str, topic: &Topic) -> TopicInfo {
     TopicInfo {
-        name: topic.name.clone(),
+        name: name.to_owned(),
         id: topic.id,
         partitions: topic.partition_count(),
         durability: topic.settings.durability,
-        settings: explicit_settings(topic.settings.describe(topic.partitioner)),
+        settings: explicit_settings(context, name, topic.settings.describe(topic.partitioner)),
         tag: topic.tag(),
     }
 }
 
-/// Returns the settings that were set explicitly.
-fn explicit_settings(settings: Vec<SettingDescription>) -> BTreeMap<String, String> {
+/// Returns the settings that were set explicitly, or none if the principal may not see them.
+fn explicit_settings(
+    context: &RequestContext,
+    topic: &str,
+    settings: Vec<SettingDescription>,
+) -> BTreeMap<String, String> {
+    if !context
+        .service
+        .permits(Action::Topic(TopicAccess::DescribeConfigs, topic))
+    {
+        return BTreeMap::new();
+    }
     let overrides = settings.into_iter().filter(|setting| !setting.is_default);
     overrides
         .map(|setting| (setting.name.to_owned(), setting.value))

@@ -1,11 +1,12 @@
 //! Cluster discovery: Metadata, DescribeTopicPartitions, DescribeCluster, FindCoordinator.
 
+use corelog_engine::admission::GroupAccess;
 use corelog_engine::catalog::Catalog;
 use corelog_engine::controller::TopicRequest;
 use corelog_engine::metadata::Topic;
 use corelog_engine::metadata::topic_name::check_topic_name;
 use corelog_engine::rejection::Rejection;
-use corelog_net::kafka::cluster::{self, CLUSTER_OPERATIONS, CoordinatorKind};
+use corelog_net::kafka::cluster::{self, CoordinatorKind};
 use corelog_net::kafka::{TopicKey, describe_partitions, node_id, unique_by};
 use corelog_wire::{
     DescribeClusterRequest, DescribeClusterResponse, DescribeTopicPartitionsRequest,
@@ -88,7 +89,7 @@ fn metadata_response(
         ..MetadataResponse::default()
     };
     if request.include_cluster_authorized_operations {
-        response.cluster_authorized_operations = CLUSTER_OPERATIONS;
+        response.cluster_authorized_operations = call.service.cluster_operations();
     }
     response
 }
@@ -106,10 +107,10 @@ fn describe(
     with_operations: bool,
 ) -> MetadataResponseTopic {
     let described = call.service.catalog(|catalog| {
-        if let Some(name) = &requested.name {
-            check_topic_name(name).map_err(|rejection| rejection.rejection)?;
-        }
-        let topic = catalog.topic(&topic_key(requested))?;
+        let topic = match &requested.name {
+            Some(name) => cluster::find_topic(catalog, name)?,
+            None => catalog.topic(&topic_key(requested))?,
+        };
         Ok(topic_entry(call, catalog, topic, with_operations))
     });
     described.unwrap_or_else(|rejection| {
@@ -123,16 +124,18 @@ fn topic_entry(
     topic: &Topic,
     with_operations: bool,
 ) -> MetadataResponseTopic {
-    let (image, view) = (catalog.placement(), call.shard.cluster_view());
-    cluster::metadata_topic(image, &view, call.addressing, topic, with_operations)
+    let view = call.shard.cluster_view();
+    cluster::metadata_topic(catalog, &view, call.addressing, topic, with_operations)
 }
 
 fn missing_topics(call: &Call, requested: &[MetadataRequestTopic]) -> Vec<WireString> {
     call.service.catalog(|catalog| {
         let names = requested.iter().filter_map(|topic| topic.name.clone());
         let missing = names.filter(|name| {
-            matches!(catalog.topic(name), Err(Rejection::UnknownTopicOrPartition))
-                && check_topic_name(name).is_ok()
+            matches!(
+                catalog.unaudited().topic(name),
+                Err(Rejection::UnknownTopicOrPartition)
+            ) && check_topic_name(name).is_ok()
         });
         missing.collect()
     })
@@ -165,7 +168,7 @@ pub(super) fn describe_cluster(
             call.addressing,
             &settings.cluster,
             controller,
-            with_operations,
+            with_operations.then(|| call.service.cluster_operations()),
         )
     });
     if request.endpoint_type != ENDPOINT_TYPE_BROKER {
@@ -192,7 +195,9 @@ pub(super) fn find_coordinator(call: Call, request: FindCoordinatorRequest) -> P
     let kind = CoordinatorKind::from_code(request.key_type);
     let find = |key: &WireString| {
         let found = call.service.catalog(|catalog| {
-            call.service.coordinator(key)?;
+            if kind == CoordinatorKind::Group {
+                call.service.require_group(GroupAccess::Describe, key)?;
+            }
             cluster::find_coordinator(catalog.placement(), call.addressing, kind, key)
         });
         cluster::coordinator_entry(key.clone(), found)

@@ -1,9 +1,10 @@
 //! Configuration: DescribeConfigs, AlterConfigs, IncrementalAlterConfigs, ListConfigResources.
 
-use corelog_engine::admission::INTERNAL_PREFIX;
+use corelog_engine::admission::{Action, INTERNAL_PREFIX, TopicAccess};
+use corelog_engine::catalog::Placement;
 use corelog_engine::controller::{self, BrokerSettings, TopicChange};
 use corelog_engine::limits::INLINE_BYTES_MAX;
-use corelog_engine::metadata::{DetailedRejection, Image, SettingDescription, SettingKind, Topic};
+use corelog_engine::metadata::{DetailedRejection, SettingDescription, SettingKind, Topic};
 use corelog_engine::rejection::Rejection;
 use corelog_net::endpoint::Endpoint;
 use corelog_net::kafka::configs::{
@@ -21,6 +22,9 @@ use corelog_wire::{
 };
 
 use super::call::Call;
+
+/// The broker setting through which any client can discover the HTTP API.
+const HTTP_ADDRESS: &str = "corelog.http";
 
 /// DescribeConfigs: returns the settings of topics and of this broker.
 pub(super) fn describe(call: &Call, request: DescribeConfigsRequest) -> DescribeConfigsResponse {
@@ -44,9 +48,11 @@ fn describe_resource(
     detail: DescribeConfigsOptions,
 ) -> DescribeConfigsResult {
     let described = match resource.resource_type {
-        RESOURCE_TOPIC => call.service.topic(&resource.resource_name, |topic| {
-            topic_configs(resource, topic, detail)
-        }),
+        RESOURCE_TOPIC => call.service.topic_for(
+            TopicAccess::DescribeConfigs,
+            &resource.resource_name,
+            |topic| topic_configs(resource, topic, detail),
+        ),
         RESOURCE_BROKER => describe_broker(call, resource, detail),
         other => Err(DetailedRejection::new(
             Rejection::InvalidRequest,
@@ -63,9 +69,13 @@ fn describe_broker(
     resource: &DescribeConfigsResource,
     detail: DescribeConfigsOptions,
 ) -> Result<DescribeConfigsResult, DetailedRejection> {
+    let action = match resource.configuration_keys.as_deref() {
+        Some([key]) if key.as_str() == HTTP_ADDRESS => Action::DescribeBrokers,
+        _ => Action::DescribeBrokerConfigs,
+    };
     let settings = call
         .service
-        .describe_cluster(|catalog| broker_settings(call, catalog.placement()))?;
+        .catalog_for(action, |catalog| broker_settings(call, catalog.placement()))?;
     let local_id = call.shard.settings().broker.get().to_string();
     let requested_id = resource.resource_name.parse();
     let requested_id = requested_id.map(|node| call.addressing.broker(node).to_string());
@@ -86,7 +96,7 @@ fn describe_broker(
 
 /// Returns the broker's settings sorted by name. Settings that also exist in Kafka use Kafka's
 /// names.
-fn broker_settings(call: &Call, image: &Image) -> Vec<SettingDescription> {
+fn broker_settings(call: &Call, placement: Placement<'_>) -> Vec<SettingDescription> {
     let settings = call.shard.settings();
     let string_kind = SettingKind::String;
     let mut described = controller::describe_broker(&BrokerSettings {
@@ -96,7 +106,7 @@ fn broker_settings(call: &Call, image: &Image) -> Vec<SettingDescription> {
         auto_create_topics: settings.auto_create_topics,
     });
     let advertised = |listener| {
-        let address = image.broker(settings.broker)?.address(listener)?;
+        let address = placement.broker(settings.broker)?.address(listener)?;
         Some(Endpoint::from(address).to_string())
     };
     let kafka = [("PLAINTEXT", LISTENER), ("EXTERNAL", EXTERNAL_LISTENER)]
@@ -119,7 +129,7 @@ fn broker_settings(call: &Call, image: &Image) -> Vec<SettingDescription> {
             "Number of cores that the broker uses.",
         ),
         broker_setting(
-            "corelog.http",
+            HTTP_ADDRESS,
             http,
             string_kind,
             "Address advertised to HTTP clients.",
@@ -211,9 +221,11 @@ async fn alter_each<R>(
         let outcome = async {
             uniqueness?;
             check_alterable(kind)?;
-            let mut change = call
-                .service
-                .topic(&name, |topic| change(topic, resource))??;
+            let mut change =
+                call.service
+                    .topic_for(TopicAccess::AlterConfigs, &name, |topic| {
+                        change(topic, resource)
+                    })??;
             change.validate_only = validate_only;
             call.service.alter_topic(change).await
         };
@@ -247,15 +259,16 @@ fn resources(call: &Call, types: &[i8]) -> Result<Vec<ListedConfigResource>, Rej
         resource_type,
     };
     let mut listed = Vec::new();
-    call.service.describe_cluster(|catalog| {
-        if lists_all || types.contains(&RESOURCE_TOPIC) {
-            let topics = catalog.topics();
-            listed.extend(topics.map(|topic| resource(RESOURCE_TOPIC, &topic.name)));
-        }
-        if lists_all || types.contains(&RESOURCE_BROKER) {
-            let nodes = call.addressing.nodes(catalog.placement()).into_iter();
-            listed.extend(nodes.map(|node| resource(RESOURCE_BROKER, &node.id.to_string())));
-        }
-    })?;
+    call.service
+        .catalog_for(Action::DescribeBrokerConfigs, |catalog| {
+            if lists_all || types.contains(&RESOURCE_TOPIC) {
+                let topics = catalog.topics();
+                listed.extend(topics.map(|topic| resource(RESOURCE_TOPIC, &topic.name)));
+            }
+            if lists_all || types.contains(&RESOURCE_BROKER) {
+                let nodes = call.addressing.nodes(catalog.placement()).into_iter();
+                listed.extend(nodes.map(|node| resource(RESOURCE_BROKER, &node.id.to_string())));
+            }
+        })?;
     Ok(listed)
 }

@@ -42,7 +42,8 @@ impl LeaderLookup for MetadataRequest {
                 catalog.topics().collect()
             } else {
                 let keys = self.topics.iter().flatten().map(topic_key);
-                keys.filter_map(|key| catalog.topic(&key).ok()).collect()
+                keys.filter_map(|key| catalog.unaudited().topic(&key).ok())
+                    .collect()
             };
             let mut seen = BTreeSet::new();
             topics.retain(|topic| seen.insert(topic.id));

@@ -2,6 +2,7 @@
 
 use std::rc::Rc;
 
+use corelog_engine::admission::TopicAccess;
 use corelog_engine::rejection::Rejection;
 use corelog_engine::request::{FetchPartition, Fetched};
 use corelog_net::kafka::TopicKey;
@@ -74,7 +75,9 @@ pub(super) fn fetch(connection: &Connection, call: Call, request: FetchRequest) 
 
 fn resolve(call: &Call, entry: &RequestedPartition) -> Result<FetchPartition, Rejection> {
     Ok(FetchPartition {
-        partition: call.service.partition(&entry.topic, entry.index)?,
+        partition: call
+            .service
+            .partition_for(TopicAccess::Read, &entry.topic, entry.index)?,
         offset: entry.offset.ok_or(Rejection::OffsetOutOfRange(None))?,
         bytes_max: entry.bytes_max,
         leader_epoch: entry.leader_epoch,
@@ -115,9 +118,9 @@ fn preferred_read_replica(
     let broker = fetched.preferred_replica?;
     let partition = call.service.partition(&entry.topic, entry.index).ok()?;
     call.service.catalog(|catalog| {
-        let image = catalog.placement();
-        let replica = image.replica(partition, broker)?;
-        Some(call.addressing.replica_node_id(image, replica))
+        let placement = catalog.placement();
+        let replica = placement.replica(partition, broker)?;
+        Some(call.addressing.replica_node_id(placement, replica))
     })
 }
 

@@ -1,5 +1,6 @@
 //! Consumer group offsets: OffsetCommit, OffsetFetch, OffsetDelete.
 
+use corelog_engine::admission::GroupAccess;
 use corelog_engine::operation::DescribeGroup;
 use corelog_engine::request::OffsetFetch;
 use corelog_net::kafka::group_offsets::{
@@ -15,9 +16,13 @@ use super::call::{Call, Pending};
 
 /// OffsetCommit.
 pub(super) fn commit(call: Call, request: OffsetCommitRequest) -> Pending {
-    let planned = call
+    let allowed = call
         .service
-        .catalog(|catalog| CommitPlan::from_request(&request, call.version, catalog));
+        .require_group(GroupAccess::Read, &request.group_id);
+    let planned = allowed.and_then(|()| {
+        call.service
+            .catalog(|catalog| CommitPlan::from_request(&request, call.version, catalog))
+    });
     let mut plan = match planned {
         Ok(plan) => plan,
         Err(rejection) => return call.ready(&commit_error_response(&request, rejection)),
@@ -50,6 +55,7 @@ pub(super) async fn fetch(call: &Call, request: OffsetFetchRequest) -> OffsetFet
 pub(super) async fn delete(call: &Call, request: OffsetDeleteRequest) -> OffsetDeleteResponse {
     let service = &call.service;
     let response = async {
+        service.require_group(GroupAccess::Delete, &request.group_id)?;
         let group = service.call_group(&request.group_id, DescribeGroup).await?;
         let mut plan = service.catalog(|catalog| OffsetDeletePlan::from_request(&request, catalog));
         let deletion = service.catalog(|catalog| plan.action(&group, catalog))?;

@@ -100,7 +100,8 @@ pub(super) async fn describe(
     let results = call.service.call_groups(queries).await;
     let with_operations = request.include_authorized_operations;
     let groups = names.into_iter().zip(results).map(|(name, result)| {
-        groups::describe_result(name.clone(), call.version, result, with_operations)
+        let operations = with_operations.then(|| call.service.group_operations(name));
+        groups::describe_result(name.clone(), call.version, result, operations)
     });
     DescribeGroupsResponse {
         groups: groups.collect(),

@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use corelog_engine::admission::TopicAccess;
 use corelog_engine::metadata::DetailedRejection;
 use corelog_engine::partition::query::DescribeProducers;
 use corelog_engine::producer::ActiveProducer;
@@ -43,6 +44,8 @@ pub(super) async fn describe(
         .service
         .catalog(|catalog| describe_log_dir(&path, catalog, request.topics.as_deref(), logs));
     match directory::space(&settings.data_dir).await {
+        // The free space would reveal how much other tenants store.
+        Ok(_) if !call.service.is_operator() => {}
         Ok(space) => {
             let to_i64 = |bytes: u64| i64::try_from(bytes).unwrap_or(i64::MAX);
             log_dir.total_bytes = to_i64(space.total_bytes);
@@ -64,7 +67,7 @@ pub(super) fn alter_directories(
     let service = call.service.with_routing(Routing::Broker);
     let check = |path: &str, topic: &WireString, index: i32| {
         let is_data_dir =
-            service.describe_cluster(|_| Path::new(path) == call.shard.settings().data_dir);
+            service.plan_commands(|_, _| Path::new(path) == call.shard.settings().data_dir);
         if !is_data_dir.map_err(error_code)? {
             return Err(ErrorCode::LOG_DIR_NOT_FOUND);
         }
@@ -128,7 +131,7 @@ async fn active_producers(
     name: &WireString,
     index: i32,
 ) -> Result<Vec<ActiveProducer>, Rejection> {
-    let id = call.service.partition(name, index)?;
+    let id = call.service.partition_for(TopicAccess::Read, name, index)?;
     call.service.call(DescribeProducers(id)).await
 }
 

@@ -1,5 +1,6 @@
 //! Partition administration: CreatePartitions, DeleteRecords.
 
+use corelog_engine::admission::TopicAccess;
 use corelog_engine::metadata::DetailedRejection;
 use corelog_engine::operation::DeleteRecords;
 use corelog_net::kafka::partitions::{
@@ -36,9 +37,11 @@ async fn add_partitions(
     requested: &CreatePartitionsTopic,
     validate_only: bool,
 ) -> Result<(), DetailedRejection> {
-    let change = call.service.topic(&requested.name, |topic| {
-        create_partitions_change(topic, requested, call.addressing, validate_only)
-    })?;
+    let change = call
+        .service
+        .topic_for(TopicAccess::Alter, &requested.name, |topic| {
+            create_partitions_change(topic, requested, call.addressing, validate_only)
+        })?;
     call.service.alter_topic(change).await.map(drop)
 }
 
@@ -49,7 +52,11 @@ pub(super) async fn delete_records(
 ) -> DeleteRecordsResponse {
     let operations = request.topics.iter().flat_map(|topic| {
         topic.partitions.iter().map(|entry| {
-            let partition = call.service.partition(&topic.name, entry.partition_index)?;
+            let partition = call.service.partition_for(
+                TopicAccess::Delete,
+                &topic.name,
+                entry.partition_index,
+            )?;
             Ok(DeleteRecords(
                 partition,
                 delete_before_offset(entry.offset)?,

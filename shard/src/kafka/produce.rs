@@ -138,10 +138,12 @@ async fn build_response(
 pub(super) fn current_leader(call: &Call, topic: &TopicKey, index: i32) -> Option<(Node, i32)> {
     let partition = call.service.partition(topic, index).ok()?;
     call.service.catalog(|catalog| {
-        let image = catalog.placement();
-        let metadata = image.partition(partition)?;
-        let replica = image.replica(partition, metadata.leader)?;
-        let node = call.addressing.node(image, replica.broker, replica.core)?;
+        let placement = catalog.placement();
+        let metadata = placement.partition(partition)?;
+        let replica = placement.replica(partition, metadata.leader)?;
+        let node = call
+            .addressing
+            .node(placement, replica.broker, replica.core)?;
         // During an election, the latest epoch belongs to the next leader. If it were reported with
         // the old leader, clients would ignore the new leader's update.
         let epoch = match metadata.leadership {

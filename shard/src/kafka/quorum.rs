@@ -1,8 +1,9 @@
 //! DescribeQuorum (KIP-595): the control plane, presented as Kafka's metadata partition.
 
 use corelog_control::{QuorumDescription, QuorumMember};
+use corelog_engine::catalog::Placement;
 use corelog_engine::ids::BrokerId;
-use corelog_engine::metadata::{DetailedRejection, Image};
+use corelog_engine::metadata::DetailedRejection;
 use corelog_engine::rejection::Rejection;
 use corelog_net::kafka::error_code;
 use corelog_wire::{
@@ -85,8 +86,8 @@ fn metadata_partition(quorum: &QuorumDescription) -> QuorumPartition {
     }
 }
 
-fn node(image: &Image, node_id: i32) -> QuorumNode {
-    let broker = image.broker(BrokerId(node_id.cast_unsigned()));
+fn node(placement: Placement<'_>, node_id: i32) -> QuorumNode {
+    let broker = placement.broker(BrokerId(node_id.cast_unsigned()));
     let listener = broker
         .and_then(|broker| broker.address(crate::links::LISTENER))
         .map(|address| QuorumListener {

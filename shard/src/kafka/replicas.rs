@@ -3,10 +3,11 @@
 
 use std::iter::zip;
 
+use corelog_engine::admission::Action;
 use corelog_engine::catalog::Catalog;
 use corelog_engine::controller::AdminCommand;
 use corelog_engine::ids::PartitionId;
-use corelog_engine::metadata::Topic;
+use corelog_engine::metadata::{Image, Topic};
 use corelog_net::kafka::error_code;
 use corelog_net::kafka::replicas::{
     ElectionKind, election_command, election_result, ongoing_reassignment, reassignment_command,
@@ -44,7 +45,7 @@ pub(super) async fn elect_leaders(
     let mut response = ElectLeadersResponse::default();
     let planned = ElectionKind::from_code(request.election_type).and_then(|kind| {
         call.service
-            .describe_cluster(|catalog| plan_elections(call, catalog, &request, kind))
+            .plan_commands(|catalog, image| plan_elections(call, catalog, image, &request, kind))
     });
     if let Err(rejection) = planned {
         response.error_code = error_code(rejection);
@@ -66,10 +67,11 @@ pub(super) async fn elect_leaders(
 fn plan_elections(
     call: &Call,
     catalog: Catalog<'_>,
+    image: &Image,
     request: &ElectLeadersRequest,
     kind: ElectionKind,
 ) -> Vec<TopicCommands> {
-    let elect = |id| election_command(catalog.placement(), id, kind);
+    let elect = |id| election_command(image, id, kind);
     if let Some(topics) = &request.topic_partitions {
         let planned = topics.iter().map(|topic| {
             let command = |&index| {
@@ -86,11 +88,11 @@ fn plan_elections(
         return planned.collect();
     }
     // A request for all partitions omits those that need no election from the response.
-    let planned = catalog.topics().map(|topic| -> TopicCommands {
+    let planned = catalog.administered_topics().map(|topic| -> TopicCommands {
         let commands = (0..).zip(topic.iter().map(|(id, _)| elect(id)));
         let needed =
             commands.filter(|(_, it)| !matches!(it, Err((ErrorCode::ELECTION_NOT_NEEDED, _))));
-        (topic.name.as_str().into(), needed.unzip())
+        ((*catalog.name(topic)).into(), needed.unzip())
     });
     planned
         .filter(|(_, (indexes, _))| !indexes.is_empty())
@@ -104,16 +106,15 @@ pub(super) async fn reassign(
     request: AlterPartitionReassignmentsRequest,
 ) -> AlterPartitionReassignmentsResponse {
     let may_resize = request.allow_replication_factor_change;
-    let planned = call.service.describe_cluster(|catalog| {
+    let planned = call.service.plan_commands(|_, image| {
         let topics = request.topics.iter().map(|topic| {
             let commands = topic.partitions.iter().map(|partition| {
                 let broker = |node: &i32| call.addressing.broker(*node);
                 let nodes = partition.replicas.as_ref();
                 let target: Option<Vec<i32>> = nodes.map(|it| it.iter().map(broker).collect());
                 let index = partition.partition_index;
-                let command = find_partition(call, &topic.name, index).and_then(|id| {
-                    reassignment_command(catalog.placement(), id, target.as_deref(), may_resize)
-                });
+                let command = find_partition(call, &topic.name, index)
+                    .and_then(|id| reassignment_command(image, id, target.as_deref(), may_resize));
                 (index, command)
             });
             (topic.name.clone(), commands.unzip())
@@ -150,23 +151,28 @@ pub(super) fn list(
     call: &Call,
     request: ListPartitionReassignmentsRequest,
 ) -> ListPartitionReassignmentsResponse {
-    let is_requested = |topic: &Topic, index: i32| {
+    let is_requested = |name: &str, index: i32| {
         request.topics.as_ref().is_none_or(|topics| {
-            let mut requested = topics.iter().filter(|entry| *entry.name == *topic.name);
+            let mut requested = topics.iter().filter(|entry| *entry.name == *name);
             requested.any(|entry| entry.partition_indexes.contains(&index))
         })
     };
-    let reassignments = |topic: &Topic| {
+    let reassignments = |name: &str, topic: &Topic| {
         let partitions: Vec<_> = zip(&topic.partitions, 0..)
             .filter_map(|(partition, index)| ongoing_reassignment(partition, index))
-            .filter(|entry| is_requested(topic, entry.partition_index))
+            .filter(|entry| is_requested(name, entry.partition_index))
             .collect();
-        let name = topic.name.as_str().into();
+        let name = name.into();
         (!partitions.is_empty()).then_some(OngoingTopicReassignment { name, partitions })
     };
     let topics = call
         .service
-        .describe_cluster(|catalog| catalog.topics().filter_map(reassignments).collect());
+        .catalog_for(Action::DescribeReplicas, |catalog| {
+            catalog
+                .administered_topics()
+                .filter_map(|topic| reassignments(&catalog.name(topic), topic))
+                .collect()
+        });
     let mut response = ListPartitionReassignmentsResponse::default();
     match topics {
         Ok(topics) => response.topics = topics,

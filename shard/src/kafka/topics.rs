@@ -1,10 +1,11 @@
 //! Topic administration: CreateTopics, DeleteTopics.
 
+use corelog_engine::admission::{Action, TopicAccess};
 use corelog_net::kafka::topics::{create_error, create_result, delete_result, topic_request};
 use corelog_net::kafka::{TopicKey, reject_duplicates};
 use corelog_wire::{
     CreatableTopic, CreatableTopicResult, CreateTopicsRequest, CreateTopicsResponse,
-    DeletableTopicResult, DeleteTopicsRequest, DeleteTopicsResponse, Uuid, WireString,
+    DeletableTopicResult, DeleteTopicsRequest, DeleteTopicsResponse, ErrorCode, Uuid, WireString,
 };
 
 use super::call::Call;
@@ -31,7 +32,18 @@ async fn create_one(
 ) -> CreatableTopicResult {
     let request = topic_request(topic, call.addressing, validate_only);
     match call.service.create_topic(request).await {
-        Ok(plan) => create_result(topic.name.clone(), &plan, validate_only),
+        Ok(plan) => {
+            let mut result = create_result(topic.name.clone(), &plan, validate_only);
+            // The settings need their own permission (KIP-525).
+            if !call
+                .service
+                .permits(Action::Topic(TopicAccess::DescribeConfigs, &topic.name))
+            {
+                result.configs.clear();
+                result.topic_config_error_code = ErrorCode::TOPIC_AUTHORIZATION_FAILED;
+            }
+            result
+        }
         Err(rejection) => create_error(topic.name.clone(), &rejection),
     }
 }
@@ -59,7 +71,7 @@ async fn delete_one(call: &Call, name: Option<WireString>, id: Uuid) -> Deletabl
     };
     let found = call.service.catalog(|catalog| {
         let topic = catalog.topic(&key);
-        topic.map(|topic| (topic.id, WireString::from(topic.name.as_str())))
+        topic.map(|topic| (topic.id, WireString::from(&*catalog.name(topic))))
     });
     match found {
         Ok((topic, name)) => {

@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use corelog_control::QuorumDescription;
-use corelog_engine::admission::Action;
+use corelog_engine::admission::{Action, TopicAccess};
 use corelog_engine::catalog::Catalog;
 use corelog_engine::controller::AdminCommand;
-use corelog_engine::ids::{CoreIndex, PartitionId};
-use corelog_engine::metadata::DetailedRejection;
+use corelog_engine::ids::{BrokerId, CoreIndex, PartitionId};
+use corelog_engine::metadata::{DetailedRejection, Image};
 use corelog_engine::rejection::Rejection;
 use corelog_engine::request::PartitionDescription;
 use corelog_engine::time::Monotonic;
@@ -34,10 +34,20 @@ impl Service {
         self.shard.settings().peers.is_none()
     }
 
-    /// Like [`Self::catalog`], for a response that only operators may see.
-    pub fn describe_cluster<T>(&self, read: impl FnOnce(Catalog<'_>) -> T) -> Result<T, Rejection> {
+    /// Reads the metadata of all tenants, which only operators may do.
+    pub fn describe_cluster<T>(&self, read: impl FnOnce(&Image) -> T) -> Result<T, Rejection> {
         self.authorize(Action::DescribeCluster)?;
-        Ok(self.catalog(read))
+        Ok(self.shard.image(read))
+    }
+
+    /// Reads the metadata to prepare the commands for [`Self::run_command`].
+    pub fn plan_commands<T>(
+        &self,
+        plan: impl FnOnce(Catalog<'_>, &Image) -> T,
+    ) -> Result<T, Rejection> {
+        self.catalog_for(Action::AlterCluster, |catalog| {
+            self.shard.image(|image| plan(catalog, image))
+        })
     }
 
     /// The replication progress of the metadata log. Times out if no controller has a quorum.
@@ -46,11 +56,11 @@ impl Service {
         self.shard.call_support(ToSupport::DescribeQuorum).await
     }
 
-    /// The offsets and sizes of the local replicas that the routing policy reaches.
+    /// The offsets and sizes of the visible local replicas that the routing policy reaches.
     pub async fn describe_logs(
         &self,
     ) -> Result<Vec<(PartitionId, PartitionDescription)>, Rejection> {
-        self.authorize(Action::DescribeCluster)?;
+        self.authorize(Action::DescribeReplicas)?;
         let mut logs = Vec::new();
         for inbox in self.shard.core_senders() {
             let (sender, receiver) = reply();
@@ -61,7 +71,9 @@ impl Service {
                 logs.extend(report.partitions);
             }
         }
-        logs.retain(|(id, _)| self.serves(*id));
+        logs.retain(|(id, _)| {
+            self.serves(*id) && self.permits_topic(TopicAccess::Describe, id.topic)
+        });
         Ok(logs)
     }
 
@@ -96,16 +108,72 @@ impl Service {
         &self,
         command: AdminCommand,
     ) -> impl Future<Output = Result<(), DetailedRejection>> {
-        let message = |reply| ToSupport::AdminCommand(command, reply);
-        let sent = match self.authorize(Action::AlterCluster) {
-            Err(rejection) => Err(rejection.into()),
-            Ok(()) if self.is_standalone() => Err(DetailedRejection::new(
-                Rejection::InvalidRequest,
-                "cluster changes are not supported on a standalone broker",
-            )),
-            Ok(()) => Ok(self.shard.call_support(message)),
-        };
-        async move { sent?.await }
+        let started = self.authorize(Action::AlterCluster).map(|()| {
+            let (operation, resource) = self.describe_command(&command);
+            let message = |reply| ToSupport::AdminCommand(command, reply);
+            let sent = (!self.is_standalone()).then(|| self.shard.call_support(message));
+            (self.begin_audit(operation, resource), sent)
+        });
+        async move {
+            let (entry, sent) = started?;
+            let result = match sent {
+                Some(sent) => sent.await,
+                None => Err(DetailedRejection::new(
+                    Rejection::InvalidRequest,
+                    "cluster changes are not supported on a standalone broker",
+                )),
+            };
+            entry.finish(result.as_ref().err().map(|error| error.rejection));
+            result
+        }
+    }
+
+    /// The operation and the resource of a command, for the audit log.
+    fn describe_command(&self, command: &AdminCommand) -> (&'static str, String) {
+        let name =
+            |id: &PartitionId| format!("partition {}-{}", self.audit_name(id.topic), id.partition);
+        let ids = |brokers: &[BrokerId]| Vec::from_iter(brokers.iter().map(|id| id.get()));
+        match command {
+            AdminCommand::MoveLeader { partition, to } => {
+                ("move_leader", format!("{} to broker {to}", name(partition)))
+            }
+            AdminCommand::MoveReplica {
+                partition,
+                from,
+                to,
+            } => (
+                "move_replica",
+                format!("{} from broker {from} to {to}", name(partition)),
+            ),
+            AdminCommand::AddReplica { partition, to } => {
+                ("add_replica", format!("{} on broker {to}", name(partition)))
+            }
+            AdminCommand::Reassign {
+                partition,
+                replicas,
+            } => (
+                "reassign",
+                format!("{} to brokers {:?}", name(partition), ids(replicas)),
+            ),
+            AdminCommand::CancelMoves { partition } => ("cancel_moves", name(partition)),
+            AdminCommand::Cordon { broker, cordoned } => (
+                if *cordoned { "cordon" } else { "uncordon" },
+                format!("broker {broker}"),
+            ),
+            AdminCommand::Decommission(broker) => ("decommission", format!("broker {broker}")),
+            AdminCommand::UnsafeRecover {
+                partition,
+                survivors,
+                accept_loss_from,
+            } => (
+                "unsafe_recover",
+                format!(
+                    "{} from brokers {:?}, accepting loss from offset {accept_loss_from}",
+                    name(partition),
+                    ids(survivors)
+                ),
+            ),
+        }
     }
 
     /// Runs commands concurrently and returns their results in order. An item that is already an error

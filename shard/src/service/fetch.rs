@@ -7,9 +7,11 @@
 //! 1. The batches of a result total at most `bytes_max` and at most a sixteenth of the core's memory
 //!    budget. Only the first non-empty partition may exceed this (KIP-74).
 //! 2. No read starts while the response pool is full, and the result is charged to that pool.
+//! 3. Read access is checked again after the wait, so a fetch returns no records once this core has
+//!    applied a revocation.
 
 use std::future::poll_fn;
-use std::pin::Pin;
+use std::pin::{Pin, pin};
 use std::task::Poll;
 use std::time::Duration;
 
@@ -30,6 +32,9 @@ use crate::shard::PendingResponse;
 
 /// How long a [`Delivery::Decoded`] fetch waits for memory.
 const RESERVE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// How often a waiting fetch checks that it is still authorized, in milliseconds.
+const REVOCATION_CHECK_INTERVAL_MS: u64 = 1_000;
 
 /// How the adapter sends the records, which determines the memory that they need.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -135,10 +140,11 @@ impl Service {
         let mut wait_until = parameters.wait_until;
         // Ordered by first partition, so the rotation also decides which core may exceed the limit.
         let mut cores: Vec<(Owner, Vec<FetchPartition>, Vec<usize>)> = Vec::new();
+        let mut check_read = self.read_checker();
         let first = parameters.rotation % requested.len().max(1);
         for index in (first..requested.len()).chain(0..first) {
             let routed = requested[index].and_then(|entry| {
-                self.authorize_topic(TopicAccess::Read, entry.partition.topic)?;
+                check_read(entry.partition)?;
                 Ok((self.route(entry.partition)?, entry))
             });
             match routed {
@@ -177,15 +183,23 @@ impl Service {
                 wait_until,
                 client_zone: parameters.client_zone.map(str::to_owned),
             };
-            self.shard.send_to_owner(*owner, Request::Fetch(fetch))
+            self.shard
+                .send_to_owner(*owner, Request::Fetch(fetch), &self.principal)
         });
-        let responses = collect_responses(pending.collect()).await;
+        let responses =
+            collect_responses(pending.collect(), self.until_revoked(requested, wait_until)).await;
+        let mut check_read = self.read_checker();
         // Every core may return one oversized batch, so the limit is applied again to the total.
         let mut limit = ResponseLimit::new(bytes_max);
         for (response, (_, _, indexes)) in responses.into_iter().zip(cores) {
             match response {
                 Ok(Response::Fetched(fetched)) if fetched.len() == indexes.len() => {
                     for (mut part, index) in fetched.into_iter().zip(indexes) {
+                        if self.is_revocable()
+                            && let Err(rejection) = check_read(part.partition)
+                        {
+                            part.result = Err(fetch_error(rejection));
+                        }
                         if let Ok(fetched) = &mut part.result {
                             limit.apply(fetched);
                         }
@@ -202,6 +216,27 @@ impl Service {
         }
         results
     }
+
+    /// Completes if the principal loses read access to a requested topic well before `wait_until`.
+    async fn until_revoked(
+        &self,
+        requested: &[Result<FetchPartition, Rejection>],
+        wait_until: Monotonic,
+    ) {
+        while self.is_revocable()
+            && wait_until.ms_since(self.shard.now().monotonic) > REVOCATION_CHECK_INTERVAL_MS
+        {
+            sleep(Duration::from_millis(REVOCATION_CHECK_INTERVAL_MS)).await;
+            if !requested
+                .iter()
+                .flatten()
+                .all(|it| self.permits_topic(TopicAccess::Read, it.partition.topic))
+            {
+                return;
+            }
+        }
+        std::future::pending().await
+    }
 }
 
 const fn fetch_error(rejection: Rejection) -> FetchRejection {
@@ -212,8 +247,13 @@ const fn fetch_error(rejection: Rejection) -> FetchRejection {
     }
 }
 
-/// Waits for all responses. The first response makes the remaining fetches complete early.
-async fn collect_responses(mut pending: Vec<PendingResponse>) -> Vec<RequestResult> {
+/// Waits for all responses. The first response or `interrupt` makes the remaining fetches complete
+/// early.
+async fn collect_responses(
+    mut pending: Vec<PendingResponse>,
+    interrupt: impl Future<Output = ()>,
+) -> Vec<RequestResult> {
+    let mut interrupt = pin!(interrupt);
     let mut responses: Vec<Option<RequestResult>> = pending.iter().map(|_| None).collect();
     let mut waits_canceled = false;
     poll_fn(|context| {
@@ -224,7 +264,10 @@ async fn collect_responses(mut pending: Vec<PendingResponse>) -> Vec<RequestResu
                 *response = Some(result);
             }
         }
-        if !waits_canceled && responses.iter().any(Option::is_some) {
+        if !waits_canceled
+            && (responses.iter().any(Option::is_some)
+                || interrupt.as_mut().poll(context).is_ready())
+        {
             waits_canceled = true;
             let waiting = pending.iter().zip(&responses);
             for (pending, _) in waiting.filter(|(_, response)| response.is_none()) {

@@ -3,8 +3,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use corelog_engine::admission::{Action, TopicAccess};
-use corelog_engine::ids::{Offset, PartitionId, TopicId};
+use corelog_engine::admission::{Action, GroupAccess, TopicAccess};
+use corelog_engine::ids::{Offset, PartitionId, TenantId, TopicId};
 use corelog_engine::metadata::Topic;
 use corelog_engine::operation::{GroupOperation, PartitionResults};
 use corelog_engine::rejection::Rejection;
@@ -22,9 +22,14 @@ use crate::counters::{Counter, PastEndOutcome};
 pub type Positions = BTreeMap<PartitionId, Option<Offset>>;
 
 impl Service {
-    /// The partition of the offsets topic that stores a group.
+    /// Checks access to a group, so that a denial takes precedence over other errors in a request.
+    pub fn require_group(&self, access: GroupAccess, group: &str) -> Result<(), Rejection> {
+        self.authorize(Action::Group(access, group))
+    }
+
+    /// The partition of the offsets topic that stores a group. It depends only on the name, and
+    /// therefore reveals nothing.
     pub fn coordinator(&self, group: &str) -> Result<PartitionId, Rejection> {
-        self.authorize(Action::UseGroup(group))?;
         let coordinator = self.shard.image(|image| image.group_coordinator(group));
         coordinator.ok_or(Rejection::CoordinatorUnavailable)
     }
@@ -36,22 +41,69 @@ impl Service {
         operation: O,
     ) -> impl Future<Output = Result<O::Response, Rejection>> + use<O> {
         let action = operation.into_action();
-        let sent = self.coordinator(group).and_then(|coordinator| {
-            if group.is_empty() {
-                return Err(Rejection::InvalidGroupId);
+        let audited_as = match action {
+            GroupAction::Delete => Some("delete_group"),
+            GroupAction::DeleteOffsets(_) | GroupAction::DeleteUnsubscribedOffsets(..) => {
+                Some("delete_offsets")
             }
-            self.authorize_offset_changes(&action)?;
-            Ok(self.send_to_coordinator(coordinator, group, action))
+            _ => None,
+        };
+        let sent = self.send_to_group(self.principal.tenant_id, group, action, audited_as);
+        async move { O::response(sent.await?).ok_or(Rejection::CoordinatorUnavailable) }
+    }
+
+    /// Commits offsets as an administrative action.
+    pub async fn reset_offsets(
+        &self,
+        group: &str,
+        commit: Commit,
+    ) -> Result<PartitionResults, Rejection> {
+        let sent = self.send_to_group(
+            self.principal.tenant_id,
+            group,
+            commit.into_action(),
+            Some("reset_offsets"),
+        );
+        Commit::response(sent.await?).ok_or(Rejection::CoordinatorUnavailable)
+    }
+
+    fn send_to_group(
+        &self,
+        tenant: TenantId,
+        group: &str,
+        action: GroupAction,
+        audited_as: Option<&'static str>,
+    ) -> impl Future<Output = Result<GroupResponse, Rejection>> + use<> {
+        let rebalancing =
+            matches!(action, GroupAction::Join(_) | GroupAction::Sync(_)).then(|| group.to_owned());
+        let sent = self.coordinator(group).and_then(|coordinator| match group {
+            "" => Err(Rejection::InvalidGroupId),
+            _ => self.send_to_coordinator(coordinator, tenant, group, action),
+        });
+        let entry = audited_as.filter(|_| sent.is_ok()).map(|operation| {
+            self.begin_audit(
+                operation,
+                format_args!("group {}/{group}", self.principal.tenant),
+            )
         });
         let service = self.clone();
         async move {
-            let mut response = sent?.await?;
-            if let GroupResponse::Offsets(offsets) = &mut response {
-                service.catalog(|catalog| {
-                    offsets.retain(|it| catalog.topic(it.partition.topic).is_ok())
-                });
+            let mut response = sent?.await;
+            if let Some(entry) = entry {
+                entry.finish(first_error(&response));
             }
-            O::response(response).ok_or(Rejection::CoordinatorUnavailable)
+            if let Some(group) = rebalancing {
+                service.require_group(GroupAccess::Read, &group)?;
+            }
+            if let Ok(GroupResponse::Offsets(offsets)) = &mut response {
+                // Omitting offsets because the session has ended would make the consumer reset them.
+                service
+                    .authorize(Action::DescribeBrokers)
+                    .map_err(|_| Rejection::CoordinatorUnavailable)?;
+                offsets
+                    .retain(|it| service.permits_topic(TopicAccess::Describe, it.partition.topic));
+            }
+            response
         }
     }
 
@@ -64,9 +116,39 @@ impl Service {
         fan_out(IN_FLIGHT_REQUESTS_MAX, operations, send).await
     }
 
-    /// Lists the groups that the principal may use, with one result for each coordinator that the
+    /// Lists the groups that the principal may see, with one result for each coordinator that the
     /// routing policy reaches.
     pub async fn list_groups(&self) -> Vec<Result<Vec<GroupListing>, Rejection>> {
+        let responses = self.call_coordinators(GroupAction::List).await;
+        let sees_all = self.permits(Action::ListGroups);
+        let filter = |response: Result<GroupResponse, Rejection>| {
+            let GroupResponse::Listed(mut groups) = response? else {
+                return Err(Rejection::CoordinatorUnavailable);
+            };
+            groups.retain(|it| {
+                sees_all || self.permits(Action::Group(GroupAccess::Describe, &it.group))
+            });
+            Ok(groups)
+        };
+        responses.into_iter().map(filter).collect()
+    }
+
+    /// The groups of all tenants that this broker coordinates. Empty unless the principal is an operator.
+    pub async fn coordinated_groups(&self) -> Vec<(TenantId, String)> {
+        let local = self.with_routing(Routing::Broker);
+        let mut groups = Vec::new();
+        for response in local.call_coordinators(GroupAction::ListAll).await {
+            if let Ok(GroupResponse::ListedAll(listed)) = response {
+                groups.extend(listed);
+            }
+        }
+        groups
+    }
+
+    async fn call_coordinators(
+        &self,
+        action: GroupAction,
+    ) -> Vec<Result<GroupResponse, Rejection>> {
         let is_local = matches!(self.routing, Routing::Broker | Routing::VirtualNode(_));
         let broker = self.shard.settings().broker;
         let coordinators: Vec<PartitionId> = self.shard.image(|image| {
@@ -76,14 +158,9 @@ impl Service {
             reachable.map(|(id, _)| id).collect()
         });
         fan_out(IN_FLIGHT_REQUESTS_MAX, coordinators, |coordinator| {
-            let sent = self.send_to_coordinator(coordinator, "", GroupAction::List);
-            async move {
-                let GroupResponse::Listed(mut groups) = sent.await? else {
-                    return Err(Rejection::CoordinatorUnavailable);
-                };
-                groups.retain(|it| self.authorize(Action::UseGroup(&it.group)).is_ok());
-                Ok(groups)
-            }
+            let sent =
+                self.send_to_coordinator(coordinator, self.principal.tenant_id, "", action.clone());
+            async move { sent?.await }
         })
         .await
     }
@@ -121,7 +198,7 @@ impl Service {
         group: &str,
         mut commit: Commit,
     ) -> Result<PartitionResults, Rejection> {
-        self.authorize(Action::UseGroup(group))?;
+        self.require_group(GroupAccess::Read, group)?;
         let errors = self.check_log_ends(&offsets_by_partition(&commit)).await;
         commit
             .offsets
@@ -141,11 +218,23 @@ impl Service {
 
     /// Returns a group's position in every partition of the topics that it has committed to.
     pub async fn positions(&self, group: &str) -> Result<Positions, Rejection> {
+        self.positions_in(self.principal.tenant_id, group).await
+    }
+
+    /// Like [`Self::positions`]. Only an operator may name another tenant.
+    pub async fn positions_in(
+        &self,
+        tenant: TenantId,
+        group: &str,
+    ) -> Result<Positions, Rejection> {
         let all = OffsetFetch {
             fence: None,
             partitions: None,
         };
-        let committed = self.call_group(group, all).await?;
+        let response = self
+            .send_to_group(tenant, group, all.into_action(), None)
+            .await?;
+        let committed = OffsetFetch::response(response).ok_or(Rejection::CoordinatorUnavailable)?;
         let topics: BTreeSet<TopicId> = committed.iter().map(|it| it.partition.topic).collect();
         let mut positions: Positions = self.catalog(|catalog| {
             let topics = topics.iter().filter_map(|id| catalog.topic(*id).ok());
@@ -177,49 +266,24 @@ impl Service {
             .increment(Counter::CommitPastEnd(outcome));
     }
 
-    /// Changing a committed offset requires read access to its topic.
-    fn authorize_offset_changes(&self, action: &GroupAction) -> Result<(), Rejection> {
-        let check = |id: &PartitionId| {
-            // The coordinator reports a deleted topic per partition, so the others still succeed.
-            if self.shard.image(|image| image.topic(id.topic).is_none()) {
-                return Ok(());
-            }
-            self.authorize_topic(TopicAccess::Read, id.topic)
-        };
-        match action {
-            GroupAction::Commit(commit) => commit
-                .offsets
-                .iter()
-                .try_for_each(|it| check(&it.partition)),
-            GroupAction::DeleteOffsets(ids) | GroupAction::DeleteUnsubscribedOffsets(_, ids) => {
-                ids.iter().try_for_each(check)
-            }
-            GroupAction::Join(_)
-            | GroupAction::Sync(_)
-            | GroupAction::Heartbeat(_)
-            | GroupAction::Leave(_)
-            | GroupAction::FetchOffsets(_)
-            | GroupAction::Describe
-            | GroupAction::List
-            | GroupAction::Delete => Ok(()),
-        }
-    }
-
-    /// Enqueues an authorized request, and reports partition errors as coordinator errors.
+    /// Authorizes and enqueues a request, and reports partition errors as coordinator errors.
     fn send_to_coordinator(
         &self,
         coordinator: PartitionId,
+        tenant: TenantId,
         group: &str,
         action: GroupAction,
-    ) -> impl Future<Output = Result<GroupResponse, Rejection>> + use<> {
+    ) -> Result<impl Future<Output = Result<GroupResponse, Rejection>> + use<>, Rejection> {
         let is_offset_fetch = matches!(action, GroupAction::FetchOffsets(_));
-        let request = GroupRequest {
+        let request = Request::Group(GroupRequest {
             coordinator,
             group: group.to_owned(),
             action,
-        };
-        let sent = self.send_with_retries(coordinator, Request::Group(request));
-        async move {
+            tenant: (tenant != TenantId::ZERO).then_some(tenant),
+        });
+        self.authorize_request(&request)?;
+        let sent = self.send_with_retries(coordinator, request);
+        Ok(async move {
             match sent.await {
                 Ok(Response::Group(response)) => Ok(response),
                 // An unknown group has no offsets, which is not an error for a consumer.
@@ -231,7 +295,16 @@ impl Service {
                 }
                 Err(rejection) => Err(rejection),
             }
+        })
+    }
+}
+
+fn first_error(response: &Result<GroupResponse, Rejection>) -> Option<Rejection> {
+    match response {
+        Ok(GroupResponse::Committed(results) | GroupResponse::OffsetsDeleted(results)) => {
+            results.iter().find_map(|(_, result)| result.err())
         }
+        other => other.as_ref().err().copied(),
     }
 }
 

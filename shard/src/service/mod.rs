@@ -8,12 +8,14 @@
 //! 1. Adapters reach cores, the control plane and the metadata image only through this module.
 //!    `tests/src/architecture/rules.rs` enforces this.
 //! 2. Every operation is authorized on the core that received it, before any part of it is sent.
-//!    Holding a [`PartitionId`] grants no access.
+//!    Holding a [`PartitionId`] grants no access. It is authorized again by a broker to which it is
+//!    forwarded, before a retry, and after a wait for records or for a rebalance.
 //! 3. Fan-out is bounded. A fetch sends one request per core, the batches of a produce request count
 //!    against the memory budget, and other operations use [`routing::fan_out`].
 //! 4. A method that returns `impl Future` enqueues its request before it returns, so a core receives
 //!    such requests in the order of the calls. An `async fn` sends nothing until it is polled.
 
+mod access;
 mod routing;
 mod produce;
 mod fetch;
@@ -24,14 +26,14 @@ mod cluster;
 
 use std::rc::Rc;
 
-use corelog_engine::admission::{Action, Principal, RequestClass, TopicAccess, admit, authorize};
-use corelog_engine::catalog::{Catalog, TopicRef, resolve_partition};
+use corelog_engine::admission::{Principal, RequestClass, TopicAccess, admit};
+use corelog_engine::catalog::{TopicRef, resolve_partition};
 use corelog_engine::fairness::Share;
-use corelog_engine::ids::{PartitionId, TopicId};
+use corelog_engine::ids::PartitionId;
 use corelog_engine::metadata::{DetailedRejection, Topic};
 use corelog_engine::operation::{DescribePartition, PartitionOperation};
 use corelog_engine::rejection::Rejection;
-use corelog_engine::request::PartitionDescription;
+use corelog_engine::request::{PartitionDescription, Request};
 
 use self::routing::{IN_FLIGHT_REQUESTS_MAX, fan_out};
 use crate::counters::AdmissionRejection;
@@ -73,14 +75,6 @@ impl Service {
         }
     }
 
-    /// Reads the metadata that the principal can see. `read` must not send requests, because the
-    /// core's state is borrowed while it runs.
-    pub fn catalog<T>(&self, read: impl FnOnce(Catalog<'_>) -> T) -> T {
-        let authorize = |access, name: &str| self.authorize(Action::Topic(access, name));
-        self.shard
-            .image(|image| read(Catalog::new(image, &self.principal.tenant, &authorize)))
-    }
-
     /// Charges the running task's CPU time and reservations to the principal's tenant. Adapters call
     /// this for each request, so that a changed weight applies to open connections.
     pub fn assign_task(&self) {
@@ -100,7 +94,17 @@ impl Service {
         name: &str,
         read: impl FnOnce(&Topic) -> T,
     ) -> Result<T, DetailedRejection> {
-        let found = self.catalog(|catalog| catalog.topic(name).map(read));
+        self.topic_for(TopicAccess::Describe, name, read)
+    }
+
+    /// Like [`Self::topic`], for an operation that needs `access`.
+    pub fn topic_for<T>(
+        &self,
+        access: TopicAccess,
+        name: &str,
+        read: impl FnOnce(&Topic) -> T,
+    ) -> Result<T, DetailedRejection> {
+        let found = self.catalog(|catalog| catalog.topic_for(access, name).map(read));
         found.map_err(|rejection| topic_error(name, rejection))
     }
 
@@ -110,7 +114,17 @@ impl Service {
         topic: impl Into<TopicRef<'t>>,
         index: impl TryInto<u32>,
     ) -> Result<PartitionId, Rejection> {
-        self.catalog(|catalog| resolve_partition(catalog.topic(topic)?, index))
+        self.partition_for(TopicAccess::Describe, topic, index)
+    }
+
+    /// Like [`Self::partition`], for an operation that needs `access`.
+    pub fn partition_for<'t>(
+        &self,
+        access: TopicAccess,
+        topic: impl Into<TopicRef<'t>>,
+        index: impl TryInto<u32>,
+    ) -> Result<PartitionId, Rejection> {
+        self.catalog(|catalog| resolve_partition(catalog.topic_for(access, topic)?, index))
     }
 
     /// Like [`Self::partition`], with an error that names the topic and the partition.
@@ -136,9 +150,27 @@ impl Service {
         operation: O,
     ) -> impl Future<Output = Result<O::Response, Rejection>> + use<O> {
         let (partition, request) = operation.into_request();
-        let allowed = self.authorize_topic(O::ACCESS, partition.topic);
+        let allowed = self.authorize_request(&request);
+        let entry = match (allowed, &request) {
+            (Ok(()), Request::DeleteRecords(id, before)) => {
+                let (topic, index) = (self.audit_name(id.topic), id.partition);
+                let before =
+                    before.map_or("the high watermark".into(), |it| format!("offset {it}"));
+                Some(self.begin_audit(
+                    "delete_records",
+                    format_args!("partition {topic}-{index} before {before}"),
+                ))
+            }
+            _ => None,
+        };
         let sent = allowed.map(|()| self.send_with_retries(partition, request));
-        async move { O::response(sent?.await?).ok_or(Rejection::NotLeader) }
+        async move {
+            let response = sent?.await;
+            if let Some(entry) = entry {
+                entry.finish(response.as_ref().err().copied());
+            }
+            O::response(response?).ok_or(Rejection::NotLeader)
+        }
     }
 
     /// Performs operations concurrently and returns their results in order. An item that is already an
@@ -161,18 +193,6 @@ impl Service {
     ) -> Vec<Result<PartitionDescription, Rejection>> {
         let operations = partitions.into_iter().map(|id| Ok(DescribePartition(*id)));
         self.call_each(operations).await
-    }
-
-    fn authorize(&self, action: Action<'_>) -> Result<(), Rejection> {
-        authorize(&self.principal, action)
-    }
-
-    fn authorize_topic(&self, access: TopicAccess, topic: TopicId) -> Result<(), Rejection> {
-        match self.catalog(|catalog| catalog.topic_for(access, topic).map(drop)) {
-            // The topic was deleted after the lookup, and the client may not support topic ids.
-            Err(Rejection::UnknownTopicId) => Err(Rejection::UnknownTopicOrPartition),
-            result => result,
-        }
     }
 
     fn admit(&self, class: RequestClass) -> Result<(), Rejection> {

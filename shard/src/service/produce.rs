@@ -157,7 +157,7 @@ impl Service {
         topic: TopicId,
         partitions: impl Iterator<Item = PartitionIndex>,
     ) {
-        if self.retries() {
+        if self.retries() && self.permits_topic(TopicAccess::Describe, topic) {
             let describe =
                 |partition| self.call(DescribePartition(PartitionId { topic, partition }));
             // A non-retriable error also comes from a leader.

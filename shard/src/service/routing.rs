@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use corelog_engine::ids::PartitionId;
 use corelog_engine::rejection::Rejection;
-use corelog_engine::request::{GroupAction, Request, RequestResult};
+use corelog_engine::request::{GroupAction, Request, RequestId, RequestResult, Response};
 use corelog_engine::time::Monotonic;
 use corelog_runtime::sleep;
 use futures_lite::future::or;
@@ -78,9 +78,34 @@ impl Service {
     /// Enqueues an authorized request once.
     pub(super) fn send(&self, partition: PartitionId, request: Request) -> PendingResponse {
         match self.route(partition) {
-            Ok(owner) => self.shard.send_to_owner(owner, request),
+            Ok(owner) => self.shard.send_to_owner(owner, request, &self.principal),
             Err(rejection) => PendingResponse::rejected(rejection),
         }
+    }
+
+    /// Authorizes a request that another broker forwarded, and enqueues it on this core. Returns its
+    /// local id, unless it was denied, and its response.
+    ///
+    /// The sender has authorized the request, so a denial means that one of the two brokers has
+    /// older metadata. The error is therefore retriable, and the sender decides again.
+    pub fn serve_forwarded(
+        self,
+        request: Request,
+    ) -> (Option<RequestId>, impl Future<Output = RequestResult>) {
+        let retriable = |rejection: Rejection| match rejection.is_retriable() {
+            true => rejection,
+            false => Rejection::CredentialsStale,
+        };
+        let allowed = self.authorize_request(&request).map_err(retriable);
+        let sent = allowed.map(|()| self.shard.send_to_core(self.shard.core(), request));
+        (sent.as_ref().ok().map(PendingResponse::id), async move {
+            let response = sent?.await?;
+            if let Response::Fetched(partitions) = &response {
+                self.authorize_reads(partitions.iter().map(|it| it.partition))
+                    .map_err(retriable)?;
+            }
+            Ok(response)
+        })
     }
 
     /// Enqueues an authorized, idempotent request, and retries it if the routing policy allows.
@@ -126,6 +151,7 @@ impl Retry {
                     Err(rejection) if self.should_retry(rejection) => sleep(RETRY_DELAY).await,
                     response => return response,
                 }
+                self.service.authorize_request(&self.request)?;
                 pending = self.service.send(self.partition, self.request.clone());
             }
         };
@@ -166,13 +192,14 @@ impl Retry {
     }
 }
 
-/// Whether the error resolves once the partition has a leader. A publish may have been stored
-/// despite the error.
+/// Whether the error resolves once the partition has a leader with current metadata. A publish may
+/// have been stored despite the error.
 pub(super) fn is_retriable(rejection: Rejection) -> bool {
     matches!(
         rejection,
         Rejection::NotLeader
             | Rejection::UnknownTopicOrPartition
+            | Rejection::CredentialsStale
             | Rejection::OffsetNotAvailable
             | Rejection::NotCoordinator
             | Rejection::CoordinatorLoading
@@ -191,7 +218,10 @@ fn is_read_only(request: &Request) -> bool {
         | Request::Query(..) => true,
         Request::Group(group) => matches!(
             group.action,
-            GroupAction::Describe | GroupAction::List | GroupAction::FetchOffsets(_)
+            GroupAction::Describe
+                | GroupAction::List
+                | GroupAction::ListAll
+                | GroupAction::FetchOffsets(_)
         ),
         Request::Publish(_) | Request::DeleteRecords(..) => false,
     }

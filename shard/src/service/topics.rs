@@ -18,12 +18,19 @@ const LEADER_WAIT_TIMEOUT: Duration = Duration::from_secs(2);
 impl Service {
     /// Creates a topic in the principal's tenant. `request.tenant` is ignored.
     pub async fn create_topic(&self, mut request: TopicRequest) -> TopicResult {
-        self.authorize(Action::Topic(TopicAccess::Alter, &request.name))?;
-        self.admit(RequestClass::Creation)?;
+        self.authorize(Action::Topic(TopicAccess::Create, &request.name))?;
         request.tenant.clone_from(&self.principal.tenant);
+        let resource = format!("topic {}/{}", request.tenant, request.name);
         let validate_only = request.validate_only;
-        let message = |reply| ToSupport::CreateTopic(request, reply);
-        let plan = self.shard.call_support(message).await?;
+        let creation = async {
+            self.admit(RequestClass::Creation)?;
+            let message = |reply| ToSupport::CreateTopic(request, reply);
+            self.shard.call_support(message).await
+        };
+        let plan = match validate_only {
+            true => creation.await?,
+            false => self.audited("create_topic", resource, creation).await?,
+        };
         if !validate_only {
             self.wait_until_writable(&plan).await;
         }
@@ -32,13 +39,32 @@ impl Service {
 
     /// Alters the settings or the partition count of a topic.
     pub async fn alter_topic(&self, change: TopicChange) -> TopicResult {
-        self.authorize_topic(TopicAccess::Alter, change.topic)?;
-        if change.partitions.is_some() {
-            self.admit(RequestClass::Creation)?;
+        let (adds_partitions, validate_only) = (change.partitions.is_some(), change.validate_only);
+        let mut resource = format!("topic {}", self.audit_name(change.topic));
+        if let Some(count) = change.partitions {
+            self.authorize_topic(TopicAccess::Alter, change.topic)?;
+            resource += &format!(", partitions={count}");
         }
-        let adds_partitions = change.partitions.is_some() && !change.validate_only;
-        let message = |reply| ToSupport::AlterTopic(change, reply);
-        let plan = self.shard.call_support(message).await?;
+        let changes_settings = change.replaces_settings
+            || !change.settings.is_empty()
+            || !change.list_edits.is_empty();
+        if changes_settings || !adds_partitions {
+            self.authorize_topic(TopicAccess::AlterConfigs, change.topic)?;
+        }
+        for (name, value) in &change.settings {
+            resource += &format!(", {name}={}", value.as_deref().unwrap_or("default"));
+        }
+        let alteration = async {
+            if adds_partitions {
+                self.admit(RequestClass::Creation)?;
+            }
+            let message = |reply| ToSupport::AlterTopic(change, reply);
+            self.shard.call_support(message).await
+        };
+        if validate_only {
+            return alteration.await;
+        }
+        let plan = self.audited("alter_topic", resource, alteration).await?;
         if adds_partitions {
             self.wait_until_writable(&plan).await;
         }
@@ -51,9 +77,11 @@ impl Service {
         topic: TopicId,
         expected: Option<TopicTag>,
     ) -> Result<(), DetailedRejection> {
-        self.authorize_topic(TopicAccess::Alter, topic)?;
+        self.authorize_topic(TopicAccess::Delete, topic)?;
         let message = |reply| ToSupport::DeleteTopic(topic, expected, reply);
-        self.shard.call_support(message).await
+        let resource = format!("topic {}", self.audit_name(topic));
+        self.audited("delete_topic", resource, self.shard.call_support(message))
+            .await
     }
 
     /// Waits for partition leaders, so that a publish right after the change succeeds.

@@ -22,11 +22,20 @@ pub(super) fn log_report(report: &Report) {
         Report::Rebalance(event) => {
             let (group, generation, members) =
                 (&event.group, event.generation.get(), event.members);
+            let tenant_id = event.tenant.get();
             match event.reason {
                 Some(reason) => {
-                    tracing::info!(group, generation, members, "rebalance started: {reason}")
+                    tracing::info!(
+                        tenant_id,
+                        group,
+                        generation,
+                        members,
+                        "rebalance started: {reason}"
+                    )
                 }
-                None => tracing::info!(group, generation, members, "rebalance completed"),
+                None => {
+                    tracing::info!(tenant_id, group, generation, members, "rebalance completed")
+                }
             }
         }
         Report::Recovered {

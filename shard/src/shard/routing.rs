@@ -6,6 +6,7 @@ use corelog_engine::effect::Event;
 use corelog_engine::ids::CoreIndex;
 use corelog_engine::rejection::Rejection;
 use corelog_engine::request::{Request, RequestId};
+use corelog_engine::tenant::Principal;
 use corelog_runtime::channel::{SendError, local_reply, reply};
 use corelog_runtime::tenants;
 
@@ -66,14 +67,19 @@ impl Shard {
         }
     }
 
-    /// Sends a request to a core of any broker.
-    pub fn send_to_owner(self: &Rc<Self>, owner: Owner, request: Request) -> PendingResponse {
+    /// Sends a request to a core of any broker. Another broker authorizes it again for `principal`.
+    pub fn send_to_owner(
+        self: &Rc<Self>,
+        owner: Owner,
+        request: Request,
+        principal: &Principal,
+    ) -> PendingResponse {
         match &self.settings.peers {
             Some(peers) if owner.0 != self.settings.broker => {
                 let id = self.next_request_id();
                 match self
                     .forwarder
-                    .send_request(self, peers, owner, (id, request))
+                    .send_request(self, peers, owner, (id, request), principal)
                 {
                     Ok(receiver) => {
                         PendingResponse::forwarded(Rc::clone(self), owner, id, receiver)

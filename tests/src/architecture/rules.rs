@@ -31,13 +31,14 @@ pub const API_RESTRICTIONS: &[ApiRestriction] = &[
     },
     ApiRestriction {
         subject: "authorization, which the service layer performs",
-        patterns: &["authorize", "Principal", "RequestClass", "Catalog::new"],
+        patterns: &["authorize", "Authorizer", "RequestClass", "Catalog::new"],
         scope: &["shard/src/", "net/src/kafka/", "net/src/http/"],
         allowed: &["shard/src/service/"],
     },
     ApiRestriction {
         subject: "access to cores or metadata that bypasses the service layer",
         patterns: &[
+            "Principal",
             "send_to_core",
             "send_to_owner",
             "core_senders",

@@ -198,6 +198,7 @@ impl Harness {
     fn request(&mut self, group: &str, action: GroupAction) -> Option<GroupResponse> {
         let id = RequestId(self.responses.len() as u64 + 1);
         let request = GroupRequest {
+            tenant: None,
             coordinator: partition(0),
             group: group.to_owned(),
             action,

@@ -621,7 +621,9 @@ fn metrics_count_publishes_and_errors() {
     let text = String::from_utf8(response.body).unwrap();
     assert!(text.ends_with("# EOF\n"));
     assert!(
-        text.contains("corelog_partition_high_watermark{topic=\"t\",partition=\"0\"} 2\n"),
+        text.contains(
+            "corelog_partition_high_watermark{tenant=\"default\",topic=\"t\",partition=\"0\"} 2\n"
+        ),
         "{text}"
     );
     let records: u64 = text

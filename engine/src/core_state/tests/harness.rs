@@ -354,6 +354,7 @@ fn fetched_bytes(response: RequestResult) -> Result<usize, Rejection> {
 impl Broker {
     fn group(&mut self, coordinator: u32, action: GroupAction) -> Result<GroupResponse, Rejection> {
         let response = self.call(Request::Group(GroupRequest {
+            tenant: None,
             coordinator: partition(OFFSETS, coordinator),
             group: String::from("readers"),
             action,

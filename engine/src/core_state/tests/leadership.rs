@@ -245,6 +245,7 @@ fn group(
     action: GroupAction,
 ) -> Result<GroupResponse, Rejection> {
     let request = GroupRequest {
+        tenant: None,
         coordinator: partition(OFFSETS, 0),
         group: String::from("readers"),
         action,

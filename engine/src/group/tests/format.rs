@@ -4,7 +4,9 @@ use proptest::prelude::*;
 
 use super::super::record::{Key, RecordedGroup, RecordedMember, StoredOffset};
 use super::*;
+use crate::group::id::GroupId;
 use crate::ids::LeaderEpoch;
+use crate::ids::TenantId;
 
 fn sample() -> RecordedGroup {
     RecordedGroup {
@@ -42,9 +44,12 @@ fn records_round_trip() {
     };
     assert_eq!(StoredOffset::decode(&stored.encode()).unwrap(), stored);
     let keys = [
-        Key::Group("g".to_string()),
-        Key::Offset("g".to_string(), partition(3, u32::MAX)),
-        Key::Generation(String::new()),
+        Key::Group(GroupId::new(TenantId::ZERO, "g")),
+        Key::Offset(GroupId::new(TenantId::ZERO, "g"), partition(3, u32::MAX)),
+        Key::Generation(GroupId::new(TenantId::ZERO, "")),
+        Key::Group(GroupId::new(TenantId(1), "g")),
+        Key::Offset(GroupId::new(TenantId(300), "g"), partition(3, 0)),
+        Key::Generation(GroupId::new(TenantId(u32::MAX), "g")),
         Key::Topic(topic_id(9)),
         Key::SnapshotBegin,
         Key::SnapshotEnd,
@@ -63,7 +68,7 @@ fn records_round_trip() {
 fn newer_version_error_names_record_kind_and_version() {
     let mut harness = Harness::new();
     harness.coordinator = Coordinator::new(harness.settings.clone(), harness.now);
-    let key = Key::Group("g".to_string()).encode(false);
+    let key = Key::Group(GroupId::new(TenantId::ZERO, "g")).encode(false);
     let mut value = sample().encode().to_vec();
     value[1] = 2;
     let error = harness

@@ -161,6 +161,7 @@ impl Harness {
         self.request_count += 1;
         let id = RequestId(self.request_count);
         let request = GroupRequest {
+            tenant: None,
             coordinator: partition(0, 0),
             group: group.to_string(),
             action,

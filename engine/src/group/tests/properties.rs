@@ -3,6 +3,8 @@
 use proptest::prelude::*;
 
 use super::*;
+use crate::group::id::GroupId;
+use crate::ids::TenantId;
 
 /// A random operation. Indexes are reduced modulo the number of candidates.
 #[derive(Clone, Debug)]
@@ -223,7 +225,7 @@ impl Model {
         }
         // A deleted group starts from scratch, with different member ids.
         let groups = &self.harness.coordinator.groups;
-        let exists = |group: &String| groups.contains_key(group.as_str());
+        let exists = |group: &String| groups.contains_key(&GroupId::new(TenantId::ZERO, group));
         self.seen_generations.retain(|group, _| exists(group));
         self.assigned.retain(|group, _| exists(group));
         self.holders.retain(|(group, _), _| exists(group));
@@ -373,7 +375,7 @@ impl Model {
         let coordinator = &self.harness.coordinator;
         let mut bytes = 0;
         for (id, group) in &coordinator.groups {
-            assert_eq!(group.bytes, group.count_bytes(), "{id}");
+            assert_eq!(group.bytes, group.count_bytes(), "{id:?}");
             bytes += group.bytes;
             let joining = group
                 .members
@@ -393,7 +395,7 @@ impl Model {
                     .protocol_counts
                     .values()
                     .any(|count| *count == group.members.len());
-                assert!(shared, "members of {id} share no protocol");
+                assert!(shared, "members of {id:?} share no protocol");
                 assert!(
                     group
                         .leader
@@ -407,7 +409,7 @@ impl Model {
             );
             assert!(
                 group.scheduled_wake.is_some() || group.appends_in_flight > 0,
-                "{id} has no timer and no append in flight"
+                "{id:?} has no timer and no append in flight"
             );
         }
         assert_eq!(coordinator.bytes, bytes);
@@ -438,7 +440,7 @@ impl Harness {
             .coordinator
             .groups
             .keys()
-            .map(|name| name.to_string())
+            .map(|id| id.name.to_string())
             .collect();
         let mut all = Vec::new();
         for name in names {
@@ -459,7 +461,7 @@ impl Harness {
             .coordinator
             .groups
             .keys()
-            .map(|name| name.to_string())
+            .map(|id| id.name.to_string())
             .collect();
         let mut durable = Vec::new();
         for (name, description) in names.into_iter().zip(all) {
@@ -504,7 +506,7 @@ proptest! {
                 group.phase,
                 rebalance::Phase::PreparingRebalance { .. } | rebalance::Phase::CompletingRebalance
             ) || group.recorded.is_none())
-            .map(|(name, _)| name.to_string())
+            .map(|(id, _)| id.name.to_string())
             .collect();
         let live = model.harness.dump_durable_state(&rebalancing);
         let newest = model.harness.log_start_offset;

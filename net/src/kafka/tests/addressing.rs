@@ -12,19 +12,21 @@ fn cores_are_nodes_only_on_brokers_with_per_core_listeners() {
     let mut cluster = Cluster::new();
     let ports = NODE_LISTENERS.into_iter().zip([9_192, 9_193]);
     cluster.add_broker_at(4, "b", ports.chain([("kafka", 9_092)]));
-    let image = &cluster.image;
-    let nodes = metadata_brokers(image, Addressing::Cores);
+    let placement = cluster.catalog().placement();
+    let nodes = metadata_brokers(placement, Addressing::Cores);
     let advertised: Vec<_> = nodes.iter().map(|node| (node.node_id, node.port)).collect();
     assert_eq!(advertised, [(3, 9_092), (4, 9_192), (1_004, 9_193)]);
     for (core, expected) in [(0, 4), (1, 1_004), (2, 4)] {
         let core = CoreIndex(core);
-        let node = Addressing::Cores.node(image, BrokerId(4), core).unwrap();
+        let node = Addressing::Cores
+            .node(placement, BrokerId(4), core)
+            .unwrap();
         assert_eq!(node.id, expected);
         assert_eq!(
-            Addressing::Cores.node_id(image, BrokerId(4), core),
+            Addressing::Cores.node_id(placement, BrokerId(4), core),
             expected
         );
-        assert_eq!(Addressing::Brokers.node_id(image, BrokerId(4), core), 4);
+        assert_eq!(Addressing::Brokers.node_id(placement, BrokerId(4), core), 4);
     }
     assert_eq!(Addressing::Cores.broker(1_004), 4);
 }
@@ -35,17 +37,27 @@ fn leaders_and_coordinators_appear_in_metadata_of_same_listener() {
     let ports = NODE_LISTENERS.into_iter().zip([9_192, 9_193]);
     cluster.add_broker_at(4, "b", ports.chain([("kafka", 9_092)]));
     cluster.create("orders", 8);
-    let image = &cluster.image;
+    let placement = cluster.catalog().placement();
     for addressing in [Addressing::Brokers, Addressing::Cores] {
-        let nodes = metadata_brokers(image, addressing);
+        let nodes = metadata_brokers(placement, addressing);
         let is_node = |id: i32| nodes.iter().any(|node| node.node_id == id);
-        let topic = image.topics().find(|topic| topic.name == "orders").unwrap();
-        let advertised = metadata_topic(image, &ClusterView::default(), addressing, topic, false);
+        let topic = cluster
+            .image
+            .topics()
+            .find(|topic| topic.name == "orders")
+            .unwrap();
+        let advertised = metadata_topic(
+            cluster.catalog(),
+            &ClusterView::default(),
+            addressing,
+            topic,
+            false,
+        );
         for partition in advertised.partitions {
             assert!(is_node(partition.leader_id), "{partition:?}");
             assert!(partition.replica_nodes.iter().all(|id| is_node(*id)));
         }
-        let coordinator = find_coordinator(image, addressing, CoordinatorKind::Group, "g");
+        let coordinator = find_coordinator(placement, addressing, CoordinatorKind::Group, "g");
         assert!(is_node(coordinator.unwrap().id));
     }
 }
@@ -55,17 +67,21 @@ fn external_clients_never_receive_an_internal_address() {
     let mut cluster = Cluster::new();
     cluster.add_broker_at(4, "b", [("kafka", 9_092), (EXTERNAL_LISTENER, 9_094)]);
     cluster.create("orders", 40);
-    let image = &cluster.image;
-    let nodes = Addressing::External.nodes(image);
+    let placement = cluster.catalog().placement();
+    let nodes = Addressing::External.nodes(placement);
     assert!(
         nodes
             .iter()
             .map(|node| (node.id, node.port))
             .eq([(4, 9_094)])
     );
-    let topic = image.topics().find(|topic| topic.name == "orders").unwrap();
+    let topic = cluster
+        .image
+        .topics()
+        .find(|topic| topic.name == "orders")
+        .unwrap();
     let partitions = metadata_topic(
-        image,
+        cluster.catalog(),
         &ClusterView::default(),
         Addressing::External,
         topic,

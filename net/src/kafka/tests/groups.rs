@@ -378,7 +378,7 @@ fn offset_fetch_rejects_unknown_topic_id_but_not_unknown_name() {
 fn find_coordinator_resolves_groups_and_rejects_transactions() {
     let cluster = Cluster::new();
     let node = find_coordinator(
-        &cluster.image,
+        cluster.catalog().placement(),
         Addressing::Brokers,
         CoordinatorKind::Group,
         "g",
@@ -389,7 +389,7 @@ fn find_coordinator_resolves_groups_and_rejects_transactions() {
         (3, "broker.example", 9092)
     );
     let rejected = find_coordinator(
-        &cluster.image,
+        cluster.catalog().placement(),
         Addressing::Brokers,
         CoordinatorKind::Transaction,
         "t",

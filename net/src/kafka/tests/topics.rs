@@ -22,9 +22,9 @@ use crate::kafka::{Addressing, TopicKey, reject_duplicates};
 fn metadata_leaders_appear_in_broker_list() {
     let mut cluster = Cluster::new();
     cluster.create("t", 3);
-    let brokers = metadata_brokers(&cluster.image, Addressing::Brokers);
+    let brokers = metadata_brokers(cluster.catalog().placement(), Addressing::Brokers);
     let topic = metadata_topic(
-        &cluster.image,
+        cluster.catalog(),
         &ClusterView::default(),
         Addressing::Brokers,
         cluster.image.topic_named(DEFAULT_TENANT, "t").unwrap(),
@@ -44,7 +44,7 @@ fn metadata_leaders_appear_in_broker_list() {
         );
     }
     let internal = metadata_topic(
-        &cluster.image,
+        cluster.catalog(),
         &ClusterView::default(),
         Addressing::Brokers,
         cluster.image.offsets_topic().unwrap(),

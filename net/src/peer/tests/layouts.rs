@@ -69,6 +69,7 @@ fn requests() -> Vec<Request> {
     ];
     requests.extend(group_actions.map(|action| {
         Request::Group(GroupRequest {
+            tenant: None,
             coordinator: PARTITION,
             group: "group".into(),
             action,
@@ -77,6 +78,7 @@ fn requests() -> Vec<Request> {
     requests.push(Request::DeleteRecords(PARTITION, Some(Offset(7))));
     requests.push(Request::Query(PARTITION, Query::DescribeProducers));
     requests.push(Request::Group(GroupRequest {
+        tenant: None,
         coordinator: PARTITION,
         group: "group".into(),
         action: GroupAction::DeleteUnsubscribedOffsets(Generation(3), vec![PARTITION]),
@@ -88,6 +90,7 @@ fn requests() -> Vec<Request> {
         assignments: vec![("member".into(), Bytes::from_static(b"assignment"))],
     };
     requests.push(Request::Group(GroupRequest {
+        tenant: None,
         coordinator: PARTITION,
         group: "group".into(),
         action: GroupAction::Sync(sync),

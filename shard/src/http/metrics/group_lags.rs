@@ -6,7 +6,7 @@
 //!    lag, as in [`crate::http::lag`].
 //! 2. The number of groups queried, the number of series and the collection time are bounded.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use corelog_engine::ids::{CoreIndex, Offset, PartitionId, TopicId};
@@ -17,7 +17,7 @@ use super::exposition::Labels;
 use crate::mesh::CoreReport;
 use crate::service::{Positions, Routing, Service};
 
-/// Maximum number of groups queried, in name order.
+/// Maximum number of groups queried, ordered by tenant id and name.
 const GROUPS_MAX: usize = 1_000;
 
 /// Maximum number of (group, topic) series.
@@ -48,17 +48,32 @@ pub(super) async fn group_lags(
     let service = &service.with_routing(Routing::ClusterWithoutRetries);
     let mut samples = Vec::new();
     let collect_all = async {
-        for group in coordinated_groups(service).await {
-            let positions = service.positions(&group).await.unwrap_or_default();
+        let mut groups = service.coordinated_groups().await;
+        groups.sort_unstable();
+        for (tenant, group) in groups.into_iter().take(GROUPS_MAX) {
+            let positions = service
+                .positions_in(tenant, &group)
+                .await
+                .unwrap_or_default();
             fetch_remote_ranges(service, &positions, &mut ranges).await;
             for (topic, lag) in topic_lags(&positions, &ranges) {
-                let name =
-                    service.catalog(|catalog| catalog.topic(topic).map(|topic| topic.name.clone()));
+                let name = service.catalog(|catalog| {
+                    catalog
+                        .topic(topic)
+                        .map(|it| (it.tenant.clone(), it.name.clone()))
+                });
                 if samples.len() == LAGS_MAX {
                     return;
                 }
-                if let Ok(name) = name {
-                    samples.push((vec![("group", group.clone()), ("topic", name)], lag));
+                if let Ok((tenant, name)) = name {
+                    samples.push((
+                        vec![
+                            ("tenant", tenant),
+                            ("group", group.clone()),
+                            ("topic", name),
+                        ],
+                        lag,
+                    ));
                 }
             }
         }
@@ -66,19 +81,6 @@ pub(super) async fn group_lags(
     // On timeout, return the samples collected so far.
     let _ = timeout(COLLECT_TIMEOUT, collect_all).await;
     samples
-}
-
-/// Returns the groups that this broker coordinates.
-async fn coordinated_groups(service: &Service) -> BTreeSet<String> {
-    let listed = service.with_routing(Routing::Broker).list_groups().await;
-    let mut groups = BTreeSet::new();
-    for group in listed.into_iter().flatten().flatten() {
-        groups.insert(group.group);
-        if groups.len() > GROUPS_MAX {
-            groups.pop_last();
-        }
-    }
-    groups
 }
 
 /// Queries the leaders of partitions without a local replica, once per partition and scrape.

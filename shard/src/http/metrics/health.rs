@@ -25,6 +25,7 @@ pub(super) struct HealthMetrics {
     pub(super) brokers: usize,
     pub(super) offline_brokers: usize,
     pub(super) space: Option<Space>,
+    pub(super) dropped_audit_entries: Vec<(&'static str, u64)>,
 }
 
 impl HealthMetrics {
@@ -32,8 +33,7 @@ impl HealthMetrics {
         let directory = shard.settings().data_dir.clone();
         let space = timeout(SPACE_TIMEOUT, blocking(move || space_blocking(&directory))).await;
         let view = shard.cluster_view();
-        service.describe_cluster(|catalog| {
-            let image = catalog.placement();
+        service.describe_cluster(|image| {
             let brokers = || {
                 image
                     .brokers()
@@ -46,6 +46,7 @@ impl HealthMetrics {
                     .filter(|(id, _)| !view.is_online(image, *id))
                     .count(),
                 space: space.and_then(Result::ok),
+                dropped_audit_entries: shard.audit.dropped().into(),
                 view,
             }
         })
@@ -103,6 +104,13 @@ impl HealthMetrics {
         for (name, help, value) in gauges {
             out.gauges(name, help, value.map(|value| (Vec::new(), value)))?;
         }
+        out.counters(
+            "corelog_audit_entries_dropped",
+            "Audit entries lost because a queue was full or a write failed",
+            self.dropped_audit_entries
+                .iter()
+                .map(|(log, count)| (vec![("log", String::from(*log))], *count)),
+        )?;
         out.counters(
             "corelog_suppressed_log_lines",
             "Log lines dropped by the rate limit",

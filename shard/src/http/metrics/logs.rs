@@ -14,7 +14,7 @@ use crate::mesh::CoreReport;
 /// With this many partitions or more, only per-topic totals are exported.
 const PARTITIONS_MAX: usize = 1_000;
 
-/// Maximum number of topics exported, in name order.
+/// Maximum number of topics exported, ordered by tenant and name.
 const TOPICS_MAX: usize = 1_000;
 
 /// Retained data per partition and per topic.
@@ -44,12 +44,12 @@ pub(super) fn collect_log_metrics(image: &Image, cores: &[(CoreIndex, CoreReport
         .collect();
     let exports_partitions = log_state.len() < PARTITIONS_MAX;
     let mut partitions = Vec::new();
-    let mut topics: BTreeMap<&str, TopicTotals> = BTreeMap::new();
+    let mut topics: BTreeMap<(&str, &str), TopicTotals> = BTreeMap::new();
     for (id, log_state) in log_state {
         let Some(topic) = image.topic(id.topic) else {
             continue;
         };
-        let totals = topics.entry(&topic.name).or_default();
+        let totals = topics.entry((&topic.tenant, &topic.name)).or_default();
         totals.partitions += 1;
         totals.log_bytes = totals.log_bytes.saturating_add(log_state.log_bytes);
         let records = log_state
@@ -59,6 +59,7 @@ pub(super) fn collect_log_metrics(image: &Image, cores: &[(CoreIndex, CoreReport
         totals.records = totals.records.saturating_add(records);
         if exports_partitions {
             let labels = vec![
+                ("tenant", topic.tenant.clone()),
                 ("topic", topic.name.clone()),
                 ("partition", id.partition.to_string()),
             ];
@@ -68,7 +69,12 @@ pub(super) fn collect_log_metrics(image: &Image, cores: &[(CoreIndex, CoreReport
     let topics = topics
         .into_iter()
         .take(TOPICS_MAX)
-        .map(|(name, totals)| (vec![("topic", name.to_owned())], totals));
+        .map(|((tenant, name), totals)| {
+            (
+                vec![("tenant", tenant.to_owned()), ("topic", name.to_owned())],
+                totals,
+            )
+        });
     let topics = topics.collect();
     LogMetrics { partitions, topics }
 }

@@ -235,6 +235,7 @@ impl World {
         let kind = RequestKind::Group(PendingGroupRequest::Other);
         let pending = PendingRequest::new(client, route, coordinator, 4_000, kind);
         let request = GroupRequest {
+            tenant: None,
             coordinator,
             group: group.to_string(),
             action,

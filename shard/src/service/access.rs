@@ -1,0 +1,257 @@
+//! Applies the engine's authorizer to a service's principal, and writes the audit log.
+
+use std::fmt::Display;
+
+use corelog_engine::admission::{Action, GroupAccess, Principal, TopicAccess};
+use corelog_engine::catalog::Catalog;
+use corelog_engine::ids::{PartitionId, TopicId};
+use corelog_engine::metadata::{DetailedRejection, Image};
+use corelog_engine::rejection::Rejection;
+use corelog_engine::request::{GroupAction, GroupRequest, Request};
+use corelog_engine::tenant::{AccessPolicy, Authorizer};
+
+use super::Service;
+use crate::counters::AdmissionRejection;
+
+impl Service {
+    /// The identity of the client.
+    pub fn principal(&self) -> &Principal {
+        &self.principal
+    }
+
+    /// Whether the principal administers the cluster.
+    pub fn is_operator(&self) -> bool {
+        self.with_authorizer(|authorizer, _| authorizer.is_operator())
+    }
+
+    /// Whether the principal may perform `action`. For filtering, so a denial is not recorded.
+    pub fn permits(&self, action: Action<'_>) -> bool {
+        self.with_authorizer(|authorizer, _| authorizer.check(action).is_ok())
+    }
+
+    /// Like [`Self::permits`], for a topic id.
+    pub fn permits_topic(&self, access: TopicAccess, topic: TopicId) -> bool {
+        self.catalog(|catalog| catalog.unaudited().topic_for(access, topic).is_ok())
+    }
+
+    /// Checks that the principal may perform `action`. A denial is counted and audited.
+    pub fn authorize(&self, action: Action<'_>) -> Result<(), Rejection> {
+        self.with_authorizer(|authorizer, _| authorizer.check(action))
+            .inspect_err(|rejection| self.record_denial(action, *rejection))
+    }
+
+    /// Reads the metadata that the principal can see. `read` must not send requests, because the
+    /// core's state is borrowed while it runs.
+    pub fn catalog<T>(&self, read: impl FnOnce(Catalog<'_>) -> T) -> T {
+        self.with_authorizer(|authorizer, image| {
+            let check = |access, name: &str| authorizer.check(Action::Topic(access, name));
+            let record = |action: Action<'_>, rejection| self.record_denial(action, rejection);
+            let catalog = Catalog::new(image, &self.principal.tenant, &check);
+            read(
+                catalog
+                    .on_denial(&record)
+                    .with_other_tenants(authorizer.is_operator()),
+            )
+        })
+    }
+
+    /// Like [`Self::catalog`], for a response that also requires `action`.
+    pub fn catalog_for<T>(
+        &self,
+        action: Action<'_>,
+        read: impl FnOnce(Catalog<'_>) -> T,
+    ) -> Result<T, Rejection> {
+        self.authorize(action)?;
+        Ok(self.catalog(read))
+    }
+
+    /// See [`Authorizer::group_operations`].
+    pub fn group_operations(&self, group: &str) -> i32 {
+        self.with_authorizer(|authorizer, _| authorizer.group_operations(group))
+    }
+
+    /// See [`Authorizer::cluster_operations`].
+    pub fn cluster_operations(&self) -> i32 {
+        self.with_authorizer(|authorizer, _| authorizer.cluster_operations())
+    }
+
+    /// Authorizes a request to a core. The broker that forwards a request and the broker that
+    /// receives it both apply these rules.
+    pub(super) fn authorize_request(&self, request: &Request) -> Result<(), Rejection> {
+        let (access, partition) = match request {
+            Request::Publish(publish) => (TopicAccess::Write, publish.partition),
+            Request::FindOffset(find) => (TopicAccess::Describe, find.partition),
+            Request::FindEpochEnd(find) => (TopicAccess::Describe, find.partition),
+            Request::DescribePartition(id) | Request::DescribeReplicas(id) => {
+                (TopicAccess::Describe, *id)
+            }
+            Request::DeleteRecords(id, _) => (TopicAccess::Delete, *id),
+            Request::Query(id, query) => (query.access(), *id),
+            Request::Fetch(fetch) => {
+                return self.authorize_reads(fetch.partitions.iter().map(|it| it.partition));
+            }
+            Request::Group(request) => return self.authorize_group_request(request),
+        };
+        self.authorize_topic(access, partition.topic)
+    }
+
+    fn authorize_group_request(&self, request: &GroupRequest) -> Result<(), Rejection> {
+        let is_own = request.tenant() == self.principal.tenant_id;
+        let group = |access| self.authorize(Action::Group(access, &request.group));
+        match &request.action {
+            // Operators read the offsets of all tenants for the lag metrics.
+            GroupAction::ListAll => self.authorize(Action::DescribeCluster),
+            GroupAction::FetchOffsets(_) if !is_own => self.authorize(Action::DescribeCluster),
+            _ if !is_own => Err(Rejection::GroupAuthorizationFailed),
+            // The response is filtered instead.
+            GroupAction::List => self.authorize(Action::DescribeBrokers),
+            GroupAction::Describe | GroupAction::FetchOffsets(_) => group(GroupAccess::Describe),
+            GroupAction::Join(_)
+            | GroupAction::Sync(_)
+            | GroupAction::Heartbeat(_)
+            | GroupAction::Leave(_) => group(GroupAccess::Read),
+            GroupAction::Commit(commit) => {
+                group(GroupAccess::Read)?;
+                self.authorize_reads(commit.offsets.iter().map(|it| it.partition))
+            }
+            GroupAction::Delete => group(GroupAccess::Delete),
+            GroupAction::DeleteOffsets(ids) | GroupAction::DeleteUnsubscribedOffsets(_, ids) => {
+                group(GroupAccess::Delete)?;
+                self.authorize_reads(ids.iter().copied())
+            }
+        }
+    }
+
+    /// Checks read access to the topics of `partitions`. Deleted topics are skipped, because the
+    /// core reports them per partition and the others must still succeed.
+    pub(super) fn authorize_reads(
+        &self,
+        partitions: impl Iterator<Item = PartitionId>,
+    ) -> Result<(), Rejection> {
+        let exists = |id: &PartitionId| self.shard.image(|image| image.topic(id.topic).is_some());
+        partitions.filter(exists).try_for_each(self.read_checker())
+    }
+
+    /// Returns a check of read access that decides once for consecutive partitions of a topic. It
+    /// must not be used across an `.await`, during which the ACLs may change.
+    pub(super) fn read_checker(&self) -> impl FnMut(PartitionId) -> Result<(), Rejection> {
+        let mut last: Option<(TopicId, Result<(), Rejection>)> = None;
+        move |id| match last {
+            Some((topic, result)) if topic == id.topic => result,
+            _ => {
+                last.insert((id.topic, self.authorize_topic(TopicAccess::Read, id.topic)))
+                    .1
+            }
+        }
+    }
+
+    pub(super) fn authorize_topic(
+        &self,
+        access: TopicAccess,
+        topic: TopicId,
+    ) -> Result<(), Rejection> {
+        match self.catalog(|catalog| catalog.topic_for(access, topic).map(drop)) {
+            // The topic was deleted after the lookup, and the client may not support topic ids.
+            Err(Rejection::UnknownTopicId) => Err(Rejection::UnknownTopicOrPartition),
+            result => result,
+        }
+    }
+
+    /// Whether the principal's rights can change while a request waits.
+    pub(super) fn is_revocable(&self) -> bool {
+        self.principal.version.is_some()
+    }
+
+    fn with_authorizer<T>(&self, read: impl FnOnce(Authorizer<'_>, &Image) -> T) -> T {
+        let policy = AccessPolicy {
+            trusts_anonymous: !self.shard.settings().requires_authentication,
+            is_stale: self.shard.has_stale_credentials(),
+        };
+        self.shard.image(|image| {
+            read(
+                Authorizer::new(image.registry(), &self.principal, policy),
+                image,
+            )
+        })
+    }
+
+    fn record_denial(&self, action: Action<'_>, rejection: Rejection) {
+        let counters = &self.shard.counters;
+        if rejection == Rejection::CredentialsStale {
+            return counters.record_rejection(AdmissionRejection::StaleCredentials);
+        }
+        counters.record_rejection(AdmissionRejection::Unauthorized);
+        self.shard.audit.denial(&self.principal, action);
+    }
+
+    /// Audits an authorized change that has completed. `resource` must not contain secrets.
+    pub fn audit<T>(
+        &self,
+        operation: &'static str,
+        resource: impl Display,
+        result: &Result<T, DetailedRejection>,
+    ) {
+        self.begin_audit(operation, resource)
+            .finish(result.as_ref().err().map(|error| error.rejection));
+    }
+
+    /// Waits for an authorized change and audits it. `resource` must not contain secrets.
+    pub async fn audited<T>(
+        &self,
+        operation: &'static str,
+        resource: impl Display,
+        change: impl Future<Output = Result<T, DetailedRejection>>,
+    ) -> Result<T, DetailedRejection> {
+        let entry = self.begin_audit(operation, resource);
+        let result = change.await;
+        entry.finish(result.as_ref().err().map(|error| error.rejection));
+        result
+    }
+
+    pub(super) fn begin_audit(
+        &self,
+        operation: &'static str,
+        resource: impl Display,
+    ) -> AuditEntry {
+        AuditEntry {
+            service: self.clone(),
+            operation,
+            resource: resource.to_string(),
+            outcome: "unknown",
+        }
+    }
+
+    /// The topic as `tenant/name`, for the audit log.
+    pub(super) fn audit_name(&self, id: TopicId) -> String {
+        self.shard.image(|image| match image.topic(id) {
+            Some(topic) => format!("{}/{}", topic.tenant, topic.name),
+            None => id.to_string(),
+        })
+    }
+}
+
+/// A change in progress. It is recorded when dropped, so a client cannot avoid the audit log by
+/// disconnecting before the response.
+pub(super) struct AuditEntry {
+    service: Service,
+    operation: &'static str,
+    resource: String,
+    outcome: &'static str,
+}
+
+impl AuditEntry {
+    pub fn finish(mut self, error: Option<Rejection>) {
+        self.outcome = error.map_or("success", Rejection::label);
+    }
+}
+
+impl Drop for AuditEntry {
+    fn drop(&mut self) {
+        let Service {
+            shard, principal, ..
+        } = &self.service;
+        shard
+            .audit
+            .action(principal, self.operation, &self.resource, self.outcome);
+    }
+}
