@@ -20,11 +20,13 @@ use clap::builder::ValueParser;
 use serde::Deserialize;
 
 use corelog_shard::{
-    AuthenticationMode, Capacity, ClusterOptions, IoBackend, IoLimits, ProducerLimits,
-    ResourceOptions, Secret, TOPIC_PARTITIONS_MAX, TopicLimits,
+    AuthenticationMode, Capacity, ClientAuth, ClusterOptions, IoBackend, IoLimits, PeerTlsMode,
+    ProducerLimits, ResourceOptions, Secret, TOPIC_PARTITIONS_MAX, TlsMode, TlsOptions,
+    TopicLimits,
 };
 use corelog_tuning::calibration::ServeSettings;
 
+use self::authentication::optional_path;
 use self::auto::AutoOr;
 use self::reference::SettingRow;
 use crate::calibration_file;
@@ -150,6 +152,25 @@ settings! {
     /// How long a leader accepts publishes without contact with the control plane, in milliseconds.
     /// Has no effect on a standalone broker.
     control_lease_ms: u64 = 600_000, "CORELOG_CONTROL_LEASE_MS", "start";
+    /// TLS on all client listeners: `off`, `optional` (TLS and plaintext on the same ports) or `required`.
+    tls: TlsMode = TlsMode::Off, "CORELOG_TLS", "start";
+    /// PEM file with the certificate of this broker, followed by any intermediates. All TLS files are reloaded when they change.
+    tls_certificate_file: PathBuf = PathBuf::new(), "CORELOG_TLS_CERTIFICATE_FILE", "start";
+    /// PEM file with the unencrypted private key of `tls_certificate_file`.
+    tls_key_file: PathBuf = PathBuf::new(), "CORELOG_TLS_KEY_FILE", "start";
+    /// PEM file with the CAs that issue client certificates; empty to request no client certificate.
+    tls_client_ca_file: PathBuf = PathBuf::new(), "CORELOG_TLS_CLIENT_CA_FILE", "start";
+    /// Whether a client certificate is `optional` or `required`.
+    tls_client_auth: ClientAuth = ClientAuth::Optional, "CORELOG_TLS_CLIENT_AUTH", "start";
+    /// Mutual TLS between brokers: `off`, `optional` (accepts TLS), `preferred` (also connects with TLS) or `required` (also
+    /// rejects plaintext). Change it by one step per rolling restart.
+    peer_tls: PeerTlsMode = PeerTlsMode::Off, "CORELOG_PEER_TLS", "start";
+    /// PEM file with the certificate presented to other brokers; empty for `tls_certificate_file`.
+    peer_tls_certificate_file: PathBuf = PathBuf::new(), "CORELOG_PEER_TLS_CERTIFICATE_FILE", "start";
+    /// PEM file with the unencrypted private key of `peer_tls_certificate_file`.
+    peer_tls_key_file: PathBuf = PathBuf::new(), "CORELOG_PEER_TLS_KEY_FILE", "start";
+    /// PEM file with the CAs that issue the certificates of brokers.
+    peer_tls_ca_file: PathBuf = PathBuf::new(), "CORELOG_PEER_TLS_CA_FILE", "start";
     /// `required`: clients must authenticate. `optional`: a client without credentials is an operator, and credentials
     /// are verified if presented.
     authentication: AuthenticationMode = AuthenticationMode::Optional, "CORELOG_AUTHENTICATION", "start";
@@ -295,6 +316,21 @@ impl Settings {
         }
     }
 
+    /// The configured TLS modes and files.
+    pub fn tls_options(&self) -> TlsOptions {
+        TlsOptions {
+            mode: self.tls,
+            client_auth: self.tls_client_auth,
+            peer_mode: self.peer_tls,
+            certificate_file: optional_path(&self.tls_certificate_file),
+            key_file: optional_path(&self.tls_key_file),
+            client_ca_file: optional_path(&self.tls_client_ca_file),
+            peer_certificate_file: optional_path(&self.peer_tls_certificate_file),
+            peer_key_file: optional_path(&self.peer_tls_key_file),
+            peer_ca_file: optional_path(&self.peer_tls_ca_file),
+        }
+    }
+
     /// The configured capacity caps.
     pub fn capacity(&self) -> Capacity {
         Capacity {
@@ -364,6 +400,7 @@ impl Settings {
         self.http_listener()?;
         self.nodes()?;
         self.seeds()?;
+        self.tls_options().check().map_err(Failure::usage)?;
         self.authentication_options()?;
         self.resources().check().map_err(Failure::usage)?;
         self.check_ranges()

@@ -150,7 +150,8 @@ impl Control {
         let node = u64::from(options.broker.0);
         let config = Arc::new(config(&options)?);
         let identity = options.peers.as_ref();
-        let identity = identity.map(|peers| Arc::new(peers.identity(options.broker)));
+        let identity =
+            identity.map(|peers| Arc::new(peers.identity(options.broker, &options.counters)));
         let network = Network::new(identity.clone(), Arc::clone(&options.counters));
         let raft = Raft::new(node, config, network.clone(), log, state_machine)
             .await

@@ -2,6 +2,8 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use crate::transport::Outcome;
+
 /// Faults since the process started. Written by the control plane and readable from any thread.
 #[derive(Debug, Default)]
 pub struct FaultCounters {
@@ -11,9 +13,15 @@ pub struct FaultCounters {
     pub corruptions: AtomicU64,
     /// Requests and responses of other members that were rejected as invalid.
     pub rejected_messages: AtomicU64,
+    /// Incoming and outgoing handshakes, indexed by [`Outcome`].
+    pub handshakes: [AtomicU64; Outcome::LABELS.len()],
 }
 
 impl FaultCounters {
+    pub(crate) fn count_handshake(&self, outcome: Outcome) {
+        self.handshakes[outcome as usize].fetch_add(1, Ordering::Relaxed);
+    }
+
     /// Counts an invalid message. Peers retry ten times a second, so only some rejections are logged.
     pub(crate) fn reject(&self, broker: u64, reason: &str) {
         let total = self.rejected_messages.fetch_add(1, Ordering::Relaxed) + 1;

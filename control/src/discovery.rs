@@ -22,34 +22,54 @@ use tokio::time::{sleep, timeout};
 
 use crate::handshake::{ConnectionKind, HandshakeError};
 use crate::rpc::{Request, encode, read_frame, write_frame};
-use crate::rpc_client::{CONNECT_TIMEOUT, Identity, connect, handshake_error};
+use crate::rpc_client::{CONNECT_TIMEOUT, Identity, connect_by_name};
+use crate::transport::handshake_error;
 use crate::types::TypeConfig;
 
 const ANNOUNCE_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The most recently discovered address of each broker. Clones share the table.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct AddressBook(Arc<Mutex<HashMap<u64, String>>>);
+pub(crate) struct AddressBook(Arc<Mutex<HashMap<u64, Discovered>>>);
+
+#[derive(Debug)]
+struct Discovered {
+    address: String,
+    /// The `host:port` that resolved to `address`, for verifying the broker's certificate.
+    resolved_from: Option<String>,
+}
 
 impl AddressBook {
-    pub(crate) fn insert(&self, broker: BrokerId, address: String) {
+    pub(crate) fn insert(&self, broker: BrokerId, address: String, resolved_from: Option<String>) {
         let mut table = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let node = u64::from(broker.get());
         if address.len() <= STRING_BYTES_MAX
             && (table.len() < BROKERS_MAX || table.contains_key(&node))
         {
-            table.insert(node, address);
+            table.insert(
+                node,
+                Discovered {
+                    address,
+                    resolved_from,
+                },
+            );
         }
     }
 
     pub(crate) fn addresses(&self) -> Vec<String> {
         let table = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        table.values().cloned().collect()
+        table.values().map(|entry| entry.address.clone()).collect()
     }
 
     pub(crate) fn get(&self, node: u64) -> Option<String> {
         let table = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        table.get(&node).cloned()
+        table.get(&node).map(|entry| entry.address.clone())
+    }
+
+    pub(crate) fn resolved_from(&self, address: &str) -> Option<String> {
+        let table = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let entry = table.values().find(|entry| entry.address == address)?;
+        entry.resolved_from.clone()
     }
 }
 
@@ -78,7 +98,7 @@ async fn announce_repeatedly(identity: Arc<Identity>, advertised: String, peer: 
     loop {
         // One name may stand for all brokers.
         for address in lookup_host(&peer).await.into_iter().flatten() {
-            let announced = announce(&identity, &advertised, address.to_string());
+            let announced = announce(&identity, &advertised, &peer, address.to_string());
             if let Ok(Err(error)) = timeout(CONNECT_TIMEOUT, announced).await
                 && let Some(error) = handshake_error(&error)
                 && logged.replace(error) != Some(error)
@@ -96,13 +116,20 @@ async fn announce_repeatedly(identity: Arc<Identity>, advertised: String, peer: 
     }
 }
 
-async fn announce(identity: &Identity, advertised: &str, address: String) -> io::Result<()> {
-    let mut peer = connect(&address, identity, ConnectionKind::Consensus).await?;
+async fn announce(
+    identity: &Identity,
+    advertised: &str,
+    name: &str,
+    address: String,
+) -> io::Result<()> {
+    let mut peer = connect_by_name(&address, name, identity, ConnectionKind::Consensus).await?;
     if peer.broker != identity.broker {
-        identity.discovered.insert(peer.broker, address);
+        identity
+            .discovered
+            .insert(peer.broker, address, Some(name.to_owned()));
         let request = encode(&Request::Announce(advertised.to_owned()))?;
-        write_frame(&mut peer.stream, 0, &request).await?;
-        read_frame(&mut peer.stream).await?;
+        write_frame(&mut peer.stream.io, 0, &request).await?;
+        read_frame(&mut peer.stream.io).await?;
     }
     Ok(())
 }

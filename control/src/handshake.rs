@@ -4,7 +4,7 @@
 //! The server sends a [`challenge`]. The client identifies itself and proves that it knows the
 //! cluster secret ([`request`]). The server verifies that proof and returns its own ([`accept`]),
 //! which the client verifies ([`confirm`]). Each proof is an HMAC-SHA256 that covers both nonces,
-//! which prevents replay. The traffic after the handshake is not encrypted.
+//! which prevents replay. [`crate::transport`] exchanges the messages and adds TLS.
 //!
 //! All integers are little-endian.
 
@@ -46,6 +46,16 @@ impl Secret {
         let mut key = [0; 64];
         let digest = Sha256::digest(text.trim_ascii());
         key.iter_mut().zip(digest).for_each(|(to, from)| *to = from);
+        Self(key)
+    }
+
+    /// Derives a key whose proofs are valid only in the TLS session that exported `binding`.
+    pub(crate) fn bound_to(&self, binding: &[u8]) -> Self {
+        let mut key = [0; 64];
+        let derived = self.mac(b"session", &[binding]).finalize().into_bytes();
+        key.iter_mut()
+            .zip(derived)
+            .for_each(|(to, from)| *to = from);
         Self(key)
     }
 
@@ -102,6 +112,10 @@ pub enum HandshakeError {
     },
     /// The peer has a different cluster secret.
     Secret,
+    /// The client connected in plaintext, and the server requires TLS.
+    TlsRequired,
+    /// The client started TLS, and the server has it disabled.
+    TlsDisabled,
     /// The peer belongs to another cluster.
     Cluster {
         /// This broker's cluster id.
@@ -122,6 +136,8 @@ impl fmt::Display for HandshakeError {
                 peer.0, peer.1, VERSIONS.0, VERSIONS.1
             ),
             Self::Secret => f.write_str("the cluster secrets differ"),
+Self::TlsRequired => f.write_str("the accepting broker requires TLS; set peer_tls = preferred or required on the connecting broker"),
+Self::TlsDisabled => f.write_str("the accepting broker has peer_tls = off; set peer_tls = optional on all brokers first"),
             Self::Cluster { local, peer } => write!(
                 f,
                 "the peer belongs to another cluster: {peer} instead of {local}"
@@ -138,6 +154,24 @@ const NOT_A_BROKER: u8 = 1;
 const WRONG_VERSION: u8 = 2;
 const WRONG_SECRET: u8 = 3;
 const WRONG_CLUSTER: u8 = 4;
+const TLS_REQUIRED: u8 = 5;
+
+fn error_code(error: HandshakeError) -> u8 {
+    match error {
+        HandshakeError::NotABroker | HandshakeError::TlsDisabled => NOT_A_BROKER,
+        HandshakeError::Version { .. } => WRONG_VERSION,
+        HandshakeError::Secret => WRONG_SECRET,
+        HandshakeError::Cluster { .. } => WRONG_CLUSTER,
+        HandshakeError::TlsRequired => TLS_REQUIRED,
+    }
+}
+
+/// Encodes the response to a request that is rejected without being verified.
+pub(crate) fn reject(error: HandshakeError) -> Vec<u8> {
+    let mut response = vec![error_code(error)];
+    response.resize(RESPONSE_BYTES, 0);
+    response
+}
 
 fn header() -> Vec<u8> {
     let mut header = MAGIC.to_vec();
@@ -217,13 +251,7 @@ pub fn accept(
     broker: BrokerId,
 ) -> (Vec<u8>, Result<Caller, HandshakeError>) {
     let caller = verify_request(secret, nonce, request, cluster);
-    let code = match caller {
-        Ok(_) => ACCEPTED,
-        Err(HandshakeError::NotABroker) => NOT_A_BROKER,
-        Err(HandshakeError::Version { .. }) => WRONG_VERSION,
-        Err(HandshakeError::Secret) => WRONG_SECRET,
-        Err(HandshakeError::Cluster { .. }) => WRONG_CLUSTER,
-    };
+    let code = caller.err().map_or(ACCEPTED, error_code);
     let version = common_version(request).unwrap_or_default();
     let mut response = vec![code];
     response.extend(version.to_le_bytes());
@@ -292,6 +320,7 @@ pub fn confirm(
                 peer: versions(challenge),
             });
         }
+        TLS_REQUIRED => return Err(HandshakeError::TlsRequired),
         WRONG_SECRET => return Err(HandshakeError::Secret),
         _ => return Err(HandshakeError::NotABroker),
     }

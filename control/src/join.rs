@@ -14,6 +14,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::admission::Admission;
+use crate::counters::FaultCounters;
 use crate::discovery::AddressBook;
 use crate::error::ControlError;
 use crate::handshake::{ConnectionKind, Secret};
@@ -21,8 +22,10 @@ use crate::members::Members;
 use crate::network::Network;
 use crate::proposer::LEADER_TIMEOUT;
 use crate::rpc::{Request, Response};
-use crate::rpc_client::{Identity, connect, handshake_error};
+use crate::rpc_client::{Identity, connect};
 use crate::server::Inbound;
+use crate::stream::ControlTls;
+use crate::transport::Outcome;
 use crate::types::TypeConfig;
 
 /// Timeout of a join request, which includes the time for the leader to send its log.
@@ -54,6 +57,8 @@ pub struct PeerOptions {
     pub advertised: String,
     /// The secret shared by all brokers of the cluster.
     pub secret: Secret,
+    /// `None` if TLS is off.
+    pub tls: Option<ControlTls>,
     /// The cluster id.
     pub cluster: ClusterId,
     /// The incarnation id of this broker process.
@@ -70,9 +75,11 @@ pub struct PeerOptions {
 }
 
 impl PeerOptions {
-    pub(crate) fn identity(&self, broker: BrokerId) -> Identity {
+    pub(crate) fn identity(&self, broker: BrokerId, counters: &Arc<FaultCounters>) -> Identity {
         Identity {
             secret: self.secret.clone(),
+            tls: self.tls.clone(),
+            counters: Arc::clone(counters),
             cluster: self.cluster,
             broker,
             incarnation: self.incarnation,
@@ -107,10 +114,13 @@ pub async fn discover_cluster_id(
     addresses: &[String],
     broker: BrokerId,
     secret: &Secret,
+    tls: Option<ControlTls>,
     random_id: fn() -> [u8; 16],
 ) -> Result<ClusterId, ControlError> {
     let identity = Identity {
         secret: secret.clone(),
+        tls,
+        counters: Arc::default(),
         cluster: ClusterId::ZERO,
         broker,
         incarnation: IncarnationId::ZERO,
@@ -131,7 +141,7 @@ pub async fn discover_cluster_id(
                         return Ok(peer.cluster);
                     }
                 }
-                Ok(Err(error)) if handshake_error(&error).is_some() => {
+                Ok(Err(error)) if Outcome::of_error(&error).is_rejection() => {
                     return Err(ControlError::Unreachable(format!("{address}: {error}")));
                 }
                 Ok(Err(_)) | Err(_) => {}

@@ -40,6 +40,8 @@ mod server;
 mod sockets;
 mod state_machine;
 mod store;
+mod stream;
+pub mod transport;
 mod types;
 mod validation;
 
@@ -51,3 +53,4 @@ pub use offline::{OfflineStore, StoredState};
 pub use quorum::{QuorumDescription, QuorumMember};
 pub use server::Inbound;
 pub use state_machine::{AppliedIndex, AppliedRecord, Subscription};
+pub use stream::ControlTls;

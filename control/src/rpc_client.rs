@@ -7,16 +7,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use corelog_engine::ids::{BrokerId, ClusterId, IncarnationId};
-use tokio::io::{AsyncReadExt, AsyncWriteExt, BufWriter};
+use tokio::io::{AsyncWrite, BufWriter};
 use tokio::net::TcpStream;
-use tokio::net::tcp::OwnedWriteHalf;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout;
 
+use crate::counters::FaultCounters;
 use crate::discovery::AddressBook;
-use crate::handshake::{self, Caller, ConnectionKind, HandshakeError, Secret};
+use crate::handshake::{Caller, ConnectionKind, Secret};
 use crate::rpc::{Request, Response, decode, encode, read_frame, write_frame};
-use crate::sockets;
+use crate::stream::{ControlTls, Stream};
+use crate::transport::{Negotiation, report_peer_handshake};
 
 /// Timeout for connecting, including the handshake.
 pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -28,12 +29,27 @@ const QUEUED_REQUESTS_MAX: usize = 1_024;
 #[derive(Clone, Debug)]
 pub(crate) struct Identity {
     pub(crate) secret: Secret,
+    pub(crate) tls: Option<ControlTls>,
+    pub(crate) counters: Arc<FaultCounters>,
     pub(crate) cluster: ClusterId,
     pub(crate) broker: BrokerId,
     pub(crate) incarnation: IncarnationId,
     /// Generates handshake nonces.
     pub(crate) random_id: fn() -> [u8; 16],
     pub(crate) discovered: AddressBook,
+}
+
+impl Identity {
+    pub(crate) fn negotiation(&self) -> Negotiation {
+        Negotiation {
+            secret: self.secret.clone(),
+            tls: self
+                .tls
+                .as_ref()
+                .and_then(|tls| tls.config.borrow().clone()),
+            nonce: (self.random_id)(),
+        }
+    }
 }
 
 /// The destination of an [`RpcClient`].
@@ -46,7 +62,7 @@ pub(crate) struct Target {
 
 /// An authenticated connection.
 pub(crate) struct Peer {
-    pub(crate) stream: TcpStream,
+    pub(crate) stream: Stream,
     pub(crate) cluster: ClusterId,
     pub(crate) broker: BrokerId,
 }
@@ -116,7 +132,7 @@ async fn connect_to_target(
     target: &Target,
     identity: &Identity,
     kind: ConnectionKind,
-) -> io::Result<TcpStream> {
+) -> io::Result<Stream> {
     let recorded = connect_to_node(&target.address, target.node, identity, kind).await;
     match target.node.and_then(|node| identity.discovered.get(node)) {
         Some(address) if recorded.is_err() && address != target.address => {
@@ -131,7 +147,7 @@ async fn connect_to_node(
     node: Option<u64>,
     identity: &Identity,
     kind: ConnectionKind,
-) -> io::Result<TcpStream> {
+) -> io::Result<Stream> {
     let peer = timeout(CONNECT_TIMEOUT, connect(address, identity, kind)).await??;
     let id = peer.broker;
     match node {
@@ -142,35 +158,40 @@ async fn connect_to_node(
     }
 }
 
-/// The handshake failure behind an error of [`connect`]; `None` for network and resolver errors.
-pub(crate) fn handshake_error(error: &io::Error) -> Option<HandshakeError> {
-    error.get_ref()?.downcast_ref().copied()
-}
-
 /// Connects to a broker and performs the handshake.
 pub(crate) async fn connect(
     address: &str,
     identity: &Identity,
     kind: ConnectionKind,
 ) -> io::Result<Peer> {
-    let mut stream = TcpStream::connect(address).await?;
-    sockets::configure(&stream)?;
-    let mut challenge = [0; handshake::CHALLENGE_BYTES];
-    stream.read_exact(&mut challenge).await?;
+    let name = identity.discovered.resolved_from(address);
+    connect_by_name(address, name.as_deref().unwrap_or(address), identity, kind).await
+}
+
+/// Like [`connect`], for an address that the `host:port` in `name` resolved to. The certificate must be valid for that host.
+pub(crate) async fn connect_by_name(
+    address: &str,
+    name: &str,
+    identity: &Identity,
+    kind: ConnectionKind,
+) -> io::Result<Peer> {
+    let host = name
+        .rsplit_once(':')
+        .map_or(name, |(host, _)| host)
+        .trim_matches(['[', ']']);
+    let stream = Stream::new(TcpStream::connect(address).await?, identity.tls.as_ref())?;
     let caller = Caller {
         cluster: identity.cluster,
         broker: identity.broker,
         incarnation: identity.incarnation,
         kind,
     };
-    let nonce = (identity.random_id)();
-    let request = handshake::request(&identity.secret, &challenge, &caller, nonce);
-    let request = request.map_err(io::Error::other)?;
-    stream.write_all(&request).await?;
-    let mut response = [0; handshake::RESPONSE_BYTES];
-    stream.read_exact(&mut response).await?;
-    let confirmed = handshake::confirm(&identity.secret, &challenge, &request, &response);
-    let (cluster, broker) = confirmed.map_err(io::Error::other)?;
+    let result = identity.negotiation().connect(stream, host, &caller).await;
+    let is_tls = result.as_ref().map(|(stream, ..)| stream.is_tls);
+    identity
+        .counters
+        .count_handshake(report_peer_handshake(&name, is_tls));
+    let (stream, cluster, broker) = result?;
     Ok(Peer {
         stream,
         cluster,
@@ -179,11 +200,11 @@ pub(crate) async fn connect(
 }
 
 async fn run_connection(
-    stream: TcpStream,
+    stream: Stream,
     first: PendingRequest,
     requests: &mut mpsc::Receiver<PendingRequest>,
 ) -> io::Result<()> {
-    let (mut reader, writer) = stream.into_split();
+    let (mut reader, writer) = tokio::io::split(stream.io);
     let mut writer = BufWriter::new(writer);
     let (frame_tx, mut frame_rx) = mpsc::channel(1);
     // `read_frame` is not cancellation safe, so it runs in its own task.
@@ -221,7 +242,7 @@ async fn run_connection(
 }
 
 async fn send(
-    writer: &mut BufWriter<OwnedWriteHalf>,
+    writer: &mut (impl AsyncWrite + Unpin),
     correlation_id: u64,
     pending: PendingRequest,
     in_flight: &mut HashMap<u64, oneshot::Sender<Vec<u8>>>,

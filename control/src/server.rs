@@ -11,7 +11,7 @@ use corelog_engine::metadata::STRING_BYTES_MAX;
 use openraft::error::{ClientWriteError, RaftError};
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
 use openraft::{Raft, ServerState};
-use tokio::io::{AsyncReadExt, AsyncWriteExt, BufWriter};
+use tokio::io::BufWriter;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Mutex, Semaphore, mpsc, oneshot};
 use tokio::task::JoinSet;
@@ -20,7 +20,7 @@ use tokio::time::{Instant, timeout};
 use crate::admission::Admission;
 use crate::counters::FaultCounters;
 use crate::early_election::replace_exited_leader;
-use crate::handshake::{self, Caller, ConnectionKind};
+use crate::handshake::{Caller, ConnectionKind};
 use crate::incarnations::Incarnations;
 use crate::members::Members;
 use crate::proposer::{LEADER_TIMEOUT, NO_QUORUM};
@@ -28,6 +28,8 @@ use crate::rpc::{Request, Response, decode, encode, read_frame, write_frame};
 use crate::rpc_client::Identity;
 use crate::sockets;
 use crate::state_machine::Shared;
+use crate::stream::Stream;
+use crate::transport::{Outcome, Transport, report_peer_handshake};
 use crate::types::{Proposal, TypeConfig};
 use crate::validation::{Invalid, Receiver, check_proposal, check_vote_request};
 
@@ -98,6 +100,7 @@ impl Server {
             match listener.accept().await {
                 Ok((stream, peer)) => {
                     let Ok(permit) = Arc::clone(&permits).try_acquire_owned() else {
+                        self.counters.count_handshake(Outcome::Overloaded);
                         if logged_at.is_none_or(|logged_at| logged_at.elapsed() >= LOG_INTERVAL) {
                             logged_at = Some(Instant::now());
                             tracing::warn!(%peer, "rejected a control-plane connection: too many connections");
@@ -129,33 +132,31 @@ impl Server {
         }
     }
 
-    async fn authenticate(&self, stream: &mut TcpStream) -> io::Result<Caller> {
-        let nonce = (self.identity.random_id)();
-        stream.write_all(&handshake::challenge(nonce)).await?;
-        let mut request = [0; handshake::REQUEST_BYTES];
-        stream.read_exact(&mut request).await?;
+    async fn authenticate(
+        &self,
+        socket: TcpStream,
+        evicted: oneshot::Receiver<()>,
+    ) -> io::Result<(Stream, Caller)> {
         let identity = &self.identity;
-        let (response, caller) = handshake::accept(
-            &identity.secret,
-            nonce,
-            &request,
-            identity.cluster,
-            identity.broker,
-        );
-        stream.write_all(&response).await?;
-        caller.map_err(io::Error::other)
+        let host = socket.peer_addr()?.ip();
+        let stream = Stream::new(socket, identity.tls.as_ref())?;
+        let handshake = identity
+            .negotiation()
+            .accept(stream, identity.cluster, identity.broker);
+        let result = tokio::select! {
+            result = timeout(HANDSHAKE_TIMEOUT, handshake) => result.unwrap_or_else(|elapsed| Err(elapsed.into())),
+            _ = evicted => Err(io::Error::new(io::ErrorKind::ResourceBusy, "too many pending handshakes")),
+        };
+        let is_tls = result.as_ref().map(|(stream, _)| stream.is_tls);
+        self.counters
+            .count_handshake(report_peer_handshake(&host, is_tls));
+        result
     }
 
-    async fn serve(self, mut stream: TcpStream, evicted: oneshot::Receiver<()>) -> io::Result<()> {
-        sockets::configure(&stream)?;
-        let timed_out = |_| io::Error::from(io::ErrorKind::TimedOut);
-        let authenticated = tokio::select! {
-            authenticated = timeout(HANDSHAKE_TIMEOUT, self.authenticate(&mut stream)) => authenticated,
-            _ = evicted => return Err(io::Error::other("too many pending handshakes")),
-        };
-        let caller = authenticated.map_err(timed_out)??;
+    async fn serve(self, socket: TcpStream, evicted: oneshot::Receiver<()>) -> io::Result<()> {
+        let (mut stream, caller) = self.authenticate(socket, evicted).await?;
         // A caller that expected another broker disconnects without a request. That must not end its session.
-        if stream.peek(&mut [0]).await? == 0 {
+        if stream.peek().await?.is_none() {
             return Ok(());
         }
         let is_session =
@@ -163,7 +164,7 @@ impl Server {
         if is_session {
             self.incarnations.connected(caller.incarnation);
         }
-        let (mut reader, writer) = stream.into_split();
+        let (mut reader, writer) = tokio::io::split(stream.io);
         let (response_tx, mut response_rx) =
             mpsc::channel::<(u64, Vec<u8>)>(IN_FLIGHT_REQUESTS_MAX);
         let write_task = tokio::spawn(async move {
@@ -206,7 +207,7 @@ impl Server {
                 drop(permit);
             });
         };
-        drop(response_tx);
+        drop((reader, response_tx));
         let _ = write_task.await;
         // A network partition does not imply that the process has exited. Its session either
         // expires or resumes.
@@ -269,7 +270,7 @@ impl Server {
             }
             Request::Announce(address) => {
                 if !is_duplicate {
-                    self.identity.discovered.insert(from.broker, address);
+                    self.identity.discovered.insert(from.broker, address, None);
                 }
                 Ok(Response::Announced)
             }

@@ -60,6 +60,7 @@ fn options(node: &Node, join: Option<&Node>) -> (ControlOptions, mpsc::Receiver<
     let (inbound, inbound_rx) = mpsc::channel(100);
     let mut options = ControlOptions::new(&node.directory, node.broker);
     options.peers = Some(PeerOptions {
+        tls: None,
         listen: node.address,
         advertised: node.address.to_string(),
         secret: Secret::new(b"secret"),
@@ -387,7 +388,14 @@ async fn wrong_secret_is_rejected_with_a_reason() {
     let discover = |secret: &'static [u8]| {
         let addresses = addresses.clone();
         async move {
-            discover_cluster_id(&addresses, BrokerId(2), &Secret::new(secret), random_id).await
+            discover_cluster_id(
+                &addresses,
+                BrokerId(2),
+                &Secret::new(secret),
+                None,
+                random_id,
+            )
+            .await
         }
     };
     assert_eq!(discover(b"secret").await.unwrap(), CLUSTER);

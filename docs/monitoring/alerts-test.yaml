@@ -78,6 +78,20 @@ tests:
           - exp_labels: {severity: ticket, instance: a}
             exp_annotations: {summary: "a: p99 publish latency is 475ms"}
 
+  - name: one broker fails to load its renewed certificate
+    interval: 1m
+    input_series:
+      - {series: 'corelog_tls_certificate_expiry_timestamp_seconds{instance="a", file="tls_certificate_file"}', values: "86400x10"}
+      - {series: 'corelog_tls_certificate_expiry_timestamp_seconds{instance="b", file="tls_certificate_file"}', values: "8640000x10"}
+      - {series: 'corelog_tls_files_invalid{instance="a"}', values: "1x10"}
+      - {series: 'corelog_tls_files_invalid{instance="b"}', values: "1 0x9"}
+    promql_expr_test:
+      - expr: 'count by (alertname, instance) (ALERTS{alertstate="firing"})'
+        eval_time: 10m
+        exp_samples:
+          - {labels: '{alertname="CorelogCertificateExpiring", instance="a"}', value: 1}
+          - {labels: '{alertname="CorelogTlsFilesInvalid", instance="a"}', value: 1}
+
   - name: a brief loss of the quorum, then an isolated broker, then a lasting loss
     interval: 1m
     input_series:

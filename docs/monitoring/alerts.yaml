@@ -95,6 +95,19 @@ groups:
         annotations:
           summary: "{{ $labels.instance }}: publishes are timing out"
 
+      - alert: CorelogCertificateExpiring
+        expr: min by (instance, file) (corelog_tls_certificate_expiry_timestamp_seconds) - time() < 14 * 86400
+        labels: {severity: ticket}
+        annotations:
+          summary: "{{ $labels.instance }}: a certificate in {{ $labels.file }} expires in {{ $value | humanizeDuration }}"
+
+      - alert: CorelogTlsFilesInvalid
+        expr: max by (instance) (corelog_tls_files_invalid) == 1
+        for: 5m
+        labels: {severity: ticket}
+        annotations:
+          summary: "{{ $labels.instance }}: the TLS files cannot be loaded, and a restart would fail"
+
       - alert: CorelogPublishesSlow
         expr: >
           histogram_quantile(0.99,

@@ -38,8 +38,10 @@ use crate::mesh::{
 use crate::randomness::random_id;
 use crate::resources::{Capacity, ProcessLimits, ResourceOptions, Resources};
 use crate::shard::{ApiSettings, Shard, TenantInboxes};
+use crate::support::certificates::CertificateReloader;
 use crate::support::startup::{PROGRESS_INTERVAL, StartupServer};
 use crate::support::{self, PeerSettings, SupportOptions, SupportThread};
+use crate::tls::{self, TlsOptions};
 
 /// Timeout for a graceful shutdown. Logs that are not closed by then are recovered at the next
 /// start.
@@ -66,6 +68,8 @@ pub struct BrokerOptions {
     pub http: ListenerAddress,
     /// The virtual node listener, if enabled.
     pub nodes: Option<VirtualNodeOptions>,
+    /// TLS for clients and between brokers.
+    pub tls: TlsOptions,
     /// Memory, disk and connection limits.
     pub resources: ResourceOptions,
     /// Caps on topics, partitions, groups and fetches.
@@ -128,6 +132,7 @@ impl BrokerOptions {
             external_kafka: None,
             http: ListenerAddress::loopback(8080),
             nodes: None,
+            tls: TlsOptions::default(),
             resources: ResourceOptions::default(),
             capacity: Capacity::default(),
             authentication: AuthenticationOptions::default(),
@@ -182,6 +187,7 @@ pub struct Broker {
     to_support: Sender<ToSupport>,
     _audit_writers: AuditWriters,
     _directory: DataDirectory,
+    _certificates: CertificateReloader,
 }
 
 /// The state that moves to a core's thread at startup.
@@ -215,11 +221,19 @@ impl Broker {
             Err(error) => return Err(BrokerError::new("failed to start a core", error)),
         };
         check_nodes(&options).map_err(|message| BrokerError { message })?;
+        let peer_host = options
+            .cluster
+            .as_ref()
+            .map(|cluster| cluster.advertised_host.clone());
+        let certificates = CertificateReloader::start(&options.tls, peer_host)
+            .map_err(|error| BrokerError::new("failed to configure TLS", error))?;
         // An existing directory is locked before binding, so that a duplicate broker reports the
         // lock conflict instead of a port conflict. A new directory is created only after binding
         // succeeds.
         let exists = DataDirectory::exists(&options.data_dir);
-        let directory = exists.then(|| open_directory(&options)).transpose()?;
+        let directory = exists
+            .then(|| open_directory(&options, &certificates))
+            .transpose()?;
         check_ports(&options).map_err(|message| BrokerError::new("failed to listen", message))?;
         let mut client_sockets = bind_client_listeners(&mut options)?;
         let (kafka, http) = (options.kafka.bind, options.http.bind);
@@ -228,10 +242,10 @@ impl Broker {
         let startup_server = client_sockets
             .iter()
             .find(|(_, protocol)| *protocol == Protocol::Http && options.cluster.is_some())
-            .map(|(socket, _)| StartupServer::start(socket, broker))
+            .map(|(socket, _)| StartupServer::start(socket, &certificates, broker))
             .transpose()
             .map_err(|error| BrokerError::new("failed to listen", error))?;
-        let directory = directory.map_or_else(|| open_directory(&options), Ok)?;
+        let directory = directory.map_or_else(|| open_directory(&options, &certificates), Ok)?;
         let resources = options.resolve_resources().map_err(|error| {
             BrokerError::new("failed to read the size of the data volume", error)
         })?;
@@ -256,7 +270,8 @@ impl Broker {
         let (senders, inboxes): (CoreSenders, Vec<Inbox>) = (0..options.cores)
             .map(|_| bounded(INBOX_MESSAGES_MAX))
             .unzip();
-        let support_options = support_options(&options, &directory, &defaults, resources);
+        let support_options =
+            support_options(&options, &certificates, &directory, &defaults, resources);
         let incarnation = support_options.start.incarnation;
         let peers = support_options.peers.clone();
         let controller_id = Arc::clone(&support_options.controller_id);
@@ -264,7 +279,8 @@ impl Broker {
         let (support, image) = support::start(support_options, support_inbox, senders.clone())
             .map_err(|error| BrokerError::new("failed to open the metadata", error))?;
         drop(startup_server);
-        let mut api_settings = build_api_settings(&options, &directory, defaults, resources);
+        let mut api_settings =
+            build_api_settings(&options, &certificates, &directory, defaults, resources);
         api_settings.peers = peers.map(|peers| peers.identity);
         api_settings.controller_id = controller_id;
         api_settings.control_faults = control_faults;
@@ -279,6 +295,7 @@ impl Broker {
         for (index, (inbox, addresses)) in inboxes.into_iter().zip(core_addresses).enumerate() {
             let (ready, receiver) = reply();
             let core = CoreIndex(u16::try_from(index).unwrap_or(u16::MAX));
+            certificates.subscribe(senders[index].clone());
             let setup = CoreSetup {
                 settings: CoreSettings {
                     incarnation,
@@ -334,6 +351,7 @@ impl Broker {
             to_support,
             _audit_writers: audit_writers,
             _directory: directory,
+            _certificates: certificates,
         })
     }
 
@@ -530,13 +548,21 @@ fn bind_address(address: SocketAddr, options: &SocketOptions) -> Result<BoundAdd
 
 /// Opens or creates the data directory. A joining broker fetches the cluster ID before it creates
 /// the directory.
-fn open_directory(options: &BrokerOptions) -> Result<DataDirectory, BrokerError> {
+fn open_directory(
+    options: &BrokerOptions,
+    certificates: &CertificateReloader,
+) -> Result<DataDirectory, BrokerError> {
     let broker = BrokerId(options.broker);
     let joined_cluster = match &options.cluster {
         Some(cluster)
             if !cluster.seed_brokers.is_empty() && !DataDirectory::exists(&options.data_dir) =>
         {
-            let cluster_id = support::find_cluster(&cluster.seed_brokers, broker, &cluster.secret);
+            let cluster_id = support::find_cluster(
+                &cluster.seed_brokers,
+                broker,
+                &cluster.secret,
+                certificates.for_control_plane(),
+            );
             Some(
                 cluster_id
                     .map_err(|error| BrokerError::new("failed to join the cluster", error))?,
@@ -553,6 +579,7 @@ fn open_directory(options: &BrokerOptions) -> Result<DataDirectory, BrokerError>
 
 fn support_options(
     options: &BrokerOptions,
+    certificates: &CertificateReloader,
     directory: &DataDirectory,
     defaults: &TopicDefaults,
     resources: Resources,
@@ -592,6 +619,7 @@ fn support_options(
             broker,
             incarnation,
         },
+        tls: certificates.for_control_plane(),
         listen: cluster.listen,
         advertised: Endpoint {
             host: cluster.advertised_host.clone(),
@@ -619,6 +647,7 @@ fn support_options(
 
 fn build_api_settings(
     options: &BrokerOptions,
+    certificates: &CertificateReloader,
     directory: &DataDirectory,
     defaults: TopicDefaults,
     resources: Resources,
@@ -638,6 +667,7 @@ fn build_api_settings(
         fetch_sessions_max: options.capacity.fetch_sessions_per_connection,
         shared_disk_window_bytes: options.io_limits.shared_disk_window_bytes,
         request_bytes_per_connection: options.io_limits.request_bytes_per_connection,
+        initial_tls: certificates.current(),
         peers: None,
         controller_id: Arc::default(),
         control_faults: Arc::default(),
@@ -759,6 +789,9 @@ fn serve(shard: &Rc<Shard>, accepted: Accepted, protocol: Protocol, node: Option
             shard.reject_connection();
         };
         let served = async {
+            let Some(stream) = tls::listener::accept(&shard, stream, protocol).await else {
+                return;
+            };
             match protocol {
                 Protocol::Kafka => crate::kafka::serve(&shard, stream, node, &slot).await,
                 Protocol::Http => crate::http::serve(&shard, stream, &slot).await,

@@ -6,9 +6,15 @@
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 
+use corelog_control::transport::Outcome;
+
 /// A counter and its labels.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Counter {
+    /// A new client connection.
+    ClientHandshake(Outcome),
+    /// A new connection to or from another broker.
+    PeerHandshake(Outcome),
     /// A Kafka connection closed because of a client error.
     KafkaConnectionError(CloseReason),
     /// An HTTP connection closed because of a client error.

@@ -15,7 +15,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::{Buf, Bytes, BytesMut};
-use corelog_control::handshake::{self, Caller, ConnectionKind, HandshakeError, Secret};
+use corelog_control::handshake::{ConnectionKind, HandshakeError, Secret};
 use corelog_engine::effect::Event;
 use corelog_engine::ids::{BrokerId, ClusterId, CoreIndex, IncarnationId};
 use corelog_engine::limits::BATCH_BYTES_MAX;
@@ -30,9 +30,9 @@ use corelog_runtime::{
 use crate::acceptor::accept;
 use crate::counters::AdmissionRejection;
 use crate::forwarding;
-use crate::randomness::random_id;
 use crate::reservation::{Pool, Reservation};
 use crate::shard::Shard;
+use crate::tls;
 
 /// The listener name under which a broker registers the address of its first core. The other cores
 /// use the following ports.
@@ -50,10 +50,6 @@ const WRITE_COALESCE_BYTES: usize = 1 << 20;
 
 /// Approximate size of a message without its batches.
 const MESSAGE_OVERHEAD_BYTES: usize = 256;
-
-/// Maximum unauthenticated connections to one core's peer port. They use file descriptors that logs
-/// need.
-const UNAUTHENTICATED_MAX: usize = 128;
 
 /// Timeout for connecting and for the handshake.
 pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -266,21 +262,7 @@ pub async fn connect(
     let port = address.port.checked_add(core.get());
     let port = port.ok_or(io::ErrorKind::AddrNotAvailable)?;
     let stream = connect_to_host(&address.host, port).await?;
-    let mut challenge = [0; handshake::CHALLENGE_BYTES];
-    stream.read_exact(&mut challenge).await?;
-    let caller = Caller {
-        cluster: identity.cluster,
-        broker: identity.broker,
-        incarnation: identity.incarnation,
-        kind,
-    };
-    let call = handshake::request(&identity.secret, &challenge, &caller, random_id());
-    let call = call.map_err(io::Error::other)?;
-    stream.write_all(&call).await?;
-    let mut response = [0; handshake::RESPONSE_BYTES];
-    stream.read_exact(&mut response).await?;
-    let confirmed = handshake::confirm(&identity.secret, &challenge, &call, &response);
-    let (_, id) = confirmed.map_err(io::Error::other)?;
+    let (stream, id) = tls::peer::connect(shard, identity, stream, &address.host, kind).await?;
     // The metadata is briefly stale after brokers swap addresses.
     if id != broker {
         return Err(io::Error::other(format!(
@@ -313,16 +295,11 @@ async fn connect_to_host(host: &str, port: u16) -> io::Result<Stream> {
 /// See [`accept`].
 pub fn listen(shard: &Rc<Shard>, identity: &PeerIdentity, bound: BoundAddress) -> io::Result<()> {
     let identity = identity.clone();
-    let permits = Rc::new(());
     accept(shard, bound, move |shard, accepted| {
         let (shard, identity) = (Rc::clone(shard), identity.clone());
-        let permit = Rc::clone(&permits);
-        if Rc::strong_count(&permit) > UNAUTHENTICATED_MAX {
-            return tracing::debug!("too many unauthenticated connections to the peer port");
-        }
         spawn_local(async move {
             let served = match accepted.into_stream() {
-                Ok(stream) => serve(&shard, &identity, stream, permit).await,
+                Ok(stream) => serve(&shard, &identity, stream).await,
                 Err(error) => Err(error),
             };
             if let Err(error) = served {
@@ -333,33 +310,10 @@ pub fn listen(shard: &Rc<Shard>, identity: &PeerIdentity, bound: BoundAddress) -
     })
 }
 
-async fn accept_handshake(identity: &PeerIdentity, stream: &Stream) -> io::Result<ConnectionKind> {
-    let nonce = random_id();
-    stream.write_all(&handshake::challenge(nonce)).await?;
-    let mut call = [0; handshake::REQUEST_BYTES];
-    stream.read_exact(&mut call).await?;
-    let (response, caller) = handshake::accept(
-        &identity.secret,
-        nonce,
-        &call,
-        identity.cluster,
-        identity.broker,
-    );
-    stream.write_all(&response).await?;
-    Ok(caller.map_err(io::Error::other)?.kind)
-}
-
-/// Serves an incoming link. `permit` counts against [`UNAUTHENTICATED_MAX`] until the handshake
-/// ends.
-async fn serve(
-    shard: &Rc<Shard>,
-    identity: &PeerIdentity,
-    stream: Stream,
-    permit: Rc<()>,
-) -> io::Result<()> {
-    let handshake = timeout(CONNECT_TIMEOUT, accept_handshake(identity, &stream)).await;
-    drop(permit);
-    match handshake.unwrap_or_else(|| Err(io::ErrorKind::TimedOut.into()))? {
+/// Serves an incoming link.
+async fn serve(shard: &Rc<Shard>, identity: &PeerIdentity, stream: Stream) -> io::Result<()> {
+    let (stream, kind) = tls::peer::accept(shard, identity, stream).await?;
+    match kind {
         ConnectionKind::Replicas { core } if core == shard.core() => {}
         ConnectionKind::Requests { core } if core == shard.core() => {
             return forwarding::serve(shard, &stream).await;

@@ -22,6 +22,7 @@ use corelog_runtime::Accepted;
 use corelog_runtime::channel::{Receiver, Reply, Sender};
 
 use crate::counters::CounterValues;
+use crate::tls::TlsState;
 
 /// Capacity of a core's inbox. When it is full, requests are rejected with `Overloaded`.
 pub const INBOX_MESSAGES_MAX: usize = 16_384;
@@ -58,6 +59,8 @@ pub enum ToCore {
     DiskActivity(Share),
     /// A connection to serve.
     Accepted(Accepted, Protocol),
+    /// The TLS files changed.
+    Tls(Arc<TlsState>),
     /// The next record of the metadata log.
     Metadata(MetadataRecord),
     /// Replied to once the core has handled all earlier messages and every log is open.

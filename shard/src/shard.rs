@@ -42,6 +42,7 @@ use crate::mesh::{CoreReport, CoreSenders, Protocol, ToCore, ToSupport};
 use crate::reservation::{Pool, Pools, Reservation};
 use crate::semaphore::Semaphore;
 use crate::stop_signal::{StopSignal, StopWait};
+use crate::tls::CoreTls;
 use reports::log_report;
 
 mod pending;
@@ -102,6 +103,7 @@ pub struct Shard {
     pub(crate) connection_limit: Rc<ConnectionLimit>,
     stopping: Rc<StopSignal>,
     links: Links,
+    pub(crate) tls: CoreTls,
     forwarder: Forwarder,
     pub(crate) audit: AuditLog,
     pub(crate) failovers: RefCell<FailoverTracker>,
@@ -158,6 +160,7 @@ impl Shard {
             ),
             stopping: Rc::default(),
             links: Links::default(),
+            tls: CoreTls::new(Arc::clone(&settings.initial_tls), resources.connections),
             forwarder: Forwarder::default(),
             audit,
             failovers: RefCell::default(),
@@ -425,6 +428,7 @@ impl Shard {
             }
             ToCore::Report(reply) => drop(reply.send(self.report())),
             ToCore::Health(reply) => drop(reply.send(self.state.borrow().health())),
+            ToCore::Tls(state) => self.tls.update(state),
             ToCore::ClusterView(view) => {
                 *self.cluster_view.borrow_mut() = (view, clock::monotonic())
             }

@@ -2,6 +2,7 @@
 //! tokio, delivers metadata records to the cores in order, allocates producer IDs and monitors free
 //! disk space.
 
+pub(crate) mod certificates;
 mod cleanup;
 mod controller;
 mod health_monitor;
@@ -20,8 +21,8 @@ use std::time::Duration;
 
 use corelog_control::handshake::Secret;
 use corelog_control::{
-    AppliedIndex, AppliedRecord, Control, ControlError, ControlOptions, FaultCounters, Inbound,
-    PeerOptions, Subscription,
+    AppliedIndex, AppliedRecord, Control, ControlError, ControlOptions, ControlTls, FaultCounters,
+    Inbound, PeerOptions, Subscription,
 };
 use corelog_engine::broker::{ProducerIdAllocator, TopicDeletions};
 use corelog_engine::controller::{
@@ -84,6 +85,8 @@ pub struct SupportOptions {
 pub struct PeerSettings {
     /// The identity that this broker presents to its peers.
     pub identity: PeerIdentity,
+    /// `None` if TLS is off.
+    pub tls: Option<ControlTls>,
     /// The control plane's listen address.
     pub listen: SocketAddr,
     /// The `host:port` advertised to other brokers.
@@ -192,6 +195,7 @@ async fn open(
         listen: peers.listen,
         advertised: peers.advertised.clone(),
         secret: peers.identity.secret.clone(),
+        tls: peers.tls.clone(),
         cluster: peers.identity.cluster,
         incarnation: peers.identity.incarnation,
         seeds: peers.seed_brokers.clone(),
@@ -279,6 +283,7 @@ pub fn find_cluster(
     seed_brokers: &[String],
     broker: BrokerId,
     secret: &Secret,
+    tls: Option<ControlTls>,
 ) -> io::Result<ClusterId> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
@@ -287,6 +292,7 @@ pub fn find_cluster(
         seed_brokers,
         broker,
         secret,
+        tls,
         random_id,
     ));
     cluster_id.map_err(|error| io::Error::other(error.to_string()))

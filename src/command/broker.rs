@@ -8,7 +8,7 @@ use clap::Args;
 use corelog_bench::CODE_INTERRUPTED;
 use corelog_bench::local_cluster::PORTS_FILE;
 use corelog_shard::{
-    Broker, BrokerOptions, IoBackend, ListenerAddress, MachineShare, ProcessLimits,
+    Broker, BrokerOptions, IoBackend, ListenerAddress, MachineShare, ProcessLimits, TlsMode,
     VirtualNodeOptions,
 };
 use rustix::process::Signal;
@@ -187,6 +187,7 @@ pub fn serve(arguments: ServeArguments, output: &Output) -> Result<(), Failure> 
             external_kafka: settings.external_listener()?,
             http: settings.http_listener()?,
             nodes: settings.nodes()?,
+            tls: settings.tls_options(),
             resources: settings.resources(),
             capacity: settings.capacity(),
             authentication: settings.authentication_options()?,
@@ -244,6 +245,11 @@ fn run(options: BrokerOptions, output: &Output) -> Result<(), Failure> {
         Some(_) => CLUSTER_DURABILITY,
         None => STANDALONE_DURABILITY,
     };
+    let scheme = if options.tls.mode == TlsMode::Off {
+        "http"
+    } else {
+        "https"
+    };
     let data_dir = options.data_dir.display().to_string();
     let started_at = Instant::now();
     let startup_thread = std::thread::spawn(move || Broker::start(options));
@@ -270,7 +276,7 @@ fn run(options: BrokerOptions, output: &Output) -> Result<(), Failure> {
     };
     output.result(&started, |started| {
         format!(
-            "corelog broker {} is up\n  Kafka       {}\n  HTTP        http://{}/v1\n  data        {}\n  \
+            "corelog broker {} is up\n  Kafka       {}\n  HTTP        {scheme}://{}/v1\n  data        {}\n  \
              cores       {}\n  durability  {}\n  stop        Ctrl-C",
             started.broker,
             started.kafka,

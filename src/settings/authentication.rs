@@ -57,6 +57,6 @@ impl Settings {
     }
 }
 
-fn optional_path(path: &Path) -> Option<PathBuf> {
+pub(super) fn optional_path(path: &Path) -> Option<PathBuf> {
     (!path.as_os_str().is_empty()).then(|| path.to_owned())
 }

@@ -161,6 +161,7 @@ impl Member {
         let (public, reachable) = (self.address, self.reachable.subscribe());
         let listen = SocketAddr::new(public.ip(), public.port() + 1);
         let peers = PeerOptions {
+            tls: None,
             listen,
             advertised: public.to_string(),
             seeds: self.seeds.clone(),

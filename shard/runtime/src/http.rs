@@ -56,11 +56,12 @@ impl Write for HttpStream {
         self.stream.poll_write(context, bytes)
     }
 
-    fn poll_flush(self: Pin<&mut Self>, _context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Poll::Ready(Ok(()))
+    fn poll_flush(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.stream.poll_flush(context)
     }
 
-    fn poll_shutdown(self: Pin<&mut Self>, _context: &mut Context<'_>) -> Poll<io::Result<()>> {
+    fn poll_shutdown(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        ready!(self.stream.poll_flush(context))?;
         Poll::Ready(match self.stream.shutdown_write() {
             // The peer has already closed the connection.
             Err(error) if error.kind() == io::ErrorKind::NotConnected => Ok(()),

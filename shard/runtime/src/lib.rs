@@ -3,7 +3,7 @@
 //!
 //! It provides pinned threads, tasks, timers and clocks ([`core`], [`clock`], [`affinity`]), direct
 //! disk I/O ([`mod@file`], [`directory`], [`buffer`]), channels between cores and to the support
-//! thread ([`channel`]), and TCP ([`tcp`], [`stream`], [`http`]).
+//! thread ([`channel`]), and TCP with optional TLS ([`tcp`], [`stream`], [`http`]).
 //!
 //! Each core has one ring. One system call per loop iteration ([`mod@reactor`]) submits the queued
 //! operations, collects completions, and sleeps if no task is ready.
@@ -44,6 +44,7 @@ pub mod tenants;
 #[cfg(test)]
 mod tests;
 mod timers;
+mod tls;
 mod worker;
 
 pub use affinity::{CorePlacement, MachineShare, check_locked_memory, place_cores};

@@ -1,4 +1,4 @@
-//! A TCP connection owned by one core.
+//! A TCP connection owned by one core, with or without TLS.
 //!
 //! Receiving takes one system call per arrival, and the kernel copies directly into the caller's
 //! buffer, which may be uninitialized. After draining the socket, the stream waits for readiness
@@ -22,6 +22,8 @@ use crate::ring::Operation;
 use crate::tcp::{SocketOptions, local_address, peer_address};
 use crate::tenants;
 use crate::timers::Sleep;
+use crate::tls::Session;
+use crate::worker::Worker;
 
 /// Bytes that one direction transfers without waiting before it yields, and the limit of one send
 /// of parts. A produce request needs several reactor iterations, which large fetch responses would
@@ -101,6 +103,7 @@ struct Connection {
 #[derive(Clone)]
 pub struct Stream {
     connection: Rc<RefCell<Connection>>,
+    tls: Option<Rc<RefCell<Session>>>,
     peer: SocketAddr,
 }
 
@@ -128,6 +131,7 @@ impl Stream {
         };
         Ok(Self {
             connection: Rc::new(RefCell::new(connection)),
+            tls: None,
             peer,
         })
     }
@@ -137,14 +141,75 @@ impl Stream {
         self.peer
     }
 
+    /// Performs a TLS handshake and returns the encrypted stream, which replaces this one. Each step runs on `worker`
+    /// while holding the result of `acquire`. The caller must apply a timeout.
+    ///
+    /// # Errors
+    /// `InvalidData` if the handshake is rejected or too large, `ResourceBusy` if the worker is overloaded, or any socket error.
+    ///
+    /// # Panics
+    /// If the stream already uses TLS.
+    pub async fn start_tls<Permit>(
+        &self,
+        connection: rustls::Connection,
+        worker: Worker,
+        acquire: impl AsyncFn() -> Permit,
+    ) -> io::Result<Self> {
+        assert!(!self.is_tls(), "TLS started twice");
+        let session =
+            Session::establish(self.clone(), Box::new(connection), worker, acquire).await?;
+        Ok(Self {
+            tls: Some(Rc::new(RefCell::new(session))),
+            ..self.clone()
+        })
+    }
+
     /// Whether the connection uses TLS.
     pub fn is_tls(&self) -> bool {
-        false
+        self.tls.is_some()
     }
 
     /// The peer's verified leaf certificate in DER, if it presented one.
     pub fn peer_certificate(&self) -> Option<Vec<u8>> {
-        None
+        let session = self.tls.as_ref()?.borrow();
+        Some(session.connection().peer_certificates()?.first()?.to_vec())
+    }
+
+    /// Derives bytes that only the two ends of this TLS session know (RFC 8446, 7.5).
+    ///
+    /// # Errors
+    /// If the stream does not use TLS, or the session has failed.
+    pub fn export_keying_material<const N: usize>(&self, label: &[u8]) -> io::Result<[u8; N]> {
+        let session = self
+            .tls
+            .as_ref()
+            .ok_or(io::ErrorKind::Unsupported)?
+            .borrow();
+        let exported = session
+            .connection()
+            .export_keying_material([0; N], label, None);
+        exported.map_err(io::Error::other)
+    }
+
+    /// Waits for the next byte on the socket without consuming or decrypting it. Returns `None` at end of stream.
+    ///
+    /// # Errors
+    /// Any socket error.
+    #[allow(unsafe_code)]
+    pub async fn peek(&self) -> io::Result<Option<u8>> {
+        let mut byte = [MaybeUninit::new(0)];
+        loop {
+            poll_fn(|context| self.connection.borrow_mut().poll_readable(context)).await?;
+            let mut connection = self.connection.borrow_mut();
+            match connection.socket.peek(&mut byte) {
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
+                    connection.is_drained = true
+                }
+                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+                // SAFETY: the byte was initialized above.
+                received => return Ok((received? > 0).then_some(unsafe { byte[0].assume_init() })),
+            }
+        }
     }
 
     /// The local address.
@@ -248,7 +313,7 @@ impl Stream {
             let sent = poll_fn(|context| self.poll_write(context, bytes)).await?;
             bytes = &bytes[sent..];
         }
-        Ok(())
+        poll_fn(|context| self.poll_flush(context)).await
     }
 
     /// Writes all parts in order, using vectored sends.
@@ -261,7 +326,7 @@ impl Stream {
             let empty = parts.iter().take_while(|part| part.is_empty()).count();
             parts = &mut parts[empty..];
             if parts.is_empty() {
-                return Ok(());
+                return poll_fn(|context| self.poll_flush(context)).await;
             }
             let mut sent = poll_fn(|context| self.poll_write_parts(context, parts)).await?;
             for part in parts.iter_mut() {
@@ -280,6 +345,9 @@ impl Stream {
     /// # Errors
     /// Any socket error.
     pub fn shutdown_write(&self) -> io::Result<()> {
+        if let Some(session) = &self.tls {
+            session.borrow_mut().close();
+        }
         self.connection.borrow().socket.shutdown(Shutdown::Write)
     }
 
@@ -312,6 +380,9 @@ impl Stream {
         context: &mut Context<'_>,
         buffer: &mut [MaybeUninit<u8>],
     ) -> Poll<io::Result<usize>> {
+        if let Some(session) = &self.tls {
+            return session.borrow_mut().poll_read(context, buffer);
+        }
         let mut connection = self.connection.borrow_mut();
         ready!(connection.read_budget.poll_proceed(context));
         loop {
@@ -324,6 +395,19 @@ impl Stream {
                 received => return Poll::Ready(received),
             }
         }
+    }
+
+    /// Sends the data that TLS has buffered. Must follow the last `poll_write` of a message.
+    pub(super) fn poll_flush(&self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        match &self.tls {
+            Some(session) => session.borrow_mut().poll_flush(context),
+            None => Poll::Ready(Ok(())),
+        }
+    }
+
+    /// Sends a prefix of `slices` on the socket without waiting or encrypting.
+    pub(super) fn try_send(&self, slices: &[IoSlice<'_>]) -> io::Result<usize> {
+        self.connection.borrow_mut().send(slices)
     }
 
     /// Sends a prefix of `bytes` and returns its length. Fails like [`Stream::write_all`].
@@ -363,6 +447,9 @@ impl Stream {
         slices: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
         let slices = slices.get(..PARTS_PER_CALL).unwrap_or(slices);
+        if let Some(session) = &self.tls {
+            return session.borrow_mut().poll_write(context, slices);
+        }
         let mut connection = self.connection.borrow_mut();
         ready!(connection.write_budget.poll_proceed(context));
         loop {

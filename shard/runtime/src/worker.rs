@@ -9,13 +9,11 @@
 
 use std::cell::RefCell;
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use std::{fmt, io, thread};
 
-use rustix::time::{ClockId, clock_gettime};
-
-use crate::blocking_pool;
 use crate::channel::reply;
+use crate::{blocking_pool, clock};
 
 const QUEUED_JOBS_MAX: usize = 256;
 
@@ -109,19 +107,16 @@ impl Worker {
 }
 
 fn run_paced(jobs: Receiver<Job>) {
+    let now = || Duration::from_micros(clock::monotonic().0);
     // The time at which the CPU time used so far is within the duty cycle.
-    let mut repaid_at = Instant::now();
+    let mut repaid_at = now();
     for job in jobs {
-        let (started_at, used_before) = (Instant::now(), thread_cpu_time());
+        let (started_at, used_before_ns) = (now(), clock::thread_cpu_ns());
         job();
-        let used = thread_cpu_time().saturating_sub(used_before);
+        let used = Duration::from_nanos(clock::thread_cpu_ns().saturating_sub(used_before_ns));
         repaid_at = repaid_at.max(started_at) + used * DUTY_CYCLE;
-        thread::sleep(repaid_at.saturating_duration_since(Instant::now() + BURST * DUTY_CYCLE));
+        thread::sleep(repaid_at.saturating_sub(now() + BURST * DUTY_CYCLE));
     }
-}
-
-fn thread_cpu_time() -> Duration {
-    Duration::try_from(clock_gettime(ClockId::ThreadCPUTime)).unwrap_or_default()
 }
 
 /// With `SCHED_BATCH`, waking this thread does not preempt a core (sched(7)). A sandbox may deny both calls.

@@ -12,6 +12,7 @@ mod health;
 mod logs;
 mod requests;
 mod scheduling;
+mod tls;
 
 use std::fmt;
 
@@ -35,6 +36,7 @@ use super::context::offload_if_large;
 use crate::mesh::CoreReport;
 use crate::service::Service;
 use crate::shard::Shard;
+use crate::tls::files::FileStatus;
 
 /// The values of one scrape.
 #[derive(Debug)]
@@ -47,6 +49,8 @@ struct Snapshot {
     partition_sums: PartitionCounts,
     health: HealthMetrics,
     resident_bytes: Option<u64>,
+    /// By listener.
+    tls_files: [(&'static str, FileStatus); 2],
     control_faults: std::sync::Arc<corelog_control::FaultCounters>,
     broker: String,
     zone: String,
@@ -70,6 +74,7 @@ pub(super) async fn metrics(shard: &Shard, service: &Service) -> Result<HttpResp
         .catalog(|catalog| SchedulingMetrics::collect(catalog.placement().registry(), &cores));
     let group_lags = group_lags(service, &cores).await;
     let settings = shard.settings();
+    let tls = shard.tls.state();
     let snapshot = Snapshot {
         cores_expected: settings.cores,
         scheduling,
@@ -78,6 +83,10 @@ pub(super) async fn metrics(shard: &Shard, service: &Service) -> Result<HttpResp
         partition_sums,
         health,
         resident_bytes: blocking(resident_bytes).await,
+        tls_files: [
+            ("client", tls.client.status.clone()),
+            ("peer", tls.peer.status.clone()),
+        ],
         control_faults: settings.control_faults.clone(),
         broker: settings.broker.to_string(),
         zone: settings.zone.clone(),
@@ -124,6 +133,8 @@ impl Collector for Snapshot {
         self.groups(&mut out)?;
         self.faults(&mut out)?;
         self.control_faults(&mut out)?;
+        self.handshakes(&mut out)?;
+        self.certificates(&mut out)?;
         self.protocols(&mut out)?;
         self.resources(&mut out)?;
         self.cluster(&mut out)?;

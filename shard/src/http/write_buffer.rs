@@ -50,7 +50,7 @@ impl BufferedStream {
             }
             buffer.bytes.advance(sent);
         }
-        Poll::Ready(Ok(()))
+        Pin::new(&mut self.inner).poll_flush(context)
     }
 
     /// Replaces the most recent write with the result of `replace`, if none of it has been sent.

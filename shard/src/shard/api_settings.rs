@@ -9,6 +9,7 @@ use corelog_engine::ids::BrokerId;
 
 use crate::links::PeerIdentity;
 use crate::resources::Resources;
+use crate::tls::TlsState;
 
 /// Settings shared by all client connections of a broker.
 #[derive(Clone, Debug)]
@@ -41,6 +42,8 @@ pub struct ApiSettings {
     pub resources: Resources,
     /// Maximum incremental fetch sessions per connection.
     pub fetch_sessions_max: usize,
+    /// The TLS configuration until the first reload.
+    pub initial_tls: Arc<TlsState>,
     /// The identity presented to other brokers, or `None` for a standalone broker.
     pub peers: Option<PeerIdentity>,
     /// The last known controller's broker ID plus one, or zero if there is none. Cores only read

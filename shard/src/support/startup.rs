@@ -4,22 +4,31 @@
 //! this server, a liveness probe would keep restarting the brokers that have to form the quorum.
 
 use std::io;
+use std::sync::Arc;
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
 use bytes::Bytes;
 use corelog_control::Control;
+use corelog_control::transport::TLS_FIRST_BYTE;
 use corelog_engine::ids::BrokerId;
 use corelog_net::http::cluster_health::ClusterHealth;
 use corelog_net::http::{HttpResponse, Route, health_response, metrics_response, route};
 use corelog_runtime::BoundAddress;
 use hyper::StatusCode;
 use socket2::Socket;
-use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
+use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::oneshot;
+use tokio::sync::{oneshot, watch};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
+use tokio_rustls::TlsAcceptor;
+
+use super::certificates::CertificateReloader;
+use crate::mesh::Protocol;
+use crate::tls::TlsState;
+use crate::tls::files::ListenerTls;
+use crate::tls::listener::plaintext_rejection;
 
 /// A normal start completes sooner. Until then connections are rejected, so that clients try another broker.
 const LISTEN_DELAY: Duration = Duration::from_secs(2);
@@ -41,8 +50,13 @@ pub(crate) struct StartupServer(Option<(oneshot::Sender<()>, JoinHandle<()>)>);
 
 impl StartupServer {
     /// Starts the server's thread.
-    pub(crate) fn start(address: &BoundAddress, broker: BrokerId) -> io::Result<Self> {
+    pub(crate) fn start(
+        address: &BoundAddress,
+        certificates: &CertificateReloader,
+        broker: BrokerId,
+    ) -> io::Result<Self> {
         let socket = address.duplicate_socket()?;
+        let tls = certificates.watch();
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
             .build()?;
@@ -50,7 +64,7 @@ impl StartupServer {
         let run = async move {
             tokio::select! {
                 _ = stopped => {}
-                Err(error) = listen(socket, broker) => {
+                Err(error) = listen(socket, tls, broker) => {
                     tracing::warn!(%error, "failed to serve health requests during startup");
                 }
             }
@@ -72,7 +86,11 @@ impl Drop for StartupServer {
     }
 }
 
-async fn listen(socket: Socket, broker: BrokerId) -> io::Result<()> {
+async fn listen(
+    socket: Socket,
+    tls: watch::Receiver<Arc<TlsState>>,
+    broker: BrokerId,
+) -> io::Result<()> {
     sleep(LISTEN_DELAY).await;
     socket.listen(CONNECTIONS_MAX as i32)?;
     socket.set_nonblocking(true)?;
@@ -84,16 +102,40 @@ async fn listen(socket: Socket, broker: BrokerId) -> io::Result<()> {
         }
         match listener.accept().await {
             Ok((stream, _)) => {
-                drop(connections.spawn(timeout(REQUEST_TIMEOUT, serve(stream, broker))))
+                let tls = tls.borrow().client.config.clone();
+                let served = async move { serve(accept(stream, tls).await?, broker).await };
+                connections.spawn(timeout(REQUEST_TIMEOUT, served));
             }
             Err(_) => sleep(ACCEPT_BACKOFF).await,
         }
     }
 }
 
+trait Io: AsyncRead + AsyncWrite + Send + Unpin {}
+
+impl<T: AsyncRead + AsyncWrite + Send + Unpin> Io for T {}
+
+/// Detects and starts TLS as the cores do.
+async fn accept(socket: TcpStream, tls: Option<ListenerTls>) -> io::Result<Box<dyn Io>> {
+    let mut stream = BufReader::new(socket);
+    let is_tls = stream.fill_buf().await?.first() == Some(&TLS_FIRST_BYTE);
+    match tls {
+        Some(tls) if is_tls => Ok(Box::new(
+            TlsAcceptor::from(tls.server).accept(stream).await?,
+        )),
+        Some(tls) if tls.is_required => {
+            stream
+                .write_all(&plaintext_rejection(Protocol::Http))
+                .await?;
+            Err(io::ErrorKind::InvalidData.into())
+        }
+        _ => Ok(Box::new(stream)),
+    }
+}
+
 /// Serves one request. The response depends on the request line only.
-async fn serve(mut stream: TcpStream, broker: BrokerId) -> io::Result<()> {
-    let (reader, mut writer) = stream.split();
+async fn serve(stream: Box<dyn Io>, broker: BrokerId) -> io::Result<()> {
+    let (reader, mut writer) = tokio::io::split(stream);
     let mut reader = BufReader::new(reader.take(REQUEST_BYTES_MAX));
     let mut line = String::new();
     reader.read_line(&mut line).await?;

@@ -1,6 +1,8 @@
 //! Tests of TLS, authentication, authorization, tenants and quotas, and their shared fixture.
 #![allow(dead_code)]
 
+mod peer_tls;
+mod tls;
 use std::collections::BTreeMap;
 use std::fs;
 use std::os::unix::fs::PermissionsExt;

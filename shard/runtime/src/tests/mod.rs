@@ -16,6 +16,7 @@ macro_rules! suite {
             mod network;
             mod readiness;
             mod threads;
+            mod tls;
 
             use super::pattern;
             use crate::{CoreOptions, IoBackend, run_core};

@@ -61,6 +61,7 @@ fn snapshot() -> Snapshot {
     let mut view = ClusterView::default();
     view.controller = Some(BrokerId(2));
     Snapshot {
+        tls_files: ["client", "peer"].map(|listener| (listener, FileStatus::default())),
         control_faults: Default::default(),
         cores: vec![(CoreIndex(0), report.clone()), (CoreIndex(1), report)],
         cores_expected: 2,

@@ -1,0 +1,443 @@
+//! Builds the rustls configurations from PEM files, and rebuilds them when the files change.
+//!
+//! Invariants:
+//! 1. A configuration is replaced only by one whose certificate, key and CAs are valid together.
+//! 2. A change is applied once two consecutive polls read the same contents, so files need not be replaced atomically.
+//! 3. Errors never quote the contents of a file.
+
+use std::fmt::Display;
+use std::fs::File;
+use std::io::{self, Read};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use corelog_control::transport::PeerTls;
+use rustls::client::danger::ServerCertVerifier;
+use rustls::client::{Resumption, WebPkiServerVerifier};
+use rustls::crypto::CryptoProvider;
+use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
+use rustls::server::danger::ClientCertVerifier;
+use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
+use rustls::sign::{CertifiedKey, SingleCertAndKey};
+use rustls::{CipherSuite, ClientConfig, RootCertStore, ServerConfig, SupportedProtocolVersion};
+use x509_cert::Certificate;
+use x509_cert::der::Decode;
+use x509_cert::time::Validity;
+
+use super::options::{ClientAuth, PeerTlsMode, TlsMode, TlsOptions};
+
+const FILE_BYTES_MAX: u64 = 1 << 20;
+
+/// The fastest suites on processors with AES instructions.
+const PREFERRED_SUITES: [CipherSuite; 3] = [
+    CipherSuite::TLS13_AES_128_GCM_SHA256,
+    CipherSuite::TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256,
+    CipherSuite::TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256,
+];
+
+/// With TLS 1.2, the exporter is unique to a session only under further conditions (RFC 9266, 4.2).
+static PEER_VERSIONS: &[&SupportedProtocolVersion] = &[&rustls::version::TLS13];
+
+/// The current TLS configurations of a broker.
+#[derive(Clone, Debug)]
+pub struct TlsState {
+    pub(crate) client: Loaded<ListenerTls>,
+    pub(crate) peer: Loaded<PeerTls>,
+}
+
+/// The TLS configuration of the client listeners.
+#[derive(Clone, Debug)]
+pub(crate) struct ListenerTls {
+    pub(crate) server: Arc<ServerConfig>,
+    pub(crate) is_required: bool,
+}
+
+#[derive(Clone, Debug)]
+pub(crate) struct Loaded<T> {
+    /// `None` if TLS is off.
+    pub(crate) config: Option<T>,
+    pub(crate) status: FileStatus,
+}
+
+/// The metrics of one configuration.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct FileStatus {
+    /// The earliest expiry in each certificate file in use, by setting, in seconds since the Unix epoch.
+    pub(crate) expiries: Vec<(&'static str, u64)>,
+    pub(crate) reloads: u64,
+    pub(crate) reload_failures: u64,
+    /// Whether the files on disk were rejected.
+    pub(crate) is_stale: bool,
+}
+
+/// The TLS files of a broker. The methods block on file I/O.
+pub(crate) struct TlsFiles {
+    client: Option<Watched<ListenerTls>>,
+    peer: Option<Watched<PeerTls>>,
+}
+
+impl TlsFiles {
+    /// Loads the files. `peer_host` is the host advertised to other brokers, or `None` for a standalone broker.
+    pub(crate) fn load(options: &TlsOptions, peer_host: Option<String>) -> Result<Self, String> {
+        options.check()?;
+        let TlsOptions {
+            mode,
+            client_auth,
+            peer_mode,
+            ..
+        } = *options;
+        let file = |setting, path: &Option<PathBuf>| {
+            path.as_deref().map(|path| PemFile::read(setting, path))
+        };
+        let pair = file("tls_certificate_file", &options.certificate_file)
+            .zip(file("tls_key_file", &options.key_file));
+        let peer_pair = file("peer_tls_certificate_file", &options.peer_certificate_file)
+            .zip(file("peer_tls_key_file", &options.peer_key_file))
+            .or_else(|| pair.clone());
+        if pair.is_some() && mode == TlsMode::Off {
+            tracing::warn!(
+                "client connections are not encrypted: tls_certificate_file is set, but tls = off"
+            );
+        }
+        if peer_host.is_some() && peer_pair.is_some() && peer_mode == PeerTlsMode::Off {
+            tracing::warn!("connections between brokers are not encrypted: peer_tls = off");
+        }
+        let client = pair
+            .filter(|_| mode != TlsMode::Off)
+            .map(|(certificate, key)| {
+                let ca = file("tls_client_ca_file", &options.client_ca_file);
+                let build = move |files: &FileSet| files.listener_config(mode, client_auth);
+                Watched::load(
+                    FileSet {
+                        certificate,
+                        key,
+                        ca,
+                    },
+                    Box::new(build),
+                )
+            });
+        let peer_host = peer_host.filter(|_| peer_mode != PeerTlsMode::Off);
+        let peer = peer_pair.zip(peer_host).map(|((certificate, key), host)| {
+            let ca = file("peer_tls_ca_file", &options.peer_ca_file);
+            let build = move |files: &FileSet| files.peer_config(peer_mode, &host);
+            Watched::load(
+                FileSet {
+                    certificate,
+                    key,
+                    ca,
+                },
+                Box::new(build),
+            )
+        });
+        Ok(Self {
+            client: client.transpose()?,
+            peer: peer.transpose()?,
+        })
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.client.is_none() && self.peer.is_none()
+    }
+
+    /// Reads the files again, and returns whether the state changed.
+    pub(crate) fn poll(&mut self) -> bool {
+        let client = self
+            .client
+            .as_mut()
+            .is_some_and(|files| files.poll("client"));
+        let peer = self.peer.as_mut().is_some_and(|files| files.poll("peer"));
+        client || peer
+    }
+
+    pub(crate) fn state(&self) -> Arc<TlsState> {
+        Arc::new(TlsState {
+            client: loaded(self.client.as_ref()),
+            peer: loaded(self.peer.as_ref()),
+        })
+    }
+}
+
+fn loaded<T: Clone>(watched: Option<&Watched<T>>) -> Loaded<T> {
+    Loaded {
+        config: watched.map(|watched| watched.config.clone()),
+        status: watched
+            .map(|watched| watched.status.clone())
+            .unwrap_or_default(),
+    }
+}
+
+type Build<T> = Box<dyn Fn(&FileSet) -> Result<T, String> + Send>;
+
+/// A configuration that follows its files.
+struct Watched<T> {
+    config: T,
+    status: FileStatus,
+    build: Build<T>,
+    last_read: FileSet,
+    /// Whether `last_read` has been neither applied nor rejected.
+    is_new: bool,
+}
+
+impl<T> Watched<T> {
+    fn load(files: FileSet, build: Build<T>) -> Result<Self, String> {
+        Ok(Self {
+            config: build(&files)?,
+            status: FileStatus {
+                expiries: files.expiries(),
+                ..FileStatus::default()
+            },
+            build,
+            last_read: files,
+            is_new: false,
+        })
+    }
+
+    fn poll(&mut self, listener: &str) -> bool {
+        let files = self.last_read.read_again();
+        if files != self.last_read {
+            (self.last_read, self.is_new) = (files, true);
+            return false;
+        }
+        let is_new = std::mem::take(&mut self.is_new);
+        // Rejected files are retried, because a certificate may not have been valid yet.
+        if !is_new && !self.status.is_stale {
+            return false;
+        }
+        match (self.build)(&files) {
+            Ok(config) => {
+                tracing::info!(listener, "reloaded the TLS certificates");
+                self.config = config;
+                self.status.expiries = files.expiries();
+                self.status.reloads += 1;
+                self.status.is_stale = false;
+            }
+            Err(error) if is_new => {
+                tracing::error!(listener, %error, "failed to reload the TLS certificates; keeping the previous ones");
+                self.status.reload_failures += 1;
+                self.status.is_stale = true;
+            }
+            Err(_) => return false,
+        }
+        true
+    }
+}
+
+/// The files of one configuration.
+#[derive(PartialEq, Eq)]
+struct FileSet {
+    certificate: PemFile,
+    key: PemFile,
+    ca: Option<PemFile>,
+}
+
+impl FileSet {
+    fn read_again(&self) -> Self {
+        let read = |file: &PemFile| PemFile::read(file.setting, &file.path);
+        Self {
+            certificate: read(&self.certificate),
+            key: read(&self.key),
+            ca: self.ca.as_ref().map(read),
+        }
+    }
+
+    fn expiries(&self) -> Vec<(&'static str, u64)> {
+        let files = self.ca.iter().chain([&self.certificate]);
+        files
+            .filter_map(|file| Some((file.setting, file.earliest_expiry()?)))
+            .collect()
+    }
+
+    fn identity(&self) -> Result<Arc<CertifiedKey>, String> {
+        let chain = self.certificate.certificates()?;
+        if let Some(Validity {
+            not_before,
+            not_after,
+            ..
+        }) = chain.first().and_then(validity)
+        {
+            let period =
+                not_before.to_unix_duration().as_secs()..=not_after.to_unix_duration().as_secs();
+            if !period.contains(&UnixTime::now().as_secs()) {
+                return Err(self
+                    .certificate
+                    .error(format!("valid only from {not_before} to {not_after}")));
+            }
+        }
+        let key = PrivateKeyDer::from_pem_slice(self.key.contents()?).map_err(|_| {
+            self.key
+                .error("expected an unencrypted private key in PEM format")
+        })?;
+        match CertifiedKey::from_der(chain, key, &provider()) {
+            Ok(identity) => Ok(Arc::new(identity)),
+            Err(rustls::Error::InconsistentKeys(_)) => {
+                let certificate = self.certificate.path.display();
+                Err(self.key.error(format!(
+                    "does not match the first certificate in {certificate}"
+                )))
+            }
+            Err(rustls::Error::InvalidCertificate(error)) => Err(self.certificate.error(error)),
+            Err(_) => Err(self
+                .key
+                .error("expected ECDSA P-256 or P-384, Ed25519, or RSA with 2048 to 4096 bits")),
+        }
+    }
+
+    fn listener_config(
+        &self,
+        mode: TlsMode,
+        client_auth: ClientAuth,
+    ) -> Result<ListenerTls, String> {
+        let verifier = match &self.ca {
+            Some(ca) => ca.client_verifier(client_auth)?,
+            None => WebPkiClientVerifier::no_client_auth(),
+        };
+        Ok(ListenerTls {
+            server: server_config(self.identity()?, verifier, rustls::DEFAULT_VERSIONS)?,
+            is_required: mode == TlsMode::Required,
+        })
+    }
+
+    fn peer_config(&self, mode: PeerTlsMode, host: &str) -> Result<PeerTls, String> {
+        let identity = self.identity()?;
+        let ca = self
+            .ca
+            .as_ref()
+            .ok_or("peer_tls requires peer_tls_ca_file")?;
+        let clients = ca.client_verifier(ClientAuth::Required)?;
+        let servers = WebPkiServerVerifier::builder_with_provider(ca.roots()?, provider()).build();
+        let servers = servers.map_err(|error| ca.error(error))?;
+        let name = ServerName::try_from(host)
+            .map_err(|_| format!("peer_advertised_host = {host} is not a valid TLS server name"))?;
+        // Links are long-lived, so an unacceptable certificate would otherwise be noticed only at the next failover.
+        if let Some((leaf, intermediates)) = identity.cert.split_first() {
+            let as_server =
+                servers.verify_server_cert(leaf, intermediates, &name, &[], UnixTime::now());
+            let as_client = clients.verify_client_cert(leaf, intermediates, UnixTime::now());
+            as_server.and(as_client).map_err(|error| {
+                self.certificate.error(format!(
+                    "{error}; other brokers need a certificate for {host} that is issued by a CA in \
+                     peer_tls_ca_file and allows server and client authentication"
+                ))
+            })?;
+        }
+        let mut client = ClientConfig::builder_with_provider(provider())
+            .with_protocol_versions(PEER_VERSIONS)
+            .map_err(|error| error.to_string())?
+            .with_webpki_verifier(servers)
+            .with_client_cert_resolver(Arc::new(SingleCertAndKey::from(Arc::clone(&identity))));
+        client.resumption = Resumption::disabled();
+        Ok(PeerTls {
+            server: server_config(identity, clients, PEER_VERSIONS)?,
+            client: (mode != PeerTlsMode::Optional).then(|| Arc::new(client)),
+            is_required: mode == PeerTlsMode::Required,
+        })
+    }
+}
+
+fn provider() -> Arc<CryptoProvider> {
+    #[allow(
+        deprecated,
+        reason = "ring lacks post-quantum key exchange, but the alternative needs a slow C build"
+    )]
+    let mut provider = rustls::crypto::ring::default_provider();
+    provider
+        .cipher_suites
+        .sort_by_key(|suite| !PREFERRED_SUITES.contains(&suite.suite()));
+    Arc::new(provider)
+}
+
+fn server_config(
+    identity: Arc<CertifiedKey>,
+    verifier: Arc<dyn ClientCertVerifier>,
+    versions: &[&'static SupportedProtocolVersion],
+) -> Result<Arc<ServerConfig>, String> {
+    let mut config = ServerConfig::builder_with_provider(provider())
+        .with_protocol_versions(versions)
+        .map_err(|error| error.to_string())?
+        .with_client_cert_verifier(verifier)
+        .with_cert_resolver(Arc::new(SingleCertAndKey::from(identity)));
+    config.ignore_client_order = true;
+    config.session_storage = Arc::new(NoServerSessionStorage {});
+    config.send_tls13_tickets = 0;
+    Ok(Arc::new(config))
+}
+
+fn validity(certificate: &CertificateDer<'_>) -> Option<Validity> {
+    Some(
+        *Certificate::from_der(certificate)
+            .ok()?
+            .tbs_certificate()
+            .validity(),
+    )
+}
+
+/// A file as it was last read. Comparing contents also detects a replaced symbolic link.
+#[derive(Clone, PartialEq, Eq)]
+struct PemFile {
+    setting: &'static str,
+    path: PathBuf,
+    contents: Result<Vec<u8>, String>,
+}
+
+impl PemFile {
+    fn read(setting: &'static str, path: &Path) -> Self {
+        let contents = File::open(path).and_then(|file| {
+            let mut contents = Vec::new();
+            if file.take(FILE_BYTES_MAX + 1).read_to_end(&mut contents)? as u64 > FILE_BYTES_MAX {
+                return Err(io::Error::other(format!(
+                    "larger than {FILE_BYTES_MAX} bytes"
+                )));
+            }
+            Ok(contents)
+        });
+        Self {
+            setting,
+            path: path.to_owned(),
+            contents: contents.map_err(|error| error.to_string()),
+        }
+    }
+
+    fn error(&self, reason: impl Display) -> String {
+        format!("{} = {}: {reason}", self.setting, self.path.display())
+    }
+
+    fn contents(&self) -> Result<&[u8], String> {
+        self.contents.as_deref().map_err(|error| self.error(error))
+    }
+
+    fn certificates(&self) -> Result<Vec<CertificateDer<'static>>, String> {
+        match CertificateDer::pem_slice_iter(self.contents()?).collect::<Result<Vec<_>, _>>() {
+            Ok(certificates) if !certificates.is_empty() => Ok(certificates),
+            _ => Err(self.error("expected certificates in PEM format")),
+        }
+    }
+
+    fn earliest_expiry(&self) -> Option<u64> {
+        let certificates = self.certificates().ok()?;
+        let periods = certificates.iter().filter_map(validity);
+        periods
+            .map(|period| period.not_after.to_unix_duration().as_secs())
+            .min()
+    }
+
+    fn roots(&self) -> Result<Arc<RootCertStore>, String> {
+        let mut roots = RootCertStore::empty();
+        for certificate in self.certificates()? {
+            roots.add(certificate).map_err(|error| self.error(error))?;
+        }
+        Ok(Arc::new(roots))
+    }
+
+    fn client_verifier(
+        &self,
+        client_auth: ClientAuth,
+    ) -> Result<Arc<dyn ClientCertVerifier>, String> {
+        let builder = WebPkiClientVerifier::builder_with_provider(self.roots()?, provider());
+        let builder = match client_auth {
+            ClientAuth::Optional => builder.allow_unauthenticated(),
+            ClientAuth::Required => builder,
+        };
+        builder.build().map_err(|error| self.error(error))
+    }
+}

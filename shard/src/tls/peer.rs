@@ -1,0 +1,136 @@
+//! Runs the handshake between brokers ([`corelog_control::transport`]) on a core.
+
+use std::io;
+use std::sync::Arc;
+
+use corelog_control::handshake::{Caller, ConnectionKind};
+use corelog_control::transport::{
+    BINDING_LABEL, ChannelBinding, Negotiation, Transport, report_peer_handshake,
+};
+use corelog_engine::ids::BrokerId;
+use corelog_runtime::{Stream, Worker};
+use rustls::pki_types::ServerName;
+use rustls::{ClientConfig, ClientConnection, Connection, ServerConfig, ServerConnection};
+
+use super::pending::HandshakeSlot;
+use crate::counters::Counter;
+use crate::links::{CONNECT_TIMEOUT, PeerIdentity};
+use crate::randomness::random_id;
+use crate::shard::Shard;
+
+/// Authenticates a connection to `host`. Returns the stream to use and the broker that responded.
+pub(crate) async fn connect(
+    shard: &Shard,
+    identity: &PeerIdentity,
+    stream: Stream,
+    host: &str,
+    kind: ConnectionKind,
+) -> io::Result<(Stream, BrokerId)> {
+    let caller = Caller {
+        cluster: identity.cluster,
+        broker: identity.broker,
+        incarnation: identity.incarnation,
+        kind,
+    };
+    let transport = CoreTransport { stream, slot: None };
+    let result = Box::pin(negotiation(shard, identity).connect(transport, host, &caller)).await;
+    report(
+        shard,
+        &host,
+        result.map(|(transport, _, broker)| (transport.stream, broker)),
+    )
+}
+
+/// Authenticates an incoming connection. Returns the stream to use and its purpose.
+pub(crate) async fn accept(
+    shard: &Shard,
+    identity: &PeerIdentity,
+    stream: Stream,
+) -> io::Result<(Stream, ConnectionKind)> {
+    let host = stream.peer_address().ip();
+    let slot = shard.tls.peers.admit(host);
+    let transport = CoreTransport {
+        stream,
+        slot: Some(&slot),
+    };
+    let handshake =
+        negotiation(shard, identity).accept(transport, identity.cluster, identity.broker);
+    let result = slot.run(CONNECT_TIMEOUT, Box::pin(handshake)).await;
+    report(
+        shard,
+        &host,
+        result.map(|(transport, caller)| (transport.stream, caller.kind)),
+    )
+}
+
+fn negotiation(shard: &Shard, identity: &PeerIdentity) -> Negotiation {
+    Negotiation {
+        secret: identity.secret.clone(),
+        tls: shard.tls.state().peer.config.clone(),
+        nonce: random_id(),
+    }
+}
+
+fn report<T>(
+    shard: &Shard,
+    host: &dyn std::fmt::Display,
+    result: io::Result<(Stream, T)>,
+) -> io::Result<(Stream, T)> {
+    let outcome = report_peer_handshake(host, result.as_ref().map(|(stream, _)| stream.is_tls()));
+    shard.counters.increment(Counter::PeerHandshake(outcome));
+    result
+}
+
+struct CoreTransport<'a> {
+    stream: Stream,
+    /// `None` for an outgoing connection.
+    slot: Option<&'a HandshakeSlot>,
+}
+
+impl CoreTransport<'_> {
+    async fn upgrade(self, connection: Connection) -> io::Result<(Self, ChannelBinding)> {
+        let permit = async || Some(self.slot?.job_permit().await);
+        let stream = self
+            .stream
+            .start_tls(connection, Worker::PeerHandshakes, permit)
+            .await?;
+        let binding = stream.export_keying_material(BINDING_LABEL)?;
+        Ok((Self { stream, ..self }, binding))
+    }
+}
+
+impl Transport for CoreTransport<'_> {
+    async fn peek(&mut self) -> io::Result<Option<u8>> {
+        self.stream.peek().await
+    }
+
+    async fn receive(&mut self, buffer: &mut [u8]) -> io::Result<()> {
+        self.stream.read_exact(buffer).await
+    }
+
+    async fn send(&mut self, bytes: &[u8]) -> io::Result<()> {
+        self.stream.write_all(bytes).await
+    }
+
+    async fn accept_tls(self, config: Arc<ServerConfig>) -> io::Result<(Self, ChannelBinding)> {
+        self.upgrade(
+            ServerConnection::new(config)
+                .map_err(io::Error::other)?
+                .into(),
+        )
+        .await
+    }
+
+    async fn connect_tls(
+        self,
+        config: Arc<ClientConfig>,
+        name: ServerName<'static>,
+    ) -> io::Result<(Self, ChannelBinding)> {
+        self.upgrade(
+            ClientConnection::new(config, name)
+                .map_err(io::Error::other)?
+                .into(),
+        )
+        .await
+    }
+}
