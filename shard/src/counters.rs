@@ -78,6 +78,8 @@ pub enum AdmissionRejection {
     CoreQueueFull,
     /// Too many metadata changes are queued.
     MetadataQueueFull,
+    /// A change to tenants, users or ACLs exceeds a limit on their number or on pending changes.
+    RegistryLimit,
     /// The request exceeds the core's entire memory budget.
     ExceedsBudget,
     /// The core has reached its connection limit, or its inbox is too full to receive the
@@ -101,6 +103,7 @@ impl AdmissionRejection {
             Self::StaleCredentials => "credentials_stale",
             Self::CoreQueueFull => "core_queue_full",
             Self::MetadataQueueFull => "metadata_queue_full",
+            Self::RegistryLimit => "registry_limit",
             Self::ExceedsBudget => "above_budget",
             Self::Connection => "connection",
             Self::LinkFull => "link_full",

@@ -2,6 +2,7 @@
 //! channels are bounded.
 
 use std::collections::HashMap;
+use std::fmt;
 use std::sync::Arc;
 
 use corelog_control::QuorumDescription;
@@ -17,6 +18,7 @@ use corelog_engine::ids::{
 use corelog_engine::metadata::{DetailedRejection, MetadataRecord, TopicTag};
 use corelog_engine::partition::protocol::{ControlRequest, PeerMessage, ReplicaReport};
 use corelog_engine::request::{PartitionDescription, Request, RequestId, RequestResult};
+use corelog_engine::tenant::{Author, Registry, RegistryChange, Role};
 use corelog_engine::time::Wall;
 use corelog_runtime::Accepted;
 use corelog_runtime::channel::{Receiver, Reply, Sender};
@@ -136,6 +138,27 @@ pub struct CoreReport {
 /// The result of creating or altering a topic.
 pub type TopicResult = Result<TopicPlan, DetailedRejection>;
 
+/// A change to the registry, or the reason that it was rejected.
+pub type RegistryResult = Result<RegistryChange, DetailedRejection>;
+
+/// An authorized request to change a tenant, a user or ACLs.
+pub struct RegistryRequest {
+    /// The requesting user, or `None` for an anonymous operator.
+    pub author: Option<Author>,
+    /// The queue in which the request waits, or `None` for an operator.
+    pub queue: Option<(TenantId, Role)>,
+    /// Resolves names and filters on the latest registry. It runs again after a conflict.
+    pub resolve: Arc<dyn Fn(&Registry) -> RegistryResult + Send + Sync>,
+    /// Validates the change without applying it.
+    pub validate_only: bool,
+}
+
+impl fmt::Debug for RegistryRequest {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "RegistryRequest({:?})", self.author)
+    }
+}
+
 /// A message to the support thread.
 #[derive(Debug)]
 pub enum ToSupport {
@@ -154,6 +177,8 @@ pub enum ToSupport {
     AdminCommand(AdminCommand, Reply<Result<(), DetailedRejection>>),
     /// Describes the metadata quorum.
     DescribeQuorum(Reply<Result<QuorumDescription, DetailedRejection>>),
+    /// Changes the registry. Replied to once every core has applied the change.
+    ChangeRegistry(RegistryRequest, Reply<RegistryResult>),
     /// Creates a topic. Replied to once every core has applied the change.
     CreateTopic(TopicRequest, Reply<TopicResult>),
     /// Alters a topic. Replied to once every core has applied the change.

@@ -7,6 +7,7 @@ mod cleanup;
 mod controller;
 mod health_monitor;
 mod metadata_events;
+mod registry;
 mod disk_monitor;
 pub(crate) mod startup;
 
@@ -303,6 +304,7 @@ struct Support {
     control: Control,
     options: SupportOptions,
     cores: CoreSenders,
+    registry_queues: registry::ChangeQueues,
     distributed: watch::Receiver<AppliedIndex>,
     level: watch::Receiver<DiskLevel>,
     /// Held while a block is reserved, so that concurrent requests share the block.
@@ -325,6 +327,7 @@ async fn run(
         control: control.clone(),
         options,
         cores,
+        registry_queues: registry::ChangeQueues::default(),
         distributed,
         level,
         producer_ids: Mutex::default(),
@@ -409,6 +412,7 @@ impl Support {
             ToSupport::DescribeQuorum(reply) => {
                 let _ = reply.send(self.control.describe_quorum().await.map_err(to_rejection));
             }
+            ToSupport::ChangeRegistry(request, reply) => self.change_registry(request, reply).await,
             ToSupport::CreateTopic(request, reply) => {
                 let _ = reply.send(self.create_topic(request).await);
             }

@@ -6,13 +6,14 @@
 //! level changes:
 //!
 //! ```sh
-//! CORELOG_WRITE_DIRECTORY=tests/data/directory_5.tar.gz cargo test --test system current_format
+//! CORELOG_WRITE_DIRECTORY=tests/data/directory_6.tar.gz cargo test --test system current_format
 //! ```
 //!
 //! Never modify an existing archive. Each contains batches in every codec, closed segments with
 //! their indexes and seals, a clean-shutdown checkpoint followed by more writes and a SIGKILL, a
 //! deleted topic, producer state, and group offsets committed over Kafka and HTTP. Time-based
-//! retention is disabled.
+//! retention is disabled. From number 5, each also has a tenant with users, ACLs, a quota, a producer
+//! and group offsets.
 //!
 //! `tests/data/unsupported.tar.gz` has format version 1, which must be rejected.
 
@@ -23,6 +24,7 @@ use std::process::Command;
 
 use bytes::Bytes;
 use corelog_batch::{BatchBuilder, BatchOptions, Codec, HeaderRef};
+use corelog_tests::access::Access;
 use corelog_tests::broker::{Broker, Options, binary};
 use corelog_tests::scratch::Scratch;
 use corelog_tests::{http, kafka, message_api};
@@ -44,6 +46,8 @@ struct Manifest {
     offsets: BTreeMap<(String, String, i32), i64>,
     /// The next sequence number, by producer id, producer epoch, topic and partition.
     producers: BTreeMap<(i64, i16, String, i32), i32>,
+    /// The writes of the tenant `shop`.
+    tenant: Option<Box<Manifest>>,
 }
 
 fn hex(bytes: &[u8]) -> String {
@@ -79,6 +83,7 @@ impl Manifest {
             "batches": batches.collect::<Vec<_>>(),
             "offsets": offsets.collect::<Vec<_>>(),
             "producers": producers.collect::<Vec<_>>(),
+            "tenant": self.tenant.as_deref().map(Self::to_json),
         })
     }
 
@@ -88,7 +93,11 @@ impl Manifest {
         let number = |entry: &Value, name: &str| entry[name].as_i64().unwrap();
         let topic_partition =
             |entry: &Value| (text(entry, "topic"), number(entry, "partition") as i32);
-        let mut manifest = Self::default();
+        let tenant = document.get("tenant").filter(|tenant| !tenant.is_null());
+        let mut manifest = Self {
+            tenant: tenant.map(Self::from_json).map(Box::new),
+            ..Self::default()
+        };
         for entry in entries("batches") {
             let (topic, partition) = topic_partition(&entry);
             let key = (topic, partition, number(&entry, "offset"));
@@ -260,8 +269,66 @@ fn populate_directory(data: &Path) -> Manifest {
     message_api::commit(&mut http, "http-readers", "rolled", &messages).unwrap();
     let key = ("http-readers".to_owned(), "rolled".to_owned(), 0);
     manifest.offsets.insert(key, messages.len() as i64);
+    manifest.tenant = Some(Box::new(populate_tenant(&broker)));
     broker.kill9().unwrap();
     manifest
+}
+
+const PASSWORD: &str = "reference-password";
+
+fn connect_as(broker: &Broker, user: &str) -> kafka::Connection {
+    let access = Access::default().with_password(user, PASSWORD);
+    kafka::Connection::open_as(&broker.kafka_address(), &access).unwrap()
+}
+
+/// Creates a tenant that uses the same topic and group names as the tenant `default`.
+fn populate_tenant(broker: &Broker) -> Manifest {
+    let user =
+        |name, role| json!({ "name": name, "tenant": "shop", "role": role, "password": PASSWORD });
+    let acl = json!({ "user": "bob", "resource_type": "topic", "resource": "codecs", "operation": "read" });
+    for (path, body) in [
+        (
+            "/v1/tenants",
+            json!({ "name": "shop", "quotas": { "partitions": 7 } }),
+        ),
+        ("/v1/users", user("alice", "admin")),
+        ("/v1/users", user("bob", "user")),
+        ("/v1/tenants/shop/acls", json!({ "acls": [acl] })),
+    ] {
+        let response = broker
+            .http()
+            .unwrap()
+            .request("POST", path, body.to_string().as_bytes());
+        assert!(response.unwrap().status < 300, "{path}");
+    }
+    let (mut manifest, mut kafka) = (Manifest::default(), connect_as(broker, "alice"));
+    create_topics(&mut kafka);
+    let (id, epoch) = kafka.init_producer().unwrap();
+    let records = batch(Codec::None, Some((id, epoch)), 0, &values(900, 2));
+    manifest.publish(&mut kafka, "codecs", 0, records);
+    manifest
+        .producers
+        .insert((id, epoch, "codecs".into(), 0), 2);
+    manifest.commit(&mut kafka, "kafka-readers", "codecs", 1);
+    manifest
+}
+
+fn assert_tenant(broker: &Broker, manifest: &Manifest, phase: &str) {
+    let [mut alice, mut bob] = ["alice", "bob"].map(|user| connect_as(broker, user));
+    assert_batches(&mut bob, manifest, phase);
+    let denied = bob.fetch("rolled", 0, 0).unwrap().error_code;
+    assert_eq!(denied, ErrorCode::TOPIC_AUTHORIZATION_FAILED, "{phase}");
+    assert_offsets(&mut alice, manifest, phase);
+    assert_producers(&mut alice, manifest, phase);
+    let quotas = corelog_tests::zones::get_json(broker, "/v1/tenants/shop/quotas");
+    assert_eq!(quotas, Some(json!({ "partitions": 7 })), "{phase}");
+}
+
+fn assert_offsets(kafka: &mut kafka::Connection, manifest: &Manifest, phase: &str) {
+    for ((group, topic, partition), offset) in &manifest.offsets {
+        let found = kafka.committed(group, topic, *partition).unwrap();
+        assert_eq!(found, *offset, "{group} in {topic}, {phase}");
+    }
 }
 
 /// Asserts that this build reads everything in the manifest and accepts further writes.
@@ -273,9 +340,9 @@ fn assert_opens(data: &Path, manifest: &Manifest) {
     for phase in ["on first open", "after a kill", "after a clean shutdown"] {
         let mut kafka = kafka::Connection::open(&broker.kafka_address()).unwrap();
         assert_batches(&mut kafka, manifest, phase);
-        for ((group, topic, partition), offset) in &manifest.offsets {
-            let found = kafka.committed(group, topic, *partition).unwrap();
-            assert_eq!(found, *offset, "{group} in {topic}, {phase}");
+        assert_offsets(&mut kafka, manifest, phase);
+        if let Some(tenant) = &manifest.tenant {
+            assert_tenant(&broker, tenant, phase);
         }
         let deleted = kafka.fetch("gone", 0, 0).unwrap();
         assert_eq!(deleted.error_code, ErrorCode::UNKNOWN_TOPIC_OR_PARTITION);
@@ -392,6 +459,8 @@ fn assert_accepts_writes(broker: &Broker, manifest: &Manifest) {
     message_api::create_topic(&mut http, "gone", 1).unwrap();
     assert_eq!(kafka.fetch("gone", 0, 0).unwrap().high_watermark, 0);
     message_api::publish(&mut http, "empty", &[("key", "not any more")]).unwrap();
+    // This requires the current feature level.
+    http.post("/v1/tenants", &json!({ "name": "new" })).unwrap();
 }
 
 fn tar(arguments: &[&str], archive: &Path, directory: &Path) {

@@ -16,7 +16,6 @@ mod action;
 mod acl_search;
 mod authorizer;
 
-pub use self::acl::{Acl, AclOperation, PatternType, Permission, ResourceType};
 pub use self::action::{Action, GroupAccess, TenantAccess, TopicAccess};
 pub(crate) use self::authorizer::operation_bits;
 pub use self::authorizer::{AccessPolicy, Authorizer};

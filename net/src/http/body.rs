@@ -39,6 +39,30 @@ pub fn parse_body<'a, T: Deserialize<'a>>(body: &'a [u8]) -> Result<T, Problem> 
     serde_json::from_slice(body).map_err(|error| Problem::invalid(error.to_string()))
 }
 
+/// Defines the JSON form of an engine enum, with conversions in both directions.
+macro_rules! json_enum {
+    ($name:ident: $engine:ident { $($variant:ident),* }) => {
+        #[derive(Clone, Copy, Debug, serde::Deserialize, serde::Serialize)]
+        #[cfg_attr(test, derive(utoipa::ToSchema), schema(as = $engine))]
+        #[serde(rename_all = "snake_case")]
+        #[allow(missing_docs, reason = "the engine documents the variants")]
+        pub enum $name { $($variant),* }
+
+        impl From<$name> for $engine {
+            fn from(name: $name) -> Self {
+                match name { $($name::$variant => Self::$variant),* }
+            }
+        }
+
+        impl From<$engine> for $name {
+            fn from(value: $engine) -> Self {
+                match value { $($engine::$variant => Self::$variant),* }
+            }
+        }
+    };
+}
+pub(super) use json_enum;
+
 /// A JSON string, borrowed from the body unless it had escapes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Text<'a>(pub Cow<'a, str>);

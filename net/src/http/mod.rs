@@ -47,6 +47,9 @@ pub mod reset;
 mod route;
 mod router;
 pub mod topics;
+pub mod tenants;
+pub mod users;
+pub mod acls;
 
 #[cfg(test)]
 mod tests;

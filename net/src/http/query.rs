@@ -39,6 +39,20 @@ impl Default for Page {
     }
 }
 
+impl Page {
+    /// Reduces sorted `entries` to this page. Returns the token of the next page, if there is one.
+    pub(super) fn select<T>(
+        &self,
+        entries: &mut Vec<T>,
+        name: fn(&T) -> &String,
+    ) -> Option<String> {
+        entries.retain(|entry| Some(name(entry)) > self.after.as_ref());
+        let has_more = entries.len() > self.size;
+        entries.truncate(self.size);
+        entries.last().filter(|_| has_more).map(name).cloned()
+    }
+}
+
 impl FromTarget for Page {
     fn from_target(target: &mut Target<'_>, _: &str) -> Result<Self, Problem> {
         parse(target.take_query())

@@ -210,6 +210,77 @@ routes! {
     leave_group: POST "/v1/groups/{group}/members:leave" => LeaveGroup { group: String }, JSON_BODY,
     [request::<group::LeaveBody>().no_content().forwarded().errors(&[404, 409])];
 
+    /// Describe the caller.
+    whoami: GET "/v1/whoami" => WhoAmI, NO_BODY,
+    [response::<users::Identity>(200)];
+
+    /// List tenants.
+    list_tenants: GET "/v1/tenants" => ListTenants(Page), NO_BODY,
+    [query::<Page>().response::<tenants::TenantList>(200)];
+
+    /// Create a tenant.
+    create_tenant: POST "/v1/tenants" => CreateTenant, JSON_BODY,
+    [request::<tenants::CreateTenantBody>().response::<tenants::TenantView>(201)
+        .forwarded().errors(&[404, 409])];
+
+    /// Describe a tenant, its quotas and its usage.
+    describe_tenant: GET "/v1/tenants/{tenant}" => DescribeTenant { tenant: String }, NO_BODY,
+    [response::<tenants::TenantDescription>(200).errors(&[404])];
+
+    /// Change the settings of a tenant.
+    change_tenant: PATCH "/v1/tenants/{tenant}" => ChangeTenant { tenant: String }, JSON_BODY,
+    [request::<tenants::ChangeTenantBody>().optional().response::<tenants::TenantView>(200)
+        .forwarded().errors(&[404])];
+
+    /// Delete a tenant that has no topics, with its users and ACLs.
+    delete_tenant: DELETE "/v1/tenants/{tenant}" => DeleteTenant { tenant: String }, NO_BODY,
+    [no_content().forwarded().errors(&[404, 409])];
+
+    /// Get the quotas of a tenant.
+    describe_quotas: GET "/v1/tenants/{tenant}/quotas"
+    => DescribeQuotas { tenant: String }, NO_BODY,
+    [response::<openapi::schema::Quotas>(200).errors(&[404])];
+
+    /// Set or remove quotas.
+    change_quotas: PATCH "/v1/tenants/{tenant}/quotas"
+    => ChangeQuotas { tenant: String }, PATCH_BODY,
+    [request::<openapi::schema::QuotaChanges>().optional().response::<openapi::schema::Quotas>(200)
+        .forwarded().errors(&[404])];
+
+    /// List the ACLs of a tenant.
+    list_acls: GET "/v1/tenants/{tenant}/acls" => ListAcls { tenant: String }, NO_BODY,
+    [response::<acls::AclList>(200).errors(&[404])];
+
+    /// Create ACLs.
+    create_acls: POST "/v1/tenants/{tenant}/acls" => CreateAcls { tenant: String }, JSON_BODY,
+    [request::<acls::CreateAclsBody>().no_content().forwarded().errors(&[404, 409])];
+
+    /// Delete the ACLs that match any of the filters.
+    delete_acls: POST "/v1/tenants/{tenant}/acls:delete"
+    => DeleteAcls { tenant: String }, JSON_BODY,
+    [request::<acls::DeleteAclsBody>().response::<acls::AclList>(200).forwarded().errors(&[404])];
+
+    /// List users.
+    list_users: GET "/v1/users" => ListUsers(Page), NO_BODY,
+    [query::<Page>().response::<users::UserList>(200)];
+
+    /// Create a user.
+    create_user: POST "/v1/users" => CreateUser, JSON_BODY,
+    [request::<users::CreateUserBody>().response::<users::UserView>(201)
+        .forwarded().errors(&[404, 409])];
+
+    /// Describe a user.
+    describe_user: GET "/v1/users/{user}" => DescribeUser { user: String }, NO_BODY,
+    [response::<users::UserView>(200).errors(&[404])];
+
+    /// Change the role or password of a user.
+    change_user: PATCH "/v1/users/{user}" => ChangeUser { user: String }, JSON_BODY,
+    [request::<users::ChangeUserBody>().optional().no_content().forwarded().errors(&[404, 409])];
+
+    /// Delete a user and its ACLs.
+    delete_user: DELETE "/v1/users/{user}" => DeleteUser { user: String }, NO_BODY,
+    [no_content().forwarded().errors(&[404, 409])];
+
     /// Describe the cluster and its brokers.
     describe_cluster: GET "/v1/cluster" => DescribeCluster, NO_BODY,
     [response::<cluster::ClusterBody>(200).errors(&[503])];

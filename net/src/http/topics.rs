@@ -53,17 +53,14 @@ pub struct ChangeTopicBody {
 }
 
 /// Deserializes a bounded map of settings. Duplicate names are rejected as ambiguous.
-fn settings<'de, D: Deserializer<'de>, V: Deserialize<'de>>(
+pub(super) fn settings<'de, D: Deserializer<'de>, V: Deserialize<'de>>(
     deserializer: D,
 ) -> Result<BTreeMap<String, V>, D::Error> {
     struct SettingsVisitor<V>(PhantomData<V>);
     impl<'de, V: Deserialize<'de>> Visitor<'de> for SettingsVisitor<V> {
         type Value = BTreeMap<String, V>;
         fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-            write!(
-                f,
-                "an object of at most {TOPIC_SETTINGS_MAX} settings with string values"
-            )
+            write!(f, "an object of at most {TOPIC_SETTINGS_MAX} settings")
         }
         fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Self::Value, A::Error> {
             let mut settings = BTreeMap::new();

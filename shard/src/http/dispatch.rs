@@ -20,7 +20,8 @@ use hyper::{Request, Response, StatusCode, Version};
 use super::body::{BodyLimits, ResponseBody};
 use super::context::RequestContext;
 use super::{
-    cluster, fetch, groups, health, messages, metrics, offsets, producers, publish, topics,
+    cluster, fetch, groups, health, messages, metrics, offsets, producers, publish, tenants,
+    topics, users,
 };
 use crate::connection_limit::ConnectionSlot;
 use crate::counters::Counter;
@@ -168,6 +169,22 @@ async fn handle(route: &Route, context: &mut RequestContext) -> Result<HttpRespo
         Route::ListGroups(page) => groups::list(context, page).await,
         Route::DescribeGroup { group } => groups::describe(context, group).await,
         Route::DeleteGroup { group } => groups::delete(context, group).await,
+        Route::WhoAmI => users::whoami(context),
+        Route::ListTenants(page) => tenants::list(context, page),
+        Route::CreateTenant => tenants::create(context).await,
+        Route::DescribeTenant { tenant } => tenants::describe(context, tenant),
+        Route::ChangeTenant { tenant } => tenants::change(context, tenant).await,
+        Route::DeleteTenant { tenant } => tenants::delete(context, tenant).await,
+        Route::DescribeQuotas { tenant } => tenants::describe_quotas(context, tenant),
+        Route::ChangeQuotas { tenant } => tenants::change_quotas(context, tenant).await,
+        Route::ListAcls { tenant } => tenants::list_acls(context, tenant),
+        Route::CreateAcls { tenant } => tenants::create_acls(context, tenant).await,
+        Route::DeleteAcls { tenant } => tenants::delete_acls(context, tenant).await,
+        Route::ListUsers(page) => users::list(context, page),
+        Route::CreateUser => users::create(context).await,
+        Route::DescribeUser { user } => users::describe(context, user),
+        Route::ChangeUser { user } => users::change(context, user).await,
+        Route::DeleteUser { user } => users::delete(context, user).await,
         Route::DescribeCluster => cluster::describe(context),
         Route::ClusterHealth => cluster::health(context),
         Route::ChangeCluster => cluster::change(context).await,

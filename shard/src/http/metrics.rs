@@ -70,8 +70,8 @@ pub(super) async fn metrics(shard: &Shard, service: &Service) -> Result<HttpResp
             PartitionCounts::compute(image, &health.view),
         )
     })?;
-    let scheduling = service
-        .catalog(|catalog| SchedulingMetrics::collect(catalog.placement().registry(), &cores));
+    let scheduling =
+        service.describe_cluster(|image| SchedulingMetrics::collect(image.registry(), &cores))?;
     let group_lags = group_lags(service, &cores).await;
     let settings = shard.settings();
     let tls = shard.tls.state();

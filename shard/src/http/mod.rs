@@ -29,6 +29,8 @@ mod offsets;
 mod producers;
 mod publish;
 mod decoder;
+mod tenants;
+mod users;
 mod topics;
 
 pub use connection::serve;

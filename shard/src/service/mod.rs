@@ -21,6 +21,8 @@ mod produce;
 mod fetch;
 mod quotas;
 mod groups;
+mod tenants;
+mod users;
 mod topics;
 mod cluster;
 

@@ -20,6 +20,7 @@ impl Service {
     pub async fn create_topic(&self, mut request: TopicRequest) -> TopicResult {
         self.authorize(Action::Topic(TopicAccess::Create, &request.name))?;
         request.tenant.clone_from(&self.principal.tenant);
+        request.tenant_id = Some(self.principal.tenant_id);
         let resource = format!("topic {}/{}", request.tenant, request.name);
         let validate_only = request.validate_only;
         let creation = async {

@@ -6,6 +6,7 @@ use std::num::NonZeroU32;
 use corelog_engine::limits::INLINE_BYTES_MAX;
 use corelog_engine::metadata::TopicTag;
 use corelog_engine::time::Wall;
+use corelog_net::http::acls::{CreateAclsBody, DeleteAclsBody};
 use corelog_net::http::deletion::DeleteMessagesBody;
 use corelog_net::http::fetch::FetchBody;
 use corelog_net::http::group::{HeartbeatBody, JoinBody, JoiningClient, LeaveBody};
@@ -14,7 +15,9 @@ use corelog_net::http::producers::ProducerBody;
 use corelog_net::http::publish::PublishBody;
 use corelog_net::http::reset::ResetBody;
 use corelog_net::http::single_message::MessageFormat;
+use corelog_net::http::tenants::{ChangeTenantBody, CreateTenantBody};
 use corelog_net::http::topics::{ChangeTopicBody, CreateTopicBody, expected_tag};
+use corelog_net::http::users::{ChangeUserBody, CreateUserBody};
 use corelog_net::http::{
     Problem, PublishContext, RequestHead, check_head, parse_body, plan_publish, route,
 };
@@ -192,8 +195,8 @@ fn bodies(bytes: &[u8]) {
     let Some((&kind, body)) = bytes.split_first() else {
         return;
     };
-    record_coverage(kind % 11);
-    match kind % 11 {
+    record_coverage(kind % 12);
+    match kind % 12 {
         0 => publish(body),
         1 => check_rejection(&parse_body::<FetchBody>(body).and_then(FetchBody::validate)),
         2 => check_rejection(&parse_body::<CommitBody>(body).and_then(CommitBody::validate)),
@@ -214,10 +217,22 @@ fn bodies(bytes: &[u8]) {
         }
         8 => check_rejection(&parse_body::<CreateTopicBody>(body)),
         9 => check_rejection(&parse_body::<ChangeTopicBody>(body)),
+        11 => registry_change(body),
         _ => {
             let parsed = parse_body::<DeleteMessagesBody>(body);
             check_rejection(&parsed.and_then(DeleteMessagesBody::validate));
         }
+    }
+}
+
+fn registry_change(body: &[u8]) {
+    check_rejection(&parse_body::<CreateTenantBody>(body).and_then(|it| it.settings()));
+    check_rejection(&parse_body::<ChangeTenantBody>(body).and_then(|it| it.patch()));
+    check_rejection(&parse_body::<CreateUserBody>(body));
+    check_rejection(&parse_body::<ChangeUserBody>(body));
+    check_rejection(&parse_body::<DeleteAclsBody>(body).map(DeleteAclsBody::into_filters));
+    for acl in parse_body(body).map_or(Vec::new(), CreateAclsBody::into_acls) {
+        check_rejection(&acl.validate().map_err(Problem::from));
     }
 }
 
@@ -320,7 +335,7 @@ fn route_samples() -> Vec<Vec<u8>> {
 }
 
 fn body_samples() -> Vec<Vec<u8>> {
-    let samples: [(u8, &str); 18] = [
+    let samples: [(u8, &str); 22] = [
         (
             0,
             r#"{"messages":[{"payload":"a"},{"message_key":"k","payload_base64":"AP8=","headers":[{"name":"n","value":"v"}],"message_id":"m","created_at_ms":5}]}"#,
@@ -375,6 +390,13 @@ fn body_samples() -> Vec<Vec<u8>> {
             r#"{"settings":{"retention.ms":null},"partitions":3,"validate_only":true}"#,
         ),
         (10, r#"{"offsets":[{"partition":1,"offset":7}]}"#),
+        (11, r#"{"name":"a","weight":2,"quotas":{"groups":1}}"#),
+        (11, r#"{"name":"a","role":"admin","password":"b"}"#),
+        (11, r#"{"filters":[{"user":"a","pattern_type":"match"}]}"#),
+        (
+            11,
+            r#"{"acls":[{"user":"a","resource_type":"topic","resource":"b","operation":"read","host":"::1"}]}"#,
+        ),
     ];
     samples
         .iter()

@@ -3,6 +3,8 @@
 
 mod peer_tls;
 mod tls;
+mod tenants;
+
 use std::collections::BTreeMap;
 use std::fs;
 use std::os::unix::fs::PermissionsExt;

@@ -563,6 +563,13 @@ fn rolling_upgrade_is_transparent_to_clients() {
         zones.brokers[broker].restart().unwrap();
         zones.wait_fully_replicated().unwrap();
     }
+    let is_finalized = |status: &serde_json::Value| {
+        status["feature_level"] == status["brokers"][0]["feature_level_max"]
+    };
+    zones.wait("the feature level rises", is_finalized).unwrap();
+    let mut http = zones.brokers[0].http().unwrap();
+    http.post("/v1/tenants", &json!({ "name": "shop" }))
+        .unwrap();
     should_stop.store(true, Ordering::Relaxed);
     let lines = writer.join().unwrap();
     assert!(publisher.wait().unwrap().success());

@@ -7,6 +7,8 @@ use corelog_engine::limits::{SESSION_TIMEOUT_MS, TOPIC_NAME_BYTES_MAX, TOPIC_PAR
 use corelog_engine::metadata::settings::{Domain, Setting};
 use corelog_engine::rejection::Rejection;
 use corelog_engine::request;
+use corelog_engine::tenant::Quota;
+use corelog_engine::tenant::limits::{NAME_BYTES_MAX, WEIGHTS};
 use serde_json::{Map, Value, json};
 use utoipa::openapi::schema::SchemaType;
 use utoipa::openapi::{ObjectBuilder, RefOr};
@@ -38,6 +40,12 @@ macro_rules! named_schemas {
 
 named_schemas! {
     TopicName = pattern(&format!(r"^(?!\.{{1,2}}$)[a-zA-Z0-9._-]{{1,{TOPIC_NAME_BYTES_MAX}}}$"));
+    TenantName = pattern(&format!("^[a-zA-Z0-9_][a-zA-Z0-9._-]{{0,{}}}$", NAME_BYTES_MAX - 1));
+    UserName =
+        pattern(&format!("^[a-zA-Z0-9_@+|=][a-zA-Z0-9._@+|=-]{{0,{}}}$", NAME_BYTES_MAX - 1));
+    Weight = integer(*WEIGHTS.start(), *WEIGHTS.end());
+    Quotas = quotas(|limit| limit);
+    QuotaChanges = quotas(nullable);
     HeaderName = pattern(r"^(?!corelog\.)");
     MessageId = json!({ "type": "string", "minLength": 1, "maxLength": MESSAGE_ID_BYTES_MAX });
     Base64 = json!({
@@ -290,6 +298,15 @@ fn rejection_labels() -> Vec<&'static str> {
 fn settings(schema: fn(Setting) -> Option<Value>) -> Value {
     let property = |&setting: &Setting| Some((setting.name().to_owned(), schema(setting)?));
     let properties: Map<_, _> = Setting::ALL.iter().filter_map(property).collect();
+    json!({ "type": "object", "properties": properties, "additionalProperties": false })
+}
+
+/// An object of quotas, in which `wrap` adapts the schema of each limit.
+fn quotas(wrap: fn(Value) -> Value) -> Value {
+    let properties = Map::from_iter(Quota::ALL.map(|quota| {
+        let (min, max) = quota.range().into_inner();
+        (quota.name().to_owned(), wrap(integer(min, max)))
+    }));
     json!({ "type": "object", "properties": properties, "additionalProperties": false })
 }
 

@@ -1,5 +1,6 @@
 //! Checks the examples in `docs/http.md` against the implementation.
 
+use super::super::acls::{CreateAclsBody, DeleteAclsBody};
 use super::super::cluster::ClusterChange;
 use super::super::deletion::DeleteMessagesBody;
 use super::super::fetch::FetchBody;
@@ -8,7 +9,9 @@ use super::super::offsets::CommitBody;
 use super::super::producers::ProducerBody;
 use super::super::publish::PublishBody;
 use super::super::reset::ResetBody;
+use super::super::tenants::{ChangeTenantBody, CreateTenantBody, QuotasBody};
 use super::super::topics::{ChangeTopicBody, CreateTopicBody};
+use super::super::users::{ChangeUserBody, CreateUserBody};
 use super::super::{Problem, ROUTES, Route, parse_body, plan_publish, route};
 use super::context;
 
@@ -74,6 +77,13 @@ fn validate_body(route: &Route, body: &str) -> Result<(), Problem> {
         }
         Route::Heartbeat { .. } => parse_body::<HeartbeatBody>(body)?.fence().map(drop),
         Route::LeaveGroup { .. } => parse_body::<LeaveBody>(body)?.member().map(drop),
+        Route::CreateTenant => parse_body::<CreateTenantBody>(body)?.settings().map(drop),
+        Route::ChangeTenant { .. } => parse_body::<ChangeTenantBody>(body)?.patch().map(drop),
+        Route::ChangeQuotas { .. } => parse_body::<QuotasBody>(body)?.patch().map(drop),
+        Route::CreateAcls { .. } => parse_body::<CreateAclsBody>(body).map(drop),
+        Route::DeleteAcls { .. } => parse_body::<DeleteAclsBody>(body).map(drop),
+        Route::CreateUser => parse_body::<CreateUserBody>(body).map(drop),
+        Route::ChangeUser { .. } => parse_body::<ChangeUserBody>(body).map(drop),
         Route::ChangeCluster => parse_body::<ClusterChange>(body).map(drop),
         Route::InitProducer => parse_body::<ProducerBody>(body)?.producer().map(drop),
         _ => {

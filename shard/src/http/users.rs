@@ -1,0 +1,71 @@
+//! `/v1/users` and `/v1/whoami`.
+
+use corelog_engine::tenant::{Role, UserPatch};
+use corelog_net::http::users::{
+    ChangeUserBody, CreateUserBody, list_users_response, user_response, whoami_response,
+};
+use corelog_net::http::{Field, HttpResponse, Page, Problem, parse_body};
+
+use super::context::RequestContext;
+
+/// `GET /v1/whoami`.
+pub(super) fn whoami(context: &RequestContext) -> Result<HttpResponse, Problem> {
+    let service = &context.service;
+    Ok(whoami_response(service.principal(), service.role()?))
+}
+
+/// `GET /v1/users`.
+pub(super) fn list(context: &RequestContext, page: &Page) -> Result<HttpResponse, Problem> {
+    let after = page.after.as_deref().unwrap_or_default();
+    let users = context.service.users_after(after, page.size + 1)?;
+    Ok(list_users_response(users, page))
+}
+
+/// `POST /v1/users`.
+pub(super) async fn create(context: &mut RequestContext) -> Result<HttpResponse, Problem> {
+    let body = context.read_body(1).await?;
+    let requested: CreateUserBody = parse_body(&body)?;
+    let (service, name) = (&context.service, &requested.name);
+    let credentials = match &requested.password {
+        Field::Text(password) => service.hash_password(name, &password.0).await?,
+        Field::Absent | Field::Null => Vec::new(),
+    };
+    let role = requested.role.map_or(Role::User, Role::from);
+    service
+        .create_user(name, requested.tenant.as_deref(), role, credentials)
+        .await?;
+    Ok(user_response(201, service.user(name)?))
+}
+
+/// `GET /v1/users/{user}`.
+pub(super) fn describe(context: &RequestContext, user: &str) -> Result<HttpResponse, Problem> {
+    Ok(user_response(200, context.service.user(user)?))
+}
+
+/// `PATCH /v1/users/{user}`.
+pub(super) async fn change(
+    context: &mut RequestContext,
+    user: &str,
+) -> Result<HttpResponse, Problem> {
+    let body = context.read_body(1).await?;
+    let requested: ChangeUserBody = parse_body(&body)?;
+    let service = &context.service;
+    let mut patch = UserPatch {
+        role: requested.role.map(Role::from),
+        ..UserPatch::default()
+    };
+    if let Field::Text(password) = &requested.password {
+        patch.set_credentials = service.hash_password(user, &password.0).await?;
+    }
+    match requested.password {
+        Field::Null => service.delete_password(user, patch.role).await?,
+        _ => service.alter_user(user, patch).await?,
+    }
+    Ok(HttpResponse::no_content())
+}
+
+/// `DELETE /v1/users/{user}`.
+pub(super) async fn delete(context: &RequestContext, user: &str) -> Result<HttpResponse, Problem> {
+    context.service.delete_user(user).await?;
+    Ok(HttpResponse::no_content())
+}

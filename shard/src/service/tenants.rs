@@ -1,0 +1,238 @@
+//! Administration of tenants, quotas and ACLs. A `tenant` of `None` is the principal's own.
+//!
+//! Each change returns after every core of this broker has applied it. A tenant's name is authorized
+//! before it is looked up, so an error does not reveal whether another tenant exists.
+
+use std::sync::Arc;
+
+use corelog_engine::admission::{Action, TenantAccess};
+use corelog_engine::metadata::DetailedRejection;
+use corelog_engine::rejection::Rejection;
+use corelog_engine::tenant::limits::{ACL_FILTERS_MAX, ACLS_PER_CHANGE_MAX};
+use corelog_engine::tenant::{
+    Acl, AclFilter, Author, Registry, RegistryChange, Role, Tenant, TenantPatch,
+};
+
+use super::Service;
+use crate::counters::AdmissionRejection;
+use crate::mesh::{RegistryRequest, RegistryResult, ToSupport};
+
+impl Service {
+    /// Reads the tenants that the principal can see, ordered by name.
+    pub fn tenants<T>(&self, read: impl FnMut(&Tenant) -> T) -> Result<Vec<T>, DetailedRejection> {
+        if !self.is_operator() {
+            return Ok(vec![self.tenant(None, read)?]);
+        }
+        Ok(self.registry(|registry| {
+            let mut tenants: Vec<&Tenant> = registry.tenants().collect();
+            tenants.sort_unstable_by(|a, b| a.name.cmp(&b.name));
+            tenants.into_iter().map(read).collect()
+        }))
+    }
+
+    /// Reads a tenant's settings and quotas.
+    pub fn tenant<T>(
+        &self,
+        tenant: Option<&str>,
+        read: impl FnOnce(&Tenant) -> T,
+    ) -> Result<T, DetailedRejection> {
+        let name = self.authorize_tenant(TenantAccess::Describe, tenant)?;
+        self.registry(|registry| registry.require_tenant(&name).map(read))
+    }
+
+    /// Creates a tenant.
+    pub async fn create_tenant(
+        &self,
+        name: &str,
+        settings: TenantPatch,
+    ) -> Result<(), DetailedRejection> {
+        self.authorize(Action::AlterTenants)?;
+        let resource = describe_patch(name, &settings);
+        let change = RegistryChange::CreateTenant {
+            name: name.into(),
+            settings,
+        };
+        let committed = self.change_registry(false, move |_| Ok(change.clone()));
+        self.audited("create_tenant", resource, committed)
+            .await
+            .map(drop)
+    }
+
+    /// Changes a tenant's settings or quotas.
+    pub async fn alter_tenant(
+        &self,
+        name: &str,
+        patch: TenantPatch,
+        validate_only: bool,
+    ) -> Result<(), DetailedRejection> {
+        self.authorize(Action::AlterTenants)?;
+        let (resource, name) = (describe_patch(name, &patch), name.to_owned());
+        let committed = self.change_registry(validate_only, move |registry| {
+            let (tenant, patch) = (registry.require_tenant(&name)?.id, patch.clone());
+            Ok(RegistryChange::AlterTenant { tenant, patch })
+        });
+        if validate_only {
+            return committed.await.map(drop);
+        }
+        self.audited("alter_tenant", resource, committed)
+            .await
+            .map(drop)
+    }
+
+    /// Deletes a tenant that has no topics, with its users and ACLs.
+    pub async fn delete_tenant(&self, name: &str) -> Result<(), DetailedRejection> {
+        self.authorize(Action::AlterTenants)?;
+        let (resource, name) = (format!("tenant {name:.128}"), name.to_owned());
+        let committed = self.change_registry(false, move |registry| {
+            let tenant = registry.require_tenant(&name)?.id;
+            Ok(RegistryChange::DeleteTenant { tenant })
+        });
+        self.audited("delete_tenant", resource, committed)
+            .await
+            .map(drop)
+    }
+
+    /// The ACLs of a tenant that match `filter`.
+    pub fn acls(
+        &self,
+        tenant: Option<&str>,
+        filter: &AclFilter,
+    ) -> Result<Vec<Acl>, DetailedRejection> {
+        let name = self.authorize_tenant(TenantAccess::DescribeAcls, tenant)?;
+        self.registry(|registry| {
+            let acls = registry.require_tenant(&name)?.acls.iter();
+            Ok(acls.filter(|acl| filter.matches(acl)).cloned().collect())
+        })
+    }
+
+    /// Creates all of the ACLs or none. Those that exist are ignored.
+    pub async fn create_acls(
+        &self,
+        tenant: Option<&str>,
+        acls: Vec<Acl>,
+    ) -> Result<(), DetailedRejection> {
+        let name = self.authorize_tenant(TenantAccess::AlterAcls, tenant)?;
+        check_count("ACLs", acls.len(), ACLS_PER_CHANGE_MAX)?;
+        acls.iter().try_for_each(Acl::validate)?;
+        let resources = acls
+            .iter()
+            .map(|acl| format!("tenant {name:.128}: {acl:?}"))
+            .collect();
+        let committed = self.change_registry(false, move |registry| {
+            let (tenant, acls) = (registry.require_tenant(&name)?.id, acls.clone());
+            Ok(RegistryChange::CreateAcls { tenant, acls })
+        });
+        self.audited_each("create_acl", resources, committed)
+            .await
+            .map(drop)
+    }
+
+    /// Deletes the ACLs that match any filter. Returns each under the first filter that it matches.
+    pub async fn delete_acls(
+        &self,
+        tenant: Option<&str>,
+        filters: Vec<AclFilter>,
+    ) -> Result<Vec<Vec<Acl>>, DetailedRejection> {
+        let name = self.authorize_tenant(TenantAccess::AlterAcls, tenant)?;
+        check_count("ACL filters", filters.len(), ACL_FILTERS_MAX)?;
+        let resources = filters
+            .iter()
+            .map(|filter| format!("tenant {name:.128}: {filter:?}"))
+            .collect();
+        let filters = Arc::new(filters);
+        let shared = Arc::clone(&filters);
+        let committed = self.change_registry(false, move |registry| {
+            let tenant = registry.require_tenant(&name)?;
+            let is_selected = |acl: &&Acl| shared.iter().any(|filter| filter.matches(acl));
+            Ok(RegistryChange::DeleteAcls {
+                tenant: tenant.id,
+                acls: tenant.acls.iter().filter(is_selected).cloned().collect(),
+            })
+        });
+        let change = self
+            .audited_each("delete_acls", resources, committed)
+            .await?;
+        let mut deleted = change.acls().to_vec();
+        let take = |filter: &AclFilter| deleted.extract_if(.., |acl| filter.matches(acl)).collect();
+        Ok(filters.iter().map(take).collect())
+    }
+
+    pub(super) fn registry<T>(&self, read: impl FnOnce(&Registry) -> T) -> T {
+        self.shard.image(|image| read(image.registry()))
+    }
+
+    /// Authorizes access to a tenant and returns its name.
+    pub(super) fn authorize_tenant(
+        &self,
+        access: TenantAccess,
+        tenant: Option<&str>,
+    ) -> Result<String, Rejection> {
+        let name = tenant.unwrap_or(&self.principal.tenant);
+        self.authorize(Action::Tenant(access, name))?;
+        Ok(name.into())
+    }
+
+    /// Commits an authorized change. See [`RegistryRequest`].
+    pub(super) async fn change_registry(
+        &self,
+        validate_only: bool,
+        resolve: impl Fn(&Registry) -> RegistryResult + Send + Sync + 'static,
+    ) -> RegistryResult {
+        let role = self.role()?;
+        let request = RegistryRequest {
+            author: Author::of(&self.principal),
+            queue: (role != Role::Operator).then_some((self.principal.tenant_id, role)),
+            resolve: Arc::new(resolve),
+            validate_only,
+        };
+        let message = |reply| ToSupport::ChangeRegistry(request, reply);
+        let result = self.shard.call_support(message).await;
+        result.inspect_err(|error| {
+            self.shard.counters.record_rejection(match error.rejection {
+                Rejection::Overloaded | Rejection::MetadataLimitReached => {
+                    AdmissionRejection::RegistryLimit
+                }
+                Rejection::ClusterAuthorizationFailed => AdmissionRejection::Unauthorized,
+                _ => return,
+            });
+        })
+    }
+
+    /// Writes one audit entry per resource, because a single entry would be truncated.
+    async fn audited_each(
+        &self,
+        operation: &'static str,
+        resources: Vec<String>,
+        change: impl Future<Output = RegistryResult>,
+    ) -> RegistryResult {
+        let begin = |resource| self.begin_audit(operation, resource);
+        let entries: Vec<_> = resources.into_iter().map(begin).collect();
+        let result = change.await;
+        for entry in entries {
+            entry.finish(result.as_ref().err().map(|error| error.rejection));
+        }
+        result
+    }
+}
+
+fn check_count(items: &str, count: usize, max: usize) -> Result<(), DetailedRejection> {
+    if count <= max {
+        return Ok(());
+    }
+    let detail =
+        format!("{count} {items} exceed the limit of {max} per request; split the request");
+    Err(DetailedRejection::new(Rejection::InvalidRequest, detail))
+}
+
+/// The tenant and its changed settings, for the audit log.
+fn describe_patch(name: &str, patch: &TenantPatch) -> String {
+    let mut text = format!("tenant {name:.128}");
+    text.extend(patch.weight.map(|it| format!(" weight={it}")));
+    text.extend(patch.priority.map(|it| format!(" priority={it:?}")));
+    text.extend(patch.pool.iter().map(|it| format!(" pool={it:.128}")));
+    text.extend(patch.quotas.iter().map(|(quota, limit)| match limit {
+        Some(limit) => format!(" {}={limit}", quota.name()),
+        None => format!(" {}=none", quota.name()),
+    }));
+    text
+}

@@ -1,0 +1,228 @@
+//! Administration of users. Except for operators, a user of another tenant acts as unknown.
+
+use corelog_engine::admission::{Action, TenantAccess};
+use corelog_engine::ids::TenantId;
+use corelog_engine::metadata::DetailedRejection;
+use corelog_engine::rejection::Rejection;
+use corelog_engine::tenant::{
+    RegistryChange, Role, ScramCredential, User, UserDescription, UserPatch,
+};
+
+use super::Service;
+use crate::authentication::hash_password;
+
+/// The variants of a change to a user that depend on the user's current state.
+#[derive(Clone, Copy, PartialEq)]
+enum PatchMode {
+    Plain,
+    CreateIfMissing,
+    DeleteAllCredentials,
+}
+
+impl Service {
+    /// The principal's current role. An anonymous client that is admitted is an operator.
+    pub fn role(&self) -> Result<Role, Rejection> {
+        self.authorize(Action::DescribeBrokers)?;
+        let role = self.registry(|registry| registry.role(&self.principal));
+        let anonymous = self.is_operator().then_some(Role::Operator);
+        role.or(anonymous)
+            .ok_or(Rejection::ClusterAuthorizationFailed)
+    }
+
+    /// The users that the principal can see, ordered by name.
+    pub fn users(&self) -> Result<Vec<UserDescription>, DetailedRejection> {
+        self.users_after("", usize::MAX)
+    }
+
+    /// Like [`Self::users`], for the first `count` users whose names follow `after`.
+    pub fn users_after(
+        &self,
+        after: &str,
+        count: usize,
+    ) -> Result<Vec<UserDescription>, DetailedRejection> {
+        self.authorize_tenant(TenantAccess::DescribeUsers, None)?;
+        Ok(self.registry(|registry| {
+            let users: &mut dyn Iterator<Item = (&str, &User)> = match self.user_scope() {
+                Some(tenant) => &mut registry.users_of(tenant),
+                None => &mut registry.users(),
+            };
+            let page = users.skip_while(|(name, _)| *name <= after).take(count);
+            page.map(|(name, user)| registry.describe_user(name, user))
+                .collect()
+        }))
+    }
+
+    /// Describes a user. Every user may describe itself.
+    pub fn user(&self, name: &str) -> Result<UserDescription, DetailedRejection> {
+        self.authorize(match name == self.principal.name {
+            true => Action::DescribeBrokers,
+            false => Action::Tenant(TenantAccess::DescribeUsers, &self.principal.tenant),
+        })?;
+        self.registry(|registry| {
+            let user = registry.require_user(name, self.user_scope())?;
+            Ok(registry.describe_user(name, user))
+        })
+    }
+
+    /// Hashes a new password for the named user, if the principal may set it.
+    pub async fn hash_password(
+        &self,
+        name: &str,
+        password: &str,
+    ) -> Result<Vec<ScramCredential>, DetailedRejection> {
+        self.authorize_patch(name, None)?;
+        hash_password(password.into()).await
+    }
+
+    /// Creates a user in `tenant`, or in the principal's tenant.
+    pub async fn create_user(
+        &self,
+        name: &str,
+        tenant: Option<&str>,
+        role: Role,
+        credentials: Vec<ScramCredential>,
+    ) -> Result<(), DetailedRejection> {
+        let tenant = self.authorize_tenant(TenantAccess::AlterUsers, tenant)?;
+        self.authorize_user_change(name, Some(role))?;
+        let resource = format!("user {name:.128} tenant={tenant:.128} role={role:?}");
+        let name = name.to_owned();
+        let committed = self.change_registry(false, move |registry| {
+            Ok(RegistryChange::CreateUser {
+                name: name.clone(),
+                tenant: registry.require_tenant(&tenant)?.id,
+                role,
+                credentials: credentials.clone(),
+            })
+        });
+        self.audited("create_user", resource, committed)
+            .await
+            .map(drop)
+    }
+
+    /// Changes a user's role or credentials. Replacing or deleting a credential ends the user's sessions.
+    pub async fn alter_user(&self, name: &str, patch: UserPatch) -> Result<(), DetailedRejection> {
+        self.patch_user(name, patch, PatchMode::Plain).await
+    }
+
+    /// Like [`Self::alter_user`], but creates an unknown user in the principal's tenant (KIP-554).
+    pub async fn upsert_user(&self, name: &str, patch: UserPatch) -> Result<(), DetailedRejection> {
+        self.patch_user(name, patch, PatchMode::CreateIfMissing)
+            .await
+    }
+
+    /// Deletes all of a user's credentials, and sets its role in the same change if one is given.
+    pub async fn delete_password(
+        &self,
+        name: &str,
+        role: Option<Role>,
+    ) -> Result<(), DetailedRejection> {
+        let patch = UserPatch {
+            role,
+            ..UserPatch::default()
+        };
+        self.patch_user(name, patch, PatchMode::DeleteAllCredentials)
+            .await
+    }
+
+    /// Deletes a user and its ACLs.
+    pub async fn delete_user(&self, name: &str) -> Result<(), DetailedRejection> {
+        self.authorize_user_change(name, None)?;
+        let resource = format!("user {name:.128}");
+        let (name, scope) = (name.to_owned(), self.user_scope());
+        let committed = self.change_registry(false, move |registry| {
+            Ok(RegistryChange::DeleteUser {
+                tenant: registry.require_user(&name, scope)?.tenant,
+                name: name.clone(),
+            })
+        });
+        self.audited("delete_user", resource, committed)
+            .await
+            .map(drop)
+    }
+
+    async fn patch_user(
+        &self,
+        name: &str,
+        patch: UserPatch,
+        mode: PatchMode,
+    ) -> Result<(), DetailedRejection> {
+        self.authorize_patch(name, patch.role)?;
+        let resource = describe_patch(name, &patch, mode);
+        let (name, scope, own_tenant) =
+            (name.to_owned(), self.user_scope(), self.principal.tenant_id);
+        let creates = mode == PatchMode::CreateIfMissing && patch.delete_credentials.is_empty();
+        let committed = self.change_registry(false, move |registry| {
+            let (name, mut patch) = (name.clone(), patch.clone());
+            match registry.require_user(&name, scope) {
+                Ok(user) => {
+                    if mode == PatchMode::DeleteAllCredentials {
+                        patch.delete_credentials =
+                            user.credentials.iter().map(|it| it.mechanism).collect();
+                    }
+                    Ok(RegistryChange::AlterUser {
+                        name,
+                        tenant: user.tenant,
+                        patch,
+                    })
+                }
+                Err(_) if creates => Ok(RegistryChange::CreateUser {
+                    name,
+                    tenant: own_tenant,
+                    role: patch.role.unwrap_or(Role::User),
+                    credentials: patch.set_credentials,
+                }),
+                Err(error) => Err(error),
+            }
+        });
+        self.audited("alter_user", resource, committed)
+            .await
+            .map(drop)
+    }
+
+    /// Like [`Self::authorize_user_change`], but a user who has a password may change it.
+    fn authorize_patch(&self, name: &str, role: Option<Role>) -> Result<(), Rejection> {
+        let has_password = |user: &User| !user.credentials.is_empty();
+        if name == self.principal.name
+            && role.is_none()
+            && self.registry(|it| it.user(name).is_some_and(has_password))
+        {
+            return self.authorize(Action::DescribeBrokers);
+        }
+        self.authorize_user_change(name, role)
+    }
+
+    /// Only an operator may change a user who is or becomes an operator.
+    fn authorize_user_change(&self, name: &str, role: Option<Role>) -> Result<(), Rejection> {
+        self.authorize_tenant(TenantAccess::AlterUsers, None)?;
+        let current = self.registry(|it| Some(it.require_user(name, self.user_scope()).ok()?.role));
+        if [current, role].contains(&Some(Role::Operator)) {
+            self.authorize(Action::AlterTenants)?;
+        }
+        Ok(())
+    }
+
+    /// The tenant whose users the principal can see, or `None` for all tenants.
+    fn user_scope(&self) -> Option<TenantId> {
+        (!self.is_operator()).then_some(self.principal.tenant_id)
+    }
+}
+
+/// The user and its changes without secrets, for the audit log.
+fn describe_patch(name: &str, patch: &UserPatch, mode: PatchMode) -> String {
+    let mut text = format!("user {name:.128}");
+    text.extend(patch.role.map(|role| format!(" role={role:?}")));
+    text.extend(
+        patch
+            .set_credentials
+            .iter()
+            .map(|it| format!(" set={}", it.mechanism.name())),
+    );
+    text.extend(
+        patch
+            .delete_credentials
+            .iter()
+            .map(|it| format!(" delete={}", it.name())),
+    );
+    text.extend((mode == PatchMode::DeleteAllCredentials).then_some(" delete=all"));
+    text
+}

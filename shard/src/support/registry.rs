@@ -1,0 +1,132 @@
+//! Commits changes to tenants, users and ACLs.
+//!
+//! Invariants:
+//! 1. A change is planned on an image that includes all changes acknowledged by any broker before
+//!    the request. Otherwise, deleting a new ACL through another broker could have no effect.
+//! 2. Each tenant has one bounded, paced queue per role. A tenant therefore cannot flood the metadata
+//!    log, and its users cannot delay their own revocation. Operators bypass the queues.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use corelog_engine::controller::change_registry;
+use corelog_engine::ids::TenantId;
+use corelog_engine::metadata::DetailedRejection;
+use corelog_engine::rejection::Rejection;
+use corelog_engine::tenant::Role;
+use corelog_runtime::channel::Reply;
+use tokio::sync::{Mutex, OwnedMutexGuard};
+use tokio::time::{sleep, timeout};
+
+use super::{PROPOSAL_TIMEOUT, RETRY_DELAY, Support, decide_with_retry, to_rejection};
+use crate::mesh::{RegistryRequest, RegistryResult};
+
+/// Maximum changes in one queue.
+const QUEUED_CHANGES_MAX: usize = 32;
+
+/// The pause between two changes of a queue.
+const PAUSE_PER_CHANGE: Duration = Duration::from_millis(10);
+
+/// The additional pause for each ACL in a change.
+const PAUSE_PER_ACL: Duration = Duration::from_millis(1);
+
+/// A queue is a FIFO mutex, and its length is the number of strong references to it.
+type Queue = Weak<Mutex<()>>;
+
+/// The queues of pending changes.
+#[derive(Default)]
+pub(super) struct ChangeQueues(Mutex<BTreeMap<(TenantId, Role), Queue>>);
+
+impl ChangeQueues {
+    /// Waits for the earlier changes of a queue. `None` if the queue is full or the wait times out.
+    async fn enter(&self, key: (TenantId, Role)) -> Option<OwnedMutexGuard<()>> {
+        let mut queues = self.0.lock().await;
+        queues.retain(|_, queue| queue.strong_count() > 0);
+        let queue = queues.get(&key).and_then(Weak::upgrade).unwrap_or_default();
+        queues.insert(key, Arc::downgrade(&queue));
+        drop(queues);
+        if Arc::strong_count(&queue) > QUEUED_CHANGES_MAX {
+            return None;
+        }
+        timeout(PROPOSAL_TIMEOUT, queue.lock_owned()).await.ok()
+    }
+}
+
+impl Support {
+    pub(super) async fn change_registry(
+        &self,
+        request: RegistryRequest,
+        reply: Reply<RegistryResult>,
+    ) {
+        let mut guard = None;
+        if let Some(key) = request.queue {
+            guard = self.registry_queues.enter(key).await;
+            if guard.is_none() {
+                let detail =
+                    "the tenant has too many pending changes to users and ACLs; retry later";
+                let _ = reply.send(Err(DetailedRejection::new(Rejection::Overloaded, detail)));
+                return;
+            }
+        }
+        let result = self.commit_registry_change(request).await;
+        let acls = result.as_ref().map_or(0, |change| change.acls().len());
+        let _ = reply.send(result);
+        if guard.is_some() {
+            sleep(PAUSE_PER_CHANGE + PAUSE_PER_ACL * acls as u32).await;
+        }
+    }
+
+    async fn commit_registry_change(&self, request: RegistryRequest) -> RegistryResult {
+        let catch_up = async {
+            while self.control.catch_up().await.is_err() {
+                sleep(RETRY_DELAY).await;
+            }
+        };
+        timeout(PROPOSAL_TIMEOUT, catch_up).await.map_err(|_| {
+            let detail = "no controller has a quorum; the change was not applied";
+            DetailedRejection::new(Rejection::RequestTimedOut, detail)
+        })?;
+        let RegistryRequest {
+            author,
+            resolve,
+            validate_only,
+            ..
+        } = request;
+        let decided = decide_with_retry(&self.control, Some(PROPOSAL_TIMEOUT), move |image| {
+            let change = resolve(image.registry())?;
+            let records = change_registry(image, author, change.clone())?;
+            Ok((if validate_only { Vec::new() } else { records }, change))
+        });
+        let (index, change) = decided.await.map_err(to_rejection)?;
+        if !validate_only {
+            self.wait_until_applied(index).await;
+        }
+        Ok(change)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_lite::future::poll_once;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn full_queue_rejects_only_its_own_tenant_and_role() {
+        let (queues, flooded) = (ChangeQueues::default(), (TenantId(1), Role::User));
+        let first = queues.enter(flooded).await;
+        let mut waiting = Vec::new();
+        for _ in 1..QUEUED_CHANGES_MAX {
+            let mut entering = Box::pin(queues.enter(flooded));
+            assert!(poll_once(&mut entering).await.is_none());
+            waiting.push(entering);
+        }
+        assert!(matches!(poll_once(queues.enter(flooded)).await, Some(None)));
+        assert!(queues.enter((TenantId(1), Role::Admin)).await.is_some());
+        assert!(queues.enter((TenantId(2), Role::User)).await.is_some());
+        drop((first, waiting));
+        assert!(queues.enter(flooded).await.is_some());
+        assert_eq!(queues.0.lock().await.len(), 1);
+    }
+}
