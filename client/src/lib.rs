@@ -12,7 +12,7 @@
 //! | `tokio`, `monoio` | Runtime support; enable one or both |
 //! | `compression` (default) | gzip, Snappy, LZ4 and Zstandard |
 //! | `tls` | TLS on both runtimes, with system or custom CAs and client certificates |
-//! | `credentials` | SASL authentication: PLAIN, SCRAM-SHA-256 and SCRAM-SHA-512 |
+//! | `credentials` | SASL authentication: PLAIN, SCRAM-SHA-256, SCRAM-SHA-512 and OAUTHBEARER |
 //!
 //! Every record has an explicit outcome: [`Stored`](core::Outcome::Stored),
 //! [`Failed`](core::Outcome::Failed) or [`Unknown`](core::Outcome::Unknown). Memory use is bounded:

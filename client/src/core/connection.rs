@@ -3,7 +3,8 @@
 //! Invariants:
 //! 1. Responses arrive in request order. An out-of-order response is fatal to the connection,
 //!    because the rest of the stream cannot be trusted.
-//! 2. At most [`ConnectionSettings::requests_in_flight_max`] requests are in flight.
+//! 2. At most [`ConnectionSettings::requests_in_flight_max`] requests are in flight, not counting a SASL
+//!    request from [`Connection::request_ahead`].
 //! 3. A frame's length is checked against [`ConnectionSettings::frame_bytes_max`] before memory is
 //!    reserved for it.
 
@@ -230,6 +231,8 @@ pub struct Connection {
     versions: Option<SupportedVersions>,
     next_correlation_id: i32,
     in_flight: VecDeque<InFlight>,
+    /// The request that is written before those in `in_flight`.
+    ahead: Option<InFlight>,
     received: BytesMut,
 }
 
@@ -241,6 +244,7 @@ impl Connection {
             versions: None,
             next_correlation_id: 0,
             in_flight: VecDeque::new(),
+            ahead: None,
             received: BytesMut::new(),
         }
     }
@@ -302,12 +306,21 @@ impl Connection {
         &mut self,
         request: &R,
     ) -> Result<(RequestId, EncodedBytes), ConnectionError> {
-        let versions = self
-            .versions
-            .as_ref()
-            .ok_or(ConnectionError::VersionsUnknown)?;
-        let version = versions.choose_up_to(R::API, request.version_max())?;
-        self.encode(version, request)
+        self.enqueue(self.version_for(request)?, request)
+    }
+
+    /// Encodes a SASL request that overtakes all pending requests, for re-authentication (KIP-368). The
+    /// caller must not have written any of them, and must wait for the response before writing more.
+    ///
+    /// # Errors
+    /// See [`Connection::request`].
+    pub fn request_ahead<R: Request>(
+        &mut self,
+        request: &R,
+    ) -> Result<EncodedBytes, ConnectionError> {
+        let (sent, bytes) = self.encode(self.version_for(request)?, request)?;
+        self.ahead = Some(sent);
+        Ok(bytes)
     }
 
     /// Returns the receive buffer. Append received bytes, then call [`Connection::next_response`].
@@ -339,7 +352,7 @@ impl Connection {
         let Some(frame) = frame else {
             return Ok(None);
         };
-        let oldest = self.in_flight.pop_front();
+        let oldest = self.ahead.take().or_else(|| self.in_flight.pop_front());
         let received =
             response_correlation_id(&frame).map_err(|error| ConnectionError::Decode {
                 api: oldest.map_or(ApiKey::ApiVersions, |oldest| oldest.api),
@@ -364,10 +377,15 @@ impl Connection {
             client_software_name: WireString::from_static("corelog"),
             client_software_version: WireString::from_static(env!("CARGO_PKG_VERSION")),
         };
-        self.encode(version, &request).map(|(_, bytes)| bytes)
+        self.enqueue(version, &request).map(|(_, bytes)| bytes)
     }
 
-    fn encode<R: Request>(
+    fn version_for<R: Request>(&self, request: &R) -> Result<i16, ConnectionError> {
+        let versions = self.versions().ok_or(ConnectionError::VersionsUnknown)?;
+        versions.choose_up_to(R::API, request.version_max())
+    }
+
+    fn enqueue<R: Request>(
         &mut self,
         version: i16,
         request: &R,
@@ -377,17 +395,23 @@ impl Connection {
                 requests_in_flight_max: self.settings.requests_in_flight_max,
             });
         }
+        let (sent, bytes) = self.encode(version, request)?;
+        self.in_flight.push_back(sent);
+        Ok((sent.id, bytes))
+    }
+
+    fn encode<R: Request>(
+        &mut self,
+        version: i16,
+        request: &R,
+    ) -> Result<(InFlight, EncodedBytes), ConnectionError> {
         let id = RequestId(self.next_correlation_id);
         let client_id = Some(self.settings.client_id.clone());
         let bytes = encode_request(id.0, client_id, version, request)
             .map_err(|error| ConnectionError::Encode { api: R::API, error })?;
         self.next_correlation_id = self.next_correlation_id.wrapping_add(1) & i32::MAX;
-        self.in_flight.push_back(InFlight {
-            id,
-            api: R::API,
-            version,
-        });
-        Ok((id, bytes))
+        let api = R::API;
+        Ok((InFlight { id, api, version }, bytes))
     }
 }
 

@@ -24,7 +24,7 @@ pub use consumer::{
     OutgoingFetch, StartAt,
 };
 #[cfg(feature = "credentials")]
-pub use credentials::{Credentials, Mechanism, SaslError, SaslSession};
+pub use credentials::{Credentials, Mechanism, SaslError, SaslSession, TokenFuture};
 pub(crate) use group::CONSUMER_PROTOCOL_TYPE;
 pub use group::{GroupAction, GroupError, GroupMember, GroupSettings};
 pub use metadata::{BrokerAddress, Metadata, PartitionMetadata, TopicMetadata};

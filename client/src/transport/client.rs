@@ -6,7 +6,7 @@ use std::future::poll_fn;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
-use corelog_wire::{ErrorCode, MetadataRequest, Request};
+use corelog_wire::{ErrorCode, Request};
 
 use super::clock::Clock;
 use super::connection::BrokerConnection;
@@ -120,7 +120,7 @@ impl<R: Runtime> Client<R> {
     /// `host:port` addresses.
     ///
     /// # Errors
-    /// The first connection error, if no broker is reachable.
+    /// The first connection error, if no broker is reachable, or a TLS or authentication error.
     pub async fn connect(bootstrap: &str, settings: ClientSettings) -> Result<Self, ClientError> {
         let bootstrap = bootstrap.split(',').map(str::trim).map(str::to_owned);
         let mut client = Self {
@@ -136,12 +136,10 @@ impl<R: Runtime> Client<R> {
             was_resent: false,
             rng: Rng::new(random()),
         };
+        let response = client.call(&Metadata::request(Some(&[]), false)).await;
         client
-            .call::<MetadataRequest>(&Metadata::request(Some(&[]), false))
-            .await
-            .map(|response| {
-                client.metadata.apply(&response);
-            })?;
+            .metadata
+            .apply(&response.map_err(explain_early_disconnect)?);
         Ok(client)
     }
 
@@ -386,6 +384,14 @@ impl<R: Runtime> Client<R> {
                     self.discovery = BrokerDiscovery::default();
                     return Ok(connection);
                 }
+                // The other brokers would reject the same credentials.
+                #[cfg(feature = "credentials")]
+                Some(Err(error @ ClientError::Authentication { .. }))
+                    if error.is_access_denied() =>
+                {
+                    self.discovery = BrokerDiscovery::default();
+                    return Err(error);
+                }
                 Some(Err(error)) => {
                     discovery.first_error.get_or_insert(error);
                     discovery.next_at_ms = now_ms.max(1);
@@ -464,6 +470,15 @@ impl<R: Runtime> fmt::Debug for BrokerDiscovery<R> {
         let count = self.connecting.with(|connecting| connecting.len());
         write!(f, "{count} connecting, {} remaining", self.remaining.len())
     }
+}
+
+/// A broker that requires TLS or authentication closes other connections without an error response.
+fn explain_early_disconnect(mut failure: ClientError) -> ClientError {
+    if let ClientError::Disconnected { error, .. } = &mut failure {
+        let hint = "closed by the broker, which may require TLS or credentials";
+        *error = std::io::Error::new(error.kind(), hint);
+    }
+    failure
 }
 
 /// Removes the first completed future and returns its output.

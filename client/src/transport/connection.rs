@@ -1,6 +1,10 @@
 //! A socket connection to one broker.
+//!
+//! A broker that reports a throttle time stops reading from the connection for that long (KIP-219).
+//! The client adds no delay of its own, and excludes that time from its request timeouts.
 
 use std::collections::VecDeque;
+use std::fmt;
 use std::future::{Future, poll_fn};
 use std::io::{self, IoSlice};
 use std::pin::{Pin, pin};
@@ -8,19 +12,17 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::{Buf, Bytes};
-use corelog_wire::{EncodedBytes, Request};
+use corelog_wire::{EncodedBytes, Request, Response};
 use tokio::io::{AsyncReadExt, AsyncWrite};
 
+#[cfg(feature = "credentials")]
+use super::authenticator::Authenticator;
 use super::client::ClientSettings;
 use super::clock::Clock;
 use super::error::ClientError;
-#[cfg(feature = "credentials")]
-use super::randomness::random;
 use super::runtime::{Runtime, timeout_at};
 use super::stream::Stream;
 use crate::core::{Connection, ConnectionSettings, RequestId, ResponseFrame, SupportedVersions};
-#[cfg(feature = "credentials")]
-use crate::core::{Credentials, SaslSession};
 
 /// Maximum number of chunks per vectored write.
 const CHUNKS_PER_WRITE: usize = 64;
@@ -30,6 +32,9 @@ const LATE_POLL_THRESHOLD: Duration = Duration::from_millis(250);
 
 /// Maximum number of times that a late poll restarts the connect timeout.
 const LATE_POLLS_MAX: usize = 3;
+
+/// The longest throttle time that extends a timeout, so that a faulty broker cannot disable timeouts.
+const THROTTLE_MS_MAX: u64 = 600_000;
 
 /// Connects, negotiates API versions and authenticates within the connect timeout.
 pub async fn open<R: Runtime>(
@@ -84,8 +89,7 @@ async fn connect<R: Runtime>(
 ///
 /// [`BrokerConnection::send`] queues a request, which is written while
 /// [`BrokerConnection::receive`] is polled. Receiving is cancel safe: the next call resumes any
-/// partial read or write.
-#[derive(Debug)]
+/// partial read or write. The connection re-authenticates as needed (KIP-368).
 pub struct BrokerConnection<R: Runtime> {
     address: String,
     stream: Stream<R::Stream>,
@@ -96,6 +100,20 @@ pub struct BrokerConnection<R: Runtime> {
     needs_flush: bool,
     /// Whether any bytes were written after connection setup.
     has_written: bool,
+    clock: Clock,
+    throttled_until_ms: u64,
+    #[cfg(feature = "credentials")]
+    authenticator: Option<Authenticator<R>>,
+}
+
+/// Omits the buffers, which may contain credentials.
+impl<R: Runtime> fmt::Debug for BrokerConnection<R> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("BrokerConnection")
+            .field("address", &self.address)
+            .field("requests_in_flight", &self.requests_in_flight())
+            .finish_non_exhaustive()
+    }
 }
 
 impl<R: Runtime> BrokerConnection<R> {
@@ -136,11 +154,19 @@ impl<R: Runtime> BrokerConnection<R> {
             outgoing: VecDeque::new(),
             needs_flush: false,
             has_written: false,
+            clock: Clock::default(),
+            throttled_until_ms: 0,
+            #[cfg(feature = "credentials")]
+            authenticator: None,
         };
         connection.negotiate_versions().await?;
         #[cfg(feature = "credentials")]
-        if let Some(credentials) = &settings.credentials {
-            connection.authenticate(credentials).await?;
+        if let Some(credentials) = settings.credentials {
+            connection.authenticator = Some(Authenticator::new(credentials));
+            while !(connection.authenticator.as_ref()).is_some_and(Authenticator::is_authenticated)
+            {
+                poll_fn(|context| connection.poll_step(context)).await?;
+            }
         }
         connection.has_written = false;
         Ok(connection)
@@ -158,24 +184,6 @@ impl<R: Runtime> BrokerConnection<R> {
                 Some(fallback) => bytes = fallback,
             }
         }
-    }
-
-    #[cfg(feature = "credentials")]
-    async fn authenticate(&mut self, credentials: &Credentials) -> Result<(), ClientError> {
-        let random = (u128::from(random()) << 64) | u128::from(random());
-        let mut session = SaslSession::new(credentials, random);
-        let address = self.address.clone();
-        let auth_error = |error| ClientError::Authentication {
-            address: address.clone(),
-            error,
-        };
-        let handshake = self.round_trip(&session.handshake()).await?;
-        session.on_handshake(&handshake).map_err(auth_error)?;
-        while let Some(request) = session.next_request() {
-            let response = self.round_trip(&request).await?;
-            session.on_response(&response).map_err(auth_error)?;
-        }
-        Ok(())
     }
 
     /// The broker's address.
@@ -203,6 +211,20 @@ impl<R: Runtime> BrokerConnection<R> {
         self.has_written
     }
 
+    /// The remaining time for which the broker throttles this connection, in milliseconds, according to
+    /// the responses passed to [`BrokerConnection::decode`].
+    pub fn throttle_ms(&self) -> u64 {
+        self.throttled_until_ms.saturating_sub(self.clock.now_ms())
+    }
+
+    /// Records the throttle time of a response.
+    pub(super) fn on_throttle(&mut self, throttle_time_ms: i32) {
+        if let Ok(throttle_ms @ 1..) = u64::try_from(throttle_time_ms) {
+            let until_ms = self.clock.now_ms() + throttle_ms.min(THROTTLE_MS_MAX);
+            self.throttled_until_ms = self.throttled_until_ms.max(until_ms);
+        }
+    }
+
     /// Queues a request. It is written when the connection is polled for responses.
     ///
     /// # Errors
@@ -219,8 +241,8 @@ impl<R: Runtime> BrokerConnection<R> {
     /// Waits for the next response. Responses arrive in request order.
     ///
     /// # Errors
-    /// [`ClientError::Disconnected`] or [`ClientError::Protocol`]. The connection must then be
-    /// dropped. The broker may have processed the in-flight requests.
+    /// [`ClientError::Disconnected`], [`ClientError::Protocol`], or an authentication error. The
+    /// connection must then be dropped. The broker may have processed the in-flight requests.
     pub async fn receive(&mut self) -> Result<ResponseFrame, ClientError> {
         poll_fn(|context| self.poll_response(context)).await
     }
@@ -230,6 +252,36 @@ impl<R: Runtime> BrokerConnection<R> {
     /// # Errors
     /// See [`BrokerConnection::receive`].
     pub fn poll_response(
+        &mut self,
+        context: &mut Context<'_>,
+    ) -> Poll<Result<ResponseFrame, ClientError>> {
+        loop {
+            if let Some(response) = ready!(self.poll_step(context))? {
+                return Poll::Ready(Ok(response));
+            }
+        }
+    }
+
+    /// Reads one response. Returns `None` if it belongs to a SASL exchange.
+    fn poll_step(
+        &mut self,
+        context: &mut Context<'_>,
+    ) -> Poll<Result<Option<ResponseFrame>, ClientError>> {
+        #[cfg(feature = "credentials")]
+        if let Some(authenticator) = &mut self.authenticator {
+            let started = authenticator.try_start(context, &mut self.core, &mut self.outgoing);
+            started.map_err(|error| error.at(&self.address))?;
+        }
+        let frame = ready!(self.poll_frame(context))?;
+        #[cfg(feature = "credentials")]
+        if let Some(authenticator) = &mut self.authenticator {
+            let other = authenticator.on_response(frame, &mut self.core, &mut self.outgoing);
+            return Poll::Ready(other.map_err(|error| error.at(&self.address)));
+        }
+        Poll::Ready(Ok(Some(frame)))
+    }
+
+    fn poll_frame(
         &mut self,
         context: &mut Context<'_>,
     ) -> Poll<Result<ResponseFrame, ClientError>> {
@@ -255,7 +307,7 @@ impl<R: Runtime> BrokerConnection<R> {
         }
     }
 
-    /// Sends a request and waits for its response.
+    /// Sends a request and waits for its response. The timeout starts after any throttle time.
     ///
     /// # Errors
     /// [`ClientError::Timeout`], or any error from [`BrokerConnection::send`] and
@@ -273,7 +325,7 @@ impl<R: Runtime> BrokerConnection<R> {
             0,
             "call requires an idle connection"
         );
-        let deadline = Clock::default().instant(timeout_ms);
+        let deadline = Clock::default().instant(timeout_ms.saturating_add(self.throttle_ms()));
         let response = timeout_at::<R, _>(deadline, self.round_trip(request)).await;
         response.unwrap_or_else(|| {
             Err(ClientError::Timeout {
@@ -290,15 +342,24 @@ impl<R: Runtime> BrokerConnection<R> {
         self.decode::<Q>(response)
     }
 
-    /// Decodes a response.
+    /// Decodes a response and records its throttle time.
     ///
     /// # Errors
     /// [`ClientError::Protocol`] if the response is malformed.
-    pub fn decode<Q: Request>(&self, response: ResponseFrame) -> Result<Q::Response, ClientError> {
-        self.map_protocol_error(response.decode::<Q>())
+    pub fn decode<Q: Request>(
+        &mut self,
+        response: ResponseFrame,
+    ) -> Result<Q::Response, ClientError> {
+        let response = self.map_protocol_error(response.decode::<Q>())?;
+        self.on_throttle(response.throttle_time_ms());
+        Ok(response)
     }
 
     fn queue(&mut self, bytes: EncodedBytes) {
+        #[cfg(feature = "credentials")]
+        if let Some(authenticator) = &mut self.authenticator {
+            return authenticator.queue(bytes, &mut self.outgoing);
+        }
         self.outgoing.extend(bytes.into_chunks());
     }
 

@@ -5,7 +5,7 @@ use std::io;
 
 use corelog_wire::{ErrorCode, WireString};
 
-use crate::core::{ConnectionError, FetchError, GroupError, PublishError};
+use crate::core::{ConnectionError, FetchError, GroupError, PublishError, PublishFailure};
 
 /// An error from a client operation.
 pub enum ClientError {
@@ -129,14 +129,63 @@ impl ClientError {
         }
     }
 
-    /// Whether this is a connect failure, a disconnect or a timeout, which a new connection may
-    /// resolve.
+    /// Whether a new connection may resolve the error: a connect failure, a disconnect, a timeout, or a
+    /// broker that is temporarily unable to verify credentials.
     pub fn is_connection_error(&self) -> bool {
-        matches!(
-            self,
-            Self::Connect { .. } | Self::Disconnected { .. } | Self::Timeout { .. }
-        )
+        match self {
+            Self::Connect { .. } | Self::Disconnected { .. } | Self::Timeout { .. } => true,
+            #[cfg(feature = "credentials")]
+            Self::Authentication { .. } => self.code().is_some_and(ErrorCode::is_retriable),
+            _ => false,
+        }
     }
+
+    /// Whether TLS verification, authentication or authorization failed. The client does not retry
+    /// the operation.
+    pub fn is_access_denied(&self) -> bool {
+        match self {
+            #[cfg(feature = "tls")]
+            Self::Tls { .. } => true,
+            #[cfg(feature = "credentials")]
+            Self::Authentication { .. } => !self.is_connection_error(),
+            Self::Publish(error)
+                if matches!(error.failure(), PublishFailure::Authentication(_)) =>
+            {
+                true
+            }
+            _ => self.code().is_some_and(is_authorization_error),
+        }
+    }
+
+    /// The error code, if the broker rejected the operation. corelog returns `POLICY_VIOLATION` for an
+    /// exhausted quota, such as stored bytes or partitions.
+    pub fn code(&self) -> Option<ErrorCode> {
+        match self {
+            Self::Rejected { code, .. }
+            | Self::Fetch(FetchError::Rejected { code, .. })
+            | Self::Group(GroupError::Rejected { code, .. }) => Some(*code),
+            #[cfg(feature = "credentials")]
+            Self::Authentication {
+                error: crate::core::SaslError::Rejected { code, .. },
+                ..
+            } => Some(*code),
+            Self::Publish(error) => match error.failure() {
+                PublishFailure::Rejected { code, .. } => Some(*code),
+                _ => None,
+            },
+            _ => None,
+        }
+    }
+}
+
+fn is_authorization_error(code: ErrorCode) -> bool {
+    matches!(
+        code,
+        ErrorCode::TOPIC_AUTHORIZATION_FAILED
+            | ErrorCode::GROUP_AUTHORIZATION_FAILED
+            | ErrorCode::CLUSTER_AUTHORIZATION_FAILED
+            | ErrorCode::TRANSACTIONAL_ID_AUTHORIZATION_FAILED
+    )
 }
 
 impl fmt::Display for ClientError {
@@ -199,6 +248,22 @@ impl fmt::Display for ClientError {
             Self::Publish(error) => fmt::Display::fmt(error, f),
             Self::Fetch(error) => fmt::Display::fmt(error, f),
             Self::Group(error) => fmt::Display::fmt(error, f),
+        }?;
+        match (self, self.code()) {
+            (
+                Self::Rejected {
+                    message: Some(_), ..
+                }
+                | Self::Publish(_),
+                _,
+            ) => Ok(()),
+            (_, Some(ErrorCode::POLICY_VIOLATION)) => {
+                f.write_str("; check the quotas with `corelog tenant describe`")
+            }
+            (_, Some(code)) if is_authorization_error(code) => {
+                f.write_str("; an admin can grant access with `corelog acl create`")
+            }
+            _ => Ok(()),
         }
     }
 }

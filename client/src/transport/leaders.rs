@@ -119,7 +119,8 @@ impl<R: Runtime, Id> LeaderConnections<R, Id> {
         }
     }
 
-    /// Queues a request for a ready broker. The next poll writes it.
+    /// Queues a request for a ready broker. The next poll writes it. Any throttle time extends the
+    /// deadline.
     ///
     /// # Errors
     /// [`ClientError::Protocol`], or [`ClientError::Disconnected`] if the broker is not connected.
@@ -144,8 +145,17 @@ impl<R: Runtime, Id> LeaderConnections<R, Id> {
             });
         };
         connection.send(request)?;
-        requests.push_back((id, deadline_ms));
+        requests.push_back((id, deadline_ms.saturating_add(connection.throttle_ms())));
         Ok(())
+    }
+
+    /// Records the throttle time of a broker's response.
+    pub fn on_throttle(&mut self, broker: i32, throttle_time_ms: i32) {
+        if let Some(leader) = self.leaders.get_mut(&broker)
+            && let ConnectionState::Open(connection) = &mut leader.state
+        {
+            connection.on_throttle(throttle_time_ms);
+        }
     }
 
     /// Polls the connections and returns the first event.

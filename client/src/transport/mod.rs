@@ -6,7 +6,10 @@
 //! core's settings. Applications normally use the aliases in `corelog_client::tokio` or
 //! `corelog_client::monoio`.
 
+mod acls;
 mod admin;
+#[cfg(feature = "credentials")]
+mod authenticator;
 mod client;
 mod clock;
 mod connection;
@@ -14,18 +17,24 @@ mod consumer;
 mod error;
 mod leaders;
 mod producer;
+mod quotas;
 mod randomness;
 mod runtime;
 mod stream;
 #[cfg(feature = "tls")]
 mod tls;
+#[cfg(feature = "credentials")]
+mod users;
 
+pub use acls::{Acl, AclFilter, AclOperation, PatternType, Permission, ResourceType};
 pub use admin::{GroupPosition, NewTopic, PartitionOffsets};
 pub use client::{Client, ClientSettings};
 pub use clock::{Clock, wall_ms};
 pub use connection::BrokerConnection;
 #[cfg(feature = "tls")]
 pub use tls::{CertificateFiles, Tls, TlsSettings};
+#[cfg(feature = "credentials")]
+pub use users::ScramCredential;
 
 pub(crate) use connection::open;
 pub use consumer::Consumer;

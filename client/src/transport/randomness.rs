@@ -12,3 +12,8 @@ pub(super) fn random() -> u64 {
     );
     result.unwrap_or_default()
 }
+
+/// Like [`random`], with 128 bits.
+pub(super) fn random_u128() -> u128 {
+    u128::from(random()) << u64::BITS | u128::from(random())
+}

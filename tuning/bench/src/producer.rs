@@ -391,7 +391,7 @@ impl LoadProducer {
         result: Result<corelog_client::core::ResponseFrame, corelog_client::transport::ClientError>,
     ) {
         let now = Instant::now();
-        let connection = self.connection.as_ref();
+        let connection = self.connection.as_mut();
         let response = result.and_then(|result| match connection {
             Some(connection) => connection.decode::<ProduceRequest>(result),
             None => Ok(ProduceResponse::default()),

@@ -11,7 +11,7 @@ use hmac::{Hmac, KeyInit, Mac};
 use pbkdf2::pbkdf2_hmac_array;
 use sha2::{Digest, Sha256, Sha512};
 
-use super::{Credentials, SaslError};
+use super::SaslError;
 
 /// Maximum accepted iteration count, about one second of CPU time. Kafka's default is 4,096.
 const ITERATIONS_MAX: u32 = 1_000_000;
@@ -63,7 +63,7 @@ impl Hash {
         }
     }
 
-    fn salted_password(self, password: &str, salt: &[u8], iterations: u32) -> Vec<u8> {
+    pub fn salted_password(self, password: &str, salt: &[u8], iterations: u32) -> Vec<u8> {
         let password = password.as_bytes();
         match self {
             Self::Sha256 => pbkdf2_hmac_array::<Sha256, 32>(password, salt, iterations).to_vec(),
@@ -115,15 +115,15 @@ impl fmt::Debug for Scram {
 }
 
 impl Scram {
-    pub fn new(hash: Hash, credentials: &Credentials, random: u128) -> Self {
-        Self::with_nonce(hash, credentials, format!("{random:032x}"))
+    pub fn new(hash: Hash, user: &str, password: &str, random: u128) -> Self {
+        Self::with_nonce(hash, user, password, format!("{random:032x}"))
     }
 
-    fn with_nonce(hash: Hash, credentials: &Credentials, nonce: String) -> Self {
-        let user = credentials.user.replace('=', "=3D").replace(',', "=2C");
+    fn with_nonce(hash: Hash, user: &str, password: &str, nonce: String) -> Self {
+        let user = user.replace('=', "=3D").replace(',', "=2C");
         Self {
             hash,
-            password: credentials.password.clone(),
+            password: password.to_owned(),
             client_first_bare: format!("n={user},r={nonce}"),
             nonce,
             state: State::SendClientFirst,
@@ -232,7 +232,6 @@ mod tests {
 
     use proptest::prelude::*;
 
-    use super::super::Mechanism;
     use super::*;
 
     const NONCE: &str = "rOprNGfwEbeRWgbNEkqO";
@@ -240,8 +239,7 @@ mod tests {
         "r=rOprNGfwEbeRWgbNEkqO%hvYDpWUa2RaTCAfuxFIlj)hNlF$k0,s=W22ZaJ0SNY7soEsUEjb6gQ==,i=4096";
 
     fn after_client_first(password: &str) -> Scram {
-        let credentials = Credentials::new(Mechanism::ScramSha256, "user", password);
-        let mut scram = Scram::with_nonce(Hash::Sha256, &credentials, NONCE.to_owned());
+        let mut scram = Scram::with_nonce(Hash::Sha256, "user", password, NONCE.to_owned());
         assert_eq!(
             scram.next_message().unwrap(),
             format!("n,,n=user,r={NONCE}")
@@ -344,11 +342,10 @@ mod tests {
     #[test]
     fn only_correct_password_authenticates_with_either_hash() {
         for hash in [Hash::Sha256, Hash::Sha512] {
-            let credentials = Credentials::new(Mechanism::ScramSha512, "a=l,ice", "pencil");
-            let mut scram = Scram::new(hash, &credentials, 7);
+            let mut scram = Scram::new(hash, "a=l,ice", "pencil", 7);
             let server_final = run_server(hash, &mut scram, "pencil").unwrap();
             scram.on_message(server_final.as_bytes()).unwrap();
-            let mut scram = Scram::new(hash, &credentials, 7);
+            let mut scram = Scram::new(hash, "a=l,ice", "pencil", 7);
             assert!(
                 run_server(hash, &mut scram, "pencils").is_none(),
                 "{hash:?}"

@@ -400,7 +400,7 @@ impl ProducerCore {
         }
     }
 
-    /// Handles an InitProducerId request that failed with a TLS, authentication or protocol error.
+    /// Handles an InitProducerId request that failed with a protocol error.
     /// Pending records fail with `reason`.
     pub fn on_producer_id_failed(&mut self, reason: &str) {
         if self.identity != ProducerIdState::Closed {
@@ -532,7 +532,15 @@ impl ProducerCore {
         self.fail_all(&PublishFailure::Closed);
     }
 
-    fn fail_all(&mut self, failure: &PublishFailure) {
+    /// Completes the pending records of a topic as `Failed` or `Unknown`. The producer remains usable.
+    pub fn fail_topic(&mut self, name: &str, failure: &PublishFailure) {
+        if let Some(topic) = self.topics_by_name.get(name) {
+            self.fail_batches(*topic, failure, PartitionQueue::take_all);
+        }
+    }
+
+    /// Like [`ProducerCore::fail_topic`], for all topics.
+    pub fn fail_all(&mut self, failure: &PublishFailure) {
         for topic in 0..self.topics.len() {
             self.fail_batches(topic, failure, PartitionQueue::take_all);
         }

@@ -72,7 +72,9 @@ pub enum PublishFailure {
         /// The broker's message for that error.
         message: Option<WireString>,
     },
-    /// The request for a producer id failed with this TLS, authentication or protocol error.
+    /// A connection failed with this TLS or SASL error.
+    Authentication(Arc<str>),
+    /// The request for a producer id failed with this protocol error.
     NoProducerId(Arc<str>),
     /// The broker lost this producer's state, so it could not deduplicate a retry.
     ProducerStateLost,
@@ -112,6 +114,7 @@ impl fmt::Display for PublishFailure {
                 write!(f, "; last error: {code}")?;
                 message.iter().try_for_each(|text| write!(f, ": {text}"))
             }
+            Self::Authentication(reason) => f.write_str(reason),
             Self::NoProducerId(reason) => write!(f, "failed to obtain a producer id: {reason}"),
             Self::ProducerStateLost => f.write_str(
                 "the broker lost this producer's state; check whether the record was stored \

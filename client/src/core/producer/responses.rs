@@ -55,6 +55,26 @@ impl ProducerCore {
         }
     }
 
+    /// Fails the batches of a request that was not written and must not be retried, for example because
+    /// authentication failed.
+    pub fn fail_request(&mut self, id: SendId, failure: &PublishFailure) {
+        // The partitions may have moved to a broker that accepts the connection.
+        self.metadata_refresh.needed = true;
+        let send = self.in_flight_requests.remove(&id);
+        for key in send.into_iter().flat_map(|send| send.batches) {
+            if let Some((queue, index)) = self.sent_batch(id, key) {
+                queue.needs_epoch_bump = true;
+                let batch = queue.in_flight.get(index);
+                let may_be_stored = batch.is_some_and(|batch| batch.may_be_stored);
+                self.complete_in_flight(
+                    key,
+                    index,
+                    failure_outcome(may_be_stored, failure.clone()),
+                );
+            }
+        }
+    }
+
     fn on_partition_response(
         &mut self,
         id: SendId,

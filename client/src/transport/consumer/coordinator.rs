@@ -163,7 +163,9 @@ impl<R: Runtime> CoordinatorConnection<R> {
             }));
         }
         if self.pending.is_none() {
-            self.connection(address)?.send(request)?;
+            let connection = self.connection(address)?;
+            connection.send(request)?;
+            let timeout_ms = timeout_ms.saturating_add(connection.throttle_ms());
             self.pending = Some(PendingRequest {
                 api: Q::API,
                 timeout_ms,

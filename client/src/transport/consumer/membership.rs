@@ -296,12 +296,13 @@ impl<R: Runtime> Consumer<R> {
                 GroupAction::NeedMetadata(topics) => {
                     let topics: Vec<&str> = topics.iter().map(String::as_str).collect();
                     // If the refresh fails, the member uses cached metadata and retries later.
-                    self.refresh_topics(&topics).await;
+                    let refreshed = self.refresh_topics(&topics).await;
                     let now_ms = self.client.clock.now_ms();
                     if let Some(membership) = &mut self.membership {
                         let metadata = self.client.metadata();
                         membership.member.on_metadata(metadata, now_ms);
                     }
+                    refreshed?;
                 }
                 GroupAction::FindCoordinator(request) => self.find_coordinator(&request).await?,
                 GroupAction::Join(request) => self.join_group(&request, deadline_ms).await?,

@@ -295,7 +295,7 @@ impl<R: Runtime> Consumer<R> {
         let mut needs_refresh = self.core.take_metadata_refresh(now_ms);
         loop {
             if needs_refresh {
-                self.refresh_leaders().await;
+                self.refresh_leaders().await?;
             }
             self.send_requests()?;
             needs_refresh = self.core.take_metadata_refresh(self.client.clock.now_ms());
@@ -355,10 +355,16 @@ impl<R: Runtime> Consumer<R> {
             } => {
                 let decoded = if response.api == ApiKey::Fetch {
                     let response = response.decode::<FetchRequest>();
-                    response.map(|response| self.core.on_fetch(id, response, now_ms))
+                    response.map(|response| {
+                        self.leaders.on_throttle(broker, response.throttle_time_ms);
+                        self.core.on_fetch(id, response, now_ms);
+                    })
                 } else {
                     let response = response.decode::<ListOffsetsRequest>();
-                    response.map(|response| self.core.on_offsets(id, &response, now_ms))
+                    response.map(|response| {
+                        self.leaders.on_throttle(broker, response.throttle_time_ms);
+                        self.core.on_offsets(id, &response, now_ms);
+                    })
                 };
                 if let Err(error) = decoded {
                     self.broker_errors.insert(broker, error.to_string());
@@ -375,13 +381,14 @@ impl<R: Runtime> Consumer<R> {
         Ok(())
     }
 
-    async fn refresh_leaders(&mut self) {
+    async fn refresh_leaders(&mut self) -> Result<(), ClientError> {
         self.client.report_stale_metadata();
         let topics: Vec<String> = self.core.topics();
         let names: Vec<&str> = topics.iter().map(String::as_str).collect();
-        self.refresh_topics(&names).await;
+        let refreshed = self.refresh_topics(&names).await;
         self.assign_added_partitions();
         self.schedule_refresh();
+        refreshed
     }
 
     fn assign_added_partitions(&mut self) {
@@ -408,17 +415,29 @@ impl<R: Runtime> Consumer<R> {
         };
     }
 
-    /// Refreshes the metadata of these topics. A failure is recorded as a stall reason and retried
-    /// later.
-    async fn refresh_topics(&mut self, names: &[&str]) {
+    /// Refreshes the metadata of these topics. Fails only if access is denied. Any other failure is
+    /// recorded as a stall reason and retried later.
+    async fn refresh_topics(&mut self, names: &[&str]) -> Result<(), ClientError> {
         if let Err(error) = self.client.refresh_metadata(Some(names)).await {
             self.stall_reason = Some(error.to_string());
-            return;
+            return if error.is_access_denied() {
+                Err(error)
+            } else {
+                Ok(())
+            };
         }
         self.stall_reason = None;
         let metadata = self.client.metadata();
         let missing = names.iter().find(|name| metadata.topic(name).is_none());
         self.missing_topic_error = missing.map(|name| format!("topic {name} does not exist"));
+        names
+            .iter()
+            .try_for_each(|name| match metadata.topic(name) {
+                Some(topic) if topic.error == ErrorCode::TOPIC_AUTHORIZATION_FAILED => {
+                    ClientError::check(|| format!("topic {name}"), topic.error)
+                }
+                _ => Ok(()),
+            })
     }
 }
 

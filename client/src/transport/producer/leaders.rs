@@ -11,7 +11,7 @@ use std::task::{Context, Poll, Waker};
 use corelog_wire::ProduceRequest;
 
 use super::state::{Shared, State};
-use crate::core::{BrokerAddress, OutgoingProduce, SendId};
+use crate::core::{BrokerAddress, OutgoingProduce, PublishFailure, SendId};
 use crate::transport::connection::BrokerConnection;
 use crate::transport::error::ClientError;
 use crate::transport::runtime::Runtime;
@@ -20,12 +20,16 @@ use crate::transport::runtime::Runtime;
 const LEADER_CHECK_DELAY_MS: u64 = 1_000;
 /// Interval between subsequent checks.
 const LEADER_CHECK_INTERVAL_MS: u64 = 100;
+/// After an authentication failure, requests for the broker fail without a new attempt for this long.
+const AUTHENTICATION_BACKOFF_MS: u64 = 500;
 
 /// Connections by broker id. `open` connects to an address.
 pub(super) struct LeaderConnections<R: Runtime, O, F> {
     open: O,
     response_timeout_ms: u64,
     by_broker: BTreeMap<i32, LeaderConnection<R, F>>,
+    /// The last authentication failure of each broker, and the end of its backoff.
+    denied: BTreeMap<i32, (PublishFailure, u64)>,
 }
 
 struct LeaderConnection<R: Runtime, F> {
@@ -41,6 +45,19 @@ struct PendingRequest {
     id: SendId,
     check_at_ms: u64,
     deadline_ms: u64,
+    timeout_ms: u64,
+}
+
+impl PendingRequest {
+    /// `start_ms` is the earliest time at which the broker reads the request.
+    fn new(id: SendId, start_ms: u64, timeout_ms: u64) -> Self {
+        Self {
+            id,
+            check_at_ms: start_ms.saturating_add(LEADER_CHECK_DELAY_MS),
+            deadline_ms: start_ms.saturating_add(timeout_ms),
+            timeout_ms,
+        }
+    }
 }
 
 impl<R, O, F> LeaderConnections<R, O, F>
@@ -55,12 +72,19 @@ where
             open,
             response_timeout_ms,
             by_broker: BTreeMap::new(),
+            denied: BTreeMap::new(),
         }
     }
 
     /// Queues a request. The next poll sends it.
     pub fn queue(&mut self, send: OutgoingProduce, shared: &Shared<R>, wakers: &mut Vec<Waker>) {
         let now_ms = shared.clock.now_ms();
+        if let Some((failure, until_ms)) = self.denied.get(&send.broker)
+            && now_ms < *until_ms
+        {
+            return shared
+                .with_and_notify(wakers, |state| state.core.fail_request(send.id, failure));
+        }
         let address = || {
             let host_port = |state: &mut State| {
                 let broker = state.metadata.broker(send.broker);
@@ -92,11 +116,11 @@ where
             }
             None => leader.unsent.push_back(send.request),
         }
-        leader.pending.push_back(PendingRequest {
-            id: send.id,
-            check_at_ms: now_ms.saturating_add(LEADER_CHECK_DELAY_MS),
-            deadline_ms: now_ms.saturating_add(timeout_ms),
-        });
+        let connection = leader.connection.as_ref();
+        let start_ms = now_ms + connection.map_or(0, BrokerConnection::throttle_ms);
+        leader
+            .pending
+            .push_back(PendingRequest::new(send.id, start_ms, timeout_ms));
     }
 
     /// Drives I/O on all connections. Returns whether any request completed or failed.
@@ -108,11 +132,24 @@ where
     ) -> bool {
         let now_ms = shared.clock.now_ms();
         let mut made_progress = false;
-        self.by_broker.retain(|_, leader| {
+        self.by_broker.retain(|broker, leader| {
             let is_closed = match leader.poll(context, shared, wakers) {
                 Poll::Ready(Ok(())) => {
                     made_progress = true;
                     false
+                }
+                // A connection authenticates only while none of its pending requests has been written.
+                Poll::Ready(Err(error)) if error.is_access_denied() => {
+                    let failure = PublishFailure::Authentication(error.to_string().into());
+                    shared.with_and_notify(wakers, |state| {
+                        for pending in leader.pending.drain(..) {
+                            state.core.fail_request(pending.id, &failure);
+                        }
+                    });
+                    self.denied
+                        .insert(*broker, (failure, now_ms + AUTHENTICATION_BACKOFF_MS));
+                    made_progress = true;
+                    true
                 }
                 Poll::Ready(Err(_)) => true,
                 Poll::Pending => leader.should_close(now_ms, shared),
@@ -163,6 +200,12 @@ where
         while let Poll::Ready(frame) = connection.poll_response(context) {
             let response = connection.decode::<ProduceRequest>(frame?)?;
             has_response = true;
+            if response.throttle_time_ms > 0 {
+                let start_ms = shared.clock.now_ms() + connection.throttle_ms();
+                for request in &mut self.pending {
+                    *request = PendingRequest::new(request.id, start_ms, request.timeout_ms);
+                }
+            }
             if let Some(request) = self.pending.pop_front() {
                 let now_ms = shared.clock.now_ms();
                 shared.with_and_notify(wakers, |state| {

@@ -8,6 +8,7 @@ use std::task::Poll;
 use corelog_wire::{ErrorCode, InitProducerIdRequest, Uuid};
 
 use super::state::{Lookup, Shared, State};
+use crate::core::PublishFailure;
 use crate::transport::client::Client;
 use crate::transport::error::ClientError;
 use crate::transport::runtime::Runtime;
@@ -76,8 +77,11 @@ pub(super) async fn run_lookups<R: Runtime>(
                 }
                 let result =
                     refresh_topics(&mut client, shared, (&names, &lookups), &mut topic_ids).await;
-                result.unwrap_or_else(|_| {
-                    shared.with(|state| state.core.request_metadata_refresh());
+                result.unwrap_or_else(|error| {
+                    match error.is_access_denied() {
+                        true => on_authentication_failed(shared, &error, is_stale),
+                        false => shared.with(|state| state.core.request_metadata_refresh()),
+                    }
                     false
                 })
             }
@@ -115,6 +119,23 @@ fn next_topics_query(state: &mut State, now_ms: u64, refresh_at_ms: &mut u64) ->
     })
 }
 
+/// Fails the pending lookups, and the pending records if they depend on the failed request.
+fn on_authentication_failed<R: Runtime>(
+    shared: &Shared<R>,
+    error: &ClientError,
+    blocks_records: bool,
+) {
+    let failure = PublishFailure::Authentication(error.to_string().into());
+    shared.with_and_notify(&mut Vec::new(), |state| {
+        if blocks_records {
+            state.core.fail_all(&failure);
+        }
+        state.lookups.clear();
+        state.authentication_failure = Some(failure);
+    });
+    shared.progress.notify_waiters();
+}
+
 /// Returns whether the broker assigned a producer id.
 async fn init_producer_id<R: Runtime>(
     client: &mut Client<R>,
@@ -127,6 +148,11 @@ async fn init_producer_id<R: Runtime>(
         }
         Ok(response) => Err(response.error_code),
         Err(error) if error.is_connection_error() => Err(ErrorCode::NETWORK_EXCEPTION),
+        Err(error) if error.is_access_denied() => {
+            on_authentication_failed(shared, &error, true);
+            // Records that are enqueued from now on wait for the next attempt.
+            Err(ErrorCode::NETWORK_EXCEPTION)
+        }
         Err(error) => {
             let reason = error.to_string();
             shared.with_and_notify(&mut Vec::new(), |state| {
@@ -170,7 +196,7 @@ async fn refresh_topics<R: Runtime>(
             Err(_) => settings.push((name, Vec::new())),
         }
     }
-    shared.with(|state| {
+    shared.with_and_notify(&mut Vec::new(), |state| {
         let reported = client.metadata();
         for name in names {
             let (Some(topic), Some(count)) = (reported.topic(name), reported.partition_count(name))
@@ -185,6 +211,12 @@ async fn refresh_topics<R: Runtime>(
             }
         }
         state.metadata.clone_from(reported);
+        state.authentication_failure = None;
+        for name in names {
+            if let Some(failure) = state.denial(name) {
+                state.core.fail_topic(name, &failure);
+            }
+        }
         for (name, reported) in &settings {
             let reported = reported.iter();
             let reported =

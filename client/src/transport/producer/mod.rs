@@ -160,7 +160,7 @@ impl<R: Runtime> Producer<R> {
         }
     }
 
-    async fn look_up(&self, topic: &str) -> Result<(), EnqueueError> {
+    async fn look_up(&self, topic: &str) -> Result<(), PublishError> {
         let lookup = self.shared.look_up(topic);
         self.wait_until(|shared| shared.with(|state| !state.is_looking_up(topic, lookup)))
             .await;
@@ -168,7 +168,8 @@ impl<R: Runtime> Producer<R> {
         if self.shared.with(is_known) {
             return Ok(());
         }
-        Err(EnqueueError::UnknownTopic)
+        let denial = self.shared.with(|state| state.denial(topic));
+        Err(denial.map_or(EnqueueError::UnknownTopic.into(), PublishError::Failed))
     }
 
     /// Waits until `condition` holds, checking it whenever the driver makes progress.

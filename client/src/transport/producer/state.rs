@@ -7,16 +7,17 @@ use std::mem;
 use std::task::Waker;
 
 use corelog_batch::NO_TIMESTAMP;
+use corelog_wire::ErrorCode;
 use slab::Slab;
 use tokio::sync::Notify;
 
 use crate::core::{
     EnqueueError, Metadata, ProducerCore, ProducerRecord, ProducerSettings, PublishError,
-    PublishId, Receipt,
+    PublishFailure, PublishId, Receipt,
 };
 use crate::transport::client::Client;
 use crate::transport::clock::{Clock, wall_ms};
-use crate::transport::randomness::random;
+use crate::transport::randomness::random_u128;
 use crate::transport::runtime::{Exclusive, Runtime};
 
 /// The producer's state and its notifications.
@@ -39,6 +40,8 @@ pub(super) struct State {
     /// Pending topic lookups.
     pub lookups: BTreeMap<String, Lookup>,
     last_lookup_id: u64,
+    /// Set if the last lookup failed to authenticate.
+    pub authentication_failure: Option<PublishFailure>,
     /// Set while the driver is asleep.
     pub driver_waker: Option<Waker>,
     /// Whether the driver has stopped.
@@ -80,14 +83,14 @@ impl<R: Runtime> Shared<R> {
             requests_in_flight_per_broker_max: in_flight_max.min(connection.requests_in_flight_max),
             ..settings
         };
-        let random = u128::from(random()) << u64::BITS | u128::from(random());
         Self {
             state: Exclusive::new(State {
-                core: ProducerCore::new(settings, random),
+                core: ProducerCore::new(settings, random_u128()),
                 metadata: client.metadata().clone(),
                 deliveries: Slab::new(),
                 lookups: BTreeMap::new(),
                 last_lookup_id: 0,
+                authentication_failure: None,
                 driver_waker: None,
                 is_closed: false,
                 handles: 1,
@@ -201,6 +204,23 @@ impl State {
         self.core.publish(record, slot as u64, now_ms)?;
         entry.insert(DeliveryState::Pending(None));
         Ok(slot)
+    }
+
+    /// The reason why the last lookup of a topic was denied: the credentials, an ACL, or a quota that
+    /// prevents its automatic creation.
+    pub fn denial(&self, topic: &str) -> Option<PublishFailure> {
+        self.authentication_failure.clone().or_else(|| {
+            let code = self.metadata.topic(topic)?.error;
+            let message = || Some(format!("topic {topic}").as_str().into());
+            matches!(
+                code,
+                ErrorCode::TOPIC_AUTHORIZATION_FAILED | ErrorCode::POLICY_VIOLATION
+            )
+            .then(|| PublishFailure::Rejected {
+                code,
+                message: message(),
+            })
+        })
     }
 
     pub fn is_looking_up(&self, topic: &str, id: u64) -> bool {
