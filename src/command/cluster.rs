@@ -1,4 +1,4 @@
-//! `cluster status|health|wait|move-leader|move-replica|add-replica|cancel-moves|cordon|uncordon|decommission|unsafe-recover`.
+//! The `cluster` commands: status, replica placement and recovery.
 
 mod health;
 mod recovery;
@@ -48,6 +48,15 @@ pub enum ClusterCommand {
     Cordon(BrokerArguments),
     /// Make a cordoned broker eligible for replicas and leaders again.
     Uncordon(BrokerArguments),
+    /// Dedicate a broker to the tenants of a pool. Replicas then move to match.
+    SetPool {
+        #[command(flatten)]
+        target: BrokerArguments,
+        /// Pool name.
+        pool: String,
+    },
+    /// Remove a broker from its pool, so that the tenants without a pool share it.
+    UnsetPool(BrokerArguments),
     /// Move all replicas off a broker so that it can be removed permanently.
     Decommission(DecommissionArguments),
     /// Recover a partition from its surviving replicas after a majority is lost. Records may be
@@ -124,7 +133,7 @@ pub struct PartitionArguments {
     connection: ConnectionArguments,
 }
 
-/// Arguments of `cordon` and `uncordon`.
+/// Arguments that identify a broker.
 #[derive(Args, Debug)]
 pub struct BrokerArguments {
     /// Broker id.
@@ -176,12 +185,15 @@ pub struct Status {
     partitions: usize,
     leaderless: usize,
     under_replicated: usize,
+    #[serde(default)]
+    misplaced_replicas: usize,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
 pub struct Broker {
     id: u32,
     zone: String,
+    pool: Option<String>,
     state: String,
     kafka: Option<String>,
     external_kafka: Option<String>,
@@ -236,6 +248,14 @@ pub fn run(command: &ClusterCommand, output: &Output) -> Result<(), Failure> {
         ClusterCommand::Uncordon(arguments) => {
             let change = json!({ "change": "uncordon", "broker": arguments.broker });
             submit_change(&arguments.connection, change, output)
+        }
+        ClusterCommand::SetPool { target, pool } => {
+            let change = json!({ "change": "set_pool", "broker": target.broker, "pool": pool });
+            submit_change(&target.connection, change, output)
+        }
+        ClusterCommand::UnsetPool(target) => {
+            let change = json!({ "change": "set_pool", "broker": target.broker, "pool": null });
+            submit_change(&target.connection, change, output)
         }
         ClusterCommand::Decommission(arguments) => {
             let change = json!({ "change": "decommission", "broker": arguments.broker });
@@ -320,11 +340,12 @@ fn format_status(status: &Status) -> String {
             cell(broker.cores),
             optional_cell(broker.kafka.as_ref()),
             optional_cell(broker.http.as_ref()),
+            optional_cell(broker.pool.as_ref()),
         ]
     });
     let brokers = Table::new(
         [
-            "BROKER", "ZONE", "STATE", "LEADERS", "REPLICAS", "CORES", "KAFKA", "HTTP",
+            "BROKER", "ZONE", "STATE", "LEADERS", "REPLICAS", "CORES", "KAFKA", "HTTP", "POOL",
         ],
         brokers,
     );
@@ -332,8 +353,12 @@ fn format_status(status: &Status) -> String {
     let brokers = audit.fold(brokers.to_string(), |text, record| {
         format!("{text}\n\n{record}")
     });
+    let misplaced = match status.misplaced_replicas {
+        0 => String::new(),
+        count => format!("\nreplicas outside their tenant's pool: {count}"),
+    };
     format!(
-        "cluster {} (feature level {}): {controller}\n\n{brokers}\n\n{} partitions (including internal topics), {} leaderless, {} under-replicated",
+        "cluster {} (feature level {}): {controller}\n\n{brokers}\n\n{} partitions (including internal topics), {} leaderless, {} under-replicated{misplaced}",
         status.cluster,
         status.feature_level,
         status.partitions,

@@ -17,7 +17,7 @@ use super::work_queue::WorkQueue;
 use super::{AdminCommand, ControllerEffect, ControllerSettings, reassignment};
 use crate::ids::{BrokerId, LeaderEpoch, LogId, Offset, PartitionId};
 use crate::metadata::{
-    DetailedRejection, Image, LossAccepted, MetadataRecord, Partition, REPLICAS_MAX, Replica,
+    DetailedRejection, FeatureLevel, Image, LossAccepted, MetadataRecord, Partition, REPLICAS_MAX, Replica,
 };
 use crate::rejection::Rejection;
 use crate::time::Monotonic;
@@ -202,6 +202,9 @@ impl PendingCommand {
                 let current = view.image.broker(*broker);
                 current.is_some_and(|current| current.cordoned == *cordoned)
             }
+            AdminCommand::SetPool { broker, pool } => {
+                view.image.broker(*broker).is_some_and(|it| it.pool == *pool)
+            }
             AdminCommand::Decommission(broker) => view.is_draining(*broker),
             AdminCommand::UnsafeRecover { partition, .. } => {
                 let current = view.image.partition(*partition);
@@ -251,6 +254,7 @@ impl AdminCommand {
                 Ok(cancel_shrink.into_iter().chain(removals).collect())
             }
             Self::Cordon { broker, cordoned } => cordon(*broker, *cordoned, view),
+            Self::SetPool { broker, pool } => set_pool(*broker, pool.clone(), view),
             Self::Decommission(broker) => decommission(*broker, view),
             Self::UnsafeRecover {
                 partition: id,
@@ -327,7 +331,7 @@ fn move_replica<'a>(
              cordoned or unreachable, or shares a zone with another replica"
         ));
     }
-    let Some(replica) = out.assign_replica(view, partition, to) else {
+    let Some(replica) = out.assign_replica(view, id, to) else {
         return reject(format!("broker {to} has reached its partition limit"));
     };
     Ok(vec![MetadataRecord::ReplicaAdded {
@@ -386,7 +390,7 @@ pub(super) fn add_replica<'a>(
             "{id} already has the maximum of {REPLICAS_MAX} replicas"
         ));
     }
-    let Some(replica) = out.assign_replica(view, partition, to) else {
+    let Some(replica) = out.assign_replica(view, id, to) else {
         return reject(format!("broker {to} has reached its partition limit"));
     };
     let removed = abandoned.map(|abandoned| MetadataRecord::ReplicaRemoved {
@@ -412,6 +416,15 @@ fn cordon(
         cordoned,
         draining: false,
     }])
+}
+
+fn set_pool(broker: BrokerId, pool: Option<String>, view: &View<'_>) -> Result<Vec<MetadataRecord>, DetailedRejection> {
+    check_registered(broker, view)?;
+    view.image.require_feature_level(FeatureLevel::TENANTS)?;
+    if let Some(pool) = &pool {
+        check_name("pool", pool)?;
+    }
+    Ok(vec![MetadataRecord::BrokerPoolChanged { broker, pool }])
 }
 
 fn decommission(
@@ -443,9 +456,9 @@ fn decommission(
             marked_lost: false,
             ..*replica
         };
-        let target = place_successor(partition, &moving, view, &mut dry_run);
+        let target = place_successor(id, partition, &moving, view, &mut dry_run);
         if target
-            .and_then(|other| dry_run.assign_replica(view, partition, other))
+            .and_then(|other| dry_run.assign_replica(view, id, other))
             .is_none()
         {
             return reject(format!(
@@ -553,7 +566,7 @@ impl<'a> UnsafeRecovery<'a, '_> {
                  restart it empty"
             ));
         };
-        let Some(replica) = out.assign_replica(view, self.partition, existing.broker) else {
+        let Some(replica) = out.assign_replica(view, id, existing.broker) else {
             return reject(format!(
                 "broker {} has reached its partition limit",
                 existing.broker

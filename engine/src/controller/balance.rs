@@ -4,12 +4,15 @@
 
 use alloc::collections::BTreeMap;
 use alloc::vec;
+use alloc::vec::Vec;
 
 use super::decisions::Decisions;
+use super::pools::{Pool, tenant_of};
+use super::replica_sets::movable_to_pool;
 use super::view::{LeaderCounts, View};
 use super::work_queue::WorkQueue;
 use crate::ids::{BrokerId, LogId, PartitionId, TopicId};
-use crate::metadata::{Image, MetadataRecord, Partition, Topic};
+use crate::metadata::{MetadataRecord, Partition, Replica};
 use crate::time::Monotonic;
 
 const PARTITIONS_PER_STEP_MAX: usize = 1_000;
@@ -55,27 +58,25 @@ impl PartitionScan {
         if is_new_scan {
             self.next_scan = view.now.plus_ms(SCAN_INTERVAL_MS);
         }
-        let (mut leader_counts, mut moves) = (LeaderCounts::default(), 0);
-        let mut topic_counts = TopicLeaderCounts::default();
-        for handover in queue.iter().filter_map(|(_, state)| state.handover) {
-            leader_counts.transfer(handover.brokers.0, handover.brokers.1);
-            moves += 1;
+        let mut balancer = LeaderBalancer::default();
+        for (id, state) in queue.iter() {
+            if let Some(handover) = state.handover {
+                balancer.add_move(id, handover.brokers, view);
+            }
         }
         let partitions = view.image.partitions_after(self.cursor);
         let (mut visited, mut last) = (0, None);
         for (id, partition) in partitions.take(PARTITIONS_PER_STEP_MAX) {
             visited += 1;
             last = Some(id);
-            if !view.is_settled(partition) {
+            if !view.is_settled(partition) || movable_to_pool(id, partition, view).next().is_some() {
                 if !queue.is_scheduled(id) {
                     queue.enqueue(id, partition, view.now);
                 }
-            } else if moves < view.settings.leader_moves_max
+            } else if balancer.moves.len() < view.settings.leader_moves_max
                 && !queue.contains(id)
-                && let Some(to) =
-                    rebalance_target(id, partition, view, &mut leader_counts, &mut topic_counts)
+                && let Some(to) = balancer.plan_move(id, partition, view)
             {
-                moves += 1;
                 queue.enqueue(id, partition, view.now).handover_target = Some(to);
             }
         }
@@ -104,61 +105,86 @@ pub(super) fn update_fencing(view: &View<'_>, out: &mut Decisions<'_>) {
     }
 }
 
-/// Leaders per broker within one topic, used to balance each topic's traffic as well.
+/// A set of partitions whose leaders should be spread evenly.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Scope<'a> {
+    Tenant(&'a str),
+    Topic(TopicId),
+}
+
+/// Plans the leader moves of one step of the scan.
+///
+/// The goals are, in order: leaders in their tenant's pool, an even spread for each tenant, and an
+/// even spread overall. A move improves one goal and worsens no earlier one, so the moves terminate.
 #[derive(Debug, Default)]
-struct TopicLeaderCounts {
-    topic: Option<TopicId>,
-    counts: BTreeMap<BrokerId, i64>,
+struct LeaderBalancer<'a> {
+    totals: LeaderCounts,
+    /// Leaders per broker according to the image, counted on first use.
+    counts: BTreeMap<Scope<'a>, BTreeMap<BrokerId, i64>>,
+    /// The scopes, source and target of each move that is planned or in progress.
+    moves: Vec<([Scope<'a>; 2], BrokerId, BrokerId)>,
 }
 
-impl TopicLeaderCounts {
-    /// The scan is ordered by topic, so caching the last topic is enough to count each topic once.
-    fn for_topic(&mut self, topic: TopicId, image: &Image) -> &mut BTreeMap<BrokerId, i64> {
-        if self.topic != Some(topic) {
-            self.topic = Some(topic);
-            self.counts.clear();
-            for (_, partition) in image.topic(topic).into_iter().flat_map(Topic::iter) {
-                *self.counts.entry(partition.leader).or_default() += 1;
-            }
+impl<'a> LeaderBalancer<'a> {
+    /// Returns the voter that should take over as leader, if any.
+    fn plan_move(&mut self, id: PartitionId, partition: &Partition, view: &View<'a>) -> Option<LogId> {
+        let may_lead = |replica: &&Replica| {
+            let since = view.sessions.live_since(replica.broker);
+            replica.broker != partition.leader
+                && since.is_some_and(|it| view.now.ms_since(it) >= view.settings.balance_after_ms)
+                && view.accepts_replicas(replica.broker)
+        };
+        let candidates = partition.replicas.iter().filter(may_lead);
+        let targets: Vec<_> = candidates
+            .filter(|it| self.is_improvement(id, [partition.leader, it.broker], view))
+            .collect();
+        let target = targets.iter().min_by_key(|it| (self.totals.get(it.broker, view.image), it.broker))?;
+        self.add_move(id, (partition.leader, target.broker), view);
+        Some(target.log_id)
+    }
+
+    fn add_move(&mut self, id: PartitionId, (from, to): (BrokerId, BrokerId), view: &View<'a>) {
+        let scopes = [Scope::Tenant(tenant_of(view.image, id)), Scope::Topic(id.topic)];
+        self.moves.push((scopes, from, to));
+        self.totals.transfer(from, to);
+    }
+
+    /// Whether leadership should move from the first broker to the second.
+    fn is_improvement(&mut self, id: PartitionId, brokers: [BrokerId; 2], view: &View<'a>) -> bool {
+        let tenant = tenant_of(view.image, id);
+        let pool = Pool::of_tenant(view.image, tenant);
+        let [from, to] = brokers.map(|broker| pool.fit(broker));
+        if from != to {
+            return to < from;
         }
-        &mut self.counts
+        let is_uneven = |[from, to]: [i64; 2]| from - to > 1 + from / IMBALANCE_DIVISOR;
+        let is_no_worse = |[from, to]: [i64; 2]| from > to;
+        let totals = brokers.map(|broker| self.totals.get(broker, view.image));
+        let of_tenant = match view.image.registry().tenants().nth(1) {
+            Some(_) => self.count(Scope::Tenant(tenant), brokers, view),
+            None => totals,
+        };
+        (is_uneven(of_tenant) || (is_uneven(totals) && is_no_worse(of_tenant)))
+            && is_no_worse(self.count(Scope::Topic(id.topic), brokers, view))
     }
-}
 
-/// Returns the voter that should take over as leader. Its broker must lead significantly fewer
-/// partitions than the current leader's, and fewer of this topic.
-fn rebalance_target(
-    id: PartitionId,
-    partition: &Partition,
-    view: &View<'_>,
-    leader_counts: &mut LeaderCounts,
-    topic_counts: &mut TopicLeaderCounts,
-) -> Option<LogId> {
-    let leader_count = |leader_counts: &LeaderCounts, broker| leader_counts.get(broker, view.image);
-    let may_lead = |broker| {
-        let since = view.sessions.live_since(broker);
-        let is_stable =
-            since.is_some_and(|since| view.now.ms_since(since) >= view.settings.balance_after_ms);
-        is_stable && view.accepts_replicas(broker)
-    };
-    let voters = partition
-        .replicas
-        .iter()
-        .filter(|replica| may_lead(replica.broker));
-    let target = voters
-        .min_by_key(|replica| (leader_count(leader_counts, replica.broker), replica.broker))?;
-    let current = leader_count(leader_counts, partition.leader);
-    let fewest = leader_count(leader_counts, target.broker);
-    if current - fewest <= 1 + current / IMBALANCE_DIVISOR {
-        return None;
+    /// The number of leaders in `scope` on each broker after the planned moves.
+    fn count(&mut self, scope: Scope<'a>, brokers: [BrokerId; 2], view: &View<'_>) -> [i64; 2] {
+        let counts = self.counts.entry(scope).or_insert_with(|| {
+            let topics: Vec<_> = match scope {
+                Scope::Tenant(tenant) => view.image.topics_of(tenant).collect(),
+                Scope::Topic(id) => view.image.topic(id).into_iter().collect(),
+            };
+            let mut counts = BTreeMap::new();
+            for partition in topics.iter().flat_map(|topic| &topic.partitions) {
+                *counts.entry(partition.leader).or_default() += 1;
+            }
+            counts
+        });
+        brokers.map(|broker| {
+            let moves = self.moves.iter().filter(|(scopes, ..)| scopes.contains(&scope));
+            let deltas = moves.map(|&(_, from, to)| i64::from(to == broker) - i64::from(from == broker));
+            counts.get(&broker).copied().unwrap_or_default() + deltas.sum::<i64>()
+        })
     }
-    let counts = topic_counts.for_topic(id.topic, view.image);
-    let count = |broker| counts.get(broker).copied().unwrap_or_default();
-    if count(&target.broker) >= count(&partition.leader) {
-        return None;
-    }
-    *counts.entry(partition.leader).or_default() -= 1;
-    *counts.entry(target.broker).or_default() += 1;
-    leader_counts.transfer(partition.leader, target.broker);
-    Some(target.log_id)
 }

@@ -6,10 +6,11 @@ use alloc::vec::Vec;
 use super::ControllerEffect;
 use super::RandomId;
 use super::placement::BrokerLoads;
+use super::pools::tenant_of;
 use super::view::{LeaderCounts, View};
 use crate::ids::{BrokerId, LeaderEpoch, PartitionId};
 use crate::metadata::{
-    ElectionStarted, LeaderAssigned, MetadataRecord, Partition, ReplicaAssignment,
+    ElectionStarted, LeaderAssigned, MetadataRecord, ReplicaAssignment,
 };
 use crate::partition::protocol::ControlRequest;
 
@@ -95,33 +96,36 @@ impl<'a> Decisions<'a> {
         self.effects.push(ControllerEffect::Respond { id, result });
     }
 
-    /// The least loaded eligible broker.
-    pub(super) fn least_loaded(
+    /// The best eligible broker for a new replica. See [`BrokerLoads::choose_broker`].
+    pub(super) fn choose_broker(
         &mut self,
         view: &View<'a>,
+        id: PartitionId,
+        zone: &str,
         is_eligible: impl Fn(BrokerId) -> bool,
     ) -> Option<BrokerId> {
-        self.loads(view).least_loaded(is_eligible)
+        Self::loads(&mut self.loads, view, id).choose_broker(zone, is_eligible)
     }
 
     /// Places a new replica on `broker`. Returns `None` if the broker has no capacity.
     pub(super) fn assign_replica(
         &mut self,
         view: &View<'a>,
-        partition: &Partition,
+        id: PartitionId,
         broker: BrokerId,
     ) -> Option<ReplicaAssignment> {
-        let loads = self.loads.get_or_insert_with(|| {
-            BrokerLoads::new(view.image, view.settings.partitions_per_broker_max)
-        });
-        let core = partition.core_on(broker);
+        let core = view.image.partition(id)?.core_on(broker);
+        let loads = Self::loads(&mut self.loads, view, id);
         loads.assign(broker, core, self.random_id).ok()
     }
 
-    fn loads(&mut self, view: &View<'a>) -> &mut BrokerLoads<'a> {
-        self.loads.get_or_insert_with(|| {
-            BrokerLoads::new(view.image, view.settings.partitions_per_broker_max)
-        })
+    fn loads<'l>(cache: &'l mut Option<BrokerLoads<'a>>, view: &View<'a>, id: PartitionId) -> &'l mut BrokerLoads<'a> {
+        let tenant = tenant_of(view.image, id);
+        let loads = cache.get_or_insert_with(|| {
+            BrokerLoads::new(view.image, tenant, view.settings.partitions_per_broker_max)
+        });
+        loads.select_tenant(tenant);
+        loads
     }
 
     /// Converts the decisions into effects.

@@ -30,6 +30,7 @@
 mod work_queue;
 mod balance;
 mod brokers;
+mod pools;
 mod placement;
 mod topic_changes;
 mod topics;
@@ -49,6 +50,7 @@ mod view;
 mod admin;
 
 use alloc::collections::BTreeMap;
+use alloc::string::String;
 use alloc::vec::Vec;
 
 use minicbor::{Decode, Decoder, Encode, decode};
@@ -57,6 +59,7 @@ pub use brokers::{
     BrokerSettings, BrokerStart, bump_producer_epoch, describe_broker, grant_producer_ids,
     initialize_log, mark_replicas_lost, may_be_last_replica, missing_replicas, start_broker,
 };
+pub use pools::misplaced_replicas;
 pub use reassignment::validate_reassignment;
 pub use settings::ControllerSettings;
 pub use status::{BrokerStatus, ControllerStatus};
@@ -202,6 +205,16 @@ pub enum AdminCommand {
         /// The first offset that may be lost: the largest high watermark among the survivors.
         #[cbor(n(2), decode_with = "unchecked_offset")]
         accept_loss_from: Offset,
+    },
+    /// Sets a broker's pool label. The controller then moves replicas to match their tenants' pools.
+    #[n(8)]
+    SetPool {
+        /// The broker.
+        #[n(0)]
+        broker: BrokerId,
+        /// The pool, or `None` to share the broker among the tenants without one.
+        #[n(1)]
+        pool: Option<String>,
     },
 }
 

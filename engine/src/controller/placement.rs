@@ -1,11 +1,14 @@
-//! Replica placement. Replicas are placed on brokers in different zones, each on the core with the
-//! fewest replicas. The lower id breaks ties, so placement is deterministic.
+//! Replica placement. The replicas of a partition are in different zones. Within that constraint,
+//! placement prefers the tenant's pool, then the brokers and cores with the fewest replicas of the
+//! tenant, then those with the fewest replicas overall. The lower id breaks ties, so placement is
+//! deterministic.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
 use alloc::vec::Vec;
 
 use super::RandomId;
+use super::pools::{Pool, PoolFit};
 use crate::ids::{BrokerId, CoreIndex, LogId};
 use crate::metadata::record::{PartitionAssignment, ReplicaAssignment};
 use crate::metadata::{DetailedRejection, Image};
@@ -14,9 +17,39 @@ use crate::rejection::Rejection;
 /// Replica counts per broker and core, updated with each placement.
 #[derive(Debug)]
 pub(super) struct BrokerLoads<'a> {
+    image: &'a Image,
+    /// The tenant whose replicas are being placed.
+    tenant: &'a str,
+    /// The counts of the tenants that have been selected so far.
+    tenants: BTreeMap<&'a str, TenantLoad>,
     brokers: BTreeMap<BrokerId, BrokerLoad<'a>>,
     /// Maximum replicas per broker.
     replicas_max: u32,
+}
+
+#[derive(Debug, Default)]
+struct TenantLoad {
+    replicas: BTreeMap<BrokerId, u32>,
+    leaders: BTreeMap<BrokerId, u32>,
+    cores: BTreeMap<(BrokerId, CoreIndex), u32>,
+}
+
+impl TenantLoad {
+    fn count(image: &Image, tenant: &str) -> Self {
+        let mut load = Self::default();
+        for partition in image.topics_of(tenant).flat_map(|topic| &topic.partitions) {
+            *load.leaders.entry(partition.leader).or_default() += 1;
+            for replica in partition.replicas.iter().filter(|it| !it.marked_lost) {
+                load.add_replica(replica.broker, replica.core);
+            }
+        }
+        load
+    }
+
+    fn add_replica(&mut self, broker: BrokerId, core: CoreIndex) {
+        *self.replicas.entry(broker).or_default() += 1;
+        *self.cores.entry((broker, core)).or_default() += 1;
+    }
 }
 
 #[derive(Debug)]
@@ -40,7 +73,7 @@ impl BrokerLoad<'_> {
 }
 
 impl<'a> BrokerLoads<'a> {
-    pub(super) fn new(image: &'a Image, replicas_max: u32) -> Self {
+    pub(super) fn new(image: &'a Image, tenant: &'a str, replicas_max: u32) -> Self {
         let load = |broker: &'a crate::metadata::Broker| BrokerLoad {
             zone: &broker.zone,
             cordoned: broker.cordoned,
@@ -55,7 +88,17 @@ impl<'a> BrokerLoads<'a> {
         Self {
             brokers: brokers.map(|(id, broker)| (id, load(broker))).collect(),
             replicas_max,
+            image,
+            tenant,
+            tenants: [(tenant, TenantLoad::count(image, tenant))].into(),
         }
+    }
+
+    /// Selects the tenant of the following placements.
+    pub(super) fn select_tenant(&mut self, tenant: &'a str) {
+        self.tenant = tenant;
+        let entry = self.tenants.entry(tenant);
+        entry.or_insert_with(|| TenantLoad::count(self.image, tenant));
     }
 
     /// The number of zones with a broker that is not draining, which bounds the replication factor.
@@ -66,27 +109,25 @@ impl<'a> BrokerLoads<'a> {
     }
 
     /// Chooses the least loaded brokers in distinct zones for a partition, leader first. The leader
-    /// is the broker with the fewest leaders of this topic, then overall. Cordoned and fenced
-    /// brokers are a last resort: omitting them would lower the replication factor permanently.
-    pub(super) fn choose_brokers(&mut self, replication_factor: usize) -> Vec<BrokerId> {
+    /// is the broker with the fewest leaders of this topic, then of the tenant, then overall.
+    /// Cordoned and fenced brokers are a last resort within the pool, and other pools come after
+    /// them: omitting these brokers would lower the replication factor permanently.
+    pub(super) fn choose_brokers(&self, replication_factor: usize) -> Vec<BrokerId> {
+        let pool = Pool::of_tenant(self.image, self.tenant);
+        let tenant = &self.tenants[self.tenant];
         let candidates = self.brokers.iter().filter(|(_, load)| !load.draining);
-        let mut by_load: Vec<_> = candidates
-            .map(|(&id, load)| (load.is_avoided(), load.replicas, id))
-            .collect();
-        by_load.sort_unstable();
-        let mut zones: Vec<&str> = Vec::new();
-        let mut chosen: Vec<((bool, u32, u32), BrokerId)> = Vec::new();
-        for (is_avoided, _, id) in by_load {
-            let Some(load) = self.brokers.get(&id) else {
-                continue;
-            };
-            if chosen.len() < replication_factor && !zones.contains(&load.zone) {
-                zones.push(load.zone);
-                chosen.push(((is_avoided, load.new_leaders, load.leaders), id));
-            }
-        }
-        chosen.sort_unstable();
-        chosen.into_iter().map(|(_, id)| id).collect()
+        let mut chosen: Vec<(PoolFit, _, _)> = candidates.map(|(id, load)| (pool.fit(*id), id, load)).collect();
+        chosen.sort_by_key(|&(fit, id, load)| {
+            let is_full = load.replicas >= self.replicas_max;
+            (fit, load.is_avoided(), is_full, tenant.replicas.get(id), load.replicas)
+        });
+        let mut zones = BTreeSet::new();
+        chosen.retain(|(_, _, load)| zones.len() < replication_factor && zones.insert(load.zone));
+        chosen.sort_by_key(|&(fit, id, load)| {
+            let leaders = (load.new_leaders, tenant.leaders.get(id), load.leaders);
+            (load.is_avoided(), fit, leaders, id)
+        });
+        chosen.into_iter().map(|(_, id, _)| *id).collect()
     }
 
     /// Places a partition on these brokers, led by the first.
@@ -109,20 +150,26 @@ impl<'a> BrokerLoads<'a> {
             load.leaders += 1;
             load.new_leaders += 1;
         }
+        let tenant = self.tenants.entry(self.tenant).or_default();
+        *tenant.leaders.entry(leader).or_default() += 1;
         Ok(PartitionAssignment { leader, replicas })
     }
 
-    /// The least loaded eligible broker that has capacity.
-    pub(super) fn least_loaded(&self, is_eligible: impl Fn(BrokerId) -> bool) -> Option<BrokerId> {
+    /// The best eligible broker that has capacity. Within a pool, brokers in `zone` are preferred.
+    pub(super) fn choose_broker(&self, zone: &str, is_eligible: impl Fn(BrokerId) -> bool) -> Option<BrokerId> {
+        let pool = Pool::of_tenant(self.image, self.tenant);
+        let tenant = &self.tenants[self.tenant];
         let eligible = self
             .brokers
             .iter()
             .filter(|(id, load)| load.replicas < self.replicas_max && is_eligible(**id));
-        let least_loaded = eligible.min_by_key(|(_, load)| load.replicas);
-        least_loaded.map(|(id, _)| *id)
+        let best = eligible.min_by_key(|&(id, load)| {
+            (pool.fit(*id), load.zone != zone, tenant.replicas.get(id), load.replicas)
+        });
+        best.map(|(id, _)| *id)
     }
 
-    /// Places a replica on `broker`, either on `core` or on the core with the fewest replicas.
+    /// Places a replica on `broker`, either on `core` or on the least loaded core.
     ///
     /// # Errors
     /// If the broker or core is unknown, or the broker has reached its partition limit.
@@ -159,12 +206,13 @@ impl<'a> BrokerLoads<'a> {
                 ),
             ));
         }
+        let tenant = self.tenants.entry(self.tenant).or_default();
         let least_loaded = load
             .cores
             .iter_mut()
             .zip(0..)
             .filter(|(_, core)| required.is_none_or(|required| required.0 == *core))
-            .min_by_key(|(count, _)| **count);
+            .min_by_key(|(count, core)| (tenant.cores.get(&(broker, CoreIndex(*core))), **count));
         let Some((count, core)) = least_loaded else {
             return Err(DetailedRejection::new(
                 Rejection::InvalidReplicaAssignment,
@@ -173,6 +221,7 @@ impl<'a> BrokerLoads<'a> {
         };
         *count += 1;
         load.replicas += 1;
+        tenant.add_replica(broker, CoreIndex(core));
         Ok(CoreIndex(core))
     }
 }

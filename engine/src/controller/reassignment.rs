@@ -134,7 +134,7 @@ pub(super) fn plan<'a>(
                 "broker {broker} is down or cordoned and cannot take a new replica"
             )));
         }
-        let replica = out.assign_replica(view, partition, broker);
+        let replica = out.assign_replica(view, id, broker);
         records.push(MetadataRecord::ReplicaAdded {
             partition: id,
             replica: replica.ok_or_else(|| {

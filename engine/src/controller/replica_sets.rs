@@ -1,7 +1,7 @@
 //! Replica set changes (`docs/replication.md`).
 //!
-//! A replica is replaced when it is marked lost, or when its broker is draining or has been down
-//! too long:
+//! A replica is replaced when it is marked lost, or when its broker is draining, has been down
+//! too long or is outside the tenant's pool:
 //! - The controller adds a learner as its successor.
 //! - The leader reports that the learner has caught up, and an election promotes the learner to
 //!   voter.
@@ -19,6 +19,7 @@ use alloc::vec;
 use alloc::vec::Vec;
 
 use super::decisions::Decisions;
+use super::pools::{Pool, PoolFit};
 use super::reconcile::PartitionReconciler;
 use super::view::View;
 use super::work_queue::Requeue;
@@ -214,8 +215,36 @@ impl PartitionReconciler {
                 return Some(records);
             }
         }
-        None
+        if out.learners_left == 0 || !view.is_settled(partition) {
+            return None;
+        }
+        // Each completed move takes an election, which should have a spare voter.
+        if !partition.replicas.iter().all(|it| self.is_available(it, view)) {
+            return None;
+        }
+        let pool = Pool::of_partition(view.image, id);
+        let misplaced = movable_to_pool(id, partition, view).find(|replica| {
+            let target = place_successor(id, partition, replica, view, out);
+            target.is_some_and(|target| pool.fit(target) < pool.fit(replica.broker))
+        })?;
+        replace_replica(id, partition, (misplaced, false), view, out)
     }
+}
+
+/// The replicas that a broker with a better [`PoolFit`] could host, if it has capacity.
+pub(super) fn movable_to_pool<'a>(
+    id: PartitionId,
+    partition: &'a Partition,
+    view: &View<'_>,
+) -> impl Iterator<Item = &'a Replica> {
+    let pool = Pool::of_partition(view.image, id);
+    partition.replicas.iter().filter(move |replica| {
+        let fit = pool.fit(replica.broker);
+        fit != PoolFit::Own
+            && view.image.brokers().any(|(broker, _)| {
+                pool.fit(broker) < fit && can_host_successor(partition, replica, broker, view)
+            })
+    })
 }
 
 /// Whether a non-voting replica can never become a voter, because it retired or another voter
@@ -252,10 +281,10 @@ fn replace_replica<'a>(
     if is_voter && out.learners_left == 0 && !is_urgent {
         return None;
     }
-    let broker = place_successor(partition, replica, view, out)?;
+    let broker = place_successor(id, partition, replica, view, out)?;
     let added = MetadataRecord::ReplicaAdded {
         partition: id,
-        replica: out.assign_replica(view, partition, broker)?,
+        replica: out.assign_replica(view, id, broker)?,
         replaces: if is_voter {
             Some(replica.log_id)
         } else {
@@ -271,7 +300,9 @@ fn replace_replica<'a>(
 
 /// Chooses the broker for a successor. In order of preference: the same broker if only the log was
 /// lost, another broker in the same zone, or a broker in a zone without a replica of the partition.
+/// The tenant's pool takes precedence over the zone.
 pub(super) fn place_successor<'a>(
+    id: PartitionId,
     partition: &'a Partition,
     replaced: &Replica,
     view: &View<'a>,
@@ -280,13 +311,8 @@ pub(super) fn place_successor<'a>(
     if replaced.marked_lost && view.is_live(replaced.broker) && !view.is_draining(replaced.broker) {
         return Some(replaced.broker);
     }
-    let zone = |broker| view.image.broker(broker).map(|info| &info.zone);
-    let replaced_zone = zone(replaced.broker);
-    let is_eligible = |broker| can_host_successor(partition, replaced, broker, view);
-    out.least_loaded(view, |broker| {
-        is_eligible(broker) && zone(broker) == replaced_zone
-    })
-    .or_else(|| out.least_loaded(view, is_eligible))
+    let zone = &view.image.broker(replaced.broker)?.zone;
+    out.choose_broker(view, id, zone, |broker| can_host_successor(partition, replaced, broker, view))
 }
 
 pub(super) fn can_host_successor(

@@ -237,7 +237,7 @@ fn place_new_partitions(
         let numbered: Vec<(i32, Vec<i32>)> = numbered
             .map(|(index, brokers)| (index as i32, brokers.clone()))
             .collect();
-        let assigned = check_brokers(image, &numbered)?;
+        let assigned = check_brokers(image, &topic.tenant, &numbered)?;
         let factor = replication_factor(topic);
         if let Some(count) = assigned.iter().map(Vec::len).find(|count| *count < factor) {
             let detail = format!(
@@ -251,7 +251,7 @@ fn place_new_partitions(
         }
         Placement::Assignments(assigned)
     };
-    let mut loads = BrokerLoads::new(image, defaults.limits.partitions_per_broker_max);
+    let mut loads = BrokerLoads::new(image, &topic.tenant, defaults.limits.partitions_per_broker_max);
     placement.place(&mut loads, random_id)
 }
 

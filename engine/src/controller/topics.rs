@@ -7,6 +7,7 @@ use alloc::vec::Vec;
 
 use super::RandomId;
 use super::placement::BrokerLoads;
+use super::pools::{Pool, PoolFit};
 use crate::disk::DiskLevel;
 use crate::ids::{BrokerId, TenantId, TopicId};
 use crate::limits::{
@@ -161,7 +162,7 @@ pub fn create_topic(
     let partitioner = partitioner.unwrap_or_default();
     check_disk(disk)?;
     defaults.limits.check_new_topic(image)?;
-    let mut loads = BrokerLoads::new(image, defaults.limits.partitions_per_broker_max);
+    let mut loads = BrokerLoads::new(image, &request.tenant, defaults.limits.partitions_per_broker_max);
     let placement = if request.assignments.is_empty() {
         let partitions = partition_count(request.partitions, defaults)?;
         let replicas = replication_factor(request.replication_factor, defaults, &loads)?;
@@ -257,7 +258,7 @@ pub fn ensure_offsets_topic(
         return Ok(Vec::new());
     }
     // A capacity cap must not prevent the broker from starting.
-    let mut loads = BrokerLoads::new(image, u32::MAX);
+    let mut loads = BrokerLoads::new(image, DEFAULT_TENANT, u32::MAX);
     let replicas = replication_factor(-1, defaults, &loads)?;
     let placement = Placement::Counts {
         partitions: OFFSETS_TOPIC_PARTITIONS,
@@ -437,12 +438,13 @@ fn check_assignments(
             "the partition count and replication factor must be -1 when replica assignments are given",
         ));
     }
-    check_brokers(image, &request.assignments)
+    check_brokers(image, &request.tenant, &request.assignments)
 }
 
 /// Validates explicit assignments and returns their broker lists in partition order.
 pub(super) fn check_brokers(
     image: &Image,
+    tenant: &str,
     assignments: &[(i32, Vec<i32>)],
 ) -> Result<Vec<Vec<BrokerId>>, DetailedRejection> {
     let reject = |detail: String| {
@@ -479,6 +481,12 @@ pub(super) fn check_brokers(
         let placed: Vec<BrokerId> = placed.into_iter().map(|(id, _)| id).collect();
         if let Some(broker) = placed.iter().find(|id| cordoned(id)) {
             return reject(format!("broker {broker} is cordoned"));
+        }
+        let pool = Pool::of_tenant(image, tenant);
+        if let Some(broker) = placed.iter().find(|id| pool.fit(**id) != PoolFit::Own) {
+            return reject(format!(
+                "broker {broker} is outside the pool of tenant {tenant}; choose other brokers or omit the assignment"
+            ));
         }
         if partitions.insert(*partition, placed).is_some() {
             return reject(format!("partition {partition} is assigned twice"));

@@ -23,7 +23,7 @@ pub enum Applied {
     Nothing,
     /// The cluster's feature level was set.
     FeatureLevel(FeatureLevel),
-    /// A broker registered, or its addresses, zone, cordon or fencing changed.
+    /// A broker registered, or its addresses, zone, pool, cordon or fencing changed.
     Broker(BrokerId),
     /// A broker has a new incarnation, which affects all partitions that it led.
     BrokerStarted(BrokerId),
@@ -141,6 +141,12 @@ impl Image {
                 entry.draining = *cordoned && (*draining || entry.draining);
                 Ok(Applied::Broker(*broker))
             }
+            MetadataRecord::BrokerPoolChanged { broker, pool } => {
+                let entry = self.brokers.get_mut(broker);
+                let entry = entry.ok_or(ApplyError::UnknownBroker(*broker))?;
+                entry.pool.clone_from(pool);
+                Ok(Applied::Broker(*broker))
+            }
             MetadataRecord::BrokerFenced {
                 broker,
                 incarnation,
@@ -188,6 +194,7 @@ impl Image {
                     cordoned: false,
                     draining: false,
                     fenced: false,
+                    pool: None,
                     leader_count: 0,
                     replicas_per_core: alloc::vec![0; usize::from(registered.cores)],
                 };

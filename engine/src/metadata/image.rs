@@ -91,6 +91,9 @@ pub struct Broker {
     /// Replica counts, indexed by core.
     #[cbor(n(7), with = "core_count")]
     pub(super) replicas_per_core: Vec<u32>,
+    /// The pool label, which dedicates the broker to the tenants of that pool.
+    #[n(8)]
+    pub pool: Option<String>,
 }
 
 /// A topic.

@@ -196,6 +196,16 @@ pub enum MetadataRecord {
     /// Forces a partition to continue without a quorum.
     #[n(18)]
     LossAccepted(#[n(0)] LossAccepted),
+    /// Sets or removes a broker's pool label.
+    #[n(60)]
+    BrokerPoolChanged {
+        /// The broker.
+        #[n(0)]
+        broker: BrokerId,
+        /// The new label.
+        #[n(1)]
+        pool: Option<String>,
+    },
     /// Cordons or uncordons a broker. A cordoned broker is avoided for new replicas and leaders.
     #[n(19)]
     BrokerCordoned {

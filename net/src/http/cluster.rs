@@ -1,6 +1,6 @@
 //! `/v1/cluster`: broker status, and admin operations on replica placement and leadership.
 
-use corelog_engine::controller::{AdminCommand, missing_replicas};
+use corelog_engine::controller::{AdminCommand, misplaced_replicas, missing_replicas};
 use corelog_engine::health::ClusterView;
 use corelog_engine::ids::{BrokerId, Offset, PartitionId, PartitionIndex};
 use corelog_engine::metadata::recovery::Recovery;
@@ -23,6 +23,8 @@ pub(super) struct ClusterBody<'a> {
     feature_level: u32,
     brokers: Vec<BrokerBody<'a>>,
     recoveries: Vec<RecoveryRecord>,
+    /// Replicas on brokers outside their tenant's pool.
+    misplaced_replicas: usize,
     #[serde(flatten)]
     #[cfg_attr(test, schema(inline))]
     partitions: PartitionCounts,
@@ -64,6 +66,8 @@ impl PartitionCounts {
 struct BrokerBody<'a> {
     id: u32,
     zone: &'a str,
+    #[cfg_attr(test, schema(required))]
+    pool: Option<&'a str>,
     state: BrokerState,
     #[cfg_attr(test, schema(required))]
     kafka: Option<String>,
@@ -95,6 +99,7 @@ pub fn cluster_response(image: &Image, cluster: &str, view: &ClusterView) -> Htt
     let brokers = image.brokers().map(|(id, broker)| BrokerBody {
         id: id.get(),
         zone: &broker.zone,
+        pool: broker.pool.as_deref(),
         state: match broker {
             broker if broker.is_decommissioned() => BrokerState::Removed,
             broker if broker.fenced => BrokerState::Down,
@@ -117,6 +122,7 @@ pub fn cluster_response(image: &Image, cluster: &str, view: &ClusterView) -> Htt
         feature_level: image.feature_level().0,
         brokers: brokers.collect(),
         recoveries: image.recoveries().iter().map(Into::into).collect(),
+        misplaced_replicas: misplaced_replicas(image),
         partitions: PartitionCounts::compute(image, view),
     };
     HttpResponse::json(200, &body)
@@ -223,6 +229,13 @@ pub enum ClusterChange {
         /// The broker.
         broker: u32,
     },
+    /// Dedicates a broker to the tenants of a pool. Replicas then move to match.
+    SetPool {
+        /// The broker.
+        broker: u32,
+        /// The pool, or null to share the broker among the tenants without one.
+        pool: Option<String>,
+    },
     /// Moves all replicas and leaders off a broker.
     Decommission {
         /// The broker.
@@ -266,7 +279,7 @@ impl ClusterChange {
             | Self::UnsafeRecover {
                 topic, partition, ..
             } => Some((topic, *partition)),
-            Self::Cordon { .. } | Self::Uncordon { .. } | Self::Decommission { .. } => None,
+            Self::Cordon { .. } | Self::Uncordon { .. } | Self::SetPool { .. } | Self::Decommission { .. } => None,
         }
     }
 
@@ -320,6 +333,7 @@ impl ClusterChange {
                 broker: broker(*id),
                 cordoned: matches!(self, Self::Cordon { .. }),
             },
+            Self::SetPool { broker: id, pool } => AdminCommand::SetPool { broker: broker(*id), pool: pool.clone() },
             Self::Decommission { broker: id } => AdminCommand::Decommission(broker(*id)),
             Self::UnsafeRecover {
                 partition,

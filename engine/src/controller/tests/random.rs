@@ -31,7 +31,7 @@ fn random_action(world: &mut World, fault: &mut Option<BrokerFault>) {
     if world.random(3) == 0 {
         block_random_links(world);
     }
-    match world.random(10) {
+    match world.random(11) {
         0 | 1 if fault.is_none() => {
             let reports_exit = world.random(2) == 0;
             world.kill(broker, reports_exit);
@@ -78,6 +78,11 @@ fn random_action(world: &mut World, fault: &mut Option<BrokerFault>) {
                 AdminCommand::MoveLeader { partition, to }
             };
             world.submit(command);
+        }
+        10 => {
+            let pool = (world.random(2) == 0).then(|| "dedicated".into());
+            let broker = BrokerId(broker);
+            world.submit(AdminCommand::SetPool { broker, pool });
         }
         _ => {
             let cordoned = world.random(2) == 0;

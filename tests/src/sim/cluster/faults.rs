@@ -52,6 +52,8 @@ pub enum Fault {
     Reassign,
     /// An operator cordons or uncordons a broker.
     Cordon,
+    /// An operator sets or removes the pool of a broker.
+    SetPool,
     /// An operator decommissions a broker.
     Decommission,
     /// A broker restarts with a random core count.
@@ -66,7 +68,7 @@ pub enum Fault {
 
 impl Fault {
     /// The fault types of a cluster with several brokers.
-    pub const REPLICATED: [Self; 23] = [
+    pub const REPLICATED: [Self; 24] = [
         Self::Kill,
         Self::PowerLoss,
         Self::Pause,
@@ -87,6 +89,7 @@ impl Fault {
         Self::AddReplica,
         Self::Reassign,
         Self::Cordon,
+        Self::SetPool,
         Self::Decommission,
         Self::CoreCountChange,
         Self::ZoneLoss,
@@ -224,6 +227,10 @@ impl World {
                     broker: id,
                     cordoned,
                 })?;
+            }
+            Fault::SetPool => {
+                let pool = self.rng.one_in(2).then(|| "dedicated".into());
+                self.submit_command(AdminCommand::SetPool { broker: id, pool })?;
             }
             Fault::Decommission => self.submit_command(AdminCommand::Decommission(id))?,
             Fault::CoreCountChange => {
