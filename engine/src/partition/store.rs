@@ -360,7 +360,8 @@ impl Store {
             return TruncationDecision::Truncate;
         }
         let is_durable = to < self.log.durable_end();
-        let is_matched = is_durable && to < match_offset;
+        // Records below the log start are only assumed to match, which an unsafe recovery invalidates.
+        let is_matched = is_durable && to.max(self.log.start()) < match_offset;
         if is_above_start && (!is_durable || to >= self.truncation_floor.end.max(match_offset)) {
             return TruncationDecision::Truncate;
         }

@@ -54,7 +54,7 @@ fn unsafely_recovered_cluster(start: u64) -> Cluster {
 #[test]
 fn read_during_reset_stays_within_log() {
     // The logs diverge below the log start of the follower, or below that of the leader.
-    for (start, leader_start, leader_end) in [(8, 1, 2), (0, 4, 6)] {
+    for (start, leader_start, leader_end) in [(8, 1, 2), (0, 4, 6), (8, 4, 6)] {
         let mut cluster = unsafely_recovered_cluster(start);
         fill_log(&mut cluster, 2, leader_start, leader_end);
         cluster.pause_metadata(3, false);
@@ -89,7 +89,7 @@ fn reset_of_committed_records_waits_for_recovery_record() {
 
 #[test]
 fn reset_never_removes_committed_records_above_its_offset() {
-    for (offset, refusals) in [(5, 1), (9, 1), (10, 0)] {
+    for (offset, rejections) in [(5, 1), (9, 1), (10, 0)] {
         let mut cluster = Cluster::new();
         fill_log(&mut cluster, 1, 0, 10);
         cluster.isolate(3, true);
@@ -107,6 +107,6 @@ fn reset_never_removes_committed_records_above_its_offset() {
         send_to_third(&mut cluster, 1, PeerBody::Reset(reset));
         cluster.run();
         assert_eq!(cluster.log(3).0, 10);
-        assert_eq!(cluster.committed_truncation_attempts(), refusals);
+        assert_eq!(cluster.committed_truncation_attempts(), rejections);
     }
 }
